@@ -66,4 +66,5 @@ mod stale_watches;
 mod startup_errors;
 mod traces;
 mod transactions;
+mod transactions_guide;
 mod users;

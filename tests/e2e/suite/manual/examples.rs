@@ -23,7 +23,7 @@ use std::process::Command;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-const OTHER_LANGUAGES: [&str; 5] = ["text", "toml", "yaml", "nginx", "rust"];
+const OTHER_LANGUAGES: [&str; 6] = ["text", "toml", "yaml", "nginx", "rust", "python"];
 /// The page that needs machines with systemd, and is a test of its own.
 const PRODUCTION: &str = "docs/guide/production.md";
 /// How long a command is repeated.

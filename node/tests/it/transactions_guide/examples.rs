@@ -1,0 +1,89 @@
+//! The Rust blocks of `docs/guide/transactions.md`.
+
+use client::{Client, Condition, Data, Entry, Error, Find, Operation, Value};
+use std::time::Duration;
+
+pub(super) fn number(value: Option<&Value>) -> i64 {
+    let Some(Data::Int(number)) = value.map(Value::decode) else { return 0 };
+    i64::try_from(number).unwrap_or(0)
+}
+
+fn value(entry: &Option<Entry>) -> Option<&Value> {
+    entry.as_ref().map(|entry| &entry.value)
+}
+
+pub(super) async fn transfer(kv: &Client, from: &str, to: &str, amount: i64) -> Result<bool, Error> {
+    kv.transaction(|tx| async move {
+        let read = tx.get_many([from, to]).await?;
+        let (have, had) = (number(value(&read[0])), number(value(&read[1])));
+        if have < amount || from == to {
+            return Ok(false);
+        }
+        tx.put(from, &Value::int(have - amount)).await?;
+        tx.put(to, &Value::int(had + amount)).await?;
+        Ok(true)
+    })
+    .await
+}
+
+pub(super) async fn register(kv: &Client, user: &str, name: &str) -> Result<bool, Error> {
+    let operations = [
+        Operation::put(&format!("name/{name}"), &Value::string(user), Condition::Absent),
+        Operation::put(&format!("user/{user}"), &Value::string(name), Condition::Absent),
+    ];
+    match kv.commit(&operations).await {
+        Err(Error::Conflict { detail, .. }) if detail.code == "KV-CON-001" => Ok(false),
+        result => result.map(|_| true),
+    }
+}
+
+pub(super) async fn total(kv: &Client) -> Result<i64, Error> {
+    let snapshot = kv.snapshot().await?;
+    let (mut sum, mut next) = (0, Some(Find::prefix("account/")));
+    while let Some(find) = next {
+        let page = snapshot.find(&find).await?;
+        sum += page.documents.iter().map(|account| number(account.value.as_ref())).sum::<i64>();
+        next = page.next;
+    }
+    snapshot.release().await;
+    Ok(sum)
+}
+
+pub(super) async fn deposit(kv: &Client, request: &str, account: &str, amount: i64) -> Result<(), Error> {
+    let (amount, day) = (Value::int(amount), Duration::from_secs(86_400));
+    let operations = [
+        Operation::put_for(&format!("request/{request}"), &amount, Condition::Absent, day),
+        Operation::add_on_number(account, &amount),
+    ];
+    match kv.commit(&operations).await {
+        Err(Error::Conflict { detail, .. }) if detail.code == "KV-CON-001" => Ok(()),
+        result => result.map(drop),
+    }
+}
+
+pub(super) async fn book(kv: &Client, guest: &str, seats: i64) -> Result<bool, Error> {
+    let booking = &format!("booking/{guest}");
+    kv.transaction(|tx| async move {
+        let read = tx.get_many(["bookings", booking]).await?;
+        let count = number(value(&read[0]));
+        if count >= seats || read[1].is_some() {
+            return Ok(false);
+        }
+        tx.put("bookings", &Value::int(count + 1)).await?;
+        tx.put(booking, &Value::string("confirmed")).await?;
+        Ok(true)
+    })
+    .await
+}
+
+pub(super) async fn publish(kv: &Client, token: i64, plan: &str) -> Result<bool, Error> {
+    kv.transaction(|tx| async move {
+        if number(value(&tx.get("plan/token").await?)) > token {
+            return Ok(false);
+        }
+        tx.put("plan/token", &Value::int(token)).await?;
+        tx.put("plan/text", &Value::string(plan)).await?;
+        Ok(true)
+    })
+    .await
+}
