@@ -286,3 +286,19 @@ async fn patches_and_ttls_work_in_a_closure_and_on_the_command_line() {
         assert_eq!(txn(&node, &[bad]).0, 2, "{bad}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn contending_tasks_apply_each_commit_once_and_read_one_state() {
+    let (_node, kv) = start().await;
+    let mut tasks = tokio::task::JoinSet::new();
+    for kv in vec![kv.clone(); 16] {
+        tasks.spawn(async move {
+            kv.commit(&transfer()).await.unwrap();
+            kv.prepare_and_commit(&transfer()).await.unwrap();
+            let inside = kv.transaction(|tx| async move { tx.get_many(["a", "b"]).await }).await;
+            [inside, kv.get_many(["a", "b"]).await].map(|read| numbers(read.unwrap()).iter().sum::<i64>())
+        });
+    }
+    assert_eq!(tasks.join_all().await, [[0, 0]; 16]);
+    assert_eq!(numbers(kv.get_many(["a", "b"]).await.unwrap()), [-32, 32]);
+}
