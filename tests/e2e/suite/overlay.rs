@@ -1,16 +1,19 @@
 //! A ring of containers on an overlay network, whose three hosts are far apart.
 //!
-//! A fourth node joins, all nodes restart in turn, and a host is cut off. Transactions run throughout ([`ledger`]).
+//! A fourth node joins, all nodes restart in turn, and a host is cut off. Transfers ([`ledger`]) and snapshots ([`auditor`]) run throughout.
 //!
 //! Invariants:
-//! 1. Nothing that was acknowledged is lost.
+//! 1. Nothing that was acknowledged is lost, no transfer is applied twice, and every snapshot has the right total.
 //! 2. Before the first cut, no transaction of a client that knows all nodes fails.
 //! 3. During a cut, the other hosts serve their clients. After it, all do.
 
+mod accounts;
+mod auditor;
 mod ledger;
 
 use crate::deployment::SETTLES_WITHIN;
 use crate::multi_host::Site;
+use auditor::{Auditor, wait_for_snapshots};
 use client::{Client, Value};
 use harness::docker::SUBNET;
 use harness::links::{Cut, Link, Links};
@@ -19,7 +22,7 @@ use harness::poll::{ensure, until};
 use harness::process::{CLIENT_PORT, Node};
 use harness::ring::builder::Builder;
 use harness::{Res, Ring, binary, grpc};
-use ledger::{Writer, wait_for_progress};
+use ledger::{TransferForm, Writer, wait_for_progress};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -124,8 +127,10 @@ impl Overlay<'_> {
         self.wait_whole(&nodes)?;
         let kv = self.client(0..HOSTS.len(), PATIENT)?;
         self.fill(&kv)?;
-        let roaming = Writer::start("roaming", kv.clone(), &self.runtime);
+        self.runtime.block_on(accounts::open(&kv))?;
+        let roaming = Writer::start("roaming", kv.clone(), &[TransferForm::ReadThenCommit], &self.runtime);
         let mut local: Vec<Writer> = (0..3).map(|node| self.writer_at(node)).collect::<Res<_>>()?;
+        let auditors = (0..3).map(|node| self.auditor_at(node, &local)).collect::<Res<Vec<_>>>()?;
         self.report("three nodes have the data");
 
         nodes.push(ring.spawn_node(3)?);
@@ -142,21 +147,26 @@ impl Overlay<'_> {
         }
         self.wait_whole(&nodes)?;
         wait_for_progress(local.iter().chain([&roaming]))?;
+        wait_for_snapshots(&auditors)?;
         roaming.ledger.last_error().map_or(Ok(()), |e| Err(format!("a transaction failed: {e:?}")))?;
 
         for host in self.plan.cut_hosts {
-            self.cut_off(*host, &local)?;
+            self.cut_off(*host, &local, &auditors)?;
             self.wait_whole(&nodes)?;
             wait_for_progress(local.iter().chain([&roaming]))?;
+            wait_for_snapshots(&auditors)?;
             self.report("the host is back");
         }
 
-        let mut commits = 0;
+        let (mut commits, mut receipts) = (0, Vec::new());
         for writer in local.into_iter().chain([roaming]) {
             let ledger = self.runtime.block_on(writer.finish())?;
-            self.runtime.block_on(ledger.verify(&kv))?;
+            receipts.extend(self.runtime.block_on(ledger.verify(&kv))?);
             commits += ledger.commits();
         }
+        self.runtime.block_on(accounts::verify(&kv, &receipts))?;
+        let snapshots = auditors.into_iter().map(|auditor| auditor.verified()).sum::<Res<usize>>()?;
+        self.report(&format!("all {snapshots} snapshots were right"));
         self.for_all_data(&kv, verify_datum)?;
         self.report(&format!("the ring has the data and all {commits} acknowledged transactions"));
         Ok(())
@@ -172,7 +182,7 @@ impl Overlay<'_> {
         ensure(bytes >> 20 >= self.plan.data_mib, || format!("the links have carried only {bytes} bytes"))
     }
 
-    fn cut_off(&self, host: usize, local: &[Writer]) -> Res<()> {
+    fn cut_off(&self, host: usize, local: &[Writer], auditors: &[Auditor]) -> Res<()> {
         let (inside, outside): (Vec<usize>, Vec<usize>) =
             (0..HOSTS.len()).partition(|node| HOSTS[*node] == host);
         self.links.cut_off(&self.hosts[host], self.plan.cut)?;
@@ -182,6 +192,7 @@ impl Overlay<'_> {
         })?;
         let commits_inside = || inside.iter().map(|node| local[*node].ledger.commits()).sum::<usize>();
         let before = commits_inside();
+        wait_for_snapshots(outside.iter().filter_map(|node| auditors.get(*node)))?;
         loop {
             wait_for_progress(outside.iter().map(|node| &local[*node]))?;
             if began.elapsed() >= self.plan.cut_time_min {
@@ -224,7 +235,15 @@ impl Overlay<'_> {
 
     /// A client that knows only this node.
     fn writer_at(&self, node: usize) -> Res<Writer> {
-        Ok(Writer::start(&format!("at-{}", address(node)), self.client([node], IMPATIENT)?, &self.runtime))
+        let (kv, forms) =
+            (self.client([node], IMPATIENT)?, &[TransferForm::OneCall, TransferForm::ReadThenCommit]);
+        Ok(Writer::start(&format!("at-{}", address(node)), kv, forms, &self.runtime))
+    }
+
+    /// A client that knows only this node, and checks the receipts of the next node's writer.
+    fn auditor_at(&self, node: usize, local: &[Writer]) -> Res<Auditor> {
+        let ledger = local[(node + 1) % local.len()].ledger.clone();
+        Ok(Auditor::start(self.client([node], PATIENT)?, ledger, &self.runtime))
     }
 
     /// Waits until the nodes are ready, and each reports that the ring can lose a host.

@@ -1,9 +1,10 @@
-//! Clients that run transactions over gRPC. Each transaction writes a receipt and increments its client's counter.
+//! Clients that run transactions over gRPC. Each transaction transfers between two accounts, writes a receipt and increments its client's counter.
 //!
 //! Invariants:
 //! 1. An acknowledged transaction has its receipt, and one that was reported as not applied has none.
 //! 2. A counter equals the number of its client's receipts, so each transaction took effect once and as a whole, or not at all.
 
+use super::accounts;
 use crate::deployment::SETTLES_WITHIN;
 use client::{Client, Condition, Error, Operation, Outcome, Value};
 use harness::Res;
@@ -18,10 +19,19 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// This many more commits prove that a client is served.
 const PROGRESS: usize = 3;
 
+/// How a client sends a transfer.
+#[derive(Clone, Copy)]
+pub(super) enum TransferForm {
+    /// It reads the balances, and then commits new ones.
+    ReadThenCommit,
+    /// It commits additions in one call. If that request is lost, its outcome stays unknown.
+    OneCall,
+}
+
 /// The result of each transaction of one client, in order.
 #[derive(Clone)]
 pub(super) struct Ledger {
-    name: String,
+    pub(super) name: String,
     results: Arc<Mutex<Vec<Result<(), Error>>>>,
 }
 
@@ -42,8 +52,8 @@ impl Ledger {
         self.results().iter().rev().find_map(|result| result.clone().err())
     }
 
-    /// Checks the invariants, once the client has stopped.
-    pub(super) async fn verify(&self, kv: &Client) -> Res<()> {
+    /// Checks the invariants, once the client has stopped. Returns its receipts.
+    pub(super) async fn verify(&self, kv: &Client) -> Res<Vec<String>> {
         let (results, mut reads) = (self.results().clone(), JoinSet::new());
         for (number, result) in results.into_iter().enumerate() {
             let (kv, key) = (kv.clone(), self.receipt(number));
@@ -54,15 +64,17 @@ impl Ledger {
                     Err(e) if exists && e.outcome() == Outcome::NotDone => {
                         Err(format!("{key} exists after: {e}"))
                     }
-                    Ok(()) | Err(_) => Ok(i64::from(exists)),
+                    Ok(()) | Err(_) => Ok(exists.then_some(key)),
                 }
             });
         }
-        let receipts = reads.join_all().await.into_iter().sum::<Res<i64>>()?;
-        let counter = kv.get(&self.name).await.map_err(|e| e.to_string())?.map(|entry| entry.value);
-        ensure(counter == Some(Value::int(receipts)), || {
-            format!("{} has {receipts} receipts, and its counter is {counter:?}", self.name)
-        })
+        let found = reads.join_all().await.into_iter().filter_map(Result::transpose);
+        let receipts = found.collect::<Res<Vec<_>>>()?;
+        let counter = accounts::number(&kv.get(&self.name).await.map_err(|e| e.to_string())?);
+        ensure(usize::try_from(counter) == Ok(receipts.len()), || {
+            format!("{} has {} receipts, and its counter is {counter}", self.name, receipts.len())
+        })?;
+        Ok(receipts)
     }
 }
 
@@ -74,10 +86,11 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn start(name: &str, kv: Client, runtime: &Runtime) -> Writer {
+    /// The client takes the next of its forms after each commit, so its progress shows that all of them work.
+    pub(super) fn start(name: &str, kv: Client, forms: &'static [TransferForm], runtime: &Runtime) -> Writer {
         let (ledger, stop) =
             (Ledger { name: name.to_owned(), results: Arc::default() }, CancellationToken::new());
-        Writer { task: runtime.spawn(write(kv, ledger.clone(), stop.clone())), ledger, stop }
+        Writer { task: runtime.spawn(write(kv, forms, ledger.clone(), stop.clone())), ledger, stop }
     }
 
     /// Lets its transaction end.
@@ -97,19 +110,35 @@ pub(super) fn wait_for_progress<'a>(writers: impl IntoIterator<Item = &'a Writer
     })
 }
 
-async fn write(kv: Client, ledger: Ledger, stop: CancellationToken) {
+async fn write(kv: Client, forms: &[TransferForm], ledger: Ledger, stop: CancellationToken) {
     for number in (0..).take_while(|_| !stop.is_cancelled()) {
-        let one = Value::int(1);
-        let operations = &[
-            Operation::put(&ledger.receipt(number), &one, Condition::Always),
-            Operation::add_on_number(&ledger.name, &one),
-        ];
-        let result = kv
-            .transaction(
-                |tx| async move { tx.run(operations).await?.into_iter().try_for_each(|a| a.map(drop)) },
-            )
-            .await;
+        let form = forms[ledger.commits() % forms.len()];
+        let result = transfer(&kv, form, &ledger.receipt(number), &ledger.name).await;
         ledger.results().push(result);
         tokio::time::sleep(PAUSE).await;
+    }
+}
+
+async fn transfer(kv: &Client, form: TransferForm, receipt: &str, counter: &str) -> Result<(), Error> {
+    let (one, postings) = (Value::int(1), &accounts::postings(receipt));
+    let records =
+        &[Operation::put(receipt, &one, Condition::Always), Operation::add_on_number(counter, &one)];
+    match form {
+        TransferForm::OneCall => {
+            let additions =
+                postings.each_ref().map(|(key, amount)| Operation::add_on_number(key, &Value::int(*amount)));
+            kv.commit(&[additions, records.clone()].concat()).await.map(drop)
+        }
+        TransferForm::ReadThenCommit => {
+            kv.transaction(|tx| async move {
+                tx.run(records).await?.into_iter().try_for_each(|answer| answer.map(drop))?;
+                let balances = tx.get_many([&postings[0].0, &postings[1].0]).await?;
+                for ((key, amount), balance) in postings.iter().zip(&balances) {
+                    tx.put(key, &Value::int(accounts::number(balance) + amount)).await?;
+                }
+                Ok(())
+            })
+            .await
+        }
     }
 }
