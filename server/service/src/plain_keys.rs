@@ -13,7 +13,6 @@
 use crate::Api;
 use crate::collections::Stale;
 use crate::error::{closed, explain, failure, unexpected};
-use crate::snapshots;
 use auth::{Caller, Permission};
 use core::time::Duration;
 use errors::Diagnostic;
@@ -134,6 +133,26 @@ pub(crate) fn listing_failure(f: &Failure, prefix: &str) -> ApiError {
     Diagnostic::new(code, message, cause, fix).into()
 }
 
+/// The error for a read of a snapshot that has ended.
+fn snapshot_lost() -> ApiError {
+    let cause = "it has expired or was released, or it was lost because a node stopped, a replica moved or writes needed its memory";
+    let fix = "start again with a new snapshot, and discard what was read from this one";
+    Diagnostic::new(errors::SNAPSHOT_LOST, "the snapshot has ended", cause, fix).into()
+}
+
+/// The error for a read of a snapshot whose pins are at a node that does not respond.
+fn snapshot_unanswered(waited: Duration) -> ApiError {
+    let cause =
+        format!("a node that holds a part of it did not respond within {}", errors::duration_text(waited));
+    Diagnostic::new(
+        errors::NO_QUORUM,
+        "the snapshot cannot be read at the moment",
+        cause,
+        errors::UNAVAILABLE_FIX,
+    )
+    .into()
+}
+
 impl Api {
     /// Reads a plain key with its remaining TTL. Without `staleness` the read is linearizable, and its age is zero.
     pub async fn read_key(
@@ -226,9 +245,9 @@ impl Api {
         if let Reply::Swept(swept) = reply {
             Ok(*swept)
         } else if let Reply::Snapshot(SnapshotReply::Lost) = reply {
-            Err(snapshots::lost())
+            Err(snapshot_lost())
         } else if let (Reply::Failed(Failure::Unavailable { waited }), true) = (&reply, is_of_snapshot) {
-            Err(snapshots::unanswered(*waited))
+            Err(snapshot_unanswered(*waited))
         } else if let Reply::Failed(f) = reply {
             Err(listing_failure(&f, prefix))
         } else {

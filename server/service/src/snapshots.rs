@@ -17,13 +17,6 @@ use ring::to_u64;
 use store::Key;
 use store::collection::PageBudget;
 
-/// The error for a read of a snapshot that has ended.
-pub(crate) fn lost() -> ApiError {
-    let cause = "it has expired or was released, or it was lost because a node stopped, a replica moved or writes needed its memory";
-    let fix = "start again with a new snapshot, and discard what was read from this one";
-    Diagnostic::new(errors::SNAPSHOT_LOST, "the snapshot has ended", cause, fix).into()
-}
-
 fn successor(key: &[u8]) -> Key {
     Key::new(&[key, b"\0"].concat())
 }
@@ -156,17 +149,4 @@ impl Api {
         let budget = PageBudget { keys_max: to_u64(SWEEP_KEYS_MAX), bytes_max: to_u64(PAGE_BYTES_MAX) };
         Ok(self.sweep(SweepQuery { snapshot: Some(id), target, budget }, "").await?.page)
     }
-}
-
-/// The error for a read of a snapshot whose pins are at a node that does not respond.
-pub(crate) fn unanswered(waited: Duration) -> ApiError {
-    let cause =
-        format!("a node that holds a part of it did not respond within {}", errors::duration_text(waited));
-    Diagnostic::new(
-        errors::NO_QUORUM,
-        "the snapshot cannot be read at the moment",
-        cause,
-        errors::UNAVAILABLE_FIX,
-    )
-    .into()
 }
