@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::common::launch;
-use client::{Client, Condition, Operation, Ttl, Value};
+use client::{Client, Condition, Find, Operation, Ttl, Value};
 use harness::process::Node;
 use ring::{Partitions, Space};
 use std::time::Duration;
@@ -70,5 +70,27 @@ async fn every_node_reports_the_time_that_a_key_has_left() {
         assert_eq!(node.describe("sessio").await.unwrap(), None);
         let stale = node.describe_stale("session", Some(Duration::ZERO)).await.unwrap();
         assert!(matches!(stale.value.unwrap().ttl, Ttl::Remaining(_)) && stale.age == Some(Duration::ZERO));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_transactions_write_with_a_ttl_is_never_reported_without_one() {
+    let ring = launch::ring::<3>();
+    let kv = Client::connect(ring.iter().map(Node::endpoint)).await.unwrap();
+    let put = |key| Operation::put_for(key, &Value::int(1), Condition::Always, Duration::from_secs(3600));
+    let puts = ["a", "b", "c", "d"].map(put);
+    kv.commit(&puts).await.unwrap();
+    let write = async { while kv.commit(&puts).await.is_ok() {} };
+    let read = async {
+        for _ in 0..30 {
+            let mut ttls = vec![kv.describe("b").await.unwrap().unwrap().ttl];
+            ttls.extend(kv.list_keys("", None, 0).await.unwrap().keys.iter().map(|key| key.ttl));
+            ttls.extend(kv.find(&Find::prefix("")).await.unwrap().documents.iter().map(|found| found.ttl));
+            assert!(ttls.len() == 9 && ttls.iter().all(|ttl| matches!(ttl, Ttl::Remaining(_))), "{ttls:?}");
+        }
+    };
+    tokio::select! {
+        () = write => panic!("a transaction has failed"),
+        () = read => {}
     }
 }

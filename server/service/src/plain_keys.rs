@@ -56,7 +56,11 @@ pub enum Ttl {
 impl Ttl {
     /// The remaining time, if the key is known to expire.
     pub fn remaining_ms(self) -> Option<u64> {
-        if let Ttl::Remaining(ttl) = self { Some(milliseconds(ttl)) } else { None }
+        self.remaining().map(milliseconds)
+    }
+
+    pub(crate) fn remaining(self) -> Option<Duration> {
+        if let Ttl::Remaining(ttl) = self { Some(ttl) } else { None }
     }
 }
 
@@ -74,6 +78,16 @@ pub struct PlainEntry {
     pub version: u64,
     /// The TTL of that version.
     pub ttl: Ttl,
+}
+
+impl PlainEntry {
+    fn of(info: KeyInfo) -> Option<PlainEntry> {
+        Some(PlainEntry {
+            value: info.value?,
+            version: info.version,
+            ttl: info.ttl.map_or(Ttl::Never, Ttl::Remaining),
+        })
+    }
 }
 
 /// A plain key without its value.
@@ -168,10 +182,7 @@ impl Api {
         };
         let value = match page.keys.pop() {
             Some(info) if info.is_locked && staleness.is_none() => self.read_locked(key, &info).await?,
-            Some(KeyInfo { value: Some(value), version, ttl, .. }) => {
-                Some(PlainEntry { value, version, ttl: ttl.map_or(Ttl::Never, Ttl::Remaining) })
-            }
-            Some(_) | None => None,
+            info => info.and_then(PlainEntry::of),
         };
         Ok(Stale { value, age })
     }
@@ -343,19 +354,31 @@ impl Api {
                 key,
                 version: entry.version,
                 value_bytes: ring::to_u64(entry.value.as_bytes().len()),
-                ttl: info.ttl.filter(|_| entry.ttl != Ttl::Never),
+                ttl: entry.ttl.remaining(),
             }))
         };
         let keys: Vec<_> = stream::iter(keys).map(resolve).buffered(LOCKED_READS_MAX).try_collect().await?;
         Ok(keys.into_iter().flatten().collect())
     }
 
-    /// Reads a key whose transaction may have committed. What a transaction writes has no TTL.
+    /// Reads a key whose transaction may have committed. A replica reports the TTL of that write only after the lock is released,
+    /// which the read brings about.
     async fn read_locked(&self, key: &str, locked: &KeyInfo) -> Result<Option<PlainEntry>, ApiError> {
-        Ok(self.read_value(key, None).await?.value.map(|entry| {
-            let ttl = locked.ttl.filter(|_| entry.version == locked.version);
-            PlainEntry { ttl: ttl.map_or(Ttl::Never, Ttl::Remaining), ..entry }
-        }))
+        let (began, deadline) = (Instant::now(), self.info().settings.core.operation_deadline);
+        while began.elapsed() < deadline {
+            let Some(entry) = self.read_value(key, None).await?.value else { return Ok(None) };
+            if entry.version == locked.version {
+                return Ok(Some(PlainEntry { ttl: locked.ttl.map_or(Ttl::Never, Ttl::Remaining), ..entry }));
+            }
+            let again = self.query_keys(KeyQuery::One(locked.key.clone()), None).await?;
+            let info = again.map_err(|f| failure(&f, key))?.value.keys.pop();
+            // A later version was current at some time since that read, even if it is locked in turn.
+            if info.as_ref().is_none_or(|info| !info.is_locked || info.version >= entry.version) {
+                return Ok(info.and_then(PlainEntry::of));
+            }
+            tokio::time::sleep(began.elapsed() / 4).await;
+        }
+        Err(failure(&Failure::Unavailable { waited: began.elapsed() }, key))
     }
 
     /// Reads a key in the way that every release understands, which does not give its TTL.

@@ -209,14 +209,15 @@ impl Api {
         if !found.is_unresolved {
             return Ok(Some(found));
         }
-        let key = found.item.key;
+        let (key, mut ttl) = (found.item.key, found.ttl);
         let item = if let Some(name) = &find.collection {
             let range = RangeQuery { revision, ..RangeQuery::of(KeyRange::one(key)) };
             self.collections().page(name, &range).await.map_err(|e| collection_error(name, e))?.items.pop()
         } else if let Some(snapshot) = find.snapshot {
             self.snapshot_get(snapshot, vec![key]).await?.found.pop().map(|found| found.item)
         } else {
-            let entry = self.read_value(&String::from_utf8_lossy(key.as_bytes()), None).await?.value;
+            let entry = self.read_key(&String::from_utf8_lossy(key.as_bytes()), None).await?.value;
+            ttl = entry.as_ref().and_then(|entry| entry.ttl.remaining());
             entry.map(|entry| Found::plain_item(key, entry.version, Some(entry.value)))
         };
         let Some((value, mut item)) = item.and_then(|mut item| Some((item.value.take()?, item))) else {
@@ -227,11 +228,7 @@ impl Api {
         {
             return Ok(None);
         }
-        // What a transaction writes has no TTL.
-        let (value_bytes, ttl) = (
-            to_u64(value.as_bytes().len()),
-            found.ttl.filter(|_| item.mod_revision == found.item.mod_revision),
-        );
+        let value_bytes = to_u64(value.as_bytes().len());
         item.value = find.include_values.then_some(value);
         Ok(Some(Found { item, value_bytes, ttl, is_unresolved: false }))
     }
