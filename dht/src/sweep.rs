@@ -98,6 +98,9 @@ struct PendingSweep {
 
 impl PendingSweep {
     fn ask(&mut self, ctx: &mut Context, node: NodeRef, part: u32, partitions: PartitionSet) {
+        if !ctx.peer_has(node.id, Capability::Sweeps) {
+            return;
+        }
         let mut query = self.query.clone();
         if let SweepTarget::Keys(keys) = &mut query.target {
             let whole = keys.len();
