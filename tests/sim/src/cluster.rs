@@ -68,6 +68,9 @@ pub enum SimTimer {
 /// Input queue limit of a slow process. Further messages are dropped, as on a connection that is not read.
 const WAITING_MAX: usize = 2000;
 
+/// A node's locks count towards the coverage once per this many inputs.
+const LOCKS_SAMPLE_INTERVAL: u64 = 64;
+
 const LEAVE_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
@@ -343,7 +346,10 @@ impl<M: Machine> Cluster<M> {
     }
 
     /// Submits a request to a process, with no network delay.
-    pub fn request(&mut self, node: NodeId, request: Request) -> Result<RequestId, Violation> {
+    pub fn request(&mut self, node: NodeId, mut request: Request) -> Result<RequestId, Violation> {
+        if let Request::Transact(call) = &mut request {
+            self.adapt_log(node, &mut call.log);
+        }
         self.request_next += 1;
         let id = RequestId(self.request_next);
         self.requests.insert(id, (node, self.now));
@@ -547,6 +553,9 @@ impl<M: Machine> Cluster<M> {
             p.machine.partitions().try_for_each(|p| self.sync_rules.check_decided(node, p))?;
         }
         p.handled += u64::from(ring.is_some() || !node.is_durable());
+        if self.settings.scenario.uses_transactions() && p.handled.is_multiple_of(LOCKS_SAMPLE_INTERVAL) {
+            p.machine.partitions().for_each(|p| self.coverage.locks(&p.records));
+        }
         // The first check of a restarted node sees the state that it has restored.
         let is_restored = p.handled == 1 && node.is_durable();
         if (is_restored || p.handled.is_multiple_of(self.settings.records_check_interval))
@@ -644,7 +653,15 @@ impl<M: Machine> Cluster<M> {
     }
 
     /// Records a reply. Returns the exit that follows it, if any.
-    fn reply(&mut self, node: NodeId, id: RequestId, reply: Reply) -> Result<Option<Reaction>, Violation> {
+    fn reply(
+        &mut self,
+        node: NodeId,
+        id: RequestId,
+        mut reply: Reply,
+    ) -> Result<Option<Reaction>, Violation> {
+        if let Reply::Transacted(response) = &mut reply {
+            self.adapt_log(node, &mut response.log);
+        }
         if self.requests.remove(&id).is_none_or(|r| r.0 != node) {
             return violated(
                 "replies",

@@ -8,8 +8,9 @@
 use crate::names::{self, MESSAGES};
 use core::fmt::{self, Debug, Write};
 use messages::Event;
-use messages::message::{AttemptResult, Message};
+use messages::message::{AttemptResult, Message, PartitionOp};
 use std::collections::BTreeMap;
+use store::{Action, Records};
 
 /// The coverage points that a thorough campaign must reach.
 pub const EXPECTED: &[&str] = &[
@@ -71,6 +72,35 @@ pub const EXPECTED_DURABLE: &[&str] = &[
     "segment deleted",
     "stored replica removed",
     "write to a full disk",
+];
+
+/// The further points that a campaign of the scenario `commits` must reach.
+pub const EXPECTED_COMMITS: &[&str] = &[
+    "abort requested",
+    "calm period",
+    "commit of a patch",
+    "commit of a TTL",
+    "failed condition in one call",
+    "first attempt after its denial",
+    "forced recovery",
+    "lock with several holders",
+    "locks with and without an age",
+    "log at a coordinator of an earlier release",
+    "repetition in one call: committed earlier",
+    "repetition in one call: forgotten",
+    "repetition of a creation: forgotten",
+    "repetition with omitted values: committed earlier",
+    "repetition with omitted values: forgotten",
+    "repetition with read points: applied",
+    "repetition with read points: committed earlier",
+    "repetition with read points: forgotten",
+    "repetition with read points: not applied",
+    "repetition without read points: committed earlier",
+    "repetition without read points: forgotten",
+    "repetition without read points: not applied",
+    "restore into a new ring",
+    "restore into the same ring",
+    "snapshot read",
 ];
 
 /// How often each point was reached.
@@ -137,6 +167,9 @@ impl Coverage {
                 }
             }
             Message::Attempt { attempt, .. } if *attempt > 1 => self.count("retried attempt"),
+            Message::Attempt { op: PartitionOp::Execute(_, Action::Abort { .. }), .. } => {
+                self.count("abort requested")
+            }
             Message::AttemptReply { result: AttemptResult::Rejected(d), .. } => {
                 self.count(&format!("rejected {}", variant(d)));
             }
@@ -152,6 +185,21 @@ impl Coverage {
                 self.count("snapshot in several chunks")
             }
             _ => {}
+        }
+    }
+
+    /// Counts the ways in which transactions meet in a partition.
+    pub fn locks(&mut self, records: &Records) {
+        if records.has_no_locks() {
+            return;
+        }
+        if records.shared_locks().zip(records.shared_locks().skip(1)).any(|(a, b)| a.0 == b.0) {
+            self.count("lock with several holders");
+        }
+        if records.locks().any(|(_, lock)| records.started_us(&lock.tx).is_none())
+            && records.lock_holders().iter().any(|tx| records.started_us(tx).is_some())
+        {
+            self.count("locks with and without an age");
         }
     }
 
@@ -184,7 +232,14 @@ impl Coverage {
     pub fn never_reached(&self) -> Vec<&'static str> {
         let reached = self.reached();
         let durable = if reached.contains_key("checkpoint") { EXPECTED_DURABLE } else { &[] };
-        EXPECTED.iter().chain(durable).filter(|e| !reached.contains_key(**e)).copied().collect()
+        let commits = if reached.contains_key("calm period") { EXPECTED_COMMITS } else { &[] };
+        EXPECTED
+            .iter()
+            .chain(durable)
+            .chain(commits)
+            .filter(|e| !reached.contains_key(**e))
+            .copied()
+            .collect()
     }
 }
 

@@ -170,6 +170,12 @@ fn state_hash(p: &Partition) -> u64 {
         add(key.as_bytes());
         add(&lock.version.to_be_bytes());
     }
+    for (key, tx) in p.records.shared_locks() {
+        add(key.as_bytes());
+        add(&tx.seq.to_be_bytes());
+        add(&p.records.started_us(&tx).unwrap_or(0).to_be_bytes());
+    }
+    add(&p.records.clock_us().to_be_bytes());
     for (index, session) in p.records.sessions().iter() {
         add(&index.to_be_bytes());
         add(&session.acked_up_to.to_be_bytes());

@@ -23,8 +23,8 @@ const USAGE: &str = "kvnode-sim: deterministic cluster simulation with fault inj
   --profile NAME     steady, messages, churn, crash, swarm or all (all)
   --nodes N          initial nodes, 1 to 20 (5; grow-shrink grows to 9; random in a swarm or with disks)
   --ops N            client operations per run (400)
-  --scenario NAME    load, hot, grow-shrink, transactions, collections, consul-locks, key-spaces or salvage (load)
-  --storage NAME     memory, durable or upgrade (memory); not with grow-shrink and salvage
+  --scenario NAME    load, hot, grow-shrink, transactions, commits, collections, consul-locks, key-spaces or salvage (load)
+  --storage NAME     memory, durable or upgrade (memory; random with commits); not with grow-shrink and salvage
   --liveness         after the safety phase, hold lasting faults beside a healthy core that must keep serving
   --rounds N         rounds of lasting faults; implies --liveness (4)
   --resources        model frames, memory and CPU time, and overload the ring with large and expensive requests
@@ -44,7 +44,7 @@ struct Options {
     nodes: Option<u8>,
     ops: usize,
     scenario: Scenario,
-    storage: Storage,
+    storage: Option<Storage>,
     is_harsh: bool,
     liveness_rounds: u32,
     has_resources: bool,
@@ -65,7 +65,7 @@ fn parse(args: impl Iterator<Item = String>) -> Result<Options, String> {
         nodes: None,
         ops: 400,
         scenario: Scenario::Load,
-        storage: Storage::Memory,
+        storage: None,
         is_harsh: false,
         liveness_rounds: 0,
         has_resources: false,
@@ -116,7 +116,7 @@ fn parse(args: impl Iterator<Item = String>) -> Result<Options, String> {
             }
             "--storage" => {
                 let s = Storage::NAMES.iter().find(|n| n.0 == value);
-                o.storage = s.ok_or("--storage: memory, durable or upgrade")?.1;
+                o.storage = Some(s.ok_or("--storage: memory, durable or upgrade")?.1);
             }
             "--scenario" => {
                 o.scenario = match value.as_str() {
@@ -125,6 +125,7 @@ fn parse(args: impl Iterator<Item = String>) -> Result<Options, String> {
                     "grow-shrink" => Scenario::GrowShrink,
                     "salvage" => Scenario::Salvage,
                     "transactions" => Scenario::Transactions,
+                    "commits" => Scenario::Commits,
                     "collections" => Scenario::Collections,
                     "consul-locks" => Scenario::ConsulLocks,
                     "key-spaces" => Scenario::KeySpaces,
@@ -165,12 +166,15 @@ fn complete(mut o: Options) -> Result<Options, String> {
         if o.scenario == Scenario::Load {
             o.scenario = rule.scenario;
         }
-        if o.storage == Storage::Memory {
-            o.storage = rule.storage;
-        }
+        o.storage = o.storage.or(Some(rule.storage));
     }
-    if o.storage != Storage::Memory && matches!(o.scenario, Scenario::GrowShrink | Scenario::Salvage) {
+    if o.storage.is_some_and(|s| s != Storage::Memory)
+        && matches!(o.scenario, Scenario::GrowShrink | Scenario::Salvage)
+    {
         return Err("the scenarios grow-shrink and salvage need --storage memory".to_owned());
+    }
+    if o.scenario == Scenario::Commits && (o.has_watchers || o.has_resources || o.is_harsh) {
+        return Err("the scenario commits excludes --watchers, --resources and --harsh".to_owned());
     }
     if o.is_harsh && (o.liveness_rounds > 0 || o.has_resources) {
         return Err(
@@ -240,17 +244,22 @@ fn main() -> ExitCode {
     let is_growing = options.scenario == Scenario::GrowShrink;
     let is_steady = is_growing || options.scenario == Scenario::Salvage;
     let profile = options.profile.unwrap_or(if is_steady { Profile::Steady } else { Profile::All });
+    let storage = |seed| {
+        let drawn = (options.scenario == Scenario::Commits).then(|| sim::settings::commits::storage(seed));
+        options.storage.or(drawn).unwrap_or(Storage::Memory)
+    };
     let nodes = |seed| match profile {
         _ if is_growing => 9,
+        _ if options.scenario == Scenario::Commits => sim::settings::commits::nodes(seed),
         Profile::Swarm => swarm::nodes(seed),
-        _ if options.storage != Storage::Memory => sim::settings::plan::nodes(seed),
+        _ if storage(seed) != Storage::Memory => sim::settings::plan::nodes(seed),
         Profile::Steady | Profile::Messages | Profile::Churn | Profile::Crash | Profile::All => 5,
     };
     let settings = |seed| {
         let nodes = options.nodes.unwrap_or_else(|| nodes(seed));
         let s = Settings::draw(seed, profile, options.scenario, nodes, options.ops);
         let s =
-            s.with_replicas(options.replicas).with_harshness(options.is_harsh).with_storage(options.storage);
+            s.with_replicas(options.replicas).with_harshness(options.is_harsh).with_storage(storage(seed));
         let s = s.with_resources(options.has_resources).with_liveness(options.liveness_rounds);
         Settings { mutation: options.broken, has_watchers: options.has_watchers, ..s }
     };

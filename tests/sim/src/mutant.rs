@@ -12,6 +12,7 @@ mod announcements;
 mod availability;
 mod collections;
 mod durable;
+mod transactions;
 
 pub(crate) use durable::{delete_segments_early, stored_batch};
 
@@ -35,7 +36,7 @@ use paxos::{Ballot, EntryPayload, Index, Membership, PaxosBody};
 use ring::{NodeId, NodeRef, PartitionId, RingId, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use store::{Action, Change, CommandResult, Condition, Intent, Key, ObservedState, TxnStatus};
+use store::{Action, Change, CommandResult, Condition, Key};
 
 /// Delay before an attempt is delivered a second time.
 const REPLAY_DELAY: core::time::Duration = core::time::Duration::from_secs(3);
@@ -67,6 +68,8 @@ pub struct MutantNode {
     early_sync: EarlySync,
     early_reads: EarlyReads,
     hearing: Hearing,
+    /// The repeated commits to deny if their outcome is unknown.
+    to_deny: BTreeSet<RequestId>,
 }
 
 impl MutantNode {
@@ -86,6 +89,7 @@ impl MutantNode {
             early_sync: EarlySync::default(),
             early_reads: EarlyReads::default(),
             hearing: Hearing::new(settings, now),
+            to_deny: BTreeSet::new(),
         }
     }
 
@@ -275,6 +279,9 @@ impl MutantNode {
     /// Returns the message to send in place of `message`, or `None` to drop it.
     fn mutate_outbound(&mut self, to: NodeRef, mut message: Message) -> Option<Message> {
         self.collections.mutate_outbound(self.rule, to, &mut message);
+        if !self.mutate_for_transactions(to, &mut message) {
+            return None;
+        }
         self.early_reads.replace_result(to, &mut message);
         self.announce_before_sync(to, &message);
         match &mut message {
@@ -309,16 +316,16 @@ impl MutantNode {
                 self.injected_inbound.push_back((impostor, Message::IdentityReply { nonce: *nonce }));
                 return None;
             }
-            Message::AttemptReply { result, .. } => match (self.rule, &result) {
-                (Rule::UnknownOutcomeKept, AttemptResult::LeadershipLost) => {
-                    *result = AttemptResult::Rejected(Rejection::NotLeader(None));
-                }
-                (Rule::AbortWritten, AttemptResult::TxnStatus(TxnStatus::Pending)) => {
-                    *result = AttemptResult::TxnStatus(TxnStatus::Aborted);
-                }
-                _ => {}
-            },
-            Message::Attempt { partition, attempt, op, .. } => self.mutate_op(*partition, *attempt, op),
+            Message::AttemptReply { result: result @ AttemptResult::LeadershipLost, .. }
+                if self.rule == Rule::UnknownOutcomeKept =>
+            {
+                *result = AttemptResult::Rejected(Rejection::NotLeader(None))
+            }
+            Message::Attempt { attempt, op: PartitionOp::Execute(seq, _), .. }
+                if self.rule == Rule::SequenceNumberKept =>
+            {
+                seq.seq += u64::from(*attempt - 1) << 32
+            }
             Message::ForceRecovery { lost_membership, start_index, .. }
                 if self.rule == Rule::RecoveryEpochGrows =>
             {
@@ -355,26 +362,6 @@ impl MutantNode {
                 (Rule::PromiseCountsGrow, _) => *promise_count = 0,
                 _ => {}
             },
-            _ => {}
-        }
-    }
-
-    /// Mutates an operation that the gateway sends to a partition.
-    fn mutate_op(&self, partition: PartitionId, attempt: u32, op: &mut PartitionOp) {
-        match op {
-            PartitionOp::Execute(seq, action) => match (self.rule, action) {
-                (Rule::SequenceNumberKept, _) => seq.seq += u64::from(attempt - 1) << 32,
-                (Rule::VersionsCompared, Action::Lock { keys, .. } | Action::Commit { keys, .. }) => {
-                    keys.iter_mut().for_each(|k| k.1 = ObservedState::Any);
-                }
-                (Rule::ReadsLocked, Action::Lock { keys, .. } | Action::Commit { keys, .. }) => {
-                    keys.retain(|k| k.2 != Intent::Keep);
-                }
-                _ => {}
-            },
-            PartitionOp::FinishTxn(tx, commits) if self.rule == Rule::CommitApplied => {
-                *commits &= tx.partition == partition
-            }
             _ => {}
         }
     }
@@ -419,8 +406,11 @@ impl Core for MutantNode {
         let message = self.receive(from, message);
         self.node.handle_message(now, from, message);
     }
-    fn handle_request(&mut self, now: Time, id: RequestId, request: Request) {
+    fn handle_request(&mut self, now: Time, id: RequestId, mut request: Request) {
         self.now = now;
+        if let Request::Transact(call) = &mut request {
+            self.mutate_call(id, call);
+        }
         self.read_early_for_client(id, &request);
         self.node.handle_request(now, id, request);
     }
@@ -452,6 +442,7 @@ impl Core for MutantNode {
                     }
                 }
                 Some(Effect::Reply { id, reply }) => {
+                    let reply = self.deny_without_proof(id, reply);
                     return Some(Effect::Reply { id, reply: self.early_reads.replace_reply(id, reply) });
                 }
                 None if self.deliver_injected() => {}

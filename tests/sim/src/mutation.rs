@@ -29,6 +29,25 @@ pub enum Rule {
     ReadsLocked,
     AbortWritten,
     CommitApplied,
+    IdsRecorded,
+    ForgottenUnknown,
+    HorizonChecked,
+    FencesOutlast,
+    RingChecked,
+    LineageChecked,
+    OneCallResolved,
+    OldLogsResolved,
+    DenialProved,
+    LocksConfirmed,
+    WoundRecorded,
+    RefusalHeeded,
+    TtlInstalled,
+    TtlRestarted,
+    ReadsShared,
+    AgesAgreed,
+    DecisionsAcked,
+    RepetitionMarked,
+    CutsResolved,
     RecoveryEpochGrows,
     EventsComplete,
     EventsOnce,
@@ -135,6 +154,10 @@ const fn collection_mutation(rule: Rule, name: &'static str, how: &'static str) 
     in_scenario(Scenario::Collections, mutation(rule, name, how, Profile::Steady))
 }
 
+const fn commit_mutation(rule: Rule, name: &'static str, how: &'static str) -> Mutation {
+    in_scenario(Scenario::Commits, mutation(rule, name, how, Profile::Steady))
+}
+
 const fn lock_mutation(rule: Rule, name: &'static str, how: &'static str) -> Mutation {
     in_scenario(Scenario::ConsulLocks, mutation(rule, name, how, Profile::Steady))
 }
@@ -157,7 +180,7 @@ const fn resource_mutation(rule: Rule, name: &'static str, how: &'static str) ->
 }
 
 /// All mutations.
-pub const RULES: [Mutation; 66] = [
+pub const RULES: [Mutation; 85] = [
     under_harsh_faults(
         3,
         mutation(Rule::PromiseKept, "promise-kept", "a nacked proposal gets a vote", Profile::Crash),
@@ -296,7 +319,7 @@ pub const RULES: [Mutation; 66] = [
         mutation(Rule::AbortWritten, "abort-written", "pending is reported as aborted", Profile::Messages),
     ),
     in_scenario(
-        Scenario::Transactions,
+        Scenario::Commits,
         mutation(
             Rule::CommitApplied,
             "commit-applied",
@@ -312,6 +335,80 @@ pub const RULES: [Mutation; 66] = [
             "forced recovery reuses log indexes",
             Profile::Steady,
         ),
+    ),
+    commit_mutation(Rule::IdsRecorded, "ids-recorded", "a conclusion does not record its commit id"),
+    commit_mutation(
+        Rule::ForgottenUnknown,
+        "forgotten-unknown",
+        "a forgotten commit id counts as never committed",
+    ),
+    commit_mutation(
+        Rule::HorizonChecked,
+        "horizon-checked",
+        "a repetition commits although its id may be forgotten",
+    ),
+    commit_mutation(
+        Rule::FencesOutlast,
+        "fences-outlast",
+        "a late first attempt commits after its fence is forgotten",
+    ),
+    commit_mutation(Rule::RingChecked, "ring-checked", "the log of another ring is accepted"),
+    commit_mutation(
+        Rule::LineageChecked,
+        "lineage-checked",
+        "a read point stays valid after a forced recovery",
+    ),
+    commit_mutation(
+        Rule::OneCallResolved,
+        "one-call-resolved",
+        "the repetition of a commit in one call runs again",
+    ),
+    commit_mutation(
+        Rule::OldLogsResolved,
+        "old-logs-resolved",
+        "a repetition without read points runs like a first attempt",
+    ),
+    commit_mutation(
+        Rule::DenialProved,
+        "denial-proved",
+        "a repetition without read points is denied without proof",
+    ),
+    Mutation {
+        profile: Profile::Messages,
+        ..commit_mutation(
+            Rule::LocksConfirmed,
+            "locks-confirmed",
+            "reads under locks are reported after an abort",
+        )
+    },
+    commit_mutation(
+        Rule::WoundRecorded,
+        "wound-recorded",
+        "a holder loses its locks without a recorded abort",
+    ),
+    commit_mutation(
+        Rule::RefusalHeeded,
+        "refusal-heeded",
+        "a participant's failed condition does not prevent the commit",
+    ),
+    commit_mutation(Rule::TtlInstalled, "ttl-installed", "a write intent loses its TTL"),
+    commit_mutation(Rule::TtlRestarted, "ttl-restarted", "a patch in a transaction clears the TTL"),
+    commit_mutation(Rule::ReadsShared, "reads-shared", "keys that are only read are locked exclusively"),
+    commit_mutation(Rule::AgesAgreed, "ages-agreed", "partitions disagree on which transaction is older"),
+    commit_mutation(
+        Rule::DecisionsAcked,
+        "decisions-acked",
+        "an idle session does not acknowledge its decisions",
+    ),
+    commit_mutation(
+        Rule::RepetitionMarked,
+        "repetition-marked",
+        "a partition takes a repetition for a first attempt",
+    ),
+    commit_mutation(
+        Rule::CutsResolved,
+        "cuts-resolved",
+        "a client's snapshot ignores committed write intents",
     ),
     collection_mutation(Rule::EventsComplete, "events-complete", "a watch batch omits its first revision"),
     collection_mutation(Rule::EventsOnce, "events-once", "a watch delivers a revision twice"),

@@ -12,6 +12,9 @@ mod healed;
 mod lasting;
 mod overload;
 mod probes;
+mod promises;
+mod repetitions;
+mod restore;
 mod scripts;
 mod stale_reader;
 mod watchers;
@@ -31,7 +34,7 @@ use crate::operator::Operator;
 use crate::order;
 use crate::rng::{RngStream, SimRng};
 use crate::run_kind::Scenario;
-use crate::settings::Settings;
+use crate::settings::{Settings, commits};
 use crate::stale::StaleCounts;
 use crate::transactions::workload::{PendingTxn, TxnClients};
 use crate::watcher::WatchCounts;
@@ -40,6 +43,7 @@ use core::time::Duration;
 use dht::DhtNode;
 use messages::api::RecoveryReport;
 use messages::{Reply, Request, RequestId};
+use repetitions::Repetitions;
 use ring::Time;
 use stale_reader::StaleReader;
 use std::collections::{BTreeMap, BTreeSet};
@@ -129,6 +133,7 @@ struct Run<M> {
     open_txns: BTreeMap<RequestId, PendingTxn>,
     /// Follow-up calls of transactions that are yet to be sent.
     next_calls: Vec<(PendingTxn, Request)>,
+    repetitions: Repetitions,
     collections: collections::CollectionClients,
     /// The open requests of clients of collections.
     open_collection_calls: BTreeMap<RequestId, collections::PendingCollectionCall>,
@@ -170,9 +175,13 @@ impl<M: Machine> Run<M> {
             operator: Operator::new(settings),
             history: History::default(),
             open: BTreeMap::new(),
-            clients: TxnClients::new(SimRng::new(seed, RngStream::Transactions)),
+            clients: TxnClients::new(
+                SimRng::new(seed, RngStream::Transactions),
+                settings.scenario == Scenario::Commits,
+            ),
             open_txns: BTreeMap::new(),
             next_calls: Vec::new(),
+            repetitions: Repetitions::default(),
             collections: collections::CollectionClients::new(SimRng::new(seed, RngStream::Collections)),
             open_collection_calls: BTreeMap::new(),
             locks: LockClients::new(settings),
@@ -198,6 +207,7 @@ impl<M: Machine> Run<M> {
             Scenario::Load
             | Scenario::Hot
             | Scenario::Transactions
+            | Scenario::Commits
             | Scenario::Collections
             | Scenario::KeySpaces
             | Scenario::ConsulLocks => {
@@ -205,7 +215,12 @@ impl<M: Machine> Run<M> {
                 self.start_load();
                 let limit =
                     self.settings.scaled(LOAD_TIME) * u32::try_from(self.settings.ops / 400 + 1).unwrap_or(1);
-                if !self.is_in_time(limit, Run::is_load_over)? {
+                let load_time = if self.settings.scenario == Scenario::Commits {
+                    commits::load_time(&self.settings)
+                } else {
+                    limit
+                };
+                if !self.is_in_time(load_time, Run::is_load_over)? {
                     // Faults can make each reply take half a minute. Let the pending requests finish without them.
                     self.is_loading = false;
                     self.nemesis.suspend(&mut self.cluster, limit)?;
@@ -226,6 +241,7 @@ impl<M: Machine> Run<M> {
         self.until(heal_time, "the ring did not heal", |r| {
             r.is_answered() && r.why_not_converged().is_none()
         })?;
+        self.check_promises()?;
         // The writes that follow would make up for a change that a watcher has missed.
         self.check_watchers()?;
         let keys: Vec<Key> = self.history.by_key().into_keys().collect();
@@ -394,6 +410,8 @@ impl<M: Machine> Run<M> {
             Some(SimTimer::Poll) => {
                 self.cluster.schedule(POLL_INTERVAL, SimTimer::Poll);
                 self.operate(Operator::tick)?;
+                self.send_held_calls()?;
+                self.contend_while_level_rises();
                 self.complete();
                 if self.is_loading
                     && (self.settings.network.is_faulty() || self.nemesis.is_fault_recent(self.cluster.now()))

@@ -47,6 +47,8 @@ pub enum Scenario {
     Salvage,
     /// A ring of a given size under transactions.
     Transactions,
+    /// Varied transactions whose commits are repeated late, also after an upgrade, a restore or a forced recovery.
+    Commits,
     /// A ring of a given size whose clients use collections.
     Collections,
     /// A ring of a given size whose clients compete for locks with Consul's sessions.
@@ -56,6 +58,11 @@ pub enum Scenario {
 }
 
 impl Scenario {
+    /// Whether clients run the transaction workload.
+    pub fn uses_transactions(self) -> bool {
+        matches!(self, Scenario::Transactions | Scenario::Commits)
+    }
+
     /// Whether clients run the collections workload.
     pub fn uses_collections(self) -> bool {
         matches!(self, Scenario::Collections | Scenario::KeySpaces)

@@ -3,6 +3,7 @@
 //! Invariants:
 //! 1. The arguments in [`Settings::replay_command`] identify a run.
 
+pub mod commits;
 pub mod plan;
 pub mod swarm;
 
@@ -130,6 +131,9 @@ impl Settings {
         if profile == Profile::Swarm {
             swarm::apply(&mut s);
         }
+        if scenario == Scenario::Commits {
+            commits::apply(&mut s, &mut d);
+        }
         if scenario == Scenario::KeySpaces {
             s.clients += TenantClients::COUNT;
         }
@@ -232,6 +236,8 @@ impl Settings {
             Scenario::GrowShrink => " --scenario grow-shrink",
             Scenario::Salvage => " --scenario salvage",
             Scenario::Transactions => " --scenario transactions",
+            Scenario::Commits if self.plan.is_none() => " --scenario commits --storage memory",
+            Scenario::Commits => " --scenario commits",
             Scenario::Collections => " --scenario collections",
             Scenario::ConsulLocks => " --scenario consul-locks",
             Scenario::KeySpaces => " --scenario key-spaces",

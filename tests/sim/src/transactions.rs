@@ -3,6 +3,8 @@
 pub mod anomalies;
 pub mod graph;
 pub mod history;
+pub mod ledger;
+pub(crate) mod values;
 pub mod workload;
 
 pub use anomalies::{Anomaly, check};

@@ -12,8 +12,9 @@ use crate::network::address;
 use crate::process::{Input, Origin, ProcessKind, Release};
 use crate::settings::Settings;
 use messages::Message;
-use messages::compat::Protocol;
-use ring::NodeRef;
+use messages::compat::{Capability, Protocol};
+use messages::tx::TxLog;
+use ring::{NodeId, NodeRef};
 use std::net::SocketAddr;
 
 impl<M: Machine> Cluster<M> {
@@ -32,6 +33,14 @@ impl<M: Machine> Cluster<M> {
     pub(super) fn protocol_max(&self, kind: ProcessKind, addr: SocketAddr) -> Protocol {
         let release = self.releases.get(&addr).copied().unwrap_or(Release::Current);
         kind.protocol_max(release).common(self.settings.config.peer_protocol_max)
+    }
+
+    /// A node of an earlier release neither reads nor writes the trailer of a transaction's log.
+    pub(super) fn adapt_log(&mut self, node: NodeId, log: &mut TxLog) {
+        let is_old = self.processes.get(&node).is_some_and(|p| !p.protocol_max.has(Capability::SharedLocks));
+        if is_old && core::mem::take(&mut log.trailer).ring.is_some() {
+            self.coverage.count("log at a coordinator of an earlier release");
+        }
     }
 
     /// Performs the handshake unless it has happened. Returns whether the message can be delivered.

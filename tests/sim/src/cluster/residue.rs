@@ -72,8 +72,18 @@ impl<M: Machine> Cluster<M> {
         if let Some(p) = self.processes.values().find(|p| !p.machine.has_no_transactions()) {
             return Some(format!("transactions of {} are not over", p.me));
         }
-        let led = self.processes.values().flat_map(|p| p.machine.partitions()).filter(|p| p.log.is_leader());
-        let mut locks = led.flat_map(|p| p.records.locks().map(|(k, l)| (p.id, k, l)));
-        locks.next().map(|(id, key, lock)| format!("{key:?} in {id} is locked: {lock:?}"))
+        let mut replicas = self.processes.values().flat_map(|p| p.machine.partitions());
+        let locked = replicas.find(|p| p.log.is_leader() && !p.records.has_no_locks())?;
+        Some(format!("{} has locks of {:?}", locked.id, locked.records.lock_holders()))
+    }
+
+    /// Like [`Cluster::unfinished`], also for decisions and commit ids, which are dropped only after a while.
+    pub fn transaction_residue(&self) -> Option<String> {
+        self.unfinished().or_else(|| {
+            let mut replicas = self.processes.values().flat_map(|p| p.machine.partitions());
+            let p = replicas.find(|p| p.log.is_leader() && !p.records.has_no_transaction_state())?;
+            let what = if p.records.has_no_open_transactions() { "commit ids" } else { "decisions" };
+            Some(format!("{} still has {what}", p.id))
+        })
     }
 }

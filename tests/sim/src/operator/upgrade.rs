@@ -61,8 +61,10 @@ impl UpgradeFrom {
     pub(super) fn kind(self) -> Option<ProcessKind> {
         match self {
             UpgradeFrom::Old => Some(ProcessKind::Old),
-            UpgradeFrom::Memory0_3 | UpgradeFrom::Memory0_4 => Some(ProcessKind::Memory),
-            UpgradeFrom::Durable0_3 | UpgradeFrom::Durable0_4 => None,
+            UpgradeFrom::Memory0_3 | UpgradeFrom::Memory0_4 | UpgradeFrom::Memory0_5 => {
+                Some(ProcessKind::Memory)
+            }
+            UpgradeFrom::Durable0_3 | UpgradeFrom::Durable0_4 | UpgradeFrom::Durable0_5 => None,
         }
     }
 
@@ -71,6 +73,7 @@ impl UpgradeFrom {
         match self {
             UpgradeFrom::Old | UpgradeFrom::Memory0_3 | UpgradeFrom::Durable0_3 => Release::V0_3,
             UpgradeFrom::Memory0_4 | UpgradeFrom::Durable0_4 => Release::V0_4,
+            UpgradeFrom::Memory0_5 | UpgradeFrom::Durable0_5 => Release::V0_5,
         }
     }
 }
@@ -84,6 +87,11 @@ impl Operator {
     /// Lets an upgrade that has paused run to its end.
     pub fn resume_upgrade(&mut self) {
         self.upgrade.iter_mut().for_each(|u| u.pause_after = None);
+    }
+
+    /// Whether `kvnode upgrade finish` has been run in an upgrade that has not ended.
+    pub fn is_upgrade_finishing(&self) -> bool {
+        self.upgrade.as_ref().is_some_and(|u| u.is_finishing)
     }
 
     /// Whether an upgrade has begun, and has neither paused nor ended.

@@ -15,6 +15,10 @@ use store::Key;
 impl<M: Machine> Run<M> {
     pub(super) fn schedule_client(&mut self, client: usize) {
         let think = self.workload.draw().heavy_tailed(self.settings.think_time);
+        // The load is spread, so that it meets each mix of releases.
+        let is_spread = self.settings.scenario == Scenario::Commits
+            && self.operator.as_ref().is_some_and(Operator::is_upgrade_running);
+        let think = if is_spread { think * 8 } else { think };
         self.cluster.schedule(think, SimTimer::Client(client));
     }
 
@@ -38,7 +42,7 @@ impl<M: Machine> Run<M> {
             return self.issue_lock_call(client, node.id);
         }
         self.count_issued();
-        if self.settings.scenario == Scenario::Transactions {
+        if self.settings.scenario.uses_transactions() {
             let at = self.cluster.timestamp().0;
             let (open, request) = self.clients.begin(client, at);
             return self.issue_txn(open, request, node.id);
@@ -121,7 +125,11 @@ impl<M: Machine> Run<M> {
         request: Request,
         node: ring::NodeId,
     ) -> Result<(), Violation> {
-        let id = self.cluster.request(node, request)?;
+        if self.delays_first_attempt(&open, &request) {
+            self.complete_txn(open, None);
+            return Ok(());
+        }
+        let id = self.send_txn_call(node, request)?;
         if self.is_loading && open.can_retry_commit() && self.workload.draw().chance(30) {
             // Simulate a lost connection: the client retries elsewhere while this node continues the commit.
             self.complete_txn(open, None);
@@ -158,7 +166,8 @@ impl<M: Machine> Run<M> {
     pub(super) fn complete_txn(&mut self, open: PendingTxn, reply: Option<messages::Reply>) {
         let at = self.cluster.timestamp().0;
         let client = open.client();
-        match self.clients.on_reply(open, reply, at) {
+        let reply = self.reply_for_client(&open, reply);
+        match self.clients.on_reply(open, reply, at).and_then(|next| self.hold_or_return(next)) {
             Some(next) => self.next_calls.push(next),
             None if client < self.settings.clients && self.is_loading => self.schedule_client(client),
             None => {}
@@ -178,6 +187,7 @@ impl<M: Machine> Run<M> {
                 self.on_watcher_reply(done.id, done.reply);
                 continue;
             }
+            self.repetitions.ledger.on_reply(done.id, done.reply.as_ref(), self.cluster.coverage());
             self.on_stale_reply(done.id, done.reply.as_ref());
             if let Some(messages::Reply::Recovered(report)) = done.reply {
                 self.recovery_report = Some(*report);

@@ -5,14 +5,14 @@ use crate::collections;
 use crate::history::ClientAction;
 use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
-use crate::run_kind::{Profile, Scenario};
+use crate::run_kind::Profile;
 use crate::workload::Workload;
 use store::Key;
 
 impl<M: Machine> Run<M> {
     /// After healing, reads every key on its own and all accounts in one transaction.
     pub(super) fn final_transaction_reads(&mut self) -> Result<(), Violation> {
-        if self.settings.scenario != Scenario::Transactions {
+        if !self.settings.scenario.uses_transactions() {
             return Ok(());
         }
         for _ in 0..TRIES_MAX {
@@ -89,6 +89,7 @@ impl<M: Machine> Run<M> {
     }
 
     pub(super) fn check_serializability(&self) -> Result<(), Violation> {
+        self.repetitions.ledger.check()?;
         if let Some(text) = &self.clients.totals.1 {
             return violated("I5", text.clone());
         }

@@ -4,6 +4,7 @@ use super::{FORM_TIME, HEAL_TIME, LOAD_TIME, Run, SWEEP_TIME};
 use crate::history::ClientAction;
 use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
+use crate::network::host;
 use crate::run_kind::Profile;
 use core::time::Duration;
 use messages::Request;
@@ -61,7 +62,6 @@ impl<M: Machine> Run<M> {
     /// Crashes enough nodes at once to lose quorums, probes the keys, and forces recovery. All replicas have
     /// caught up beforehand, so no data may be lost.
     pub(super) fn lose_and_salvage(&mut self) -> Result<(), Violation> {
-        let replicas = usize::from(self.settings.config.replication_factor);
         self.form(self.settings.nodes)?;
         self.start_load();
         self.until(LOAD_TIME, "the clients did not finish", Run::is_load_over)?;
@@ -75,6 +75,14 @@ impl<M: Machine> Run<M> {
             self.until(HEAL_TIME, "the ring did not heal", |r| r.why_not_converged().is_none())?;
             self.run_for(SWEEP_TIME)?;
         }
+        self.lose_quorums_and_salvage()
+    }
+
+    /// The loss and the forced recovery, unless the ring is too small for them.
+    pub(super) fn lose_quorums_and_salvage(&mut self) -> Result<(), Violation> {
+        let replicas = usize::from(self.settings.config.replication_factor);
+        let nodes =
+            self.cluster.processes().map(|p| host(p.me.addr)).fold(u16::from(self.settings.nodes), u16::max);
         let least = self.settings.losses_max() + 1;
         let most = replicas.saturating_sub(1);
         if self.cluster.processes().count() < replicas || least > most {
@@ -108,7 +116,7 @@ impl<M: Machine> Run<M> {
         {
             return violated("salvage", format!("the dry run reported {dry_run:?}, the real run {report:?}"));
         }
-        let nodes = u16::from(self.settings.nodes);
+        self.cluster.coverage().count("forced recovery");
         let hosts: Vec<u16> = (1..=nodes).collect();
         for i in 0..lost {
             let host = nodes + 1 + u16::try_from(i).unwrap_or(0);

@@ -38,7 +38,10 @@ impl StaleReader {
 impl<M: Machine> Run<M> {
     /// Schedules the next stale read. There are none where forced recovery may lose acknowledged writes.
     pub(super) fn schedule_stale_read(&mut self) {
-        if M::IS_REPLICATED && self.is_loading && self.settings.scenario != Scenario::Salvage {
+        if M::IS_REPLICATED
+            && self.is_loading
+            && !matches!(self.settings.scenario, Scenario::Salvage | Scenario::Commits)
+        {
             let pause = self.stale_reader.draw.heavy_tailed(self.settings.think_time);
             self.cluster.schedule(pause, SimTimer::StaleRead);
         }

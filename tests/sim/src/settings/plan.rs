@@ -3,7 +3,7 @@
 
 use crate::fault::Fault;
 use crate::rng::{RngStream, SimRng};
-use crate::run_kind::{Profile, Storage};
+use crate::run_kind::{Profile, Scenario, Storage};
 use crate::settings::Settings;
 use crate::volume::DiskSettings;
 use core::time::Duration;
@@ -21,6 +21,10 @@ pub enum UpgradeFrom {
     Memory0_4,
     /// Release 0.4 with disks.
     Durable0_4,
+    /// Release 0.5 without disks.
+    Memory0_5,
+    /// Release 0.5 with disks.
+    Durable0_5,
 }
 
 /// A fault that the operator can inject.
@@ -108,7 +112,12 @@ impl Settings {
         self.config.wal_slack_bytes = d.pick(&[4 << 10, 16 << 10, 64 << 10]).unwrap_or(16 << 10);
         self.config.replace_after = self.scaled(Duration::from_secs(d.pick(&[2, 5, 5, 20, 60]).unwrap_or(5)));
         self.config.disk_stall_after = self.scaled(self.config.disk_stall_after);
-        self.records_check_interval = 16;
+        if self.scenario == Scenario::Commits {
+            // Its large transactions would keep the nodes writing checkpoints.
+            self.config.wal_slack_bytes *= 8;
+        } else {
+            self.records_check_interval = 16;
+        }
         if let Some(swarm) = &mut self.swarm {
             // The operator has its own versions of these.
             swarm.faults.retain(|f| !matches!(f, Fault::Crash | Fault::Join | Fault::Leave));
@@ -123,13 +132,19 @@ impl Settings {
             Profile::Swarm => all.into_iter().filter(|_| d.chance(500)).collect(),
         };
         let moves_addresses = self.profile != Profile::Steady && d.chance(400);
-        // The seed shows the release. Regression seeds that were found with 0.3 rely on this rule.
+        // The seed shows the release. Regression seeds that were found with 0.3 or 0.4 rely on this rule.
         let (memory, durable) = if self.seed.is_multiple_of(3) {
             (UpgradeFrom::Memory0_3, UpgradeFrom::Durable0_3)
+        } else if self.seed % 5 < 2 {
+            (UpgradeFrom::Memory0_5, UpgradeFrom::Durable0_5)
         } else {
             (UpgradeFrom::Memory0_4, UpgradeFrom::Durable0_4)
         };
-        let origins = [UpgradeFrom::Old, memory, durable, durable];
+        let origins = if self.scenario == Scenario::Commits {
+            [UpgradeFrom::Durable0_5; 4]
+        } else {
+            [UpgradeFrom::Old, memory, durable, durable]
+        };
         let upgrade_from = d.pick(&origins).filter(|_| storage == Storage::Upgrade);
         self.plan = Some(Plan { storage, upgrade_from, upgrade_pause: None, faults, moves_addresses });
         self

@@ -2,6 +2,7 @@
 
 mod availability;
 mod collections;
+mod commits;
 mod consul_locks;
 mod durable;
 mod key_spaces;

@@ -66,12 +66,14 @@ fn swarms_of_faults_lose_nothing() {
     }
 }
 
-const ORIGINS: [UpgradeFrom; 5] = [
+const ORIGINS: [UpgradeFrom; 7] = [
     UpgradeFrom::Old,
     UpgradeFrom::Memory0_3,
     UpgradeFrom::Durable0_3,
     UpgradeFrom::Memory0_4,
     UpgradeFrom::Durable0_4,
+    UpgradeFrom::Memory0_5,
+    UpgradeFrom::Durable0_5,
 ];
 
 #[test]

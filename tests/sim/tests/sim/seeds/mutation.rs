@@ -11,8 +11,9 @@ const AGREEMENT: &[&str] = &["core invariant", "one state per index"];
 const HISTORY: &[&str] = &["I5"];
 /// The checks that a healed ring serves.
 const PROGRESS: &[&str] = &["I6"];
-/// Mutations that need rare interleavings. `nodes/rules.rs` or `storage_rules.rs` has a schedule for each.
-const RARE: [&str; 9] = [
+/// Mutations that need rare interleavings. `nodes/rules.rs`, `commits.rs` or `storage_rules.rs` has a schedule for each.
+const RARE: [&str; 10] = [
+    "lineage-checked",
     "check-replies-fresh",
     "highest-ballot",
     "reads-confirmed",
@@ -33,6 +34,14 @@ fn invariants_of(name: &str) -> &'static [&'static str] {
             HISTORY
         }
         "versions-compared" | "reads-locked" | "abort-written" | "commit-applied" => HISTORY,
+        "repetition-marked" | "ids-recorded" | "forgotten-unknown" | "horizon-checked" | "fences-outlast"
+        | "ring-checked" | "one-call-resolved" | "old-logs-resolved" | "denial-proved" => &["at most once"],
+        "cuts-resolved" | "locks-confirmed" | "wound-recorded" => HISTORY,
+        "refusal-heeded" => &["conditions"],
+        "ttl-installed" | "ttl-restarted" => &["expiry"],
+        "reads-shared" => &["real conflicts"],
+        "ages-agreed" => &["large transactions"],
+        "decisions-acked" => &["residue"],
         "removed-member-retains" => PROGRESS,
         "recovery-epoch-grows" => &["monotonicity"],
         "events-complete" | "events-once" | "events-ordered" | "ranges-atomic" | "lease-ttl-kept" => {
@@ -114,6 +123,13 @@ fn each_broken_sync_rule_is_detected_by_the_check_for_it() {
         ("tombstones-stored", 7),
         ("boot-stored", 1),
     ]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn each_broken_rule_of_transactions_is_detected_by_the_check_for_it() {
+    let rules = RULES.iter().filter(|rule| rule.scenario.uses_transactions() && !RARE.contains(&rule.name));
+    assert_detected(&rules.map(|rule| (rule.name, 1)).collect::<Vec<_>>());
 }
 
 #[test]

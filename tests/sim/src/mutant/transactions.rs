@@ -1,0 +1,135 @@
+//! Mutations of the rules of transactions.
+
+use super::{MutantNode, Rule};
+use messages::api::{TxOutcome, TxRequest, TxResponse};
+use messages::cut::CutMessage;
+use messages::message::{AttemptResult, PartitionOp};
+use messages::tx::TxLog;
+use messages::{Failure, Message, Reply, RequestId};
+use ring::{NodeRef, PartitionId};
+use store::transaction::access::{Access, Accesses, Evaluation};
+use store::{Action, CommandResult, Intent, ObservedState, SessionSeq, TxnStatus};
+
+impl MutantNode {
+    /// Mutates a client's call.
+    pub(super) fn mutate_call(&mut self, id: RequestId, call: &mut TxRequest) {
+        let has_old_log = !call.log.entries.is_empty() && call.log.trailer.read_points.is_empty();
+        match self.rule {
+            Rule::RingChecked => call.log.trailer.ring = None,
+            Rule::LineageChecked => {
+                for (id, point) in &mut call.log.trailer.read_points {
+                    let current = self.partition(*id).map(|p| p.records.read_point(p.log.chosen()));
+                    point.lineage = current.unwrap_or(*point).lineage;
+                }
+            }
+            Rule::OneCallResolved if call.log.entries.is_empty() => call.is_retry = false,
+            Rule::OldLogsResolved if has_old_log => call.is_retry = false,
+            Rule::DenialProved if has_old_log => _ = self.to_deny.insert(id),
+            _ => {}
+        }
+    }
+
+    pub(super) fn deny_without_proof(&mut self, id: RequestId, reply: Reply) -> Reply {
+        if !self.to_deny.remove(&id) || reply != Reply::Failed(Failure::CommitUnknown) {
+            return reply;
+        }
+        let outcome = TxOutcome::Conflict(Vec::new());
+        Reply::Transacted(Box::new(TxResponse { log: TxLog::default(), results: Vec::new(), outcome }))
+    }
+
+    /// Mutates a message of this node. Returns false to drop it.
+    pub(super) fn mutate_for_transactions(&mut self, to: NodeRef, message: &mut Message) -> bool {
+        match message {
+            Message::Attempt {
+                operation,
+                attempt,
+                op: PartitionOp::Execute(_, Action::Abort { .. }),
+                ..
+            } if self.rule == Rule::WoundRecorded => {
+                let result = AttemptResult::Applied(CommandResult::Aborted);
+                let reply = Message::AttemptReply { operation: *operation, attempt: *attempt, result };
+                self.injected_inbound.push_back((to, reply));
+                return false;
+            }
+            Message::Attempt { partition, op: PartitionOp::Execute(seq, action), .. } => {
+                mutate_action(self.rule, *partition, seq, action)
+            }
+            Message::Attempt { partition, op: PartitionOp::FinishTxn(tx, commits), .. }
+                if self.rule == Rule::CommitApplied =>
+            {
+                *commits &= tx.partition == *partition
+            }
+            Message::Cut(cut) if self.rule == Rule::CutsResolved => {
+                if let CutMessage::Confirm(_, confirmation) = &mut **cut {
+                    confirmation.committed.clear();
+                }
+            }
+            Message::AttemptReply { result, .. } => mutate_result(self.rule, result),
+            _ => {}
+        }
+        true
+    }
+}
+
+fn mutate_action(rule: Rule, partition: PartitionId, seq: &mut SessionSeq, action: &mut Action) {
+    match (rule, action) {
+        (Rule::VersionsCompared, Action::Lock { keys, .. } | Action::Commit { keys, .. }) => {
+            keys.iter_mut().for_each(|k| k.1 = ObservedState::Any);
+        }
+        (Rule::ReadsLocked, Action::Lock { keys, .. } | Action::Commit { keys, .. }) => {
+            keys.retain(|k| k.2 != Intent::Keep)
+        }
+        (Rule::DecisionsAcked, Action::Commit { keys, .. }) if keys.is_empty() => seq.acked_up_to = 0,
+        (Rule::ForgottenUnknown, Action::Fence { read: Some(read), .. }) => read.version = u64::MAX,
+        (Rule::RepetitionMarked, Action::Conclude(conclusion)) => {
+            conclusion.ticket.iter_mut().for_each(|ticket| ticket.is_repeated = false);
+        }
+        (Rule::IdsRecorded, Action::Conclude(conclusion)) => conclusion.ticket = None,
+        (Rule::HorizonChecked | Rule::FencesOutlast, Action::Conclude(conclusion)) => {
+            if let Some(ticket) = &mut conclusion.ticket
+                && ticket.is_repeated == (rule == Rule::HorizonChecked)
+            {
+                ticket.read = None;
+            }
+        }
+        (_, Action::Conclude(conclusion)) => mutate_accesses(rule, partition, &mut conclusion.accesses),
+        (_, Action::Prepare { accesses, .. }) => mutate_accesses(rule, partition, accesses),
+        _ => {}
+    }
+}
+
+fn mutate_accesses(rule: Rule, partition: PartitionId, accesses: &mut Accesses) {
+    match rule {
+        Rule::ReadsLocked => accesses.keys.retain(|k| k.access != Access::Read || k.wants_value),
+        Rule::AgesAgreed if partition.0.is_multiple_of(2) => accesses.started_us = !accesses.started_us,
+        _ => {}
+    }
+    for k in &mut accesses.keys {
+        match (rule, &k.access) {
+            (Rule::VersionsCompared, _) => k.seen = ObservedState::Any,
+            (Rule::ReadsShared, Access::Read) => k.access = Access::Reserve,
+            (Rule::TtlInstalled, Access::Write(Intent::PutFor(value, _)))
+            | (Rule::TtlRestarted, Access::Rewrite(value)) => {
+                k.access = Access::Write(Intent::Put(value.clone()));
+            }
+            _ => {}
+        }
+    }
+}
+
+fn mutate_result(rule: Rule, result: &mut AttemptResult) {
+    match (rule, result) {
+        (Rule::AbortWritten, AttemptResult::TxnStatus(status @ TxnStatus::Pending)) => {
+            *status = TxnStatus::Aborted
+        }
+        (Rule::LocksConfirmed, AttemptResult::TxnStatus(status @ TxnStatus::Aborted)) => {
+            *status = TxnStatus::Pending
+        }
+        (Rule::RefusalHeeded, AttemptResult::Applied(CommandResult::Evaluated(evaluated)))
+            if evaluated.evaluation == Evaluation::Refused =>
+        {
+            evaluated.evaluation = Evaluation::Complete;
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,309 @@
+//! The kinds of transactions: which keys each uses, and its operations in each call.
+
+use super::{BALANCE, PendingTxn, TxnClients};
+use crate::transactions::history::Write;
+use crate::transactions::values::{int, is_expiring, key, patch, tagged};
+use core::time::Duration;
+use messages::Request;
+use messages::cut::SnapshotRequest;
+use messages::tx::Step;
+use std::collections::{BTreeMap, BTreeSet};
+use store::{Change, Condition, Data, Key, Value};
+
+/// Lists are replaced after this many transactions, because every read returns the whole list.
+const TXNS_PER_GENERATION: u64 = 300;
+const LISTS: u64 = 3;
+const REGISTERS: u64 = 4;
+/// Keys that are repeatedly created and deleted.
+const TOGGLES: u64 = 3;
+const EXPIRING: u64 = 12;
+/// The number of keys in a large transaction.
+const WIDE: u64 = 48;
+/// A TTL that outlasts every run.
+const LONG_TTL_MS: u64 = 1 << 30;
+const SNAPSHOT_TTL: Duration = Duration::from_secs(3);
+
+/// What a transaction does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TxnKind {
+    /// Reads lists and adds to some of them.
+    Append,
+    /// Reads registers and writes one of them or another.
+    Skew,
+    /// Moves money.
+    Transfer,
+    /// Adds up all accounts.
+    Total,
+    /// Reads several keys.
+    MultiRead,
+    /// Writes several registers without reading.
+    Blind,
+    /// Deletes the keys that are there, and writes the others.
+    Toggle,
+    /// A read outside any transaction.
+    Get,
+    /// A write outside any transaction.
+    Put,
+    /// In one call, adds to a list and creates keys, unless one of them exists.
+    Claim,
+    /// In one call, reads all accounts and fails a condition.
+    Audit,
+    /// Writes and patches keys with a short TTL.
+    Expiring,
+    /// Reads all registers, and writes a key of its own.
+    SharedRead,
+    /// In one call, reads and writes two of the keys of a large transaction.
+    Small,
+    /// In one call, reads many keys.
+    LargeRead,
+    /// In one call, reads and writes many keys.
+    LargeWrite,
+    /// Opens a snapshot, and reads many keys from it.
+    Snapshot,
+}
+
+/// The further kinds of a varied workload, each as often as its share.
+const VARIED_KINDS: &[TxnKind] = &[
+    TxnKind::Toggle,
+    TxnKind::Toggle,
+    TxnKind::Toggle,
+    TxnKind::Claim,
+    TxnKind::Audit,
+    TxnKind::Expiring,
+    TxnKind::SharedRead,
+    TxnKind::Small,
+    TxnKind::Small,
+    TxnKind::LargeRead,
+    TxnKind::LargeWrite,
+    TxnKind::Snapshot,
+    TxnKind::Snapshot,
+];
+
+impl TxnClients {
+    /// The first number of the lists that are used now.
+    fn lists_from(&self) -> u64 {
+        self.started / TXNS_PER_GENERATION * LISTS
+    }
+
+    /// Every key that was used or may be.
+    pub fn keys(&self) -> Vec<Key> {
+        let all = [('l', self.lists_from() + LISTS), ('r', REGISTERS), ('b', self.accounts), ('d', TOGGLES)];
+        let wide = self.is_varied.then_some(('w', WIDE));
+        all.iter().chain(&wide).flat_map(|(kind, n)| (0..*n).map(|i| key(*kind, i))).collect()
+    }
+
+    /// The keys that are used now.
+    fn present_keys(&self) -> Vec<Key> {
+        let lists = self.lists_from();
+        let all = [('l', lists, LISTS), ('r', 0, REGISTERS), ('b', 0, self.accounts)];
+        all.iter().flat_map(|(kind, from, n)| (*from..from + n).map(|i| key(*kind, i))).collect()
+    }
+
+    /// The accounts.
+    pub fn accounts(&self) -> Vec<Key> {
+        (0..self.accounts).map(|i| key('b', i)).collect()
+    }
+
+    fn some(&mut self, kind: char, key_count: u64, least: u64, most: u64) -> Vec<Key> {
+        let from = if kind == 'l' { self.lists_from() } else { 0 };
+        let n = self.draw.between(least, most.min(key_count));
+        let mut out = BTreeSet::new();
+        while u64::try_from(out.len()).unwrap_or(n) < n {
+            out.insert(self.draw.below(key_count));
+        }
+        out.into_iter().map(|i| key(kind, from + i)).collect()
+    }
+
+    /// The next transaction of a client, and its first request.
+    pub fn begin(&mut self, client: usize, at: u64) -> (PendingTxn, Request) {
+        let plan = match self.draw.below(20) {
+            0..=4 => TxnKind::Append,
+            5..=8 => TxnKind::Skew,
+            9..=11 => TxnKind::Transfer,
+            12 => TxnKind::Total,
+            13..=14 => TxnKind::MultiRead,
+            15 => TxnKind::Blind,
+            16 => TxnKind::Toggle,
+            17 => TxnKind::Get,
+            _ => TxnKind::Put,
+        };
+        let plan = if self.varies(450) { self.draw.pick(VARIED_KINDS).unwrap_or(plan) } else { plan };
+        self.begin_kind(client, plan, at)
+    }
+
+    /// A transaction of this kind, and its first request.
+    pub fn begin_kind(&mut self, client: usize, plan: TxnKind, at: u64) -> (PendingTxn, Request) {
+        let present = self.present_keys();
+        self.started += 1;
+        let keys = match plan {
+            TxnKind::Append => self.some('l', LISTS, 1, 3),
+            TxnKind::Skew => self.some('r', REGISTERS, 1, 3),
+            TxnKind::Transfer => self.some('b', self.accounts, 2, 2),
+            TxnKind::Snapshot if self.draw.chance(700) => {
+                present.into_iter().chain((0..WIDE).map(|i| key('w', i))).collect()
+            }
+            TxnKind::Total | TxnKind::Audit | TxnKind::Snapshot => self.accounts(),
+            TxnKind::Claim => [self.some('d', TOGGLES, 1, 2), self.some('l', LISTS, 1, 1)].concat(),
+            TxnKind::Expiring => self.some('e', EXPIRING, 1, 2),
+            TxnKind::SharedRead => {
+                [key('o', self.started)].into_iter().chain((0..REGISTERS).map(|i| key('r', i))).collect()
+            }
+            TxnKind::Small => self.some('w', WIDE, 2, 2),
+            TxnKind::LargeRead | TxnKind::LargeWrite => (0..WIDE).map(|i| key('w', i)).collect(),
+            TxnKind::Blind => self.some('r', REGISTERS, 1, 3),
+            TxnKind::Toggle => self.some('d', TOGGLES, 1, 3),
+            TxnKind::Put => self.some('r', REGISTERS, 1, 1),
+            TxnKind::MultiRead => {
+                let n = self.draw.between(2, 5);
+                let some: BTreeSet<Key> = (0..n).filter_map(|_| self.draw.pick(&present)).collect();
+                some.into_iter().collect()
+            }
+            TxnKind::Get => self.draw.pick(&present).into_iter().collect(),
+        };
+        self.attempt(client, plan, keys, 0, at)
+    }
+
+    /// The first request of a transaction.
+    pub(super) fn first_request(&mut self, open: &mut PendingTxn) -> Request {
+        let gets = |keys: &[Key]| keys.iter().map(|k| Step { key: k.clone(), change: None }).collect();
+        match (open.plan, open.keys.first().cloned()) {
+            (TxnKind::Snapshot, _) => Request::Snapshot(SnapshotRequest::Open { ttl: SNAPSHOT_TTL }),
+            (TxnKind::Get, Some(key)) => Request::Get { key },
+            (TxnKind::Put, Some(key)) => {
+                let step = self.write(open, key.clone(), None);
+                Request::Change {
+                    key,
+                    change: step.change.unwrap_or(Change::Delete { condition: Condition::Always }),
+                }
+            }
+            (TxnKind::Audit | TxnKind::Small | TxnKind::LargeRead | TxnKind::LargeWrite, _) => {
+                open.steps = gets(&open.keys);
+                let writes = self.second_half(open, &BTreeMap::new());
+                open.steps.extend(writes);
+                self.call(open, true)
+            }
+            (TxnKind::Blind | TxnKind::Claim, _) => {
+                open.steps = open.keys.clone().into_iter().map(|k| self.write(open, k, None)).collect();
+                self.call(open, true)
+            }
+            (TxnKind::Append, _) if self.draw.chance(400) => {
+                let keys = open.keys.clone();
+                open.steps = gets(&keys);
+                for k in keys {
+                    if self.draw.chance(700) {
+                        let step = self.write(open, k, None);
+                        open.steps.push(step);
+                    }
+                }
+                self.call(open, true)
+            }
+            (TxnKind::Total | TxnKind::MultiRead, _) if self.draw.chance(600) => {
+                open.steps = gets(&open.keys);
+                self.call(open, true)
+            }
+            (_, _) => {
+                open.steps = gets(&open.keys);
+                self.call(open, false)
+            }
+        }
+    }
+
+    /// A write with a new unique id.
+    fn write(&mut self, open: &mut PendingTxn, key: Key, content: Option<i64>) -> Step {
+        self.last_write += 1;
+        let write = self.last_write;
+        let is_append = key.as_bytes().get(1) == Some(&b'l');
+        for w in open.txn.writes.iter_mut().filter(|w| w.key == key && !is_append) {
+            w.is_overwritten = true;
+        }
+        open.txn.writes.push(Write {
+            key: key.clone(),
+            write,
+            version: None,
+            is_append,
+            is_overwritten: false,
+        });
+        let change = if is_append && self.varies(150) {
+            patch("add", "/0", write)
+        } else if is_append {
+            let add = Value::encode(&Data::List(vec![int(write)]));
+            Change::AddDelOnList { add, remove: Value::encode(&Data::List(Vec::new())) }
+        } else {
+            self.register_change(open, &key, content.unwrap_or(0), write)
+        };
+        Step { key, change: Some(change) }
+    }
+
+    fn register_change(&mut self, open: &PendingTxn, key: &Key, content: i64, write: u64) -> Change {
+        let may_vary = matches!(open.plan, TxnKind::Skew | TxnKind::Blind | TxnKind::Toggle);
+        let value = tagged(content, write, may_vary && self.varies(80));
+        let condition = if open.plan == TxnKind::Claim {
+            Condition::Absent
+        } else if open.plan == TxnKind::Audit {
+            Condition::Version(u64::MAX)
+        } else {
+            Condition::Always
+        };
+        if is_expiring(key) && open.seen.contains_key(key) {
+            patch("replace", "/1", write)
+        } else if is_expiring(key) {
+            Change::PutFor { value, condition, ttl_ms: self.draw.between(20, 3000) }
+        } else if may_vary && self.varies(100) {
+            Change::PutFor { value, condition, ttl_ms: LONG_TTL_MS }
+        } else {
+            Change::Put { value, condition }
+        }
+    }
+
+    /// The steps after the reads.
+    pub(super) fn second_half(&mut self, open: &mut PendingTxn, seen: &BTreeMap<Key, i64>) -> Vec<Step> {
+        let keys = open.keys.clone();
+        match open.plan {
+            TxnKind::Transfer => {
+                let amount = i64::try_from(self.draw.between(1, 30)).unwrap_or(1);
+                let [from, to] = keys.as_slice() else { return Vec::new() };
+                let balance = |k: &Key| seen.get(k).copied().unwrap_or(BALANCE);
+                let (a, b) = (balance(from) - amount, balance(to) + amount);
+                vec![self.write(open, from.clone(), Some(a)), self.write(open, to.clone(), Some(b))]
+            }
+            TxnKind::Append => {
+                let some: Vec<Key> = keys.into_iter().filter(|_| self.draw.chance(700)).collect();
+                some.into_iter().map(|k| self.write(open, k, None)).collect()
+            }
+            TxnKind::Skew => {
+                let Some(k) = self.draw.pick(&keys) else { return Vec::new() };
+                let k = if self.draw.chance(300) { key('r', self.draw.below(REGISTERS)) } else { k };
+                let mut steps = vec![self.write(open, k.clone(), None)];
+                if self.draw.chance(150) {
+                    steps.push(self.write(open, k, None));
+                }
+                steps
+            }
+            TxnKind::Toggle => {
+                let delete = || Some(Change::Delete { condition: Condition::Always });
+                let step =
+                    |this: &mut TxnClients, open: &mut PendingTxn, key: Key| match seen.contains_key(&key) {
+                        true => Step { key, change: delete() },
+                        false => this.write(open, key, None),
+                    };
+                keys.into_iter().map(|k| step(self, open, k)).collect()
+            }
+            TxnKind::Audit => {
+                let register = key('r', self.draw.below(REGISTERS));
+                vec![self.write(open, register, None)]
+            }
+            TxnKind::SharedRead => keys.into_iter().take(1).map(|k| self.write(open, k, None)).collect(),
+            TxnKind::Expiring | TxnKind::Small | TxnKind::LargeWrite => {
+                keys.into_iter().map(|k| self.write(open, k, None)).collect()
+            }
+            TxnKind::Claim
+            | TxnKind::LargeRead
+            | TxnKind::Total
+            | TxnKind::MultiRead
+            | TxnKind::Blind
+            | TxnKind::Get
+            | TxnKind::Snapshot
+            | TxnKind::Put => Vec::new(),
+        }
+    }
+}
