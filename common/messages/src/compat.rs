@@ -2,14 +2,12 @@
 //!
 //! Invariants:
 //! 1. Only this module orders protocols and levels. Other code asks for a [`Capability`].
-//! 2. Every variant of a message or a command is classified, or this module does not compile.
+//! 2. Every variant of a message or a command is classified, in `message::protocol` or `commands`, or the crate does not compile.
 //! 3. What a released capability needs never changes.
 //!
 //! Source: `docs/design/protocol.md`, "Feature levels".
 
-mod adapt;
 mod commands;
-mod messages;
 
 pub use commands::LevelMin;
 
@@ -201,7 +199,7 @@ impl Protocol {
     }
 
     /// The protocol that has all that either has.
-    fn and(self, other: Protocol) -> Protocol {
+    pub(crate) fn and(self, other: Protocol) -> Protocol {
         Protocol(self.0.max(other.0))
     }
 }
@@ -244,7 +242,7 @@ impl Level {
         self.0 >= other.0
     }
 
-    const fn protocol_min(self) -> Protocol {
+    pub(crate) const fn protocol_min(self) -> Protocol {
         Protocol(self.0.saturating_add(Protocol::V2.0))
     }
 

@@ -16,6 +16,9 @@
 //!
 //! Assumes: the transport identifies sender and receiver, and drops messages addressed to another process.
 
+mod adapt;
+mod protocol;
+
 use crate::backup::{BackupOp, BackupOpResult};
 use crate::balance::BalanceMessage;
 use crate::collections::{LegacyListing, LocalCollections, Query, QueryResult};

@@ -2,13 +2,13 @@
 //!
 //! The contents of a snapshot are not classified: they result from commands that the ring's level has allowed.
 
-use super::{Capability, LevelMin, Protocol};
+use super::{AttemptResult, JoinRefusal, Message, PartitionOp, Rejection, ReplicaKeyState};
 use crate::backup::{BackupOp, BackupOpResult};
 use crate::balance::BalanceMessage;
 use crate::collections::{Query, QueryData, QueryResult};
+use crate::compat::{Capability, LevelMin, Protocol};
 use crate::find::FindScope;
 use crate::keys::KeyQuery;
-use crate::message::{AttemptResult, JoinRefusal, Message, PartitionOp, Rejection, ReplicaKeyState};
 use crate::stale::{StaleAnswer, StaleData, StaleTarget};
 use paxos::{Entry, EntryPayload, PaxosBody};
 use ring::ChordMessage;
@@ -23,7 +23,7 @@ use store::{ChangeRefusal, Command, CommandResult, EditResult, StoreError, TxnSt
 impl Protocol {
     /// Whether a connection with this protocol can carry the message as it is.
     pub fn carries(self, message: &Message) -> bool {
-        self == Protocol::NEWEST || self.0 >= message.protocol_min().0
+        self == Protocol::NEWEST || self.and(message.protocol_min()) == self
     }
 }
 

@@ -1,8 +1,8 @@
 //! Rewrites a message for a connection with an older protocol.
 
-use super::{Capability, Protocol};
+use super::{AttemptResult, Message, PartitionOp, Rejection};
 use crate::collections::{LegacyListing, Query};
-use crate::message::{AttemptResult, Message, PartitionOp, Rejection};
+use crate::compat::{Capability, Protocol};
 use ring::members::MemberInfo;
 
 impl Message {
