@@ -282,7 +282,9 @@ impl<C: Payload> Replica<C> {
         // A learner that held back truncation may have been removed.
         self.update_chosen_by_all(process);
         let mut has_pending_work = self.is_serving() && self.notify_removed(out);
-        has_pending_work |= self.is_leader() && self.synced_chosen() < self.chosen;
+        // An entry that every follower has may still wait for this leader's own sync, and is announced after that.
+        has_pending_work |=
+            self.is_leader() && self.written.is_some() && self.synced_chosen() < self.log.last();
         let header = self.accept_header(process);
         let Role::Leader(l) = &mut self.role else { return self.is_candidate() };
         let last = self.log.last();

@@ -31,8 +31,8 @@ impl<M: Machine> Run<M> {
         }
         self.cluster.drop_late_messages(self.settings.network.delay * 30);
         self.until_idle()?;
+        self.until_replicas_have_caught_up()?;
         if self.operator.is_none() {
-            self.until_replicas_have_caught_up()?;
             match self.workload.draw().below(5) {
                 0 | 1 => self.restore_into_new_ring()?,
                 2 => self.restore_into_same_ring()?,

@@ -4,7 +4,7 @@ use super::support::{ALL, assert_has_all, config, ring, write_keys};
 use core::time::Duration;
 use dht::Config;
 use messages::Reply;
-use sim::hosts::{Hosts, get};
+use sim::hosts::{Hosts, durable_config, get};
 use std::collections::BTreeSet;
 
 #[test]
@@ -121,4 +121,23 @@ fn slow_disks_at_all_nodes_are_no_loss_of_the_quorum() {
     h.advance_ms(2400);
     let status = h.status(1);
     assert!(status.availability.impaired.len() >= 2 && status.is_serving(), "{status:?}");
+}
+
+#[test]
+fn a_follower_learns_of_a_decision_that_waited_for_the_leaders_own_sync() {
+    let config =
+        Config { partitions: 1, leader_tick_interval: Duration::from_millis(20), ..durable_config() };
+    let mut h = Hosts::with(1, config).formed_durable(2);
+    h.advance_ms(5000);
+    let (leader, follower) = if h.leads(1) { (1, 2) } else { (2, 1) };
+    h.write(leader, "session");
+    h.advance_ms(2000);
+    h.cluster.stall_disk(leader, true);
+    h.put(leader, "late");
+    h.advance_ms(100);
+    assert!(h.log(follower).last() > h.log(leader).chosen(), "only the leader's vote is missing");
+    h.cluster.stall_disk(leader, false);
+    h.advance_ms(2000);
+    assert!(h.has_applied(leader, "late"));
+    assert!(h.has_applied(follower, "late"));
 }
