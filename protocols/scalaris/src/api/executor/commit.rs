@@ -1,14 +1,15 @@
 //! Commits a transaction log. Only this module distinguishes single-key from multi-key commits.
 
-use super::{Executor, WriteResult, change_failed};
+use super::{CONCURRENT_OPERATIONS_MAX, Executor, WriteResult, change_failed};
 use crate::api::log::{Entry, Log};
 use crate::api::operation::Outcome;
+use futures_util::future::join_all;
 use messages::api::{TxOutcome, TxRequest};
 use messages::tx::{TxLog, TxLogEntry};
 use messages::{Reply, Request};
 use proto::error::ApiError;
 use service::error::unexpected;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use store::{Change, Condition, Key, ObservedState};
 
 /// How a commit has ended.
@@ -30,14 +31,15 @@ fn conflict(keys: Vec<String>) -> CommitResult {
 
 impl Executor<'_> {
     /// Commits a log. A single-key transaction becomes a plain write, conditional on the version read.
-    pub(super) async fn commit(&self, log: Log) -> Result<CommitResult, ApiError> {
+    /// If the caller `will_retry` after a conflict, the abort may name only some of the changed keys.
+    pub(super) async fn commit(&self, log: Log, will_retry: bool) -> Result<CommitResult, ApiError> {
         let failed = log.failed_keys();
         if !failed.is_empty() {
             return Ok(Outcome::Abort(failed).into());
         }
         let mut entries = log.entries;
         if entries.len() > 1 {
-            return self.commit_many(entries).await;
+            return self.commit_many(entries, will_retry).await;
         }
         match entries.pop_first() {
             Some((key, entry)) => self.commit_one(key, entry).await,
@@ -46,20 +48,32 @@ impl Executor<'_> {
     }
 
     /// Several keys: the core locks, validates and decides.
-    async fn commit_many(&self, entries: BTreeMap<String, Entry>) -> Result<CommitResult, ApiError> {
+    async fn commit_many(
+        &self,
+        entries: BTreeMap<String, Entry>,
+        will_retry: bool,
+    ) -> Result<CommitResult, ApiError> {
         let keys: Vec<String> = entries.keys().cloned().collect();
         let entry = |(key, e): (String, Entry)| {
             let seen = ObservedState::of(e.version, e.exists);
             (Key::new(key.as_bytes()), TxLogEntry { seen, value: None, write: e.write.map(Some) })
         };
         let log = TxLog { entries: entries.into_iter().map(entry).collect(), ..TxLog::default() };
+        let seen = log
+            .entries
+            .iter()
+            .filter(|_| !will_retry)
+            .map(|(key, entry)| (key.clone(), entry.seen))
+            .collect();
         let transact = TxRequest { log, commit: true, ..TxRequest::default() };
         let reply = self.request_core(Request::Transact(Box::new(transact))).await?;
         let text = |key: &Key| String::from_utf8_lossy(key.as_bytes()).into_owned();
         if let Reply::Transacted(done) = reply {
             return match done.outcome {
                 TxOutcome::Committed(_) => Ok(Outcome::Ok.into()),
-                TxOutcome::Conflict(keys) => Ok(conflict(keys.iter().map(text).collect())),
+                TxOutcome::Conflict(keys) => {
+                    Ok(conflict(self.all_changed(keys, seen).await.iter().map(text).collect()))
+                }
                 TxOutcome::Failed(key) => Ok(Outcome::Abort(vec![text(&key)]).into()),
                 TxOutcome::Open => Err(unexpected(&Reply::Transacted(done))),
             };
@@ -68,6 +82,31 @@ impl Executor<'_> {
         let first = keys.first().map_or("", String::as_str);
         let outcome = change_failed(f, first)?;
         Ok(if matches!(outcome, Outcome::Abort(_)) { Outcome::Abort(keys).into() } else { outcome.into() })
+    }
+
+    /// The core stops at the first changed keys that it finds, but an abort of Scalaris names all of them.
+    async fn all_changed(&self, found: Vec<Key>, mut seen: Vec<(Key, ObservedState)>) -> BTreeSet<Key> {
+        let mut changed = BTreeSet::from_iter(found);
+        seen.retain(|(key, _)| !changed.contains(key));
+        for some in seen.chunks(CONCURRENT_OPERATIONS_MAX) {
+            let checks: Vec<_> = some.iter().map(|(key, seen)| self.has_changed(key, *seen)).collect();
+            for ((key, _), has_changed) in some.iter().zip(join_all(checks).await) {
+                let Some(has_changed) = has_changed else { return changed };
+                changed.extend(has_changed.then(|| key.clone()));
+            }
+        }
+        changed
+    }
+
+    /// `None` if the key cannot be read.
+    async fn has_changed(&self, key: &Key, seen: ObservedState) -> Option<bool> {
+        let reply = self.request_core(Request::Get { key: key.clone() }).await.ok()?;
+        let Reply::Value { value, version } = reply else { return None };
+        Some(if value.is_some() {
+            seen != ObservedState::Version(version)
+        } else {
+            !matches!(seen, ObservedState::Absent(_))
+        })
     }
 
     async fn commit_one(&self, key: String, entry: Entry) -> Result<CommitResult, ApiError> {

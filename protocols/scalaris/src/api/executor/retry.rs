@@ -34,9 +34,13 @@ impl Retries {
         Retries { deadline, pause_us_max: 0 }
     }
 
+    pub(super) fn has_time(&self) -> bool {
+        self.deadline.is_some_and(|deadline| Instant::now() < deadline)
+    }
+
     /// Waits for the next retry. Returns false if there is none.
     pub(super) async fn pause(&mut self) -> bool {
-        if self.deadline.is_none_or(|deadline| deadline <= Instant::now()) {
+        if !self.has_time() {
             return false;
         } else if self.pause_us_max > 0 {
             tokio::time::sleep(Duration::from_micros(getrandom::u64().unwrap_or(0) % self.pause_us_max))

@@ -43,7 +43,8 @@ impl Executor<'_> {
             if !transaction::commits(requests) {
                 return Ok(results);
             }
-            let CommitResult { outcome, is_conflict } = self.commit(core::mem::take(log)).await?;
+            let CommitResult { outcome, is_conflict } =
+                self.commit(core::mem::take(log), retries.has_time()).await?;
             if !is_conflict || !retries.pause().await {
                 results.push(render(&outcome)?);
                 return Ok(results);
