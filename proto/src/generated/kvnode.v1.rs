@@ -9848,15 +9848,12 @@ pub struct ExecuteRequest {
     pub commit: bool,
     /// 16 random bytes that make the commit idempotent; use the same for every
     /// retry. Without it, the outcome of a commit whose response was lost cannot be
-    /// queried. The log must already contain the keys of all operations, because
-    /// the server could not validate what it reads in the same call, so run them in
-    /// an earlier call. It is best to commit with no operations: the log omits
-    /// values above 1 KiB that were only read, and the outcome of a retried commit
-    /// with operations on them may stay unknown.
+    /// queried. Below feature level 4, the log must already contain the keys of
+    /// all operations.
     #[prost(bytes = "bytes", tag = "4")]
     pub commit_id: ::prost::bytes::Bytes,
-    /// How often this transaction has been retried after ABORTED. If at least 1, it
-    /// takes its locks in key order and waits for conflicting locks.
+    /// How often this transaction has been retried after ABORTED. If at least 1, its
+    /// reads wait for transactions that are about to write their keys.
     #[prost(uint32, tag = "5")]
     pub conflicts: u32,
     /// Whether a call with this commit_id was sent before, to any node.
@@ -9864,7 +9861,8 @@ pub struct ExecuteRequest {
     pub repeated_commit: bool,
     /// A hint that the transaction is read-only. Its first call then reads a
     /// consistent snapshot, and committing that always succeeds. If conflicts is at
-    /// least 1, writes to those keys wait until the read is complete.
+    /// least 1, writes to those keys wait until the read is complete. A call that
+    /// writes ignores the hint.
     #[prost(bool, tag = "7")]
     pub only_reads: bool,
 }
@@ -9877,7 +9875,8 @@ pub struct ExecuteResponse {
     /// One for each operation, in request order. Writes have version 0, unless this
     /// call committed and installed them. Every error prevents the commit, except
     /// NOT_FOUND of a get or delete, and RESOURCE_EXHAUSTED of gets whose values
-    /// exceed 64 MiB in total.
+    /// exceed 64 MiB in total. Empty if a repeated commit has committed earlier, and
+    /// its results depended on values that are not in the log.
     #[prost(message, repeated, tag = "2")]
     pub results: ::prost::alloc::vec::Vec<OperationResult>,
     /// Whether the transaction committed. False if no commit was requested, or if
@@ -9981,13 +9980,16 @@ pub mod transactions_client {
         /// commits if requested.
         ///
         /// ABORTED: not committed, because other transactions changed or locked its
-        /// keys. The details include a kvnode.v1.Conflict for each of the first 16.
+        /// keys. The details include a kvnode.v1.Conflict for at most 16 of them.
         /// Retry from the start. If the call is a whole transaction (an empty log, and
         /// commit set), the server first retries it for a few seconds.
         ///
         /// DEADLINE_EXCEEDED, UNKNOWN: the outcome is unknown. If the request had a
         /// commit_id, send it again to any node with repeated_commit set to learn the
-        /// outcome. Without a commit_id, it stays unknown.
+        /// outcome. Without a commit_id, it stays unknown. So it does after the error
+        /// KV-TX-005, which a repetition gets if the ring may have forgotten the id.
+        /// The repetition of a whole transaction applies nothing, and gets that error
+        /// unless it has committed.
         pub async fn execute(
             &mut self,
             request: impl tonic::IntoRequest<super::ExecuteRequest>,
@@ -10032,13 +10034,16 @@ pub mod transactions_server {
         /// commits if requested.
         ///
         /// ABORTED: not committed, because other transactions changed or locked its
-        /// keys. The details include a kvnode.v1.Conflict for each of the first 16.
+        /// keys. The details include a kvnode.v1.Conflict for at most 16 of them.
         /// Retry from the start. If the call is a whole transaction (an empty log, and
         /// commit set), the server first retries it for a few seconds.
         ///
         /// DEADLINE_EXCEEDED, UNKNOWN: the outcome is unknown. If the request had a
         /// commit_id, send it again to any node with repeated_commit set to learn the
-        /// outcome. Without a commit_id, it stays unknown.
+        /// outcome. Without a commit_id, it stays unknown. So it does after the error
+        /// KV-TX-005, which a repetition gets if the ring may have forgotten the id.
+        /// The repetition of a whole transaction applies nothing, and gets that error
+        /// unless it has committed.
         async fn execute(
             &self,
             request: tonic::Request<super::ExecuteRequest>,
