@@ -98,9 +98,15 @@ impl Transactions {
         if let Some(failure) = admission::check(ctx, &request).or(busy) {
             return ctx.reply(id, Reply::Failed(failure));
         }
+        let is_contended = admission::is_contended(ctx, replicas, &request);
         let overwritten = admission::overwritten_keys(ctx, replicas, &request);
-        let call =
-            TxCall { request, started_us: self.clock.next_us(ctx.now), locks_decider: false, overwritten };
+        let call = TxCall {
+            request,
+            started_us: self.clock.next_us(ctx.now),
+            locks_decider: false,
+            overwritten,
+            is_contended,
+        };
         let recorder = ctx.config.reports_transactions.then(Box::default);
         self.attempt(ctx, gateway, call, TxClient { request: id, began: ctx.now, recorder }, ctx.trace);
     }

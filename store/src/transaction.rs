@@ -13,6 +13,7 @@
 
 pub mod access;
 pub mod commit_id;
+pub(crate) mod state;
 
 use crate::key::Key;
 use crate::record::{Index, RecordRef};

@@ -57,3 +57,14 @@ pub(super) fn overwritten_keys(ctx: &Context, replicas: &Replicas, request: &TxR
     });
     overwritten.map(|(key, _)| key.clone()).collect()
 }
+
+/// Whether a call only reads, and the local replicas have write intents on several of its keys.
+pub(super) fn is_contended(ctx: &Context, replicas: &Replicas, request: &TxRequest) -> bool {
+    let has_intent = |key: &&Key| {
+        replicas.get(ctx.partition(key)).is_some_and(|p| p.records.lookup(key).is_write_locked())
+    };
+    let keys = request.steps.iter().map(|step| &step.key);
+    (request.commit || request.is_read_only)
+        && !request.may_write()
+        && keys.filter(has_intent).nth(1).is_some()
+}

@@ -85,6 +85,8 @@ pub(super) struct TxCall {
     pub(super) locks_decider: bool,
     /// Keys of the log that this node knows to have changed.
     pub(super) overwritten: Vec<Key>,
+    /// Whether several of the keys that it reads are being written, so that two rounds of reads would hardly agree.
+    pub(super) is_contended: bool,
 }
 
 /// The state of one attempt.
@@ -169,7 +171,9 @@ impl Coordinator {
     fn locks_before_reading(&self) -> bool {
         let request = &self.call.request;
         if self.reads_snapshot() {
-            return !self.is_legacy && request.conflicts > 0 && request.steps.len() > 1;
+            return !self.is_legacy
+                && (request.conflicts > 0 || self.call.is_contended)
+                && request.steps.len() > 1;
         }
         let is_retried = request.conflicts > 0 && request.log.entries.is_empty();
         let can_commit = request.commit && request.log.failed.is_none();
@@ -245,8 +249,11 @@ impl Coordinator {
             Stage::Unlocking => return self.on_unlocked(&round),
             Stage::AllocatingId | Stage::Done => return,
         };
-        if let Err(failure) = step {
-            self.fail(failure);
+        match step {
+            Ok(()) => {}
+            // A full ring refuses the writes before it looks for the id.
+            Err(Failure::Full) if self.is_repetition() => self.resolve(),
+            Err(failure) => self.fail(failure),
         }
     }
 

@@ -40,7 +40,7 @@ impl Records {
     }
 
     pub(super) fn prepare(&mut self, index: Index, tx: TxId, accesses: &Accesses) -> CommandResult {
-        let (evaluated, intents) = match self.evaluate(index, accesses) {
+        let (evaluated, intents) = match self.evaluate(accesses) {
             Ok(evaluated) => evaluated,
             Err(changed) => return CommandResult::Conflict(changed),
         };
@@ -73,7 +73,7 @@ impl Records {
 
     pub(super) fn conclude(&mut self, index: Index, conclusion: &Conclusion) -> CommandResult {
         let Conclusion { tx, participants, ticket, accesses } = conclusion;
-        let (evaluated, intents) = match self.evaluate(index, accesses) {
+        let (evaluated, intents) = match self.evaluate(accesses) {
             Ok(evaluated) => evaluated,
             Err(changed) => return CommandResult::Conflict(changed),
         };
@@ -96,11 +96,7 @@ impl Records {
     }
 
     /// Computes the write intent of each key, or returns the keys that are not in their expected states.
-    fn evaluate(
-        &mut self,
-        index: Index,
-        accesses: &Accesses,
-    ) -> Result<(Box<Evaluated>, Vec<Intent>), Vec<Key>> {
+    fn evaluate(&mut self, accesses: &Accesses) -> Result<(Box<Evaluated>, Vec<Intent>), Vec<Key>> {
         let clock_us = self.clock_us().max(accesses.clock_us);
         self.txn.get_or_insert_default().clock_us = clock_us;
         let keys: Vec<_> = accesses.keys.iter().map(|k| (k, self.record(&k.key))).collect();
@@ -134,7 +130,10 @@ impl Records {
             reads.extend(read);
         }
         reads.shrink_to_fit();
-        Ok((Box::new(Evaluated { version: index, clock_us, evaluation, reads }), intents))
+        Ok((
+            Box::new(Evaluated { point: self.read_point(self.applied), clock_us, evaluation, reads }),
+            intents,
+        ))
     }
 
     /// The write intent of a change, or `None` if it fails the transaction.

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! 1. A key has one exclusive lock, or any number of shared ones.
-//! 2. [`TxnState`] exists only after a command of feature level 4, so released commands keep their effects before that.
+//! 2. `TxnState` exists only after a command of feature level 4, so released commands keep their effects before that.
 //! 3. A key that expires under a lock gets no new holder, and is deleted when the last one releases it.
 
 use super::Records;
@@ -10,39 +10,11 @@ use crate::command::{Action, CommandResult};
 use crate::key::Key;
 use crate::record::Index;
 use crate::transaction::access::LockMode;
-use crate::transaction::commit_id::CommitHorizon;
 use crate::transaction::{Intent, Lock, TxId};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Approximate memory overhead of a lock: its tree slot, two reference counts and allocator overhead.
 const LOCK_BYTES: usize = 100;
-
-/// A transaction that has taken locks with [`Action::Prepare`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Holder {
-    pub(crate) started_us: u64,
-    shared: BTreeSet<Key>,
-}
-
-/// The state that the commands of feature level 4 add to locks and commit IDs.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct TxnState {
-    pub(crate) holders: BTreeMap<TxId, Holder>,
-    /// The holders of each shared lock.
-    pub(crate) shared: BTreeMap<Key, BTreeSet<TxId>>,
-    /// The locked keys whose TTL has expired.
-    pub(crate) expired: BTreeSet<Key>,
-    pub(crate) clock_us: u64,
-    pub(crate) horizon: CommitHorizon,
-}
-
-impl TxnState {
-    /// Adds a shared lock, and returns whether it is new.
-    pub(crate) fn share(&mut self, key: &Key, tx: TxId) -> bool {
-        self.holders.entry(tx).or_default().shared.insert(key.clone());
-        self.shared.entry(key.clone()).or_default().insert(tx)
-    }
-}
 
 impl Records {
     /// The exclusive locks. Only they can have write intents.

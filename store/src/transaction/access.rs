@@ -3,11 +3,11 @@
 //! Each operation of a transaction depends on one key only. A partition can therefore evaluate small operations in
 //! the entry that locks their keys, which saves the coordinator a round of reads and a round of writes.
 
-use super::commit_id::CommitTicket;
+use super::commit_id::{CommitTicket, ReadPoint};
 use super::{Intent, ObservedState, TxId};
 use crate::change::Change;
 use crate::key::Key;
-use crate::record::{Index, Record};
+use crate::record::Record;
 use crate::value::Value;
 use ring::PartitionId;
 use serde::{Deserialize, Serialize};
@@ -135,8 +135,8 @@ pub enum Evaluation {
 /// The answer to [`Accesses`] whose keys were free, and in the expected states.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evaluated {
-    /// The version that the writes get.
-    pub version: Index,
+    /// The position of the entry. The writes get its version.
+    pub point: ReadPoint,
     /// The latest time of the coordinators' clock that the partition has seen.
     pub clock_us: u64,
     /// A conclusion has committed only if this is complete.

@@ -12,7 +12,7 @@ use store::transaction::commit_id::CommitTicket;
 use store::{Action, CommandResult, SessionSeq, TxnStatus};
 
 impl Coordinator {
-    fn decider_index(&self) -> usize {
+    pub(super) fn decider_index(&self) -> usize {
         self.participants.partition_point(|participant| participant.id < self.decider)
     }
 
@@ -103,7 +103,7 @@ impl Coordinator {
 
     fn on_concluded(&mut self, evaluated: &Evaluated) -> Result<(), Failure> {
         let index = self.decider_index();
-        self.record_answer(index, evaluated.version, &evaluated.reads);
+        self.record_answer(index, evaluated.point.version, &evaluated.reads);
         match evaluated.evaluation {
             Evaluation::Complete => {
                 self.participants[index].may_hold_locks = false;

@@ -9,7 +9,7 @@ use super::plan::{Participant, legacy_keys};
 use super::{Coordinator, CoordinatorOutput, Round, Stage, applied, not_applied};
 use crate::gateway::{GatewayOp, OperationResult};
 use messages::api::Failure;
-use messages::message::Rejection;
+use messages::message::{AttemptResult, Rejection};
 use ring::PartitionId;
 use store::transaction::access::{Access, Evaluation, KeyAccess};
 use store::{Action, CommandResult, Index, ObservedState, Record, TxId};
@@ -61,12 +61,16 @@ impl Coordinator {
         let takes_one =
             self.is_legacy && (self.results.is_none() || is_first && self.call.request.conflicts > 0);
         let unlocked = self.participants.iter().enumerate().filter(|(_, p)| self.needs_locks(p));
-        let requests: Vec<_> = unlocked
+        let mut requests: Vec<_> = unlocked
             .take(if takes_one { 1 } else { usize::MAX })
             .map(|(i, p)| (i, p.id, self.lock_request(p)))
             .collect();
         for (index, ..) in &requests {
             self.participants[*index].may_hold_locks = true;
+        }
+        if let Some(tx) = self.tx.filter(|_| !self.call.locks_decider) {
+            // A decision that is sent to a partition without a quorum would keep the locks for the whole outage.
+            requests.push((self.decider_index(), self.decider, GatewayOp::TxnStatus(tx)));
         }
         self.submit(Stage::Locking, requests);
     }
@@ -105,10 +109,15 @@ impl Coordinator {
             let (answer, participant) = (applied(&result), &mut self.participants[index]);
             if let Some(CommandResult::Evaluated(evaluated)) = answer {
                 participant.evaluation = Some(evaluated.evaluation);
-                self.record_answer(index, evaluated.version, &evaluated.reads);
+                if !self.call.request.commit {
+                    self.log.trailer.read_points.insert(participant.id, evaluated.point);
+                }
+                self.record_answer(index, evaluated.point.version, &evaluated.reads);
                 continue;
             } else if let Some(CommandResult::Done { version, .. }) = answer {
                 self.record_answer(index, *version, &[]);
+                continue;
+            } else if matches!(result, OperationResult::Answered(AttemptResult::TxnStatus(_))) {
                 continue;
             }
             participant.may_hold_locks =

@@ -100,3 +100,26 @@ fn a_commit_that_its_repetition_has_overtaken_is_not_applied_again() {
     call(&mut h, 1, request);
     assert_eq!(value(&mut h, "a"), None);
 }
+
+#[test]
+fn a_log_that_was_read_under_locks_gets_a_certain_answer() {
+    let mut h = Hosts::ring(1, 3);
+    let read =
+        TxRequest { commit: false, is_read_only: true, conflicts: 1, ..one_call(vec![get("a"), get("b")]) };
+    let Reply::Transacted(opened) = call(&mut h, 1, read) else { panic!("the read has failed") };
+    commit(&mut h, 1, one_call(vec![add("a", 1)]));
+    assert!(is_conflict(&repeat(&mut h, &with_id(1, opened.log, vec![add("a", 1)]))));
+}
+
+#[test]
+fn a_full_ring_confirms_a_commit() {
+    let mut h =
+        Hosts::with(1, dht::Config { memory_bytes_max: 4 << 20, ..sim::hosts::durable_config() }).formed(3);
+    let large = |key: &str| vec![put(key, Value::bytes(&[0; 100_000]))];
+    let request = with_id(1, open(&mut h, large("a")), Vec::new());
+    commit(&mut h, 1, request.clone());
+    assert!(
+        (0..100).any(|n| call(&mut h, 1, one_call(large(&n.to_string()))) == Reply::Failed(Failure::Full))
+    );
+    assert!(is_committed(&repeat(&mut h, &request)));
+}

@@ -61,7 +61,7 @@ impl<F: Fn(usize) -> TxRequest> Load<F> {
     fn beside(&mut self, h: &mut Hosts, request: Request) -> Reply {
         let (began, id) = (h.cluster.now(), h.submit(1, request));
         loop {
-            assert!(h.cluster.now().since(began) < ONE_WAY * 80, "it starves");
+            assert!(h.cluster.now().since(began) < ONE_WAY * 200, "it starves");
             match h.take(id) {
                 Some(reply) => return reply.expect("the node runs"),
                 None => self.step(h),

@@ -4,6 +4,7 @@ use super::txn_support::*;
 use messages::api::TxRequest;
 use messages::{Failure, Reply, Request};
 use sim::hosts::Hosts;
+use store::Value;
 
 fn transfer() -> TxRequest {
     one_call(vec![add("a", -1), add("b", 1)])
@@ -49,4 +50,23 @@ fn an_unknown_outcome_leaves_nothing_behind() {
         await_no_residue(&mut h);
     }
     assert!(unknown > 0, "no outage hit a decision");
+}
+
+#[test]
+fn a_decision_partition_without_a_quorum_does_not_block_keys_in_healthy_ones() {
+    let mut h = Hosts::durable_ring(1, 5);
+    let keys: Vec<String> = ["a", "z"].iter().flat_map(|p| (0..30).map(move |n| format!("{p}{n}"))).collect();
+    commit(&mut h, 1, one_call(keys.iter().map(|key| add(key, 1)).collect()));
+    h.advance_ms(2000);
+    let has =
+        |host, key: &str| h.node(host).partitions().any(|p| p.records.lookup(&get(key).key).record.is_some());
+    let lost = keys[..30].iter().find(|key| has(4, key) && has(5, key)).expect("both have some key");
+    let healthy = keys[30..].iter().find(|key| !has(4, key) || !has(5, key)).expect("one lacks some key");
+    let request = one_call(vec![add(lost, 1), add(healthy, 1)]);
+    commit(&mut h, 1, request.clone());
+    h.advance_ms(100);
+    h.separate(&[1, 2, 3], &[4, 5]);
+    let reply = call(&mut h, 1, request);
+    assert!(matches!(reply, Reply::Failed(Failure::Unavailable { .. })), "{reply:?}");
+    assert_eq!(value(&mut h, healthy), Some(Value::int(2)));
 }

@@ -1,0 +1,33 @@
+//! The replicated state of transactions that exists only from feature level 4 on.
+
+use super::TxId;
+use super::commit_id::CommitHorizon;
+use crate::key::Key;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A transaction that has taken locks with `Action::Prepare`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Holder {
+    pub(crate) started_us: u64,
+    pub(crate) shared: BTreeSet<Key>,
+}
+
+/// The state that the commands of feature level 4 add to locks and commit IDs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TxnState {
+    pub(crate) holders: BTreeMap<TxId, Holder>,
+    /// The holders of each shared lock.
+    pub(crate) shared: BTreeMap<Key, BTreeSet<TxId>>,
+    /// The locked keys whose TTL has expired.
+    pub(crate) expired: BTreeSet<Key>,
+    pub(crate) clock_us: u64,
+    pub(crate) horizon: CommitHorizon,
+}
+
+impl TxnState {
+    /// Adds a shared lock, and returns whether it is new.
+    pub(crate) fn share(&mut self, key: &Key, tx: TxId) -> bool {
+        self.holders.entry(tx).or_default().shared.insert(key.clone());
+        self.shared.entry(key.clone()).or_default().insert(tx)
+    }
+}
