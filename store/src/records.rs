@@ -377,7 +377,9 @@ impl Records {
         if !self.decisions.is_empty() {
             // A coordinator acknowledges a decision only after every participant has applied it.
             let acked_up_to = self.sessions.get(seq.session).map_or(0, |t| t.acked_up_to);
-            self.decisions.retain(|(t, n), _| *t != seq.session || *n > acked_up_to);
+            self.decisions
+                .extract_if((seq.session, 0)..=(seq.session, acked_up_to), |_, _| true)
+                .for_each(drop);
         }
         let answer = self.execute(index, seq, action);
         if !matches!(answer, CommandResult::Locked(_)) && !self.sessions.record_result(seq, &answer) {
