@@ -140,6 +140,24 @@ socket_tests! {
         t.check("req_list", &format!(r#"["{}",[{{"commit":""}}]]"#, log(&second)), &format!(r#"{{"tlog":"AQ==","results":[{abort}]}}"#));
     }
 
+    fn a_list_that_is_a_whole_transaction_is_retried(t) {
+        // The store does not treat a string as a list, so the second list cannot run under its locks.
+        let add = r#"{"add_on_nr":{"from":-1}},{"add_on_nr":{"to":1}}"#;
+        let text = r#"{"write":{"text":{"type":"as_is","value":"a"}}},{"add_del_on_list":{"key":"text","add":[98],"del":[]}}"#;
+        for operations in [add.to_owned(), format!("{add},{text}")] {
+            let (addr, list) = (t.node.addr, format!(r#"[[{operations},{{"read":"to"}},{{"commit":""}}]]"#));
+            let client = || {
+                let mut socket = Socket::open(addr);
+                for _ in 0..10 {
+                    let result = socket.result("/api/tx.yaws", "req_list", &list);
+                    assert!(!result.contains("fail"), "{result}");
+                }
+            };
+            std::thread::scope(|scope| (0..6).for_each(|_| _ = scope.spawn(client)));
+        }
+        t.check("read", r#"["to"]"#, r#"{"status":"ok","value":{"type":"as_is","value":120}}"#);
+    }
+
     fn a_multi_key_transaction_is_atomic(t) {
         let write = |k: &str, v: u8| format!(r#"{{"write":{{"{k}":{{"type":"as_is","value":{v}}}}}}}"#);
         let value = |v: u8| format!(r#"{{"status":"ok","value":{{"type":"as_is","value":{v}}}}}"#);
