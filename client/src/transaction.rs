@@ -49,16 +49,16 @@ impl Transaction {
         answers.into_iter().map(entry_of).collect()
     }
 
-    /// Writes `value` to `key` when the transaction commits. A small put is sent with a later call, which fails if the put is refused.
+    /// Writes `value` to `key` when the transaction commits.
     pub async fn put(&self, key: &str, value: &Value) -> Result<(), Error> {
         let put = Operation::put(key, value, Condition::Always);
-        self.0.lock().await.as_mut().ok_or_else(has_ended)?.put(put).await
+        self.one(put).await.map(drop)
     }
 
     /// Like [`Transaction::put`], for a key that expires `ttl` after the commit. It needs feature level 4.
     pub async fn put_for(&self, key: &str, value: &Value, ttl: Duration) -> Result<(), Error> {
         let put = Operation::put_for(key, value, Condition::Always, ttl);
-        self.0.lock().await.as_mut().ok_or_else(has_ended)?.put(put).await
+        self.one(put).await.map(drop)
     }
 
     /// Changes a part of the document at `key`. If that fails, the transaction can no longer commit. It needs feature level 4.

@@ -1,22 +1,16 @@
-//! One run of a transaction's closure: what it has seen, and what has yet to be sent.
+//! One run of a transaction's closure, and what it has seen.
 //!
-//! Invariants:
-//! 1. Every read that the closure has seen is in the log before any write is, and before the commit.
-//! 2. Only unconditional puts of keys in the log travel with the commit, because every release can repeat exactly those.
-//! 3. A put stays pending until a node has accepted it, so a failed or cancelled call loses none.
+//! Invariant: every read that the closure has seen is in the log before any write is, and before the commit.
 
 use super::log::{Answers, Log, OPERATIONS_PER_CALL_MAX, Reads};
 use crate::batch::{Answer, Operation};
 use crate::error::{Detail, Error};
-use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
 use tonic::Code;
 
 /// A longer log is not sent with further reads, because their traffic would grow quadratically.
 const CARRIED_LOG_BYTES_MAX: usize = 2048;
-/// Puts wait for the next call only up to this size in total.
-const PENDING_BYTES_MAX: usize = 64 << 10;
 
 /// The keys that an attempt is expected to need. They are fetched in one call.
 #[derive(Debug, Default)]
@@ -37,10 +31,8 @@ pub(super) struct Attempt {
     consistent: BTreeSet<String>,
     /// The keys on whose stored state some result depends.
     used: BTreeSet<String>,
-    /// The keys of pending and sent writes, which only the log can read.
+    /// The keys of its writes, which only the log can read.
     written: BTreeSet<String>,
-    pending: Vec<Operation>,
-    pending_bytes: usize,
     /// The calls that have written or have read a write, for replaying them.
     calls: Vec<(Vec<Operation>, Answers)>,
 }
@@ -55,22 +47,8 @@ impl Attempt {
             consistent: BTreeSet::new(),
             used: BTreeSet::new(),
             written: BTreeSet::new(),
-            pending: Vec::new(),
-            pending_bytes: 0,
             calls: Vec::new(),
         }
-    }
-
-    /// Runs an unconditional put, whose result is known in advance.
-    pub(super) async fn put(&mut self, put: Operation) -> Result<(), Error> {
-        let pending_bytes = self.pending_bytes + put.0.encoded_len();
-        if pending_bytes > PENDING_BYTES_MAX || self.pending.len() + 1 == OPERATIONS_PER_CALL_MAX {
-            return self.send(&[put]).await?.into_iter().try_for_each(|answer| answer.map(drop));
-        }
-        self.written.insert(put.key().to_owned());
-        self.pending.push(put);
-        self.pending_bytes = pending_bytes;
-        Ok(())
     }
 
     pub(super) async fn run(&mut self, operations: &[Operation]) -> Result<Answers, Error> {
@@ -79,9 +57,6 @@ impl Attempt {
             self.fetch(keys.clone()).await?;
             self.used.extend(keys);
             return Ok(operations.iter().filter_map(|o| self.reads.get(o.key()).cloned()).collect());
-        }
-        if !self.pending.is_empty() && self.pending.len() + operations.len() > OPERATIONS_PER_CALL_MAX {
-            self.send(&[]).await?;
         }
         self.send(operations).await
     }
@@ -106,13 +81,12 @@ impl Attempt {
         Ok(())
     }
 
-    /// Sends the pending puts and `operations` in one call, and returns the results of the latter.
+    /// Runs operations against the log, in one call.
     async fn send(&mut self, operations: &[Operation]) -> Result<Answers, Error> {
         // Only a log's first call can read one state, so that prefetch comes before any write.
         self.fetch(BTreeSet::new()).await?;
         self.complete_log().await?;
-        let sent = [&self.pending, operations].concat();
-        let answers = self.log.execute(&sent).await?;
+        let answers = self.log.execute(operations).await?;
         for operation in operations {
             if !operation.is_unconditional_put() && !self.written.contains(operation.key()) {
                 self.used.insert(operation.key().to_owned());
@@ -121,10 +95,8 @@ impl Attempt {
                 self.written.insert(operation.key().to_owned());
             }
         }
-        let own = answers.iter().skip(self.pending.len()).cloned().collect();
-        (self.pending, self.pending_bytes) = (Vec::new(), 0);
-        self.calls.push((sent, answers));
-        Ok(own)
+        self.calls.push((operations.to_vec(), answers.clone()));
+        Ok(answers)
     }
 
     async fn complete_log(&mut self) -> Result<(), Error> {
@@ -149,10 +121,7 @@ impl Attempt {
         if self.written.is_empty() {
             return if self.is_known_consistent() { Ok(()) } else { self.log.validate().await };
         }
-        if !self.pending.iter().all(|put| self.used.contains(put.key())) {
-            self.send(&[]).await?;
-        }
-        self.log.commit(&self.pending, deadline).await.map(drop)
+        self.log.commit(&[], deadline).await.map(drop)
     }
 
     /// Fails with a conflict unless one state explains every result that the closure has seen. It commits no write.
