@@ -460,7 +460,8 @@ impl DhtNode {
         let gone = ctx.members.iter().filter(|m| ctx.is_gone(m.info.node.id)).count();
         self.gateway.doubt_sessions_after_outage(ctx, gone < self.gone);
         // A session may be opened after its gateway has restarted, by an entry that was still undecided.
-        let is_sweep_due = ctx.placement.has_durable() && ctx.now.since(self.sessions_swept_at) >= GONE_AFTER;
+        // Leadership may also pass from a node that does not know of a death yet to one that has swept already.
+        let is_sweep_due = ctx.now.since(self.sessions_swept_at) >= GONE_AFTER;
         if is_sweep_due {
             self.sessions_swept_at = ctx.now;
         }
