@@ -137,6 +137,6 @@ mod tests {
         };
         assert_eq!(message(&log(PaxosBody::TransferLeadership)).1, "TransferLeadership");
         assert_eq!(message(&log(PaxosBody::CatchUpRequest { chosen: 1 })).1, "CatchUpRequest");
-        assert_eq!(MESSAGES.len(), 49);
+        assert_eq!(MESSAGES.len(), 52);
     }
 }

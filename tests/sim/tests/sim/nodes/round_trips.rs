@@ -24,6 +24,8 @@ fn round_trips_max(h: &mut Hosts, requests: impl Fn() -> Vec<Request>) -> u128 {
     h.delay(&[1, 2, 3], ROUND_TRIP / 2);
     let mut most = 0;
     for host in 1..=3 {
+        // The previous host acknowledges its decisions meanwhile. A read would wait for those entries.
+        h.advance_ms(11_000);
         for request in requests() {
             h.advance_ms(300);
             let (began, id) = (h.cluster.now(), h.submit(host, request));
