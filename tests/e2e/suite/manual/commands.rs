@@ -28,7 +28,7 @@ impl Help {
         let (mut command, mut words) = (Vec::new(), words.iter());
         while let Some(&word) = words.next() {
             let help = self.of(&command)?;
-            if word.starts_with('-') && word != "-" {
+            if word.starts_with('-') && word != "-" && word.parse::<i64>().is_err() {
                 let name = word.split_once('=').map_or(word, |(name, _)| name);
                 if takes_value(help, name).ok_or(format!("there is no flag {name}"))? && name == word {
                     words.next();
