@@ -116,7 +116,7 @@ impl PendingSweep {
 
     fn ask_all(&mut self, ctx: &mut Context) {
         self.has_asked_all = true;
-        // Nobody else has the pins of a suspected node.
+        // No other node has the pins of a suspected node.
         let is_useful = |node: &NodeRef| self.query.snapshot.is_some() || ctx.is_unsuspected(node.id);
         for node in ctx.members.live_infos().map(|m| m.node).filter(is_useful).collect::<Vec<_>>() {
             self.ask(ctx, node, 0, self.missing.clone());

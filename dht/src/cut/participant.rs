@@ -3,7 +3,7 @@
 //! Invariants:
 //! 1. A pin is read only if its partition's log ended at the pinned entry when the second phase arrived, and this node has
 //!    proved that it led then. The first phase therefore needs no leadership check.
-//! 2. A hold that has delayed a write is followed by a pause of [`PAUSE_FACTOR`] times its length, whoever coordinates.
+//! 2. A hold that has delayed a write is followed by a pause of [`PAUSE_FACTOR`] times its length, for any coordinator.
 //! 3. Pins give way to data: no write is refused for their memory, and the oldest cut ends when memory is short.
 
 use super::{PAUSE_FACTOR, PAUSE_MIN, READERS_MAX, phase_timeout, send};
