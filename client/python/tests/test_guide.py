@@ -1,7 +1,9 @@
-"""The Python examples of docs/guide/transactions.md."""
+"""The Python examples of the README and the guides."""
 
 import re
 import runpy
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
@@ -15,6 +17,16 @@ def successes(call):
 
 
 class Guide(Case):
+    def test_the_complete_programs_print_what_their_comments_say(self) -> None:
+        endpoints = self.own_ring(1).endpoints
+        for page in ("README.md", "docs/guide/clients.md"):
+            programs = re.findall(r"```python\n(.*?)```", (PACKAGE / "../.." / page).read_text(), re.DOTALL)
+            self.assertTrue(programs, page)
+            for shown in programs:
+                program = re.sub(r'Client\(".*?"\)', f"Client({endpoints})", shown)
+                printed = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60)
+                self.assertEqual(printed.splitlines(), re.findall(r"print\(.*  # (.*)", shown), page)
+
     def test_the_examples_keep_their_invariants_under_concurrent_calls(self):
         ring = self.own_ring(1)
         page, program = (PACKAGE / "../../docs/guide/transactions.md").read_text(), ring.folder / "guide.py"
