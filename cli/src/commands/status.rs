@@ -45,6 +45,17 @@ fn secret_lines(s: &v1::StatusResponse) -> Vec<String> {
     groups.into_iter().map(line).collect()
 }
 
+/// Scripts take the rest of this line for the ID, so only a terminal shows the name.
+fn ring_line(s: &v1::StatusResponse) -> String {
+    if s.ring.is_empty() {
+        "in no ring".to_owned()
+    } else if s.ring_name.is_empty() || is_piped() {
+        format!("ring {}", s.ring)
+    } else {
+        format!("ring {} ({})", s.ring_name, s.ring)
+    }
+}
+
 /// The status for people. Scripts read its first line.
 fn plain(s: &v1::StatusResponse) -> String {
     let outage = health::outage(s);
@@ -58,7 +69,7 @@ fn plain(s: &v1::StatusResponse) -> String {
     let (node, address) = (id_of(s.node.as_ref()), address_of(s.node.as_ref()));
     let (used, limit) = (size_cell(s.bytes), size_phrase(s.bytes_max));
     lines.extend([
-        if s.ring.is_empty() { "in no ring".to_owned() } else { format!("ring {}", s.ring) },
+        ring_line(s),
         format!(
             "node {node} at {address}, {}, version {}, up {} s",
             phase_name(s.phase),
@@ -184,6 +195,7 @@ impl Status {
             ),
             ("last_backup_age_seconds", s.last_backup_age_seconds.map(|age| age.to_string())),
             ("failing_instances", s.failing_services.as_ref().map(|f| f.instances.to_string())),
+            ("ring_name", Some(s.ring_name.clone()).filter(|name| !name.is_empty())),
             ("dead_hosts", s.dead_hosts.as_ref().map(|dead| dead.count.to_string())),
         ];
         table.extend(optional.into_iter().filter_map(|(name, value)| Some(vec![name.to_owned(), value?])));

@@ -8,6 +8,7 @@
 pub mod changes;
 mod details;
 pub mod host;
+pub mod host_summary;
 pub mod instance;
 pub mod node_names;
 pub mod records;

@@ -144,7 +144,7 @@ pub fn status(s: &v1::StatusResponse) -> Json {
         "sentence": health_summary(s), "severity": health::severity(s).name(), "report": report,
         "outage": health::outage(s).as_ref().map(outage),
         "node": id_of(s.node.as_ref()), "address": address_of(s.node.as_ref()), "phase": phase_name(s.phase),
-        "ring": s.ring, "version": s.version, "uptime_seconds": s.uptime_seconds,
+        "ring": s.ring, "ring_name": s.ring_name, "version": s.version, "uptime_seconds": s.uptime_seconds,
         "members_alive": s.members_alive, "members_lost": s.members_lost,
         "replication_factor": s.replication_factor, "tolerated_failures": s.tolerated_failures,
         "fully_replicated": s.fully_replicated, "keys": s.keys, "bytes": s.bytes, "bytes_max": s.bytes_max,

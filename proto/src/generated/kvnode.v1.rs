@@ -2240,6 +2240,9 @@ pub struct StatusResponse {
     /// failing_services is.
     #[prost(message, optional, tag = "41")]
     pub dead_hosts: ::core::option::Option<DeadHosts>,
+    /// The name that this node was given with --ring-name; empty if it has none.
+    #[prost(string, tag = "50")]
+    pub ring_name: ::prost::alloc::string::String,
 }
 /// When a node's certificates expire, in seconds since 1970.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3044,6 +3047,31 @@ pub struct Sample {
     /// How long before this response the window ended. Unaffected by clock skew.
     #[prost(uint64, optional, tag = "14")]
     pub age_milliseconds: ::core::option::Option<u64>,
+    /// Its use of CPU, memory and disk. Unset if the node is too old to say.
+    #[prost(message, optional, tag = "15")]
+    pub resources: ::core::option::Option<Resources>,
+}
+/// A node's use of its machine.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Resources {
+    /// The CPU that the process used in the window, in thousandths of a core.
+    #[prost(uint32, tag = "1")]
+    pub cpu_millicores: u32,
+    /// The cores that the process may use.
+    #[prost(uint32, tag = "2")]
+    pub cores: u32,
+    /// The memory that data uses.
+    #[prost(uint64, tag = "3")]
+    pub data_bytes: u64,
+    /// The memory that data may use.
+    #[prost(uint64, tag = "4")]
+    pub data_bytes_max: u64,
+    /// The size of the data directory; 0 without one.
+    #[prost(uint64, tag = "5")]
+    pub disk_used_bytes: u64,
+    /// The free space on its file system; 0 without a data directory.
+    #[prost(uint64, tag = "6")]
+    pub disk_free_bytes: u64,
 }
 /// Lists keys in the node's local replicas.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -21,6 +21,7 @@ mod effective;
 mod exposure;
 pub mod grant;
 pub mod identity;
+pub mod listing;
 mod local;
 pub mod password;
 mod permission;
@@ -225,6 +226,12 @@ impl AccessControl {
     pub fn local_names(&self) -> Vec<String> {
         let users = self.logins.as_ref().map(|logins| Arc::clone(&logins.users.read()));
         users.iter().flat_map(|users| users.local_names()).cloned().collect()
+    }
+
+    /// The users and roles that are in force, or `None` if the node requires no login. It waits for a change that is being applied.
+    pub fn listing(&self) -> Option<listing::UserListing> {
+        let (local, ring) = &*self.logins.as_ref()?.sources.lock();
+        Some(listing::UserListing::new(local, ring.as_ref()))
     }
 
     /// The password of a user who is in force.

@@ -29,7 +29,7 @@ pub(crate) fn can_take_data(m: &MemberView) -> bool {
     m.info.state == MemberState::Alive && !m.is_suspected && m.info.node.id.kind() != NodeKind::Gateway
 }
 
-fn is_responding(member: &MemberView) -> bool {
+pub(crate) fn is_responding(member: &MemberView) -> bool {
     matches!(member.info.state, MemberState::Alive | MemberState::Leaving) && !member.is_suspected
 }
 

@@ -5,6 +5,7 @@ use super::error::{closed, failure, unexpected};
 use crate::availability::{self, can_take_data};
 use crate::convert::{kind, node, to_u32};
 use crate::discovery::failures;
+use crate::finding_kind::Finding;
 use crate::member_reports::{own_audit_problem, own_certificate_problems, own_certificates, own_secret_ids};
 use crate::slot_ranges::{self, SlotRange};
 use crate::{durability, findings};
@@ -215,16 +216,21 @@ impl Api {
         let s = self.node_status().await?;
         let reply = self.call_core(Request::Members).await?;
         let Reply::Members(members) = reply else { return Err(unexpected(&reply)) };
-        let quotas = self.full_quotas.finding(&self.handle, &s).await;
+        let quotas = self.full_quotas.finding(&self.handle, &s, Duration::ZERO).await;
         let findings = findings::all(self, &s, &members, quotas);
-        let missing = availability::missing_members(&self.handle, &s).await;
+        Ok(self.status_with(&s, findings).await)
+    }
+
+    pub(crate) async fn status_with(&self, s: &NodeStatus, findings: Vec<Finding>) -> v1::StatusResponse {
+        let missing = availability::missing_members(&self.handle, s).await;
         let catalog = self.catalog.last_known();
-        Ok(v1::StatusResponse {
+        v1::StatusResponse {
             severities: findings.iter().map(|finding| i32::from(severity(finding.kind.severity()))).collect(),
             findings: findings.into_iter().map(|finding| finding.text).collect(),
             node: Some(node(s.node)),
             phase: i32::from(phase(s.phase)),
             ring: s.ring.map(|r| r.to_string()).unwrap_or_default(),
+            ring_name: self.info.settings.ring_name.clone().unwrap_or_default(),
             replication_factor: u32::from(s.replication_factor),
             members_alive: to_u32(s.members_alive),
             members_lost: to_u32(s.members_lost),
@@ -242,16 +248,16 @@ impl Api {
             lineage: s.recovery_epoch,
             awaits_restore: s.availability.awaits_restore,
             access: self.info.access.exposure(self.info.client_bound).sentence,
-            durability: Some(durability::to_proto(&s, self.info.disk.as_deref())),
+            durability: Some(durability::to_proto(s, self.info.disk.as_deref())),
             zones: Some(zones(&s.zones)),
             memory: Some(crate::memory::to_proto(&self.info.budget)),
-            availability: Some(availability::to_proto(&s, &missing)),
+            availability: Some(availability::to_proto(s, &missing)),
             certificates: own_certificates(&self.info),
             secrets: self.administration.member_reports.secrets(&self.info),
-            last_backup_age_seconds: self.last_backup_age_s(&s).await,
+            last_backup_age_seconds: self.last_backup_age_s(s).await,
             failing_services: catalog.as_ref().map(|view| failures::services(view, self.handle.caller())),
             dead_hosts: catalog.as_ref().map(|view| failures::hosts(view, self.handle.caller())),
-        })
+        }
     }
 
     /// The API with which to look up where keys are. Routing and listing keys need that, so permission to read any key is enough.

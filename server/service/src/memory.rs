@@ -96,13 +96,19 @@ pub(crate) fn findings(s: &NodeStatus, members: &[MemberView], info: &ServerInfo
 pub(crate) struct FullQuotas(Mutex<(Option<Finding>, Option<Instant>)>);
 
 impl FullQuotas {
-    pub(crate) async fn finding(&self, handle: &NodeHandle, s: &NodeStatus) -> Option<Finding> {
+    /// A caller that asks continually accepts a listing that is older by `grace`.
+    pub(crate) async fn finding(
+        &self,
+        handle: &NodeHandle,
+        s: &NodeStatus,
+        grace: Duration,
+    ) -> Option<Finding> {
         let asked_at = Instant::now();
         let (finding, current_until) = &mut *self.0.lock().await;
         // In an outage, `status` must not wait for other members.
         if s.members_suspected == 0
             && s.partitions_without_quorum == 0
-            && current_until.is_none_or(|until| until < asked_at)
+            && current_until.is_none_or(|until| until + grace < asked_at)
         {
             let mut size = s.members_alive;
             if let Ok(Ok(Reply::Collections(listed))) =

@@ -5,9 +5,10 @@
 use crate::Api;
 use crate::info::ServerInfo;
 use crate::member_reports::MemberReport;
+use crate::resources::ResourceMeter;
 use messages::api::NodeStatus;
 use messages::{Reply, Request};
-use proto::v1::{Member, Sample};
+use proto::v1::{Member, Resources, Sample};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use telemetry::history::{NODES_MAX, SAMPLE_INTERVAL, with_local_times};
@@ -29,7 +30,7 @@ const CALL_DEADLINE: Duration = Duration::from_millis(900);
 pub async fn sample_periodically(api: Api, shutdown: CancellationToken) {
     let info = api.info();
     let keeping = async {
-        let mut last = Moment::now();
+        let (mut last, mut meter) = (Moment::now(), ResourceMeter::start());
         // Each node starts after its own address, so that they do not all poll the same node at once.
         let mut poller = SamplePoller { clients: BTreeMap::new(), last: info.client_addr.to_string() };
         // Take the first sample early, so that a new node has something to show.
@@ -38,7 +39,7 @@ pub async fn sample_periodically(api: Api, shutdown: CancellationToken) {
             tokio::time::sleep(pause).await;
             let until = Instant::now() + SAMPLE_INTERVAL;
             let Ok(Reply::Status(s)) = api.handle().request(Request::Status).await else { return };
-            last = record_local_sample(info, last, &s);
+            last = record_local_sample(info, last, &s, meter.measure(info));
             poller.poll_members(info, &api, until - CALL_DEADLINE).await;
             pause = until.saturating_duration_since(Instant::now());
         }
@@ -47,7 +48,7 @@ pub async fn sample_periodically(api: Api, shutdown: CancellationToken) {
 }
 
 /// Records this node's activity since `last`, and returns the time of the new sample.
-fn record_local_sample(info: &ServerInfo, last: Moment, s: &NodeStatus) -> Moment {
+fn record_local_sample(info: &ServerInfo, last: Moment, s: &NodeStatus, resources: Resources) -> Moment {
     let taken = info.traffic.take_interval();
     info.recent.hot.decay();
     let now = Moment::now();
@@ -66,6 +67,7 @@ fn record_local_sample(info: &ServerInfo, last: Moment, s: &NodeStatus) -> Momen
         operations_open: u32::try_from(s.operations_open).unwrap_or(u32::MAX),
         tolerated_failures: u32::try_from(s.tolerated_failures).unwrap_or(u32::MAX),
         age_milliseconds: None,
+        resources: Some(resources),
     };
     let node = crate::convert::node(s.node);
     info.history.add(&node, [(now, sample)]);

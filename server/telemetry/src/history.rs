@@ -6,7 +6,7 @@
 
 use crate::moment::Moment;
 use parking_lot::Mutex;
-use proto::v1::{Node, Sample};
+use proto::v1::{Node, Resources, Sample};
 use serde_json::{Value as Json, json};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -21,6 +21,8 @@ pub const NODES_MAX: usize = 200;
 const HOUR_MILLISECONDS: u64 = 3_600_000;
 /// An older sample is too stale to count as current.
 const FRESH_MILLISECONDS: u64 = 20_000;
+/// The same for a node's resources. It is longer than one round of polls in the largest ring.
+const RESOURCES_FRESH_MILLISECONDS: u64 = 90_000;
 
 /// A node's samples.
 #[derive(Debug, Default)]
@@ -143,6 +145,11 @@ impl MetricsHistory {
         latest.map(|(id, s)| (id.clone(), NodeLoad { keys: s.keys, bytes: s.bytes })).collect()
     }
 
+    /// A node's use of its machine, if it has reported that recently.
+    pub fn resources(&self, node: &str) -> Option<Resources> {
+        self.0.lock().get(node)?.latest_since(Moment::now().before(RESOURCES_FRESH_MILLISECONDS))?.resources
+    }
+
     /// Aggregates the latest samples of all nodes that still send some.
     pub fn rates(&self) -> Rates {
         let all = self.0.lock();
@@ -203,6 +210,8 @@ struct TimeBucket {
     bytes: u64,
     sent: f64,
     tolerated: Option<u32>,
+    cores_used: Option<f64>,
+    disk_bytes: Option<u64>,
 }
 
 impl TimeBucket {
@@ -211,6 +220,10 @@ impl TimeBucket {
         self.sent += per_second(s.sent_bytes, s);
         self.keys += s.keys;
         self.bytes += s.bytes;
+        if let Some(used) = s.resources {
+            *self.cores_used.get_or_insert(0.0) += f64::from(used.cpu_millicores) / 1000.0;
+            self.disk_bytes = Some(self.disk_bytes.unwrap_or(0).saturating_add(used.disk_used_bytes));
+        }
         self.tolerated = Some(self.tolerated.map_or(s.tolerated_failures, |t| t.min(s.tolerated_failures)));
     }
 
@@ -219,6 +232,8 @@ impl TimeBucket {
         json["at"] = json!(at);
         json["keys"] = json!(self.keys);
         json["bytes"] = json!(self.bytes);
+        json["cpu"] = json!(self.cores_used);
+        json["disk"] = json!(self.disk_bytes);
         json["sent"] = json!(self.sent);
         json["tolerated"] = json!(self.tolerated);
         json

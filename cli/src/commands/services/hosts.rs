@@ -7,11 +7,10 @@ use crate::stale::StaleFlags;
 use clap::Args;
 use client::Span;
 use errors::Diagnostic;
-use formats::discovery::instance::Machine;
-use formats::discovery::records::{CATALOG_PREFIX, REGISTRY, Status};
-use formats::discovery::registry::{Facet, Registry};
+use formats::discovery::host_summary::{HostState, HostSummary};
+use formats::discovery::records::{CATALOG_PREFIX, REGISTRY};
+use formats::discovery::registry::Registry;
 use serde_json::json;
-use std::collections::BTreeSet;
 
 /// List the hosts of agents, and whether they are alive.
 #[derive(Debug, Args)]
@@ -30,17 +29,6 @@ pub(crate) struct Hosts {
     stale: StaleFlags,
 }
 
-const DEAD: &str = "dead";
-
-fn state(registry: &Registry, machine: &Machine) -> &'static str {
-    match registry.host_health(&machine.name) {
-        Some(health) if health.is_expired => DEAD,
-        _ if machine.checks.iter().any(|check| check.status() == Status::Critical) => "critical",
-        Some(_) => "alive",
-        None => "external",
-    }
-}
-
 impl Hosts {
     pub(crate) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let collection = target.connect().await?.collection(REGISTRY);
@@ -48,23 +36,14 @@ impl Hosts {
         let mut registry = Registry::new(0, usize::MAX);
         registry.apply(&records.value);
         let (mut plain, mut all, mut table) = (String::new(), Vec::new(), Vec::new());
-        for machine in registry.machines(None) {
-            let state = state(&registry, machine);
-            let Some(node) = machine.stored.as_ref().filter(|_| !self.dead || state == DEAD) else {
-                continue;
-            };
-            let instances = registry.instances_with(&Facet::Node(machine.name.clone()));
-            let failing = instances.iter().filter(|instance| instance.status() == Status::Critical).count();
-            let services: BTreeSet<&String> =
-                instances.iter().map(|instance| &instance.service().name).collect();
-            all.push(json!({
-                "name": machine.name, "address": node.record.address, "state": state, "meta": node.record.meta,
-                "instances": instances.len(), "failing_instances": failing, "services": services,
-            }));
-            let (instances, failing) = (instances.len().to_string(), failing.to_string());
+        for host in HostSummary::all(&registry).filter(|host| !self.dead || host.state == HostState::Dead) {
+            let json = host.to_json();
+            let (instances, failing) = (json["instances"].to_string(), json["failing_instances"].to_string());
+            all.push(json);
             // Any client can choose a name, and must not control the terminal.
-            let cells = [machine.name.as_str(), &node.record.address, state, &instances, &failing]
-                .map(|cell| cell.replace(char::is_control, " "));
+            let cells =
+                [host.machine.name.as_str(), &host.record.address, host.state.name(), &instances, &failing]
+                    .map(|cell| cell.replace(char::is_control, " "));
             plain.push_str(&format!("{}\n", cells.join(" ")));
             table.push(cells.to_vec());
         }

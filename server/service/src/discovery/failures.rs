@@ -36,10 +36,19 @@ pub(crate) fn services(view: &View, caller: &Caller) -> v1::FailingServices {
     }
 }
 
-pub(crate) fn hosts(view: &View, caller: &Caller) -> v1::DeadHosts {
+fn dead_hosts(view: &View) -> Vec<&String> {
     let names = view.registry.machines(Some(&CRITICAL)).into_iter().map(|machine| &machine.name);
-    let dead: Vec<&String> = names
-        .filter(|name| view.registry.host_health(name).is_some_and(|health| health.is_expired))
-        .collect();
+    names.filter(|name| view.registry.host_health(name).is_some_and(|health| health.is_expired)).collect()
+}
+
+pub(crate) fn hosts(view: &View, caller: &Caller) -> v1::DeadHosts {
+    let dead = dead_hosts(view);
     v1::DeadHosts { count: to_u32(dead.len()), names: shown(dead, caller) }
+}
+
+pub(crate) fn instances_on_dead_hosts(view: &View) -> usize {
+    dead_hosts(view)
+        .into_iter()
+        .map(|name| view.registry.instances_with(&Facet::Node(name.clone())).len())
+        .sum()
 }

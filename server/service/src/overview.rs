@@ -1,0 +1,99 @@
+//! The state of the ring for a display that is refreshed continually: the nodes that are missing, and the findings by cause.
+//!
+//! Invariant: however often it is read, the other members are asked at most once per [`QUOTAS_GRACE`].
+
+mod causes;
+
+pub use causes::Cause;
+
+use crate::availability::{can_take_data, is_responding};
+use crate::convert::node;
+use crate::discovery::failures;
+use crate::error::unexpected;
+use crate::{Api, findings};
+use core::time::Duration;
+use messages::api::{MemberView, NodeStatus, Phase};
+use messages::{Reply, Request};
+use proto::error::ApiError;
+use proto::v1;
+use ring::NodeRef;
+use ring::members::MemberState;
+use std::collections::BTreeMap;
+
+/// How long the finding about quotas is reused. It takes a call to every member.
+pub const QUOTAS_GRACE: Duration = Duration::from_secs(15);
+
+/// The state of the ring as this node sees it.
+#[derive(Debug)]
+pub struct Overview {
+    /// What `status` reports.
+    pub status: v1::StatusResponse,
+    /// The number of members that respond.
+    pub responding: usize,
+    /// The members that do not respond, and that the ring still counts on.
+    pub missing: Vec<v1::Node>,
+    /// The findings of the status, with the worst first.
+    pub causes: Vec<Cause>,
+    /// How many of the failing instances are on dead hosts.
+    pub instances_on_dead_hosts: usize,
+}
+
+impl Api {
+    /// The status, with what is needed to explain it.
+    pub async fn overview(&self) -> Result<Overview, ApiError> {
+        let s = self.node_status().await?;
+        let reply = self.call_core(Request::Members).await?;
+        let Reply::Members(members) = reply else { return Err(unexpected(&reply)) };
+        let quotas = self.full_quotas.finding(&self.handle, &s, QUOTAS_GRACE).await;
+        let findings = findings::all(self, &s, &members, quotas);
+        let missing = self.awaited_members(&s, &members).await?;
+        Ok(Overview {
+            causes: causes::group(findings.clone(), &missing),
+            instances_on_dead_hosts: self
+                .catalog
+                .last_known()
+                .map_or(0, |view| failures::instances_on_dead_hosts(&view)),
+            status: self.status_with(&s, findings).await,
+            responding: members.iter().filter(|m| is_responding(m)).count(),
+            missing: missing.into_iter().map(node).collect(),
+        })
+    }
+
+    /// The members that do not respond, by address. A dead memory-only node counts only until other nodes have taken its place.
+    async fn awaited_members(
+        &self,
+        s: &NodeStatus,
+        members: &[MemberView],
+    ) -> Result<Vec<NodeRef>, ApiError> {
+        if !matches!(s.phase, Phase::Member | Phase::Leaving) {
+            return Ok(Vec::new());
+        }
+        let mut awaited = Vec::new();
+        if !s.is_fully_replicated {
+            // The member table forgets a dead memory-only node, but its partitions do not.
+            let reply = self.call_core(Request::Ring).await?;
+            let Reply::Ring(partitions) = reply else { return Err(unexpected(&reply)) };
+            awaited.extend(
+                partitions.iter().flat_map(|p| &p.members).filter(|(_, is_live)| !is_live).map(|(n, _)| *n),
+            );
+        }
+        let silent = members.iter().filter(|m| !is_responding(m) && m.info.state != MemberState::Left);
+        let is_short =
+            members.iter().filter(|m| can_take_data(m)).count() < usize::from(s.replication_factor);
+        let is_replaced = |m: &MemberView| {
+            m.info.state == MemberState::Dead
+                && !m.info.node.id.is_durable()
+                && !(is_short && awaited.is_empty())
+        };
+        let silent: Vec<NodeRef> = silent.filter(|m| !is_replaced(m)).map(|m| m.info.node).collect();
+        // A memory-only node gets a new ID at each start, so it is identified by its address.
+        let identity = |n: NodeRef| (n.addr, n.id.is_durable().then_some(n.id));
+        let mut awaited: BTreeMap<_, _> =
+            awaited.into_iter().chain(silent).map(|n| (identity(n), n)).collect();
+        for member in members.iter().filter(|m| is_responding(m)) {
+            awaited.remove(&identity(member.info.node));
+            awaited.remove(&(member.info.node.addr, None));
+        }
+        Ok(awaited.into_values().collect())
+    }
+}
