@@ -9,6 +9,8 @@ import { keys } from "./keys.js";
 import { collections } from "./spaces.js";
 import { leases } from "./leases.js";
 import { services } from "./services.js";
+import { hosts } from "./hosts.js";
+import { users } from "./users.js";
 import { outageBanner } from "./health.js";
 import { route } from "./route.js";
 import { node } from "./node.js";
@@ -16,14 +18,16 @@ import { metrics } from "./metrics.js";
 import { transactions } from "./transactions.js";
 import { bench } from "./bench.js";
 
-const PAGES = { overview, ring, keys, collections, leases, services, transactions, node, metrics, bench };
+const PAGES = { overview, ring, keys, collections, leases, services, hosts, users, transactions, node, metrics, bench };
 /** The pages that show nothing without the state of the ring. */
 const MONITORS = [overview, ring, node];
 const main = document.getElementById("main");
 const connection = document.getElementById("connection");
 const banner = document.getElementById("banner");
+const login = document.getElementById("login");
+const ringName = document.getElementById("ring-name");
 const waiting = h("div", { class: "card" });
-let page = null, shown = null, refusal = null, bannerText = "";
+let page = null, shown = null, refusal = null, bannerText = "", isUserUnknown = false;
 
 function show(isFirst) {
   const { page: name, params } = route();
@@ -32,14 +36,13 @@ function show(isFirst) {
   shown?.close();
   page = next;
   shown = page(params);
-  main.replaceChildren(waiting, shown.element);
+  main.replaceChildren(login, waiting, shown.element);
   shown.show?.(params);
   connectionChanged();
   for (const a of document.querySelectorAll("nav a")) {
     if (PAGES[a.hash.slice(1)] === page) a.setAttribute("aria-current", "page");
     else a.removeAttribute("aria-current");
   }
-  document.title = `${page.title} – kvnode`;
   if (!isFirst) main.focus({ preventScroll: true });
   window.scrollTo(0, 0);
 }
@@ -56,7 +59,10 @@ function bannerContent(status, isGone) {
 }
 
 function connectionChanged() {
+  if (!shown) return;
   const status = live.state?.status;
+  if (status) text(ringName, status.ring_name || status.ring);
+  document.title = [page.title, ringName.textContent, "kvnode"].filter(Boolean).join(" – ");
   const isGone = !live.isConnected && live.state !== null;
   const [words, tone] = isGone ? ["disconnected", "bad"] : !status ? [refusal ? "no status" : "connecting", ""]
     : status.outage ? ["no quorum", "bad"] : status.phase !== "member" ? ["not serving", "bad"] : ["live", status.severity === "good" ? "good" : ""];
@@ -69,29 +75,43 @@ function connectionChanged() {
   bannerText = now;
   banner.hidden = !now;
   shown.element.hidden = !status && MONITORS.includes(page);
-  waiting.hidden = !shown.element.hidden;
+  waiting.hidden = !shown.element.hidden || !login.hidden;
 }
 
 async function userChecked() {
+  isUserUnknown = false;
   const said = await checkUser(), { error } = said;
+  // A state that arrives after an error shows that the node is back, or that the user has gained the permission.
+  isUserUnknown = Boolean(error);
   live.isRefused = Boolean(error?.code?.startsWith("KV-ACC"));
+  document.body.classList.toggle("locked", said.isLockedOut);
+  document.getElementById("backup").hidden = !said.may_back_up;
+  if (said.ring_name) text(ringName, said.ring_name);
+  if (said.isLockedOut) {
+    shown?.close();
+    shown?.element.remove();
+    page = shown = null;
+    waiting.hidden = banner.hidden = true;
+    document.title = "Log in – kvnode";
+    return;
+  }
   if (!waiting.firstChild || error?.message !== refusal?.message) {
     waiting.replaceChildren(error && said.user ? await withoutMonitor(said) : error ? errorBox(error)
       : h("p", { class: "empty" }, "Waiting for the state of the ring…"));
   }
   refusal = error;
+  if (!shown) show(true);
   connectionChanged();
 }
 
 watch((what) => {
   for (const m of live.state?.members ?? []) colour(m.node);
   if (what === "state" || what === "connection") connectionChanged();
-  if (what === "connection") userChecked();
+  if (what === "connection" || (what === "state" && isUserUnknown)) userChecked();
 });
-window.addEventListener("hashchange", () => show(false));
+window.addEventListener("hashchange", () => shown && show(false));
 document.querySelector(".skip").addEventListener("click", (e) => {
   e.preventDefault();
   main.focus();
 });
-show(true);
 userChecked();

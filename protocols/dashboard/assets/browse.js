@@ -12,16 +12,25 @@ const REFRESH_MS = 2000;
 const PLAIN_REFRESH_MS = 10000;
 /** Between two reads of a list that keeps changing lie at least this time, and this multiple of the time that a read takes. */
 const CHANGE_MS = 500, REST_PER_READ = 4;
+/** Each folder of plain keys can cost a call to every node, and adds this much to the time between two reads. */
+const REST_PER_FOLDER_MS = 200;
 /** How long a read waits for its watch to start. */
 const WATCH_WAIT_MS = 300;
 
 /** The parameters of a URL that select the list. */
-export const listOf = ({ prefix, where, from, folders }) => ({ prefix, where, from, folders });
+export const listOf = ({ prefix, where, from, flat }) => ({ prefix, where, from, flat });
 
 /** An expression with a mark at a number of characters from its start. */
 function marked(expression, offset) {
   const characters = [...expression], part = (from, to) => shown(characters.slice(from, to).join(""));
   return [part(0, offset), h("mark", {}, part(offset, offset + 1) || " "), part(offset + 1)];
+}
+
+/** The prefix as a path, in which each folder above the last is a link. @type {(collection: string, prefix: string) => Element} */
+function breadcrumbs(collection, prefix) {
+  const parts = prefix.match(/[^/]*\/|[^/]+/g);
+  const crumb = (part, i) => (i + 1 < parts.length ? h("a", { href: href("keys", { collection, prefix: parts.slice(0, i + 1).join("") }) }, shown(part)) : shown(part));
+  return h("code", { class: "path" }, parts.map(crumb));
 }
 
 function expiry(k) {
@@ -34,7 +43,7 @@ export function browse() {
   const t = table("Keys found", [["Key"], ["Version", "num"], ["Size", "num plain"], ["TTL", "num"]]);
   const title = h("h2", {});
   const view = panel(scroll(t, "Keys found", " tall"));
-  const unseen = h("p", { class: "said note", hidden: true });
+  const unseen = h("p", { class: "said note", hidden: true }), warnings = h("p", { class: "said note", id: "warnings", hidden: true });
   const mistake = h("div", { class: "value", id: "mistake", hidden: true }), pace = h("span", { class: "badge", id: "pace", hidden: true });
   const pages = pager("Pages of keys", (from) => href("keys", { collection: params.collection, ...listOf(params), from }));
   const reading = task();
@@ -47,7 +56,7 @@ export function browse() {
       // A find cannot name a key that is not text, but the list of its prefix can.
       if (collection && params.where && k.key.includes("\ufffd")) name.href = href("keys", { collection, prefix: k.key.split("\ufffd")[0] });
       if (k.folder) {
-        const inside = href("keys", { collection, prefix: k.key, folders: "1" });
+        const inside = href("keys", { collection, prefix: k.key });
         return { key: `/${k.key}`, cls: "folder", cells: [{ ...name, href: inside }, "", { text: "", cls: "plain" }, ""] };
       }
       const isChosen = k.hex ? k.hex === params.hex : k.key === params.key;
@@ -57,10 +66,10 @@ export function browse() {
       };
     }));
     t.element.classList.toggle("collected", Boolean(collection));
-    const parent = prefix.replace(/[^/]*\/?$/, "");
-    title.replaceChildren(collection ? `Keys in ${shown(collection)}` : "Plain keys", ...(prefix ? [" that start with ", h("code", {}, shown(prefix))] : []),
-      ...(params.where ? [" where ", h("code", {}, shown(params.where))] : []),
-      ...(prefix && params.folders ? [h("a", { class: "up", href: href("keys", { collection, prefix: parent, folders: "1" }) }, "Up")] : []));
+    const space = collection ? `Keys in ${shown(collection)}` : "Plain keys";
+    const heading = prefix && !params.flat && !params.where ? h("span", {}, h("a", { href: href("keys", { collection }) }, space), " › ", breadcrumbs(collection, prefix))
+      : h("span", {}, space, prefix && [" that start with ", h("code", {}, shown(prefix))], params.where && [" where ", h("code", {}, shown(params.where))]);
+    if (heading.textContent !== title.textContent) title.replaceChildren(heading);
   }
 
   function present(answer) {
@@ -68,6 +77,8 @@ export function browse() {
       : params.where ? "No key matches." : params.prefix ? "No key starts with this prefix." : "There are no keys.";
     const offset = answer.error?.facts?.offset;
     unseen.hidden = !answer.parts_unseen;
+    warnings.hidden = !answer.warnings?.length;
+    text(warnings, (answer.warnings ?? []).map((warning) => `Warning: ${shown(warning)}.`).join(" "));
     mistake.hidden = offset === undefined;
     if (!mistake.hidden) mistake.replaceChildren(...marked(params.where, Number(offset)));
     if (!view.show(answer, () => !answer.keys.length && none)) return pages.hide();
@@ -88,12 +99,13 @@ export function browse() {
 
   /** Reads and shows the list. The answer gets `rest`, which settles when it may be read again. */
   async function refresh(signal) {
-    const { collection, prefix, where, from, folders } = params, began = performance.now();
+    const { collection, prefix, where, from, flat } = params, began = performance.now();
     const answer = await (where ? find(params, KEYS_MAX, signal)
-      : read(collection ? "collections/keys" : "browse", { collection, prefix, from, folders: Boolean(folders), keys_max: KEYS_MAX }, signal));
+      : read(collection ? "collections/keys" : "browse", { collection, prefix, from, folders: !flat, keys_max: KEYS_MAX }, signal));
     if (!signal.aborted) present(answer);
     const isCurrent = !answer.error && !answer.stale;
-    return { ...answer, isCurrent, rest: pause(Math.max(CHANGE_MS, isCurrent ? REST_PER_READ * (performance.now() - began) : 0)) };
+    const folders = collection ? 0 : keys.filter((k) => k.folder).length;
+    return { ...answer, isCurrent, rest: pause(Math.max(CHANGE_MS, folders * REST_PER_FOLDER_MS, isCurrent ? REST_PER_READ * (performance.now() - began) : 0)) };
   }
 
   async function followCollection(signal) {
@@ -116,8 +128,9 @@ export function browse() {
     signal.addEventListener("abort", watching.stop);
     for (let mayWatch = true; !signal.aborted;) {
       let isReading = true;
-      const isShown = (key) => isReading || keys.some((k) => k.key === key);
-      const watch = mayWatch && watching.start((own) => watchKeys(params, isShown, own));
+      const matters = (event) => isReading || (params.where ? "value" in event || keys.some((k) => k.key === event.key)
+        : !("value" in event && keys.some((k) => k.folder && event.key.startsWith(k.key))));
+      const watch = mayWatch && watching.start((own) => watchKeys(params, matters, own));
       const isLate = watch && await Promise.race([watch.started, pause(WATCH_WAIT_MS)]) === undefined;
       if (isLate && !keys.length) await refresh(signal);
       const isWatching = watch && await watch.started, answer = await refresh(signal);
@@ -142,13 +155,13 @@ export function browse() {
       keys = [];
       view.loading();
       pages.hide();
-      unseen.hidden = mistake.hidden = pace.hidden = true;
+      unseen.hidden = warnings.hidden = mistake.hidden = pace.hidden = true;
     }
     reading.start((signal) => whileVisible(signal, params.collection ? followCollection : followPlain));
     listed = wanted;
     draw();
   }
 
-  const element = h("section", { class: "card", id: "browse" }, h("div", { class: "card-head" }, title, pace), unseen, mistake, view.element, pages.element);
+  const element = h("section", { class: "card", id: "browse" }, h("div", { class: "card-head" }, title, pace), unseen, warnings, mistake, view.element, pages.element);
   return { element, show, close: reading.stop };
 }

@@ -24,7 +24,7 @@ export async function find({ collection, prefix, where, from }, limit, signal) {
     })));
     found.keys_read += Number(page.plan.keys_read);
     found.indexes = [...new Set([...found.indexes, ...page.plan.indexes])];
-    Object.assign(found, { next: page.next_page, revision: page.revision });
+    Object.assign(found, { next: page.next_page, revision: page.revision, warnings: page.warnings });
   }
   return found;
 }
@@ -33,11 +33,11 @@ export async function find({ collection, prefix, where, from }, limit, signal) {
 export const history = (request, signal) => ask("history", request, signal, { routes: ROUTES, parse: withExactValues });
 
 /**
- * Watches plain keys until one changes that matches or is shown. `started` tells whether the watch runs. `ended` settles
+ * Watches plain keys until an event `matters`. `started` tells whether the watch runs. `ended` settles
  * when the list may be outdated, and the watch is then closed.
- * @type {(list: object, isShown: (key: string) => boolean, signal: AbortSignal) => {started: Promise<boolean>, ended: Promise<void>}}
+ * @type {(list: object, matters: (event: object) => boolean, signal: AbortSignal) => {started: Promise<boolean>, ended: Promise<void>}}
  */
-export function watchKeys({ prefix, where }, isShown, signal) {
+export function watchKeys({ prefix, where }, matters, signal) {
   const own = new AbortController(), timer = setTimeout(() => own.abort(), WATCH_START_MS);
   let start;
   const started = new Promise((done) => { start = done; });
@@ -56,7 +56,7 @@ export function watchKeys({ prefix, where }, isShown, signal) {
         if (error || unreachable) return;
         clearTimeout(timer);
         start(true);
-        if (events.some((event) => !where || "value" in event || isShown(event.key))) return;
+        if (events.some(matters)) return;
       }
     }
   }

@@ -1,9 +1,10 @@
 // The health of the ring in words: the first card of the overview, and the banner of the other pages.
 
-import { h } from "./dom.js";
+import { count, h, plural, shown } from "./dom.js";
+import { href } from "./route.js";
 
-const TONES = { good: "good", warning: "note", critical: "bad" };
-const LABELS = { good: "OK", info: "Note", note: "Warning", bad: "Critical" };
+const TONES = { warning: "note", critical: "bad" };
+const LABELS = { note: "Warning", bad: "Critical" };
 /** The most missing nodes that are named. */
 const NAMED_MAX = 12;
 
@@ -19,37 +20,79 @@ function missing({ missing: nodes }) {
   return h("p", { class: "missing" }, h("strong", {}, "Missing:"), names, nodes.length > NAMED_MAX && ` and ${nodes.length - NAMED_MAX} more`);
 }
 
-/** The lines under the headline as [tone, text], worst first. */
-function lines(status) {
-  const report = status.report.filter((line) => !status.outage || !line.text.startsWith(status.outage.summary));
-  const all = report.map((line) => [status.notes.includes(line.text) ? "info" : TONES[line.severity], line.text]);
-  if (status.severity === "good" && status.tolerated_failures > 0) all.unshift(["good", "every key is fully replicated on live nodes"]);
-  else if (status.severity === "good") {
-    const why = status.replication_factor === 1 ? "keys have only one replica" : "the ring needs a third node to survive one";
-    all.unshift(["note", `no node failure is tolerated: ${why}`]);
-  }
-  return status.access ? [...all, ["info", status.access]] : all;
+/** @typedef {{tone: string, words: any[], consequences: any[][]}} Finding */
+
+/** The ring's findings by cause, worst first. @type {(state: object) => Finding[]} */
+function ringFindings({ health, status: { outage } }) {
+  const isTotal = outage && outage.partitions_without_quorum >= outage.partitions;
+  const effect = isTotal ? ", so no key can be read or written" : ", so their keys cannot be read or written";
+  return health.causes.map(({ severity, text, consequences }) => ({
+    tone: TONES[severity], words: sentence(text), consequences: consequences.map((line) => sentence(line.endsWith("no quorum") ? line + effect : line)),
+  }));
 }
 
-/** The card that opens the overview, and a function that brings it up to date. */
+/** Links to the first of `total` names. A user who may not read the services gets none. @type {(names: string[], total: number, hrefOf: Function) => any[]} */
+function links(names, total, hrefOf) {
+  const all = names.flatMap((name, i) => [i ? ", " : ": ", h("a", { href: hrefOf(name) }, shown(name))]);
+  return [...all, names.length && total > names.length ? ` and ${count(total - names.length)} more.` : "."];
+}
+
+/** Dead hosts, and the instances that fail because of them or by themselves. @type {(state: object) => Finding[]} */
+function serviceFindings({ health: { instances_on_dead_hosts: stranded }, status: { dead_hosts: dead, failing_services: failing } }) {
+  const failures = failing?.instances > 0 && [`Health checks fail for ${plural(failing.instances, "instance")} of ${plural(failing.services, "service")}`,
+    ...links(failing.names, failing.services, (service) => href("services", { service }))];
+  const hasOtherCause = failing?.instances > stranded, all = [];
+  if (dead?.count) {
+    const words = [`No heartbeat arrives from ${plural(dead.count, "host")}`, ...links(dead.names, dead.count, (prefix) => href("hosts", { prefix }))];
+    all.push({ tone: "note", words, consequences: !stranded ? [] : [hasOtherCause ? [`Health checks fail for ${plural(stranded, "instance")} there.`] : failures] });
+  }
+  return hasOtherCause ? [...all, { tone: "note", words: failures, consequences: [] }] : all;
+}
+
+/** @type {(state: object) => string} */
+function headline({ status, health: { responding, missing: lost } }) {
+  if (status.phase !== "member" && !status.outage) return "This node is not serving";
+  if (status.awaits_restore && !status.outage) return "The ring awaits a restore";
+  const nodes = lost.length ? `${count(responding)} of ${count(responding + lost.length)} nodes` : plural(responding, "node");
+  return `${status.outage ? "No quorum: " : ""}${nodes} ${responding === 1 ? "is" : "are"} up`;
+}
+
+/** What the ring survives. @type {(status: object) => string} */
+function tolerance({ tolerated_failures: nodes, replication_factor: replicas, severity, members_alive: alive }) {
+  if (nodes > 0) return `The ring keeps ${plural(replicas, "replica")} of each key, and can lose ${plural(nodes, "node")}.`;
+  if (replicas < 3) return `The ring keeps only ${plural(replicas, "replica")} of each key, so it cannot lose a node.`;
+  return severity === "good" && alive < 3 ? "The ring needs three nodes to survive the loss of one." : "The ring serves every key, but cannot lose another node.";
+}
+
+/** @type {(finding: Finding) => Element} */
+const findingItem = ({ tone, words, consequences }) => h("li", { class: tone }, h("span", { class: `badge ${tone}` }, LABELS[tone]),
+  h("div", {}, words, consequences.length > 0 && h("ul", { class: "consequences", "aria-label": "Consequences" }, consequences.map((line) => h("li", {}, line)))));
+
+/** Replaces the content only if its text differs, so that a selection or the focus stays. @type {(element: Element, parts: any[]) => void} */
+function refill(element, parts) {
+  const next = h("div", {}, parts);
+  if (next.textContent !== element.textContent) element.replaceChildren(...next.childNodes);
+}
+
+/** The card that opens the overview, and the list of notes. @type {() => {element: Element, notes: Element, update: (state: object) => void}} */
 export function healthCard() {
   const element = h("section", { class: "card health", "aria-labelledby": "sentence" }, h("h1", { id: "sentence" }, "Overview"));
-  let shown = "";
-  function update(status) {
-    const { outage } = status, all = lines(status);
-    const ofMember = status.awaits_restore ? "The ring awaits a restore" : status.sentence;
-    const headline = outage ? capitalized(outage.summary) : status.phase === "member" ? ofMember : "This node is not serving";
-    const worst = all[0]?.[0] ?? "", tone = worst !== "bad" && (status.failing_services?.instances || status.dead_hosts?.count) ? "note" : worst;
-    const now = JSON.stringify([headline, outage, all, tone]);
-    if (now === shown) return;
-    shown = now;
-    element.className = `card health ${outage ? "bad outage" : tone}`;
-    const advice = outage ? [missing(outage), h("h2", {}, "What to do"), h("ol", {}, outage.advice.map((step) => h("li", {}, sentence(step))))] : [];
-    const finding = ([tone, line]) => h("li", { class: tone }, h("span", { class: `badge ${tone}` }, LABELS[tone]), h("span", {}, sentence(line)));
-    const findings = all.length > 0 && h("ul", { class: "findings", "aria-label": "Findings" }, all.map(finding));
-    element.replaceChildren(...[h("h1", { id: "sentence" }, headline), ...advice, findings].filter(Boolean));
+  const notes = h("ul", { class: "remarks" });
+  function update(state) {
+    const { status, health } = state, { outage } = status, findings = [...ringFindings(state), ...serviceFindings(state)];
+    const tone = outage ? "bad outage" : findings[0]?.tone ?? (status.tolerated_failures > 0 ? "good" : "note");
+    element.className = `card health ${tone}`;
+    refill(element, [
+      status.ring && h("p", { class: "ring-title" }, "Ring ", status.ring_name && h("strong", {}, status.ring_name), " ", h("code", {}, status.ring)),
+      h("div", { class: "headline" }, h("h1", { id: "sentence" }, headline(state)), !tone.startsWith("bad") && h("p", { class: "soft" }, tolerance(status))),
+      findings.length > 0 && h("ul", { class: "findings", "aria-label": "Findings" }, findings.map(findingItem)),
+      outage && h("h2", {}, "What to do"), outage && h("ol", {}, outage.advice.map((step) => h("li", {}, sentence(step)))),
+    ]);
+    // In an outage, no sentence reassures.
+    const lines = [...(outage ? [] : [status.durability?.sentence, ...health.notes]), status.access];
+    refill(notes, lines.filter(Boolean).map((line) => h("li", {}, sentence(line))));
   }
-  return { element, update };
+  return { element, notes, update };
 }
 
 /** Why this node does not serve all keys, as the content of a banner. Empty if it does. */

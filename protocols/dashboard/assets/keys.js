@@ -11,13 +11,13 @@ export function keys() {
   const key = textInput("key");
   const where = textInput("where", { class: "mono", placeholder: 'city == "Oslo" and age >= 30' });
   const folders = h("input", { id: "folders", type: "checkbox", onchange: () => search() });
-  const grouping = h("label", { class: "check" }, folders, "Group by /");
+  const grouping = h("label", { class: "check" }, folders, "Folders");
   const space = collectionPicker("Key space", "Plain keys", (collection) => go("keys", { collection }));
   const list = browse(), chosen = entry(), collections = collectionTable("keys");
   const following = task();
   let params = {};
 
-  const search = () => go("keys", { collection: space.value(), prefix: key.value, where: where.value.trim(), folders: folders.checked && !where.value.trim() && "1" });
+  const search = () => go("keys", { collection: space.value(), prefix: key.value, where: where.value.trim(), flat: !folders.checked && "1" });
   const select = (what) => go("keys", { collection: space.value(), ...(space.value() === (params.collection ?? "") && listOf(params)), ...what });
 
   function show(next) {
@@ -26,8 +26,8 @@ export function keys() {
     if (next.where !== params.where || next.collection !== params.collection) where.value = next.where ?? "";
     params = next;
     space.set(params.collection ?? "");
-    grouping.hidden = !params.collection || Boolean(params.where);
-    folders.checked = Boolean(params.folders);
+    grouping.hidden = Boolean(params.where);
+    folders.checked = !params.flat;
     list.show(params);
     collections.element.hidden = chosen.show(params);
     if (collections.element.hidden) chosen.element.querySelector("h2").scrollIntoView({ block: "nearest" });

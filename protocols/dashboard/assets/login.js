@@ -9,21 +9,23 @@ const NAMED_MAX = 20;
 let isAsked = false;
 
 /** Asks for a token. The browser keeps it in a cookie that no script reads and no other site's page has sent. */
-function form(why) {
+function form() {
   const token = h("input", { id: "token", type: "password", autocomplete: "current-password", required: true });
-  const trouble = h("p", { role: "alert" }, why);
+  const trouble = h("p", { role: "alert", class: "said bad" });
   const submit = async (e) => {
     e.preventDefault();
     try {
       const headers = { authorization: `Bearer ${token.value.trim()}` };
       const answer = await fetch("ui/api/login", { method: "POST", headers });
       if (answer.ok) return location.reload();
-      trouble.textContent = (await answer.json()).error.cause;
+      trouble.textContent = `The login failed: ${(await answer.json()).error.cause}.`;
     } catch (problem) {
-      trouble.textContent = `this node is not responding: ${problem.message}`;
+      trouble.textContent = `This node is not responding: ${problem.message}`;
     }
   };
-  return h("form", { onsubmit: submit }, h("label", { for: "token" }, "Token "), token, " ", h("button", {}, "Log in"), trouble);
+  return h("form", { class: "card stack", onsubmit: submit }, h("h1", {}, "Log in"),
+    h("div", {}, h("label", { for: "token" }, "Token"), token), trouble, h("button", { class: "main" }, "Log in"),
+    h("p", { class: "soft small" }, "Use the root token, or a token from ", h("code", {}, "kvnode user add"), "."));
 }
 
 async function logOut() {
@@ -35,11 +37,14 @@ async function logOut() {
 export async function checkUser() {
   const said = await ask("user");
   const isRefused = Boolean(said.error?.code?.startsWith("KV-ACC")) && !said.user;
-  if (isRefused && !isAsked) place.replaceChildren(form(`${said.error.message}: ${said.error.cause}`));
-  isAsked = isRefused;
+  // The anonymous user is refused with a name of null, and may still open its keys.
+  const isLockedOut = isRefused && said.user === undefined;
   place.hidden = !isRefused;
+  if (isRefused && !isAsked) place.replaceChildren(form());
+  if (isLockedOut && !isAsked) place.querySelector("input").focus();
+  isAsked = isRefused;
   if (said.user) user.replaceChildren(`${said.user} `, h("button", { class: "slim", onclick: logOut }, "Log out"));
-  return said;
+  return { ...said, isLockedOut };
 }
 
 /** What a user who may not see the state of the ring gets in its place: the permission that it lacks, and its own keys. */

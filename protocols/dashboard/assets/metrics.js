@@ -11,6 +11,8 @@ const CHARTS = [
   ["Conflicts and failed operations per second", [["conflicts", "refused"], ["failed", "failed"]], rate],
   ["Bytes sent between nodes per second", [["sent", "sent"]], bytes],
   ["Memory for data", [["bytes", "bytes"]], bytes],
+  ["CPU, in cores", [["cores", "cpu"]], (cores) => (cores === null ? "–" : String(Number(cores.toPrecision(2))))],
+  ["Size of the data directory", [["bytes", "disk"]], bytes],
   ["Keys stored, counting all replicas", [["keys", "keys"]], whole],
   ["Tolerated node failures (lowest reported)", [["nodes", "tolerated"]], whole],
 ];

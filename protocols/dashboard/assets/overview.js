@@ -1,9 +1,10 @@
-// Overview: health in one sentence, rates, what happened.
+// Overview: health in one sentence, the nodes, rates, what happened.
 
 import { ask, bytes, clock, count, h, micros, rate, text } from "./dom.js";
 import { chart } from "./chart.js";
 import { healthCard } from "./health.js";
 import { live, watch } from "./live.js";
+import { memberTable } from "./members.js";
 import { upkeep } from "./upkeep.js";
 import { panel, poll, task } from "./view.js";
 
@@ -21,7 +22,7 @@ const TILES = [
 const isIn = (m) => m.state === "alive" || m.state === "leaving";
 
 export function overview() {
-  const health = healthCard(), chores = upkeep();
+  const health = healthCard(), nodes = memberTable(), chores = upkeep();
   const values = TILES.map(([name]) => {
     const number = h("span"), unit = h("small");
     return { number, unit, element: h("dl", { class: "tile" }, h("dt", {}, name), h("dd", {}, number, unit)) };
@@ -34,7 +35,8 @@ export function overview() {
   function update(what) {
     const state = live.state;
     if (state && what !== "feed") {
-      health.update(state.status);
+      health.update(state);
+      nodes.update(state);
       chores.update(state.status);
       TILES.forEach(([, of], i) => {
         const [number, unit] = of(state);
@@ -61,11 +63,12 @@ export function overview() {
   const stop = watch(update);
   const polling = task();
   polling.start((signal) => poll(signal, () => (live.isRefused ? {} : ask("history")), refresh, 5000));
-  const element = h("div", {}, health.element, h("div", { class: "tiles eight" }, values.map((v) => v.element)), chores.element,
+  const element = h("div", {}, health.element, nodes.element, h("div", { class: "tiles eight" }, values.map((v) => v.element)),
     h("div", { class: "grid two" },
       h("div", {}, h("section", { class: "card" }, h("h2", {}, "Operations per second, all nodes"), charts[0].element),
         h("section", { class: "card" }, h("h2", {}, "Latency, slowest node"), charts[1].element)),
-      h("section", { class: "card" }, h("h2", {}, "Events seen by this node"), feed)));
+      h("div", {}, chores.element, h("section", { class: "card" }, h("h2", {}, "Notes"), health.notes),
+        h("section", { class: "card" }, h("h2", {}, "Events seen by this node"), feed))));
   return { element, close: () => { stop(); polling.stop(); } };
 }
 overview.title = "Overview";

@@ -2,17 +2,13 @@
 
 import { count, h, patchRows, plural, scroll, shown, table } from "./dom.js";
 import { go, href, keyHref } from "./route.js";
-import { labelled, pager, panel, poll, read, submitted, task, textInput } from "./view.js";
+import { chips, labelled, pager, panel, poll, read, submitted, task, textInput } from "./view.js";
 
 const INSTANCES_MAX = 100;
 /** The tone of each state of health that a node reports. Any other state is shown without one. */
 const TONES = { passing: "good", warning: "note", critical: "bad" };
 
 const healthBadge = (state, words = state) => h("span", { class: `badge ${TONES[state] ?? ""}` }, words);
-
-/** A table cell with a chip for each item. */
-const chips = (items) => (items.length
-  ? { text: items.join("\n"), cls: "wrap", make: () => h("div", { class: "chips" }, items.map((item) => h("code", {}, shown(item)))) } : "–");
 
 /** One check: what it is, and unless it passes, its state and output. */
 function checkLine(c) {

@@ -19,7 +19,7 @@ function facts({ last_backup_age_seconds: age, certificates, failing_services: f
   const services = failing?.instances ? [`${plural(failing.instances, "instance")} of ${plural(failing.services, "service")}`, "bad", href("services")] : ["none"];
   return [
     ["Last backup", typeof age === "number" ? `${roughly(age)} ago` : "none known"], failing && ["Failing services", ...services],
-    dead?.count && ["Dead hosts", plural(dead.count, "host"), "bad", href("services")],
+    dead?.count && ["Dead hosts", plural(dead.count, "host"), "bad", href("hosts")],
     expiry("This node's certificate", certificates?.expires_seconds), expiry("Its CA's certificate", certificates?.authority_expires_seconds),
   ].filter(Boolean);
 }

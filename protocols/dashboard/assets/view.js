@@ -1,6 +1,6 @@
 // What the views of data share: reading, and showing that a result is loading, failed, stale or empty.
 
-import { ask, errorBox, h, span, text } from "./dom.js";
+import { ask, errorBox, h, shown, span, text } from "./dom.js";
 
 /** How often a view is read again. */
 const REFRESH_MS = 2000;
@@ -51,11 +51,11 @@ function staleText({ age_milliseconds: age }) {
 /** A place for an error that is read again and again: it is announced once. */
 export function errorSlot() {
   const element = h("div");
-  let shown = "";
+  let announced = "";
   function show(error) {
     const now = error ? `${error.code} ${error.message}` : "";
-    if (now !== shown) element.replaceChildren(...(error ? [errorBox(error)] : []));
-    shown = now;
+    if (now !== announced) element.replaceChildren(...(error ? [errorBox(error)] : []));
+    announced = now;
   }
   return { element, show };
 }
@@ -134,6 +134,12 @@ export function confirmedByName(title, action, name, ...explanation) {
 
 /** A list of [name, value] pairs. Pairs that are false are left out. */
 export const factList = (pairs) => h("dl", { class: "facts" }, pairs.filter(Boolean).flatMap(([name, ...value]) => [h("dt", {}, name), h("dd", {}, value)]));
+
+/** A table cell with a chip for each item. @type {(items: string[], hrefOf?: (item: string) => string) => object | string} */
+export function chips(items, hrefOf) {
+  const chip = (item) => h("code", {}, hrefOf ? h("a", { href: hrefOf(item) }, shown(item)) : shown(item));
+  return items.length ? { text: items.join("\n"), cls: "wrap", make: () => h("div", { class: "chips" }, items.map(chip)) } : "–";
+}
 
 /** A labelled form control. */
 export const labelled = (words, control, cls) => h("div", { class: cls }, h("label", { for: control.id }, words), control);

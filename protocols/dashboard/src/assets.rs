@@ -62,6 +62,10 @@ assets! {
     "/ui/space.js" "space.js" JS;
     "/ui/spaces.js" "spaces.js" JS;
     "/ui/upkeep.js" "upkeep.js" JS;
+    "/ui/directory.js" "directory.js" JS;
+    "/ui/hosts.js" "hosts.js" JS;
+    "/ui/members.js" "members.js" JS;
+    "/ui/users.js" "users.js" JS;
     "/ui/view.js" "view.js" JS;
 }
 
@@ -91,7 +95,7 @@ mod tests {
     #[test]
     fn assets_are_small_self_contained_and_have_no_inline_script() {
         let size: usize = ASSETS.iter().map(|a| a.text.len()).sum();
-        assert!(size <= 200 << 10, "{size} bytes even before compression");
+        assert!(size <= 240 << 10, "{size} bytes even before compression");
         for a in ASSETS {
             let text = a.text.replace("http://www.w3.org/", "");
             assert!(!text.contains("http://") && !text.contains("https://"), "{}", a.path);

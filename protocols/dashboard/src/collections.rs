@@ -7,6 +7,7 @@
 //! Revisions are sent as strings, because JavaScript would round them.
 
 mod admin;
+mod hosts;
 mod keys;
 mod leases;
 mod locks;
@@ -58,6 +59,7 @@ async fn read(api: &Api, view: &str, body: &Json) -> Option<Answer> {
         "lease" => leases::one(reader, body).await,
         "locks" => locks::page(reader, body).await,
         "services" => services::instances(reader, body).await,
+        "services/hosts" => hosts::page(reader, body).await,
         "services/summary" => services::summary(reader, body).await,
         _ => return None,
     };

@@ -18,10 +18,13 @@ mod fallback;
 mod forms;
 mod keys;
 mod live;
+mod overview;
+mod paging;
 mod port;
 mod response;
 mod transact;
 mod transfers;
+mod users;
 mod values;
 
 pub use port::protocol;
@@ -185,7 +188,8 @@ impl Dashboard {
 
     /// The frequently changing state: status, members, internals, readiness and rates.
     async fn state(&self) -> Option<Json> {
-        let status = self.api.status().await.ok()?;
+        let overview = self.api.overview().await.ok()?;
+        let status = &overview.status;
         let members = self.api.members().await.ok()?;
         let Ok(Reply::Stats(stats)) = self.api.handle().request(CoreRequest::Stats).await else {
             return None;
@@ -196,8 +200,9 @@ impl Dashboard {
             checks.iter().map(|c| json!({ "name": c.name, "ok": c.is_ok, "reason": c.reason })).collect();
         let info = self.api.info();
         Some(json!({
-            "status": status::status(&status),
-            "members": status::members(&members)["members"],
+            "status": status::status(status),
+            "health": overview::health_json(&overview),
+            "members": overview::members_json(&members, &info.history),
             "inside": internals_json(&stats, under_replicated, info.queued_messages()),
             "ready": checks,
             "rates": info.history.rates().json(),
@@ -206,11 +211,15 @@ impl Dashboard {
 
     async fn handle_get(&self, verb: &str, query: Option<&str>) -> JsonResponse {
         let caller = self.api.handle().caller();
-        let user = json!({ "user": caller.token().map(|_| caller.name()) });
+        let user = json!({
+            "user": caller.token().map(|_| caller.name()), "ring_name": self.api.info().settings.ring_name,
+            "may_back_up": caller.may(Permission::Administer("")) && caller.may(Permission::Read(&[])),
+        });
         if let Err(report) = caller.authorize(Permission::Monitor) {
             // Such a user may still work with keys, and needs its name beside the button to log out.
             let (code, mut refusal) = error_json(&report);
             refusal["user"] = user["user"].clone();
+            refusal["ring_name"] = user["ring_name"].clone();
             return (code, refusal);
         }
         match verb {
@@ -277,6 +286,8 @@ impl Dashboard {
             "leave" => into_response(self.leave().await),
             "transact" => into_response(transact::handle(&self.api, &body).await),
             "browse" => into_response(browse::page(&self.api, &body).await),
+            "users" => into_response(users::users(&self.api, &body).await),
+            "roles" => into_response(users::roles(&self.api, &body).await),
             "bench/start" => into_response(self.bench.start(&self.api, &self.shutdown, &body)),
             "bench/stop" => self.bench.stop(),
             verb => match collections::handle(&self.api, verb, &body).await {

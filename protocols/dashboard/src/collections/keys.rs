@@ -2,6 +2,7 @@
 
 use super::names::{NameBudget, hex, hex_field, key_json, key_of, lease_text, text};
 use super::reader::{LeaseState, Reader};
+use crate::browse::folder_of;
 use crate::response::{Answer, JsonResponse, api_error_json, bad_request, field};
 use crate::values::value_json;
 use core::time::Duration;
@@ -40,12 +41,6 @@ pub(super) fn successor(key: &Key) -> Key {
     Key::new(&[key.as_bytes(), b"\0"].concat())
 }
 
-/// The key up to the first slash after the prefix, if it has one and that part is text.
-fn folder_of<'a>(key: &'a Key, prefix: &str) -> Option<&'a str> {
-    let slash = key.as_bytes().iter().skip(prefix.len()).position(|byte| *byte == b'/')?;
-    str::from_utf8(key.as_bytes().get(..=prefix.len() + slash)?).ok()
-}
-
 async fn remaining_ms(reader: &mut Reader<'_>, lease: LeaseId) -> Result<Option<u64>, JsonResponse> {
     if lease == LeaseId::NONE {
         return Ok(None);
@@ -79,7 +74,7 @@ pub(super) async fn page(reader: &mut Reader<'_>, body: &Json) -> Answer {
                 break 'rounds;
             }
             room -= 1;
-            if let Some(folder) = folder_of(&item.key, prefix).filter(|_| body["folders"] == true) {
+            if let Some(folder) = folder_of(item.key.as_bytes(), prefix).filter(|_| body["folders"] == true) {
                 entries.push(json!({ "key": folder, "folder": true }));
                 let RangeEnd::Before(end) = KeyRange::prefix(folder.as_bytes()).until else { break 'rounds };
                 span.from = end;

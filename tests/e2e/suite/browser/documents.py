@@ -36,6 +36,9 @@ def filtered(context: BrowserContext) -> None:
         expect(listed(tab)).to_have_text(["user/bob"])
         tab.reload()
         expect(listed(tab)).to_have_text(["user/bob"])
+        tab.fill("#where", "active == True")
+        search(tab, "user/")
+        expect(tab.locator("#warnings")).to_contain_text("True")
         # The place is counted in characters, of which the emoji is one.
         tab.fill("#where", 'city == "\U0001f600<img src=x>" and ) age')
         search(tab, "user/")

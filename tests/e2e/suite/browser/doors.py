@@ -63,6 +63,9 @@ def foreign_pages(browser):
 def login(browser):
     tab = browser.new_page()
     tab.goto(f"http://{closed_node}/#keys")
+    expect(tab.get_by_label("Token")).to_be_focused()
+    expect(tab.get_by_role("alert")).to_have_count(0)
+    expect(tab.get_by_role("button")).to_have_text(["Log in"])
     tab.get_by_label("Token").fill("wrong")
     tab.get_by_role("button", name="Log in").click()
     expect(tab.locator("#login")).to_contain_text("the token is unknown")
@@ -81,6 +84,16 @@ def login(browser):
     tab.fill("#where", "a == 1")
     tab.get_by_role("button", name="Search").click()
     expect(tab.locator("#browse").get_by_role("status")).to_have_text("No key matches.")
+    expect(tab.get_by_role("button", name="Download a backup")).to_be_visible()
+    change = {"put_roles": [{"name": "shop", "permissions": {"write": ["orders/"]}}],
+              "put_users": [{"name": "<b>ann", "roles": ["shop"], "tokens": [{"hash": "sha256:" + "a" * 64, "expires_seconds": 1}]}]}
+    applied = tab.request.post(f"http://{closed_node}/kvnode/v1/users/apply", data=change, headers={"authorization": f"Bearer {token}"})
+    assert applied.ok, applied.text()
+    tab.get_by_role("link", name="Users").click()
+    users = tab.get_by_role("table", name="Users").locator("tbody tr")
+    expect(users).to_contain_text(["<b>ann", "--etcd-key-space red", "--administer"])
+    expect(users.first).to_contain_text("token aaaaaaaaaaaa expired")
+    expect(tab.get_by_role("table", name="Roles")).to_contain_text("--write orders/")
     tab.get_by_role("button", name="Log out").click()
     expect(tab.get_by_label("Token")).to_be_visible()
 
@@ -96,6 +109,10 @@ def tenant(browser: Browser) -> None:
     tab.get_by_role("link", name="red", exact=True).click()
     expect(tab.locator("#browse")).to_contain_text("Keys in red")
     expect(tab.locator("#browse").get_by_role("status")).to_have_text("There are no keys.")
+    expect(tab.get_by_role("button", name="Download a backup")).to_be_hidden()
+    for page, needed in (("Users", "--administer"), ("Hosts", "the permission to read all services")):
+        tab.get_by_role("link", name=page).click()
+        expect(tab.get_by_text(f"This page needs {needed}")).to_be_visible()
 
 
 with sync_playwright() as p:

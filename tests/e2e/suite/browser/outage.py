@@ -17,7 +17,7 @@ HOME = nodes[0][0]
 # Each view, and what it shows both from a quorum and from one replica.
 VIEWS = {
     "keys": ("keys?key=session/7", ["greeting", "ann", "expires in"]),
-    "collection": ("keys?collection=jobs&key=mail/1", ["mail/2", "to ann"]),
+    "collection": ("keys?collection=jobs&prefix=mail/&key=mail/1", ["mail/2", "to ann"]),
     "collections": ("leases", ["jobs", "services"]),
     "locks": ("leases?collection=locks", ["nightly", "holder", "waiter 1"]),
     "services": ("services", ["127.0.0.1:80", "1 passing", "zone=a"]),
@@ -79,7 +79,7 @@ def first_screen(contexts):
         expect(tab.locator("#connection")).to_have_class("bad")
         expect(tab.locator("h1")).to_contain_text("No quorum")
         for address, _ in nodes[1:]:
-            expect(tab.locator(".missing")).to_contain_text(address.split(":")[0])
+            expect(tab.locator(".findings")).to_contain_text(address.split(":")[0])
         expect(tab.locator(".health ol li").first).to_be_in_viewport()
         expect(tab.locator(".health .good")).to_have_count(0)
         inspect(tab, f"outage-overview-{size}")
@@ -93,7 +93,7 @@ def errors_are_not_empty_results(context):
     error = {"error": {"code": "KV-OP-001", "message": "refused for this test", "cause": "a test", "fix": "none"}}
     tab = context.new_page()
     tab.route("**/ui/api/**", lambda route: route.fulfill(status=503, json=error))
-    for url in [url for url, _ in VIEWS.values()] + ["overview", "transactions", "node", "metrics", "bench"]:
+    for url in [url for url, _ in VIEWS.values()] + ["overview", "hosts", "users", "transactions", "node", "metrics", "bench"]:
         tab.goto(f"http://{HOME}/#{url}")
         expect(tab.locator("main .said.bad:visible").first).to_contain_text("refused for this test")
         expect(tab.locator("main .empty:visible")).to_have_count(0)

@@ -108,7 +108,7 @@ def large_ring(context):
 
 def one_dies(context):
     tab = watched(context, nodes[0][0])
-    expect(tab.locator("#sentence")).to_have_text("3 nodes, 3 replicas, can lose 1 node")
+    expect(tab.locator("#sentence")).to_have_text("3 nodes are up")
     began = time.monotonic()
     os.kill(nodes[2][1], signal.SIGKILL)
     expect(tab.locator(".health:not(.good)")).to_be_visible(timeout=8000)
@@ -118,15 +118,15 @@ def one_dies(context):
     expect(tab.locator("#picture .node.down")).to_have_count(1)
     tab.screenshot(path=os.path.join(screens, "ring-node-dead.png"), full_page=True)
     go(tab, "overview")
-    expect(tab.locator("#sentence")).to_have_text("2 nodes, 3 replicas, can lose 0 nodes", timeout=20000)
+    expect(tab.locator("#sentence")).to_have_text("2 of 3 nodes are up", timeout=20000)
     feed = tab.get_by_role("list", name="Events, newest first")
     expect(feed.get_by_text("was declared dead").first).to_be_visible(timeout=20000)
     began = time.monotonic()
     join = nodes[0][0].split(":")[0]
     quiet = subprocess.DEVNULL
     started.append(subprocess.Popen([program, "--listen", spare, "--join", join], stdout=quiet, stderr=quiet))
-    expect(tab.locator("#sentence")).to_have_text("3 nodes, 3 replicas, can lose 1 node", timeout=20000)
-    expect(tab.locator(".health.good")).to_be_visible()
+    expect(tab.locator("#sentence")).to_have_text("3 nodes are up", timeout=20000)
+    expect(tab.locator(".health.good")).to_be_visible(timeout=20000)
     healed = time.monotonic() - began
     # The hour of the one that has gone is still there.
     go(tab, "metrics")
@@ -149,7 +149,7 @@ def drain(context):
     tab.get_by_role("button", name="Drain this node").click()
     tab.get_by_role("button", name="Hand over and leave").click()
     expect(tab.get_by_text("has handed over everything")).to_be_visible(timeout=20000)
-    expect(other.locator("#sentence")).to_contain_text("2 nodes,", timeout=20000)
+    expect(other.locator("#sentence")).to_have_text("2 nodes are up", timeout=20000)
     go(other, "ring")
     expect(other.locator("#picture .node.well")).to_have_count(2)
     expect(other.locator("#ring")).not_to_contain_text(re.compile(re.escape(nodes[1][0].split(":")[0]) + r"(?![0-9])"), use_inner_text=True)

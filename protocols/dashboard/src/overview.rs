@@ -1,0 +1,39 @@
+//! What the overview needs besides the status: the findings by cause, and each node's use of its machine.
+
+use formats::{health, status};
+use proto::v1::{Member, StatusResponse};
+use serde_json::{Value as Json, json};
+use service::overview::{Cause, Overview};
+use service::sampler::is_alive;
+use telemetry::history::MetricsHistory;
+
+pub(super) fn health_json(overview: &Overview) -> Json {
+    let cause = |c: &Cause| json!({ "kind": c.kind, "severity": c.severity.name(), "text": c.text, "consequences": c.consequences });
+    // The page has its own place for these three.
+    let rest = StatusResponse {
+        dead_hosts: None,
+        failing_services: None,
+        last_backup_age_seconds: None,
+        ..overview.status.clone()
+    };
+    json!({
+        "responding": overview.responding, "missing": status::nodes(&overview.missing),
+        "causes": overview.causes.iter().map(cause).collect::<Json>(), "notes": health::notes(&rest),
+        "instances_on_dead_hosts": overview.instances_on_dead_hosts,
+    })
+}
+
+/// The members as the command line prints them. Those that respond and have been polled also have `resources`.
+pub(super) fn members_json(members: &[Member], history: &MetricsHistory) -> Json {
+    let mut all = status::members(members)["members"].take();
+    for (index, member) in members.iter().enumerate().filter(|(_, member)| is_alive(member)) {
+        if let Some(used) = member.node.as_ref().and_then(|node| history.resources(&node.id)) {
+            all[index]["resources"] = json!({
+                "cpu_millicores": used.cpu_millicores, "cores": used.cores,
+                "data_bytes": used.data_bytes, "data_bytes_max": used.data_bytes_max,
+                "disk_used_bytes": used.disk_used_bytes, "disk_free_bytes": used.disk_free_bytes,
+            });
+        }
+    }
+    all
+}
