@@ -21,6 +21,7 @@ mod clock;
 mod core_handle;
 mod fair_queue;
 mod io_loop;
+mod iteration_meter;
 mod thread;
 mod waiter;
 mod window;
@@ -38,6 +39,7 @@ use core::time::Duration;
 use dht::{Core, PREFETCHED_MESSAGES_MAX};
 use fair_queue::{FairQueue, Turn};
 use io_loop::ReplySender;
+use iteration_meter::{IterationMeter, thread_cpu_time};
 use messages::compat::Protocol;
 use messages::counters::MessageKind;
 use messages::{Effect, Event, Failure, Message, Reply, Request, RequestId, Trace};
@@ -90,6 +92,7 @@ struct LoopState {
     /// Operations that found their tenant's queue full. The next iteration answers them.
     refused: Vec<RequestId>,
     tracer: Option<Tracer>,
+    meter: IterationMeter,
     request_last: u64,
     to_self: VecDeque<(Message, Option<Trace>)>,
 }
@@ -140,6 +143,7 @@ impl EventLoop {
                 wal_grant: Account::of_node(peers.budget()).grant(Class::Wal),
                 refused: Vec::new(),
                 tracer,
+                meter: IterationMeter::new(clock.now(), thread_cpu_time()),
                 request_last: 0,
                 to_self: VecDeque::new(),
             };
@@ -410,6 +414,10 @@ impl EventLoop {
         state.core.set_external_bytes(budget.limits().reserve_bytes(), granted_bytes);
         while let Some(report) = state.core.poll_report() {
             inner.recent.record(&report);
+        }
+        let ended = self.now();
+        if state.meter.is_due(ended) {
+            inner.peers.traffic().set_longest_iterations(state.meter.record(ended, thread_cpu_time()));
         }
 
         if inner.admission.borrow_mut().end_iteration() || has_started || !state.to_self.is_empty() {

@@ -16,4 +16,4 @@ pub use platform::resident_bytes;
 pub use registry::{METRICS, Metric, MetricKind, find};
 pub use scrape::{CoreState, ProcessState, scrape};
 pub use traffic::outcome;
-pub use traffic::{IntervalStats, LookupOutcome, OperationKind, OutcomeKind, Traffic};
+pub use traffic::{IntervalStats, LongestIterations, LookupOutcome, OperationKind, OutcomeKind, Traffic};

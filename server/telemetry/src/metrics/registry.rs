@@ -77,6 +77,14 @@ pub const METRICS: &[Metric] = &[
     metric(Gauge, "kvnode_build_info", &["version"], "Always 1; the label is the kvnode version"),
     gauge("kvnode_uptime_seconds", "Time since the process started"),
     gauge("kvnode_up", "1 if the node's event loop responds"),
+    gauge(
+        "kvnode_loop_iteration_max_seconds",
+        "CPU time of the event loop's longest iteration since the node started, including its inputs",
+    ),
+    gauge(
+        "kvnode_loop_iteration_recent_max_seconds",
+        "CPU time of the event loop's longest iteration in the last one to two minutes",
+    ),
     gauge("kvnode_ready", "1 if /readyz reports the node as ready"),
     metric(
         Gauge,

@@ -80,6 +80,9 @@ pub fn scrape(
     }
     disk(&mut e, disk_stats.unwrap_or(&DiskStats::default()));
     operations(&mut e, traffic);
+    let longest = *traffic.longest_iterations.lock();
+    e.sample("kvnode_loop_iteration_max_seconds", &[], longest.since_start.as_secs_f64());
+    e.sample("kvnode_loop_iteration_recent_max_seconds", &[], longest.recent.as_secs_f64());
     for (outcome, count) in ["done", "failed"].into_iter().zip(&traffic.health_checks) {
         e.count("kvnode_health_checks_total", &[outcome], count.load(Ordering::Relaxed));
     }

@@ -196,6 +196,15 @@ impl PerKind {
     }
 }
 
+/// The CPU time of the event loop's longest iterations.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LongestIterations {
+    /// In the last one to two minutes.
+    pub recent: Duration,
+    /// Since the loop started.
+    pub since_start: Duration,
+}
+
 /// All counters between the sockets and the core, shared by their writers and readers.
 #[derive(Debug, Default)]
 pub struct Traffic {
@@ -210,6 +219,7 @@ pub struct Traffic {
     pub(super) dns_lookups: [AtomicU64; LOOKUP_OUTCOMES.len()],
     /// Runs of health checks that succeeded, and that failed.
     pub(super) health_checks: [AtomicU64; 2],
+    pub(super) longest_iterations: Mutex<LongestIterations>,
     pub(crate) spans_exported: AtomicU64,
     pub(crate) spans_dropped: AtomicU64,
     sent_bytes_taken: AtomicU64,
@@ -230,6 +240,11 @@ impl Traffic {
     /// Records a run of a service's health check.
     pub fn record_health_check(&self, has_failed: bool) {
         self.health_checks[usize::from(has_failed)].fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Publishes what the event loop has measured.
+    pub fn set_longest_iterations(&self, longest: LongestIterations) {
+        *self.longest_iterations.lock() = longest;
     }
 
     /// Records how many trace spans the collector has accepted, and how many were dropped.
