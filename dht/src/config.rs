@@ -14,6 +14,8 @@ const HEADER_BYTES: usize = 1 << 10;
 pub(crate) const CHANGE_LOG_BYTES_MAX: usize = 32 << 20;
 /// This much of them does not give way to data, so that a full node still serves the watchers that keep up.
 pub(crate) const CHANGE_LOG_BYTES_MIN: usize = 1 << 20;
+/// The total size of the retained logs that are no cheaper to send than snapshots.
+pub(crate) const SURPLUS_LOG_BYTES_MAX: usize = 64 << 20;
 
 /// The messages whose replicas fit into the CPU's cache together.
 pub const PREFETCHED_MESSAGES_MAX: usize = 32;
@@ -221,7 +223,7 @@ impl Default for Config {
             spread_bytes_min: 256 << 10,
             busy_operations_per_second: 100,
             override_hold: Duration::from_secs(60),
-            log_bytes_max: 64 << 20,
+            log_bytes_max: usize::MAX,
             operation_deadline: Duration::from_secs(5),
             attempt_timeout: Duration::from_millis(700),
             operations_max: 65_536,

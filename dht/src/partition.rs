@@ -22,6 +22,7 @@ mod query;
 mod quota;
 mod reads;
 mod results;
+mod retention;
 mod undecided;
 
 use crate::context::{Context, OwnEntry};
@@ -111,9 +112,6 @@ pub(crate) fn recovery_epoch(index: Index) -> u64 {
     index >> RECOVERY_EPOCH_SHIFT
 }
 
-/// Larger entries are accounted for individually instead of by the average size.
-const LARGE_ENTRY_BYTES: usize = 64 << 10;
-
 /// The limit on a change log during a replay, in which nothing else trims it.
 const REPLAYED_CHANGES_BYTES_MAX: usize = 4 << 10;
 
@@ -193,6 +191,8 @@ pub(crate) struct ReplicaUsage {
     /// The part of `bytes` that compaction can free.
     pub(crate) history_bytes: usize,
     pub(crate) log_bytes: usize,
+    /// The part of `log_bytes` that is in logs which are no cheaper to send than a snapshot.
+    pub(crate) surplus_log_bytes: usize,
     pub(crate) change_log_bytes: usize,
     pub(crate) index_bytes: usize,
     /// The pins of snapshots for clients.
@@ -237,10 +237,6 @@ pub struct Partition {
     pub(crate) write_credit_bytes: Option<usize>,
     /// Whether an invariant was violated. The replica then neither votes nor serves.
     pub(crate) is_stopped: bool,
-    /// A moving average of the size of small entries.
-    entry_bytes: usize,
-    /// The index and size of each large entry that the log retains.
-    large_entries: VecDeque<(Index, usize)>,
 }
 
 /// What handling an attempt has left for the next flush.
@@ -277,8 +273,6 @@ impl Partition {
             undecided: UndecidedWork::default(),
             write_credit_bytes: None,
             is_stopped: false,
-            entry_bytes: 0,
-            large_entries: VecDeque::new(),
         }
     }
 
@@ -310,27 +304,17 @@ impl Partition {
     }
 
     /// The replica's current keys and memory usage.
-    pub(crate) fn usage(&mut self) -> ReplicaUsage {
+    pub(crate) fn usage(&self) -> ReplicaUsage {
         ReplicaUsage {
             keys: self.records.len(),
             bytes: self.records.bytes() + self.records.pinned_bytes() + self.proposed_bytes,
             history_bytes: self.records.collections().history_bytes(),
             log_bytes: self.log_bytes(),
+            surplus_log_bytes: if self.is_log_cheaper() { 0 } else { self.log_bytes() },
             change_log_bytes: self.records.change_log.bytes(),
             index_bytes: self.indexes.bytes(),
             cut_bytes: self.records.cut_bytes(),
         }
-    }
-
-    /// The approximate size of the retained log entries.
-    fn log_bytes(&mut self) -> usize {
-        let retained = self.log.retained_entries();
-        let cut = self.log.last() - retained;
-        while self.large_entries.front().is_some_and(|(index, _)| *index <= cut) {
-            self.large_entries.pop_front();
-        }
-        let short = usize::try_from(retained).unwrap_or(0).saturating_mul(self.entry_bytes);
-        self.large_entries.iter().fold(short, |sum, (_, bytes)| sum.saturating_add(*bytes))
     }
 
     /// The number of pending operations, excluding parked watches.
@@ -469,11 +453,6 @@ impl Partition {
         self.undecided.on_decided(index);
         let bytes = command.size_bytes();
         self.proposed_bytes = self.proposed_bytes.saturating_sub(bytes + command.amplification_bytes());
-        if bytes > LARGE_ENTRY_BYTES {
-            self.large_entries.push_back((index, bytes));
-        } else {
-            self.entry_bytes = (self.entry_bytes * 7 + bytes) / 8;
-        }
         let work_bytes = self.records.work_bytes(command);
         if work_bytes > 0 {
             self.log.set_work(index, work_bytes);

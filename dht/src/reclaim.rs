@@ -64,7 +64,9 @@ impl Reclaim {
         // Truncating the log only forces a snapshot transfer, while compacting history makes clients fail. So the log
         // gets the smaller share.
         let history_bytes = replicas.reclaimable_bytes() - replicas.log_bytes() - change_bytes;
-        replicas.trim_logs(target.saturating_sub(history_bytes).max(target / 4));
+        if !replicas.trim_logs(target.saturating_sub(history_bytes).max(target / 4)) {
+            return;
+        }
         // Entries that cannot be trimmed are about to be decided or delivered, and history is not given up
         // for them.
         let history_max = target - replicas.log_bytes().min(target / 4);

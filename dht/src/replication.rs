@@ -40,10 +40,6 @@ use ring::{NodeId, NodeRef, PartitionId, PartitionMap, Placement, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Command, Records};
 
-/// A log this short is not truncated for size, since a snapshot would cost more than a few entries.
-const LOG_RETAINED_ENTRIES_MIN: u64 = 16;
-/// The same threshold in bytes. A log that exceeds either one may be truncated.
-const LOG_RETAINED_BYTES_MIN: usize = 1 << 20;
 /// While something can expire, the node wakes at least this often. That bounds the clock jump that can go
 /// unnoticed.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -84,7 +80,7 @@ pub(crate) struct Replicas {
     awaiting_quorum: BTreeSet<PartitionId>,
     backlog: Backlog,
     handovers: Handovers,
-    /// Partitions led by this node in which a member may be lagging.
+    /// Partitions led by this node in which a member may be lagging, and those with entries to drop.
     ticking: BTreeSet<PartitionId>,
     next_tick: Option<Time>,
     /// The next expiry in each partition that this node leads.
@@ -468,20 +464,15 @@ impl Replicas {
         }
         // Votes confirm leadership just as replies to a leadership check do.
         p.answer_reads(ctx);
-        if p.log.is_leader() && !p.log.is_serving() {
-            // The new leader's first entry may be lost and need retransmission.
+        p.limit_log(&ctx.config, &self.usage);
+        if p.log.is_leader() && !p.log.is_serving() || p.log.has_unneeded_entries() {
+            // A new leader's first entry may need retransmission, and a long log is dropped in steps.
             self.ticking.insert(id);
             self.next_tick.get_or_insert(ctx.now + ctx.config.leader_tick_interval);
         }
         ctx.restore_wait.observe(p.records.restore_state(), || p.records.is_in_use());
         if !ctx.members.has_data() && p.may_have_data() {
             ctx.members.set_has_data(true);
-        }
-        let is_long = p.log.retained_entries() > LOG_RETAINED_ENTRIES_MIN
-            || p.counted.log_bytes > LOG_RETAINED_BYTES_MIN;
-        if self.usage.log_bytes > ctx.config.log_bytes_max && is_long {
-            // The lagging member for which these entries were retained gets a snapshot instead.
-            p.log.truncate_log(p.log.retained_entries() / 2);
         }
         self.usage.recount(p);
         self.flush_queue.enqueue(p);

@@ -22,10 +22,15 @@ impl fmt::Display for Ballot {
     }
 }
 
-/// A command for the state machine. The log needs only its size, to bound messages.
+/// A command for the state machine. The log needs only its size, to bound messages and memory.
 pub trait Payload {
     /// The approximate encoded size.
     fn size_bytes(&self) -> usize;
+
+    /// The approximate memory that it owns.
+    fn heap_bytes(&self) -> usize {
+        self.size_bytes()
+    }
 }
 
 impl Payload for u32 {
@@ -68,6 +73,11 @@ const ENTRY_OVERHEAD_BYTES: usize = 32;
 const MEMBER_BYTES: usize = 32;
 
 impl<C: Payload> Entry<C> {
+    /// The approximate memory that its command owns.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        if let EntryPayload::Apply(command) = &self.command { command.heap_bytes() } else { 0 }
+    }
+
     /// The approximate encoded size.
     pub fn size_bytes(&self) -> usize {
         ENTRY_OVERHEAD_BYTES

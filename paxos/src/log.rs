@@ -25,12 +25,16 @@ impl<C> Clone for AcceptedEntry<C> {
 
 /// An empty log keeps an allocation of up to this many entries, so that not every write allocates.
 const IDLE_CAPACITY_MAX: usize = 8;
+/// A log that is never empty gives up a larger allocation once most of it is unused.
+const BUSY_CAPACITY_MAX: usize = 4096;
 
 /// The retained suffix of a log.
 #[derive(Clone, Debug)]
 pub(crate) struct Log<C> {
     truncated: Index,
     entries: VecDeque<AcceptedEntry<C>>,
+    /// The memory that the commands of the entries own.
+    payload_bytes: usize,
     /// The lowest index that has changed since [`Log::mark_written`], or `Index::MAX`. `None` if the log is
     /// never written.
     changed_from: Option<Index>,
@@ -39,7 +43,7 @@ pub(crate) struct Log<C> {
 impl<C: Payload> Log<C> {
     /// An empty log whose first entry will have index `truncated + 1`.
     pub(crate) fn new(truncated: Index) -> Log<C> {
-        Log { truncated, entries: VecDeque::new(), changed_from: None }
+        Log { truncated, entries: VecDeque::new(), payload_bytes: 0, changed_from: None }
     }
 
     /// The lowest index that has changed since the log was last written.
@@ -66,6 +70,16 @@ impl<C: Payload> Log<C> {
         self.truncated + len(&self.entries)
     }
 
+    pub(crate) fn payload_bytes(&self) -> usize {
+        self.payload_bytes
+    }
+
+    /// The memory of the entries. Each has two reference counts, and a slot in a queue that may be half empty.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let entry_bytes = size_of::<Entry<C>>() + 2 * size_of::<usize>() + 2 * size_of::<AcceptedEntry<C>>();
+        self.payload_bytes + self.entries.len() * entry_bytes
+    }
+
     fn offset_of(&self, index: Index) -> Option<usize> {
         index.checked_sub(self.truncated + 1).and_then(|i| usize::try_from(i).ok())
     }
@@ -76,7 +90,7 @@ impl<C: Payload> Log<C> {
     }
 
     /// The retained entries from `index` on.
-    pub(crate) fn iter_from(&self, index: Index) -> impl Iterator<Item = &AcceptedEntry<C>> {
+    pub(crate) fn iter_from(&self, index: Index) -> impl ExactSizeIterator<Item = &AcceptedEntry<C>> {
         self.entries.range(self.offset_of(index).unwrap_or(0).min(self.entries.len())..)
     }
 
@@ -111,9 +125,10 @@ impl<C: Payload> Log<C> {
     pub(crate) fn put(&mut self, index: Index, ballot: Ballot, entry: Arc<Entry<C>>) {
         let Some(i) = self.offset_of(index) else { return };
         self.mark_changed(index);
+        self.payload_bytes += entry.heap_bytes();
         let new = AcceptedEntry { ballot, cost: entry.size_bytes(), entry };
         match self.entries.get_mut(i) {
-            Some(old) => *old = new,
+            Some(old) => self.payload_bytes -= std::mem::replace(old, new).entry.heap_bytes(),
             None => {
                 assert!(i == self.entries.len(), "a log has no gaps");
                 self.entries.push_back(new);
@@ -126,17 +141,26 @@ impl<C: Payload> Log<C> {
         if index < self.last() {
             self.mark_changed(index.max(self.truncated) + 1);
         }
-        self.entries.truncate(usize::try_from(index.saturating_sub(self.truncated)).unwrap_or(usize::MAX));
+        while self.last() > index
+            && let Some(dropped) = self.entries.pop_back()
+        {
+            self.payload_bytes -= dropped.entry.heap_bytes();
+        }
     }
 
     /// Drops all entries up to and including `index`, except those that are still to be written.
     pub(crate) fn truncate_prefix(&mut self, index: Index) {
         let index = self.changed_from.map_or(index, |from| index.min(from - 1));
-        while self.truncated < index && self.entries.pop_front().is_some() {
+        while self.truncated < index
+            && let Some(dropped) = self.entries.pop_front()
+        {
+            self.payload_bytes -= dropped.entry.heap_bytes();
             self.truncated += 1;
         }
         if self.entries.is_empty() && self.entries.capacity() > IDLE_CAPACITY_MAX {
             self.entries = VecDeque::new();
+        } else if self.entries.capacity() > BUSY_CAPACITY_MAX.max(4 * self.entries.len()) {
+            self.entries.shrink_to(2 * self.entries.len());
         }
     }
 }

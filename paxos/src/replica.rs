@@ -26,6 +26,7 @@ mod leader;
 mod persistence;
 mod promise;
 mod reconfiguration;
+mod truncation;
 
 use crate::entry::{Ballot, Entry, EntryPayload, Index, Membership, Payload};
 use crate::log::Log;
@@ -186,6 +187,8 @@ pub struct Replica<C> {
     /// Every member knows that the entries up to this index are decided.
     chosen_by_all: Index,
     log: Log<C>,
+    /// Whether the limit on the number of retained entries is lifted.
+    retains_all: bool,
     role: Role<C>,
     /// `None` on a memory-only node.
     written: Option<Box<Written>>,
@@ -217,6 +220,7 @@ impl<C: Payload> Replica<C> {
             delivered_led_by: snapshot.led_by,
             chosen_by_all: 0,
             log: Log::new(snapshot.index),
+            retains_all: false,
             role: Role::Follower { leader: None },
             written: None,
             violation: None,

@@ -1,9 +1,34 @@
 //! Makes a command the payload of a log entry.
 
-use crate::command::Command;
+use crate::CollectionEdit;
+use crate::collection::{Op, Txn};
+use crate::command::{Action, Command};
 
 impl paxos::Payload for Command {
     fn size_bytes(&self) -> usize {
         Command::size_bytes(self)
     }
+
+    fn heap_bytes(&self) -> usize {
+        let lists = if let Command::Execute { action, .. } = self { list_bytes(action) } else { 0 };
+        Command::size_bytes(self) + lists
+    }
+}
+
+/// The memory of an action's lists. With small keys and values, it is several times the encoded size.
+fn list_bytes(action: &Action) -> usize {
+    if let Action::Edit { edit: CollectionEdit::Txn(txn), .. } = action {
+        txn_list_bytes(txn)
+    } else if let Action::Commit { keys, .. } | Action::Lock { keys, .. } = action {
+        size_of_val(keys.as_slice())
+    } else {
+        action.accesses().map_or(0, |accesses| size_of_val(accesses.keys.as_slice()))
+    }
+}
+
+fn txn_list_bytes(txn: &Txn) -> usize {
+    let nested = |op: &Op| if let Op::Txn(txn) = op { size_of::<Txn>() + txn_list_bytes(txn) } else { 0 };
+    size_of_val(txn.compares.as_slice())
+        + (txn.success.capacity() + txn.failure.capacity()) * size_of::<Op>()
+        + txn.success.iter().chain(&txn.failure).map(nested).sum::<usize>()
 }

@@ -8,6 +8,7 @@
 //! Puts of plain keys are collected, and applied one partition at a time. In the order of the WAL they alternate between all
 //! partitions, and most of their time would go to cache misses.
 
+use crate::config::{Config, SURPLUS_LOG_BYTES_MAX};
 use crate::context::journal::{Journal, Stream, StreamKind, WalPosition};
 use crate::partition::Partition;
 use core::fmt;
@@ -24,6 +25,9 @@ const RECOVERY_BOOTS: u64 = 1000;
 
 /// The most bytes of collected puts that wait to be applied.
 const COLLECTED_BYTES_MAX: usize = 16 << 20;
+
+/// The retained logs are measured after each such part of the WAL.
+const MEASURE_INTERVAL_BYTES: u64 = 1 << 20;
 
 /// Why a node cannot start from its WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,6 +99,8 @@ impl ReplayedReplica {
         if self.is_damaged {
             while self.partition.log.next_decided().is_some() {}
         } else {
+            let is_cheaper = self.partition.is_log_cheaper();
+            self.partition.log.set_retains_all(is_cheaper);
             self.work_bytes += self.partition.replay_decided();
         }
     }
@@ -105,6 +111,7 @@ struct ReplayedStream {
     stream: Stream,
     receiver: IncomingSnapshot,
     complete: Option<Records>,
+    bytes: usize,
 }
 
 /// The state of a node after the batches read so far.
@@ -120,9 +127,16 @@ pub struct Replay {
     has_gaps: bool,
     /// The size of the puts that were collected since all of them were last applied.
     collected_bytes: usize,
+    /// The settings of the node that is starting, if there is one.
+    config: Option<Box<Config>>,
 }
 
 impl Replay {
+    /// A replay whose retained logs stay within the memory limits of `config`.
+    pub fn within(config: &Config) -> Replay {
+        Replay { config: Some(Box::new(config.clone())), ..Replay::default() }
+    }
+
     /// The empty WAL of a new node whose directory belonged to `predecessor` until [`RestoreError::HasLeft`]. The
     /// new node tells its ring that the predecessor is retired, since the ring may still be waiting for it.
     pub fn succeeding(predecessor: NodeId) -> Replay {
@@ -154,7 +168,29 @@ impl Replay {
         }
         (self.last, self.retain_from) =
             (WalPosition { batch: batch.number, position: end_position }, batch.retain_from);
+        if position / MEASURE_INTERVAL_BYTES != end_position / MEASURE_INTERVAL_BYTES {
+            self.limit_logs();
+        }
         Ok(())
+    }
+
+    /// The WAL has every entry that an absent member lacks, including those that the running node had no memory for.
+    fn limit_logs(&mut self) {
+        let partitions = || self.replicas.values().map(|r| &r.partition);
+        let streams = self.streams.values().map(|s| s.bytes);
+        let data_bytes: usize = partitions().map(|p| p.records.bytes()).chain(streams).sum();
+        let bytes_max = self.config.as_ref().map_or(SURPLUS_LOG_BYTES_MAX, |config| {
+            config.log_bytes_max.min(config.memory_bytes_max.saturating_sub(data_bytes) / 2)
+        });
+        if partitions().map(Partition::log_bytes).sum::<usize>() <= bytes_max {
+            return;
+        }
+        self.apply_deferred();
+        let share_bytes = bytes_max / self.replicas.len();
+        for p in self.replicas.values_mut().map(|r| &mut r.partition).filter(|p| p.log_bytes() > share_bytes)
+        {
+            p.log.truncate_log(p.log.retained_entries() / 2);
+        }
     }
 
     fn apply_chunk(&mut self, stream: Stream, chunk: SnapshotChunk) {
@@ -162,10 +198,11 @@ impl Replay {
         if chunk.number == 0 {
             self.streams.insert(
                 key,
-                ReplayedStream { stream, receiver: IncomingSnapshot::default(), complete: None },
+                ReplayedStream { stream, receiver: IncomingSnapshot::default(), complete: None, bytes: 0 },
             );
         }
         if let Some(s) = self.streams.get_mut(&key).filter(|s| s.stream.id == stream.id) {
+            s.bytes += chunk.size_bytes();
             s.complete = s.receiver.receive(chunk);
         }
     }

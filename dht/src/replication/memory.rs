@@ -16,6 +16,8 @@ use store::{Action, CollectionEdit, Command, Key, Records, SessionSeq};
 
 /// A write of tiny keys takes up to this many times its own size in memory.
 const OVERHEAD_FACTOR: usize = 9;
+/// One pass over the logs ends when it has dropped this many entries.
+const TRIMMED_ENTRIES_MAX: u64 = 8192;
 
 impl ReplicaUsage {
     /// The bytes that no compaction can free.
@@ -29,6 +31,7 @@ impl ReplicaUsage {
         self.bytes = self.bytes + now.bytes - before.bytes;
         self.history_bytes = self.history_bytes + now.history_bytes - before.history_bytes;
         self.log_bytes = self.log_bytes + now.log_bytes - before.log_bytes;
+        self.surplus_log_bytes = self.surplus_log_bytes + now.surplus_log_bytes - before.surplus_log_bytes;
         self.change_log_bytes = self.change_log_bytes + now.change_log_bytes - before.change_log_bytes;
         self.index_bytes = self.index_bytes + now.index_bytes - before.index_bytes;
         self.cut_bytes = self.cut_bytes + now.cut_bytes - before.cut_bytes;
@@ -174,19 +177,26 @@ impl Replicas {
     }
 
     /// Drops decided log entries, the largest logs first, until about `bytes_max` are left. A member that
-    /// lacks them gets a snapshot.
-    pub(crate) fn trim_logs(&mut self, bytes_max: usize) {
+    /// lacks them gets a snapshot. Returns false if it has stopped early to bound its work.
+    pub(crate) fn trim_logs(&mut self, bytes_max: usize) -> bool {
         if self.usage.log_bytes <= bytes_max {
-            return;
+            return true;
         }
         let mut logs: Vec<(usize, PartitionId)> =
             self.iter().map(|p| (p.counted.log_bytes, p.id)).filter(|(bytes, _)| *bytes > 0).collect();
         logs.sort_unstable_by_key(|log| Reverse(*log));
+        let mut dropped = 0;
         for (_, id) in logs {
             let Some(p) = self.all.get_mut(id).filter(|_| self.usage.log_bytes > bytes_max) else { break };
+            let entries = p.log.retained_entries();
             p.log.truncate_log(0);
             self.usage.recount(p);
+            dropped += entries - p.log.retained_entries();
+            if dropped >= TRIMMED_ENTRIES_MAX {
+                return false;
+            }
         }
+        true
     }
 
     /// Frees what is left of a collection's history after it was compacted up to its latest revision.

@@ -127,7 +127,7 @@ impl Loader {
     }
 
     fn read(&self, dir: &DataDir) -> Stored {
-        let (began, mut replay) = (Instant::now(), Replay::default());
+        let (began, mut replay) = (Instant::now(), Replay::within(&self.config));
         let log =
             dir.node_id().and_then(|id| id.map(|id| Ok((id, self.replay(dir, &mut replay)?))).transpose());
         if log.is_ok() {

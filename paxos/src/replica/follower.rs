@@ -1,4 +1,4 @@
-//! The follower role: accepting the leader's proposals, catching up, and truncating the log.
+//! The follower role: accepting the leader's proposals, and catching up.
 
 use super::{ElectionDelay, Outbox, Replica, ReplicaEvent, Role};
 use crate::entry::{Ballot, Entry, Index, Membership, Payload};
@@ -9,8 +9,6 @@ use std::sync::Arc;
 
 /// Maximum number of entries in one catch-up response.
 const CATCH_UP_ENTRIES_MAX: usize = 512;
-/// Maximum number of decided entries retained for lagging members. One that lags further gets a snapshot.
-const RETAINED_ENTRIES_MAX: u64 = 8192;
 
 /// The fields of an `Accept` message.
 pub(super) struct Accept<C> {
@@ -74,25 +72,6 @@ impl<C: Payload> Replica<C> {
     /// it syncs, so it implies no vote, and a durable follower has not voted before it has synced.
     pub(super) fn decides_on_arrival(&self, leader: NodeId, follower: NodeId) -> bool {
         self.members.quorum() <= 2 && !leader.is_durable() && !follower.is_durable()
-    }
-
-    /// Truncates the delivered entries that no member or learner needs, and those beyond the retention limit.
-    pub(super) fn truncate_unneeded(&mut self) {
-        let too_old = self.delivered.saturating_sub(RETAINED_ENTRIES_MAX);
-        self.log.truncate_prefix(
-            self.chosen_by_all.min(self.learner_index_min()).max(too_old).min(self.delivered),
-        );
-    }
-
-    /// The index up to which all learners have the log.
-    pub(super) fn learner_index_min(&self) -> Index {
-        self.learners.iter().map(|n| n.index).min().unwrap_or(Index::MAX)
-    }
-
-    /// Frees memory by truncating the log to `retained` decided entries, plus those that learners need.
-    /// A member that lags further gets a snapshot.
-    pub fn truncate_log(&mut self, retained: u64) {
-        self.log.truncate_prefix(self.delivered.saturating_sub(retained).min(self.learner_index_min()));
     }
 
     /// Handles a catch-up request from a replica that lags or is not a member.

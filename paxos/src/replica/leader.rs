@@ -10,6 +10,8 @@ use std::sync::Arc;
 
 /// Maximum number of entries in one `Accept`.
 const ENTRIES_PER_ACCEPT_MAX: usize = 1024;
+/// The most entries that are on their way to a follower that catches up. A window of small ones would stall both nodes.
+const CATCH_UP_WINDOW_ENTRIES: u64 = 8192;
 /// Entries of this size cross the slowest supported link within an election delay.
 const PROMPT_BYTES_MAX: usize = 16 << 10;
 const RESENDS_WITHOUT_BACKOFF: u32 = 4;
@@ -229,7 +231,10 @@ impl<C: Payload> Replica<C> {
             let (room, first) = (process.link_room(f.node.id), f.sent);
             let batch_bytes = room.map_or(usize::MAX, |room| room.batch_bytes).min(out.limits.batch_bytes);
             while f.sent < last && !f.is_paused {
-                f.is_throttled = f.in_flight_bytes >= out.limits.window_bytes;
+                let unanswered = f.sent.saturating_sub(if f.up_to == 0 { first } else { f.up_to });
+                f.is_throttled = f.in_flight_bytes >= out.limits.window_bytes
+                    || unanswered >= CATCH_UP_WINDOW_ENTRIES
+                        && f.sent + CATCH_UP_WINDOW_ENTRIES < self.chosen;
                 if f.is_throttled {
                     break;
                 }
@@ -246,7 +251,7 @@ impl<C: Payload> Replica<C> {
                     break;
                 }
                 let mut entries =
-                    Vec::with_capacity(self.log.iter_from(after + 1).count().min(ENTRIES_PER_ACCEPT_MAX));
+                    Vec::with_capacity(self.log.iter_from(after + 1).len().min(ENTRIES_PER_ACCEPT_MAX));
                 for a in self.log.batch_from(after + 1, batch_bytes).take(ENTRIES_PER_ACCEPT_MAX) {
                     entries.push(Arc::clone(&a.entry));
                     f.sent += 1;

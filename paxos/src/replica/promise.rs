@@ -64,7 +64,7 @@ impl<C: Payload> Replica<C> {
         let first = after.saturating_add(1);
         let report = |a: &AcceptedEntry<C>| (a.ballot, Arc::clone(&a.entry));
         let mut entries: Vec<_> = self.log.batch_from(first, out.limits.batch_bytes).map(report).collect();
-        if entries.len() < self.log.iter_from(first).count() {
+        if entries.len() < self.log.iter_from(first).len() {
             if process.takes_partial_promises(to.id) {
                 out.events.push(ReplicaEvent::ElectionProgress(size_bytes(&entries)));
                 return self.send(to, PaxosBody::PartialPromise { ballot, chosen, after, entries }, out);

@@ -269,7 +269,7 @@ fn core_config(layers: &Layers, max_memory_bytes: u64) -> Result<dht::Config, Di
         key_bytes_max: checked(layers, "key-bytes-max", bytes)?,
         value_bytes_max: checked(layers, "value-bytes-max", bytes)?,
         memory_bytes_max,
-        log_bytes_max: defaults.log_bytes_max.min(memory_bytes_max / 4),
+        log_bytes_max: memory_bytes_max / 4,
         wal_batch_bytes_max: (memory_bytes_max / 32).clamp(1 << 20, defaults.wal_batch_bytes_max),
         operation_deadline: time("operation-deadline")?,
         operations_max: checked(layers, "requests-max", count)?,

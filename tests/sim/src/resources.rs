@@ -62,7 +62,7 @@ impl Settings {
             value_bytes_max: base.value_bytes_max / SCALE,
             key_bytes_max: bursts::LONG_KEY_BYTES + 32,
             memory_bytes_max: MEMORY_BYTES_MAX,
-            log_bytes_max: base.log_bytes_max / SCALE,
+            log_bytes_max: (64 << 20) / SCALE,
             history_bytes_max: base.history_bytes_max / SCALE,
             message_bytes_max: base.message_bytes_max / SCALE,
             batch_bytes_max: base.batch_bytes_max / SCALE,

@@ -7,6 +7,7 @@
 mod announcements;
 mod backups;
 mod bootstrap;
+mod catching_up;
 mod checkpoints;
 mod damage;
 mod distance;

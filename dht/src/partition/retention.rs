@@ -1,0 +1,38 @@
+//! How much of its log a replica retains for a member that is absent or lags.
+//!
+//! Invariant: while memory allows it, a log is retained for as long as it is smaller than its replica. A member
+//! therefore gets a snapshot only if it has missed about as much as that snapshot holds.
+//!
+//! Source: `docs/design/protocol.md`, "Catching up".
+
+use super::{Partition, ReplicaUsage};
+use crate::config::{Config, SURPLUS_LOG_BYTES_MAX};
+
+/// A log this short is not truncated for size, since a snapshot would cost more than a few entries.
+const RETAINED_ENTRIES_MIN: u64 = 16;
+/// The same threshold in bytes. A log that exceeds either one may be truncated.
+const RETAINED_BYTES_MIN: usize = 1 << 20;
+
+impl Partition {
+    /// The memory of the log, without this leader's proposals, which count as data.
+    pub(crate) fn log_bytes(&self) -> usize {
+        self.log.retained_bytes().saturating_sub(self.proposed_bytes)
+    }
+
+    /// Whether every member can catch up from the log, and that takes fewer bytes than a snapshot.
+    pub(crate) fn is_log_cheaper(&self) -> bool {
+        self.log.catch_up_bytes().is_some_and(|bytes| bytes <= self.records.bytes())
+    }
+
+    /// Truncates the log if those of the `node` are too large. A member that needs the entries gets a snapshot.
+    pub(crate) fn limit_log(&mut self, config: &Config, node: &ReplicaUsage) {
+        let is_cheaper = self.is_log_cheaper();
+        self.log.set_retains_all(is_cheaper);
+        let is_over = node.log_bytes > config.log_bytes_max
+            || !is_cheaper && node.surplus_log_bytes > SURPLUS_LOG_BYTES_MAX;
+        let entries = self.log.retained_entries();
+        if is_over && (entries > RETAINED_ENTRIES_MIN || self.log_bytes() > RETAINED_BYTES_MIN) {
+            self.log.truncate_log(entries / 2);
+        }
+    }
+}
