@@ -58,6 +58,9 @@ pub trait Core {
     /// Files of the WAL have vanished, so no further batch becomes durable.
     fn set_disk_gone(&mut self);
 
+    /// The batches up to this one are damaged, and have to become obsolete.
+    fn rewrite_wal(&mut self, last_batch: u64);
+
     /// How long the WAL can get with the current data.
     fn wal_peak_bytes(&self) -> u64;
 
@@ -151,6 +154,10 @@ impl Core for DhtNode {
 
     fn set_disk_gone(&mut self) {
         DhtNode::set_disk_gone(self);
+    }
+
+    fn rewrite_wal(&mut self, last_batch: u64) {
+        DhtNode::rewrite_wal(self, last_batch);
     }
 
     fn wal_peak_bytes(&self) -> u64 {

@@ -1,7 +1,7 @@
 //! Durability: turns a node's state into batches for its write-ahead log (WAL), and back.
 //!
 //! To the rest of the ring, a node that restarts from its WAL was paused and lost some messages. Data is served
-//! from memory, and the WAL is read only at start. `context::journal` holds back what must wait for the disk.
+//! from memory, and the WAL is replayed only at start. `context::journal` holds back what must wait for the disk.
 //!
 //! Invariants:
 //! 1. Each batch leaves the WAL with a state that the node really had, except that decided indexes may be older.
@@ -35,12 +35,19 @@ pub(crate) struct WalWriter {
     last_change: u64,
     /// The last batch that changed a replica.
     last_vote: u64,
+    /// The batches before this one are in or before a damaged file, and have to become obsolete.
+    intact_from: u64,
 }
 
 impl WalWriter {
     /// A writer that continues after the batch `last`, in which the WAL was needed from `retain_from`.
     pub(crate) fn new(node: NodeRecord, last: u64, retain_from: u64) -> WalWriter {
         WalWriter { node: (node, 0), retain_from, last_change: last, ..WalWriter::default() }
+    }
+
+    /// Makes the following batches store again what the batches up to `last_batch` hold.
+    pub(crate) fn rewrite(&mut self, last_batch: u64) {
+        self.intact_from = self.intact_from.max(last_batch.saturating_add(1));
     }
 
     /// Whether the next batch has to include the node's state.
@@ -79,19 +86,21 @@ impl WalWriter {
         let record_count = journal.records.len();
         if !ctx.disk.is_exhausted() {
             let written_bytes = journal.records.iter().map(record_bytes).sum();
-            checkpoints::rewrite_oldest(ctx, replicas, self.last_change, written_bytes);
+            checkpoints::rewrite_oldest(ctx, replicas, self.last_change, self.intact_from, written_bytes);
         }
         let journal = ctx.journal.as_mut()?;
-        // Only a batch can release what an aborted transfer has pinned, so an idle node writes an empty one.
+        // Only a batch can release a damaged file or what an aborted transfer has pinned, so an idle node writes an empty one.
         let is_pin_moved = core::mem::replace(&mut self.incoming, incoming) != incoming;
-        if journal.records.is_empty() && node.is_none() && journal.next.held.is_empty() && !is_pin_moved {
+        let pins = journal.oldest_pin().map(|(pin, _)| pin).into_iter().chain(incoming);
+        let retain_from = pins.map(|pin| pin.batch).fold(number, u64::min).max(self.retain_from);
+        let is_release_due = is_pin_moved || self.retain_from < retain_from.min(self.intact_from);
+        if journal.records.is_empty() && node.is_none() && journal.next.held.is_empty() && !is_release_due {
             return None;
         }
         // A checkpoint is of the current state, which the rest of the node has to match.
         journal.is_lazy_due = journal.records.len() > record_count;
         replicas.write_updates(journal);
-        let pins = journal.oldest_pin().map(|(pin, _)| pin).into_iter().chain(incoming);
-        self.retain_from = pins.map(|pin| pin.batch).fold(number, u64::min).max(self.retain_from);
+        self.retain_from = retain_from;
         if node.is_none() && self.node.1 < self.retain_from {
             node = Some(self.node.0.clone());
         }

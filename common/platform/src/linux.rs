@@ -12,7 +12,8 @@ pub use memory::memory_limit_bytes;
 
 use crate::types::Fingerprint;
 use rustix::fs::{
-    AtFlags, CWD, FallocateFlags, StatxFlags, XattrFlags, fallocate, fgetxattr, fsetxattr, statx,
+    Advice, AtFlags, CWD, FallocateFlags, StatxFlags, XattrFlags, fadvise, fallocate, fgetxattr, fsetxattr,
+    statx,
 };
 use rustix::io::{Errno, retry_on_intr};
 use rustix::net::netdevice::name_to_index;
@@ -153,6 +154,11 @@ pub fn preallocate(file: &File, size: u64) -> io::Result<bool> {
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(false),
         result => Ok(result.map(|()| true)?),
     }
+}
+
+/// Drops the synced pages of a file from the page cache, so that the next read reaches the device.
+pub fn evict_cached(file: &File) -> io::Result<()> {
+    Ok(fadvise(file, 0, None, Advice::DontNeed)?)
 }
 
 /// The inode and the size of a file.

@@ -147,6 +147,11 @@ pub fn preallocate(_file: &File, _size: u64) -> io::Result<bool> {
     Ok(false)
 }
 
+/// Does nothing: the next read may come from the page cache.
+pub fn evict_cached(_file: &File) -> io::Result<()> {
+    Ok(())
+}
+
 /// The inode and the size of a file.
 pub fn fingerprint(path: &Path) -> io::Result<Fingerprint> {
     path.metadata().map(Fingerprint::from)

@@ -5,7 +5,8 @@
 //! causes at most two bytes of checkpoints, and the WAL stays below three times the live data plus the slack even if
 //! nothing can be freed before all replicas are rewritten.
 //!
-//! A replica is also written again when its commands were expensive, so that a start need not repeat them.
+//! A replica is also written again when its commands were expensive, so that a start need not repeat them, and when it
+//! needs a damaged part of the WAL.
 
 use crate::context::Context;
 use crate::context::journal::{Journal, Stream, StreamKind, snapshot_id};
@@ -19,11 +20,13 @@ const CHUNK_OVERHEAD_BYTES: usize = 256;
 const BUDGET_BYTES_MIN: usize = 1024;
 
 /// Adds chunks to the batch, which has `written_bytes` of other data, while the WAL is too long. Checkpoints
-/// from after the batch `last_change` stay, since writing them again would free nothing.
+/// from after the batch `last_change` stay, since writing them again would free nothing. Those from before
+/// the batch `intact_from` are written again at any length.
 pub(super) fn rewrite_oldest(
     ctx: &mut Context,
     replicas: &mut Replicas,
     last_change: u64,
+    intact_from: u64,
     written_bytes: usize,
 ) {
     let live_bytes = replicas.bytes();
@@ -32,7 +35,7 @@ pub(super) fn rewrite_oldest(
     // Checkpoints must outpace the writes, and should add little to the latency of a small batch.
     let mut budget = BUDGET_BYTES_MIN.max(ctx.config.snapshot_chunk_bytes_max / 2) + 2 * written_bytes;
     while budget > 0 {
-        let Some(stream) = next_stream(ctx, replicas, last_change, length_max) else { return };
+        let Some(stream) = next_stream(ctx, replicas, last_change, intact_from, length_max) else { return };
         let Some(journal) = &mut ctx.journal else { return };
         let mut bytes = CHUNK_OVERHEAD_BYTES;
         if let Some(p) = replicas.get_mut(stream.partition) {
@@ -55,11 +58,12 @@ pub(super) fn rewrite_oldest(
     }
 }
 
-/// The open stream, or a new one if the WAL is too long or too slow to replay.
+/// The open stream, or a new one if the WAL is damaged, too long or too slow to replay.
 fn next_stream(
     ctx: &mut Context,
     replicas: &mut Replicas,
     last_change: u64,
+    intact_from: u64,
     length_max: u64,
 ) -> Option<Stream> {
     let journal = ctx.journal.as_ref()?;
@@ -69,7 +73,11 @@ fn next_stream(
     let (pin, oldest) = journal.oldest_pin()?;
     let is_too_long =
         journal.head.position.saturating_sub(pin.position) > length_max && pin.batch <= last_change;
-    let partition = if is_too_long { oldest } else { slowest_to_replay(ctx, journal, replicas)? };
+    let partition = if is_too_long || pin.batch < intact_from {
+        oldest
+    } else {
+        slowest_to_replay(ctx, journal, replicas)?
+    };
     let unique = ctx.next_id();
     let may_split = ctx.ring_has(Capability::StoredMetadataParts);
     let journal = ctx.journal.as_mut()?;

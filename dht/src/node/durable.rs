@@ -132,6 +132,11 @@ impl DhtNode {
         self.ctx.disk.set_gone();
     }
 
+    /// Reports damage in the batches up to `last_batch`. The node writes their state again from memory.
+    pub fn rewrite_wal(&mut self, last_batch: u64) {
+        self.wal.rewrite(last_batch);
+    }
+
     /// Sets the space that is left for the WAL. When it is exhausted, checkpoints pause, because they could use up the
     /// preallocated space before they free anything, and elections and deletes need it.
     pub fn set_wal_space(&mut self, space: WalSpace) {

@@ -5,6 +5,7 @@ mod bad_directories;
 mod identity;
 mod loading;
 mod process;
+mod rot;
 mod start_memory;
 
 use crate::common::folder::{Folder, TLS_FLAGS, run};

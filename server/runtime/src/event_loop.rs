@@ -238,6 +238,7 @@ impl EventLoop {
             }
             WalInput::DiskFull(is_full) => core.set_disk_full(is_full),
             WalInput::Space(space) => core.set_wal_space(space),
+            WalInput::Damaged(last_batch) => core.rewrite_wal(last_batch),
             WalInput::DiskGone => core.set_disk_gone(),
         }
         self.schedule_iteration();

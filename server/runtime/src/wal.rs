@@ -1,7 +1,7 @@
 //! The threads that write a durable node's write-ahead log (WAL).
 //!
 //! The event loop hands one batch at a time to the writer thread, which encodes, writes and syncs it. A second thread
-//! deletes obsolete segments and preallocates the next, so that neither delays a commit.
+//! deletes obsolete segments and preallocates the next, so that neither delays a commit. A third one looks for damage (`scrub`).
 //!
 //! Invariants:
 //! 1. The event loop never waits for the disk.
@@ -10,6 +10,7 @@
 
 mod diagnosis;
 mod presence;
+mod scrub;
 mod space;
 
 pub use diagnosis::diagnose;
@@ -47,6 +48,8 @@ pub(crate) enum WalInput {
     DiskFull(bool),
     /// The space that is left has changed.
     Space(WalSpace),
+    /// The batches up to this one have to become obsolete, so that a damaged segment can be deleted.
+    Damaged(u64),
     /// Files of the log have vanished. Nothing follows this.
     DiskGone,
 }
@@ -86,7 +89,7 @@ impl BatchSender {
 /// The running threads, as the process supervises them.
 #[derive(Debug)]
 pub struct WalThreads {
-    /// Closed when both threads have released the WAL.
+    /// Closed when all threads have released the WAL.
     failures: mpsc::UnboundedReceiver<Error>,
 }
 
@@ -105,7 +108,15 @@ pub fn start(wal: Wal, sizes: WalSizes, stats: Arc<DiskStats>) -> io::Result<(Wa
     let (wake_maintenance, wakeups) = sync_channel(1);
     let (maintenance_failed, maintenance_failures) = channel();
     let (maintenance, peak_bytes) = (wal.maintenance(), Arc::new(AtomicU64::new(0)));
+    let (keep_scrubbing, writer_ended) = channel();
+    let (scrubber, scrub_stats) = (wal.scrubber(), Arc::clone(&stats));
+    spawn("kvnode-scrub", failed.clone(), move || {
+        scrub::run(&scrubber, &scrub_stats, &writer_ended);
+        Ok(())
+    })?;
     let writer = Writer {
+        _keep_scrubbing: keep_scrubbing,
+        last_damaged_batch: None,
         position: wal.end_position(),
         maintenance: maintenance.clone(),
         presence: Presence::new(stats.path.clone()),
@@ -173,6 +184,10 @@ struct Writer {
     peak_bytes: Arc<AtomicU64>,
     position: u64,
     space: WalSpace,
+    /// The scrubber's thread ends when this is dropped.
+    _keep_scrubbing: Sender<()>,
+    /// What the event loop was last told about damage.
+    last_damaged_batch: Option<u64>,
 }
 
 impl Writer {
@@ -221,6 +236,7 @@ impl Writer {
             self.start_maintenance();
             let has_grown = self.position - checked.1 >= self.sizes.segment_bytes / 4;
             if has_grown || checked.0.elapsed() >= SPACE_INTERVAL_BUSY {
+                self.repair_damage()?;
                 self.check_space(false)?;
                 checked = (Instant::now(), self.position);
             }
@@ -253,6 +269,23 @@ impl Writer {
         self.notify(WalInput::Synced(position));
         self.stats.record_batch(position - self.position, began.elapsed());
         self.position = position;
+        Ok(())
+    }
+
+    /// Starts the repair of what the scrubber has found, and reports its end.
+    fn repair_damage(&mut self) -> Result<(), WriterFailure> {
+        if self.maintenance.is_damaged() {
+            self.stats.set_damaged(true);
+            // A file that was replaced is not this node's to repair.
+            self.presence.check_all(self.wal.needed_files())?;
+            if let Some(last_batch) = self.wal.abandon_damaged()?
+                && self.last_damaged_batch.replace(last_batch) != Some(last_batch)
+            {
+                self.notify(WalInput::Damaged(last_batch));
+            }
+        } else if self.stats.set_damaged(false) {
+            info!(dir = %self.stats.path.display(), "the damaged data was written again from memory");
+        }
         Ok(())
     }
 
@@ -352,7 +385,7 @@ mod tests {
                 match self.port.inputs.blocking_recv().expect("the writer reports something") {
                     WalInput::Synced(_) => return true,
                     WalInput::DiskGone => return false,
-                    WalInput::DiskFull(_) | WalInput::Space(_) => {}
+                    WalInput::DiskFull(_) | WalInput::Space(_) | WalInput::Damaged(_) => {}
                 }
             }
         }

@@ -2,6 +2,7 @@
 
 use crate::convert::{kind, node, to_u32};
 use crate::finding_kind::{Finding, FindingKind};
+use core::time::Duration;
 use errors::{Diagnostic, count_text};
 use messages::api::{Impairment, MemberView, NodeStatus};
 use messages::compat::Level;
@@ -9,6 +10,11 @@ use proto::v1;
 use ring::NodeKind;
 use ring::members::MemberState;
 use telemetry::disk::DiskStats;
+
+/// Repaired damage stays a finding for this long, because the disk may be failing.
+const REPAIR_REPORTED_FOR: Duration = Duration::from_secs(3600);
+/// More `set-aside-N` folders than this are a finding. A node never deletes one, since it may hold the only copy of a write.
+const SET_ASIDE_FOLDERS_MAX: usize = 2;
 
 fn has_durable_members(s: &NodeStatus) -> bool {
     s.durability.members_durable > 0 || !s.durability.absent.is_empty()
@@ -120,9 +126,48 @@ pub(crate) fn findings(s: &NodeStatus) -> Vec<Finding> {
     out
 }
 
+/// What the background check has found in this node's data directory.
+pub(crate) fn disk_findings(disk: &DiskStats) -> Vec<Finding> {
+    let (scrub, mut out) = (disk.scrub(), Vec::new());
+    if scrub.is_damaged {
+        out.push(FindingKind::DiskDamaged.with(format!(
+            "this node's data directory is damaged ({}): keep the node running and its disk from filling up, until it has \
+             written that data again from memory",
+            scrub.last_error
+        )));
+    } else if scrub.repaired_at.is_some_and(|at| at.elapsed() < REPAIR_REPORTED_FOR) {
+        out.push(FindingKind::DiskRepaired.with(format!(
+            "this node has repaired damage in its data directory ({}): no data was lost, but check the disk",
+            scrub.last_error
+        )));
+    }
+    if scrub.set_aside_folders > SET_ASIDE_FOLDERS_MAX {
+        out.push(FindingKind::SetAsideFolders.with(format!(
+            "{} has {} set-aside folders with earlier data of this node: delete them once the ring is healthy",
+            disk.path.display(),
+            scrub.set_aside_folders
+        )));
+    }
+    out
+}
+
 #[cfg(test)]
 mod tests {
-    use super::can_be_volatile;
+    use super::*;
+
+    #[test]
+    fn damage_its_repair_and_many_set_aside_folders_are_findings() {
+        let disk = DiskStats::default();
+        let kinds = || disk_findings(&disk).iter().map(|finding| finding.kind).collect::<Vec<_>>();
+        disk.update_scrub(|scrub| scrub.set_aside_folders = 2);
+        disk.set_damaged(false);
+        assert_eq!(kinds(), []);
+        disk.set_damaged(true);
+        assert_eq!(kinds(), [FindingKind::DiskDamaged]);
+        disk.set_damaged(false);
+        disk.update_scrub(|scrub| scrub.set_aside_folders = 3);
+        assert_eq!(kinds(), [FindingKind::DiskRepaired, FindingKind::SetAsideFolders]);
+    }
 
     #[test]
     fn a_ring_is_volatile_if_memory_only_nodes_hold_replicas_and_can_be_a_quorum() {

@@ -45,6 +45,7 @@ kinds! {
     PartitionUnserved => "partition_unserved", Critical;
     ReplicaStopped => "replica_stopped", Critical;
     DiskImpaired => "disk_impaired", Critical;
+    DiskDamaged => "disk_damaged", Critical;
     MemberFull => "member_full", Critical;
     CertificateExpired => "certificate_expired", Critical;
     MemberLost => "member_lost", Warning;
@@ -56,6 +57,8 @@ kinds! {
     ReplicaDamaged => "replica_damaged", Warning;
     ReplicaBehind => "replica_behind", Warning;
     ReplicasRefused => "replicas_refused", Warning;
+    DiskRepaired => "disk_repaired", Warning;
+    SetAsideFolders => "set_aside_folders", Warning;
     LinkRelayed => "link_relayed", Warning;
     SmallPackets => "small_packets", Warning;
     TransferOutrun => "transfer_outrun", Warning;

@@ -21,6 +21,7 @@ pub(crate) fn all(
         (s.phase != Phase::Member).then(|| FindingKind::NotMember.with(info.phase_sentence(s.phase))),
     );
     out.extend(findings(s));
+    out.extend(info.disk.iter().flat_map(|disk| durability::disk_findings(disk)));
     out.extend(memory::findings(s, members, info));
     out.extend(
         info.lockout(s).map(|text| FindingKind::LockedOut.with(text)).or_else(|| tls_mismatch(members, info)),

@@ -174,6 +174,15 @@ pub(crate) fn decode_outline(mut records: Bytes, _chunks: &[u8]) -> Result<Decod
     decode(outline.into(), &[])
 }
 
+/// No record of a chunk is longer than this.
+pub(crate) const CHUNK_RECORD_BYTES_MAX: u64 = 64;
+
+/// The size and the checksum of the chunk that a record describes, if it describes one.
+pub(crate) fn described_chunk(record: &[u8]) -> Option<(u64, u32)> {
+    let bulk = schema::BulkRecord::decode(&mut Bytes::copy_from_slice(record)).ok()?;
+    schema::Chunk::decode(&mut bulk.chunk?).ok().map(|chunk| (chunk.bytes, chunk.checksum))
+}
+
 fn decode_payload<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     // Only the nesting is limited: whatever the node has stored must be read again.
     match DecodeBudget::new(usize::MAX).decode(bytes).map_err(DecodeError::Payload)? {

@@ -69,4 +69,6 @@ pub trait DiskFile: Debug + Send {
     fn allocate(&self, size: u64) -> io::Result<()>;
     /// Makes its contents and size durable.
     fn sync(&self) -> io::Result<()>;
+    /// Makes the next read of synced data reach the device, if the system allows that.
+    fn evict_cached(&self) {}
 }

@@ -23,7 +23,7 @@ const SEAL_STAMP: &[u8] = b"KS";
 const DATA_BYTES: usize = SECTOR_BYTES - STAMP_BYTES;
 
 /// The size of a frame header, including its stamp.
-const FRAME_HEADER_BYTES: usize = 50;
+pub(crate) const FRAME_HEADER_BYTES: usize = 50;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BatchHeader {
@@ -151,6 +151,15 @@ impl<'a> FrameReader<'a> {
 
     pub(crate) fn sector(&mut self, offset: u64) -> Result<Sector, Error> {
         self.bytes(offset).map(classify)
+    }
+
+    /// The data of a frame from `offset` to the end of its sector, or `bytes_max` of it. Moves `offset` behind that data.
+    pub(crate) fn data(&mut self, offset: &mut u64, bytes_max: u64) -> Result<&[u8], Error> {
+        let sector = *offset - *offset % SECTOR;
+        let start = to_usize(*offset - sector).max(STAMP_BYTES);
+        let end = start + to_usize(bytes_max).min(SECTOR_BYTES - start);
+        *offset = sector + to_u64(end);
+        Ok(&self.bytes(sector)?[start..end])
     }
 
     /// The offset of the first sector at or after `from` that matches.

@@ -26,6 +26,11 @@ impl Listing {
         self.0.iter().filter_map(|name| segment_number(name)).collect()
     }
 
+    /// The number of logs that were set aside.
+    pub(crate) fn set_aside_count(&self) -> usize {
+        self.0.iter().filter(|name| name.to_string_lossy().starts_with(SET_ASIDE_PREFIX)).count()
+    }
+
     /// All entries except the system's, the lock, and the folders of set-aside and recovered logs.
     pub(crate) fn contents(&self) -> impl Iterator<Item = &OsString> {
         let own = [LOCK, SET_ASIDE_PENDING, RECOVERED_PENDING, RECOVERED_COMPLETE, RECOVERED_MOVING];

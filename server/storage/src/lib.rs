@@ -30,6 +30,7 @@ mod names;
 mod needed_streams;
 mod relocate;
 mod scan;
+mod scrub;
 mod wal;
 
 pub use directory::{DataDir, Replayed};
@@ -39,6 +40,7 @@ pub use header::FORMAT_VERSION;
 pub use maintenance::Maintenance;
 pub use needed_streams::NeededStreams;
 pub use scan::{DamagedChunk, Found, Progress, Report};
+pub use scrub::Scrubber;
 pub use wal::{SEGMENT_BYTES_DEFAULT, Wal};
 
 /// A length on disk as a length in memory. It saturates, so that a bounds check fails.

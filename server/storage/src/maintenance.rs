@@ -40,9 +40,19 @@ struct State {
     /// Whether the last attempt to allocate the spare file found no space.
     is_spare_refused: bool,
     is_poisoned: bool,
+    /// The active segment, and the end of its synced frames.
+    synced: (u64, u64),
+    /// The newest segment in which the scrubber has found damage, until it is deleted.
+    damaged_segment: Option<u64>,
+    is_identity_damaged: bool,
 }
 
 impl State {
+    fn is_needed(&self, number: u64) -> bool {
+        let oldest = self.sealed.iter().find(|segment| segment.last_batch >= self.retain_from);
+        number >= oldest.map_or(self.synced.0, |segment| segment.number)
+    }
+
     fn oldest_obsolete(&self) -> Option<Segment> {
         self.sealed.front().copied().filter(|segment| segment.last_batch < self.retain_from)
     }
@@ -78,7 +88,9 @@ impl Maintenance {
             let Some(segment) = self.0.state.lock().oldest_obsolete() else { return Ok(()) };
             folder.remove(&segment_name(segment.number))?;
             folder.sync()?;
-            self.0.state.lock().sealed.pop_front();
+            let mut state = self.0.state.lock();
+            state.sealed.pop_front();
+            state.damaged_segment.take_if(|damaged| *damaged <= segment.number);
         }
     }
 
@@ -115,6 +127,51 @@ impl Maintenance {
     pub(crate) fn needed_segments(&self) -> Vec<u64> {
         let state = self.0.state.lock();
         state.sealed.iter().filter(|s| s.last_batch >= state.retain_from).map(|s| s.number).collect()
+    }
+
+    pub(crate) fn set_synced(&self, segment: u64, offset: u64) {
+        self.0.state.lock().synced = (segment, offset);
+    }
+
+    /// The active segment, and the end of its synced frames.
+    pub(crate) fn synced(&self) -> (u64, u64) {
+        self.0.state.lock().synced
+    }
+
+    /// Whether a segment is neither deleted nor about to be.
+    pub(crate) fn is_needed(&self, number: u64) -> bool {
+        self.0.state.lock().is_needed(number)
+    }
+
+    /// Whether the scrubber has found damage that is still on the disk.
+    pub fn is_damaged(&self) -> bool {
+        let state = self.0.state.lock();
+        state.is_identity_damaged || state.damaged_segment.is_some()
+    }
+
+    pub(crate) fn mark_damaged(&self, number: u64) {
+        let mut state = self.0.state.lock();
+        if state.is_needed(number) {
+            state.damaged_segment = state.damaged_segment.max(Some(number));
+        }
+    }
+
+    pub(crate) fn damaged_segment(&self) -> Option<u64> {
+        self.0.state.lock().damaged_segment
+    }
+
+    /// The last batch of the sealed segments up to the newest damaged one.
+    pub(crate) fn last_damaged_batch(&self) -> Option<u64> {
+        let state = self.0.state.lock();
+        state.sealed.iter().rfind(|s| Some(s.number) <= state.damaged_segment).map(|s| s.last_batch)
+    }
+
+    pub(crate) fn is_identity_damaged(&self) -> bool {
+        self.0.state.lock().is_identity_damaged
+    }
+
+    pub(crate) fn set_identity_damaged(&self, is_damaged: bool) {
+        self.0.state.lock().is_identity_damaged = is_damaged;
     }
 
     pub(crate) fn has_spare(&self) -> bool {

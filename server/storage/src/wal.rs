@@ -16,6 +16,7 @@ use crate::layout::Folder;
 use crate::maintenance::Maintenance;
 use crate::names::{IDENTITY, NEXT_SEGMENT, SPARE_SEGMENT, segment_name};
 use crate::scan::{LogState, Segment};
+use crate::scrub::Scrubber;
 use messages::storage::{WalSpace, WriteBatch};
 use ring::NodeId;
 use std::io::ErrorKind;
@@ -152,6 +153,45 @@ impl Wal {
         self.maintenance.clone()
     }
 
+    /// The check for damage, which may run beside the appends.
+    pub fn scrubber(&self) -> Scrubber {
+        Scrubber::new(self.folder.clone(), self.node, self.maintenance())
+    }
+
+    /// Acts on what the scrubber has found: writes a damaged identity file again, and seals a damaged active segment.
+    /// Returns the last batch that has to become obsolete, after which maintenance deletes the damaged segments.
+    ///
+    /// Call it between appends while [`Maintenance::is_damaged`] holds. What finds no space is left for a later call.
+    pub fn abandon_damaged(&mut self) -> Result<Option<u64>, Error> {
+        self.maintenance.check_not_poisoned()?;
+        // A failure here loses no batch, and ending the process would lose the memory that is still good.
+        if self.maintenance.is_identity_damaged() && self.rewrite_identity().is_ok() {
+            self.maintenance.set_identity_damaged(false);
+        }
+        let result = self.seal_damaged_segment();
+        match self.maintenance.poison_on_error(result) {
+            Ok(()) | Err(Error::Full { .. }) => Ok(self.maintenance.last_damaged_batch()),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn rewrite_identity(&self) -> Result<(), Error> {
+        let file = self.folder.open(IDENTITY, Access::Write)?;
+        file.write_at(0, &FileHeader::identity(self.node).encode())?;
+        file.sync()
+    }
+
+    fn seal_damaged_segment(&mut self) -> Result<(), Error> {
+        let is_due = self.maintenance.damaged_segment() == Some(self.active.number)
+            && !self.has_unsynced_batch
+            && self.refused.is_none();
+        // On a full disk, the rest of the segment is needed for votes.
+        if is_due && !self.space(self.free_bytes()?).is_exhausted {
+            self.start_segment(0)?;
+        }
+        Ok(())
+    }
+
     /// The segment that is being written.
     pub fn active_file(&self) -> &Path {
         &self.file.path
@@ -193,6 +233,7 @@ impl Wal {
     fn update_maintenance(&self) {
         let retain_from = self.last_header.retain_from.min(self.last_header.number);
         self.maintenance.set_retain_from(retain_from);
+        self.maintenance.set_synced(self.active.number, self.offset);
     }
 
     fn write_frame(&mut self, batch: &WriteBatch) -> Result<(), Error> {
@@ -212,7 +253,8 @@ impl Wal {
             self.refused.replace(header).is_none_or(|refused| refused == header),
             "a refused batch has changed"
         );
-        if self.offset + frame_bytes + SECTOR > self.active.bytes {
+        // The seal of a damaged segment may have found no space, and its successor may be too small for this frame.
+        while self.next.is_some() || self.offset + frame_bytes + SECTOR > self.active.bytes {
             self.start_segment(frame_bytes + SEGMENT_OVERHEAD_BYTES)?;
         }
         frame::write_batch(&self.file, self.offset, &header, |write| {
@@ -287,6 +329,7 @@ impl Wal {
         self.skipped_bytes += self.active.bytes.saturating_sub(self.offset + SECTOR);
         self.maintenance.add_sealed(self.active);
         (self.active, self.file, self.offset) = (segment, file, SECTOR);
+        self.maintenance.set_synced(segment.number, SECTOR);
         Ok(())
     }
 }

@@ -4,7 +4,7 @@ use crate::latency::Latency;
 use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The state of the data directory. The WAL's threads write it, and status and metrics read it.
 #[derive(Debug, Default)]
@@ -16,6 +16,26 @@ pub struct DiskStats {
     free_bytes: AtomicU64,
     is_full: AtomicBool,
     syncs: Mutex<Syncs>,
+    scrub: Mutex<ScrubStats>,
+}
+
+/// What the background check of the data directory has found since the start.
+#[derive(Clone, Debug, Default)]
+pub struct ScrubStats {
+    /// Complete passes over the WAL.
+    pub passes: u64,
+    /// Bytes that were checked.
+    pub read_bytes: u64,
+    /// How often a file was found damaged.
+    pub errors: u64,
+    /// The place and the kind of the latest damage.
+    pub last_error: String,
+    /// Whether damage is still on the disk.
+    pub is_damaged: bool,
+    /// When the latest repair ended.
+    pub repaired_at: Option<Instant>,
+    /// The number of `set-aside-N` folders.
+    pub set_aside_folders: usize,
 }
 
 #[derive(Debug, Default)]
@@ -46,6 +66,26 @@ impl DiskStats {
         self.used_bytes.store(used_bytes, Ordering::Relaxed);
         self.free_bytes.store(free_bytes, Ordering::Relaxed);
         self.is_full.store(is_full, Ordering::Relaxed);
+    }
+
+    /// The results of the background check.
+    pub fn scrub(&self) -> ScrubStats {
+        self.scrub.lock().clone()
+    }
+
+    /// Changes the results of the background check.
+    pub fn update_scrub(&self, update: impl FnOnce(&mut ScrubStats)) {
+        update(&mut self.scrub.lock());
+    }
+
+    /// Sets whether damage is on the disk. Returns whether this ends a repair.
+    pub fn set_damaged(&self, is_damaged: bool) -> bool {
+        let mut scrub = self.scrub.lock();
+        let is_repaired = core::mem::replace(&mut scrub.is_damaged, is_damaged) && !is_damaged;
+        if is_repaired {
+            scrub.repaired_at = Some(Instant::now());
+        }
+        is_repaired
     }
 
     /// How long reading the WAL took at start.

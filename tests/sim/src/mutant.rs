@@ -396,6 +396,10 @@ impl Core for MutantNode {
         self.node.set_disk_gone();
     }
 
+    fn rewrite_wal(&mut self, last_batch: u64) {
+        self.node.rewrite_wal(last_batch);
+    }
+
     fn set_wal_space(&mut self, space: WalSpace) {
         self.node.set_wal_space(space);
     }

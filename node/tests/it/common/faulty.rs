@@ -189,6 +189,10 @@ impl Core for FaultyCore {
         self.node.set_disk_gone();
     }
 
+    fn rewrite_wal(&mut self, last_batch: u64) {
+        self.node.rewrite_wal(last_batch);
+    }
+
     fn wal_peak_bytes(&self) -> u64 {
         self.node.wal_peak_bytes()
     }

@@ -151,4 +151,9 @@ impl DiskFile for OsFile {
     fn sync(&self) -> io::Result<()> {
         self.0.sync_data()
     }
+
+    fn evict_cached(&self) {
+        // A file system that refuses the advice is read through its cache.
+        let _ = platform::evict_cached(&self.0);
+    }
 }

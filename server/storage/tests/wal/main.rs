@@ -10,4 +10,5 @@ mod memory_disk;
 mod needed_streams;
 mod os_disk;
 mod samples;
+mod scrub;
 mod support;

@@ -214,6 +214,25 @@ pub const METRICS: &[Metric] = &[
     gauge("kvnode_disk_stalled", "1 if the disk has stalled recently, so that the node leads no partitions"),
     gauge("kvnode_disk_load_seconds", "How long the node took to read its data directory at start"),
     metric(Counter, "kvnode_disk_written_bytes_total", &[], "Bytes appended to the write-ahead log"),
+    metric(
+        Counter,
+        "kvnode_disk_scrub_passes_total",
+        &[],
+        "Complete background checks of the write-ahead log",
+    ),
+    metric(
+        Counter,
+        "kvnode_disk_scrub_read_bytes_total",
+        &[],
+        "Bytes of the write-ahead log that background checks have read",
+    ),
+    metric(
+        Counter,
+        "kvnode_disk_scrub_errors_total",
+        &[],
+        "Times that a background check found a file damaged",
+    ),
+    gauge("kvnode_disk_damaged", "1 while the data directory has damage that is not repaired yet"),
     metric(Histogram, "kvnode_disk_sync_duration_seconds", &[], "Time to write and sync one group commit"),
     gauge(
         "kvnode_backup_last_success_timestamp_seconds",

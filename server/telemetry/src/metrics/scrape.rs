@@ -182,6 +182,11 @@ fn disk(e: &mut Exposition, disk: &DiskStats) {
     e.count("kvnode_disk_free_bytes", &[], disk.free_bytes());
     e.sample("kvnode_disk_load_seconds", &[], disk.load_time().as_secs_f64());
     e.count("kvnode_disk_written_bytes_total", &[], disk.written_bytes());
+    let scrub = disk.scrub();
+    e.count("kvnode_disk_scrub_passes_total", &[], scrub.passes);
+    e.count("kvnode_disk_scrub_read_bytes_total", &[], scrub.read_bytes);
+    e.count("kvnode_disk_scrub_errors_total", &[], scrub.errors);
+    e.count("kvnode_disk_damaged", &[], scrub.is_damaged.into());
     e.histogram("kvnode_disk_sync_duration_seconds", &[], disk.sync_latency());
 }
 

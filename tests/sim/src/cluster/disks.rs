@@ -88,6 +88,12 @@ impl<M: Machine> Cluster<M> {
         }
         if node != fresh {
             self.coverage.count("restart from disk");
+            if !self.volume(id).is_tampered() && self.scrub(id) > 0 {
+                return violated(
+                    "restart",
+                    format!("volume {id} is intact, but the scrubber reports damage"),
+                );
+            }
             if machine.partitions().any(|p| p.log.undecided().next().is_some()) {
                 self.coverage.count("restart with undecided entries");
             }
@@ -167,14 +173,31 @@ impl<M: Machine> Cluster<M> {
         }
     }
 
+    /// Runs one pass of the scrubber on a volume that is in use. Returns the number of damaged files.
+    pub fn scrub(&mut self, id: VolumeId) -> usize {
+        let mut damaged = 0;
+        if let Some(wal) = &self.volume(id).wal {
+            wal.scrubber().pass(&mut |_| true, &mut |_| damaged += 1);
+        }
+        damaged
+    }
+
     /// Takes a process's next batch, if it has one, and schedules its write.
     pub(super) fn begin_write(&mut self, node: NodeId, id: VolumeId) -> Result<(), Violation> {
         if self.volume(id).in_flight.is_some() {
             return Ok(());
         }
+        let damaged = self.volume(id).wal.as_mut().filter(|wal| wal.maintenance().is_damaged());
+        let last_damaged = match damaged.map_or(Ok(None), storage::Wal::abandon_damaged) {
+            Ok(last_batch) => last_batch,
+            Err(error) => return self.exit(node, error.into()),
+        };
         let space = self.volume(id).wal_space();
         let Some(p) = self.processes.get_mut(&node) else { return Ok(()) };
         p.machine.set_wal_space(space);
+        if let Some(last_batch) = last_damaged {
+            p.machine.rewrite_wal(last_batch);
+        }
         let Some(batch) = p.machine.poll_write() else { return Ok(()) };
         self.transcript.line(self.now, format_args!("{node} writes {batch:?}"));
         self.resources.iter().try_for_each(|r| r.check_batch(node, &batch))?;

@@ -19,6 +19,7 @@ mod power_cuts;
 mod removal;
 mod restarts;
 mod restores;
+mod rot;
 mod sick_nodes;
 mod slow_disks;
 mod support;

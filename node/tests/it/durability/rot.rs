@@ -1,0 +1,26 @@
+//! Damage to the files of a running node.
+
+use super::process::Process;
+use crate::common::folder::Folder;
+use core::time::Duration;
+use harness::address::address;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+
+#[test]
+#[ignore = "slow"]
+fn a_node_reports_damaged_files_and_writes_them_again_from_memory() {
+    let (folder, ip) = (Folder::new("rot"), address());
+    let node = Process::spawn(&folder, "a", ip, &[], &[]);
+    node.ok(&["put", "key", "value"]);
+    for (name, offset) in [("a/identity", 12), ("a/0000000000000001.wal", 564)] {
+        File::options().write(true).open(folder.path(name)).unwrap().write_all_at(b"rotten", offset).unwrap();
+    }
+    node.node.wait_log("a synced batch is corrupt", Duration::from_secs(120)).unwrap();
+    node.wait_log("was written again from memory");
+    let (code, status) = node.cli(&["status"]);
+    assert!(code == Some(8) && status.contains("has repaired damage"), "{status}");
+    assert!(node.page("/metrics").contains("kvnode_disk_scrub_errors_total 2\n"));
+    drop(node);
+    assert!(Process::spawn(&folder, "a", ip, &[], &[]).ok(&["get", "key"]).contains("value"));
+}
