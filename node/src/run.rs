@@ -12,6 +12,7 @@ mod erlang_port;
 mod events;
 mod gate;
 mod load;
+mod load_reports;
 mod repair;
 mod stop;
 

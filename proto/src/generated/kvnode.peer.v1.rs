@@ -59,6 +59,9 @@ pub struct Identity {
     /// When the sender's process started, by its own clock.
     #[prost(uint64, tag = "17")]
     pub started_unix_ms: u64,
+    /// How much of its data directory the sender has read, if it is starting and connects only to say so. Otherwise 0.
+    #[prost(uint64, tag = "18")]
+    pub loaded_bytes: u64,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

@@ -1,7 +1,8 @@
 //! Which members hold replicas.
 //!
 //! Invariants:
-//! 1. A durable member that is *absent*, that is, declared dead, keeps its place for `replace_after`.
+//! 1. A durable member that is *absent*, that is, declared dead, keeps its place for `replace_after`. That time starts
+//!    again whenever it gets further in reading its data directory.
 //! 2. Memory-only nodes hold replicas only while the ring has fewer than R durable members. Until then, absent
 //!    members keep their places for good, because only a durable node may replace a durable one.
 //! 3. Gateways hold no replicas.
@@ -61,6 +62,17 @@ impl Members {
     /// The durable members that are declared dead. They are never forgotten, because they can return.
     pub fn absent(&self) -> impl Iterator<Item = &Member> + Clone {
         self.iter().filter(|m| m.is_absent())
+    }
+
+    /// Extends the grace period of an absent member that has read more of its data directory than before. A start that hangs
+    /// or keeps crashing gets no further, and a replacement that has begun is not reversed.
+    pub fn record_loading(&mut self, now: Time, id: NodeId, loaded_bytes: u64, replace_after: Duration) {
+        if let Some(m) = self.table.others.get_mut(&id)
+            && m.is_in_grace_period(now, replace_after)
+            && m.loaded.is_none_or(|(before, _)| loaded_bytes > before)
+        {
+            m.loaded = Some((loaded_bytes, now));
+        }
     }
 
     /// Marks a member as having left, with an entry that it cannot refute.

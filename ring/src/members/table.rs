@@ -45,6 +45,8 @@ pub struct Member {
     /// would circulate forever.
     is_second_hand: bool,
     pub(super) round_trips: RoundTrips,
+    /// The most bytes of its data directory that it has reported as read in this absence, and when.
+    pub(super) loaded: Option<(u64, Time)>,
 }
 
 impl Member {
@@ -66,6 +68,7 @@ impl Member {
             last_relay: None,
             is_second_hand: false,
             round_trips: RoundTrips::default(),
+            loaded: None,
         }
     }
 
@@ -82,7 +85,8 @@ impl Member {
     /// Whether it is absent, but not for long enough to be replaced. If it was absent before this node knew of it,
     /// it probably has been replaced.
     pub fn is_in_grace_period(&self, now: Time, replace_after: Duration) -> bool {
-        self.is_absent() && !self.is_second_hand && now.since(self.since) < replace_after
+        let since = self.loaded.map_or(self.since, |(_, at)| at);
+        self.is_absent() && !self.is_second_hand && now.since(since) < replace_after
     }
 
     /// Notes that a ping was sent.
@@ -196,7 +200,7 @@ impl MemberTable {
         let is_load = m.info.differs_only_in_load(&info);
         let state_before = core::mem::replace(&mut m.info, info).state;
         if state_before != m.info.state {
-            m.since = now;
+            (m.since, m.loaded) = (now, None);
         }
         m.is_second_hand &= !m.is_in_ring();
         if !is_load {

@@ -36,6 +36,7 @@ mod unsent_limit;
 mod writer;
 
 pub use accept::serve_peers;
+pub use connect::report_loading;
 pub use duplicates::find_duplicate;
 pub use error::{PACKETS_FIX, PeerError};
 pub use shared::{Duplicate, Peers};

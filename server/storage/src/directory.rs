@@ -138,12 +138,16 @@ impl DataDir {
     }
 
     /// Reads the log once to find the streams that a replay or a scan has to load. It leaves damage for those to report.
-    pub fn needed_streams(&self, mut on_progress: impl FnMut(Progress)) -> Result<NeededStreams, Error> {
+    /// `visit` gets each batch without its log updates and chunks.
+    pub fn needed_streams(
+        &self,
+        mut visit: impl FnMut(&WriteBatch, Progress),
+    ) -> Result<NeededStreams, Error> {
         let mut needed = NeededStreams::default();
         self.scan_with(codec::decode_outline, |found| {
             if let Found::Batch { batch, progress, .. } = found {
                 batch.records.iter().for_each(|record| needed.note(record));
-                on_progress(progress);
+                visit(&batch, progress);
             }
         })?;
         Ok(needed)

@@ -9,6 +9,13 @@ pub enum AddressReport {
     Vacant,
     /// A process accepts connections there. It may be a paused node of this ring.
     Occupied,
+    /// The node there is starting, and still reads its data directory.
+    Loading {
+        /// That node.
+        node: NodeId,
+        /// How much it has read.
+        loaded_bytes: u64,
+    },
     /// The node there says that it is in a ring other than this node's.
     OtherRing {
         /// That node.

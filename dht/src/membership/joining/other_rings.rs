@@ -45,6 +45,9 @@ impl Joining {
         match report {
             AddressReport::Vacant => self.record_occupancy(addr, false),
             AddressReport::Occupied => self.record_occupancy(addr, true),
+            AddressReport::Loading { node, loaded_bytes } => {
+                ctx.members.record_loading(ctx.now, node, loaded_bytes, ctx.config.replace_after);
+            }
             AddressReport::OtherRing { node, ring } => {
                 let is_there = |m: &Member| m.info.node.addr == addr && m.info.state != MemberState::Left;
                 let is_known = self.seeds.contains(&addr) || ctx.members.iter().any(is_there);

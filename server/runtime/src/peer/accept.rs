@@ -7,6 +7,7 @@ use super::{PeerInput, PeerInputHandler, Peers};
 use crate::node_tls::RotationWatch;
 use crate::{listener, task};
 use core::time::Duration;
+use messages::api::AddressReport;
 use proto::peer::{HandshakeRejection, Hello, Identity, Welcome, offered_protocols};
 use ring::NodeRef;
 use socket2::{SockRef, TcpKeepalive};
@@ -28,6 +29,13 @@ const HANDSHAKE_STEPS: u32 = 3;
 const HTTP_ANSWER: &[u8] =
     b"HTTP/1.1 421 Misdirected Request\r\ncontent-type: text/plain\r\nconnection: close\r\n\r\n\
 This is kvnode's overlay port, for traffic between nodes. Clients use the client port, 8000 by default.\n";
+
+/// What an accepted handshake has said.
+pub(super) struct AcceptedPeer {
+    sender: NodeRef,
+    protocol: u32,
+    loaded_bytes: u64,
+}
 
 /// Accepts peer connections on the current thread. Never returns.
 pub async fn serve_peers(listener: TcpListener, peers: Arc<Peers>, on_input: PeerInputHandler) {
@@ -59,9 +67,15 @@ async fn serve_connection(
         .with_retries(3);
     SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
     let rotations = RotationWatch::new(peers.secure());
-    let Some((stream, sender, protocol)) = answer_peer(stream, from, peers, has_slot).await? else {
+    let Some((stream, AcceptedPeer { sender, protocol, loaded_bytes })) =
+        answer_peer(stream, from, peers, has_slot).await?
+    else {
         return Ok(());
     };
+    if loaded_bytes > 0 {
+        on_input(PeerInput::Address(sender.addr, AddressReport::Loading { node: sender.id, loaded_bytes }));
+        return Ok(());
+    }
     on_input(PeerInput::Protocol(sender, protocol));
     let distrusted = rotations.distrusted(&stream).unwrap_or_else(|| Box::pin(core::future::pending()));
     tokio::select! {
@@ -77,11 +91,11 @@ pub(super) async fn answer_peer(
     from: SocketAddr,
     peers: &Peers,
     has_slot: bool,
-) -> io::Result<Option<(MaybeTlsStream, NodeRef, u32)>> {
+) -> io::Result<Option<(MaybeTlsStream, AcceptedPeer)>> {
     let handshake = async {
         let Some(mut stream) = accept_tls(stream, from, peers).await? else { return Ok(None) };
         let accepted = accept_handshake(&mut stream, from, peers, has_slot).await?;
-        Ok(accepted.map(|(sender, protocol)| (stream, sender, protocol)))
+        Ok(accepted.map(|peer| (stream, peer)))
     };
     timeout(peers.options.handshake_timeout * HANDSHAKE_STEPS, handshake).await?
 }
@@ -127,7 +141,7 @@ async fn accept_handshake(
     from: SocketAddr,
     peers: &Peers,
     has_slot: bool,
-) -> io::Result<Option<(NodeRef, u32)>> {
+) -> io::Result<Option<AcceptedPeer>> {
     let refusal = |why| Welcome {
         protocol: offered_protocols(peers.me.id),
         ring: peers.ring(),
@@ -188,7 +202,7 @@ async fn accept_handshake(
     match answer.result {
         Ok(protocol) => {
             echo_mtu_probe(stream, hello.packet_bytes).await?;
-            Ok(Some((hello.sender, protocol)))
+            Ok(Some(AcceptedPeer { sender: hello.sender, protocol, loaded_bytes: identity.loaded_bytes }))
         }
         Err(why) => {
             let theirs = format!("{} to {}", hello.protocol.0, hello.protocol.1);

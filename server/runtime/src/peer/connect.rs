@@ -9,7 +9,7 @@
 //! 1. A connection in use has carried a full-size packet in each direction.
 
 use super::handshake::{check_welcome, perform_handshake};
-use super::{PeerError, Peers};
+use super::{PeerError, PeerOptions, Peers};
 use core::time::Duration;
 use messages::api::AddressReport;
 use proto::peer::{Hello, Identity, Welcome, offered_protocols};
@@ -206,6 +206,13 @@ pub(super) async fn ask_identity(addr: SocketAddr, peers: &Peers) -> Result<(Wel
     let (tcp, round_trip) = socket(addr, peers, None).await?;
     let mut stream = connect_tls((tcp, round_trip), addr, peers, None).await?;
     handshake(&mut stream, &hello(peers, NodeId::ANY, 0), addr, peers, round_trip).await
+}
+
+/// Tells the node at `addr` how much of its data directory the node `me` has read.
+pub async fn report_loading(me: NodeRef, options: PeerOptions, addr: SocketAddr, loaded_bytes: u64) {
+    if let Err(e) = ask_identity(addr, &Peers::loading(me, options, loaded_bytes)).await {
+        debug!(peer = %addr, "cannot report the progress of the start: {e}");
+    }
 }
 
 async fn attempt(

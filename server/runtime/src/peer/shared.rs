@@ -65,12 +65,17 @@ pub struct Peers {
 impl Peers {
     /// Creates the shared state for the node `me`.
     pub fn new(me: NodeRef, options: PeerOptions) -> Arc<Peers> {
+        Peers::loading(me, options, 0)
+    }
+
+    /// The state of a node whose handshakes say that it has read this much of its data directory.
+    pub(super) fn loading(me: NodeRef, options: PeerOptions, loaded_bytes: u64) -> Arc<Peers> {
         let budget = Arc::default();
         let started = options.started_at.duration_since(UNIX_EPOCH).unwrap_or_default();
         let started_unix_ms = u64::try_from(started.as_millis()).unwrap_or(u64::MAX);
         Arc::new(Peers {
             me,
-            identity: Identity { ring_name: options.ring_name.clone(), started_unix_ms },
+            identity: Identity { ring_name: options.ring_name.clone(), started_unix_ms, loaded_bytes },
             duplicate: watch::Sender::new(None),
             inbound: FrameBudget::new(options.inbound_bytes_max, &budget),
             outbound: FrameBudget::new(options.outbound_bytes_max, &budget),

@@ -10,6 +10,7 @@ use crate::process::{Input, ProcessKind};
 use crate::resources::ReplayWork;
 use crate::volume::{Exit, InFlight, Volume, VolumeId};
 use core::time::Duration;
+use messages::api::AddressReport;
 use messages::storage::{WalRecord, WriteBatch};
 use ring::{NodeId, NodeKind, NodeRef};
 use std::net::SocketAddr;
@@ -101,6 +102,14 @@ impl<M: Machine> Cluster<M> {
         let me = NodeRef { id: node, addr };
         self.launch(me, ProcessKind::Durable(id), machine, clock, seeds, skip_probation)?;
         Ok(Ok(node))
+    }
+
+    /// Tells every process that a node at `host` has read this much of its data directory.
+    pub fn report_loading(&mut self, host: u16, node: NodeId, loaded_bytes: u64) {
+        for p in self.processes.values_mut() {
+            let report = AddressReport::Loading { node, loaded_bytes };
+            p.machine.handle_address(p.clock.local(self.now), address(host), report);
+        }
     }
 
     /// The process that runs on a volume.

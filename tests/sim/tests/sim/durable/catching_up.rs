@@ -1,6 +1,7 @@
 //! A member that returns receives the entries that it has missed, or a snapshot if that is smaller.
 
 use super::support::{config, ring};
+use core::time::Duration;
 use dht::{Config, Replay};
 use messages::{Reply, Request};
 use sim::hosts::Hosts;
@@ -66,4 +67,23 @@ fn a_start_retains_no_more_log_than_its_memory_allows() {
     };
     assert!(retained_bytes(64 << 20) > 6 << 20);
     assert!(retained_bytes(4 << 20) < 4 << 20);
+}
+
+#[test]
+fn a_loading_member_is_replaced_only_when_it_gets_no_further() {
+    let config = Config { partitions: 8, replace_after: Duration::from_secs(5), ..config() };
+    let mut h = ring(Hosts::with(1, config), 4);
+    let loading = h.at(4);
+    let held = |h: &Hosts| h.cluster.memberships().values().filter(|m| m.contains(loading)).count();
+    let before = held(&h);
+    assert!(before > 0);
+    h.crash(4);
+    // The second round is a start that follows a crash of the first.
+    for expected in [before, 0] {
+        for loaded_bytes in 1..20 {
+            h.cluster.report_loading(9, loading, loaded_bytes);
+            h.advance_ms(1000);
+        }
+        assert_eq!(held(&h), expected);
+    }
 }
