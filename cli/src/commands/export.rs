@@ -233,7 +233,7 @@ impl Export {
         sink: &mut Sink,
     ) -> Result<Counts, Diagnostic> {
         let mut counts = Counts::default();
-        // These come first, because the snapshot does not keep their history from being compacted.
+        // These come first, because a client or a lack of memory can still compact their history.
         for (name, revision) in snapshot.collections().await.map_err(diagnose)? {
             counts.add_collection(self.write_collection(client, &name, revision, sink).await?);
         }

@@ -253,7 +253,10 @@ impl Partition {
         if collection.needs_purge() {
             // Compacted versions count as history until they have been freed.
             self.expiry.timers(config).schedule_purge(ctx.running_time, name, collection.compacted());
-        } else if let Some(first) = collection.retention_compaction_point(max) {
+        } else if let Some(first) = collection.retention_compaction_point(max)
+            && let first = first.min(self.records.oldest_cut_revision().unwrap_or(Index::MAX))
+            && first > collection.compacted()
+        {
             self.propose_internal(Command::Compact { collection: name.clone(), first });
         }
     }
@@ -286,7 +289,17 @@ impl Partition {
         self.time_out_watches(ctx.now);
         let (now, expiry) = (ctx.running_time, &mut self.expiry);
         let Some(timers) = &mut expiry.timers else { return };
-        let compactions = timers.compactions(now, &self.records, ctx.config.history_retention);
+        let mut compactions = timers.compactions(now, &self.records, ctx.config.history_retention);
+        for command in &mut compactions {
+            // What an open snapshot still reads is kept for another period.
+            if let Command::Compact { collection, first } = command
+                && let Some(pinned) = self.records.oldest_cut_revision().filter(|pinned| *pinned < *first)
+            {
+                let held = self.records.collections().get(collection);
+                timers.sample_revision(now, collection, held.revision(), ctx.config.history_retention);
+                *first = pinned.max(held.compacted());
+            }
+        }
         let is_due = !expiry.is_checking && expiry.paused_until <= now && timers.is_due(now, &self.records);
         expiry.timers.take_if(|timers| timers.is_empty());
         if is_due {

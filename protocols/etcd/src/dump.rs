@@ -1,13 +1,17 @@
 //! Reads all keys at one revision, page by page, for `Snapshot` and `HashKV`.
+//!
+//! A snapshot reads from a pin, so that no compaction ends it. Without a leader, or after the pin is lost, it reads the
+//! same revision from the history of any replica.
 
 use super::Etcd;
 use super::errors::to_status;
 use messages::collections::{Query, QueryData, QueryResult};
 use runtime::budget::Work;
+use service::backup::PinnedCollection;
 use service::collections::CollectionError;
 use sha2::{Digest, Sha256};
-use store::StoreError;
 use store::collection::{CollectionItem, KeyRange, PageBudget, Projection, RangeQuery};
+use store::{Key, StoreError};
 use tonic::Status;
 
 /// The most work that one page may cause at the collection's leader.
@@ -17,12 +21,29 @@ const PAGE_BUDGET: PageBudget = PageBudget { keys_max: 10_000, bytes_max: 1 << 2
 pub(super) struct Dump {
     etcd: Etcd,
     next: Option<RangeQuery>,
+    pin: Option<PinnedCollection>,
 }
 
 impl Dump {
     /// Dumps a revision. 0 means the current one, which is then fixed for all pages.
     pub(super) fn new(etcd: Etcd, revision: u64) -> Dump {
-        Dump { etcd, next: Some(RangeQuery { revision, ..RangeQuery::of(KeyRange::all()) }) }
+        Dump { etcd, next: Some(RangeQuery { revision, ..RangeQuery::of(KeyRange::all()) }), pin: None }
+    }
+
+    /// Dumps the current revision, from a pin if it has more than one page.
+    pub(super) async fn pinned(etcd: Etcd) -> Result<Dump, Status> {
+        let mut probe = Dump::new(etcd.clone(), 0);
+        probe.next().await?;
+        if probe.next.is_none() {
+            return Ok(Dump::new(etcd, 0));
+        }
+        let pin = tokio::select! {
+            biased;
+            () = etcd.leadership.missing() => None,
+            pin = etcd.api.pin_collection(&etcd.collection) => pin,
+        };
+        let revision = pin.as_ref().map_or(0, PinnedCollection::revision);
+        Ok(Dump { pin, ..Dump::new(etcd, revision) })
     }
 
     /// The next page of keys and the collection's revision, or `None` after the last page.
@@ -30,6 +51,16 @@ impl Dump {
         let Some(mut range) = self.next.take() else { return Ok(None) };
         // A dump has no deadline.
         let _slot = self.etcd.api.account().wait_for(Work::Scan, true).await;
+        if let Some(pin) = self.pin.take()
+            && let Ok((items, is_last)) = pin.next_page().await
+        {
+            if let Some(last) = items.last() {
+                range.span.from = Key::new(&[last.key.as_bytes(), &[0]].concat());
+            }
+            let revision = range.revision;
+            (self.next, self.pin) = (!is_last).then_some((range, pin)).unzip();
+            return Ok(Some((items, revision)));
+        }
         let queried = self.etcd.query_serializable(&Query::Page(range.clone(), PAGE_BUDGET)).await?;
         let QueryData::Page(page) = queried.data else {
             return Err(to_status(CollectionError::UnexpectedReply));
@@ -72,7 +103,7 @@ impl Etcd {
         let range = RangeQuery {
             revision: 1,
             projection: Projection::Count,
-            ..RangeQuery::of(KeyRange::one(store::Key::new(b"\0")))
+            ..RangeQuery::of(KeyRange::one(Key::new(b"\0")))
         };
         match self.serializable().range(&self.collection, &range).await {
             Ok(_) => Ok(None),

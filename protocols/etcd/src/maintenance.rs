@@ -158,7 +158,7 @@ impl Etcd {
     }
 
     async fn snapshot_into(self, chunks: &SnapshotSender) -> Result<(), Status> {
-        let (mut dump, mut sum, mut length) = (Dump::new(self.clone(), 0), Sha256::new(), 0);
+        let (mut dump, mut sum, mut length) = (Dump::pinned(self.clone()).await?, Sha256::new(), 0);
         let header = self.header(0).await?;
         let chunk = |blob: Bytes, remaining_bytes| Ok(SnapshotResponse { header, remaining_bytes, blob });
         // A disconnect ends the dump.

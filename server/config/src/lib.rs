@@ -406,6 +406,20 @@ pub const SETTINGS: &[Setting] = &[
         "",
         "The zone whose nodes lead while they are fit to, such as that of the clients; give every node the same value",
     ),
+    setting(
+        "history-retention",
+        &["KVNODE_HISTORY_RETENTION"],
+        "TIME",
+        "1h",
+        "How long a collection keeps its earlier revisions, from 1s to 365d; give every node the same value",
+    ),
+    setting(
+        "history-bytes-max",
+        &["KVNODE_HISTORY_BYTES_MAX"],
+        "SIZE",
+        "128MiB",
+        "Maximum size of one collection's history, which also gives way when memory is short; give every node the same value",
+    ),
     setting("key-bytes-max", &["KVNODE_KEY_BYTES_MAX"], "SIZE", "64KiB", "Maximum key size"),
     setting("value-bytes-max", &["KVNODE_VALUE_BYTES_MAX"], "SIZE", "16MiB", "Maximum value size"),
     setting(

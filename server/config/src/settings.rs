@@ -262,6 +262,7 @@ fn core_config(layers: &Layers, max_memory_bytes: u64) -> Result<dht::Config, Di
     };
     let defaults = dht::Config::default();
     let memory_bytes_max = usize::try_from(max_memory_bytes).unwrap_or(usize::MAX);
+    let history_bytes_max = checked(layers, "history-bytes-max", bytes)?;
     Ok(dht::Config {
         replication_factor: checked(layers, "replication-factor", factor)?,
         zone: checked(layers, "zone", parse::zone)?,
@@ -270,6 +271,12 @@ fn core_config(layers: &Layers, max_memory_bytes: u64) -> Result<dht::Config, Di
         value_bytes_max: checked(layers, "value-bytes-max", bytes)?,
         memory_bytes_max,
         log_bytes_max: memory_bytes_max / 4,
+        history_retention: checked(layers, "history-retention", retention)?,
+        history_bytes_max,
+        // Otherwise small revisions could not use a larger size.
+        history_revisions_max: defaults
+            .history_revisions_max
+            .saturating_mul(history_bytes_max.div_ceil(defaults.history_bytes_max)),
         wal_batch_bytes_max: (memory_bytes_max / 32).clamp(1 << 20, defaults.wal_batch_bytes_max),
         operation_deadline: time("operation-deadline")?,
         operations_max: checked(layers, "requests-max", count)?,
@@ -286,6 +293,11 @@ fn core_config(layers: &Layers, max_memory_bytes: u64) -> Result<dht::Config, Di
 
 fn bytes(text: &str) -> Result<usize, String> {
     usize::try_from(parse::size(text, None)?).ok().filter(|n| *n > 0).ok_or_else(|| "out of range".into())
+}
+
+fn retention(text: &str) -> Result<Duration, String> {
+    let time = Some(parse::duration(text)?).filter(|time| (1..=365 * 24 * 3600).contains(&time.as_secs()));
+    time.ok_or_else(|| format!("\"{text}\" is not a time from 1s to 365d"))
 }
 
 fn count(text: &str) -> Result<usize, String> {
@@ -326,6 +338,18 @@ mod tests {
         assert_eq!(ours.operations_max, core.operations_max);
         assert_eq!(s.required_replication_factor(), None);
         assert!(ours.memory_bytes_max > 0);
+    }
+
+    #[test]
+    fn the_age_and_the_size_of_history_are_settings() {
+        let limits =
+            |c: dht::Config| (c.history_retention.as_secs(), c.history_bytes_max, c.history_revisions_max);
+        assert_eq!(limits(Settings::default().core), limits(dht::Config::default()));
+        let given = Settings::from_flags(&[("history-retention", "1d"), ("history-bytes-max", "1GiB")]);
+        assert_eq!(limits(given.expect("valid").core), (86_400, 1 << 30, 8_000_000));
+        for flag in [("history-retention", "0"), ("history-retention", "366d"), ("history-bytes-max", "0")] {
+            assert!(Settings::from_flags(&[flag]).is_err(), "{flag:?}");
+        }
     }
 
     #[test]

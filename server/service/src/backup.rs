@@ -2,11 +2,13 @@
 
 mod collection;
 mod contents;
+mod pinned;
 mod ring_records;
 pub mod schedule;
 mod stream;
 
 pub use collection::summary_to_wire;
+pub use pinned::PinnedCollection;
 pub use stream::BackupStream;
 
 use crate::Api;

@@ -174,3 +174,26 @@ async fn a_burst_of_ranges_is_not_built_at_once() {
     let growth_mib = nodes[0].peak_resident_mib().unwrap() - before_mib;
     assert!(answered >= 32 && growth_mib < 200, "{answered} calls were answered, in {growth_mib} MiB");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slowly_read_snapshot_outlasts_the_history_of_its_revision() {
+    let node = launch::node_with(&["--etcd-listen", "{ip}=slow", "--history-bytes-max", "100KiB"]);
+    let mut kv = KvClient::new(slow(&node));
+    for number in 0..KEYS {
+        put(&mut kv, &format!("k{number:02}"), vec![b'v'; 100_000]).await;
+    }
+    let first = RangeRequest { count_only: true, ..everything() };
+    let revision = kv.range(first.clone()).await.unwrap().into_inner().header.unwrap().revision;
+    let mut client = MaintenanceClient::new(slow(&node));
+    let mut snapshot = client.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
+    let mut file = snapshot.message().await.unwrap().unwrap().blob.to_vec();
+    for number in 0..2 * KEYS {
+        put(&mut kv, &format!("k{number:02}"), vec![b'w']).await;
+    }
+    assert_eq!(kv.range(RangeRequest { revision, ..first }).await.unwrap_err().code(), Code::OutOfRange);
+    while let Some(chunk) = snapshot.message().await.unwrap() {
+        file.extend_from_slice(&chunk.blob);
+    }
+    let lines = file.split(|byte| *byte == b'\n').take_while(|line| !line.is_empty());
+    assert_eq!(lines.map(|line| line.len() > 100_000).collect::<Vec<_>>(), [true; KEYS]);
+}

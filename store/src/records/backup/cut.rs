@@ -50,6 +50,11 @@ impl Records {
         self.pins.iter().find(|pin| pin.is_of_cut(cut)).map(|pin| CutView { records: self, pin })
     }
 
+    /// The oldest revision at which a snapshot reads the collections.
+    pub fn oldest_cut_revision(&self) -> Option<Index> {
+        self.pins.iter().filter(|pin| !pin.is_of_backup).map(|pin| pin.summary.version_max).min()
+    }
+
     /// Approximate memory of the pins of snapshots.
     #[inline]
     pub fn cut_bytes(&self) -> usize {

@@ -11,8 +11,8 @@ use messages::{Failure, Reply, Request};
 use sim::hosts::{Hosts, PARTITIONS};
 use sim::network::NetworkConditions;
 use std::collections::{BTreeMap, BTreeSet};
-use store::collection::KeyRange;
-use store::{Change, Condition, Key, Value};
+use store::collection::{KeyRange, Op, Put, Txn};
+use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
 
 const OPEN: Request = Request::Snapshot(SnapshotRequest::Open { ttl: Duration::from_secs(60) });
 const LOST: Result<Entries, Reply> = Err(Reply::Snapshot(SnapshotReply::Lost));
@@ -79,6 +79,35 @@ fn fill(h: &mut Hosts, host: u16, count: i64, value: &Value) {
 
 fn cut_bytes(h: &Hosts) -> usize {
     h.cluster.processes().flat_map(|p| p.machine.partitions()).map(|p| p.records.cut_bytes()).sum()
+}
+
+#[test]
+fn the_limits_on_history_spare_what_an_open_snapshot_reads() {
+    let history_retention = Duration::from_secs(2);
+    let config = Config { partitions: 1, history_retention, history_revisions_max: 10, ..Config::default() };
+    let mut h = Hosts::with(1, config).formed(3);
+    let write = |h: &mut Hosts| {
+        let put = Put {
+            key: key(0),
+            value: Some(Value::int(1)),
+            lease: Some(LeaseId::NONE),
+            include_previous: false,
+        };
+        let edit = CollectionEdit::Txn(Txn::unconditional(Op::Put(put)));
+        assert!(matches!(h.call(1, Request::Edit { collection: key(0), edit }), Reply::Edited(_)));
+    };
+    let compacted =
+        |h: &Hosts| h.replica(1).expect("a replica").records.collections().get(&key(0)).compacted();
+    h.advance_ms(5000);
+    write(&mut h);
+    let id = open(&mut h, 1);
+    let pinned = h.log(h.roles()[0]).chosen();
+    (0..30).for_each(|_| write(&mut h));
+    h.advance_ms(10_000);
+    assert_eq!(compacted(&h), pinned);
+    release(&mut h, id);
+    h.advance_ms(5000);
+    assert!(compacted(&h) >= pinned + 30);
 }
 
 #[test]
