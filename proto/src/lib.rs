@@ -8,6 +8,7 @@ pub mod collections;
 pub mod error;
 pub mod framing;
 pub mod peer;
+mod released_traits;
 pub mod scan;
 pub mod stale;
 pub mod tokens;

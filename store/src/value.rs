@@ -78,6 +78,11 @@ impl Value {
         Value(out.into())
     }
 
+    /// Replaces the bytes with a copy that the current thread has allocated.
+    pub fn reallocate(&mut self) {
+        self.0 = Arc::from(&*self.0);
+    }
+
     /// A string value, built without going through [`Data`].
     pub fn string(text: &str) -> Value {
         Value::tagged(STRING, text.as_bytes())
