@@ -128,7 +128,7 @@ pub struct FindPage {
 
 impl FindPage {
     pub(crate) fn of(answer: v1::FindResponse, find: &Find, endpoint: &str) -> Result<FindPage, Error> {
-        let v1::FindResponse { documents, next_page: page, revision, plan } = answer;
+        let v1::FindResponse { documents, next_page: page, revision, plan, warnings: _ } = answer;
         let document =
             |v1::Document { key, value, version, value_bytes, ttl_milliseconds, created, puts, lease }| {
                 let (value, ttl) = (optional_value(value, endpoint)?, Ttl::of(ttl_milliseconds));

@@ -165,7 +165,8 @@ impl KeyWatch {
                 });
             }
             let Some((message, node)) = Stream::next(&mut self.stream, &self.client).await? else { continue };
-            let v1::WatchKeysResponse { events, position, is_listing, partitions_unreachable } = message;
+            let v1::WatchKeysResponse { events, position, is_listing, partitions_unreachable, warnings: _ } =
+                message;
             let event = |v1::KeyEvent { key, value, version }| {
                 Ok((key, optional_value(value, &node.address)?.map(|value| Entry { value, version })))
             };

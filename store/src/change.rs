@@ -83,6 +83,13 @@ pub enum Change {
         /// The precondition.
         condition: Condition,
     },
+    /// Like [`Change::AddOnNumber`], but a TTL keeps running. It needs feature level 4, and is no step of a transaction.
+    AddOnNumberFor {
+        /// An integer or a double.
+        by: Value,
+        /// The TTL that the key gets if it has none.
+        ttl_ms: u64,
+    },
 }
 
 /// The name of a value type.
@@ -212,7 +219,7 @@ impl Change {
             Change::Delete { .. } => 0,
             Change::Put { value, .. } | Change::PutFor { value, .. } => len(value),
             Change::TestAndSet { old, new } => len(old) + len(new),
-            Change::AddOnNumber { by } => len(by),
+            Change::AddOnNumber { by } | Change::AddOnNumberFor { by, .. } => len(by),
             Change::Patch { patch, .. } => len(patch.value()),
             Change::AddDelOnList { add, remove } => len(add) + len(remove),
         }
@@ -242,7 +249,7 @@ impl Change {
 
     /// Whether the result includes the new value, which the client session then caches.
     pub fn returns_value(&self) -> bool {
-        matches!(self, Change::AddOnNumber { .. })
+        matches!(self, Change::AddOnNumber { .. } | Change::AddOnNumberFor { .. })
     }
 
     fn evaluate(&self, record: &Record) -> ChangeOutcome {
@@ -264,7 +271,9 @@ impl Change {
                 Some(v) if v == old => ChangeOutcome::Write(Some(new.clone())),
                 Some(_) => refused(ChangeRefusal::ValueDiffers),
             },
-            Change::AddOnNumber { by } => add_number(record.value.as_ref(), by),
+            Change::AddOnNumber { by } | Change::AddOnNumberFor { by, .. } => {
+                add_number(record.value.as_ref(), by)
+            }
             Change::AddDelOnList { add, remove } => edit_list(record.value.as_ref(), add, remove),
             Change::Patch { patch, condition } => check_condition(*condition, record)
                 .map_or_else(|| patch.apply(record.value.as_ref()), refused),

@@ -12,6 +12,7 @@
 
 mod backup;
 mod changed_keys;
+pub mod condition;
 mod history;
 mod item;
 mod query;

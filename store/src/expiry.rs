@@ -37,7 +37,7 @@ pub const RESTORE_IDLE_MAX: Duration = Duration::from_secs(60);
 /// A key, lease or restore that expires. The index distinguishes it from later ones with the same name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Expiring {
-    /// A plain key and the version that expires.
+    /// A plain key and the version that started its TTL.
     Key(Key, Index),
     /// A collection's name, a lease, and the index of the entry that granted it.
     Lease(Key, LeaseId, Index),

@@ -69,7 +69,7 @@ pub struct Records {
     pub(crate) commits: BTreeMap<CommitId, (Index, bool)>,
     /// The last entry that removed a key.
     pub(crate) removed: Index,
-    /// Keys with a TTL: the version that expires, and its TTL in milliseconds.
+    /// Keys with a TTL: the version that started it, and the TTL in milliseconds.
     pub(crate) expiring: BTreeMap<Key, (Index, u64)>,
     /// The last logged ages of those keys. Empty if there are no such keys.
     pub(crate) key_ages: Vec<KeyAge>,
@@ -183,9 +183,14 @@ impl Records {
             && !self.is_restoring()
     }
 
-    /// Keys with a TTL: the version that expires, and its TTL in milliseconds.
+    /// Keys with a TTL: the version that started it, and the TTL in milliseconds.
     pub fn expiring(&self) -> &BTreeMap<Key, (Index, u64)> {
         &self.expiring
+    }
+
+    /// Whether this is the current version of a key with a TTL.
+    pub fn is_expiring(&self, key: &Key, version: Index) -> bool {
+        self.expiring.contains_key(key) && self.record(key).is_some_and(|record| record.version == version)
     }
 
     /// The remaining TTL of a key in milliseconds, as last logged.
@@ -405,11 +410,7 @@ impl Records {
                 match change.apply(&record, limit) {
                     ChangeOutcome::Write(new) => {
                         let value = new.as_ref().filter(|_| change.returns_value()).cloned();
-                        let ttl_ms = self.ttl_after(key, change);
-                        self.write(index, key, new);
-                        if let Some(ttl_ms) = ttl_ms {
-                            self.expiring.insert(key.clone(), (index, ttl_ms));
-                        }
+                        self.write_changed(index, key, new, change);
                         CommandResult::Done { version: index, value }
                     }
                     ChangeOutcome::Unchanged => {
@@ -455,6 +456,20 @@ impl Records {
         }
     }
 
+    /// Writes the value that a change has computed, and keeps, restarts or removes the key's TTL.
+    fn write_changed(&mut self, version: Index, key: &Key, value: Option<crate::Value>, change: &Change) {
+        if let Change::AddOnNumberFor { ttl_ms, .. } = change {
+            self.write_keeping_ttl(version, key, value);
+            self.expiring.entry(key.clone()).or_insert((version, *ttl_ms));
+            return;
+        }
+        let ttl_ms = self.ttl_after(key, change);
+        self.write(version, key, value);
+        if let Some(ttl_ms) = ttl_ms {
+            self.expiring.insert(key.clone(), (version, ttl_ms));
+        }
+    }
+
     /// The TTL that a key has once this change has written it.
     fn ttl_after(&self, key: &Key, change: &Change) -> Option<u64> {
         if let Change::PutFor { ttl_ms, .. } = change {
@@ -467,6 +482,13 @@ impl Records {
     }
 
     pub(crate) fn write(&mut self, version: Index, key: &Key, value: Option<crate::Value>) {
+        self.write_keeping_ttl(version, key, value);
+        if !self.expiring.is_empty() && self.expiring.remove(key).is_some() && self.expiring.is_empty() {
+            self.key_ages = Vec::new();
+        }
+    }
+
+    fn write_keeping_ttl(&mut self, version: Index, key: &Key, value: Option<crate::Value>) {
         if !self.pins.is_empty() {
             self.save_key(key);
         }
@@ -475,9 +497,6 @@ impl Records {
         }
         if self.is_locked(key) {
             self.violate("a locked key was written");
-        }
-        if !self.expiring.is_empty() && self.expiring.remove(key).is_some() && self.expiring.is_empty() {
-            self.key_ages = Vec::new();
         }
         if let Some(replaced) = &mut self.replaced {
             let previous = self.records.get(key).and_then(|stored| RecordRef::of(stored).to_value());
@@ -495,7 +514,7 @@ impl Records {
     /// Checks the keys and TTLs of a snapshot that was installed.
     pub(crate) fn check_snapshot(&mut self) {
         let has_record = |(key, (version, _)): (&Key, &(Index, u64))| {
-            self.record(key).is_some_and(|record| record.version == *version)
+            self.record(key).is_some_and(|record| record.version >= *version)
         };
         if self.records.iter().any(|record| record.value.is_none()) {
             self.violate("a snapshot has a record without a value");

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 /// A lower bound of the age of some keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyAge {
-    /// It holds for the keys up to this version.
+    /// It holds for the TTLs that were started up to this version.
     pub up_to: Index,
     /// The time that has counted against their TTLs.
     pub age_ms: u64,

@@ -160,7 +160,7 @@ catalogue! {
     VERSION_DIFFERS = "KV-CON-002", Aborted, 409, Condition, NotDone;
     /// The key's value differs from the expected one.
     VALUE_DIFFERS = "KV-CON-003", Aborted, 409, Condition, NotDone;
-    /// The key is locked by a transaction.
+    /// The key is locked by a transaction, or a lock was not acquired in time.
     KEY_LOCKED = "KV-CON-004", Aborted, 409, Condition, NotDone;
     /// A `test` operation of a JSON Patch found another value.
     PATCH_TEST_FAILED = "KV-CON-005", Aborted, 409, Condition, NotDone;

@@ -19,6 +19,7 @@ pub mod selector;
 pub mod terms;
 #[cfg(test)]
 mod tests;
+mod warnings;
 
 use core::cmp::Ordering;
 use field::{Field, Scalar};
@@ -71,6 +72,7 @@ pub struct Filter {
     prefilter: Prefilter,
     comparisons: usize,
     patterns: pattern::Cost,
+    warnings: warnings::Warnings,
 }
 
 #[derive(Debug)]
@@ -107,6 +109,11 @@ impl Filter {
     /// Regular expressions may also have `\Q…\E`.
     pub fn compile_for(schema: Schema, expression: &str) -> Result<Filter, SyntaxError> {
         parse::filter(&FilterSource::new(expression), Some(schema))
+    }
+
+    /// Probable mistakes in the expression, such as `True`, which is compared as text.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings.0
     }
 
     /// Whether the value is a document for which the expression holds.

@@ -17,6 +17,7 @@ use crate::pattern::{Cost, Pattern, without_quoting};
 use crate::prefilter::Prefilter;
 use crate::schema::{Place, Schema};
 use crate::selector::{Selector, continues_name, starts_name};
+use crate::warnings::Warnings;
 use crate::{Filter, FilterSource, Node, SOURCE_BYTES_MAX, SyntaxError, Test, json};
 use core::cmp::Ordering;
 use core::str::FromStr;
@@ -47,6 +48,7 @@ pub(crate) fn filter(source: &FilterSource, schema: Option<Schema>) -> Parsed<Fi
         root,
         comparisons: parser.comparisons,
         patterns: parser.patterns,
+        warnings: parser.warnings,
     })
 }
 
@@ -88,11 +90,20 @@ struct Parser<'a> {
     comparisons: usize,
     patterns: Cost,
     schema: Option<Schema>,
+    warnings: Warnings,
 }
 
 impl<'a> Parser<'a> {
     fn new(text: &'a str, parameters: &'a [(String, Value)]) -> Parser<'a> {
-        Parser { text, parameters, at: 0, comparisons: 0, patterns: Cost::default(), schema: None }
+        Parser {
+            text,
+            parameters,
+            at: 0,
+            comparisons: 0,
+            patterns: Cost::default(),
+            schema: None,
+            warnings: Warnings::default(),
+        }
     }
 
     /// Skips spaces, and returns the text after them.
@@ -180,7 +191,7 @@ impl<'a> Parser<'a> {
                     "expected a field's name; to allow several values, join comparisons with 'or'",
                 );
             }
-            (self.operand("a field")?.into_selector()?, Test::Contains(left.value))
+            (self.operand("a field")?.into_selector()?, Test::Contains(self.value_of(left)))
         } else {
             (left.into_selector()?, self.test(&mut is_negated)?)
         };
@@ -205,7 +216,7 @@ impl<'a> Parser<'a> {
 
     fn test(&mut self, is_negated: &mut bool) -> Parsed<Test> {
         if self.keyword("contains") {
-            return Ok(Test::Contains(self.operand("a value")?.value));
+            return Ok(Test::Contains(self.value()?));
         } else if self.keyword("matches") {
             return self.pattern().map(Test::Matches);
         } else if *is_negated {
@@ -220,7 +231,7 @@ impl<'a> Parser<'a> {
         }
         *is_negated = self.symbol("!=");
         if *is_negated || self.symbol("==") {
-            return Ok(Test::Equals(self.operand("a value")?.value));
+            return Ok(Test::Equals(self.value()?));
         }
         let orders = [("<", Ordering::Less), (">", Ordering::Greater)];
         let Some((_, order)) = orders.into_iter().find(|(symbol, _)| self.symbol(symbol)) else {
@@ -231,8 +242,22 @@ impl<'a> Parser<'a> {
             Operand { value: Scalar::Null | Scalar::Bool(_), offset, .. } => {
                 fail(offset, "only numbers and strings have an order")
             }
-            Operand { value, .. } => Ok(Test::Ordered { order, or_equal, operand: value }),
+            operand => Ok(Test::Ordered { order, or_equal, operand: self.value_of(operand) }),
         }
+    }
+
+    fn value(&mut self) -> Parsed<Scalar<'static>> {
+        self.operand("a value").map(|operand| self.value_of(operand))
+    }
+
+    /// Uses an operand as the value of its comparison. In Consul's dialect, text without quotes is usual.
+    fn value_of(&mut self, operand: Operand) -> Scalar<'static> {
+        if let (Scalar::String(word), None) = (&operand.value, self.schema)
+            && !self.text[operand.offset..].starts_with(['"', '`', '$'])
+        {
+            self.warnings.add_unquoted(word);
+        }
+        operand.value
     }
 
     fn pattern(&mut self) -> Parsed<Pattern> {

@@ -89,6 +89,8 @@ pub enum Capability {
     Sweeps,
     /// The ring's users can have permissions for single keys and ranges, and colons in their names.
     RangePermissions,
+    /// A number can be added to without ending its TTL.
+    ExpiringCounters,
     /// Transactions share the locks of keys that they only read, and settle conflicts by age.
     SharedLocks,
 }
@@ -132,7 +134,7 @@ impl Capability {
             | Self::FirstRevisionKept
             | Self::BalanceBySize => Need::Level(Level::L2),
             Self::RingCollection | Self::CollectionUpdates | Self::Agents => Need::Level(Level::L3),
-            Self::RangePermissions | Self::SharedLocks => Need::Level(Level::L4),
+            Self::RangePermissions | Self::ExpiringCounters | Self::SharedLocks => Need::Level(Level::L4),
         }
     }
 

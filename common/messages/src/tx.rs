@@ -87,6 +87,7 @@ impl Step {
                 Change::Delete { .. }
                 | Change::TestAndSet { .. }
                 | Change::AddOnNumber { .. }
+                | Change::AddOnNumberFor { .. }
                 | Change::Patch { .. }
                 | Change::AddDelOnList { .. },
             ) => true,

@@ -160,7 +160,7 @@ pub(crate) fn check(config: &Config, key: &Key, change: Option<&Change>) -> Opti
         Change::Delete { .. } => 0,
         Change::Put { value, .. } | Change::PutFor { value, .. } => len(value),
         Change::TestAndSet { old, new } => len(old).max(len(new)),
-        Change::AddOnNumber { by } => len(by),
+        Change::AddOnNumber { by } | Change::AddOnNumberFor { by, .. } => len(by),
         Change::Patch { patch, .. } => len(patch.value()),
         Change::AddDelOnList { add, remove } => len(add).max(len(remove)),
     };

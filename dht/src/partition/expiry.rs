@@ -144,7 +144,10 @@ impl Partition {
             locks.map(|(key, lock)| (key.clone(), lock.version)).collect()
         } else if let Command::Execute { action, .. } = command
             && let Action::Conclude(_)
-            | Action::Change { change: Change::PutFor { .. } | Change::Patch { .. }, .. } = action
+            | Action::Change {
+                change: Change::PutFor { .. } | Change::Patch { .. } | Change::AddOnNumberFor { .. },
+                ..
+            } = action
         {
             action.locks().map(|(key, _)| (key.clone(), self.records.version_at(index))).collect()
         } else {

@@ -246,9 +246,7 @@ impl Partition {
         view: Option<CutView<'_>>,
         item: &CollectionItem,
     ) -> Option<Duration> {
-        let is_timed =
-            || self.records.expiring().get(&item.key).is_some_and(|(v, _)| *v == item.mod_revision);
-        match view.filter(|_| !is_timed()) {
+        match view.filter(|_| !self.records.is_expiring(&item.key, item.mod_revision)) {
             Some(view) => view.saved_ttl_ms(&item.key).map(Duration::from_millis),
             None => self.ttl(ctx, &item.key),
         }

@@ -4729,6 +4729,19 @@ pub struct AddOnNumberRequest {
     #[prost(message, optional, tag = "2")]
     pub by: ::core::option::Option<Value>,
 }
+/// Adds to a number that expires.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AddOnNumberForRequest {
+    /// The key.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The addend. Adding zero to an existing key changes nothing.
+    #[prost(message, optional, tag = "2")]
+    pub by: ::core::option::Option<Value>,
+    /// The TTL that the key gets if it has none. It must be above zero.
+    #[prost(uint64, tag = "3")]
+    pub ttl_milliseconds: u64,
+}
 /// The number was added.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AddOnNumberResponse {
@@ -5166,7 +5179,7 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "TestAndSet"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Adds to a number. A missing key counts as zero.
+        /// Adds to a number, and removes the key's TTL. A missing key counts as zero.
         pub async fn add_on_number(
             &mut self,
             request: impl tonic::IntoRequest<super::AddOnNumberRequest>,
@@ -5186,6 +5199,33 @@ pub mod kv_client {
             let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Kv/AddOnNumber");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "AddOnNumber"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Like AddOnNumber, for a counter that expires. A TTL that is running is
+        /// kept, and a key without one gets that of the request. Returns
+        /// FAILED_PRECONDITION below feature level 4.
+        pub async fn add_on_number_for(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AddOnNumberForRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AddOnNumberResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Kv/AddOnNumberFor",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Kv", "AddOnNumberFor"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Adds elements to a list and removes others. A missing key counts as the
@@ -5316,10 +5356,20 @@ pub mod kv_server {
             tonic::Response<super::TestAndSetResponse>,
             tonic::Status,
         >;
-        /// Adds to a number. A missing key counts as zero.
+        /// Adds to a number, and removes the key's TTL. A missing key counts as zero.
         async fn add_on_number(
             &self,
             request: tonic::Request<super::AddOnNumberRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AddOnNumberResponse>,
+            tonic::Status,
+        >;
+        /// Like AddOnNumber, for a counter that expires. A TTL that is running is
+        /// kept, and a key without one gets that of the request. Returns
+        /// FAILED_PRECONDITION below feature level 4.
+        async fn add_on_number_for(
+            &self,
+            request: tonic::Request<super::AddOnNumberForRequest>,
         ) -> std::result::Result<
             tonic::Response<super::AddOnNumberResponse>,
             tonic::Status,
@@ -5735,6 +5785,49 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AddOnNumberSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Kv/AddOnNumberFor" => {
+                    #[allow(non_camel_case_types)]
+                    struct AddOnNumberForSvc<T: Kv>(pub Arc<T>);
+                    impl<T: Kv> tonic::server::UnaryService<super::AddOnNumberForRequest>
+                    for AddOnNumberForSvc<T> {
+                        type Response = super::AddOnNumberResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AddOnNumberForRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Kv>::add_on_number_for(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AddOnNumberForSvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -6565,6 +6658,9 @@ pub struct WatchResponse {
     /// 0.5 ignores it.
     #[prost(bool, tag = "4")]
     pub is_filtered: bool,
+    /// In the first message: probable mistakes in the filter.
+    #[prost(string, repeated, tag = "5")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A change of a key.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -8043,6 +8139,9 @@ pub struct FindResponse {
     /// How this page was found.
     #[prost(message, optional, tag = "4")]
     pub plan: ::core::option::Option<FindPlan>,
+    /// Probable mistakes in the filter, such as a word that was taken for text.
+    #[prost(string, repeated, tag = "5")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A key and its value.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -8124,6 +8223,9 @@ pub struct WatchKeysResponse {
     /// changes follow when it can.
     #[prost(uint32, tag = "4")]
     pub partitions_unreachable: u32,
+    /// In the first message: probable mistakes in the filter.
+    #[prost(string, repeated, tag = "5")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The state of a plain key.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -261,7 +261,13 @@ impl GrpcApi {
         let progress =
             |watch: &Watch| v1::WatchResponse { revision: watch.delivered_up_to(), ..Default::default() };
         let (ring_name, mut sent_at) = (ring.map(|r| r.to_string()).unwrap_or_default(), Instant::now());
-        let first = v1::WatchResponse { ring: ring_name, is_filtered: filter.is_some(), ..progress(&watch) };
+        let warnings = filter.map(|(filter, _)| filter.warnings()).unwrap_or_default();
+        let first = v1::WatchResponse {
+            ring: ring_name,
+            warnings,
+            is_filtered: filter.is_some(),
+            ..progress(&watch)
+        };
         if responses.send(small(first)).await.is_err() {
             return gone();
         }

@@ -35,6 +35,7 @@ pub(crate) fn method(path: &str) -> Option<fn(KvCall<'_>)> {
         "Delete" => |call| call.unary(GrpcApi::prepare_delete),
         "TestAndSet" => |call| call.unary(GrpcApi::prepare_test_and_set),
         "AddOnNumber" => |call| call.unary(GrpcApi::prepare_add_on_number),
+        "AddOnNumberFor" => |call| call.unary(GrpcApi::prepare_add_on_number_for),
         "AddDelOnList" => |call| call.unary(GrpcApi::prepare_add_del_on_list),
         "Patch" => |call| call.unary(GrpcApi::prepare_patch),
         "Batch" => |call| call.batch(),

@@ -162,10 +162,21 @@ impl GrpcApi {
         r: v1::AddOnNumberRequest,
     ) -> Result<Prepared<v1::AddOnNumberResponse>, ApiError> {
         let by = self.decode_value(r.by)?;
-        self.change(&r.key, Change::AddOnNumber { by }, |key, reply| {
-            let (version, value) = change_result(key, reply)?;
-            Ok(v1::AddOnNumberResponse { version, value: value.as_ref().map(value_to_wire) })
-        })
+        self.change(&r.key, Change::AddOnNumber { by }, finish_add)
+    }
+
+    pub(super) fn prepare_add_on_number_for(
+        &self,
+        r: v1::AddOnNumberForRequest,
+    ) -> Result<Prepared<v1::AddOnNumberResponse>, ApiError> {
+        let (by, ttl_ms) = (self.decode_value(r.by)?, r.ttl_milliseconds);
+        if ttl_ms == 0 {
+            let (cause, fix) = ("ttl_milliseconds is 0 or missing", "set it, or call AddOnNumber");
+            return Err(
+                Diagnostic::new(errors::REQUEST_MALFORMED, "the counter has no TTL", cause, fix).into()
+            );
+        }
+        self.change(&r.key, Change::AddOnNumberFor { by, ttl_ms }, finish_add)
     }
 
     pub(super) fn prepare_add_del_on_list(
@@ -354,6 +365,11 @@ fn finish_get(key: &str, reply: Reply) -> Result<v1::GetResponse, ApiError> {
     }
 }
 
+fn finish_add(key: &str, reply: Reply) -> Result<v1::AddOnNumberResponse, ApiError> {
+    let (version, value) = change_result(key, reply)?;
+    Ok(v1::AddOnNumberResponse { version, value: value.as_ref().map(value_to_wire) })
+}
+
 #[async_trait]
 impl Kv for GrpcApi {
     async fn get(&self, r: Request<v1::GetRequest>) -> RpcResult<v1::GetResponse> {
@@ -382,6 +398,13 @@ impl Kv for GrpcApi {
 
     async fn add_on_number(&self, r: Request<v1::AddOnNumberRequest>) -> RpcResult<v1::AddOnNumberResponse> {
         self.run(self.parent(&r), self.prepare_add_on_number(r.into_inner())).await
+    }
+
+    async fn add_on_number_for(
+        &self,
+        r: Request<v1::AddOnNumberForRequest>,
+    ) -> RpcResult<v1::AddOnNumberResponse> {
+        self.run(self.parent(&r), self.prepare_add_on_number_for(r.into_inner())).await
     }
 
     async fn add_del_on_list(

@@ -119,6 +119,27 @@ fn a_key_that_is_written_again_does_not_inherit_a_logged_age() {
 }
 
 #[test]
+fn a_counter_keeps_its_timer_and_its_logged_age() {
+    let add = || change("k", Change::AddOnNumberFor { by: Value::int(1), ttl_ms: 5000 });
+    let mut log = TestLog::new();
+    put_for(&mut log, "k", 1000);
+    let mut timers = start(0, &log);
+    let commands = timers.checkpoints(at(900), &log.records, false, ROUND_BYTES);
+    apply(&mut log, commands);
+    log.execute(add());
+    log.records.check_snapshot();
+    assert!(log.records.is_expiring(&key("k"), log.index));
+    assert_eq!(start(0, &log).next_deadline(), Some(at(100)), "a new leader continues the TTL");
+
+    let commands = timers.expiries(at(1000), &log.records, ROUND_BYTES);
+    apply(&mut log, commands.clone());
+    assert!(log.records.is_empty());
+    log.execute(add());
+    apply(&mut log, commands);
+    assert_eq!(log.records.logged_ttl_ms(&key("k")), Some(5000), "a repeated expiry spares the next counter");
+}
+
+#[test]
 fn the_checkpoint_of_very_many_keys_is_small() {
     let (mut log, mut timers) = (TestLog::new(), ExpiryTimers::new(INTERVAL));
     for n in 0..20_000 {

@@ -9,6 +9,7 @@ use crate::{Action, Change, Command, CommitId, CommitSessionId, IncomingSnapshot
 #[test]
 fn the_commands_and_snapshots_of_level_4_keep_their_bytes() {
     let (mut log, mut text) = (TestLog::new(), String::new());
+    text += &line("counter", &Change::AddOnNumberFor { by: Value::int(6), ttl_ms: 9000 });
     let id = |seq| CommitId { session: CommitSessionId(12), seq };
     let read = Some(ReadPoint { lineage: 0, version: 1 });
     let ticket = Some(CommitTicket { id: id(1), read, is_repeated: true });

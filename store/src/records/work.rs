@@ -114,7 +114,7 @@ impl Change {
             | Change::Delete { .. }
             | Change::TestAndSet { .. } => 0,
             // A sum is short unless a put has stored a long integer, so pending writes are left out.
-            Change::AddOnNumber { .. } => 2 * stored(),
+            Change::AddOnNumber { .. } | Change::AddOnNumberFor { .. } => 2 * stored(),
             Change::AddDelOnList { remove, .. } => {
                 // Each item is searched for among those to remove, which take at least two bytes each.
                 let search_steps = (remove.as_bytes().len() / 2 + 1).ilog2();

@@ -243,6 +243,7 @@ fn expected_version(change: &Change) -> Option<u64> {
         | Change::Delete { .. }
         | Change::TestAndSet { .. }
         | Change::AddOnNumber { .. }
+        | Change::AddOnNumberFor { .. }
         | Change::Patch { .. }
         | Change::AddDelOnList { .. } => None,
     }

@@ -110,6 +110,7 @@ impl LevelMin for Change {
                 condition.level_min()
             }
             Self::TestAndSet { .. } | Self::AddOnNumber { .. } | Self::AddDelOnList { .. } => Level::L0,
+            Self::AddOnNumberFor { .. } => Capability::ExpiringCounters.level(),
             Self::Patch { patch, condition } => patch.level_min().and(condition.level_min()),
         }
     }
