@@ -1,20 +1,19 @@
-//! The dashboard's API for reading and writing single plain keys.
+//! The dashboard's API for reading single plain keys, and for writing keys of either kind.
 //!
 //! Invariant: a write that names the key's version keeps its TTL, unless the request says otherwise.
 
-use super::expiry::Expiry;
 use super::fallback::Fallback;
-use super::response::{JsonResponse, api_error_json, bad_request, error_json};
+use super::response::{Answer, JsonResponse, api_error_json, bad_request};
 use super::values::{value_json, value_of};
-use errors::Diagnostic;
 use messages::api::InspectedReplica;
 use messages::message::ReplicaKeyState;
 use messages::{Reply, Request};
 use serde_json::{Value as Json, json};
 use service::Api;
 use service::error::{closed, explain};
-use service::plain_keys::{Ttl, milliseconds};
-use store::{Change, Condition, Key, Value};
+use service::keys::Expiry;
+use service::plain_keys::Ttl;
+use store::{Condition, Key, Value};
 
 fn key_of(body: &Json) -> Result<(String, Key), JsonResponse> {
     let Some(key) = body.get("key").and_then(Json::as_str) else {
@@ -35,6 +34,17 @@ pub(super) fn condition_of(body: &Json) -> Result<Condition, JsonResponse> {
     }
 }
 
+fn expiry_of(body: &Json) -> Result<Expiry, JsonResponse> {
+    match body.get("ttl_seconds") {
+        None => Ok(Expiry::Keep),
+        Some(Json::Null) => Ok(Expiry::Never),
+        Some(ttl) => match ttl.as_u64().and_then(|seconds| u32::try_from(seconds).ok()) {
+            Some(seconds @ 1..) => Ok(Expiry::AfterSeconds(seconds)),
+            _ => Err(bad_request(format!("\"ttl_seconds\" must be null or from 1 to {}", u32::MAX))),
+        },
+    }
+}
+
 /// Runs the operation `verb` on the key in `body`.
 pub(super) async fn handle(api: &Api, verb: &str, body: &Json) -> JsonResponse {
     match try_handle(api, verb, body).await {
@@ -44,25 +54,14 @@ pub(super) async fn handle(api: &Api, verb: &str, body: &Json) -> JsonResponse {
 
 async fn try_handle(api: &Api, verb: &str, body: &Json) -> Result<JsonResponse, JsonResponse> {
     let (name, key) = key_of(body)?;
-    let submit = async |request| {
-        let reply = api.handle().request(request).await.map_err(|e| api_error_json(&closed(e)))?;
-        Ok::<_, JsonResponse>(reply_json(&name, reply))
-    };
     match verb {
         "get" => get(api, &name, body).await,
-        "inspect" => submit(Request::Inspect { key }).await,
-        "put" => {
-            let (wanted, condition) = (value_of(api.account(), &body["value"])?, condition_of(body)?);
-            let value = wanted.clone();
-            let change = match ttl_ms_after_write(api, &name, condition, Expiry::of(body)?).await? {
-                Some(ttl_ms) => Change::PutFor { value, condition, ttl_ms },
-                None => Change::Put { value, condition },
-            };
-            Ok(with_wanted(submit(Request::Change { key, change }).await?, &wanted))
+        "inspect" => {
+            let reply = api.handle().request(Request::Inspect { key }).await;
+            Ok(reply_json(&name, reply.map_err(|e| api_error_json(&closed(e)))?))
         }
-        "delete" => {
-            submit(Request::Change { key, change: Change::Delete { condition: condition_of(body)? } }).await
-        }
+        "put" => Ok((200, put(api, None, (&name, &key), condition_of(body)?, body).await?)),
+        "delete" => Ok((200, delete(api, None, (&name, &key), condition_of(body)?).await?)),
         other => Err(bad_request(format!("unknown operation \"{other}\""))),
     }
 }
@@ -80,33 +79,37 @@ async fn get(api: &Api, key: &str, body: &Json) -> Result<JsonResponse, JsonResp
     Ok((200, fallback.label(json)))
 }
 
-/// The TTL that a write is to set. One that is kept is read first; the write's condition ensures that it is still the key's.
-async fn ttl_ms_after_write(
+/// Writes the value in `body`, with the TTL in `body`. The key comes with the name that the page shows.
+pub(super) async fn put(
     api: &Api,
-    key: &str,
+    collection: Option<&Key>,
+    (name, key): (&str, &Key),
     condition: Condition,
-    expiry: Expiry,
-) -> Result<Option<u64>, JsonResponse> {
-    let version = match (expiry, condition) {
-        (Expiry::AfterSeconds(seconds), _) => return Ok(Some(u64::from(seconds) * 1000)),
-        (Expiry::Never, _) | (Expiry::Keep, Condition::Always | Condition::Absent) => return Ok(None),
-        (Expiry::Keep, Condition::Version(version)) => version,
-    };
-    let found = api.read_key(key, None).await.map_err(|e| api_error_json(&e))?;
-    match found.value.filter(|entry| entry.version == version).map(|entry| entry.ttl) {
-        None | Some(Ttl::Never) => Ok(None),
-        Some(Ttl::Remaining(ttl)) => Ok(Some(milliseconds(ttl).max(1))),
-        Some(Ttl::Unknown) => Err(error_json(&Diagnostic::new(
-            errors::UPGRADE_UNFINISHED,
-            "the key's TTL cannot be kept; nothing was applied",
-            "a member runs a release that does not report TTLs",
-            "choose a TTL or none, or upgrade all nodes first",
-        ))),
+    body: &Json,
+) -> Answer {
+    let value = value_of(api.account(), &body["value"])?;
+    let reply = api.keys(collection).put(key, value.clone(), condition, expiry_of(body)?).await;
+    written(name, reply.map_err(|e| api_error_json(&e))?).map_err(|refusal| with_wanted(refusal, &value))
+}
+
+pub(super) async fn delete(
+    api: &Api,
+    collection: Option<&Key>,
+    (name, key): (&str, &Key),
+    condition: Condition,
+) -> Answer {
+    written(name, api.keys(collection).delete(key, condition).await.map_err(|e| api_error_json(&e))?)
+}
+
+fn written(name: &str, reply: Reply) -> Answer {
+    match reply_json(name, reply) {
+        (200, json) => Ok(json),
+        refusal => Err(refusal),
     }
 }
 
 /// Adds the rejected value to a conflict, formatted like the stored one (field order, numbers), so that the page can diff them.
-pub(super) fn with_wanted((code, mut json): JsonResponse, wanted: &Value) -> JsonResponse {
+fn with_wanted((code, mut json): JsonResponse, wanted: &Value) -> JsonResponse {
     if json.get("present").is_some() {
         json["wanted"] = value_json(wanted);
     }

@@ -13,7 +13,6 @@ mod bench;
 mod browse;
 mod chord;
 mod collections;
-mod expiry;
 mod fallback;
 mod forms;
 mod keys;

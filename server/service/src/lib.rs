@@ -19,6 +19,7 @@ mod finding_kind;
 mod findings;
 mod follower;
 pub mod info;
+pub mod keys;
 mod leaders;
 pub mod limits;
 mod local_keys;

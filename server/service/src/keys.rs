@@ -1,0 +1,143 @@
+//! Conditional writes of one key, which is a plain key or in a collection.
+//!
+//! Invariants:
+//! 1. Both kinds are answered with the core's reply to the change of a plain key.
+//! 2. A lease that was granted for a TTL is revoked if the write was not applied, and never if it may have been.
+
+use crate::Api;
+use crate::collections::CollectionError;
+use crate::error::{closed, collection_error};
+use crate::plain_keys::{Ttl, milliseconds};
+use errors::{Diagnostic, Outcome};
+use messages::{Reply, Request};
+use proto::error::ApiError;
+use store::collection::condition::{expected_revision, refusal};
+use store::collection::{Compare, CompareOperand, KeyRange, Op, Put, RangeQuery, Relation, Txn, TxnOpResult};
+use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
+
+/// What a write does to the key's TTL or lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Expiry {
+    /// A write that names the key's version keeps it. Any other write removes it.
+    Keep,
+    /// The key does not expire.
+    Never,
+    /// The key expires after this many seconds.
+    AfterSeconds(u32),
+}
+
+/// The plain keys, or the keys of one collection.
+#[derive(Clone, Copy, Debug)]
+pub struct Keys<'a> {
+    api: &'a Api,
+    collection: Option<&'a Key>,
+}
+
+impl Api {
+    /// The keys of a collection, or with `None` the plain keys.
+    pub fn keys<'a>(&'a self, collection: Option<&'a Key>) -> Keys<'a> {
+        Keys { api: self, collection }
+    }
+}
+
+impl Keys<'_> {
+    /// Writes a key if the condition holds.
+    pub async fn put(
+        self,
+        key: &Key,
+        value: Value,
+        condition: Condition,
+        expiry: Expiry,
+    ) -> Result<Reply, ApiError> {
+        let Some(name) = self.collection else {
+            let change = match self.ttl_ms_after_write(key, condition, expiry).await? {
+                Some(ttl_ms) => Change::PutFor { value, condition, ttl_ms },
+                None => Change::Put { value, condition },
+            };
+            return self.change(key, change).await;
+        };
+        let collections = self.api.collections();
+        let lease = match expiry {
+            Expiry::Keep if matches!(condition, Condition::Version(1..)) => None,
+            Expiry::Keep | Expiry::Never => Some(LeaseId::NONE),
+            Expiry::AfterSeconds(seconds) => {
+                collections
+                    .check_write_permission(name, key)
+                    .map_err(|e| collection_error(name, e.into()))?;
+                let granted = collections.grant(name, None, u64::from(seconds)).await;
+                Some(granted.map_err(|e| collection_error(name, e))?.0)
+            }
+        };
+        let put = Put { key: key.clone(), value: Some(value), lease, include_previous: false };
+        let result = self.edit(name, key, condition, Op::Put(put)).await;
+        let is_refused = match &result {
+            Ok(reply) => matches!(reply, Reply::Refused { .. }),
+            // Without a quorum, revoking would only delay the error.
+            Err(error) => {
+                error.diagnostic().code.outcome == Outcome::NotDone
+                    && error.diagnostic().code != errors::NO_QUORUM
+            }
+        };
+        if let Some(lease) = lease.filter(|lease| is_refused && *lease != LeaseId::NONE) {
+            // If this fails too, the lease expires.
+            let _ = collections.edit(name, CollectionEdit::Revoke { lease }).await;
+        }
+        result
+    }
+
+    /// Deletes a key if the condition holds.
+    pub async fn delete(self, key: &Key, condition: Condition) -> Result<Reply, ApiError> {
+        let Some(name) = self.collection else { return self.change(key, Change::Delete { condition }).await };
+        let delete = Op::Delete { span: KeyRange::one(key.clone()), include_previous: false };
+        self.edit(name, key, condition, delete).await
+    }
+
+    async fn change(self, key: &Key, change: Change) -> Result<Reply, ApiError> {
+        self.api.handle().request(Request::Change { key: key.clone(), change }).await.map_err(closed)
+    }
+
+    async fn edit(self, name: &Key, key: &Key, condition: Condition, op: Op) -> Result<Reply, ApiError> {
+        let mut txn = Txn::unconditional(op);
+        if let Some(expected) = expected_revision(condition) {
+            let span = KeyRange::one(key.clone());
+            let target = CompareOperand::ModRevision(i64::try_from(expected).unwrap_or(i64::MAX));
+            txn.compares.push(Compare { span: span.clone(), relation: Relation::Equal, target });
+            txn.failure.push(Op::Range(RangeQuery::of(span)));
+        }
+        let (revision, mut done) =
+            self.api.collections().transact(name, txn).await.map_err(|e| collection_error(name, e))?;
+        if done.succeeded {
+            return Ok(Reply::Changed { version: revision, value: None });
+        }
+        let Some(TxnOpResult::Range(mut found)) = done.results.pop() else {
+            return Err(collection_error(name, CollectionError::UnexpectedReply));
+        };
+        let (version, value) = found.items.pop().map_or((0, None), |item| (item.mod_revision, item.value));
+        Ok(Reply::Refused { refusal: refusal(condition, version), version, value })
+    }
+
+    /// The TTL that the write of a plain key is to set. One that is kept is read first; the write's condition ensures that it is still the key's.
+    async fn ttl_ms_after_write(
+        self,
+        key: &Key,
+        condition: Condition,
+        expiry: Expiry,
+    ) -> Result<Option<u64>, ApiError> {
+        let version = match (expiry, condition) {
+            (Expiry::AfterSeconds(seconds), _) => return Ok(Some(u64::from(seconds) * 1000)),
+            (Expiry::Never, _) | (Expiry::Keep, Condition::Always | Condition::Absent) => return Ok(None),
+            (Expiry::Keep, Condition::Version(version)) => version,
+        };
+        let found = self.api.read_key(&String::from_utf8_lossy(key.as_bytes()), None).await?;
+        match found.value.filter(|entry| entry.version == version).map(|entry| entry.ttl) {
+            None | Some(Ttl::Never) => Ok(None),
+            Some(Ttl::Remaining(ttl)) => Ok(Some(milliseconds(ttl).max(1))),
+            Some(Ttl::Unknown) => Err(ApiError::from(Diagnostic::new(
+                errors::UPGRADE_UNFINISHED,
+                "the key's TTL cannot be kept; nothing was applied",
+                "a member runs a release that does not report TTLs",
+                "choose a TTL or none, or upgrade all nodes first",
+            ))),
+        }
+    }
+}
