@@ -1,7 +1,11 @@
 //! Converts client errors into diagnostics.
 
-use client::{Condition, Detail, Error};
+use client::{Detail, Error};
 use errors::{Code, Diagnostic};
+
+/// The advice when no endpoint can be reached.
+pub(super) const NO_SERVER_FIX: &str =
+    "start a server with 'kvnode', or pass its address with --endpoint HOST:PORT (KVNODE_ENDPOINT)";
 
 /// The diagnostic for a failed client operation.
 pub(super) fn diagnose(e: Error) -> Diagnostic {
@@ -12,7 +16,7 @@ pub(super) fn diagnose(e: Error) -> Diagnostic {
                 errors::CANNOT_CONNECT,
                 "cannot connect to a server",
                 if all.is_empty() { "there is no endpoint".to_owned() } else { all.join("; ") },
-                "start a server with 'kvnode', or pass its address with --endpoint HOST:PORT (KVNODE_ENDPOINT)",
+                NO_SERVER_FIX,
             )
         }
         Error::NotFound(d) => from_detail(*d, errors::KEY_NOT_FOUND),
@@ -41,20 +45,6 @@ pub(super) fn not_found(key: &str) -> Diagnostic {
     let message = format!("key \"{name}\" not found");
     let fix = "check the spelling, or write it with 'kvnode put KEY VALUE'";
     Diagnostic::new(errors::KEY_NOT_FOUND, message, "it was never written or has been deleted", fix)
-        .with("key", name)
-}
-
-/// The error for a conditional write to a collection whose condition failed.
-pub(super) fn condition_failed(key: &str, condition: Condition, revision: u64) -> Diagnostic {
-    let name = errors::key_text(key);
-    let (code, message) = match condition {
-        Condition::Absent => (errors::KEY_EXISTS, format!("key \"{name}\" already exists")),
-        Condition::Always | Condition::Version(_) => {
-            (errors::VERSION_DIFFERS, format!("key \"{name}\" has a different version or does not exist"))
-        }
-    };
-    let cause = format!("the condition did not hold at revision {revision} of its collection");
-    Diagnostic::new(code, message, cause, "read the key again and retry with its current version")
         .with("key", name)
 }
 

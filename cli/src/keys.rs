@@ -3,7 +3,7 @@
 pub(crate) mod filter;
 pub(crate) mod hint;
 pub(crate) mod listing;
-pub(crate) mod pages;
+pub(crate) mod selection;
 pub(crate) mod show;
 pub(crate) mod snapshot;
 

@@ -2,7 +2,7 @@
 
 use crate::output::Output;
 use clap::Args;
-use client::{Client, Collection, Description, Entry, Error, Page, Range, Stale};
+use client::{Description, Entry, Error, Keys, Stale};
 use errors::{Diagnostic, duration_text};
 use proto::stale::{AGE_METADATA, STALE_METADATA};
 use proto::v1::Staleness;
@@ -26,30 +26,21 @@ impl StaleFlags {
         self.stale || self.max_age.is_some()
     }
 
-    /// Reads a range as the flags say. Only a stale read has an age.
-    pub(super) async fn read_page(self, collection: &Collection, range: Range) -> Result<Stale<Page>, Error> {
+    /// Reads a key as the flags say. Only a stale read has an age.
+    pub(super) async fn get(self, keys: &Keys, key: &str) -> Result<Stale<Option<Entry>>, Error> {
         if self.is_set() {
-            collection.range_stale(range, self.max_age).await
+            keys.get_stale(key, self.max_age).await
         } else {
-            Ok(Stale { value: collection.range(range).await?, age: None })
+            Ok(Stale { value: keys.get(key).await?, age: None })
         }
     }
 
-    /// Reads a plain key as the flags say.
-    pub(super) async fn get(self, kv: &Client, key: &str) -> Result<Stale<Option<Entry>>, Error> {
+    /// Reads a key with its TTL as the flags say.
+    pub(super) async fn describe(self, keys: &Keys, key: &str) -> Result<Stale<Option<Description>>, Error> {
         if self.is_set() {
-            kv.get_stale(key, self.max_age).await
+            keys.describe_stale(key, self.max_age).await
         } else {
-            Ok(Stale { value: kv.get(key).await?, age: None })
-        }
-    }
-
-    /// Reads a plain key with its TTL as the flags say.
-    pub(super) async fn describe(self, kv: &Client, key: &str) -> Result<Stale<Option<Description>>, Error> {
-        if self.is_set() {
-            kv.describe_stale(key, self.max_age).await
-        } else {
-            Ok(Stale { value: kv.describe(key).await?, age: None })
+            Ok(Stale { value: keys.describe(key).await?, age: None })
         }
     }
 

@@ -10,7 +10,7 @@ pub(super) fn text_as_bytes(value: &Value) -> Option<Value> {
 }
 
 /// Describes a value for an error message: `the string "5"`.
-pub(super) fn describe_value(value: &Value) -> String {
+fn describe_value(value: &Value) -> String {
     let shown = errors::abbreviate(&json::to_json(&value.decode()).to_string());
     match value.type_name() {
         "string" => format!("the string {shown}"),
@@ -18,7 +18,7 @@ pub(super) fn describe_value(value: &Value) -> String {
     }
 }
 
-/// Adds a hint if the error comes from a type mismatch: without `--json`, `5` is a string.
+/// Names the values of a failed comparison, and adds a hint if the error comes from a type mismatch: without `--json`, `5` is a string.
 pub(super) fn with_type_hint(mut report: Diagnostic, e: &Error, expected: Option<&Value>) -> Diagnostic {
     if let Error::WrongType(_) = e
         && report.cause.contains("string")
@@ -27,13 +27,13 @@ pub(super) fn with_type_hint(mut report: Diagnostic, e: &Error, expected: Option
             "it was stored as a string; 'kvnode put KEY --json 5' writes a number, 'kvnode put KEY 5' a string"
                 .to_owned();
     }
-    if let (Error::Conflict { value: Some(stored), .. }, Some(expected)) = (e, expected)
-        && stored.type_name() != expected.type_name()
-    {
+    if let (Error::Conflict { value: Some(stored), .. }, Some(expected)) = (e, expected) {
         report.cause =
             format!("it holds {}, and {} was expected", describe_value(stored), describe_value(expected));
-        report.fix =
-            "with --json, 5 is a number and \"5\" a string; without it, all values are strings".to_owned();
+        if stored.type_name() != expected.type_name() {
+            report.fix = "with --json, 5 is a number and \"5\" a string; without it, all values are strings"
+                .to_owned();
+        }
     }
     report
 }

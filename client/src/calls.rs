@@ -118,13 +118,28 @@ impl Client {
     }
 
     /// Adds `by`, an integer or a double, to the number at `key`; a missing key counts as zero. Returns the new
-    /// version, and the sum if the node still has it.
+    /// version, and the sum if the node still has it. The key loses its TTL; see [`Client::add_on_number_for`].
     pub async fn add_on_number(&self, key: &str, by: Value) -> Result<(u64, Option<Value>), Error> {
         let request = v1::AddOnNumberRequest { key: key.to_owned(), by: Some(value_to_wire(&by)) };
         let call = |c| {
             let request = request.clone();
             async move { kv(c).add_on_number(request).await }
         };
+        let answer = self.run(Some(key), false, call).await?.0.into_inner();
+        Ok((answer.version, answer.value.and_then(|v| value_from_wire(Some(v)).ok())))
+    }
+
+    /// Like [`Client::add_on_number`], for a counter that expires: a TTL that is running is kept, and a key without one
+    /// gets `ttl`. Adding zero to an existing key changes nothing. It needs feature level 4.
+    pub async fn add_on_number_for(
+        &self,
+        key: &str,
+        by: Value,
+        ttl: Duration,
+    ) -> Result<(u64, Option<Value>), Error> {
+        let (by, ttl_milliseconds) = (Some(value_to_wire(&by)), ttl_milliseconds(ttl));
+        let request = &v1::AddOnNumberForRequest { key: key.to_owned(), by, ttl_milliseconds };
+        let call = |c| async move { kv(c).add_on_number_for(request.clone()).await };
         let answer = self.run(Some(key), false, call).await?.0.into_inner();
         Ok((answer.version, answer.value.and_then(|v| value_from_wire(Some(v)).ok())))
     }

@@ -1,27 +1,29 @@
 //! Collections: ordered keys with leases and an MVCC history.
 
+mod counter;
 mod edit;
 mod history;
 mod lease;
 mod lock;
+mod operations;
 mod range;
 mod watch;
 
 pub use edit::{Compare, Edit, Edited, Outcome};
 pub use history::{History, UndoOptions};
 pub use lease::Lease;
-pub use lock::{Leadership, Lock};
+pub use lock::{Blocker, Leadership, Lock};
 pub use range::{Item, Page, Range, Span};
 pub use watch::{Event, Revision, Watch};
 
 use crate::attempts::Effect;
 use crate::channel::Channel;
 use crate::error::Error;
-use crate::find::{Filter, Find, FindPage, optional_value};
+use crate::find::{Filter, Find, FindPage};
 use crate::hedge::Retry;
 use crate::pool::Node;
 use crate::stale::{self, Stale};
-use crate::{Client, Patch, Value};
+use crate::{Client, Condition, Operation, Patch, Value};
 use proto::v1;
 use proto::v1::collections_client::CollectionsClient;
 use std::sync::Arc;
@@ -71,7 +73,7 @@ macro_rules! call {
 /// ```
 #[derive(Clone, Debug)]
 pub struct Collection {
-    client: Client,
+    pub(crate) client: Client,
     name: Arc<str>,
     /// If set, idempotent calls are hedged after this delay.
     hedge_delay: Option<Duration>,
@@ -127,27 +129,17 @@ impl Collection {
 
     /// Like [`Client::patch`]. The key keeps its lease. Returns the revision that last modified it.
     pub async fn patch(&self, key: &str, patch: &Patch) -> Result<u64, Error> {
-        Ok(self.update(Edit::new().patch(key, patch)).await?.0)
+        Ok(self.apply_one(Operation::patch(key, patch, Condition::Always)).await?.version)
     }
 
     /// Like [`Client::add_on_number`]. The key keeps its lease. Returns the revision that last modified it, and the sum.
     pub async fn add_on_number(&self, key: &str, by: &Value) -> Result<(u64, Option<Value>), Error> {
-        self.update(Edit::new().add_on_number(key, by)).await
+        self.apply_one(Operation::add_on_number(key, by)).await.map(|done| (done.version, done.value))
     }
 
     /// Like [`Client::add_del_on_list`]. The key keeps its lease. Returns the revision that last modified it.
     pub async fn add_del_on_list(&self, key: &str, add: &[Value], remove: &[Value]) -> Result<u64, Error> {
-        Ok(self.update(Edit::new().add_del_on_list(key, add, remove)).await?.0)
-    }
-
-    async fn update(&self, edit: Edit) -> Result<(u64, Option<Value>), Error> {
-        let request = v1::EditRequest { collection: self.name.to_string(), ..edit.0 };
-        let (mut answer, node) = call!(self, false, edit, request)?;
-        let Some(v1::edit_result::Kind::Put(done)) = answer.results.pop().and_then(|result| result.kind)
-        else {
-            return Err(Error::malformed_response(&node.address, "an update without a result"));
-        };
-        Ok((done.changed, optional_value(done.sum, &node.address)?))
+        Ok(self.apply_one(Operation::add_del_on_list(key, add, remove)).await?.version)
     }
 
     /// Returns one page of the keys that match. All pages of a find are read at one revision.
@@ -229,14 +221,20 @@ impl Collection {
 
     /// Applies a conditional change to any number of keys atomically, in one revision, like etcd's `Txn`.
     pub async fn edit(&self, edit: Edit) -> Result<Edited, Error> {
-        self.edit_as(edit, false).await
+        self.edit_as(edit, Effect::Write).await
     }
 
-    /// Like [`Collection::edit`]. Set `is_repeatable` if the edit is idempotent and may be retried.
-    async fn edit_as(&self, edit: Edit, is_repeatable: bool) -> Result<Edited, Error> {
-        let request = v1::EditRequest { collection: self.name.to_string(), ..edit.0 };
-        let (answer, node) = call!(self, is_repeatable, edit, request)?;
+    async fn edit_as(&self, edit: Edit, effect: Effect) -> Result<Edited, Error> {
+        let (answer, node) = self.send_edit(edit, effect).await?;
         Edited::of(answer, &node.address)
+    }
+
+    async fn send_edit(&self, edit: Edit, effect: Effect) -> Result<(v1::EditResponse, Arc<Node>), Error> {
+        let request = &v1::EditRequest { collection: self.name.to_string(), ..edit.0 };
+        let call = |channel| async move {
+            CollectionsClient::new(channel).max_decoding_message_size(usize::MAX).edit(request.clone()).await
+        };
+        self.run_as(effect, call).await.map(|(answer, node)| (answer.into_inner(), node))
     }
 
     /// Watches `span` from revision `from`, which may be in the past, or from now if it is `None`. The watch is

@@ -40,6 +40,13 @@ pub struct Detail {
 }
 
 impl Detail {
+    /// The details of an error that the client has found by itself.
+    pub(crate) fn of(report: errors::Diagnostic, endpoint: &str) -> Box<Detail> {
+        let errors::Diagnostic { code, message, cause, fix, details: metadata } = report;
+        let (code, status) = (code.code.to_owned(), code.grpc);
+        Box::new(Detail { code, message, cause, fix, metadata, status, endpoint: endpoint.to_owned() })
+    }
+
     /// Whether the error has one of these codes.
     pub(crate) fn is_any_of(&self, entries: &[&errors::Code]) -> bool {
         entries.iter().any(|entry| entry.code == self.code)

@@ -32,6 +32,16 @@ impl Filter {
         self.0.parameters.insert(name.to_owned(), value_to_wire(value));
         self
     }
+
+    /// Probable mistakes in a valid expression, such as `True`, which is compared as text. This asks no node.
+    pub fn warnings(&self) -> Vec<String> {
+        let parameters = self.0.parameters.clone().into_iter();
+        let parameters =
+            parameters.filter_map(|(name, value)| Some((name, value_from_wire(Some(value)).ok()?)));
+        let source =
+            filter::FilterSource { expression: self.0.expression.clone(), parameters: parameters.collect() };
+        filter::Filter::compile(&source).map(|compiled| compiled.warnings().to_vec()).unwrap_or_default()
+    }
 }
 
 /// What to find.

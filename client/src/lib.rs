@@ -36,6 +36,7 @@ mod find;
 pub mod forward;
 mod hedge;
 mod key_watch;
+mod keys;
 mod link;
 mod plain_keys;
 mod pool;
@@ -53,12 +54,13 @@ pub use batch::{Answer, Operation};
 #[doc(hidden)]
 pub use channel::Channel;
 pub use collection::{
-    Collection, Compare, Edit, Edited, Event, History, Item, Leadership, Lease, Lock, Outcome as EditOutcome,
-    Page, Range, Revision, Span, Summary, UndoOptions, Watch,
+    Blocker, Collection, Compare, Edit, Edited, Event, History, Item, Leadership, Lease, Lock,
+    Outcome as EditOutcome, Page, Range, Revision, Span, Summary, UndoOptions, Watch,
 };
 pub use error::{Detail, Error, Outcome};
 pub use find::{Document, Filter, Find, FindPage};
 pub use key_watch::{KeyChanges, KeyWatch, Mirror, Start};
+pub use keys::{Keys, Listed, Listing, Pages};
 pub use plain_keys::{Description, KeyPage, ListedKey, Ttl};
 pub use proto::v1;
 pub use snapshot::Snapshot;

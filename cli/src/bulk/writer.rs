@@ -27,11 +27,13 @@ pub(crate) struct Writer<'a> {
     client: &'a Client,
     name: &'a str,
     is_served_to_etcd: bool,
+    /// Whether a batch was applied, or has an unknown outcome.
+    pub(crate) may_have_written: bool,
 }
 
 impl<'a> Writer<'a> {
     pub(crate) fn new(client: &'a Client, name: &'a str) -> Writer<'a> {
-        Writer { client, name, is_served_to_etcd: false }
+        Writer { client, name, is_served_to_etcd: false, may_have_written: false }
     }
 
     /// Applies writes whose keys are either all UTF-8 or all binary, and returns their revision. None if they conflicted with a
@@ -44,6 +46,7 @@ impl<'a> Writer<'a> {
         } else {
             return Err(not_served_to_etcd(self.name));
         };
+        self.may_have_written |= matches!(applied, Ok(Some(_)) | Err(Error::Unknown(_)));
         match applied {
             // NotFound: the lease has expired.
             Err(Error::NotFound(_) | Error::Unknown(_)) => Ok(None),

@@ -3,7 +3,7 @@
 use crate::input::usage;
 use crate::keys::filter::FilterFlags;
 use crate::keys::listing;
-use crate::keys::pages::Selection;
+use crate::keys::selection::Selection;
 use crate::options::ClientOptions;
 use crate::output::Format;
 use clap::Args;
@@ -17,6 +17,7 @@ use errors::{Diagnostic, Exit};
     VALUE in FIELD, or FIELD contains VALUE, for a list, a string or an object\n  \
     FIELD matches `REGEX`\n  \
     FIELD is empty\n\
+    A value is a number, true, false, null, $NAME, or text in double quotes.\n\
     A field is written as spec.ports[0] or labels[\"app.kubernetes.io/name\"].\n\n\
     Examples:\n  kvnode find user/ --where 'city == \"Oslo\" and age >= 30'\n  \
     kvnode find user/ --where 'name == $name' --bind \"name=$1\" --values\n  \
@@ -49,7 +50,7 @@ pub(crate) struct Find {
 
 impl Find {
     pub(super) async fn run(self, target: &ClientOptions, format: Format) -> Result<Exit, Diagnostic> {
-        let filter = self.filter.filter()?.ok_or_else(|| {
+        let filter = self.filter.filter(format)?.ok_or_else(|| {
             let fix = "add it as in --where 'city == \"Oslo\"'; to list all keys, use 'kvnode ls'";
             usage("the expression is missing", "no --where was given", fix)
         })?;

@@ -1,12 +1,11 @@
 //! `get`, `put`, `del`, `cas`, `incr`.
 
-mod collection;
 mod prefix;
 
 use crate::client_error::{diagnose, diagnose_new_call};
 use crate::input::usage;
 use crate::input::{self, decode_text, read_file};
-use crate::keys::pages::Selection;
+use crate::keys::selection::Selection;
 use crate::keys::show::{time_text, ttl_text, with_ttl};
 use crate::keys::{hint, listing};
 use crate::options::ClientOptions;
@@ -14,7 +13,7 @@ use crate::output::{Format, Output, is_piped, print, rows, written};
 use crate::stale::StaleFlags;
 use crate::value_types::{text_as_bytes, with_type_hint};
 use clap::Args;
-use client::{Client, Condition, Data, Entry, Error, Stale, Ttl, Value};
+use client::{Condition, Data, Entry, Error, Keys, Stale, Ttl, Value};
 use errors::{Diagnostic, Exit};
 use formats::json;
 use serde_json::json;
@@ -119,7 +118,9 @@ pub(crate) struct Cas {
 /// Increment a number.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  kvnode incr counter\n  kvnode incr counter -5\n  kvnode incr sent --collection jobs"
+    after_help = "Without --ttl, a plain key loses its TTL. A key in a collection keeps its lease.\n\n\
+    Examples:\n  kvnode incr counter\n  kvnode incr counter -5\n  kvnode incr hits/ann --ttl 1m\n  \
+    kvnode incr sent --collection jobs"
 )]
 pub(crate) struct Incr {
     /// The key; a missing key counts as zero
@@ -127,6 +128,9 @@ pub(crate) struct Incr {
     /// The amount to add: an integer of any size, or a double
     #[arg(default_value = "1", allow_hyphen_values = true)]
     by: String,
+    /// Keep the key's TTL running, or start this one if it has none
+    #[arg(long, value_name = "TIME", value_parser = crate::options::duration)]
+    ttl: Option<Duration>,
     /// Use this collection instead of the plain key space
     #[arg(long, value_name = "NAME")]
     collection: Option<String>,
@@ -172,17 +176,15 @@ impl Get {
     /// Reads the key, and its TTL only if that is shown.
     async fn read(
         &self,
-        kv: &Client,
+        keys: &Keys,
         key: &str,
         shows_ttl: bool,
     ) -> Result<Stale<Option<(Entry, Ttl)>>, Error> {
-        Ok(match &self.collection {
-            Some(name) => collection::get(kv, name, key, self.stale, shows_ttl).await?,
-            None if shows_ttl => {
-                let read = self.stale.describe(kv, key).await?;
-                read.map(|found| found.map(|d| (Entry { value: d.value, version: d.version }, d.ttl)))
-            }
-            None => self.stale.get(kv, key).await?.map(|found| found.map(|entry| (entry, Ttl::Unknown))),
+        Ok(if shows_ttl {
+            let read = self.stale.describe(keys, key).await?;
+            read.map(|found| found.map(|d| (Entry { value: d.value, version: d.version }, d.ttl)))
+        } else {
+            self.stale.get(keys, key).await?.map(|found| found.map(|entry| (entry, Ttl::Unknown)))
         })
     }
 
@@ -196,7 +198,8 @@ impl Get {
         }
         // A script may capture stderr together with the value.
         let shows_ttl = format != Format::Plain || !is_piped();
-        let Stale { value: found, age } = self.read(&kv, key, shows_ttl).await.map_err(diagnose)?;
+        let Stale { value: found, age } =
+            self.read(&kv.keys(collection), key, shows_ttl).await.map_err(diagnose)?;
         let Some((entry, ttl)) = found else {
             return Err(self
                 .stale
@@ -262,12 +265,8 @@ impl Put {
             (false, Some(v)) => Condition::Version(v),
             (false, None) => Condition::Always,
         };
-        let kv = target.connect().await?;
-        let version = match (&self.collection, self.ttl) {
-            (Some(name), ttl) => collection::put(&kv, name, (&self.key, &value), condition, ttl).await?,
-            (None, Some(ttl)) => kv.put_for(&self.key, value, condition, ttl).await.map_err(diagnose)?,
-            (None, None) => kv.put_if(&self.key, value, condition).await.map_err(diagnose)?,
-        };
+        let keys = target.connect().await?.keys(self.collection.as_deref());
+        let version = keys.put(&self.key, value, condition, self.ttl).await.map_err(diagnose)?;
         let mut output = written("written", &self.key, version);
         // In a loop that reads lines, an unset variable makes this take the loop's input.
         if self.value.is_none() && self.file.is_none() {
@@ -285,10 +284,7 @@ impl Del {
         }
         let condition = self.if_version.map_or(Condition::Always, Condition::Version);
         let kv = target.connect().await?;
-        let done = match collection {
-            Some(name) => collection::delete(&kv, name, key, condition).await?,
-            None => kv.delete_if(key, condition).await.map_err(diagnose)?,
-        };
+        let done = kv.keys(collection).delete(key, condition).await.map_err(diagnose)?;
         if !done.existed {
             return Err(hint::missing_key(&kv, collection, key, StaleFlags::default()).await);
         }
@@ -300,11 +296,7 @@ impl Cas {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let (old, new) = (value(&self.old, self.json)?, value(&self.new, self.json)?);
         let kv = target.connect().await?;
-        let version = match &self.collection {
-            Some(name) => collection::swap(&kv, name, &self.key, &old, &new).await,
-            None => self.swap_plain(&kv, old, new).await,
-        };
-        match version {
+        match self.swap(&kv.keys(self.collection.as_deref()), old, new).await {
             Ok(version) => Ok(written("written", &self.key, version)),
             Err(missing) if missing.code == errors::KEY_NOT_FOUND => {
                 let hinted =
@@ -316,8 +308,8 @@ impl Cas {
         }
     }
 
-    async fn swap_plain(&self, kv: &Client, old: Value, new: Value) -> Result<u64, Diagnostic> {
-        let first = match kv.test_and_set(&self.key, old.clone(), new.clone()).await {
+    async fn swap(&self, keys: &Keys, old: Value, new: Value) -> Result<u64, Diagnostic> {
+        let first = match keys.test_and_set(&self.key, old.clone(), new.clone()).await {
             Ok(version) => return Ok(version),
             Err(e) => e,
         };
@@ -327,7 +319,7 @@ impl Cas {
             && value.as_ref().is_none_or(|stored| *stored == old_bytes)
         {
             let new = text_as_bytes(&new).unwrap_or(new);
-            match kv.test_and_set(&self.key, old_bytes, new).await {
+            match keys.test_and_set(&self.key, old_bytes, new).await {
                 Ok(version) => return Ok(version),
                 Err(Error::Conflict { .. }) => {}
                 Err(e) => return Err(diagnose(e)),
@@ -342,11 +334,8 @@ impl Incr {
         let by = json::number(self.by.trim()).map_err(|e| {
             usage("the amount is not a number", e, "give an integer or a double: kvnode incr KEY 5")
         })?;
-        let kv = target.connect().await?;
-        let sum = match &self.collection {
-            Some(name) => kv.collection(name).add_on_number(&self.key, &Value::encode(&by)).await,
-            None => kv.add_on_number(&self.key, Value::encode(&by)).await,
-        };
+        let keys = target.connect().await?.keys(self.collection.as_deref());
+        let sum = keys.add_on_number(&self.key, Value::encode(&by), self.ttl).await;
         let (version, sum) = sum.map_err(|e| with_type_hint(diagnose_new_call(e.clone()), &e, None))?;
         let sum = sum.map(|s| json::to_json(&s.decode()));
         let shown = sum.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string);

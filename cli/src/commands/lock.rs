@@ -7,11 +7,13 @@ use crate::client_error::diagnose;
 use crate::options::ClientOptions;
 use crate::output::print_stderr;
 use clap::Args;
+use client::Blocker;
 use config::env_value;
 use errors::{Diagnostic, Exit, key_text};
 use runtime::signals::StopSignals;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::io::{self, IsTerminal};
 use std::path::Path;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -21,14 +23,20 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 #[command(after_help = "Waits for the lock, then runs the command with a fencing token in LOCK_TOKEN.\n\
     The command and all its descendants are stopped before the lock is released,\n\
     and before it can expire if it cannot be renewed (exit code 4).\n\
+    Only --wait limits the wait for the lock; --timeout limits each request.\n\
     'kvnode locks' shows who holds a lock, and who waits.\n\n\
-    Examples:\n  kvnode lock backup -- ./backup.sh\n  kvnode lock nightly --ttl 30s -- sh -c 'echo $LOCK_TOKEN'")]
+    Examples:\n  kvnode lock backup -- ./backup.sh\n  kvnode lock backup --wait 0s -- ./backup.sh\n  \
+    kvnode lock nightly --ttl 30s -- sh -c 'echo $LOCK_TOKEN'")]
 pub(crate) struct Lock {
     /// The lock's name
     name: String,
     /// The lock expires this long after its last renewal
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = crate::options::duration)]
     ttl: Duration,
+    /// Give up with exit code 4 if the lock is not free within this time, or with
+    /// 0s at once [default: no limit]
+    #[arg(long, value_name = "TIME", value_parser = config::duration)]
+    wait: Option<Duration>,
     /// The collection that holds the lock; 'etcdctl lock' uses etcd
     #[arg(long, value_name = "NAME", default_value = "locks")]
     collection: String,
@@ -82,6 +90,16 @@ impl Lock {
         format!("{user}{host}, pid {}: {}", std::process::id(), program.display())
     }
 
+    /// An ordinary wait is reported only to a person, since cron would mail every line.
+    fn explain_wait(&self, Blocker { is_data, cause, fix, .. }: &Blocker) {
+        let waiting = format!("waiting for the lock \"{}\": {cause}", key_text(&self.name));
+        if *is_data {
+            print_stderr(format!("warning: {waiting}; {fix}"));
+        } else if io::stderr().is_terminal() {
+            print_stderr(format!("{waiting}{}", self.wait.map_or("; --wait TIME sets a limit", |_| "")));
+        }
+    }
+
     pub(super) async fn run(
         self,
         target: &ClientOptions,
@@ -89,8 +107,19 @@ impl Lock {
     ) -> Result<Exit, Diagnostic> {
         let acquire = async {
             let collection = target.connect().await?.collection(&self.collection);
+            let on_wait = |blocker: &Blocker| {
+                if !target.prints_json {
+                    self.explain_wait(blocker);
+                }
+            };
             collection
-                .lock_as(&self.name, &self.owner(env), self.ttl)
+                .lock_within(
+                    &self.name,
+                    &self.owner(env),
+                    self.ttl,
+                    self.wait.unwrap_or(Duration::MAX),
+                    &on_wait,
+                )
                 .await
                 .map_err(|e| self.not_acquired(diagnose(e)))
         };

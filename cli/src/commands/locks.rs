@@ -1,13 +1,14 @@
 //! `locks`: who holds each lock, and who waits for it.
 
-use crate::keys::pages::{KeyPages, Listed, Selection};
+use crate::client_error::diagnose;
 use crate::keys::scope_text;
+use crate::keys::selection::Selection;
 use crate::keys::show::{key_line, lease_text, value_line};
 use crate::options::ClientOptions;
 use crate::output::{Output, columns, rows};
 use crate::stale::StaleFlags;
 use clap::Args;
-use client::Item;
+use client::{Item, Listed};
 use errors::{Diagnostic, Exit};
 use formats::locks::{KeyFacts, LockQueue, queues};
 use serde_json::{Value as Json, json};
@@ -79,12 +80,10 @@ impl Locks {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let kv = target.connect().await?;
         let all = Selection::of(Some(&self.collection), &self.prefix);
-        let mut pages = KeyPages::new(
-            &kv,
-            Selection { has_values: true, limit: Some(KEYS_MAX), stale: self.stale, ..all },
-        );
+        let mut pages =
+            Selection { has_values: true, limit: Some(KEYS_MAX), stale: self.stale, ..all }.pages(&kv, None);
         let mut places = Vec::new();
-        while let Some(page) = pages.next().await? {
+        while let Some(page) = pages.next().await.map_err(diagnose)? {
             let items =
                 page.into_iter().filter_map(|l| if let Listed::Item(item) = l { Some(item) } else { None });
             places.extend(items.map(Place::of));

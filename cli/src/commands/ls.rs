@@ -3,7 +3,7 @@
 use crate::client_error::diagnose;
 use crate::input::usage;
 use crate::keys::listing;
-use crate::keys::pages::Selection;
+use crate::keys::selection::Selection;
 use crate::keys::show::key_line;
 use crate::options::ClientOptions;
 use crate::outage;

@@ -1,13 +1,13 @@
 //! `patch`: changes a part of a JSON document.
 
-use crate::client_error::{condition_failed, diagnose, diagnose_new_call};
+use crate::client_error::{diagnose, diagnose_new_call};
 use crate::confirm::{confirm, has_terminal};
 use crate::input::read_text;
 use crate::options::ClientOptions;
 use crate::output::{Output, written};
 use crate::patch_text::{PatchFormat, is_operation, parse};
 use clap::Args;
-use client::{Client, Compare, Condition, Edit, Error, Patch as DocumentPatch, Range, Span, Value};
+use client::{Condition, Error, Keys, Patch as DocumentPatch, Value};
 use errors::Diagnostic;
 use std::path::PathBuf;
 use store::value::View;
@@ -48,22 +48,13 @@ pub(crate) struct Patch {
 /// Why a merge patch is probably a mistake, if it is. The node itself refuses to replace strings and bytes.
 ///
 /// The patch is not made conditional on this read, because concurrent patches would then conflict.
-async fn doubt(
-    kv: &Client,
-    collection: Option<&str>,
-    key: &str,
-    patch: &Value,
-) -> Result<Option<String>, Diagnostic> {
+async fn doubt(keys: &Keys, key: &str, patch: &Value) -> Result<Option<String>, Diagnostic> {
     if is_operation(patch) {
         let doubt = "the patch sets members named \"op\" and \"path\"; a JSON Patch needs [ and ] around its operations";
         return Ok(Some(doubt.to_owned()));
     }
-    let read = match collection {
-        Some(name) => kv.collection(name).get(key).await.map(|item| item?.value),
-        None => kv.get(key).await.map(|entry| Some(entry?.value)),
-    };
-    let stored = match read {
-        Ok(Some(stored)) => stored,
+    let stored = match keys.get(key).await {
+        Ok(Some(stored)) => stored.value,
         Err(e @ Error::Unavailable(_)) => return Err(diagnose(e)),
         // A node that refuses the read may still accept the patch.
         Ok(None) | Err(_) => return Ok(None),
@@ -78,48 +69,28 @@ async fn doubt(
 }
 
 impl Patch {
-    fn condition(&self) -> Condition {
-        self.if_version.map_or(Condition::Always, Condition::Version)
-    }
-
-    /// Returns the key's version, or the revision of a collection at which the condition did not hold.
-    async fn apply(&self, kv: &Client, patch: &DocumentPatch) -> Result<Result<u64, u64>, Error> {
-        let key = &self.key;
-        match (self.collection.as_ref().map(|name| kv.collection(name)), self.if_version) {
-            (None, _) => kv.patch_if(key, patch, self.condition()).await.map(Ok),
-            (Some(collection), None) => collection.patch(key, patch).await.map(Ok),
-            (Some(collection), Some(version)) => {
-                let read = Range::of(Span::key(key)).keys_only();
-                let edited = collection
-                    .edit(Edit::new().when(Compare::changed(key, version)).patch(key, patch).read(read))
-                    .await?;
-                Ok(edited.items().next().map(|item| item.changed).ok_or(edited.revision))
-            }
-        }
-    }
-
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let text = match &self.file {
             Some(path) => read_text(path)?,
             None => self.patch.clone().unwrap_or_default(),
         };
         let patch = parse(&text, self.format)?;
-        let mut kv = target.connect().await?;
+        let mut keys = target.connect().await?.keys(self.collection.as_deref());
         let doubt = match (&patch, self.format) {
-            (DocumentPatch::Merge(value), None) => {
-                doubt(&kv, self.collection.as_deref(), &self.key, value).await?
-            }
+            (DocumentPatch::Merge(value), None) => doubt(&keys, &self.key, value).await?,
             _ => None,
         };
         let warning = doubt.map(|doubt| format!("{doubt}; if a merge is intended, add --type merge"));
         if let Some(warning) = warning.as_ref().filter(|_| !self.yes && has_terminal()) {
             confirm(warning)?;
             // The connection was not served while the question waited.
-            kv = target.connect().await?;
+            keys = target.connect().await?.keys(self.collection.as_deref());
         }
-        match self.apply(&kv, &patch).await {
-            Ok(Err(revision)) => Err(condition_failed(&self.key, self.condition(), revision)),
-            Ok(Ok(version)) => {
+        match keys
+            .patch(&self.key, &patch, self.if_version.map_or(Condition::Always, Condition::Version))
+            .await
+        {
+            Ok(version) => {
                 let mut output = written("patched", &self.key, version);
                 if let Some(warning) = warning {
                     output.json["warnings"] = serde_json::json!([warning]);

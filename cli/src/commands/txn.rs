@@ -31,6 +31,10 @@ pub(crate) struct Txn {
     /// Read values as JSON: numbers, lists and objects keep their types
     #[arg(long)]
     json: bool,
+    /// Use this collection instead of the plain key space; each key may then be
+    /// written only once
+    #[arg(long, value_name = "NAME")]
+    collection: Option<String>,
 }
 
 /// An operation's result as JSON. `None` means that the key was not found, which differs from null.
@@ -68,10 +72,10 @@ impl Txn {
             Some(text) => parse_lines(text, self.json)?,
             None => self.operations.iter().map(|o| operation(o, self.json)).collect::<Result<_, _>>()?,
         };
-        let kv = target.connect().await?;
+        let keys = target.connect().await?.keys(self.collection.as_deref());
         let answers = loop {
             let operations: Vec<Operation> = written.iter().map(|w| w.operation.clone()).collect();
-            match kv.prepare_and_commit(&operations).await {
+            match keys.commit(&operations).await {
                 Ok(answers) => break answers,
                 // The transaction was not applied. The stored value may be bytes from a file, so retry as bytes.
                 Err(e) if written.iter_mut().any(|w| w.is_refused_by(&e) && w.switch_to_bytes()) => {}

@@ -3,14 +3,14 @@
 use crate::client_error::{diagnose, diagnose_new_call};
 use crate::input::usage;
 use crate::keys::filter::FilterFlags;
-use crate::keys::pages::{KeyPages, Listed, Selection};
+use crate::keys::selection::Selection;
 use crate::keys::show::{event_json, key_line, value_json, value_line};
 use crate::options::ClientOptions;
 use crate::output::{Format, print_now, print_stderr};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
-use client::{Client, Entry, Error, Filter, Item, KeyChanges, Span, Start, Value};
+use client::{Client, Entry, Error, Filter, Item, KeyChanges, Listed, Span, Start, Value};
 use errors::{Diagnostic, Exit, count_text};
 use serde_json::{Value as Json, json};
 use std::time::Duration;
@@ -154,7 +154,7 @@ async fn recover(error: Error, resume: &str) -> Result<(), Diagnostic> {
 
 impl Watch {
     pub(super) async fn run(self, target: &ClientOptions, format: Format) -> Result<Exit, Diagnostic> {
-        let (filter, kv) = (self.filter.filter()?, target.connect().await?);
+        let (filter, kv) = (self.filter.filter(format)?, target.connect().await?);
         match &self.collection {
             Some(name) => self.follow_collection(&kv, name, filter, format).await?,
             None => self.follow_keys(&kv, filter, format).await?,
@@ -181,8 +181,10 @@ impl Watch {
             let (revision, filter) = (watch.position() - 1, filter.as_ref());
             let selection =
                 Selection { filter, has_values: true, revision, ..Selection::of(Some(name), &self.prefix) };
-            let mut pages = KeyPages::new(kv, selection);
-            while let Some(page) = pages.next().await?.filter(|_| printer.events_left > 0) {
+            let mut pages = selection.pages(kv, None);
+            while let Some(page) =
+                pages.next().await.map_err(diagnose_new_call)?.filter(|_| printer.events_left > 0)
+            {
                 let items = page
                     .iter()
                     .filter_map(|listed| if let Listed::Item(item) = listed { Some(item) } else { None });

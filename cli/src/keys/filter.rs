@@ -1,6 +1,7 @@
 //! The flags that select documents by their fields.
 
 use crate::input::{self, usage};
+use crate::output::{Format, print_stderr};
 use clap::Args;
 use client::{Filter, Value};
 use errors::Diagnostic;
@@ -28,7 +29,8 @@ fn split(binding: &str) -> Result<(&str, &str), Diagnostic> {
 }
 
 impl FilterFlags {
-    pub(crate) fn filter(&self) -> Result<Option<Filter>, Diagnostic> {
+    /// The filter, if there is one. It prints warnings about it, except that with JSON stderr may have nothing but an error.
+    pub(crate) fn filter(&self, format: Format) -> Result<Option<Filter>, Diagnostic> {
         let Some(mut filter) = self.expression.as_deref().map(Filter::new) else { return Ok(None) };
         for binding in &self.bind {
             let (name, text) = split(binding)?;
@@ -39,6 +41,9 @@ impl FilterFlags {
             let malformed =
                 |cause| usage(format!("the value of ${name} is not JSON"), cause, "pass text with --bind");
             filter = filter.bind(name, &input::parse_json(json).map_err(malformed)?);
+        }
+        if format != Format::Json {
+            filter.warnings().iter().for_each(|warning| print_stderr(format!("warning: {warning}")));
         }
         Ok(Some(filter))
     }

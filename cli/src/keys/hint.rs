@@ -3,10 +3,10 @@
 //! Invariant: it reads with the user's own permissions, and any error means no hint. So it reveals nothing that the user
 //! could not read.
 
-use super::pages::{KeyPages, Selection};
+use super::selection::Selection;
 use crate::client_error::not_found;
 use crate::stale::StaleFlags;
-use client::{Client, Range, Span};
+use client::Client;
 use errors::Diagnostic;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -32,18 +32,7 @@ pub(crate) async fn missing_key(
     stale: StaleFlags,
 ) -> Diagnostic {
     let (other, advice) = other_space(collection);
-    let exists = async {
-        match other {
-            Some(name) => {
-                let range = Range::of(Span::key(key)).keys_only();
-                stale
-                    .read_page(&kv.collection(name), range)
-                    .await
-                    .is_ok_and(|page| !page.value.items.is_empty())
-            }
-            None => stale.get(kv, key).await.is_ok_and(|read| read.value.is_some()),
-        }
-    };
+    let exists = async { stale.get(&kv.keys(other), key).await.is_ok_and(|read| read.value.is_some()) };
     if timeout(TIMEOUT, exists).await != Ok(true) {
         return not_found(key);
     }
@@ -67,7 +56,7 @@ pub(crate) async fn for_prefix(kv: &Client, selection: Selection<'_>) -> Option<
         stale: selection.stale,
         ..Selection::of(other, selection.prefix)
     };
-    timeout(TIMEOUT, KeyPages::new(kv, first).next()).await.ok()?.ok()??.first()?;
+    timeout(TIMEOUT, first.pages(kv, None).next()).await.ok()?.ok()??.first()?;
     let place = if other.is_some() { "in the collection \"etcd\"" } else { "among the plain keys" };
     Some(format!("there are some {place}: {advice}"))
 }

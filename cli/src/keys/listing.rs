@@ -2,27 +2,21 @@
 //!
 //! Invariant: a listing that fails or lacks partitions does not exit with 0. After a failure, its JSON is not well-formed.
 
-use super::pages::{KeyPages, Listed, Selection};
+use super::selection::Selection;
 use super::show::{item_json, key_line, lease_text, ttl_text, value_json, value_line, with_ttl};
 use super::{hint, scope_text, snapshot};
+use crate::client_error::diagnose_new_call;
 use crate::output::{Format, Output, TableStream, print_now, print_stderr, size_cell};
-use client::Client;
 use client::v1::FindPlan;
+use client::{Client, Filter, Listed, Pages};
 use errors::{Diagnostic, Exit, count_text};
 use serde_json::{Value as Json, json};
 
 const JSON_START: &str = "{\"items\":[";
 
-fn value(listed: &Listed) -> Option<&client::Value> {
-    match listed {
-        Listed::Plain(_, value) => value.as_ref(),
-        Listed::Item(item) => item.value.as_ref(),
-    }
-}
-
 fn line(listed: &Listed, has_values: bool) -> String {
     let key = key_line(listed.key());
-    if has_values { format!("{key}\t{}\n", value_line(value(listed))) } else { format!("{key}\n") }
+    if has_values { format!("{key}\t{}\n", value_line(listed.value())) } else { format!("{key}\n") }
 }
 
 fn head(selection: Selection<'_>) -> Vec<String> {
@@ -41,7 +35,7 @@ fn row(listed: &Listed, has_values: bool) -> Vec<String> {
         }
         Listed::Item(item) => row.extend([item.changed.to_string(), lease_text(item.lease)]),
     }
-    row.extend(has_values.then(|| value_line(value(listed))));
+    row.extend(has_values.then(|| value_line(listed.value())));
     row
 }
 
@@ -61,20 +55,20 @@ fn to_json(listed: &Listed, has_values: bool) -> Json {
 /// Prints the selected keys, and returns the exit code.
 pub(crate) async fn print(kv: &Client, selection: Selection<'_>, format: Format) -> Result<Exit, Diagnostic> {
     let opened = snapshot::open_if(kv, selection.wants_snapshot && selection.collection.is_none()).await?;
-    let exit = print_pages(kv, KeyPages::within(kv, opened.as_ref(), selection), selection, format).await;
+    let exit = print_pages(kv, selection.pages(kv, opened.as_ref()), selection, format).await;
     snapshot::release(opened).await;
     exit
 }
 
 async fn print_pages(
     kv: &Client,
-    mut pages: KeyPages<'_>,
+    mut pages: Pages<'_>,
     selection: Selection<'_>,
     format: Format,
 ) -> Result<Exit, Diagnostic> {
     let mut table = TableStream::new(head(selection));
     let (has_values, mut is_empty) = (selection.has_values, true);
-    while let Some(page) = pages.next().await? {
+    while let Some(page) = pages.next().await.map_err(diagnose_new_call)? {
         let mut text = String::new();
         match format {
             Format::Plain => text.extend(page.iter().map(|listed| line(listed, has_values))),
@@ -107,7 +101,7 @@ async fn print_pages(
 }
 
 /// What is known only after the last page.
-fn summary(pages: &KeyPages<'_>, selection: Selection<'_>) -> Output {
+fn summary(pages: &Pages<'_>, selection: Selection<'_>) -> Output {
     let (is_more, missing) = (pages.is_more, pages.partitions_missing);
     let json = match selection.collection {
         Some(name) => json!({ "collection": name, "revision": pages.revision, "is_more": is_more }),
@@ -118,6 +112,9 @@ fn summary(pages: &KeyPages<'_>, selection: Selection<'_>) -> Output {
         let partitions = count_text(missing, "partition");
         output.notes.push(format!("the list is incomplete: no replica of {partitions} is reachable"));
         output.exit = Exit::Findings;
+    }
+    if let Some(warnings) = selection.filter.map(Filter::warnings).filter(|all| !all.is_empty()) {
+        output.json["warnings"] = json!(warnings);
     }
     if selection.explains {
         let FindPlan { indexes, keys_read, indexed_reads, scans } = &pages.plan;

@@ -61,7 +61,7 @@ impl Edit {
         Edit::default()
     }
 
-    fn and(mut self, kind: Kind) -> Edit {
+    pub(super) fn and(mut self, kind: Kind) -> Edit {
         self.0.then.push(v1::EditOperation { kind: Some(kind) });
         self
     }
@@ -93,7 +93,7 @@ impl Edit {
         self.and(Kind::Put(v1::PutItem { key, value, lease, ..Default::default() }))
     }
 
-    fn update(self, key: &str, update: Update) -> Edit {
+    pub(super) fn update(self, key: &str, update: Update) -> Edit {
         self.and(Kind::Update(v1::UpdateItem { key: key.to_owned(), kind: Some(update) }))
     }
 

@@ -11,9 +11,11 @@ use super::edit::{Compare, Edit};
 use super::lease::Lease;
 use super::range::{Item, Range, Span};
 use crate::Value;
+use crate::attempts::Effect;
 use crate::error::{Detail, Error};
+use errors::{Diagnostic, key_text};
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 
 /// The pause before a failed read of the queue is retried.
@@ -41,6 +43,51 @@ impl QueueEntry {
             }
         });
         self.lease.lost().await;
+    }
+}
+
+/// What a waiter for a lock is waiting for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Blocker {
+    /// An older key under the lock's name.
+    pub key: String,
+    /// Whether that key belongs to no lock, so that it may never go away.
+    pub is_data: bool,
+    /// The reason, as a sentence.
+    pub cause: String,
+    /// What to do about it.
+    pub fix: String,
+}
+
+impl Blocker {
+    /// The oldest of these keys that is data, or else the holder's.
+    fn among(name: &str, older: &[Item]) -> Option<Blocker> {
+        let is_entry =
+            |item: &Item| item.lease != 0 && item.key.ends_with(&format!("{:x}", item.lease.unsigned_abs()));
+        let item = older.iter().min_by_key(|item| (is_entry(item), item.created))?;
+        let (name, key, is_data) = (key_text(name), key_text(&item.key), !is_entry(item));
+        let (cause, fix) = if is_data {
+            (
+                format!(
+                    "the key \"{key}\" belongs to no lock, but every older key under \"{name}/\" blocks this one"
+                ),
+                format!("use a name under which no data is stored, such as \"locks/{name}\""),
+            )
+        } else {
+            (
+                format!("it is held by the key \"{key}\""),
+                "wait longer; 'kvnode locks' shows the holder".to_owned(),
+            )
+        };
+        Some(Blocker { key: item.key.clone(), is_data, cause, fix })
+    }
+
+    fn into_error(self, name: &str, endpoint: &str) -> Error {
+        let message = format!("the lock \"{}\" was not acquired in time", key_text(name));
+        let report = Diagnostic::new(errors::KEY_LOCKED, message, self.cause, self.fix)
+            .with("key", key_text(&self.key));
+        Error::Conflict { detail: Detail::of(report, endpoint), version: 0, value: None }
     }
 }
 
@@ -111,20 +158,44 @@ impl Leadership {
 impl Collection {
     /// Waits for a lock and acquires it. The lock is lost if this process cannot renew it for `ttl` (at least one
     /// second). Dropping the future leaves the queue.
+    ///
+    /// Every older key under `NAME/` blocks the lock, as in etcd, so store no data there.
     pub async fn lock(&self, name: &str, ttl: Duration) -> Result<Lock, Error> {
         self.lock_as(name, "", ttl).await
     }
 
     /// Like [`Collection::lock`], and records who wants the lock. `kvnode locks` and the dashboard show `holder`.
     pub async fn lock_as(&self, name: &str, holder: &str, ttl: Duration) -> Result<Lock, Error> {
+        self.lock_within(name, holder, ttl, Duration::MAX, &|_| ()).await
+    }
+
+    /// Like [`Collection::lock_as`], but leaves the queue after `wait` with [`Error::Conflict`]. A free lock is acquired even
+    /// if `wait` is zero. `on_wait` is called once if the caller has to wait.
+    pub async fn lock_within(
+        &self,
+        name: &str,
+        holder: &str,
+        ttl: Duration,
+        wait: Duration,
+        on_wait: &(dyn Fn(&Blocker) + Sync),
+    ) -> Result<Lock, Error> {
+        let began = Instant::now();
         let place = self.queue(name, &Value::string(holder), ttl).await?;
-        Ok(Lock(wait_until_first(name, place).await?))
+        let Some(blocker) =
+            wait_until_first(name, &place, wait.saturating_sub(began.elapsed()), on_wait).await?
+        else {
+            return Ok(Lock(place));
+        };
+        // The process may exit next, and its place would then block others until the lease expires.
+        let _ = timeout(place.lease.ttl(), place.lease.revoke()).await;
+        Err(blocker.into_error(name, &self.client.0.first.address))
     }
 
     /// Waits to become the leader of an election, and publishes `value` as the leader's value.
     pub async fn campaign(&self, name: &str, value: &Value, ttl: Duration) -> Result<Leadership, Error> {
         let place = self.queue(name, value, ttl).await?;
-        Ok(Leadership { collection: self.clone(), place: wait_until_first(name, place).await? })
+        while wait_until_first(name, &place, Duration::MAX, &|_| ()).await?.is_some() {}
+        Ok(Leadership { collection: self.clone(), place })
     }
 
     /// Returns the key and value of the election's current leader, if there is one.
@@ -139,7 +210,7 @@ impl Collection {
         let join = Edit::new().when(Compare::absent(&key)).put_with(&key, value, lease.id());
         let seen = Edit::new().read(Range::of(Span::key(&key)).keys_only());
         // Idempotent: a retry after a lost response keeps the place in the queue.
-        let joined = lease.collection.edit_as(join.otherwise(seen), true).await?;
+        let joined = lease.collection.edit_as(join.otherwise(seen), Effect::Idempotent).await?;
         let revision = joined.items().next().map_or(joined.revision, |i| i.created);
         Ok(QueueEntry { lease, key, revision })
     }
@@ -164,27 +235,46 @@ impl Collection {
     }
 }
 
-/// Waits until `place` is first in the queue. Outages are tolerated for as long as the lease lasts.
-async fn wait_until_first(name: &str, place: QueueEntry) -> Result<QueueEntry, Error> {
-    let collection = &place.lease.collection;
-    let is_first = async || -> Result<bool, Error> {
-        let queue = collection.range(Range::of(Span::prefix(&format!("{name}/"))).keys_only()).await?;
-        if !queue.items.iter().any(|i| i.key == place.key && i.created == place.revision) {
-            return Err(lost(name));
-        }
-        let predecessors = queue.items.iter().filter(|i| i.created < place.revision);
-        let Some(next) = predecessors.max_by_key(|i| i.created) else { return Ok(true) };
-        collection.await_deletion(&next.key, queue.revision).await.map(|()| false)
-    };
+/// Waits until `place` is first in the queue, or returns what still blocks it after `wait`. Outages are tolerated until then,
+/// for as long as the lease lasts.
+async fn wait_until_first(
+    name: &str,
+    place: &QueueEntry,
+    wait: Duration,
+    on_wait: &(dyn Fn(&Blocker) + Sync),
+) -> Result<Option<Blocker>, Error> {
+    let (collection, began, mut on_wait) = (&place.lease.collection, Instant::now(), Some(on_wait));
+    let time_left = || wait.saturating_sub(began.elapsed());
     loop {
+        let await_predecessor = async {
+            let mut queue =
+                collection.range(Range::of(Span::prefix(&format!("{name}/"))).keys_only()).await?;
+            if !queue.items.iter().any(|i| i.key == place.key && i.created == place.revision) {
+                return Err(lost(name));
+            }
+            queue.items.retain(|i| i.created < place.revision);
+            let blocker = Blocker::among(name, &queue.items);
+            if let (Some(blocker), Some(next)) = (&blocker, queue.items.iter().max_by_key(|i| i.created))
+                && !time_left().is_zero()
+            {
+                if let Some(notify) = on_wait.take() {
+                    notify(blocker);
+                }
+                timeout(time_left(), collection.await_deletion(&next.key, queue.revision))
+                    .await
+                    .unwrap_or(Ok(()))?;
+            }
+            Ok(blocker)
+        };
         let result = tokio::select! {
             () = place.lease.lost() => return Err(lost(name)),
-            result = is_first() => result,
+            result = await_predecessor => result,
         };
         match result {
             _ if place.lease.is_lost() => return Err(lost(name)),
-            Ok(true) => return Ok(place),
-            Ok(false) => {}
+            Ok(None) => return Ok(None),
+            result if time_left().is_zero() => return result,
+            Ok(Some(_)) => {}
             Err(e) if e.detail().is_some_and(|d| d.code == errors::LEASE_NOT_FOUND.code) => return Err(e),
             Err(Error::Unavailable(_) | Error::Unknown(_) | Error::CannotConnect { .. }) => {
                 sleep(PAUSE).await

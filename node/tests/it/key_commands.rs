@@ -1,6 +1,8 @@
 //! The commands for keys, leases and locks, run as processes against real nodes.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod both_kinds;
+
 use crate::common::folder::Folder;
 use crate::common::launch::{self, kvnode, wait_for};
 use harness::poll::ensure;
@@ -286,4 +288,22 @@ fn without_a_quorum_a_listing_fails_unless_it_is_stale() {
     assert_eq!((failed.code, failed.out.as_str()), (5, ""), "{failed:?}");
     let stale = sh.run("get --prefix '' --stale").ok();
     assert!(stale.out == "a\t1\nb\t2\n" && stale.err.contains("stale read"), "{stale:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lock_gives_up_leaves_the_queue_and_names_what_blocks_it() {
+    let node = launch::node();
+    let sh = Shell::of(&node);
+    let locks = client::Client::connect([node.endpoint()]).await.unwrap().collection("locks");
+    let held = locks.lock("job", std::time::Duration::from_secs(60)).await.unwrap();
+    for wait in ["0s", "300ms"] {
+        let refused = sh.run(&format!("lock job --ttl 1m --wait {wait} -- echo ran"));
+        refused.says(4, &format!("held by the key \"job/{:x}\"", held.lease().id()));
+        assert_eq!(refused.out, "");
+    }
+    held.unlock().await.unwrap();
+    assert_eq!(sh.run("lock job --wait 0s -- echo ran").ok().out, "ran\n");
+
+    sh.run("put orders/1 v --collection shop").ok();
+    sh.run("lock orders --collection shop --wait 0s -- true").says(4, "\"orders/1\" belongs to no lock");
 }

@@ -9,6 +9,7 @@ use crate::bulk::reader::Item;
 use crate::bulk::writer::{Write, Writer};
 use crate::client_error::diagnose;
 use crate::transfer::Record;
+use client::v1::RevokeRequest;
 use client::{Client, Condition, Edit, EditOutcome, Entry, Error, Operation, Outcome, Range, Span, Value};
 use errors::Diagnostic;
 use futures_util::future::{join, join_all};
@@ -239,17 +240,13 @@ fn entry_of(item: Option<client::Item>) -> Option<Entry> {
 }
 
 async fn read_one(client: &Client, task: &Task) -> Result<Option<Entry>, Error> {
-    match &task.record.collection {
-        None => client.get(&task.key()).await,
-        Some(name) if has_text_key(&task.record) => {
-            client.collection(name).get(&task.key()).await.map(entry_of)
-        }
-        Some(_) => {
-            let request = RangeRequest { key: task.record.key.clone().into(), ..RangeRequest::default() };
-            let item = client.etcd_range(request).await?.kvs.first().map(Item::etcd);
-            Ok(item.map(|item| Entry { value: item.value, version: item.changed }))
-        }
+    let collection = task.record.collection.as_deref();
+    if collection.is_none() || has_text_key(&task.record) {
+        return client.keys(collection).get(&task.key()).await;
     }
+    let request = RangeRequest { key: task.record.key.clone().into(), ..RangeRequest::default() };
+    let item = client.etcd_range(request).await?.kvs.first().map(Item::etcd);
+    Ok(item.map(|item| Entry { value: item.value, version: item.changed }))
 }
 
 /// Writes each plain key on the condition that it has the version to replace, or else that it is absent.
@@ -335,7 +332,17 @@ async fn write_collection(
         let item = Item { key, value, lease, created: 0, changed: 0 };
         writes.push(Write { item, is_delete: false, expected: task.replaces.unwrap_or(0) });
     }
-    let applied = Writer::new(client, name).apply(&writes).await.map_err(|report| {
+    let mut writer = Writer::new(client, name);
+    let applied = writer.apply(&writes).await;
+    if !writer.may_have_written {
+        for lease in leases.into_values().filter(|lease| *lease != 0) {
+            // A lease that is left expires.
+            if client.revoke_lease(RevokeRequest { collection: name.to_owned(), lease }).await.is_err() {
+                break;
+            }
+        }
+    }
+    let applied = applied.map_err(|report| {
         let culprit = match report.code {
             code if code == errors::KEY_TOO_LONG => tasks.iter().max_by_key(|t| t.record.key.len()),
             code if code == errors::VALUE_TOO_LONG => {

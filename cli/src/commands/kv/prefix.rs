@@ -1,21 +1,18 @@
 //! `del --prefix`.
 
-use crate::client_error::{diagnose, diagnose_new_call};
+use crate::client_error::diagnose_new_call;
 use crate::confirm::{confirm, has_terminal};
-use crate::keys::pages::{KeyPages, Listed, Selection};
+use crate::keys::selection::Selection;
 use crate::keys::{hint, scope_text};
 use crate::options::ClientOptions;
 use crate::output::{Output, rows};
-use client::{Client, Condition, Edit, EditOutcome, Error, Operation, Span};
+use client::Client;
 use errors::text::shell_word;
 use errors::{Diagnostic, count_text, key_text};
 use serde_json::json;
 
 /// The question counts up to this many keys.
 const COUNTED_MAX: u64 = 10_000;
-/// Limits on the plain keys in one batch. The last key may exceed the limit on bytes.
-const BATCH_KEYS_MAX: usize = 500;
-const BATCH_BYTES_MAX: usize = 64 << 10;
 
 /// Deletes the keys with a prefix, in a collection or among the plain keys.
 pub(super) async fn delete(
@@ -29,11 +26,8 @@ pub(super) async fn delete(
     let asks = !is_confirmed && (has_terminal() || prefix.is_empty());
     let (mut deleted, mut revision) = (0, None);
     if !asks || ask(&kv, target, selection).await? {
-        let result = match collection {
-            Some(name) => delete_items(&kv, name, selection, &mut deleted).await.map(|only| revision = only),
-            None => delete_plain_keys(&kv, selection, &mut deleted).await,
-        };
-        result.map_err(|e| interrupted(e, deleted))?;
+        let result = kv.keys(collection).delete_prefix(prefix, &mut deleted).await;
+        revision = result.map_err(|e| interrupted(diagnose_new_call(e), deleted))?;
     }
     let json =
         json!({ "prefix": prefix, "collection": collection, "deleted": deleted, "revision": revision });
@@ -70,9 +64,9 @@ async fn undo_note(kv: &Client, name: &str, revision: u64) -> Option<String> {
 
 /// Asks whether to delete the keys. Returns false if there are none.
 async fn ask(kv: &Client, target: &ClientOptions, selection: Selection<'_>) -> Result<bool, Diagnostic> {
-    let mut pages = KeyPages::new(kv, Selection { limit: Some(COUNTED_MAX), ..selection });
+    let mut pages = Selection { limit: Some(COUNTED_MAX), ..selection }.pages(kv, None);
     let (mut count, mut first) = (0, None);
-    while let Some(page) = pages.next().await? {
+    while let Some(page) = pages.next().await.map_err(diagnose_new_call)? {
         count += page.len();
         first = first.or_else(|| page.first().map(|listed| key_text(listed.key())));
     }
@@ -92,56 +86,4 @@ fn interrupted(e: Diagnostic, deleted: u64) -> Diagnostic {
     let reason = e.message.trim_end_matches("; nothing was applied");
     let (cause, fix) = (format!("{reason}: {}", e.cause), format!("{}; then run the command again", e.fix));
     Diagnostic { message, cause, fix, ..e }.with("deleted", deleted)
-}
-
-/// Deletes in one revision if that is within the limits of an edit, and otherwise page by page. Returns that one revision.
-async fn delete_items(
-    kv: &Client,
-    name: &str,
-    selection: Selection<'_>,
-    deleted: &mut u64,
-) -> Result<Option<u64>, Diagnostic> {
-    let (collection, prefix) = (kv.collection(name), selection.prefix);
-    match collection.edit(Edit::new().delete(Span::prefix(prefix))).await.map_err(diagnose) {
-        Err(e) if e.code == errors::CHANGE_TOO_LARGE => {}
-        Err(e) => return Err(e),
-        Ok(edited) => {
-            *deleted = if let [EditOutcome::Deleted(count)] = edited.results[..] { count } else { 0 };
-            return Ok((*deleted > 0).then_some(edited.revision));
-        }
-    }
-    let (mut pages, mut from) = (KeyPages::new(kv, selection), prefix.to_owned());
-    while let Some(page) = pages.next().await? {
-        let Some(last) = page.last() else { continue };
-        let to = format!("{}\0", last.key());
-        *deleted += collection.delete(Span::from_to(&from, &to)).await.map_err(diagnose)?;
-        from = to;
-    }
-    Ok(None)
-}
-
-async fn delete_plain_keys(
-    kv: &Client,
-    selection: Selection<'_>,
-    deleted: &mut u64,
-) -> Result<(), Diagnostic> {
-    let mut pages = KeyPages::new(kv, selection);
-    while let Some(page) = pages.next().await? {
-        let mut keys = page.iter().map(Listed::key).peekable();
-        while keys.peek().is_some() {
-            let (mut batch, mut bytes) = (Vec::new(), 0);
-            while let Some(key) = keys.next_if(|_| batch.len() < BATCH_KEYS_MAX && bytes < BATCH_BYTES_MAX) {
-                bytes += key.len();
-                batch.push(Operation::delete(key, Condition::Always));
-            }
-            let answers = kv.batch(&batch).await.map_err(diagnose)?;
-            *deleted += ring::to_u64(answers.iter().flatten().filter(|answer| answer.existed).count());
-            // An unknown outcome must not be hidden by an error that says "not applied".
-            let failures = answers.into_iter().filter_map(Result::err);
-            if let Some(failure) = failures.max_by_key(|e| matches!(e, Error::Unknown(_))) {
-                return Err(diagnose(failure));
-            }
-        }
-    }
-    Ok(())
 }

@@ -1,0 +1,48 @@
+//! The keys that a command's arguments select.
+
+use crate::stale::StaleFlags;
+use client::{Client, Filter, Listing, Pages, Snapshot};
+
+/// The keys to read.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Selection<'a> {
+    /// `None` stands for the plain keys.
+    pub(crate) collection: Option<&'a str>,
+    pub(crate) prefix: &'a str,
+    pub(crate) filter: Option<&'a Filter>,
+    pub(crate) has_values: bool,
+    /// Whether to report how the matches of the filter were found.
+    pub(crate) explains: bool,
+    /// The revision of the collection; 0 is the latest.
+    pub(crate) revision: u64,
+    /// Whether the plain keys are read at one instant, as a collection always is.
+    pub(crate) wants_snapshot: bool,
+    pub(crate) limit: Option<u64>,
+    pub(crate) stale: StaleFlags,
+}
+
+impl<'a> Selection<'a> {
+    /// All keys with a prefix, without their values, by linearizable reads.
+    pub(crate) fn of(collection: Option<&'a str>, prefix: &'a str) -> Selection<'a> {
+        Selection {
+            collection,
+            prefix,
+            filter: None,
+            has_values: false,
+            explains: false,
+            revision: 0,
+            wants_snapshot: false,
+            limit: None,
+            stale: StaleFlags::default(),
+        }
+    }
+
+    /// Reads the keys in order. Plain keys are read in the snapshot if there is one.
+    pub(crate) fn pages(self, kv: &Client, snapshot: Option<&'a Snapshot>) -> Pages<'a> {
+        let mut listing = Listing::prefix(self.prefix);
+        (listing.filter, listing.has_values, listing.limit) = (self.filter, self.has_values, self.limit);
+        (listing.revision, listing.snapshot) = (self.revision, snapshot);
+        (listing.is_stale, listing.age_max) = (self.stale.is_set(), self.stale.max_age);
+        kv.keys(self.collection).pages(listing)
+    }
+}

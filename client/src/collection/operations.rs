@@ -1,0 +1,207 @@
+//! Runs the operations of plain keys in a collection, as one edit.
+//!
+//! Invariants:
+//! 1. A failed condition has the error code and the metadata that it has for a plain key.
+//! 2. The leases that were granted for TTLs are revoked if the edit was not applied, and never if it may have been.
+//! 3. An edit writes each key once, so a condition sees the same state before the edit as just before its operation.
+
+use super::{Collection, Compare, Edit, Edited, Item, Outcome, Page, Range, Span};
+use crate::attempts::Effect;
+use crate::error::{Detail, Error};
+use crate::find::optional_value;
+use crate::{Answer, Condition, Operation};
+use errors::{Diagnostic, key_text};
+use proto::client_api::condition_from_wire;
+use proto::v1;
+use proto::v1::compare::{Relation, Target};
+use proto::v1::edit_operation::Kind;
+use proto::v1::edit_result::Kind as Done;
+use proto::v1::operation::Kind as Op;
+use proto::v1::patch_request::Format;
+use proto::v1::update_item::Kind as Update;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::time::Duration;
+use store::ChangeRefusal;
+use store::collection::condition;
+
+/// What an operation requires of its key.
+enum Requirement<'a> {
+    Condition(Condition),
+    Value(&'a v1::Value),
+}
+
+impl Requirement<'_> {
+    fn of(operation: &Operation) -> Option<Requirement<'_>> {
+        let condition = match operation.0.kind.as_ref()? {
+            Op::Put(r) => r.condition,
+            Op::PutFor(r) => r.put.as_ref()?.condition,
+            Op::Delete(r) => r.condition,
+            Op::Patch(r) => r.condition,
+            Op::TestAndSet(r) => return r.old.as_ref().map(Requirement::Value),
+            Op::Get(_) | Op::AddOnNumber(_) | Op::AddDelOnList(_) => return None,
+        };
+        Some(Requirement::Condition(condition_from_wire(condition).expect("this client has encoded it")))
+    }
+
+    /// The comparison, and the read that explains its failure.
+    fn check(&self, key: &str) -> Option<(Compare, Range)> {
+        let read = Range::of(Span::key(key));
+        Some(match *self {
+            Requirement::Condition(wanted) => {
+                (Compare::changed(key, condition::expected_revision(wanted)?), read.keys_only())
+            }
+            Requirement::Value(old) => {
+                (Compare::new(Span::key(key), Relation::Equal, Target::Value(old.clone())), read)
+            }
+        })
+    }
+
+    fn error(&self, key: &str, found: Option<&Item>, endpoint: &str) -> Error {
+        let version = found.map_or(0, |item| item.changed);
+        let (code, problem) = match *self {
+            Requirement::Value(_) if found.is_none() => return not_found(key, endpoint),
+            Requirement::Value(_) => (errors::VALUE_DIFFERS, "has a different value"),
+            Requirement::Condition(wanted)
+                if condition::refusal(wanted, version) == ChangeRefusal::Exists =>
+            {
+                (errors::KEY_EXISTS, "already exists")
+            }
+            Requirement::Condition(_) => (errors::VERSION_DIFFERS, "has a different version"),
+        };
+        let cause =
+            found.map_or_else(|| "it does not exist".to_owned(), |_| format!("it has version {version}"));
+        let fix = "read the key again and retry with its current version or value";
+        let report = Diagnostic::new(code, format!("key \"{}\" {problem}", key_text(key)), cause, fix);
+        let detail = Detail::of(report.with("key", key_text(key)).with("version", version), endpoint);
+        Error::Conflict { detail, version, value: found.and_then(|item| item.value.clone()) }
+    }
+}
+
+fn not_found(key: &str, endpoint: &str) -> Error {
+    let (message, cause) =
+        (format!("key \"{}\" not found", key_text(key)), "it was never written or has been deleted");
+    let report =
+        Diagnostic::new(errors::KEY_NOT_FOUND, message, cause, "check the spelling, or write it first");
+    Error::NotFound(Detail::of(report.with("key", key_text(key)).with("version", 0), endpoint))
+}
+
+/// Appends an operation to an edit, without its requirement.
+fn append(edit: Edit, operation: &Operation, lease: i64) -> Option<Edit> {
+    let key = operation.key();
+    let put = |value| Kind::Put(v1::PutItem { key: key.to_owned(), value, lease, ..Default::default() });
+    Some(match operation.0.kind.clone()? {
+        Op::Get(_) => edit.read(Range::of(Span::key(key))),
+        Op::Put(r) => edit.and(put(r.value)),
+        Op::PutFor(r) => edit.and(put(r.put?.value)),
+        Op::TestAndSet(r) => edit.and(put(r.new)),
+        Op::Delete(_) => edit.delete(Span::key(key)),
+        Op::AddOnNumber(r) => edit.update(key, Update::Add(r.by?)),
+        Op::AddDelOnList(r) => {
+            edit.update(key, Update::List(v1::ListChange { add: r.add, remove: r.remove }))
+        }
+        Op::Patch(r) => match r.format? {
+            Format::MergePatch(patch) => edit.update(key, Update::MergePatch(patch)),
+            Format::JsonPatch(patch) => edit.update(key, Update::JsonPatch(patch)),
+        },
+    })
+}
+
+/// The result of an operation on `key`, in an edit with this revision.
+pub(super) fn answer(
+    key: &str,
+    result: Option<v1::EditResult>,
+    revision: u64,
+    endpoint: &str,
+) -> Result<Answer, Error> {
+    match result.and_then(|result| result.kind) {
+        Some(Done::Put(put)) => {
+            // Only an update reports a revision, because it may leave the key as it is.
+            let version = if put.changed == 0 { revision } else { put.changed };
+            Ok(Answer { version, value: optional_value(put.sum, endpoint)?, existed: true })
+        }
+        Some(Done::Delete(deleted)) => {
+            Ok(Answer { version: revision, value: None, existed: deleted.count > 0 })
+        }
+        Some(Done::Range(range)) => {
+            let item = Page::of(range, endpoint)?.items.pop().ok_or_else(|| not_found(key, endpoint))?;
+            Ok(Answer { version: item.changed, value: item.value, existed: true })
+        }
+        Some(Done::Edit(_)) | None => Err(Error::malformed_response(endpoint, "an operation has no result")),
+    }
+}
+
+impl Collection {
+    pub(crate) async fn apply_one(&self, operation: Operation) -> Result<Answer, Error> {
+        self.apply(&[operation]).await?.pop().expect("each operation has a result")
+    }
+
+    /// Applies all operations or none. Among the results, a get of a missing key is [`Error::NotFound`].
+    pub(crate) async fn apply(&self, operations: &[Operation]) -> Result<Vec<Result<Answer, Error>>, Error> {
+        let mut leases = BTreeMap::new();
+        let result = self.grant_and_apply(operations, &mut leases).await;
+        // Without a quorum, revoking would only delay the error. A lease that is left expires.
+        if result.as_ref().is_err_and(|e| e.outcome() == crate::Outcome::NotDone && !e.is_no_quorum()) {
+            for lease in leases.into_values() {
+                if self.revoke(lease).await.is_err() {
+                    break;
+                }
+            }
+        }
+        result
+    }
+
+    /// Records the lease of each TTL in `leases`.
+    async fn grant_and_apply(
+        &self,
+        operations: &[Operation],
+        leases: &mut BTreeMap<u64, i64>,
+    ) -> Result<Vec<Result<Answer, Error>>, Error> {
+        let (mut edit, mut explanation, mut requirements) = (Edit::new(), Edit::new(), Vec::new());
+        for operation in operations {
+            let mut lease = 0;
+            if let Some(Op::PutFor(put)) = &operation.0.kind {
+                lease = match leases.entry(put.ttl_milliseconds) {
+                    Entry::Occupied(granted) => *granted.get(),
+                    Entry::Vacant(place) => {
+                        *place.insert(self.grant(Duration::from_millis(put.ttl_milliseconds)).await?)
+                    }
+                };
+            }
+            edit = append(edit, operation, lease).expect("an operation has all its fields");
+            if let Some(requirement) = Requirement::of(operation)
+                && let Some((compare, read)) = requirement.check(operation.key())
+            {
+                // Among several requirements, each is checked again to find the one that has failed.
+                explanation = match operations {
+                    [_] => explanation.read(read),
+                    _ => {
+                        explanation.edit(Edit::new().when(compare.clone()).otherwise(Edit::new().read(read)))
+                    }
+                };
+                edit = edit.when(compare);
+                requirements.push((operation.key(), requirement));
+            }
+        }
+        let effect = if operations.iter().all(Operation::is_get) { Effect::Read } else { Effect::Write };
+        let (response, node) = self.send_edit(edit.otherwise(explanation), effect).await?;
+        let endpoint = &node.address;
+        if response.succeeded {
+            let mut results = response.results.into_iter();
+            return Ok(operations
+                .iter()
+                .map(|o| answer(o.key(), results.next(), response.revision, endpoint))
+                .collect());
+        }
+        for ((key, requirement), result) in requirements.iter().zip(Edited::of(response, endpoint)?.results) {
+            match result {
+                Outcome::Read(page) => return Err(requirement.error(key, page.items.first(), endpoint)),
+                Outcome::Edited(check) if !check.succeeded => {
+                    return Err(requirement.error(key, check.items().next(), endpoint));
+                }
+                Outcome::Edited(_) | Outcome::Put | Outcome::Deleted(_) => {}
+            }
+        }
+        Err(Error::malformed_response(endpoint, "an edit has failed although its conditions hold"))
+    }
+}

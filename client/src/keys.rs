@@ -1,0 +1,197 @@
+//! One interface to the plain keys and to the keys of a collection.
+
+mod pages;
+mod prefix;
+
+pub use pages::{Listed, Listing, Pages};
+
+use crate::{
+    Answer, Client, Collection, Condition, Deleted, Description, Entry, Error, Item, Operation, Patch, Stale,
+    Ttl, Value, v1,
+};
+use std::time::Duration;
+
+/// The plain keys, or the keys of one collection; see [`Client::keys`].
+///
+/// In a collection, a key's version is the revision that last modified it, and its TTL is that of its lease. Results and
+/// errors are the same for both kinds, except that in a collection:
+///
+/// - `Condition::Version(0)` holds for a missing key;
+/// - a string equals the same bytes;
+/// - a TTL is rounded up to whole seconds;
+/// - an addition or a patch leaves a TTL running, whereas it removes or restarts that of a plain key;
+/// - a transaction may write each key only once.
+///
+/// ```no_run
+/// use client::{Client, Value};
+/// use std::time::Duration;
+///
+/// # async fn example(kv: Client) -> Result<(), client::Error> {
+/// for keys in [kv.keys(None), kv.keys(Some("limits"))] {
+///     let (_, hits) = keys.add_on_number("hits/ann", Value::int(1), Some(Duration::from_secs(60))).await?;
+///     println!("{hits:?} in this minute");
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Keys(Kind);
+
+#[derive(Clone, Debug)]
+enum Kind {
+    Plain(Client),
+    Collection(Collection),
+}
+
+impl Client {
+    /// Returns a handle to the keys of a collection, or with `None` to the plain keys.
+    pub fn keys(&self, collection: Option<&str>) -> Keys {
+        Keys(match collection {
+            Some(name) => Kind::Collection(self.collection(name)),
+            None => Kind::Plain(self.clone()),
+        })
+    }
+}
+
+fn entry(item: Option<Item>) -> Option<Entry> {
+    let item = item?;
+    Some(Entry { value: item.value?, version: item.changed })
+}
+
+fn description(item: Item, lease_ttl: Ttl) -> Option<Description> {
+    let ttl = if item.lease == 0 { Ttl::Never } else { lease_ttl };
+    Some(Description { value: item.value?, version: item.changed, ttl })
+}
+
+/// The value has been read by now, so a failure here does not fail the read.
+async fn lease_ttl(collection: &Collection, lease: i64) -> Ttl {
+    let request = v1::LeasesRequest { collection: collection.name().to_owned(), lease };
+    match collection.client.leases(request).await {
+        Ok(found) => found.leases.first().map_or(Ttl::Unknown, |l| Ttl::of(Some(l.left_milliseconds))),
+        Err(Error::NotFound(_)) => Ttl::Remaining(Duration::ZERO),
+        Err(_) => Ttl::Unknown,
+    }
+}
+
+impl Keys {
+    /// As [`Client::get`].
+    pub async fn get(&self, key: &str) -> Result<Option<Entry>, Error> {
+        match &self.0 {
+            Kind::Plain(client) => client.get(key).await,
+            Kind::Collection(collection) => collection.get(key).await.map(entry),
+        }
+    }
+
+    /// As [`Client::get_stale`].
+    pub async fn get_stale(
+        &self,
+        key: &str,
+        age_max: Option<Duration>,
+    ) -> Result<Stale<Option<Entry>>, Error> {
+        match &self.0 {
+            Kind::Plain(client) => client.get_stale(key, age_max).await,
+            Kind::Collection(collection) => Ok(collection.get_stale(key, age_max).await?.map(entry)),
+        }
+    }
+
+    /// As [`Client::describe`].
+    pub async fn describe(&self, key: &str) -> Result<Option<Description>, Error> {
+        match &self.0 {
+            Kind::Plain(client) => client.describe(key).await,
+            Kind::Collection(collection) => {
+                let Some(item) = collection.get(key).await? else { return Ok(None) };
+                let ttl = if item.lease == 0 { Ttl::Never } else { lease_ttl(collection, item.lease).await };
+                Ok(description(item, ttl))
+            }
+        }
+    }
+
+    /// As [`Client::describe_stale`]. The TTL of a lease is unknown, because only the leader counts it down.
+    pub async fn describe_stale(
+        &self,
+        key: &str,
+        age_max: Option<Duration>,
+    ) -> Result<Stale<Option<Description>>, Error> {
+        match &self.0 {
+            Kind::Plain(client) => client.describe_stale(key, age_max).await,
+            Kind::Collection(collection) => {
+                Ok(collection.get_stale(key, age_max).await?.map(|item| description(item?, Ttl::Unknown)))
+            }
+        }
+    }
+
+    /// As [`Client::put_if`], or with a TTL as [`Client::put_for`].
+    pub async fn put(
+        &self,
+        key: &str,
+        value: Value,
+        condition: Condition,
+        ttl: Option<Duration>,
+    ) -> Result<u64, Error> {
+        let (collection, put) = match (&self.0, ttl) {
+            (Kind::Plain(client), None) => return client.put_if(key, value, condition).await,
+            (Kind::Plain(client), Some(ttl)) => return client.put_for(key, value, condition, ttl).await,
+            (Kind::Collection(c), None) => (c, Operation::put(key, &value, condition)),
+            (Kind::Collection(c), Some(ttl)) => (c, Operation::put_for(key, &value, condition, ttl)),
+        };
+        Ok(collection.apply_one(put).await?.version)
+    }
+
+    /// As [`Client::delete_if`].
+    pub async fn delete(&self, key: &str, condition: Condition) -> Result<Deleted, Error> {
+        match &self.0 {
+            Kind::Plain(client) => client.delete_if(key, condition).await,
+            Kind::Collection(collection) => {
+                let Answer { existed, version, .. } =
+                    collection.apply_one(Operation::delete(key, condition)).await?;
+                Ok(Deleted { existed, version })
+            }
+        }
+    }
+
+    /// As [`Client::test_and_set`].
+    pub async fn test_and_set(&self, key: &str, old: Value, new: Value) -> Result<u64, Error> {
+        match &self.0 {
+            Kind::Plain(client) => client.test_and_set(key, old, new).await,
+            Kind::Collection(collection) => {
+                Ok(collection.apply_one(Operation::test_and_set(key, &old, &new)).await?.version)
+            }
+        }
+    }
+
+    /// As [`Client::patch_if`].
+    pub async fn patch(&self, key: &str, patch: &Patch, condition: Condition) -> Result<u64, Error> {
+        match &self.0 {
+            Kind::Plain(client) => client.patch_if(key, patch, condition).await,
+            Kind::Collection(collection) => {
+                Ok(collection.apply_one(Operation::patch(key, patch, condition)).await?.version)
+            }
+        }
+    }
+
+    /// As [`Client::add_on_number`], or with a TTL as [`Client::add_on_number_for`].
+    pub async fn add_on_number(
+        &self,
+        key: &str,
+        by: Value,
+        ttl: Option<Duration>,
+    ) -> Result<(u64, Option<Value>), Error> {
+        match (&self.0, ttl) {
+            (Kind::Plain(client), None) => client.add_on_number(key, by).await,
+            (Kind::Plain(client), Some(ttl)) => client.add_on_number_for(key, by, ttl).await,
+            (Kind::Collection(collection), None) => collection.add_on_number(key, &by).await,
+            (Kind::Collection(collection), Some(ttl)) => collection.add_on_number_for(key, &by, ttl).await,
+        }
+    }
+
+    /// As [`Client::prepare_and_commit`]. In a collection it is one edit, so a lost response is [`Error::Unknown`].
+    pub async fn commit(
+        &self,
+        operations: &[Operation],
+    ) -> Result<Option<Vec<Result<Answer, Error>>>, Error> {
+        match &self.0 {
+            Kind::Plain(client) => client.prepare_and_commit(operations).await,
+            Kind::Collection(collection) => collection.apply(operations).await.map(Some),
+        }
+    }
+}

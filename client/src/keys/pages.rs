@@ -1,0 +1,255 @@
+//! Reads the keys with a prefix in order, page by page.
+//!
+//! Invariant: only one page is held, so memory does not depend on the number of keys.
+
+use super::{Keys, Kind};
+use crate::v1::FindPlan;
+use crate::{
+    Client, Collection, Detail, Document, Error, Filter, Find, Item, ListedKey, Range, Snapshot, Span, Stale,
+    Value,
+};
+use errors::Diagnostic;
+use futures_util::future::try_join_all;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// The page sizes. A page of plain keys costs a read of every partition, so it is larger.
+const COLLECTION_PAGE_KEYS: u64 = 1000;
+const PLAIN_PAGE_KEYS: u32 = 10_000;
+/// Limits on the values of plain keys that are read at once. The last value may exceed the limit on bytes.
+const VALUES_MAX: usize = 128;
+const VALUES_BYTES_MAX: u64 = 4 << 20;
+
+/// The keys to read. The default is all keys without their values, by linearizable reads.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct Listing<'a> {
+    /// Only the keys with this prefix.
+    pub prefix: &'a str,
+    /// Only the documents that match.
+    pub filter: Option<&'a Filter>,
+    /// Whether to read the values.
+    pub has_values: bool,
+    /// The most keys in all pages together, at least 1.
+    pub limit: Option<u64>,
+    /// The revision at which a collection is read; 0 is the latest.
+    pub revision: u64,
+    /// The snapshot in which plain keys are read.
+    pub snapshot: Option<&'a Snapshot>,
+    /// Whether any replica may answer, as in [`Client::get_stale`]. It has no effect with a filter or a snapshot.
+    pub is_stale: bool,
+    /// The highest age of a stale read.
+    pub age_max: Option<Duration>,
+}
+
+impl<'a> Listing<'a> {
+    /// The keys with this prefix.
+    pub fn prefix(prefix: &'a str) -> Listing<'a> {
+        Listing { prefix, ..Listing::default() }
+    }
+}
+
+/// A key of either kind.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Listed {
+    /// A plain key, and its value if that was read.
+    Plain(ListedKey, Option<Value>),
+    /// A key of a collection.
+    Item(Item),
+}
+
+impl Listed {
+    /// The key.
+    pub fn key(&self) -> &str {
+        match self {
+            Listed::Plain(listed, _) => &listed.key,
+            Listed::Item(item) => &item.key,
+        }
+    }
+
+    /// Its value, if that was read.
+    pub fn value(&self) -> Option<&Value> {
+        match self {
+            Listed::Plain(_, value) => value.as_ref(),
+            Listed::Item(item) => item.value.as_ref(),
+        }
+    }
+}
+
+/// A listing in progress; see [`Keys::pages`].
+#[derive(Debug)]
+pub struct Pages<'a> {
+    keys: Keys,
+    listing: Listing<'a>,
+    after: Option<String>,
+    /// The next page of a listing with a filter, or of a snapshot.
+    find: Option<Find>,
+    keys_left: u64,
+    /// Plain keys whose values have yet to be read.
+    without_values: VecDeque<ListedKey>,
+    /// With a filter, the sum of the plans of the pages so far.
+    pub plan: FindPlan,
+    /// The revision of the collection, which its first page fixes.
+    pub revision: u64,
+    /// After the last page, whether the limit may have left keys out.
+    pub is_more: bool,
+    /// The age of the oldest stale read.
+    pub age: Option<Duration>,
+    /// In a stale read of plain keys, the number of partitions without a reachable replica. Their keys are missing.
+    pub partitions_missing: u32,
+}
+
+impl Keys {
+    /// Lists keys in byte order. A collection is read at one revision, and plain keys at one instant only in a snapshot.
+    pub fn pages<'a>(&self, listing: Listing<'a>) -> Pages<'a> {
+        Pages {
+            keys: self.clone(),
+            listing,
+            after: None,
+            find: (listing.filter.is_some() || listing.snapshot.is_some()).then(|| {
+                let find = Find::prefix(listing.prefix).at(listing.revision);
+                let find = listing.filter.cloned().into_iter().fold(find, Find::filter);
+                if listing.has_values { find } else { find.keys_only() }
+            }),
+            keys_left: listing.limit.unwrap_or(u64::MAX).max(1),
+            without_values: VecDeque::new(),
+            plan: FindPlan::default(),
+            revision: listing.revision,
+            is_more: true,
+            age: Some(Duration::ZERO),
+            partitions_missing: 0,
+        }
+    }
+}
+
+impl Pages<'_> {
+    /// The next keys, which may be none, or `None` at the end. After an error, the next call tries the same page again.
+    pub async fn next(&mut self) -> Result<Option<Vec<Listed>>, Error> {
+        if !self.without_values.is_empty() {
+            return self.read_values().await.map(Some);
+        }
+        if !self.is_more || self.keys_left == 0 {
+            return Ok(None);
+        }
+        if let Some(find) = self.find.clone() {
+            return self.read_matches(find).await.map(Some);
+        }
+        Ok(Some(match self.keys.0.clone() {
+            Kind::Collection(collection) => {
+                self.read_items(&collection).await?.into_iter().map(Listed::Item).collect()
+            }
+            Kind::Plain(client) if self.listing.has_values => {
+                self.without_values = self.read_plain_keys(&client).await?.into();
+                self.read_values().await?
+            }
+            Kind::Plain(client) => {
+                self.read_plain_keys(&client).await?.into_iter().map(|key| Listed::Plain(key, None)).collect()
+            }
+        }))
+    }
+
+    fn record_age(&mut self, age: Option<Duration>) {
+        self.age = self.age.zip(age).map(|(a, b)| a.max(b));
+    }
+
+    fn advance(&mut self, keys: usize, last: Option<&String>, is_more: bool) {
+        self.keys_left = self.keys_left.saturating_sub(ring::to_u64(keys));
+        (self.after, self.is_more) = (last.cloned(), is_more);
+    }
+
+    async fn read_matches(&mut self, find: Find) -> Result<Vec<Listed>, Error> {
+        let find = find.limit(u32::try_from(self.keys_left).unwrap_or(u32::MAX));
+        let page = match (&self.keys.0, self.listing.snapshot) {
+            (Kind::Collection(collection), _) => collection.find(&find).await?,
+            (Kind::Plain(_), Some(snapshot)) => snapshot.find(&find).await?,
+            (Kind::Plain(client), None) => client.find(&find).await?,
+        };
+        self.advance(page.documents.len(), None, page.next.is_some());
+        (self.find, self.revision) = (page.next, page.revision);
+        let (all, plan) = (&mut self.plan, page.plan);
+        (all.keys_read, all.indexed_reads, all.scans) =
+            (all.keys_read + plan.keys_read, all.indexed_reads + plan.indexed_reads, all.scans + plan.scans);
+        all.indexes.extend(plan.indexes);
+        all.indexes.sort();
+        all.indexes.dedup();
+        let listed = |document: Document| match self.keys.0 {
+            Kind::Collection(_) => Listed::Item(document.into()),
+            Kind::Plain(_) => Listed::Plain(document.clone().into(), document.value),
+        };
+        Ok(page.documents.into_iter().map(listed).collect())
+    }
+
+    async fn read_items(&mut self, collection: &Collection) -> Result<Vec<Item>, Error> {
+        let Listing { prefix, has_values, is_stale, age_max, .. } = self.listing;
+        let range =
+            Range::of(Span::prefix(prefix)).at(self.revision).limit(self.keys_left.min(COLLECTION_PAGE_KEYS));
+        let range = if has_values { range } else { range.keys_only() };
+        let range = range.after(self.after.as_deref().unwrap_or_default());
+        let Stale { value: mut page, age } = match is_stale {
+            true => collection.range_stale(range, age_max).await?,
+            false => Stale { value: collection.range(range).await?, age: None },
+        };
+        if page.is_more && ring::to_u64(page.items.len()) < self.keys_left {
+            // A key that is not UTF-8 arrives altered, and the next page would start after other keys.
+            let exact = page.items.iter().rposition(|item| !item.key.contains(char::REPLACEMENT_CHARACTER));
+            page.items.truncate(exact.map_or(0, |last| last + 1));
+        }
+        let last = page.items.last().map(|item| &item.key);
+        if page.is_more && last.is_none() {
+            let cause =
+                "etcd's clients have written keys that are not UTF-8, and a page cannot start after one";
+            let fix = "list them with 'etcdctl get --prefix', or with 'kvnode export'";
+            let report = Diagnostic::new(errors::VALUE_MALFORMED, "the listing cannot continue", cause, fix);
+            return Err(Error::Rejected(Detail::of(report, &collection.client.0.first.address)));
+        }
+        // The first page fixes the revision, and thereby the age.
+        if self.after.is_none() {
+            self.record_age(age);
+        }
+        self.revision = page.revision;
+        self.advance(page.items.len(), last, page.is_more);
+        Ok(page.items)
+    }
+
+    async fn read_plain_keys(&mut self, client: &Client) -> Result<Vec<ListedKey>, Error> {
+        let (Listing { prefix, is_stale, age_max, .. }, after) = (self.listing, self.after.as_deref());
+        let limit = u32::try_from(self.keys_left).unwrap_or(u32::MAX).min(PLAIN_PAGE_KEYS);
+        let Stale { value: page, age } = match is_stale {
+            true => client.list_keys_stale(prefix, after, limit, age_max).await?,
+            false => Stale { value: client.list_keys(prefix, after, limit).await?, age: None },
+        };
+        self.record_age(age);
+        self.partitions_missing = self.partitions_missing.max(page.partitions_missing);
+        self.advance(page.keys.len(), page.keys.last().map(|last| &last.key), page.is_more);
+        Ok(page.keys)
+    }
+
+    /// Reads the next values. A key that has been deleted since it was listed is left out.
+    async fn read_values(&mut self) -> Result<Vec<Listed>, Error> {
+        let (keys, Listing { is_stale, age_max, .. }) = (&self.keys, self.listing);
+        let (mut reads, mut bytes) = (Vec::new(), 0);
+        for listed in self.without_values.iter().take(VALUES_MAX) {
+            reads.push(async move {
+                match is_stale {
+                    true => keys.describe_stale(&listed.key, age_max).await,
+                    false => keys.describe(&listed.key).await.map(|value| Stale { value, age: None }),
+                }
+            });
+            bytes += listed.value_bytes;
+            if bytes >= VALUES_BYTES_MAX {
+                break;
+            }
+        }
+        let reads = try_join_all(reads).await?;
+        let keys: Vec<ListedKey> = self.without_values.drain(..reads.len()).collect();
+        let mut page = Vec::new();
+        for (mut listed, read) in keys.into_iter().zip(reads) {
+            self.record_age(read.age);
+            let Some(current) = read.value else { continue };
+            (listed.version, listed.ttl) = (current.version, current.ttl);
+            listed.value_bytes = ring::to_u64(current.value.as_bytes().len());
+            page.push(Listed::Plain(listed, Some(current.value)));
+        }
+        Ok(page)
+    }
+}
