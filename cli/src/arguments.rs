@@ -3,6 +3,7 @@
 use crate::commands::Command;
 use crate::options::Options;
 use crate::output::Format;
+use crate::short_help::SHORT_HELP;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, ValueEnum};
@@ -67,7 +68,10 @@ pub(super) fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
 }
 
 fn matches(args: &[OsString]) -> Result<ArgMatches, clap::Error> {
-    Cli::command().try_get_matches_from(args).or_else(|e| {
+    // The text replaces both forms of the root's help, and that of no command.
+    let is_short = args.iter().any(|arg| arg == "-h");
+    let root = if is_short { Cli::command().override_help(SHORT_HELP) } else { Cli::command() };
+    root.try_get_matches_from(args).or_else(|e| {
         // `put KEY -h` writes the text `-h`, as `put KEY -x` writes `-x`.
         let value = if e.kind() == ErrorKind::DisplayHelp { help_as_value(args) } else { None };
         value.and_then(|args| Cli::command().try_get_matches_from(args).ok()).ok_or(e)
@@ -149,6 +153,26 @@ mod tests {
         let cas = matches(&args("kvnode cas k -h --help")).expect("valid");
         let of = |name| cas.subcommand().and_then(|(_, m)| m.get_one::<String>(name)).map(String::as_str);
         assert_eq!((of("old"), of("new")), (Some("-h"), Some("--help")));
+    }
+
+    #[test]
+    fn the_short_help_fits_60_lines_and_names_every_command() {
+        let help = |line| matches(&args(line)).expect_err("it prints help").to_string();
+        let (short, root) = (help("kvnode -h"), Cli::command());
+        assert!(short.lines().count() <= 60 && short.lines().all(|line| line.len() <= 80), "{short}");
+        let first_column = short.lines().filter_map(|line| line.strip_prefix("  ")?.split("  ").next());
+        let listed: Vec<&str> = first_column.flat_map(|cell| cell.split(", ")).collect();
+        for command in root.get_subcommands().filter(|command| !command.is_hide_set()) {
+            assert!(listed.contains(&command.get_name()), "{command} is missing in short_help.rs");
+        }
+        let long = help("kvnode --help");
+        assert!(
+            short
+                .split_whitespace()
+                .filter_map(|word| word.strip_prefix("--"))
+                .all(|flag| long.contains(flag.trim_end_matches('\'')))
+        );
+        assert!(long.contains("--dead-after") && help("kvnode get -h").contains("--stale"));
     }
 
     #[test]

@@ -200,7 +200,7 @@ impl Command {
         let output = match self {
             Command::Config(c) => c.run(config)?,
             Command::User(c) => c.run(target, env)?,
-            Command::Completions(c) => c.run(&mut definition()),
+            Command::Completions(c) => c.run(definition()),
             Command::Version => version::run(commit),
             Command::Certs(c) => c.run()?,
             Command::Secret(c) => c.run(target)?,

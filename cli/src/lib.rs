@@ -28,6 +28,7 @@ mod process;
 mod reference;
 mod ring_name;
 mod server_flags;
+mod short_help;
 mod stale;
 #[doc(hidden)]
 pub mod transfer;
@@ -106,6 +107,7 @@ fn run(
     target.files = options.server.files(env);
     target.prints_json = format == Format::Json;
     target.secret_source = options.server.secret(env)?;
+    let names_no_node = target.endpoint.iter().all(String::is_empty) && target.local.flatten().is_none();
     let mut target = target.with_local_settings()?;
     if command.needs_secret() {
         target.load_secrets()?;
@@ -118,5 +120,8 @@ fn run(
         commit,
         definition: Cli::command,
     };
-    command.run(invocation).map_err(|report| outage::explain(report, &target))
+    command.run(invocation).map_err(|report| {
+        let report = outage::explain(report, &target);
+        if names_no_node { local::name_running_nodes(report, &target) } else { report }
+    })
 }

@@ -1,14 +1,19 @@
 //! `--local`: lets service scripts and container hooks reach a secured node with that node's own settings.
 //!
 //! Invariant: the node's credentials go only to a process that the caller named, to the node of this container, or to the address
-//! in the caller's own settings. The machine is never searched for one, since any local user can start a process called `kvnode`.
+//! in the caller's own settings. Any local user can start a process called `kvnode`, so a node that a search of the machine
+//! finds is only named in an error.
 
-use crate::local_node;
+use crate::client_error::NO_SERVER_FIX;
+use crate::local_node::{self, RunningNode};
 use crate::options::ClientOptions;
 use auth::users_file::UsersFile;
 use config::{Layers, Settings};
-use errors::Diagnostic;
+use errors::{Diagnostic, Exit};
 use std::path::{Path, PathBuf};
+
+/// An error names at most this many of the machine's nodes.
+const NAMED_MAX: usize = 3;
 
 /// The node's settings, and the directory that their relative paths start from.
 fn settings_of(pid: Option<u32>) -> Result<(Layers, PathBuf), Diagnostic> {
@@ -73,5 +78,58 @@ impl ClientOptions {
             .or_else(of_root)
             .or_else(of_secret);
         Ok(self)
+    }
+}
+
+/// Names this machine's nodes in the error of a command that was not told which node to use.
+pub(super) fn name_running_nodes(report: Diagnostic, target: &ClientOptions) -> Diagnostic {
+    let endpoint = target.endpoints().join(",");
+    let is_unreachable = report.fix.contains(NO_SERVER_FIX) && report.cause.contains(&endpoint);
+    let lacks_settings =
+        report.code.exit == Exit::Auth && target.local.is_some() && local_node::server_flags().is_none();
+    if !is_unreachable && !lacks_settings {
+        return report;
+    }
+    match advice(&local_node::running_nodes(), &endpoint, target.local.is_some()) {
+        Some(advice) if is_unreachable => {
+            Diagnostic { fix: report.fix.replace(NO_SERVER_FIX, &advice), ..report }
+        }
+        Some(advice) => Diagnostic { fix: format!("{advice}; otherwise {}", report.fix), ..report },
+        None => report,
+    }
+}
+
+/// How to reach these nodes, after an attempt at the address `tried`.
+fn advice(nodes: &[RunningNode], tried: &str, wants_settings: bool) -> Option<String> {
+    let choice = |&RunningNode { pid, uid, client_addr }: &RunningNode| {
+        let flag = match client_addr.map(|addr| addr.to_string()).filter(|addr| addr != tried) {
+            _ if wants_settings => format!("--local={pid}"),
+            Some(addr) => format!("--endpoint {}", errors::text::shell_word(&addr)),
+            None => "--endpoint with the address in its log".to_owned(),
+        };
+        format!("{flag} (process {pid} of uid {uid})")
+    };
+    let choices: Vec<String> = nodes.iter().take(NAMED_MAX).map(choice).collect();
+    let count = errors::count_text(nodes.len(), "node");
+    (!nodes.is_empty()).then(|| format!("this machine runs {count}; pass {}", choices.join(" or ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advice_has_the_flag_that_reaches_a_running_node() {
+        let of = |addr: &str, wants_settings| {
+            let node = RunningNode { pid: 7, uid: 0, client_addr: addr.parse().ok() };
+            advice(&[node], "127.0.0.1:8000", wants_settings).expect("there is a node")
+        };
+        assert_eq!(
+            of("10.2.1.3:8000", false),
+            "this machine runs 1 node; pass --endpoint 10.2.1.3:8000 (process 7 of uid 0)"
+        );
+        assert!(of("10.2.1.3:8000", true).contains("pass --local=7 "));
+        assert!(of("127.0.0.1:8000", false).contains("in its log") && of("", false).contains("in its log"));
+        assert_eq!(advice(&[], "127.0.0.1:8000", false), None);
     }
 }

@@ -7,9 +7,12 @@ use clap::Parser;
 use config::{Layers, Listen, Settings};
 use errors::Diagnostic;
 use platform::PROCESS_DIRECTORY;
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{read, read_dir, read_link, read_to_string};
+use std::net::SocketAddr;
 use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// The settings of the node to check: this container's node, otherwise the machine's only node, otherwise the
@@ -39,6 +42,38 @@ fn find_on_host(proc: &Path) -> Option<(PathBuf, Layers)> {
         nodes.retain(|(_, l)| listen_setting(l) == Some(wanted));
     }
     if nodes.len() == 1 { nodes.pop() } else { None }
+}
+
+/// A process with the command line of a node.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RunningNode {
+    pub(super) pid: u32,
+    pub(super) uid: u32,
+    /// `None` if its settings cannot be read.
+    pub(super) client_addr: Option<SocketAddr>,
+}
+
+/// The nodes on this machine, except those that are known to be in another network namespace.
+pub(super) fn running_nodes() -> Vec<RunningNode> {
+    PROCESS_DIRECTORY.map(|proc| nodes_in(Path::new(proc))).unwrap_or_default()
+}
+
+fn nodes_in(proc: &Path) -> Vec<RunningNode> {
+    let here = read_link(proc.join("self/ns/net")).ok();
+    let node = |process: PathBuf| {
+        let pid = process.file_name()?.to_str()?.parse().ok()?;
+        if read_link(process.join("ns/net")).is_ok_and(|network| Some(network) != here) {
+            return None;
+        }
+        let flags = flags_of(&read(process.join("cmdline")).ok()?)?;
+        // Of another user's process, only the command line can be read.
+        let layers =
+            layers_of(&process).or_else(|| flags.layers_in(&BTreeMap::new(), &process.join("cwd")).ok());
+        let client_addr =
+            layers.and_then(|layers| Some(Settings::from_layers(&layers).ok()?.local_client_addr()));
+        Some(RunningNode { pid, uid: process.metadata().ok()?.uid(), client_addr })
+    };
+    read_dir(proc).into_iter().flatten().filter_map(|entry| node(entry.ok()?.path())).collect()
 }
 
 fn listen_setting(layers: &Layers) -> Option<Listen> {
@@ -139,6 +174,17 @@ mod tests {
         assert_eq!(search("machine", &machine), None);
         assert_eq!(search("none", &[]), None);
         assert_eq!(search("check", &[(1, 0, CHECK)]), None);
+    }
+
+    #[test]
+    fn a_node_whose_environment_is_unreadable_is_named_by_its_flags() {
+        let proc = tempfile::tempdir().expect("a folder");
+        for (pid, line) in [("7", "kvnode\0--listen\x00127.0.0.9"), ("8", "kvnode\0status")] {
+            create_dir_all(proc.path().join(pid)).expect("a folder");
+            write(proc.path().join(pid).join("cmdline"), line).expect("written");
+        }
+        let found: Vec<_> = nodes_in(proc.path()).iter().map(|node| (node.pid, node.client_addr)).collect();
+        assert_eq!(found, [(7, "127.0.0.9:8000".parse().ok())]);
     }
 
     #[test]

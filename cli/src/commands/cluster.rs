@@ -13,9 +13,14 @@ use proto::v1;
 use shares::{has_left, partitions_held, share_rows, state_text};
 use std::collections::BTreeMap;
 
+/// On a terminal, `members` drops these columns, in this order, until its lines have at most `LINE_CHARS_MAX` characters.
+const OPTIONAL_COLUMNS: [&str; 7] = ["RTT", "HEARD", "CLIENTS", "BYTES_MAX", "KEYS", "BYTES", "PARTITIONS"];
+const LINE_CHARS_MAX: usize = 100;
+
 /// List the members of the ring.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  kvnode members\n  kvnode members -o table")]
+#[command(after_help = "A terminal gets the main columns. A pipe and -o table get all of them.\n\n\
+    Examples:\n  kvnode members\n  kvnode members -o table")]
 pub(crate) struct Members {
     /// Show only the node's links to the other members, and the replicas that it is sending over them.
     #[arg(long)]
@@ -81,6 +86,19 @@ fn member_rows(
     table
 }
 
+/// Drops the columns without any value, and then optional ones until the table fits.
+fn narrowed(mut table: Vec<Vec<String>>) -> Vec<Vec<String>> {
+    for name in ["ZONE", "PROBLEMS"].into_iter().chain(OPTIONAL_COLUMNS) {
+        let Some(column) = table[0].iter().position(|head| head == name) else { continue };
+        let is_empty = table[1..].iter().all(|row| row[column] == "-");
+        let is_too_wide = columns(&table).lines().any(|line| line.chars().count() > LINE_CHARS_MAX);
+        if is_empty || is_too_wide && OPTIONAL_COLUMNS.contains(&name) {
+            table.iter_mut().for_each(|row| drop(row.remove(column)));
+        }
+    }
+    table
+}
+
 /// The cells for a transfer: its partitions, the bytes that are done and left, and the time that is left.
 fn transfer_cells(t: v1::Transfer, size: fn(u64) -> String) -> [String; 4] {
     let time_left = match t.remaining_seconds {
@@ -124,7 +142,8 @@ impl Members {
             let held = partitions_held(&client.ring().await.map_err(diagnose)?);
             let shown: Vec<v1::Member> =
                 members.iter().filter(|m| is_piped() || m.is_self || !has_left(m)).cloned().collect();
-            let mut plain = columns(&member_rows(&shown, held.as_ref(), size_cell));
+            let shown = member_rows(&shown, held.as_ref(), size_cell);
+            let mut plain = columns(&if is_piped() { shown } else { narrowed(shown) });
             // In a pipe, each line is a member.
             if links.len() > 1 && !is_piped() {
                 plain = format!("{plain}\n{}", columns(&links));

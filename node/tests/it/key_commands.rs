@@ -307,3 +307,24 @@ async fn a_lock_gives_up_leaves_the_queue_and_names_what_blocks_it() {
     sh.run("put orders/1 v --collection shop").ok();
     sh.run("lock orders --collection shop --wait 0s -- true").says(4, "\"orders/1\" belongs to no lock");
 }
+
+#[test]
+#[ignore = "needs bash"]
+fn bash_completes_keys_and_collections_and_quotes_them() {
+    let node = launch::node();
+    let sh = Shell::of(&node);
+    sh.run_all(&["put user:ann v", "put $(x) v", "put mail v --collection jobs"]);
+    let script = r#"eval "$("$0" completions bash)"; COMP_LINE="kvnode $1"; COMP_POINT=${#COMP_LINE}
+        COMP_WORDS=("$0" $1); COMP_CWORD=1; _kvnode_with_keys "$0" "${1##*[ :]}" ""; echo "${COMPREPLY[*]}""#;
+    for (typed, offered) in [
+        ("get ", r"\$\(x\) user:ann"),
+        ("-o json del --prefix user:a", "ann"),
+        ("ls --collection j", "jobs"),
+        ("put --ttl 1h --collection jobs ", "mail"),
+        ("memb", "members"),
+    ] {
+        let ran =
+            sh.finish(Command::new("bash").args(["-c", script, env!("CARGO_BIN_EXE_kvnode"), typed]), b"");
+        assert_eq!(ran.ok().out.trim_end(), offered, "{typed}");
+    }
+}

@@ -72,7 +72,7 @@ const STEPS: &[(&str, [Option<Expected>; 2])] = &[
     ("put b --file -", both(OK)),
     ("cas b piped new", both(OK)),
     ("get b -o json", differs((0, r#""type":"bytes""#), (0, r#""type":"string""#))),
-    ("txn incr_n incr_n", differs((0, "n\t6\n"), (2, "twice"))),
+    ("txn incr_n incr_n", differs((0, "n\t6\n"), (2, "change the same key"))),
 ];
 
 #[test]
