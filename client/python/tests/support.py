@@ -3,7 +3,9 @@
 import atexit
 import contextlib
 import functools
+import http.client
 import itertools
+import json
 import os
 import queue
 import signal
@@ -17,12 +19,15 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
+import bridge
 import kvnode
 
 T = TypeVar("T")
 
 PACKAGE = Path(__file__).resolve().parent.parent
 TIMEOUT_S = 60
+# Advice that a Python program cannot follow.
+COMMAND_LINE_ONLY = r"KVNODE_(TOKEN|CA_FILE)|--(token|(ca|cert|secret)-file|stale|initial)|'kvnode (put|history)"
 
 slow = unittest.skipIf(os.environ.get("WIRE_TEST_SHORT"), "slow")
 
@@ -107,6 +112,11 @@ class Ring:
         assert done.returncode == 0, done.stderr
         return done.stdout
 
+    def leases(self, collection: str) -> list[Any]:
+        with contextlib.closing(http.client.HTTPConnection(self.endpoints[0], timeout=TIMEOUT_S)) as connection:
+            connection.request("POST", "/kvnode/v1/collections/leases", json.dumps({"collection": collection}))
+            return json.load(connection.getresponse())["leases"]
+
     def start(self, node_args: Sequence[object] = (), client_args: Sequence[object] = ()) -> None:
         """Starts a new ring, and waits until it can lose a node."""
         self._nodes = []
@@ -165,6 +175,8 @@ class Proxy:
         # The same, but the request is not delivered either.
         self.lose_request: bytes | None = None
         self.refuses = False
+        # Connections are accepted, but no bytes pass any more, as with a node that is paused.
+        self.is_silent = False
         self.losses = 0
         threading.Thread(target=self._accept, daemon=True).start()
 
@@ -207,7 +219,7 @@ class Proxy:
             while True:
                 due, part = parts.get()
                 time.sleep(max(due - time.monotonic(), 0))
-                if sink in self._silenced:
+                if self.is_silent or sink in self._silenced:
                     return
                 if not part:
                     sink.shutdown(socket.SHUT_RDWR)
@@ -231,7 +243,9 @@ class Proxy:
 
 
 class Case(unittest.TestCase):
-    """A test whose rings, clients and proxies end with it."""
+    """A test whose rings, clients and proxies end with it. test_aio_suite.py runs it again with `is_async`."""
+
+    is_async = False
 
     def closing(self, resource: Any) -> Any:
         self.addCleanup(resource.close)
@@ -243,8 +257,13 @@ class Case(unittest.TestCase):
         return ring
 
     def client(self, endpoints: str | list[str] | None = None, **settings: Any) -> kvnode.Client:
-        client: kvnode.Client = self.closing(kvnode.Client(endpoints or shared_ring().endpoints, **settings))
+        new = bridge.client if self.is_async else kvnode.Client
+        client: kvnode.Client = self.closing(new(endpoints or shared_ring().endpoints, **settings))
         return client
+
+    def needs_blocking_client(self) -> None:
+        if self.is_async:
+            self.skipTest("it does not apply to asyncio")
 
     @property
     def name(self) -> str:
@@ -258,3 +277,4 @@ class Case(unittest.TestCase):
         error = caught.exception
         self.assertEqual(error.code, code, error)
         self.assertTrue(error.message and error.cause and error.fix, error)
+        self.assertNotRegex(error.fix, COMMAND_LINE_ONLY)

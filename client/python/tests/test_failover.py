@@ -161,6 +161,39 @@ class Network(Case):
             self.assertEqual((kv.get(self.name), proxy.losses), (runs[0] + 1, 1))
             self.assertIn(seen, (runs, runs[:1]))
 
+    @slow
+    def test_a_silent_node_is_left_long_before_any_timeout(self):
+        proxy = self.proxy()
+        clients = [self.client([proxy.endpoint, shared_ring().endpoints[1]], timeout=300) for _ in range(4)]
+        reader, watcher, locker, writer = clients
+        for kv in clients:
+            kv.put(self.name, 0)
+        watch = watcher.watch(self.name)
+
+        def body(tx):
+            tx.put(self.name, tx.get(self.name) + 1)
+            proxy.is_silent = True
+
+        with self.assertLogs("kvnode", "INFO") as logs, ThreadPoolExecutor() as pool:
+            pool.submit(writer.transaction, body).result(TIMEOUT_S)
+            read, lock = pool.submit(reader.get, self.name), pool.submit(locker.lock, self.name)
+            self.assertEqual((read.result(TIMEOUT_S), lock.result(TIMEOUT_S).is_lost), (1, False))
+            until(lambda: take(watch, 1) == [(self.name, 1)])
+        self.assertIn("does not answer its health check", "".join(logs.output))
+
+    @slow
+    def test_a_write_outwaits_a_pause_while_later_calls_move_on(self):
+        ring = self.own_ring()
+        kv = self.client(ring.endpoints, timeout=TIMEOUT_S)
+        nodes = kv._inner._transport.nodes
+        kv.incr("key")
+        first = nodes.preferred
+        with ThreadPoolExecutor() as pool, ring.paused(ring.endpoints.index(str(first.target))):
+            write = pool.submit(kv.incr, "key")
+            until(lambda: nodes.preferred is not first)
+            self.assertEqual((kv.get("key"), write.done()), (1, False))
+        self.assertEqual(write.result(), 2)
+
     def test_a_commit_that_no_node_can_confirm_stays_unknown(self):
         proxy = self.proxy()
         kv = self.client(proxy.endpoint, timeout=1)
@@ -265,6 +298,7 @@ class Network(Case):
             kv.get("key")
 
     def test_a_forked_child_shares_no_connection_and_no_lock(self):
+        self.needs_blocking_client()
         kv = self.client()
         lock = kv.lock(self.name)
 

@@ -2,7 +2,9 @@
 
 import math
 import time
+import warnings
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import kvnode
 from support import TIMEOUT_S, Case, shared_ring, slow, take, until
@@ -103,6 +105,34 @@ class Verbs:
             self.assertRaises(kvnode.RejectedError, self.keys.put, self.p, "x" * size)
         self.keys.delete(self.p)
 
+    def test_a_counter_gets_a_ttl_once_and_keeps_it(self):
+        with ThreadPoolExecutor(4) as pool:
+            sums = pool.map(lambda _: self.keys.incr(self.p, ttl=600), range(8))
+        self.assertEqual(sorted(sums), list(range(1, 9)))
+        before = self.keys.entry(self.p)
+        self.assertEqual(self.keys.incr(self.p, 0.5, ttl=9000), 8.5)
+        after = self.keys.entry(self.p)
+        self.assertTrue(after.lease == before.lease if before.lease else 0 < after.ttl <= 600)
+
+        self.keys.put(self.p, 5)
+        self.assertEqual(self.keys.incr(self.p, ttl=600), 6)
+        entry = self.keys.entry(self.p)
+        self.assertTrue(entry.lease or entry.ttl)
+        for value in ("text", True):
+            self.keys.put(self.p, value)
+            self.assertRaises(kvnode.RejectedError, self.keys.incr, self.p, ttl=600)
+        self.assertRaises(ValueError, self.keys.incr, self.p, ttl=0)
+
+    def test_a_word_that_is_taken_for_text_is_warned_about(self):
+        for read in (lambda *args: list(self.keys.find(*args)), self.keys.watch, self.keys.mirror):
+            with warnings.catch_warnings(record=True) as caught:
+                warnings.simplefilter("always")
+                read(self.p, "active != true")
+                read(self.p, "active != True")
+            (warning,) = (each for each in caught if each.category is kvnode.UsageWarning)
+            self.assertIn("True", str(warning.message))
+            self.assertEqual(Path(warning.filename).parent, Path(__file__).parent)
+
     def test_find_binds_parameters_as_values(self):
         trap = 'x" or city != "'
         self.fill({"1": {"city": "Oslo", "age": 41}, "2": {"city": "Oslo", "age": 9}, "3": {"city": trap}, "4": 7})
@@ -196,6 +226,9 @@ class Verbs:
         self.assertEqual(list(self.keys.ls(self.p)), [self.p + "old"])
         self.assertRaises(RuntimeError, self.keys.transaction(lambda tx: tx).put, self.p, 1)
 
+    def test_a_blocking_transaction_refuses_an_async_function(self):
+        self.needs_blocking_client()
+
         async def forgotten(tx):
             tx.put(self.p, 1)
 
@@ -278,6 +311,12 @@ class CollectionKeys(Verbs, Case):
         with self.fails(kvnode.RejectedError, "KV-REQ-001"):
             self.kv.collection("")
 
+    def test_a_refused_put_with_a_ttl_leaves_no_lease(self):
+        keys = self.client(shared_ring().endpoints[0]).collection(self.name)
+        keys.put("key", 1)
+        self.assertRaises(kvnode.ConflictError, keys.put, "key", 2, ttl=600, if_absent=True)
+        self.assertEqual(shared_ring().leases(self.name), [])
+
     def test_a_deleted_prefix_is_found_in_the_history_and_undone(self):
         first = self.keys.put("p/a", 1)
         second = self.keys.put("p/a", None)
@@ -292,7 +331,9 @@ class CollectionKeys(Verbs, Case):
         self.assertEqual(list(self.keys.ls()), [])
         self.assertGreater(self.keys.undo(deletion.version).revision, deletion.version)
         self.assertEqual({entry.key: entry.value for entry in self.keys.find()}, {"p/a": None, "p/b": 3})
-        self.assertRaises(kvnode.ConflictError, self.keys.undo, deletion.version)
+        self.assertRaisesRegex(
+            kvnode.ConflictError, r"history\(key\).*skip_changed=True", self.keys.undo, deletion.version
+        )
         self.assertEqual(self.keys.undo(deletion.version, skip_changed=True).skipped, 2)
         self.assertRaises(kvnode.NotAppliedError, self.keys.undo, deletion.version + 1000)
         with self.fails(kvnode.NotFoundError, "KV-COL-011"):

@@ -81,6 +81,14 @@ class Locks(Case):
         self.assertRaises(RuntimeError, released.__enter__)
 
         lock = self.keys.lock("job", ttl=600)
+        self.keys.delete(lock.key)
+        self.assertTrue(lock.wait_lost(TIMEOUT_S))
+        with self.fails(kvnode.LockLostError, "KV-COL-006"), lock:
+            self.fail("the block ran")
+
+    def test_a_forked_child_cannot_enter_the_lock_of_its_parent(self):
+        self.needs_blocking_client()
+        lock = self.keys.lock("job", ttl=600)
         child = multiprocessing.get_context("fork").Process(
             target=self.assertRaisesRegex, args=(RuntimeError, "parent process", lock.__enter__), daemon=True
         )
@@ -88,7 +96,14 @@ class Locks(Case):
         child.join(TIMEOUT_S)
         self.assertEqual(child.exitcode, 0)
 
-        self.keys.delete(lock.key)
-        self.assertTrue(lock.wait_lost(TIMEOUT_S))
-        with self.fails(kvnode.LockLostError, "KV-COL-006"), lock:
-            self.fail("the block ran")
+    @slow
+    def test_a_lock_that_waits_for_data_says_so(self):
+        self.keys.put("orders/1", {})
+        with (
+            self.assertWarnsRegex(kvnode.UsageWarning, "'orders/1' belongs to no lock"),
+            self.fails(kvnode.LockTimeoutError, "KV-CON-004") as caught,
+        ):
+            self.keys.lock("orders", timeout=2)
+        self.assertIn("'locks/orders'", caught.exception.fix)
+        with self.keys.lock("locks/orders", timeout=0):
+            self.assertRaisesRegex(kvnode.LockTimeoutError, "is held by", self.keys.lock, "locks/orders", timeout=0)

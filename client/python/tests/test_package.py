@@ -1,5 +1,6 @@
 """The ways to install the package, and its agreement with the repository. They need pip, flit_core and git."""
 
+import importlib.metadata
 import os
 import pickle
 import re
@@ -51,13 +52,18 @@ class Package(Case):
             self.run_program(*git, *step)
         self.install_and_use(f"git+{self.folder.as_uri()}#subdirectory=client/python")
 
-    def test_the_example_in_the_readme_prints_what_it_says(self):
-        (program,) = re.findall(r"```python\n(.*?)```", (PACKAGE / "README.md").read_text(), re.DOTALL)
-        program = re.sub(r'Client\(".*?"\)', f"Client({shared_ring().endpoints})", program)
-        printed = self.run_program(sys.executable, "-c", program)
-        self.assertEqual(printed.splitlines(), re.findall(r"print\(.*  # (.*)", program))
+    def test_the_examples_in_the_readme_print_what_they_say(self):
+        # The documents guide stores such a text, which a find matches too.
+        self.client().put("user/8", '{"name": "Bob", "city": "Oslo", "age": 35}')
+        programs = re.findall(r"```python\n(.*?)```", (PACKAGE / "README.md").read_text(), re.DOTALL)
+        self.assertEqual(len(programs), 2)
+        for program in programs:
+            program = re.sub(r'Client\(".*?"\)', f"Client({shared_ring().endpoints})", program)
+            printed = self.run_program(sys.executable, "-c", program)
+            self.assertEqual(printed.splitlines(), re.findall(r"print\(.*  # (.*)", program))
 
-    def test_the_tests_use_an_installed_copy(self):
+    def test_the_tests_use_a_copy_that_was_installed_from_a_wheel(self):
+        self.assertIn("Tag: py3-none-any", importlib.metadata.distribution("kvnode").read_text("WHEEL"))
         self.assertNotIn(PACKAGE, Path(kvnode.__file__).resolve().parents)
 
     def test_generated_grpc_code_stays_importable(self):
@@ -69,7 +75,7 @@ class Package(Case):
         self.assertIn(f'\nversion = "{kvnode.__version__}"\n', (ROOT / "Cargo.toml").read_text())
 
     def test_its_error_codes_are_in_the_reference(self):
-        source = "".join(path.read_text() for path in Path(kvnode.__file__).parent.glob("*.py"))
+        source = "".join(path.read_text() for path in Path(kvnode.__file__).parent.rglob("*.py"))
         used, known = (
             set(re.findall(r"KV-[A-Z]+-\d+", text))
             for text in (source, (ROOT / "docs/reference/errors.md").read_text())

@@ -19,6 +19,10 @@ class Security(Case):
             ring.output("certs", "client", name)
         cls.add_user("named", "--certificate", "named", "--write", "named/")
         cls.token = cls.add_user("shop", "--write", "shop/", "--monitor")
+        cls.tenants = {
+            name: cls.add_user(f"tenant{len(name)}", "--collection", name, "--write", "")
+            for name in ("jobs", "my jobs", "Åse's; jobs")
+        }
         tls = ["--ca-file", "ca.pem", "--cert-file", "node.pem", "--key-file", "node-key.pem"]
         cls.misnamed = ring.endpoints.pop()
         ring.start([*tls, "--tls", "mutual", "--users", "users.toml"], [*tls, "--token", cls.token])
@@ -45,6 +49,12 @@ class Security(Case):
         for token in (None, "kvnode_wrong"):
             with self.fails(kvnode.AccessDeniedError, "KV-ACC-002"):
                 self.secure(token=token).put("shop/cart", "x" * 3_000_000)
+
+    def test_a_user_of_a_collection_is_pointed_to_it(self):
+        for name, token in self.tenants.items():
+            with self.fails(kvnode.AccessDeniedError, "KV-ACC-003") as caught:
+                self.secure(token=token).get("key")
+            self.assertIn(f"use collection({name!r});", caught.exception.fix)
 
     def test_a_certificate_can_name_the_user(self):
         self.assertEqual(self.secure(certificate="named").incr("named/n"), 1)

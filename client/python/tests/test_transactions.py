@@ -25,7 +25,7 @@ class Transactions(Case):
 
     @contextlib.contextmanager
     def requests(self):
-        sent, transport = [], self.kv._transport
+        sent, transport = [], self.kv._inner._transport
         with mock.patch.object(transport, "call", wraps=transport.call) as call:
             yield sent
         sent += [each.args[1] for each in call.call_args_list]
@@ -95,6 +95,10 @@ class Transactions(Case):
         self.assertRaises(TypeError, self.kv.transaction, body)
         self.assertEqual(body.call_count, 1)
 
+    def test_a_stop_iteration_of_the_function_keeps_its_type(self):
+        self.needs_blocking_client()
+        self.assertRaises(StopIteration, self.kv.transaction, lambda tx: next(iter(tx.get(self.a, []))))
+
     def test_an_exception_from_inconsistent_reads_is_a_conflict_at_the_timeout(self):
         def body(tx):
             a = tx.get(self.a, 0)
@@ -105,15 +109,15 @@ class Transactions(Case):
             self.kv.transaction(body, timeout=0)
 
     def test_an_interrupted_commit_is_not_run_again(self):
-        call, interrupts = self.kv._transport.call, [TimeoutError()]
+        call, interrupts = self.kv._inner._transport.call, [TimeoutError()]
 
-        def interrupted(method, request, effect):
-            response = call(method, request, effect)
+        async def interrupted(method, request, effect):
+            response = await call(method, request, effect)
             if "commit_id" in request and interrupts:
                 raise interrupts.pop()
             return response
 
-        with mock.patch.object(self.kv._transport, "call", interrupted), self.assertRaises(TimeoutError):
+        with mock.patch.object(self.kv._inner._transport, "call", interrupted), self.assertRaises(TimeoutError):
             self.kv.transaction(lambda tx: tx.put(self.a, tx.get(self.a, 0) + tx.get(self.b, 1)))
         self.assertEqual(self.kv.get(self.a), 1)
 

@@ -1,18 +1,21 @@
-"""The Python client of kvnode, a peer-to-peer, strongly consistent key-value store. Start with `Client`."""
+"""The Python client of kvnode, a peer-to-peer, strongly consistent key-value store.
+
+Start with `Client`, or for asyncio with `import kvnode.aio`.
+"""
 
 import pkgutil
 
-from ._client import Client
-from ._collection import Collection, Undo, UndoChange
+from ._blocking.client import Client
+from ._blocking.collection import Collection
+from ._blocking.keys import KeySpace, Matches
+from ._blocking.locks import Lease, Lock
+from ._blocking.snapshot import Snapshot
+from ._blocking.transactions import PlainTransaction, Transaction
+from ._blocking.watches import Mirror, Watch
+from ._collection import Undo, UndoChange
 from ._feed import Event
-from ._keys import Entry, Index, KeySpace, Matches
-from ._lease import Lease
-from ._lock import Lock
+from ._keys import Entry, Index
 from ._operation import Operation
-from ._plain_transaction import PlainTransaction
-from ._snapshot import Snapshot
-from ._transaction import Transaction
-from ._watch import Mirror, Watch
 from .errors import (
     AccessDeniedError,
     ConflictError,
@@ -25,6 +28,7 @@ from .errors import (
     OutcomeUnknownError,
     RejectedError,
     UnavailableError,
+    UsageWarning,
 )
 
 __version__ = "0.5.0"
@@ -57,6 +61,7 @@ __all__ = [
     "UnavailableError",
     "Undo",
     "UndoChange",
+    "UsageWarning",
     "Watch",
 ]
 

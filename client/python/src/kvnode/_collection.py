@@ -1,21 +1,28 @@
 """The keys of a collection."""
 
-from collections.abc import Callable, Iterator, Mapping
+import contextlib
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Literal, TypeVar
 
 from . import _transaction
 from ._feed import CollectionFeed, Event, Feed, event_of
-from ._keys import Entry, KeySpace, Matches, check_condition, entry_of
-from ._lease import Lease, grant
+from ._keys import PAGE_KEYS, Entry, KeySpace, check_condition, entry_of
+from ._lease import Lease, grant, revoke
 from ._lock import Lock
+from ._opening import Opening
+from ._pages import Page, Pages
 from ._transaction import CollectionTransaction, Transaction
 from ._transport import Effect, Transport
 from ._watch import Watch
-from ._wire import Message, Value, selection
-from .errors import ConflictError, RejectedError
+from ._wire import Message, Value, check_ttl, selection
+from .errors import ConflictError, Error, NotAppliedError, NotFoundError, RejectedError
 
 T = TypeVar("T")
+
+# The lease of a refused write also expires by itself, so revoking it must not delay the error for long.
+UNUSED_LEASE_TIMEOUT_S = 2.0
 
 
 @dataclass(frozen=True)
@@ -47,7 +54,7 @@ class Undo:
 
 
 class Collection(KeySpace):
-    """Keys with one order of changes, a history, leases and locks; see `Client.collection`."""
+    """The asynchronous form of `kvnode.Collection`."""
 
     def __init__(self, transport: Transport, name: str) -> None:
         if not name:
@@ -60,17 +67,19 @@ class Collection(KeySpace):
         """The collection's name."""
         return self._collection
 
-    def entry(self, key: str) -> Entry | None:
-        page = self._transport.call("collections/range", {"collection": self.name, "span": {"key": key}}, Effect.READ)
+    async def entry(self, key: str) -> Entry | None:
+        page = await self._transport.call(
+            "collections/range", {"collection": self.name, "span": {"key": key}}, Effect.READ
+        )
         return entry_of(key, page["items"][0], "changed") if page["items"] else None
 
-    def _edit(self, operation: Message, key: str = "", version: int | None = None) -> tuple[Message, int]:
+    async def _edit(self, operation: Message, key: str = "", version: int | None = None) -> tuple[Message, int]:
         """Runs an operation if the key has that version, or is absent for 0. Returns its result and revision."""
         edit: Message = {"collection": self.name, "then": [operation]}
         if version is not None:
             edit["conditions"] = [{"span": {"key": key}, "changed": version}]
             edit["otherwise"] = [{"range": {"span": {"key": key}, "shows": "SHOWS_KEYS"}}]
-        response = self._transport.call("collections/edit", edit, Effect.WRITE)
+        response = await self._transport.call("collections/edit", edit, Effect.WRITE)
         (result,) = response["results"][0].values()
         if response["succeeded"]:
             return result, int(response["revision"])
@@ -81,7 +90,7 @@ class Collection(KeySpace):
             code, f"key {key!r} {problem}", cause, "read the key again", {"key": key, "version": actual}
         )
 
-    def put(
+    async def put(
         self,
         key: str,
         value: object,
@@ -98,32 +107,81 @@ class Collection(KeySpace):
             if ttl is not None or lease.collection != self.name:
                 raise ValueError("pass either a ttl, or a lease of this collection")
             put["lease"] = lease.id
-        elif ttl is not None:
-            put["lease"] = grant(self._transport, self.name, ttl)[0]
-        return self._edit({"put": put}, key, 0 if if_absent else if_version)[1]
+        version = 0 if if_absent else if_version
+        if ttl is None:
+            return (await self._edit({"put": put}, key, version))[1]
+        return await self._put_for(put, version, ttl)
 
-    def delete(self, key: str, *, if_version: int | None = None) -> bool:
+    async def _put_for(self, put: Message, version: int | None, ttl: float) -> int:
+        """Writes a key with a lease of its own."""
+        transport = self._transport
+        lease, _, _ = await transport.runtime.acquire(
+            grant(transport, self.name, ttl), lambda granted: revoke(transport, self.name, granted[0])
+        )
+
+        async def write() -> int:
+            try:
+                return (await self._edit({"put": {**put, "lease": lease}}, put["key"], version))[1]
+            except NotAppliedError:
+                with contextlib.suppress(Error):
+                    await revoke(transport, self.name, lease, UNUSED_LEASE_TIMEOUT_S)
+                raise
+
+        # A cancelled write must end by itself, because revoking its lease could delete the key.
+        return await transport.runtime.finish(write())
+
+    async def delete(self, key: str, *, if_version: int | None = None) -> bool:
         check_condition(if_version, False)
-        return int(self._edit({"delete": {"span": {"key": key}}}, key, if_version)[0]["count"]) > 0
+        return int((await self._edit({"delete": {"span": {"key": key}}}, key, if_version))[0]["count"]) > 0
 
-    def delete_prefix(self, prefix: str) -> int:
+    async def delete_prefix(self, prefix: str) -> int:
         """Deletes all keys with a prefix in one revision, and returns their number."""
-        return int(self._edit({"delete": {"span": {"prefix": prefix}}})[0]["count"])
+        return int((await self._edit({"delete": {"span": {"prefix": prefix}}}))[0]["count"])
 
-    def _patch(self, key: str, patch: Message, if_version: int | None) -> int:
+    async def _patch(self, key: str, patch: Message, if_version: int | None) -> int:
         check_condition(if_version, False)
-        return int(self._edit({"update": {"key": key, **patch}}, key, if_version)[0]["changed"])
+        return int((await self._edit({"update": {"key": key, **patch}}, key, if_version))[0]["changed"])
 
-    def incr(self, key: str, by: float = 1) -> Any:
-        return self._edit({"update": {"key": key, "add": Value(by)}})[0]["sum"]
+    async def incr(self, key: str, by: float = 1, *, ttl: float | None = None) -> Any:
+        add = {"update": {"key": key, "add": Value(by)}}
+        if ttl is None:
+            return (await self._edit(add))[0]["sum"]
+        check_ttl(ttl)
+        deadline = time.monotonic() + self._transport.timeout_s
+        while True:
+            try:
+                return await self._incr_for(key, by, add, ttl)
+            except (ConflictError, NotFoundError):
+                # Another client has started the counter, or the new lease has ended before the write arrived.
+                if time.monotonic() >= deadline:
+                    raise
 
-    def _update_list(self, key: str, change: Message) -> int:
-        return int(self._edit({"update": {"key": key, "list": change}})[0]["changed"])
+    async def _incr_for(self, key: str, by: float, add: Message, ttl: float) -> Any:
+        """An update cannot attach a lease, so a counter without one is read, and replaced if it has not changed."""
+        edit = {
+            "collection": self.name,
+            "conditions": [{"span": {"key": key}, "relation": "NOT_EQUAL", "lease": 0}],
+            "then": [add],
+            "otherwise": [{"range": {"span": {"key": key}}}],
+        }
+        response = await self._transport.call("collections/edit", edit, Effect.WRITE)
+        (result,) = response["results"][0].values()
+        if response["succeeded"]:
+            return result["sum"]
+        old = entry_of(key, result["items"][0], "changed") if result["items"] else Entry(key, 0, 0)
+        if not (_is_number(old.value) and _is_number(by)) or (by == 0 and old.version):
+            # The node reports the error, or changes nothing.
+            return (await self._edit(add, key, old.version))[0]["sum"]
+        await self._put_for({"key": key, "value": Value(old.value + by)}, old.version, ttl)
+        return old.value + by
 
-    def ls(self, prefix: str = "") -> Iterator[str]:
+    async def _update_list(self, key: str, change: Message) -> int:
+        return int((await self._edit({"update": {"key": key, "list": change}}))[0]["changed"])
+
+    def ls(self, prefix: str = "") -> AsyncIterator[str]:
         # Range pages by the last key, which it cannot return exactly if an etcd client wrote one that is not UTF-8.
-        request = {"collection": self.name, "prefix": prefix, "keys_only": True}
-        return (entry.key for entry in Matches(self._transport, request, None))
+        request = {"collection": self.name, "prefix": prefix, "keys_only": True, "limit": PAGE_KEYS}
+        return Pages(self._transport, "documents/find", request, _found_keys)
 
     def _feed(self, prefix: str, selected: Message, with_values: bool, position: str | None) -> Feed:
         request = {"collection": self.name, "span": {"prefix": prefix}, **selected}
@@ -132,58 +190,53 @@ class Collection(KeySpace):
 
     def watch_from(
         self, revision: int, prefix: str = "", where: str | None = None, params: Mapping[str, object] | None = None
-    ) -> Watch:
+    ) -> Opening[Watch]:
         """Like `watch`, but starts with the changes of a revision that is still in the history."""
         request = {"collection": self.name, "span": {"prefix": prefix}, **selection(where, params)}
-        return Watch(CollectionFeed(self._transport, request, start=max(revision, 1)))
+        return Opening("watch", Watch._open(CollectionFeed(self._transport, request, start=max(revision, 1))))
 
-    def transaction(self, body: Callable[[Transaction], T], *, timeout: float = 30, holding: Lock | None = None) -> T:
-        """Like `KeySpace.transaction`, for up to 1000 reads and writes. All reads see one revision.
-
-        With `holding`, it raises `ConflictError` unless that lock of this collection is held at the commit.
-        """
+    async def transaction(
+        self, body: Callable[[Transaction], Awaitable[T]], *, timeout: float = 30, holding: Lock | None = None
+    ) -> T:
+        """Like `kvnode.Collection.transaction`."""
         if holding is not None and holding.lease.collection != self.name:
-            raise ValueError(f"the lock is in the collection {holding.lease.collection!r}, not in {self.name!r}")
+            fix = f"acquire it with collection({self.name!r}).lock(name)"
+            raise ValueError(f"the lock is in the collection {holding.lease.collection!r}, not in {self.name!r}; {fix}")
         fence = None if holding is None else (holding.key, holding.token)
-        return _transaction.run(CollectionTransaction(self._transport, self.name, fence), body, timeout)
+        return await _transaction.run(CollectionTransaction(self._transport, self.name, fence), body, timeout)
 
-    def lease(self, ttl: float = 10) -> Lease:
+    def lease(self, ttl: float = 10) -> Opening[Lease]:
         """Grants a lease, and renews it in the background. Its keys are deleted `ttl` after this process has ended."""
-        return Lease(self._transport, self.name, ttl)
+        return Opening("lease", Lease._open(self._transport, self.name, ttl))
 
-    def lock(self, name: str, *, ttl: float = 10, timeout: float | None = None, holder: str = "") -> Lock:
-        """Waits for a lock, in the order of arrival, and acquires it. It is not reentrant.
+    def lock(self, name: str, *, ttl: float = 10, timeout: float | None = None, holder: str = "") -> Opening[Lock]:
+        """Like `kvnode.Collection.lock`."""
+        return Opening("lock", Lock._open(self._transport, self.name, name, ttl, timeout, holder))
 
-        The lock is lost if it cannot be renewed for `ttl`. `kvnode locks` shows `holder`.
-
-        Raises:
-            LockTimeoutError: Others held it until `timeout`. With 0, it does not wait for them.
-        """
-        return Lock(self._transport, self.name, name, ttl, timeout, holder)
-
-    def history(self, key: str) -> Iterator[Event]:
+    def history(self, key: str) -> AsyncIterator[Event]:
         """Returns the versions and deletions of a key that are not yet compacted, newest first."""
-        request: Message = {"collection": self.name, "key": key}
-        while True:
-            page = self._transport.call("documents/history", request, Effect.READ)
-            yield from (event_of(item, "changed") for item in page["versions"])
-            if not page["is_more"]:
-                return
-            request["before"] = page["versions"][-1]["changed"]
+        return Pages(self._transport, "documents/history", {"collection": self.name, "key": key}, _versions)
 
-    def undo(self, revision: int, *, dry_run: bool = False, skip_changed: bool = False) -> Undo:
-        """Puts back what a revision replaced, in one new revision unless that would exceed the size of an edit.
-
-        With `skip_changed`, the keys that have changed since are left as they are, and the others are undone.
-
-        Raises:
-            ConflictError: Some of its keys have changed since.
-            HistoryGoneError: The earlier values are compacted.
-        """
+    async def undo(self, revision: int, *, dry_run: bool = False, skip_changed: bool = False) -> Undo:
+        """Like `kvnode.Collection.undo`."""
         request = {"collection": self.name, "revision": revision, "dry_run": dry_run}
         if skip_changed:
             # Nodes before 0.6 refuse the field.
             request["skip_changed"] = True
-        done = self._transport.call("documents/undo", request, Effect.READ if dry_run else Effect.WRITE)
+        done = await self._transport.call("documents/undo", request, Effect.READ if dry_run else Effect.WRITE)
         changes = tuple(UndoChange(each["key"], each["action"].lower(), each["reason"]) for each in done["changes"])
         return Undo(int(done["revision"]), int(done["restored"]), int(done["deleted"]), int(done["skipped"]), changes)
+
+
+def _found_keys(page: Message) -> Page[str]:
+    keys = [document["key"] for document in page["documents"]]
+    return keys, {"page": page["next_page"]} if page["next_page"] else None
+
+
+def _versions(page: Message) -> Page[Event]:
+    events = [event_of(item, "changed") for item in page["versions"]]
+    return events, {"before": events[-1].version} if page["is_more"] else None
+
+
+def _is_number(value: object) -> bool:
+    return isinstance(value, (int, float)) and not isinstance(value, bool)

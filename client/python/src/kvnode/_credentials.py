@@ -9,6 +9,7 @@ import zlib
 from pathlib import Path
 from typing import NamedTuple
 
+from ._advice import BY_CODE
 from .errors import AccessDeniedError
 
 FilePath = str | os.PathLike[str]
@@ -122,7 +123,7 @@ def tls_error(node: str, error: ssl.SSLError) -> AccessDeniedError | None:
             64: wrong_name,
         }.get(error.verify_code, ("KV-TLS-005", "pass a current credential as token, or the ring's CA as ca_file"))
     elif "ALERT" in reason and any(word in reason for word in ("CERTIFICATE", "UNKNOWN_CA", "DECRYPT_ERROR")):
-        code, fix = "KV-TLS-008", "pass a valid client certificate from the ring's CA as cert_file and key_file"
+        code, fix = "KV-TLS-008", BY_CODE["KV-TLS-008"]
     elif reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
         code, fix = "KV-TLS-006", "start the node with certificates, or connect to it with http://"
     else:

@@ -6,13 +6,14 @@ Invariants:
 """
 
 import abc
-import threading
 import time
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from ._transport import UNAVAILABLE_FIX, Effect, Stream, Transport, jittered, log
+from ._attempt import UNAVAILABLE_FIX, Stream
+from ._runtime import Flag, Work
+from ._transport import Effect, Transport, jittered, log
 from ._wire import NO_QUORUM, Message
 from .errors import AccessDeniedError, Error, HistoryGoneError, RejectedError, UnavailableError
 
@@ -53,31 +54,36 @@ class Batch:
     failure: Error | None = None
 
 
+Deliver = Callable[[Batch], Work[None]]
+
+
 class Feed(abc.ABC):
-    """One thread reads it, and any thread may close it."""
+    """One thread or task runs it, and any other may close it."""
 
     def __init__(self, transport: Transport) -> None:
         self.transport = transport
-        self.closed = threading.Event()
+        self.closed = Flag(transport.runtime)
+        self.warnings: list[str] = []
         self._stream: Stream | None = None
 
     @abc.abstractmethod
-    def _open(self) -> Stream:
+    async def _open(self) -> Stream:
         """Opens a stream that continues after the last batch."""
 
     @abc.abstractmethod
-    def _read(self, stream: Stream) -> Iterator[Batch]:
-        """Reads a stream until it fails."""
+    async def _read(self, stream: Stream, deliver: Deliver) -> None:
+        """Reads a stream until it fails, or the feed is closed."""
 
-    def batches(self) -> Generator[Batch, None, None]:
+    async def run(self, deliver: Deliver) -> None:
         """Ends when the feed is closed. It reports a failure that may pass in a batch, and raises any other."""
         pause_s = PAUSE_MIN_S
         while not self.closed.is_set():
             stream, began = None, time.monotonic()
             try:
-                self._stream = stream = self._open()
+                self._stream = stream = await self._open()
+                self.warnings = stream.first.get("warnings", [])
                 if not self.closed.is_set():
-                    yield from self._read(stream)
+                    await self._read(stream, deliver)
                 return
             except (UnavailableError, AccessDeniedError) as error:
                 # A stream ends when its token is removed, but the token file may have a new one.
@@ -93,9 +99,9 @@ class Feed(abc.ABC):
                 self.transport.nodes.avoid(stream.node)
             report = log.warning if stream is None else log.info
             report("a watch is reconnecting: %s: %s", failure.code, failure.cause)
-            yield Batch(failure=failure)
+            await deliver(Batch(failure=failure))
             pause_s = PAUSE_MIN_S if time.monotonic() - began > PAUSE_MAX_S else min(2 * pause_s, PAUSE_MAX_S)
-            self.closed.wait(jittered(pause_s))
+            await self.closed.wait(jittered(pause_s))
 
     def close(self) -> None:
         self.closed.set()
@@ -115,14 +121,14 @@ class PlainFeed(Feed):
         # those that were deleted in between.
         self._listed: set[str] = set()
 
-    def _open(self) -> Stream:
+    async def _open(self) -> Stream:
         start = {"with_values": self._with_values} if self._position is None else {"position": self._position}
-        return self.transport.stream("documents/watch_keys", {**self._request, **start})
+        return await self.transport.stream("documents/watch_keys", {**self._request, **start})
 
-    def _read(self, stream: Stream) -> Iterator[Batch]:
+    async def _read(self, stream: Stream, deliver: Deliver) -> None:
         unconfirmed = set(self._listed)
         message, reached_at = stream.first, time.monotonic()
-        while True:
+        while not self.closed.is_set():
             events = [event_of(event, "version") for event in message["events"]]
             if self._position is None:
                 self._listed.update(event.key for event in events)
@@ -134,11 +140,11 @@ class PlainFeed(Feed):
             unreachable = message["partitions_unreachable"]
             if not unreachable:
                 reached_at = time.monotonic()
-            yield Batch(events, self._position, is_current=not unreachable and not message["is_listing"])
+            await deliver(Batch(events, self._position, is_current=not unreachable and not message["is_listing"]))
             if unreachable and time.monotonic() - reached_at > UNREACHABLE_MAX_S:
                 cause = f"{stream.node.target} cannot reach {unreachable} partitions"
                 raise UnavailableError(NO_QUORUM, "the watch has no quorum", cause, UNAVAILABLE_FIX)
-            message = stream.read()
+            message = await stream.read()
 
 
 class CollectionFeed(Feed):
@@ -167,9 +173,9 @@ class CollectionFeed(Feed):
             except ValueError:
                 raise ValueError("the position is not from a watch of a collection") from None
 
-    def _open(self) -> Stream:
+    async def _open(self) -> Stream:
         try:
-            return self.transport.stream("collections/watch", {**self._request, "from": self._next})
+            return await self.transport.stream("collections/watch", {**self._request, "from": self._next})
         except RejectedError as error:
             if error.code == "KV-COL-002" and self._reached:
                 raise _history_gone(f"the watch was at revision {self._reached}, but {error.cause}") from error
@@ -178,7 +184,7 @@ class CollectionFeed(Feed):
     def _batch(self, events: Sequence[Event]) -> Batch:
         return Batch(events, f"{self._ring}:{self._next}:{self._reached}", is_current=True)
 
-    def _read(self, stream: Stream) -> Iterator[Batch]:
+    async def _read(self, stream: Stream, deliver: Deliver) -> None:
         ring, revision = stream.first["ring"], int(stream.first["revision"])
         if self._ring not in ("", ring):
             raise _history_gone(f"the watch began in ring {self._ring}, and this is ring {ring}")
@@ -187,22 +193,24 @@ class CollectionFeed(Feed):
         self._ring, self._reached, self._next = ring, revision, max(self._next, revision + 1)
         if self._listing is not None:
             self._listing.setdefault("revision", revision)
-            yield Batch()
+            await deliver(Batch())
         while self._listing is not None:
-            page = self.transport.call("documents/find", self._listing, Effect.READ)
+            if self.closed.is_set():
+                return
+            page = await self.transport.call("documents/find", self._listing, Effect.READ)
             self._listing = {**self._listing, "page": page["next_page"]} if page["next_page"] else None
-            yield Batch([event_of(document, "version") for document in page["documents"]])
-        yield self._batch([])
-        while True:
-            message = stream.read()
+            await deliver(Batch([event_of(document, "version") for document in page["documents"]]))
+        await deliver(self._batch([]))
+        while not self.closed.is_set():
+            message = await stream.read()
             revision = int(message["revision"])
             if revision >= self._next:
                 self._next = revision + 1
                 if message["events"]:
                     self._reached = revision
-                yield self._batch([event_of(event["item"], "changed") for event in message["events"]])
+                await deliver(self._batch([event_of(event["item"], "changed") for event in message["events"]]))
             else:
-                yield self._batch([])
+                await deliver(self._batch([]))
 
 
 def _history_gone(cause: str) -> HistoryGoneError:

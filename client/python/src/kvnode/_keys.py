@@ -2,15 +2,18 @@
 
 import abc
 import math
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
+from ._advice import warn
 from ._feed import Feed
+from ._mirror import Mirror
+from ._opening import Opening
+from ._pages import Page, Pages
 from ._transaction import Transaction
 from ._transport import Effect, Transport
-from ._watch import Mirror, Watch
+from ._watch import Watch
 from ._wire import Message, Value, selection
 
 T = TypeVar("T")
@@ -49,14 +52,8 @@ class Index:
     prefix: str = ""
 
 
-class Matches(Iterator[Entry]):
-    """The result of a find, which fetches a page when it needs one. After an error, iterating again continues it.
-
-    Attributes:
-        revision: In a collection, the revision at which all pages are read.
-        indexes: The fields of the indexes that were used so far.
-        keys_read: How many keys the replicas have read so far.
-    """
+class Matches(Pages[Entry]):
+    """The asynchronous form of `kvnode.Matches`."""
 
     def __init__(
         self, transport: Transport, request: Message, limit: int | None, method: str = "documents/find"
@@ -66,34 +63,26 @@ class Matches(Iterator[Entry]):
         self.revision = 0
         self.indexes: set[str] = set()
         self.keys_read = 0
-        self._transport = transport
-        self._method = method
-        self._request: Message | None = request
+        self._is_first_page = True
         self._left = math.inf if limit is None else limit
-        self._page: deque[Message] = deque()
+        first = {**request, "limit": min(self._left, PAGE_KEYS)} if self._left else None
+        super().__init__(transport, method, first, self._entries)
 
-    def __next__(self) -> Entry:
-        while not self._page:
-            if self._request is None or self._left <= 0:
-                raise StopIteration
-            request = {**self._request, "limit": min(self._left, PAGE_KEYS)}
-            page = self._transport.call(self._method, request, Effect.READ)
-            self._request = {**request, "page": page["next_page"]} if page["next_page"] else None
-            self._page.extend(page["documents"])
-            self._left -= len(self._page)
-            self.revision = int(page["revision"])
-            self.indexes.update(page["plan"]["indexes"])
-            self.keys_read += int(page["plan"]["keys_read"])
-        document = self._page.popleft()
-        return entry_of(document["key"], document)
+    def _entries(self, page: Message) -> Page[Entry]:
+        if self._is_first_page:
+            self._is_first_page = False
+            warn(page.get("warnings", ()))
+        entries = [entry_of(document["key"], document) for document in page["documents"]]
+        self._left -= len(entries)
+        self.revision = int(page["revision"])
+        self.indexes.update(page["plan"]["indexes"])
+        self.keys_read += int(page["plan"]["keys_read"])
+        is_more = page["next_page"] and self._left > 0
+        return entries, {"page": page["next_page"], "limit": min(self._left, PAGE_KEYS)} if is_more else None
 
 
 class KeySpace(abc.ABC):
-    """The operations on the plain keys of a `Client`, or on the keys of a `Collection`.
-
-    Keys are strings. A value is None, a bool, int, float, str or bytes, or a list or dict of values.
-    Times are in seconds. Every operation is linearizable, unless it says otherwise.
-    """
+    """The asynchronous form of `kvnode.KeySpace`."""
 
     def __init__(self, transport: Transport, collection: str) -> None:
         self._transport = transport
@@ -101,16 +90,16 @@ class KeySpace(abc.ABC):
         self._collection = collection
 
     @abc.abstractmethod
-    def entry(self, key: str) -> Entry | None:
+    async def entry(self, key: str) -> Entry | None:
         """Returns a key's value with its version, or None if the key does not exist."""
 
-    def get(self, key: str, default: Any = None) -> Any:
+    async def get(self, key: str, default: Any = None) -> Any:
         """Returns a key's value, or `default` if the key does not exist."""
-        entry = self.entry(key)
+        entry = await self.entry(key)
         return default if entry is None else entry.value
 
     @abc.abstractmethod
-    def put(
+    async def put(
         self,
         key: str,
         value: object,
@@ -119,46 +108,32 @@ class KeySpace(abc.ABC):
         if_version: int | None = None,
         if_absent: bool = False,
     ) -> int:
-        """Writes a key, which expires after `ttl`, and returns its version.
-
-        Raises:
-            ConflictError: The key does not have the version `if_version`, or exists in spite of `if_absent`.
-        """
+        """Like `kvnode.KeySpace.put`."""
 
     @abc.abstractmethod
-    def delete(self, key: str, *, if_version: int | None = None) -> bool:
+    async def delete(self, key: str, *, if_version: int | None = None) -> bool:
         """Deletes a key, and returns whether it existed."""
 
-    def patch(self, key: str, patch: Patch, *, if_version: int | None = None) -> int:
-        """Changes a part of a document, and returns its version.
-
-        A dict is a JSON Merge Patch, which removes the members that are None and creates a missing key.
-        A list is a JSON Patch, which raises `ConflictError` if a "test" fails.
-        """
-        return self._patch(key, patch_field(patch), if_version)
+    async def patch(self, key: str, patch: Patch, *, if_version: int | None = None) -> int:
+        """Like `kvnode.KeySpace.patch`."""
+        return await self._patch(key, patch_field(patch), if_version)
 
     @abc.abstractmethod
-    def _patch(self, key: str, patch: Message, if_version: int | None) -> int: ...
+    async def _patch(self, key: str, patch: Message, if_version: int | None) -> int: ...
 
     @abc.abstractmethod
-    def incr(self, key: str, by: float = 1) -> Any:
-        """Adds to a number, and returns the sum. A missing key counts as zero.
+    async def incr(self, key: str, by: float = 1, *, ttl: float | None = None) -> Any:
+        """Like `kvnode.KeySpace.incr`."""
 
-        For a plain key it returns None in the rare case that the ring has applied the addition, but lost the sum.
-        """
-
-    def update_list(self, key: str, *, add: Iterable[object] = (), remove: Iterable[object] = ()) -> int:
-        """Prepends `add` to a list, removes the first occurrence of each of `remove`, and returns the version.
-
-        A missing key counts as the empty list.
-        """
-        return self._update_list(key, list_change(add, remove))
+    async def update_list(self, key: str, *, add: Iterable[object] = (), remove: Iterable[object] = ()) -> int:
+        """Like `kvnode.KeySpace.update_list`."""
+        return await self._update_list(key, list_change(add, remove))
 
     @abc.abstractmethod
-    def _update_list(self, key: str, change: Message) -> int: ...
+    async def _update_list(self, key: str, change: Message) -> int: ...
 
     @abc.abstractmethod
-    def ls(self, prefix: str = "") -> Iterator[str]:
+    def ls(self, prefix: str = "") -> AsyncIterator[str]:
         """Returns the keys with a prefix, in the order of their UTF-8 bytes. It pages as `find` does."""
 
     def find(
@@ -169,12 +144,7 @@ class KeySpace(abc.ABC):
         *,
         limit: int | None = None,
     ) -> Matches:
-        """Returns the entries with a prefix whose documents match an expression, in the order of their keys.
-
-        Pass all text from users in `params`: `find("user/", "city == $city and age >= 30", {"city": city})`.
-        A collection is read at one revision. Over plain keys, a key that matches throughout is returned, but the
-        result is no snapshot.
-        """
+        """Like `kvnode.KeySpace.find`."""
         request = {"collection": self._collection, "prefix": prefix, **selection(where, params)}
         return Matches(self._transport, request, limit)
 
@@ -186,59 +156,47 @@ class KeySpace(abc.ABC):
         *,
         with_values: bool = False,
         position: str | None = None,
-    ) -> Watch:
-        """Returns the changes of the keys with a prefix from now on, or from the `position` of an earlier watch.
-
-        `with_values` puts the current values first. A key that stops matching `where` is reported as deleted.
-        A collection delivers every change once and in order. For plain keys, a watch may skip intermediate values
-        or repeat a state, and different keys have no common order.
-        """
+    ) -> Opening[Watch]:
+        """Like `kvnode.KeySpace.watch`."""
         if with_values and position is not None:
             raise ValueError("pass either with_values or position")
         if position == "":
             raise ValueError("the position is empty")
-        return Watch(self._feed(prefix, selection(where, params), with_values, position))
+        return Opening("watch", Watch._open(self._feed(prefix, selection(where, params), with_values, position)))
 
-    def mirror(self, prefix: str = "", where: str | None = None, params: Mapping[str, object] | None = None) -> Mirror:
+    def mirror(
+        self, prefix: str = "", where: str | None = None, params: Mapping[str, object] | None = None
+    ) -> Opening[Mirror]:
         """Loads the keys with a prefix into a local mapping, which then follows their changes."""
         selected = selection(where, params)
-        return Mirror(lambda: self._feed(prefix, selected, True, None))
+        return Opening("mirror", Mirror._open(lambda: self._feed(prefix, selected, True, None)))
 
     @abc.abstractmethod
     def _feed(self, prefix: str, selected: Message, with_values: bool, position: str | None) -> Feed: ...
 
     @abc.abstractmethod
-    def transaction(self, body: Callable[[Transaction], T], *, timeout: float = 30) -> T:
-        """Calls `body`, commits its reads and writes atomically, and returns its result.
+    async def transaction(self, body: Callable[[Transaction], Awaitable[T]], *, timeout: float = 30) -> T:
+        """Like `kvnode.KeySpace.transaction`."""
 
-        After a conflict it calls `body` again, for up to `timeout`, so that should have no other side effects.
-        If `body` raises an exception, nothing is written. The caller gets it only if the reads were consistent,
-        except for `KeyboardInterrupt` and `SystemExit`, which end the transaction at once.
-        """
-
-    def add_index(self, field: str, prefix: str = "") -> None:
+    async def add_index(self, field: str, prefix: str = "") -> None:
         """Defines an index, such as one of "spec.replicas". It makes `find` faster, and never changes its result."""
         index = {"collection": self._collection, "prefix": prefix, "field": field}
-        self._transport.call("documents/add_index", {"index": index}, Effect.IDEMPOTENT)
+        await self._transport.call("documents/add_index", {"index": index}, Effect.IDEMPOTENT)
 
-    def remove_index(self, field: str, prefix: str = "") -> None:
+    async def remove_index(self, field: str, prefix: str = "") -> None:
         """Removes an index, if it exists."""
         index = {"collection": self._collection, "prefix": prefix, "field": field}
-        self._transport.call("documents/remove_index", {"index": index}, Effect.IDEMPOTENT)
+        await self._transport.call("documents/remove_index", {"index": index}, Effect.IDEMPOTENT)
 
-    def indexes(self) -> list[Index]:
+    async def indexes(self) -> list[Index]:
         """Returns the indexes of these keys."""
-        indexes = self._transport.call("documents/list_indexes", {}, Effect.READ)["indexes"]
+        indexes = (await self._transport.call("documents/list_indexes", {}, Effect.READ))["indexes"]
         return [Index(index["field"], index["prefix"]) for index in indexes if index["collection"] == self._collection]
 
 
-def list_keys(transport: Transport, method: str, request: Message) -> Iterator[str]:
-    while True:
-        page = transport.call(method, request, Effect.READ)
-        yield from (listed["key"] for listed in page["keys"])
-        if not page["is_more"]:
-            return
-        request["after"] = page["keys"][-1]["key"]
+def listed_keys(page: Message) -> Page[str]:
+    keys = [listed["key"] for listed in page["keys"]]
+    return keys, {"after": keys[-1]} if page["is_more"] else None
 
 
 def check_condition(if_version: int | None, if_absent: bool) -> None:

@@ -1,4 +1,4 @@
-"""A lease that a thread renews.
+"""A lease that is renewed in the background.
 
 Invariants:
 1. The ring does not expire the lease while `remaining` is positive. That counts from when the last successful renewal
@@ -12,8 +12,10 @@ import os
 import threading
 import time
 
+from ._runtime import Flag
 from ._single_use import SingleUse
 from ._transport import Effect, Transport, log
+from ._wire import check_ttl
 from .errors import Error, NotFoundError
 
 # Most of the TTL is then left for a failover, and for the holder to stop its work.
@@ -23,38 +25,49 @@ ATTEMPT_MAX_S = 2.0
 PAUSE_S = 0.1
 
 
-def grant(transport: Transport, collection: str, ttl: float) -> tuple[int, int, float]:
+async def grant(transport: Transport, collection: str, ttl: float) -> tuple[int, int, float]:
     """Returns the ID and the TTL of a new lease, and when it was requested."""
-    if not 0 < ttl < math.inf:
-        raise ValueError("ttl must be a positive number of seconds")
+    check_ttl(ttl)
     request = {"collection": collection, "ttl_seconds": math.ceil(ttl)}
     # It counts as a read, because a surplus lease has no keys and expires.
-    granted, sent_at = transport.timed_call("collections/grant", request, Effect.READ, transport.timeout_s)
+    granted, sent_at = await transport.timed_call(
+        "collections/grant", request, Effect.READ, transport.timeout_s, is_urgent=True
+    )
     return int(granted["lease"]), math.ceil(ttl), sent_at
 
 
+async def revoke(transport: Transport, collection: str, lease: int, timeout_s: float = math.inf) -> None:
+    request = {"collection": collection, "lease": lease}
+    with contextlib.suppress(NotFoundError):
+        await transport.timed_call(
+            "collections/revoke", request, Effect.IDEMPOTENT, min(timeout_s, transport.timeout_s)
+        )
+
+
 class Lease:
-    """A lease that is renewed until it is revoked, as at the end of a `with` block; see `Collection.lease`.
+    """The asynchronous form of `kvnode.Lease`."""
 
-    Attributes:
-        collection: The name of its collection.
-        id: Its ID.
-        ttl: Its time to live, rounded up to whole seconds.
-    """
-
-    def __init__(self, transport: Transport, collection: str, ttl: float) -> None:
+    def __init__(self, transport: Transport, collection: str, granted: tuple[int, int, float]) -> None:
         self.collection = collection
-        self.id, self.ttl, sent_at = grant(transport, collection, ttl)
+        self.id, self.ttl, sent_at = granted
         self._transport = transport
         self._request = {"collection": collection, "lease": self.id}
         self._expires_at = sent_at + self.ttl
         self._expiry_lock = threading.Lock()
-        self._ended = threading.Event()
+        self._ended = Flag(transport.runtime)
         self._is_revoked = False
         self._use = SingleUse("lease")
         self._pid = os.getpid()
         transport.dependents.add(self)
-        threading.Thread(target=self._keep_alive, name="kvnode-lease", daemon=True).start()
+        transport.runtime.spawn(self._keep_alive, "kvnode-lease")
+
+    @staticmethod
+    async def _open(transport: Transport, collection: str, ttl: float) -> "Lease":
+        async def create() -> Lease:
+            return Lease(transport, collection, await grant(transport, collection, ttl))
+
+        transport.check_open()
+        return await transport.runtime.acquire(create(), Lease.close)
 
     @property
     def remaining(self) -> float:
@@ -67,31 +80,31 @@ class Lease:
         """Whether it has ended, or may have because it could not be renewed in time."""
         return self.remaining == 0
 
-    def wait_lost(self, timeout: float | None = None) -> bool:
+    async def wait_lost(self, timeout: float | None = None) -> bool:
         """Waits until it is lost. Returns false if `timeout` seconds pass first."""
         deadline = math.inf if timeout is None else time.monotonic() + timeout
         while (remaining_s := self.remaining) > 0:
             if (left_s := deadline - time.monotonic()) <= 0:
                 return False
-            self._ended.wait(min(remaining_s, left_s))
+            await self._ended.wait(min(remaining_s, left_s))
         return True
 
-    def _keep_alive(self) -> None:
+    async def _keep_alive(self) -> None:
         attempt_s = min(self.ttl / 10, ATTEMPT_MAX_S)
         try:
-            while not self._ended.wait(self.remaining - self.ttl * (1 - 1 / RENEWALS_PER_TTL)):
+            while not await self._ended.wait(self.remaining - self.ttl * (1 - 1 / RENEWALS_PER_TTL)):
                 if (remaining_s := self.remaining) == 0:
                     log.warning("the lease %x could not be renewed in time", self.id)
                     return
                 try:
-                    _, sent_at = self._transport.timed_call(
-                        "collections/renew", self._request, Effect.READ, remaining_s, attempt_s
+                    _, sent_at = await self._transport.timed_call(
+                        "collections/renew", self._request, Effect.READ, remaining_s, attempt_s, is_urgent=True
                     )
                 except (NotFoundError, RuntimeError):
                     return
                 except Error as error:
                     log.info("a renewal of the lease %x failed: %s: %s", self.id, error.code, error.cause)
-                    self._ended.wait(PAUSE_S)
+                    await self._ended.wait(PAUSE_S)
                     continue
                 with self._expiry_lock:
                     if time.monotonic() < self._expires_at:
@@ -99,27 +112,34 @@ class Lease:
         finally:
             self._ended.set()
 
-    def revoke(self) -> None:
+    async def revoke(self) -> None:
         """Ends the lease, which deletes its keys. If this fails, the lease expires after its TTL."""
+        await self._transport.runtime.finish(self._revoke())
+
+    async def _revoke(self) -> None:
         self._ended.set()
         if not self._is_revoked:
-            with contextlib.suppress(NotFoundError):
-                self._transport.call("collections/revoke", self._request, Effect.IDEMPOTENT)
+            await revoke(self._transport, self.collection, self.id)
             self._is_revoked = True
 
-    def close(self) -> None:
+    async def close(self) -> None:
         """Like `revoke`, but logs a failure instead of raising it, and does nothing in a forked child."""
-        if os.getpid() != self._pid:
-            return
+        await self._close_after(None)
+
+    async def _close_after(self, error: BaseException | None) -> None:
+        if os.getpid() == self._pid:
+            await self._transport.runtime.clean_up(self._revoke_or_log(), error)
+
+    async def _revoke_or_log(self) -> None:
         try:
-            self.revoke()
+            await self._revoke()
         except Error as error:
             log.warning("the lease %x is left to expire: %s: %s", self.id, error.code, error.cause)
             self._is_revoked = True
 
-    def __enter__(self) -> "Lease":  # noqa: PYI034 - typing.Self needs Python 3.11
+    async def __aenter__(self) -> "Lease":  # noqa: PYI034 - typing.Self needs Python 3.11
         self._use.enter(has_ended=self._is_revoked)
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self.close()
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, _: object) -> None:
+        await self._close_after(error)

@@ -6,9 +6,9 @@ The call `Collections.Lock` is not used, because it is silent while it waits, ju
 
 import contextlib
 import math
-import threading
 import time
 
+from ._advice import warn
 from ._feed import CollectionFeed
 from ._lease import Lease
 from ._single_use import SingleUse
@@ -22,40 +22,39 @@ PAUSE_S = 0.2
 
 
 class Lock:
-    """A lock that is held until it is released, as at the end of a `with` block; see `Collection.lock`.
+    """The asynchronous form of `kvnode.Lock`."""
 
-    That block raises `LockLostError` if the lock was lost before its end. Unlike a `threading.Lock`, the object stands
-    for one acquisition, so a second `with` block raises `RuntimeError`.
-
-    Attributes:
-        name: Its name.
-        key: The holder's key in the queue.
-        token: The fencing token, which is higher than that of every earlier holder. Have the protected resource refuse
-            lower ones, because a holder that is paused cannot notice that it has lost the lock.
-        lease: The lease that holds it. Stop working before its `remaining` reaches 0.
-    """
-
-    def __init__(
-        self, transport: Transport, collection: str, name: str, ttl: float, timeout: float | None, holder: str
-    ) -> None:
-        if not name:
-            raise ValueError("a lock needs a name")
-        deadline = math.inf if timeout is None else time.monotonic() + timeout
+    def __init__(self, transport: Transport, name: str, lease: Lease) -> None:
         self.name = name
+        self.lease = lease
+        self.key = f"{name}/{lease.id:x}"
+        self.token = 0
         self._transport = transport
         self._is_released = False
         self._use = SingleUse("lock")
-        self.lease = Lease(transport, collection, ttl)
-        self.key = f"{name}/{self.lease.id:x}"
-        try:
-            self.token = self._join(holder)
-            revision = self._wait_until_first(deadline)
-        except BaseException:
-            self.lease.close()
-            raise
-        threading.Thread(target=self._guard, args=(revision,), name="kvnode-lock", daemon=True).start()
 
-    def _join(self, holder: str) -> int:
+    @staticmethod
+    async def _open(
+        transport: Transport, collection: str, name: str, ttl: float, timeout: float | None, holder: str
+    ) -> "Lock":
+        if not name:
+            raise ValueError("a lock needs a name")
+        deadline = math.inf if timeout is None else time.monotonic() + timeout
+        lock = Lock(transport, name, await Lease._open(transport, collection, ttl))
+        await lock._acquire(holder, deadline)
+        return lock
+
+    async def _acquire(self, holder: str, deadline: float) -> None:
+        try:
+            self.token = await self._join(holder)
+            revision = await self._wait_until_first(deadline)
+        except BaseException as error:
+            # A request to join that is still on its way fails without the lease.
+            await self.lease._close_after(error)
+            raise
+        self._cancel_guard = self._transport.runtime.spawn(lambda: self._guard(revision), "kvnode-lock")
+
+    async def _join(self, holder: str) -> int:
         span = {"key": self.key}
         edit = {
             "collection": self.lease.collection,
@@ -64,66 +63,75 @@ class Lock:
             "otherwise": [{"range": {"span": span, "shows": "SHOWS_KEYS"}}],
         }
         # It counts as a read: repeating it keeps the place, and after a failure the key ends with its lease.
-        joined = self._transport.call("collections/edit", edit, Effect.READ)
+        joined = await self._transport.call("collections/edit", edit, Effect.READ)
         return int(joined["revision"] if joined["succeeded"] else joined["results"][0]["range"]["items"][0]["created"])
 
-    def _read_queue(self, span: Message) -> tuple[dict[int, str], int]:
-        """Returns the keys by their places, and the revision that was read."""
+    async def _read_queue(self, span: Message) -> tuple[dict[int, Message], int]:
+        """Returns the items by their places, and the revision that was read."""
         request: Message = {"collection": self.lease.collection, "span": span, "shows": "SHOWS_KEYS"}
-        queue: dict[int, str] = {}
+        queue: dict[int, Message] = {}
         while True:
-            page = self._transport.call("collections/range", request, Effect.READ)
-            queue.update((int(item["created"]), item["key"]) for item in page["items"])
+            page = await self._transport.call("collections/range", request, Effect.READ)
+            queue.update((int(item["created"]), item) for item in page["items"])
             request.setdefault("revision", int(page["revision"]))
             if not page["is_more"]:
                 return queue, request["revision"]
             request["after"] = page["items"][-1]["key"]
 
-    def _wait_until_first(self, deadline: float) -> int:
+    async def _wait_until_first(self, deadline: float) -> int:
         """Returns a revision at which the lock was held. Outages are tolerated for as long as the lease lasts."""
+        prefix, has_warned = f"{self.name}/", False
         while not self.lease.is_lost:
             try:
-                queue, revision = self._read_queue({"prefix": f"{self.name}/"})
-                if queue.get(self.token) != self.key or self.lease.is_lost:
+                queue, revision = await self._read_queue({"prefix": prefix})
+                if queue.get(self.token, {}).get("key") != self.key or self.lease.is_lost:
                     break
                 ahead = [place for place in queue if place < self.token]
                 if not ahead:
                     return revision
+                data = next((queue[place]["key"] for place in ahead if not _is_lock_entry(queue[place])), None)
+                if data is None:
+                    cause = f"it is held by the key {queue[min(ahead)]['key']!r}"
+                    fix = "pass a longer timeout; 'kvnode locks' shows the holder"
+                else:
+                    cause = f"the key {data!r} belongs to no lock, but every older key under {prefix!r} blocks this one"
+                    fix = f"use a name under which no data is stored, such as {'locks/' + self.name!r}"
                 if time.monotonic() >= deadline:
-                    cause = f"it is held by the key {queue[min(ahead)]!r}"
-                    fix = "wait longer; 'kvnode locks' shows the holder"
                     raise LockTimeoutError("KV-CON-004", f"the lock {self.name!r} was not acquired in time", cause, fix)
-                self._await_deletion(queue[max(ahead)], revision, deadline)
+                if data is not None and not has_warned:
+                    has_warned = True
+                    warn([f"the lock {self.name!r} is waiting: {cause}; {fix}"])
+                await self._await_deletion(queue[max(ahead)]["key"], revision, deadline)
             except (UnavailableError, HistoryGoneError):
                 if time.monotonic() >= deadline:
                     raise
-                self.lease.wait_lost(PAUSE_S)
+                await self.lease.wait_lost(PAUSE_S)
         cause = "its lease could not be renewed in time, its key was deleted, or the ring was recreated"
         fix = "acquire it again; a longer ttl tolerates longer pauses"
         raise UnavailableError("KV-COL-003", f"lost the place in the queue for {self.name!r}", cause, fix)
 
-    def _await_deletion(self, key: str, revision: int, deadline: float) -> None:
+    async def _await_deletion(self, key: str, revision: int, deadline: float) -> None:
         """Waits until a key is deleted after a revision, the lease is lost, or the deadline has passed."""
         request = {"collection": self.lease.collection, "span": {"key": key}}
         feed = CollectionFeed(self._transport, request, start=revision + 1)
-        with Watch(feed) as watch:
+        async with await Watch._open(feed) as watch:
             while not self.lease.is_lost and (left_s := deadline - time.monotonic()) > 0:
-                event = watch.poll(min(left_s, PAUSE_S))
+                event = await watch.poll(min(left_s, PAUSE_S))
                 if feed.closed.is_set() or (event is not None and event.is_deleted):
                     return
 
-    def _guard(self, revision: int) -> None:
+    async def _guard(self, revision: int) -> None:
         """Counts the lease as lost when the lock's key is deleted."""
         # A closed client raises RuntimeError.
         with contextlib.suppress(RuntimeError):
             while not self.lease.is_lost:
                 try:
-                    self._await_deletion(self.key, revision, math.inf)
+                    await self._await_deletion(self.key, revision, math.inf)
                 except Error:
-                    self.lease.wait_lost(PAUSE_S)
+                    await self.lease.wait_lost(PAUSE_S)
                 with contextlib.suppress(Error):
                     if not self.lease.is_lost:
-                        queue, revision = self._read_queue({"key": self.key})
+                        queue, revision = await self._read_queue({"key": self.key})
                         if self.token not in queue:
                             self.lease._ended.set()
 
@@ -132,26 +140,28 @@ class Lock:
         """Whether it is no longer held, or may not be."""
         return self.lease.is_lost
 
-    def wait_lost(self, timeout: float | None = None) -> bool:
+    async def wait_lost(self, timeout: float | None = None) -> bool:
         """Waits until it is lost. Returns false if `timeout` seconds pass first."""
-        return self.lease.wait_lost(timeout)
+        return await self.lease.wait_lost(timeout)
 
-    def release(self) -> None:
+    async def release(self) -> None:
         """Releases the lock. If this fails, it is released after its TTL."""
         self._is_released = True
-        self.lease.revoke()
+        self._cancel_guard()
+        await self.lease.revoke()
 
-    def __enter__(self) -> "Lock":  # noqa: PYI034 - typing.Self needs Python 3.11
+    async def __aenter__(self) -> "Lock":  # noqa: PYI034 - typing.Self needs Python 3.11
         self._use.enter(has_ended=self._is_released)
         if self.is_lost:
-            self.lease.close()
+            await self.lease.close()
             raise self._lost("before its block began", "acquire it again, directly in the `with` statement")
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, _: object) -> None:
         was_lost = self.is_lost and not self._is_released
         self._is_released = True
-        self.lease.close()
+        self._cancel_guard()
+        await self.lease._close_after(error)
         if was_lost and kind is None:
             fix = "check what the work has done; pass the token to the protected resource, or use a longer ttl"
             raise self._lost("while it was in use", fix)
@@ -159,3 +169,8 @@ class Lock:
     def _lost(self, when: str, fix: str) -> LockLostError:
         cause = "its lease was revoked or could not be renewed in time, or its key was deleted"
         return LockLostError("KV-COL-006", f"the lock {self.name!r} was lost {when}", cause, fix)
+
+
+def _is_lock_entry(item: Message) -> bool:
+    lease = int(item["lease"])
+    return lease != 0 and str(item["key"]).endswith(f"/{lease:x}")

@@ -34,27 +34,27 @@ class Log:
         listed = [{operation._kind: operation._fields} for operation in operations]
         return {"log": self.encoded, "operations": listed, "conflicts": self._conflicts, **flags}
 
-    def _call(self, request: Message, effect: Effect) -> Message:
+    async def _call(self, request: Message, effect: Effect) -> Message:
         try:
-            return self._transport.call(METHOD, request, effect)
+            return await self._transport.call(METHOD, request, effect)
         except RejectedError as error:
             if "unknown field" in error.cause:
                 message = "the node does not support patches and TTLs in a transaction"
                 raise RejectedError("KV-REQ-003", message, "it is older than 0.6", "upgrade the ring") from error
             raise
 
-    def _execute(self, operations: Sequence[Operation], only_reads: bool = False) -> list[Message]:
-        response = self._call(self._request(operations, only_reads=only_reads), Effect.READ)
+    async def _execute(self, operations: Sequence[Operation], only_reads: bool = False) -> list[Message]:
+        response = await self._call(self._request(operations, only_reads=only_reads), Effect.READ)
         self.encoded = response["log"]
         results: list[Message] = response["results"]
         return results
 
-    def read(self, keys: Sequence[str], together: bool = False) -> dict[str, Message | None]:
+    async def read(self, keys: Sequence[str], together: bool = False) -> dict[str, Message | None]:
         """Returns each key's value and version, or None. With `together`, a log's first call reads one state."""
         found: dict[str, Message | None] = {}
         while keys:
             some = keys[:OPERATIONS_PER_CALL_MAX]
-            results = self._execute([Operation.get(key) for key in some], together)
+            results = await self._execute([Operation.get(key) for key in some], together)
             for index, (key, result) in enumerate(zip(some, results, strict=True)):
                 code = error_code(result)
                 if code in (None, _wire.KEY_NOT_FOUND):
@@ -64,27 +64,28 @@ class Log:
             keys = [key for key in keys if key not in found]
         return found
 
-    def prepare(self, operations: Sequence[Operation]) -> list[Message]:
+    async def prepare(self, operations: Sequence[Operation]) -> list[Message]:
         """Runs operations without committing them, and returns their results."""
         results: list[Message] = []
         for start in range(0, len(operations), OPERATIONS_PER_CALL_MAX):
             some = operations[start : start + OPERATIONS_PER_CALL_MAX]
-            results += self._execute(some)
+            results += await self._execute(some)
             _raise_failure(some, results[start:])
         return results
 
-    def validate(self) -> None:
+    async def validate(self) -> None:
         """Raises `ConflictError` unless all reads have held at one instant. The log must have no writes."""
-        self._call(self._request([], commit=True), Effect.READ)
+        await self._call(self._request([], commit=True), Effect.READ)
 
-    def commit(self, operations: Sequence[Operation] = ()) -> list[Message]:
+    async def commit(self, operations: Sequence[Operation] = ()) -> list[Message]:
         """Runs operations and commits, at most once. After a lost response, their results may be missing."""
         request = self._request(operations, commit=True, commit_id=base64.b64encode(os.urandom(16)).decode())
         forgotten_at = time.monotonic() + COMMIT_REMEMBERED_S
         try:
-            response = self._call(request, Effect.WRITE)
+            # Without a log, another node cannot tell that a commit was not applied.
+            response = await self._call(request, Effect.COMMIT if self.encoded else Effect.WRITE)
         except OutcomeUnknownError as unknown:
-            response = self._repeat(request, forgotten_at, unknown)
+            response = await self._repeat(request, forgotten_at, unknown)
         results: list[Message] = response["results"]
         if response["committed"]:
             return results
@@ -92,13 +93,13 @@ class Log:
         message = f"the transaction was not committed: its operation on key {response.get('failed_key')!r} failed"
         raise RejectedError("KV-TX-004", message, "its function ignored the error", "let that error propagate")
 
-    def _repeat(self, request: Message, forgotten_at: float, unknown: OutcomeUnknownError) -> Message:
+    async def _repeat(self, request: Message, forgotten_at: float, unknown: OutcomeUnknownError) -> Message:
         """Asks any node for the outcome of a commit. Only three answers say something about the first attempt."""
         timeout_s = min(2 * self._transport.timeout_s, forgotten_at - time.monotonic())
         if timeout_s > 0:
             try:
                 repeated = {**request, "repeated_commit": True}
-                response, _ = self._transport.timed_call(METHOD, repeated, Effect.IDEMPOTENT, timeout_s)
+                response, _ = await self._transport.timed_call(METHOD, repeated, Effect.IDEMPOTENT, timeout_s)
                 if response["committed"]:
                     return response
             except Error as error:

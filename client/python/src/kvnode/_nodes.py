@@ -1,11 +1,8 @@
 """The nodes behind a client's endpoints, and the connections to them."""
 
 import contextlib
-import http.client
-import ipaddress
-import os
+import math
 import socket
-import ssl
 import threading
 import time
 from collections import deque
@@ -14,15 +11,15 @@ from dataclasses import dataclass, replace
 from urllib.parse import urlsplit
 
 from ._credentials import Credentials
+from ._http import Connection
+from ._runtime import Runtime
+from ._socket import Link, Socket, is_name
 
 CLIENT_PORT = 8000
-# The round trip that is assumed until one has been measured, and the longest one that is believed.
-ROUND_TRIP_MAX_S = 0.6
-# TCP keepalives at this interval preserve an idle connection's entry in a NAT.
-KEEP_ALIVE_S = 15
 # A node closes a connection after 600 s without a request. A write must not race with that.
 IDLE_MAX_S = 300
-IDLE_CONNECTIONS_MAX = 32
+# How many idle connections to a node are kept, and how many calls of tasks it gets at a time.
+CONNECTIONS_MAX = 64
 LOOKUP_INTERVAL_S = 10
 NODES_PER_NAME_MAX = 64
 
@@ -51,82 +48,50 @@ class Target:
             raise ValueError(problem)
         return Target(host, port, url.scheme == "https" if url.scheme else is_tls_default, host)
 
-    def is_name(self) -> bool:
-        try:
-            ipaddress.ip_address(self.host)
-        except ValueError:
-            return True
-        return False
+    def with_port(self, host: str) -> str:
+        return f"[{host}]:{self.port}" if ":" in host else f"{host}:{self.port}"
 
     def __str__(self) -> str:
-        return f"[{self.address}]:{self.port}" if ":" in self.address else f"{self.address}:{self.port}"
-
-
-class Connection:
-    """An HTTP/1.1 connection, which carries one call at a time."""
-
-    def __init__(self, target: Target, credentials: Credentials, timeout_s: float) -> None:
-        context = credentials.tls_context() if target.is_tls else None
-        self.http = http.client.HTTPConnection(target.host, target.port)
-        # It would reconnect without TLS.
-        self.http.auto_open = 0
-        began = time.monotonic()
-        self.socket = socket.create_connection((target.address, target.port), timeout_s)
-        self.round_trip_s = min(time.monotonic() - began, ROUND_TRIP_MAX_S)
-        try:
-            self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            # TCP_KEEPALIVE is macOS's name for TCP_KEEPIDLE.
-            for option in ("TCP_KEEPIDLE", "TCP_KEEPALIVE", "TCP_KEEPINTVL"):
-                if hasattr(socket, option):
-                    self.socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), KEEP_ALIVE_S)
-            if context is not None:
-                self.socket = context.wrap_socket(self.socket, server_hostname=target.host)
-        except BaseException:
-            self.socket.close()
-            raise
-        self.http.sock = self.socket
-        self.answered_at = -float("inf")
-        self._pid = os.getpid()
-
-    def is_reusable(self) -> bool:
-        """Whether it is recent, open at both ends, and not shared with the parent of a forked process."""
-        if self.http.sock is None or self._pid != os.getpid() or time.monotonic() - self.answered_at > IDLE_MAX_S:
-            return False
-        self.socket.setblocking(False)
-        try:
-            self.socket.recv(1)
-        except OSError as error:
-            return isinstance(error, (BlockingIOError, ssl.SSLWantReadError))
-        return False
-
-    def interrupt(self) -> None:
-        """Wakes the thread that is reading from it."""
-        with contextlib.suppress(OSError):
-            # SSLSocket's own method would discard the TLS state under that thread.
-            socket.socket.shutdown(self.socket, socket.SHUT_RDWR)
-
-    def close(self) -> None:
-        self.http.close()
+        return self.with_port(self.address)
 
 
 class Node:
     """A node with its idle connections. A deque needs no lock, which a fork could leave locked."""
 
-    def __init__(self, target: Target) -> None:
+    def __init__(self, target: Target, runtime: Runtime, credentials: Credentials) -> None:
         self.target = target
-        self.round_trip_s = ROUND_TRIP_MAX_S
+        self.link = Link()
+        self.slots = runtime.slots(CONNECTIONS_MAX)
+        # The state of its health checks.
+        self.checked_at = self.check_due = self.silent_at = self.unready_at = -math.inf
+        self.was_ready = False
+        self._runtime = runtime
+        self._credentials = credentials
         self._idle: deque[Connection] = deque()
+        self._is_closed = False
 
-    def take(self, credentials: Credentials, timeout_s: float) -> Connection:
+    async def take(self, timeout_s: float) -> Connection:
         """Returns an idle connection, or opens one."""
         with contextlib.suppress(IndexError):
-            while not (connection := self._idle.pop()).is_reusable():
+            while True:
+                connection = self._idle.pop()
+                if time.monotonic() - connection.answered_at <= IDLE_MAX_S and connection.is_reusable():
+                    connection.socket.timeout_s = timeout_s
+                    return connection
                 connection.close()
-            return connection
-        connection = Connection(self.target, credentials, timeout_s)
-        self.round_trip_s = connection.round_trip_s
-        return connection
+        return await self.connect(timeout_s)
+
+    async def connect(self, timeout_s: float) -> Connection:
+        target = self.target
+        context = await self._runtime.offload(self._credentials.tls_context) if target.is_tls else None
+        opened = await Socket.open(self._runtime, self.link, target.address, target.port, timeout_s)
+        try:
+            if context is not None:
+                await opened.start_tls(context, target.host)
+        except BaseException:
+            opened.close()
+            raise
+        return Connection(opened, target.with_port(target.host.partition("%")[0]))
 
     def has_old_connection(self, idle_s: float) -> bool:
         """Whether the next call would use a connection that has been idle for so long, and may have died silently."""
@@ -137,7 +102,8 @@ class Node:
 
     def put_back(self, connection: Connection) -> None:
         connection.answered_at = time.monotonic()
-        if len(self._idle) < IDLE_CONNECTIONS_MAX:
+        connection.socket.on_silence = None
+        if len(self._idle) < CONNECTIONS_MAX and not self._is_closed:
             self._idle.append(connection)
         else:
             connection.close()
@@ -147,17 +113,24 @@ class Node:
             while True:
                 self._idle.pop().close()
 
+    def close(self) -> None:
+        self._is_closed = True
+        self.slots.dismiss_waiters()
+        self.disconnect()
+
 
 class Nodes:
     """The nodes of all endpoints, of which one is preferred. A name with several addresses is several nodes."""
 
-    def __init__(self, endpoints: str | Iterable[str], is_tls_default: bool) -> None:
+    def __init__(self, endpoints: str | Iterable[str], runtime: Runtime, credentials: Credentials) -> None:
+        self.runtime = runtime
+        self.credentials = credentials
         texts = endpoints.split(",") if isinstance(endpoints, str) else endpoints
-        targets = [Target.parse(text.strip(), is_tls_default) for text in texts]
+        targets = [Target.parse(text.strip(), credentials.uses_tls) for text in texts]
         if not targets:
             raise ValueError("there is no endpoint")
-        self._by_endpoint = {target: [Node(target)] for target in targets}
-        self._names = [target for target in self._by_endpoint if target.is_name()]
+        self._by_endpoint = {target: [Node(target, runtime, credentials)] for target in targets}
+        self._names = [target for target in self._by_endpoint if is_name(target.host)]
         self._lookup: threading.Thread | None = None
         self._lookup_due = 0.0
         self.preferred = self._all()[0]
@@ -182,9 +155,9 @@ class Nodes:
         if nodes[0] is node:
             self.preferred = nodes[1 % len(nodes)]
 
-    def disconnect(self) -> None:
+    def close(self) -> None:
         for node in self._all():
-            node.disconnect()
+            node.close()
 
     def _look_up(self) -> None:
         for name in self._names:
@@ -195,6 +168,8 @@ class Nodes:
             addresses = list(dict.fromkeys(str(info[4][0]) for info in found))[:NODES_PER_NAME_MAX]
             targets = [replace(name, address=address) for address in addresses] if len(addresses) > 1 else [name]
             known = {node.target: node for node in self._by_endpoint[name]}
-            self._by_endpoint[name] = [known.pop(each) if each in known else Node(each) for each in targets]
+            self._by_endpoint[name] = [
+                known.pop(each) if each in known else Node(each, self.runtime, self.credentials) for each in targets
+            ]
             for node in known.values():
-                node.disconnect()
+                node.close()

@@ -12,23 +12,23 @@ from .errors import RejectedError
 KEY_NOT_IN_LOG = "KV-TX-002"
 
 
-def commit(log: Log, operations: Sequence[Operation]) -> list[Any] | None:
+async def commit(log: Log, operations: Sequence[Operation]) -> list[Any] | None:
     """Makes one attempt with an empty log, and returns the results if it has all of them."""
-    results = _send(log, operations)
+    results = await _send(log, operations)
     if len(results) != len(operations) or any(error_code(result) == VALUE_OMITTED for result in results):
         return None
     return [_decode(result) for result in results]
 
 
-def _send(log: Log, operations: Sequence[Operation]) -> list[Message]:
+async def _send(log: Log, operations: Sequence[Operation]) -> list[Message]:
     if len(operations) <= OPERATIONS_PER_CALL_MAX:
         try:
-            return log.commit(operations)
+            return await log.commit(operations)
         except RejectedError as error:
             if error.code != KEY_NOT_IN_LOG:
                 raise
-    results = log.prepare(operations)
-    log.commit()
+    results = await log.prepare(operations)
+    await log.commit()
     return results
 
 

@@ -4,7 +4,7 @@ import math
 from collections.abc import Iterable
 
 from ._keys import Patch, check_condition, list_change, patch_field
-from ._wire import Message, Value
+from ._wire import Message, Value, check_ttl
 
 
 class Operation:
@@ -59,6 +59,5 @@ def condition(if_version: int | None, if_absent: bool = False) -> Message:
 
 def with_ttl(put: Message, ttl: float) -> Message:
     """Returns the request for a put that expires."""
-    if not 0 < ttl < math.inf:
-        raise ValueError("ttl must be a positive number of seconds")
+    check_ttl(ttl)
     return {"put": put, "ttl_milliseconds": math.ceil(ttl * 1000)}

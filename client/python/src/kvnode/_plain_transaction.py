@@ -20,10 +20,7 @@ CARRIED_LOG_BYTES_MAX = 2048
 
 
 class PlainTransaction(Transaction):
-    """One attempt of `Client.transaction`.
-
-    Its reads may be inconsistent with each other. Its result or exception is then dropped, and the function runs again.
-    """
+    """The asynchronous form of `kvnode.PlainTransaction`."""
 
     def __init__(
         self, transport: Transport, conflicts: int = 0, expected: Sequence[str] = (), reads_together: bool = False
@@ -66,32 +63,32 @@ class PlainTransaction(Transaction):
             earlier.pop()
         earlier.append(operation)
 
-    def _value(self, key: str, default: Any) -> Any:
+    async def _value(self, key: str, default: Any) -> Any:
         if key in self._writes:
-            return super()._value(key, default)
+            return await super()._value(key, default)
         self._used[key] = None
-        return self._patched(key) if key in self._operations else super()._value(key, default)
+        return await self._patched(key) if key in self._operations else await super()._value(key, default)
 
-    def _patched(self, key: str) -> Any:
+    async def _patched(self, key: str) -> Any:
         """Has a node apply a key's patches in a log that is never committed."""
         self._is_consistent = False
         get = Operation.get(key)
-        before, *_, after = self._new_log().prepare([get, *self._operations[key], get])
+        before, *_, after = await self._new_log().prepare([get, *self._operations[key], get])
         self._check_unchanged({key: before.get("get")})
         return after["get"]["value"]
 
     def _new_log(self) -> Log:
         return Log(self._transport, self._conflicts)
 
-    def _read(self, keys: list[str]) -> dict[str, Message | None]:
+    async def _read(self, keys: list[str]) -> dict[str, Message | None]:
         if any(key in self._expected for key in keys):
             keys, self._expected = list(dict.fromkeys([*keys, *self._expected])), {}
         is_first = not self._log.encoded
         together = is_first and self._reads_together and len(keys) <= OPERATIONS_PER_CALL_MAX
         if len(self._log.encoded) <= CARRIED_LOG_BYTES_MAX:
-            found = self._log.read(keys, together)
+            found = await self._log.read(keys, together)
         else:
-            found = self._new_log().read(keys)
+            found = await self._new_log().read(keys)
             self._unlogged += keys
         self._is_consistent = together or (is_first and len(keys) == 1)
         return found
@@ -100,27 +97,27 @@ class PlainTransaction(Transaction):
         if any(self._reads[key] != state for key, state in found.items()):
             raise reads_have_changed()
 
-    def _validate(self) -> None:
+    async def _validate(self) -> None:
         self._has_failed = True
         if not self._is_consistent:
             log = self._new_log()
-            self._check_unchanged(log.read(list(self._used), together=True))
+            self._check_unchanged(await log.read(list(self._used), together=True))
             if len(self._used) > OPERATIONS_PER_CALL_MAX:
-                log.validate()
+                await log.validate()
 
-    def _commit(self) -> None:
-        self._check_unchanged(self._log.read(self._unlogged))
+    async def _commit(self) -> None:
+        self._check_unchanged(await self._log.read(self._unlogged))
         operations = [operation for of_key in self._operations.values() for operation in of_key]
         if not operations:
             if not self._is_consistent:
-                self._log.validate()
+                await self._log.validate()
         elif len(operations) <= OPERATIONS_PER_CALL_MAX and all(map(self._may_go_with_commit, operations)):
-            self._log.commit(operations)
+            await self._log.commit(operations)
         else:
             # A patch reads its key, and may fail on what it finds.
             self._is_consistent &= all(operation._key in self._reads for operation in operations)
-            self._log.prepare(operations)
-            self._log.commit()
+            await self._log.prepare(operations)
+            await self._log.commit()
 
     def _may_go_with_commit(self, operation: Operation) -> bool:
         return operation._kind in ("put", "put_for") and operation._key in self._reads

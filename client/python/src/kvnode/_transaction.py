@@ -9,10 +9,11 @@ import abc
 import copy
 import inspect
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, TypeVar, cast
 
 from . import _wire
+from ._runtime import Runtime
 from ._transport import Effect, Transport, jittered
 from ._wire import Message, Value, key_list
 from .errors import ConflictError, Error, OutcomeUnknownError, UnavailableError
@@ -25,7 +26,7 @@ CONFLICT_PAUSE_S = 0.003
 
 
 class Transaction(abc.ABC):
-    """One attempt of a transaction; see `KeySpace.transaction`. Its reads see its own writes."""
+    """The asynchronous form of `kvnode.Transaction`."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
@@ -33,20 +34,23 @@ class Transaction(abc.ABC):
         self._reads: dict[str, Message | None] = {}
         self._writes: dict[str, Value | None] = {}
         self._has_ended = False
+        # Each read builds on the log or the revision of the previous one, so concurrent ones take turns.
+        self._reading = transport.runtime.mutex()
 
-    def get(self, key: str, default: Any = None) -> Any:
+    async def get(self, key: str, default: Any = None) -> Any:
         """Returns a key's value, or `default` if the key does not exist."""
-        return self.get_many([key], default)[0]
+        return (await self.get_many([key], default))[0]
 
-    def get_many(self, keys: Iterable[str], default: Any = None) -> list[Any]:
+    async def get_many(self, keys: Iterable[str], default: Any = None) -> list[Any]:
         """Like `get` for each key, in their order. Up to 1000 plain keys take one call."""
-        self._check_open()
         keys = key_list(keys)
-        if unread := [key for key in dict.fromkeys(keys) if key not in self._writes and key not in self._reads]:
-            self._reads.update(self._read(unread))
-        return [self._value(key, default) for key in keys]
+        async with self._reading:
+            self._check_open()
+            if unread := [key for key in dict.fromkeys(keys) if key not in self._writes and key not in self._reads]:
+                self._reads.update(await self._read(unread))
+            return [await self._value(key, default) for key in keys]
 
-    def _value(self, key: str, default: Any) -> Any:
+    async def _value(self, key: str, default: Any) -> Any:
         if key in self._writes:
             written = self._writes[key]
             return default if written is None else written.decode()
@@ -63,19 +67,25 @@ class Transaction(abc.ABC):
         self._check_open()
         self._writes[key] = None
 
+    async def _end(self) -> None:
+        """Refuses further use, and waits for a read that the function has left running."""
+        self._has_ended = True
+        async with self._reading:
+            pass
+
     def _check_open(self) -> None:
         if self._has_ended:
             raise RuntimeError("the transaction has ended; use it only inside its function")
 
     @abc.abstractmethod
-    def _read(self, keys: list[str]) -> dict[str, Message | None]: ...
+    async def _read(self, keys: list[str]) -> dict[str, Message | None]: ...
 
     @abc.abstractmethod
-    def _validate(self) -> None:
+    async def _validate(self) -> None:
         """Raises `ConflictError` unless the reads have held at one instant. It commits nothing."""
 
     @abc.abstractmethod
-    def _commit(self) -> None: ...
+    async def _commit(self) -> None: ...
 
     @abc.abstractmethod
     def _next_attempt(self) -> "Transaction": ...
@@ -90,47 +100,49 @@ def _is_conflict(error: BaseException) -> bool:
     return isinstance(error, ConflictError) and error.code == _wire.TRANSACTION_CONFLICT
 
 
-def retry(attempt: Callable[[int], T], timeout_s: float) -> T:
+async def retry(runtime: Runtime, attempt: Callable[[int], Awaitable[T]], timeout_s: float) -> T:
     """Calls `attempt` with the number of conflicts so far, until it has no conflict."""
     deadline = time.monotonic() + timeout_s
     conflicts = 0
     while True:
         try:
-            return attempt(conflicts)
+            return await attempt(conflicts)
         except ConflictError as error:
             conflicts += 1
             pause_s = jittered(CONFLICT_PAUSE_S * min(conflicts, 16))
             if not _is_conflict(error) or time.monotonic() + pause_s >= deadline:
                 raise
-        time.sleep(pause_s)
+        await runtime.sleep(pause_s)
 
 
-def run(transaction: Attempt, body: Callable[[Attempt], T], timeout_s: float) -> T:
+async def run(transaction: Attempt, body: Callable[[Attempt], Awaitable[T]], timeout_s: float) -> T:
     """Runs this attempt, and further ones until one commits."""
 
-    def attempt(conflicts: int) -> T:
+    async def attempt(conflicts: int) -> T:
         nonlocal transaction
         if conflicts:
             transaction = cast(Attempt, transaction._next_attempt())
         is_committing = False
         try:
-            result = body(transaction)
-            if inspect.iscoroutine(result) or inspect.isgenerator(result):
-                result.close()
-                raise TypeError("the body of a transaction must not be async or a generator")
+            running = body(transaction)
+            if not inspect.isawaitable(running):
+                raise TypeError("the body of a transaction of kvnode.aio must be an async function")
+            result = await running
+            await transaction._end()
             is_committing = True
-            transaction._commit()
+            await transaction._commit()
             return result
         except Exception as error:
             # An exception from a signal handler can interrupt a commit that is applied, which must not be retried.
             is_unknown = isinstance(error, OutcomeUnknownError) or (is_committing and not isinstance(error, Error))
             if not (is_unknown or _is_conflict(error) or isinstance(error, UnavailableError)):
-                transaction._validate()
+                await transaction._end()
+                await transaction._validate()
             raise
         finally:
             transaction._has_ended = True
 
-    return retry(attempt, timeout_s)
+    return await retry(transaction._transport.runtime, attempt, timeout_s)
 
 
 class CollectionTransaction(Transaction):
@@ -146,19 +158,19 @@ class CollectionTransaction(Transaction):
     def _next_attempt(self) -> "CollectionTransaction":
         return CollectionTransaction(self._transport, self._collection, self._fence)
 
-    def _validate(self) -> None:
+    async def _validate(self) -> None:
         """All reads have one revision."""
 
-    def _read(self, keys: list[str]) -> dict[str, Message | None]:
-        return {key: self._read_key(key) for key in keys}
+    async def _read(self, keys: list[str]) -> dict[str, Message | None]:
+        return {key: await self._read_key(key) for key in keys}
 
-    def _read_key(self, key: str) -> Message | None:
+    async def _read_key(self, key: str) -> Message | None:
         request = {"collection": self._collection, "span": {"key": key}, "revision": self._revision}
-        page = self._transport.call("collections/range", request, Effect.READ)
+        page = await self._transport.call("collections/range", request, Effect.READ)
         self._revision = self._revision or int(page["revision"])
         return next(iter(page["items"]), None)
 
-    def _commit(self) -> None:
+    async def _commit(self) -> None:
         if not self._writes and self._fence is None:
             return
         edit: Message = {
@@ -176,7 +188,7 @@ class CollectionTransaction(Transaction):
             key, token = self._fence
             edit["conditions"].append({"span": {"key": key}, "created": token})
             edit["otherwise"] = [{"range": {"span": {"key": key}, "shows": "SHOWS_KEYS"}}]
-        response = self._transport.call("collections/edit", edit, Effect.WRITE if self._writes else Effect.READ)
+        response = await self._transport.call("collections/edit", edit, Effect.WRITE if self._writes else Effect.READ)
         if response["succeeded"]:
             return
         message = "the transaction was not committed"

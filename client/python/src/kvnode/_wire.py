@@ -6,13 +6,14 @@ Invariants:
 """
 
 import base64
+import contextlib
 import json
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from decimal import Decimal
 from typing import Any
 
-from . import errors
+from . import _advice, errors
 
 Message = dict[str, Any]
 
@@ -127,7 +128,7 @@ def error_of(report: Message) -> errors.Error:
     kind: type[errors.Error] = errors.OutcomeUnknownError
     if report["outcome"] == "not_done":
         kind = next((kind for kind, prefixes in CLASSES if code.startswith(prefixes)), errors.RejectedError)
-    return kind(code, report["message"], report["cause"], report["fix"], report.get("facts"))
+    return kind(code, report["message"], report["cause"], _advice.for_python(code, report["fix"]), report.get("facts"))
 
 
 def error_of_operation(failure: Message) -> errors.Error:
@@ -153,3 +154,20 @@ def key_list(keys: Iterable[str]) -> list[str]:
     if isinstance(keys, (str, bytes)):
         raise TypeError("pass a list of keys, such as [key]")
     return list(keys)
+
+
+def check_ttl(ttl: float) -> None:
+    if not 0 < ttl < math.inf:
+        raise ValueError("ttl must be a positive number of seconds")
+
+
+@contextlib.contextmanager
+def new_call(feature: str) -> Iterator[None]:
+    """Explains that a node does not know a call that was added in 0.6."""
+    try:
+        yield
+    except errors.RejectedError as error:
+        if error.code != "KV-REQ-004":
+            raise
+        message = f"the node does not support {feature}"
+        raise errors.RejectedError("KV-REQ-003", message, "it is older than 0.6", "upgrade the ring") from error

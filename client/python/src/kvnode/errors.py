@@ -1,4 +1,4 @@
-"""The exceptions. Each is either a `NotAppliedError` or an `OutcomeUnknownError`."""
+"""The exceptions and the warning. Each `Error` is either a `NotAppliedError` or an `OutcomeUnknownError`."""
 
 from collections.abc import Mapping
 
@@ -64,3 +64,7 @@ class HistoryGoneError(NotAppliedError):
 
 class LockTimeoutError(NotAppliedError):
     """Others held the lock until the timeout."""
+
+
+class UsageWarning(UserWarning):
+    """A call is valid but probably a mistake, such as a find that compares with the text "True"."""

@@ -1,0 +1,227 @@
+"""One attempt of a call at one node.
+
+Invariants:
+1. A failure is an `OutcomeUnknownError` if the node may have the whole request, and has not refused it.
+2. However an attempt ends, its connection is closed, is idle again, or belongs to a stream.
+"""
+
+import contextlib
+import ssl
+import time
+from collections.abc import Callable, Iterator
+from typing import TypeVar
+
+from . import _health, _wire
+from ._credentials import tls_error
+from ._http import Connection
+from ._nodes import CONNECTIONS_MAX, Node, Nodes
+from ._runtime import Work
+from ._socket import BYTES_PER_S_MIN
+from ._wire import Message
+from .errors import AccessDeniedError, Error, OutcomeUnknownError, UnavailableError
+
+T = TypeVar("T")
+
+# A write is sent without a health check only on a connection that has answered within this time.
+CONFIRMED_FOR_S = 5.0
+# Nodes send progress every five seconds. A stream that is silent for this long is abandoned, even at a healthy node.
+SILENCE_MAX_S = 12.0
+# An urgent attempt leaves a node that has sent nothing on any connection for this long. Two round trips are added.
+URGENT_SILENCE_S = 0.5
+
+CANNOT_CONNECT = "KV-CONN-001"
+NO_RESPONSE = "KV-OP-006"
+UNAVAILABLE_FIX = "retry later; 'kvnode status' names missing nodes"
+UNKNOWN_FIX = "read the key before retrying: the operation may have been applied"
+
+
+class Attempt:
+    """Its steps run in a `with` block. With `may_leave`, it gives up as soon as the node is found to be silent."""
+
+    def __init__(self, nodes: Nodes, node: Node, may_leave: bool, is_urgent: bool) -> None:
+        self.nodes = nodes
+        self.node = node
+        self._may_leave = may_leave
+        self._is_urgent = is_urgent
+        self._has_slot = self._has_connection = False
+
+    def __enter__(self) -> "Attempt":  # noqa: PYI034 - typing.Self needs Python 3.11
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._has_connection:
+            self.connection.close()
+        if self._has_slot:
+            self.node.slots.give_back()
+
+    async def wait_for_slot(self, timeout_s: float) -> None:
+        self._has_slot = await self.node.slots.take(timeout_s)
+        if not self._has_slot:
+            cause = f"{CONNECTIONS_MAX} other calls of this client are waiting for {self.node.target}"
+            fix = "start fewer calls at once, or pass a longer timeout to Client"
+            raise UnavailableError("KV-OP-003", "the call was not sent in time", cause, fix)
+
+    async def connect(self, timeout_s: float) -> None:
+        with _before_sending(self.node):
+            self.connection: Connection = await self.node.take(timeout_s)
+        self._has_connection = True
+
+    async def confirm(self, needs_ready: bool, always: bool) -> None:
+        """Checks the node's health before a write, unless the connection has just been used.
+
+        A paused node accepts connections, and so does a proxy whose node is down. A write could not fail over from
+        there, because its outcome would be unknown.
+        """
+        if always or time.monotonic() - self.connection.answered_at > CONFIRMED_FOR_S:
+            with _before_sending(self.node):
+                if not await _health.is_ready(self.connection) and needs_ready:
+                    raise ConnectionError("it is not ready")
+                if not self.connection.is_reusable():
+                    self.connection.close()
+                    self.connection = await self.node.connect(self.connection.socket.timeout_s)
+
+    async def exchange(self, method: str, body: bytes, timeout_s: float, receive: Callable[["Attempt"], Work[T]]) -> T:
+        """Sends a request. The timeout starts again whenever a part of the response arrives."""
+        node, connection = self.node, self.connection
+        headers = {"Content-Type": "application/json", **self.nodes.credentials.headers()}
+        connection.socket.timeout_s = timeout_s + len(body) / BYTES_PER_S_MIN
+        connection.socket.on_silence = self._on_silence
+        self._sent_at = time.monotonic()
+        with _before_sending(node):
+            try:
+                await connection.request("POST", f"/kvnode/v1/{method}", headers, body)
+            except (ConnectionError, ssl.SSLError):
+                await _raise_early_refusal(node, connection)
+                raise
+        with _awaiting_response(node):
+            if (status := await connection.read_status()) == 200:
+                return await receive(self)
+            answer = await connection.read_body()
+        node.put_back(self.detach())
+        raise _refusal(node, status, answer)
+
+    def _on_silence(self, since: float) -> None:
+        if self._may_leave:
+            _health.leave_if_silent(self.node, since)
+        node = self.node
+        if self._is_urgent and node.link.active_until < since:
+            if node.checked_at < since:
+                node.check_due = since
+            elif time.monotonic() >= since + URGENT_SILENCE_S + 2 * node.link.round_trip_s:
+                raise TimeoutError("timed out")
+        _health.suspect(self.nodes, node)
+
+    def detach(self) -> Connection:
+        """Hands over the connection, which then outlasts the attempt."""
+        self._has_connection = False
+        return self.connection
+
+    async def finish(self) -> tuple[Message, float]:
+        """Returns the response, and when the request was sent."""
+        message = _parse(self.node, await self.connection.read_body())
+        self.node.put_back(self.detach())
+        return message, self._sent_at
+
+
+class Stream:
+    """The messages of a watch at one node."""
+
+    def __init__(self, attempt: Attempt, first: Message) -> None:
+        self.node = attempt.node
+        self.first = first
+        self._nodes = attempt.nodes
+        self._opened_at = time.monotonic()
+        self._connection = attempt.detach()
+        self._connection.socket.timeout_s = SILENCE_MAX_S + 2 * self.node.link.round_trip_s
+        self._connection.socket.on_silence = self._on_silence
+
+    @staticmethod
+    async def open(attempt: Attempt) -> "Stream":
+        return Stream(attempt, _parse(attempt.node, await attempt.connection.read_line()))
+
+    def _on_silence(self, since: float) -> None:
+        _health.leave_if_silent(self.node, since)
+        if self.node.unready_at > self._opened_at:
+            raise TimeoutError("it is no longer ready")
+        _health.suspect(self._nodes, self.node)
+
+    async def read(self) -> Message:
+        """Waits for the next message."""
+        try:
+            with _awaiting_response(self.node):
+                return _parse(self.node, await self._connection.read_line())
+        except OutcomeUnknownError as error:
+            raise of_read(error) from error
+
+    def interrupt(self) -> None:
+        self._connection.socket.interrupt()
+
+    def close(self) -> None:
+        self._connection.close()
+
+
+def _parse(node: Node, body: bytes) -> Message:
+    with contextlib.suppress(ValueError):
+        if "error" not in (message := _wire.loads(body)):
+            return message
+    raise _refusal(node, 200, body)
+
+
+def _refusal(node: Node, status: int, body: bytes) -> Error:
+    """Returns the error in a response. Only a node's own report proves that a write was not applied."""
+    with contextlib.suppress(ValueError, LookupError, TypeError, AttributeError):
+        return _wire.error_of(_wire.loads(body)["error"])
+    cause = f"{node.target} answered with the status {status} and {body[:100]!r}"
+    fix = "check that the endpoint is the client port of a kvnode, and any proxy in between"
+    if status in (401, 403):
+        return AccessDeniedError("KV-CONN-004", "the endpoint rejected the call", cause, fix)
+    return OutcomeUnknownError("KV-CONN-002", "the response is not from a kvnode", cause, fix)
+
+
+async def _raise_early_refusal(node: Node, connection: Connection) -> None:
+    """Raises the reason that a node has given, if any, for closing the connection in the middle of a request."""
+    with contextlib.suppress(ConnectionError):
+        error = _refusal(node, await connection.read_status(), await connection.read_body())
+        if not isinstance(error, OutcomeUnknownError):
+            raise error
+
+
+@contextlib.contextmanager
+def _before_sending(node: Node) -> Iterator[None]:
+    """Translates the failures of a connection while the node cannot have the whole request."""
+    try:
+        yield
+    except OSError as error:
+        node.disconnect()
+        refusal = tls_error(str(node.target), error) if isinstance(error, ssl.SSLError) else None
+        fix = "check the endpoints, and that the nodes run"
+        cause = f"{node.target}: {_describe(error)}"
+        raise refusal or UnavailableError(CANNOT_CONNECT, "cannot connect to any node", cause, fix) from error
+
+
+@contextlib.contextmanager
+def _awaiting_response(node: Node) -> Iterator[None]:
+    """Translates the failures of a connection after the request was sent."""
+    try:
+        yield
+    except OSError as error:
+        node.disconnect()
+        refusal = tls_error(str(node.target), error) if isinstance(error, ssl.SSLError) else None
+        # With TLS 1.3, a client learns only now that the handshake has failed.
+        if refusal is not None and refusal.code == "KV-TLS-008":
+            raise refusal from error
+        if isinstance(error, TimeoutError):
+            code, message = "KV-OP-002", "the request timed out; the operation may or may not have been applied"
+        else:
+            code, message = "KV-CONN-003", "the connection broke before the response arrived"
+        raise OutcomeUnknownError(code, message, f"{node.target}: {_describe(error)}", UNKNOWN_FIX) from error
+
+
+def _describe(error: Exception) -> str:
+    return str(error) or type(error).__name__
+
+
+def of_read(error: OutcomeUnknownError) -> UnavailableError:
+    if error.code in ("KV-OP-002", "KV-CONN-003", "KV-NODE-003"):
+        return UnavailableError(NO_RESPONSE, "the call got no response", error.cause, UNAVAILABLE_FIX)
+    return UnavailableError(error.code, error.message, error.cause, error.fix, error.facts)

@@ -1,0 +1,1 @@
+"""The blocking client. Each class wraps the one of the same name that `kvnode.aio` exports, and has no logic."""

@@ -1,0 +1,88 @@
+"""The keys of a collection."""
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import TypeVar
+
+from .. import _collection
+from .._collection import Undo
+from .._feed import Event
+from .keys import KeySpace
+from .locks import Lease, Lock
+from .threads import iterate, run
+from .transactions import Transaction, call_body
+from .watches import Watch
+
+T = TypeVar("T")
+
+
+class Collection(KeySpace):
+    """Keys with one order of changes, a history, leases and locks; see `Client.collection`."""
+
+    _inner: _collection.Collection
+
+    @property
+    def name(self) -> str:
+        """The collection's name."""
+        return self._inner.name
+
+    def put(
+        self,
+        key: str,
+        value: object,
+        *,
+        ttl: float | None = None,
+        if_version: int | None = None,
+        if_absent: bool = False,
+        lease: Lease | None = None,
+    ) -> int:
+        """Like `KeySpace.put`. The key is deleted when `lease` ends. A `ttl` is rounded up to whole seconds."""
+        inner = None if lease is None else lease._inner
+        return run(self._inner.put(key, value, ttl=ttl, if_version=if_version, if_absent=if_absent, lease=inner))
+
+    def delete_prefix(self, prefix: str) -> int:
+        """Deletes all keys with a prefix in one revision, and returns their number."""
+        return run(self._inner.delete_prefix(prefix))
+
+    def watch_from(
+        self, revision: int, prefix: str = "", where: str | None = None, params: Mapping[str, object] | None = None
+    ) -> Watch:
+        """Like `watch`, but starts with the changes of a revision that is still in the history."""
+        return Watch(run(self._inner.watch_from(revision, prefix, where, params)))
+
+    def transaction(self, body: Callable[[Transaction], T], *, timeout: float = 30, holding: Lock | None = None) -> T:
+        """Like `KeySpace.transaction`, for up to 1000 reads and writes. All reads see one revision.
+
+        With `holding`, it raises `ConflictError` unless that lock of this collection is held at the commit.
+        """
+        lock = None if holding is None else holding._inner
+        return run(self._inner.transaction(lambda tx: call_body(body, Transaction(tx)), timeout=timeout, holding=lock))
+
+    def lease(self, ttl: float = 10) -> Lease:
+        """Grants a lease, and renews it in the background. Its keys are deleted `ttl` after this process has ended."""
+        return Lease(run(self._inner.lease(ttl)))
+
+    def lock(self, name: str, *, ttl: float = 10, timeout: float | None = None, holder: str = "") -> Lock:
+        """Waits for a lock, in the order of arrival, and acquires it. It is not reentrant.
+
+        The lock is lost if it cannot be renewed for `ttl`. `kvnode locks` shows `holder`.
+        Its queue is all keys under NAME/, so store no data there.
+
+        Raises:
+            LockTimeoutError: Others held it until `timeout`. With 0, it does not wait for them.
+        """
+        return Lock(run(self._inner.lock(name, ttl=ttl, timeout=timeout, holder=holder)))
+
+    def history(self, key: str) -> Iterator[Event]:
+        """Returns the versions and deletions of a key that are not yet compacted, newest first."""
+        return iterate(self._inner.history(key))
+
+    def undo(self, revision: int, *, dry_run: bool = False, skip_changed: bool = False) -> Undo:
+        """Puts back what a revision replaced, in one new revision unless that would exceed the size of an edit.
+
+        With `skip_changed`, the keys that have changed since are left as they are, and the others are undone.
+
+        Raises:
+            ConflictError: Some of its keys have changed since.
+            HistoryGoneError: The earlier values are compacted.
+        """
+        return run(self._inner.undo(revision, dry_run=dry_run, skip_changed=skip_changed))

@@ -1,0 +1,168 @@
+"""What plain keys and collections have in common."""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, TypeVar
+
+from .. import _keys
+from .._keys import Entry, Index, Patch
+from .threads import iterate, run, run_next
+from .transactions import Transaction, call_body
+from .watches import Mirror, Watch
+
+T = TypeVar("T")
+
+
+class Matches(Iterator[Entry]):
+    """The result of a find, which fetches a page when it needs one. After an error, iterating again continues it.
+
+    Attributes:
+        revision: In a collection, the revision at which all pages are read.
+        indexes: The fields of the indexes that were used so far.
+        keys_read: How many keys the replicas have read so far.
+    """
+
+    def __init__(self, inner: _keys.Matches) -> None:
+        self._inner = inner
+
+    @property
+    def revision(self) -> int:
+        return self._inner.revision
+
+    @property
+    def indexes(self) -> set[str]:
+        return self._inner.indexes
+
+    @property
+    def keys_read(self) -> int:
+        return self._inner.keys_read
+
+    def __next__(self) -> Entry:
+        return run_next(self._inner)
+
+
+class KeySpace:
+    """The operations on the plain keys of a `Client`, or on the keys of a `Collection`.
+
+    Keys are strings. A value is None, a bool, int, float, str or bytes, or a list or dict of values.
+    Times are in seconds. Every operation is linearizable, unless it says otherwise.
+    """
+
+    def __init__(self, inner: _keys.KeySpace) -> None:
+        self._inner = inner
+
+    def entry(self, key: str) -> Entry | None:
+        """Returns a key's value with its version, or None if the key does not exist."""
+        return run(self._inner.entry(key))
+
+    def get(self, key: str, default: Any = None) -> Any:
+        """Returns a key's value, or `default` if the key does not exist."""
+        entry = self.entry(key)
+        return default if entry is None else entry.value
+
+    def put(
+        self,
+        key: str,
+        value: object,
+        *,
+        ttl: float | None = None,
+        if_version: int | None = None,
+        if_absent: bool = False,
+    ) -> int:
+        """Writes a key, which expires after `ttl`, and returns its version.
+
+        Raises:
+            ConflictError: The key does not have the version `if_version`, or exists in spite of `if_absent`.
+        """
+        return run(self._inner.put(key, value, ttl=ttl, if_version=if_version, if_absent=if_absent))
+
+    def delete(self, key: str, *, if_version: int | None = None) -> bool:
+        """Deletes a key, and returns whether it existed."""
+        return run(self._inner.delete(key, if_version=if_version))
+
+    def patch(self, key: str, patch: Patch, *, if_version: int | None = None) -> int:
+        """Changes a part of a document, and returns its version.
+
+        A dict is a JSON Merge Patch, which removes the members that are None and creates a missing key.
+        A list is a JSON Patch, which raises `ConflictError` if a "test" fails.
+        """
+        return run(self._inner.patch(key, patch, if_version=if_version))
+
+    def incr(self, key: str, by: float = 1, *, ttl: float | None = None) -> Any:
+        """Adds to a number, and returns the sum. A missing key counts as zero.
+
+        With `ttl`, the counter expires: it keeps a TTL that is running, and otherwise gets this one. For a plain key,
+        that needs feature level 4. Without `ttl`, a plain key loses its TTL, and a collection's key keeps it.
+
+        For a plain key it returns None in the rare case that the ring has applied the addition, but lost the sum.
+        """
+        return run(self._inner.incr(key, by, ttl=ttl))
+
+    def update_list(self, key: str, *, add: Iterable[object] = (), remove: Iterable[object] = ()) -> int:
+        """Prepends `add` to a list, removes the first occurrence of each of `remove`, and returns the version.
+
+        A missing key counts as the empty list.
+        """
+        return run(self._inner.update_list(key, add=add, remove=remove))
+
+    def ls(self, prefix: str = "") -> Iterator[str]:
+        """Returns the keys with a prefix, in the order of their UTF-8 bytes. It pages as `find` does."""
+        return iterate(self._inner.ls(prefix))
+
+    def find(
+        self,
+        prefix: str = "",
+        where: str | None = None,
+        params: Mapping[str, object] | None = None,
+        *,
+        limit: int | None = None,
+    ) -> Matches:
+        """Returns the entries with a prefix whose documents match an expression, in the order of their keys.
+
+        Pass all text from users in `params`: `find("user/", "city == $city and age >= 30", {"city": city})`.
+        A word that is taken for text but was probably meant otherwise, such as `True`, issues a `UsageWarning`.
+        A collection is read at one revision. Over plain keys, a key that matches throughout is returned, but the
+        result is no snapshot.
+        """
+        return Matches(self._inner.find(prefix, where, params, limit=limit))
+
+    def watch(
+        self,
+        prefix: str = "",
+        where: str | None = None,
+        params: Mapping[str, object] | None = None,
+        *,
+        with_values: bool = False,
+        position: str | None = None,
+    ) -> Watch:
+        """Returns the changes of the keys with a prefix from now on, or from the `position` of an earlier watch.
+
+        `with_values` puts the current values first. A key that stops matching `where` is reported as deleted.
+        A collection delivers every change once and in order. For plain keys, a watch may skip intermediate values
+        or repeat a state, and different keys have no common order.
+        """
+        return Watch(run(self._inner.watch(prefix, where, params, with_values=with_values, position=position)))
+
+    def mirror(self, prefix: str = "", where: str | None = None, params: Mapping[str, object] | None = None) -> Mirror:
+        """Loads the keys with a prefix into a local mapping, which then follows their changes."""
+        return Mirror(run(self._inner.mirror(prefix, where, params)))
+
+    def transaction(self, body: Callable[[Transaction], T], *, timeout: float = 30) -> T:
+        """Calls `body`, commits its reads and writes atomically, and returns its result.
+
+        After a conflict it calls `body` again, for up to `timeout`, so that should have no other side effects.
+        If `body` raises an exception, nothing is written. The caller gets it only if the reads were consistent,
+        except for `KeyboardInterrupt` and `SystemExit`, which end the transaction at once.
+        """
+        return run(self._inner.transaction(lambda tx: call_body(body, Transaction(tx)), timeout=timeout))
+
+    def add_index(self, field: str, prefix: str = "") -> None:
+        """Defines an index, such as one of "spec.replicas". It makes `find` faster, and never changes its result."""
+        run(self._inner.add_index(field, prefix))
+
+    def remove_index(self, field: str, prefix: str = "") -> None:
+        """Removes an index, if it exists."""
+        run(self._inner.remove_index(field, prefix))
+
+    def indexes(self) -> list[Index]:
+        """Returns the indexes of these keys."""
+        return run(self._inner.indexes())

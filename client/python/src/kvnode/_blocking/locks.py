@@ -1,0 +1,109 @@
+"""Leases and locks."""
+
+from .. import _lease, _lock
+from .threads import run
+
+
+class Lease:
+    """A lease that is renewed until it is revoked, as at the end of a `with` block; see `Collection.lease`.
+
+    Attributes:
+        collection: The name of its collection.
+        id: Its ID.
+        ttl: Its time to live, rounded up to whole seconds.
+    """
+
+    def __init__(self, inner: _lease.Lease) -> None:
+        self._inner = inner
+
+    @property
+    def collection(self) -> str:
+        return self._inner.collection
+
+    @property
+    def id(self) -> int:
+        return self._inner.id
+
+    @property
+    def ttl(self) -> int:
+        return self._inner.ttl
+
+    @property
+    def remaining(self) -> float:
+        """The seconds for which the lease lasts at least, unless someone revokes it; 0 if it is lost."""
+        return self._inner.remaining
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether it has ended, or may have because it could not be renewed in time."""
+        return self._inner.is_lost
+
+    def wait_lost(self, timeout: float | None = None) -> bool:
+        """Waits until it is lost. Returns false if `timeout` seconds pass first."""
+        return run(self._inner.wait_lost(timeout))
+
+    def revoke(self) -> None:
+        """Ends the lease, which deletes its keys. If this fails, the lease expires after its TTL."""
+        run(self._inner.revoke())
+
+    def close(self) -> None:
+        """Like `revoke`, but logs a failure instead of raising it, and does nothing in a forked child."""
+        run(self._inner.close())
+
+    def __enter__(self) -> "Lease":  # noqa: PYI034 - typing.Self needs Python 3.11
+        run(self._inner.__aenter__())
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class Lock:
+    """A lock that is held until it is released, as at the end of a `with` block; see `Collection.lock`.
+
+    That block raises `LockLostError` if the lock was lost before its end. Unlike a `threading.Lock`, the object stands
+    for one acquisition, so a second `with` block raises `RuntimeError`.
+
+    Attributes:
+        name: Its name.
+        key: The holder's key in the queue.
+        token: The fencing token, which is higher than that of every earlier holder. Have the protected resource refuse
+            lower ones, because a holder that is paused cannot notice that it has lost the lock.
+        lease: The lease that holds it. Stop working before its `remaining` reaches 0.
+    """
+
+    def __init__(self, inner: _lock.Lock) -> None:
+        self._inner = inner
+        self.lease = Lease(inner.lease)
+
+    @property
+    def name(self) -> str:
+        return self._inner.name
+
+    @property
+    def key(self) -> str:
+        return self._inner.key
+
+    @property
+    def token(self) -> int:
+        return self._inner.token
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether it is no longer held, or may not be."""
+        return self._inner.is_lost
+
+    def wait_lost(self, timeout: float | None = None) -> bool:
+        """Waits until it is lost. Returns false if `timeout` seconds pass first."""
+        return run(self._inner.wait_lost(timeout))
+
+    def release(self) -> None:
+        """Releases the lock. If this fails, it is released after its TTL."""
+        run(self._inner.release())
+
+    def __enter__(self) -> "Lock":  # noqa: PYI034 - typing.Self needs Python 3.11
+        run(self._inner.__aenter__())
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        run(self._inner.__aexit__(kind, None, None))

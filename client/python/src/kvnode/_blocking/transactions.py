@@ -1,0 +1,60 @@
+"""The attempts of a transaction."""
+
+import inspect
+from collections.abc import Callable, Iterable
+from typing import Any, TypeVar
+
+from .. import _plain_transaction, _transaction
+from .._keys import Patch
+from .threads import call_back, run
+
+T = TypeVar("T")
+Attempt = TypeVar("Attempt", bound="Transaction")
+
+
+class Transaction:
+    """One attempt of a transaction; see `KeySpace.transaction`. Its reads see its own writes."""
+
+    def __init__(self, inner: _transaction.Transaction) -> None:
+        self._inner = inner
+
+    def get(self, key: str, default: Any = None) -> Any:
+        """Returns a key's value, or `default` if the key does not exist."""
+        return run(self._inner.get(key, default))
+
+    def get_many(self, keys: Iterable[str], default: Any = None) -> list[Any]:
+        """Like `get` for each key, in their order. Up to 1000 plain keys take one call."""
+        return run(self._inner.get_many(keys, default))
+
+    def put(self, key: str, value: object) -> None:
+        """Writes a key at the commit, without a TTL or lease."""
+        self._inner.put(key, value)
+
+    def delete(self, key: str) -> None:
+        """Deletes a key at the commit."""
+        self._inner.delete(key)
+
+
+class PlainTransaction(Transaction):
+    """One attempt of `Client.transaction`.
+
+    Its reads may be inconsistent with each other. Its result or exception is then dropped, and the function runs again.
+    """
+
+    _inner: _plain_transaction.PlainTransaction
+
+    def put(self, key: str, value: object, *, ttl: float | None = None) -> None:
+        """Writes a key at the commit. It expires `ttl` after that, which needs feature level 4."""
+        self._inner.put(key, value, ttl=ttl)
+
+    def patch(self, key: str, patch: Patch) -> None:
+        """Like `KeySpace.patch`, at the commit. The transaction raises its error. It needs feature level 4."""
+        self._inner.patch(key, patch)
+
+
+async def call_body(body: Callable[[Attempt], T], transaction: Attempt) -> T:
+    result = call_back(body, transaction)
+    if inspect.iscoroutine(result) or inspect.isgenerator(result):
+        result.close()
+        raise TypeError("the body of a transaction must not be async or a generator; kvnode.aio takes an async one")
+    return result

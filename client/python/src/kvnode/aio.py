@@ -1,0 +1,68 @@
+"""The client for asyncio. It has the methods of `kvnode.Client`, and uses the errors and result types of `kvnode`.
+
+- Await what calls the ring or waits. The writes inside a transaction and the reads of a mirror do neither.
+- Iterate over `ls`, `find`, `history` and a watch with `async for`.
+- Open a lock, lease, watch, mirror or snapshot with `async with`. A cancelled task then leaves none of them behind.
+- A write or a transaction that is cancelled may still be applied, as after an `OutcomeUnknownError`.
+"""
+
+from collections.abc import Iterable
+
+from . import _client
+from ._collection import Collection
+from ._credentials import Credentials, FilePath
+from ._keys import KeySpace, Matches
+from ._lease import Lease
+from ._lock import Lock
+from ._mirror import Mirror
+from ._nodes import Nodes
+from ._opening import Opening
+from ._plain_transaction import PlainTransaction
+from ._snapshot import Snapshot
+from ._tasks import Tasks
+from ._transaction import Transaction
+from ._transport import Transport
+from ._watch import Watch
+
+__all__ = [
+    "Client",
+    "Collection",
+    "KeySpace",
+    "Lease",
+    "Lock",
+    "Matches",
+    "Mirror",
+    "Opening",
+    "PlainTransaction",
+    "Snapshot",
+    "Transaction",
+    "Watch",
+]
+
+
+class Client(_client.Client):
+    """The asynchronous form of `kvnode.Client`, with the same arguments. The tasks of one event loop may share it.
+
+    It sends up to 64 calls to a node at a time. Further ones wait for their turn, which counts towards `timeout`.
+    Leases and locks are renewed by a task, so they are lost if the program blocks the event loop for most of their TTL.
+    """
+
+    def __init__(
+        self,
+        endpoints: str | Iterable[str] = "127.0.0.1:8000",
+        *,
+        timeout: float = 10,
+        token: str | None = None,
+        token_file: FilePath | None = None,
+        ca_file: FilePath | None = None,
+        cert_file: FilePath | None = None,
+        key_file: FilePath | None = None,
+    ) -> None:
+        credentials = Credentials(token, token_file, ca_file, cert_file, key_file)
+        super().__init__(Transport(Nodes(endpoints, Tasks(), credentials), timeout))
+
+    async def __aenter__(self) -> "Client":  # noqa: PYI034 - typing.Self needs Python 3.11
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()

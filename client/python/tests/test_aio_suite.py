@@ -1,0 +1,53 @@
+"""Runs the tests of the blocking client with `kvnode.aio`."""
+
+import test_credential
+import test_failover
+import test_keys
+import test_locks
+import test_security
+import test_snapshots
+import test_transactions
+from support import slow
+
+
+class AsyncNodes(test_failover.Nodes):
+    is_async = True
+
+
+@slow
+class AsyncNetwork(test_failover.Network):
+    is_async = True
+
+
+class AsyncLocks(test_locks.Locks):
+    is_async = True
+
+
+@slow
+class AsyncSecurity(test_security.Security):
+    is_async = True
+
+
+@slow
+class AsyncPlainKeys(test_keys.PlainKeys):
+    is_async = True
+
+
+@slow
+class AsyncCollectionKeys(test_keys.CollectionKeys):
+    is_async = True
+
+
+@slow
+class AsyncTransactions(test_transactions.Transactions):
+    is_async = True
+
+
+@slow
+class AsyncSnapshots(test_snapshots.Snapshots):
+    is_async = True
+
+
+@slow
+class AsyncCredential(test_credential.Credential):
+    is_async = True
