@@ -6,7 +6,6 @@ use core::time::Duration;
 use futures_util::future::join_all;
 use messages::{Reply, Request};
 use parking_lot::Mutex;
-use ring::members::MemberState;
 use runtime::handle::NodeHandle;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -163,7 +162,7 @@ impl SeedMembership {
         loop {
             sleep(MEMBER_CHECK_INTERVAL).await;
             let Ok(Reply::Members(members)) = handle.request(Request::Members).await else { return };
-            let alive = members.iter().filter(|m| m.info.state == MemberState::Alive && !m.is_suspected);
+            let alive = members.iter().filter(|m| m.condition.stays());
             let alive: BTreeSet<SocketAddr> = alive.map(|m| m.info.node.addr).collect();
             self.were_members.retain(|a| known.contains(a));
             self.were_members.extend(known.iter().filter(|a| alive.contains(a)));

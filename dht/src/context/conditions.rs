@@ -56,6 +56,7 @@ impl Context {
                 None => Life::Unknown,
                 Some(m) if !is_me && m.state == MemberState::Left => Life::Left,
                 Some(m) if !is_me && m.incarnation <= 1 => Life::Admitted,
+                Some(m) if matches!(m.state, MemberState::Leaving | MemberState::Left) => Life::Leaving,
                 Some(_) => Life::Member,
             },
             contact: if is_predecessor { contact.max(Contact::Overdue) } else { contact },

@@ -247,6 +247,7 @@ impl DhtNode {
         let version = Some(self.ctx.config.version.clone());
         let me = MemberView {
             info,
+            condition: self.ctx.member(self.ctx.me.id),
             is_suspected: false,
             heard_ago: Duration::ZERO,
             round_trip: None,
@@ -255,6 +256,7 @@ impl DhtNode {
         };
         let others = self.ctx.members.iter().map(|m| MemberView {
             info: m.info.clone(),
+            condition: self.ctx.member(m.info.node.id),
             is_suspected: m.is_suspected,
             heard_ago: self.ctx.now.since(m.last_contact),
             round_trip: m.round_trip,

@@ -13,6 +13,8 @@ pub enum Life {
     Admitted,
     /// It has confirmed its join.
     Member,
+    /// It is handing over its replicas.
+    Leaving,
     /// It has left, or was removed.
     Left,
 }
@@ -82,7 +84,7 @@ pub enum LeaderRank {
 }
 
 /// All that a node knows about the health of one member, which may be the node itself.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberCondition {
     /// Its membership.
     pub life: Life,
@@ -107,12 +109,17 @@ pub struct MemberCondition {
 impl MemberCondition {
     /// Whether it is in the ring and not known to be down, so that messages to it are worth sending.
     pub fn is_live(self) -> bool {
-        matches!(self.life, Life::Admitted | Life::Member) && self.votes(Vote::Possibly)
+        !matches!(self.life, Life::Unknown | Life::Left) && self.votes(Vote::Possibly)
     }
 
     /// Whether it is live and knows that it is a member, so that it takes requests.
     pub fn has_joined(self) -> bool {
-        self.is_live() && self.life == Life::Member
+        self.is_live() && self.life != Life::Admitted
+    }
+
+    /// Whether it is live and not leaving.
+    pub fn stays(self) -> bool {
+        self.is_live() && self.life != Life::Leaving
     }
 
     /// Whether it is live and not overdue, so that its replicas count.
@@ -180,9 +187,9 @@ impl MemberCondition {
 fn the_rules_agree_in_every_state() {
     use {Contact::*, Vote::*};
     let state = |n: usize| MemberCondition {
-        life: [Life::Member, Life::Admitted, Life::Unknown, Life::Left][n / 64 % 4],
-        disk: [Disk::Ok, Disk::Full, Disk::Slow, Disk::Failed][n / 256 % 4],
-        contact: [Answering, Silent, Overdue, Lost, Gone][n / 1024],
+        life: [Life::Member, Life::Admitted, Life::Leaving, Life::Unknown, Life::Left][n / 64 % 5],
+        disk: [Disk::Ok, Disk::Full, Disk::Slow, Disk::Failed][n / 320 % 4],
+        contact: [Answering, Silent, Overdue, Lost, Gone][n / 1280],
         is_proved_dead: n & 1 > 0,
         avoids_leading: n & 2 > 0,
         is_catching_up: n & 4 > 0,
@@ -196,15 +203,16 @@ fn the_rules_agree_in_every_state() {
     let contacts = [Answering, Silent, Overdue, Lost].map(|contact| MemberCondition { contact, ..fit });
     let disks = [Disk::Full, Disk::Slow, Disk::Failed].map(|disk| MemberCondition { disk, ..fit });
     assert_eq!((contacts.map(steps), disks.map(steps)), ([5, 3, 1, 0], [5, 2, 1]));
-    for m in (0..5 * 1024).map(state) {
+    for m in (0..5 * 1280).map(state) {
         // In each of these lists, an item implies the next.
         assert!(ladder(m).is_sorted(), "{m:?}");
         assert!([m.is_responsive(), m.votes(Presumably), m.votes(Possibly)].is_sorted(), "{m:?}");
         assert!([m.rank() < LeaderRank::DiskFull, m.takes_replicas(), m.votes(Now)].is_sorted(), "{m:?}");
         assert!([m.votes(Eventually), m.is_running(), m.is_live(), !m.is_gone()].is_sorted(), "{m:?}");
+        assert!(m.is_live() || !m.stays() && !m.has_joined(), "{m:?}");
         assert_eq!(m.votes(Reliably), m.rank() < LeaderRank::Unwilling, "{m:?}");
         // Gateways and elections prefer a successor to the leader that hands over to it.
-        let mut leaders = (0..1024).map(state).filter(|leader| m.can_succeed(leader.rank()));
+        let mut leaders = (0..1280).map(state).filter(|leader| m.can_succeed(leader.rank()));
         assert!(leaders.all(|leader| m.leader_key() < leader.leader_key()), "{m:?}");
     }
 }

@@ -6,7 +6,7 @@ use errors::{Diagnostic, rounded_size_text};
 use messages::api::{AvailabilityStatus, Impairment, MemberView, NodeStatus, Phase};
 use messages::{Reply, Request};
 use proto::v1;
-use ring::members::MemberState;
+use ring::members::Life;
 use ring::{NodeKind, NodeRef, PartitionId};
 use runtime::handle::NodeHandle;
 use std::collections::BTreeSet;
@@ -26,16 +26,7 @@ pub(crate) fn impairment(impairment: Option<Impairment>) -> v1::Impairment {
 
 /// Whether a member can take over data.
 pub(crate) fn can_take_data(m: &MemberView) -> bool {
-    m.info.state == MemberState::Alive && !m.is_suspected && m.info.node.id.kind() != NodeKind::Gateway
-}
-
-pub(crate) fn is_responding(member: &MemberView) -> bool {
-    matches!(member.info.state, MemberState::Alive | MemberState::Leaving) && !member.is_suspected
-}
-
-/// Whether a member counts towards a quorum.
-pub(crate) fn can_vote(s: &NodeStatus, member: &MemberView) -> bool {
-    is_responding(member) && !s.availability.impaired.contains(&(member.info.node, Impairment::DiskGone))
+    m.condition.stays() && m.info.node.id.kind() != NodeKind::Gateway
 }
 
 /// The members that do not respond, by address, while partitions have no quorum.
@@ -50,8 +41,9 @@ pub(crate) async fn missing_members(handle: &NodeHandle, s: &NodeStatus) -> Vec<
     };
     // The member table forgets a dead memory-only node, but its partitions do not.
     let holders = partitions.iter().flat_map(|p| &p.members).filter(|(_, is_live)| !is_live).map(|(n, _)| *n);
-    let is_taken = |dead: NodeRef| members.iter().any(|m| is_responding(m) && m.info.node.addr == dead.addr);
-    let lost = members.iter().filter(|m| !is_responding(m) && m.info.state != MemberState::Left);
+    let is_taken =
+        |dead: NodeRef| members.iter().any(|m| m.condition.is_live() && m.info.node.addr == dead.addr);
+    let lost = members.iter().filter(|m| !m.condition.is_live() && m.condition.life != Life::Left);
     let lost = lost.map(|m| m.info.node).filter(|n| n.id.is_durable() || !is_taken(*n));
     let missing: BTreeSet<_> = holders.chain(lost).map(|n| (n.addr, n.id)).collect();
     missing.into_iter().map(|(addr, id)| NodeRef { id, addr }).collect()

@@ -51,7 +51,7 @@ pub(crate) fn findings(s: &NodeStatus, members: &[MemberView], info: &ServerInfo
     }
     // An impaired member has a finding of its own.
     let others =
-        members.iter().filter(|m| m.info.node != s.node && can_take_data(m) && m.info.impairment().is_none());
+        members.iter().filter(|m| m.info.node != s.node && can_take_data(m) && m.condition.takes_replicas());
     let full = others.map(|m| &m.info).filter(|m| {
         m.is_full || is_full(m.load.data_bytes_max.saturating_sub(m.load.data_bytes), m.load.data_bytes_max)
     });

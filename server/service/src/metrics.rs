@@ -1,15 +1,15 @@
 //! Gathers what the page `/metrics` reports.
 
 use crate::Api;
-use crate::availability::can_vote;
 use crate::discovery::failures;
 use crate::finding_kind::FindingKind;
 use crate::findings;
 use crate::memory::quota_finding;
 use crate::readiness::{Check, Readiness};
 use auth::{Caller, Permission};
-use messages::api::{MemberView, NodeStatus};
+use messages::api::MemberView;
 use messages::{Reply, Request};
+use ring::members::Vote;
 use std::collections::BTreeSet;
 use store::Key;
 use telemetry::metrics::{CoreState, ProcessState, scrape, scrape_collections};
@@ -63,18 +63,20 @@ impl Api {
         let Ok(Reply::Stats(stats)) = self.handle.request(Request::Stats).await else { return None };
         let Ok(Reply::Members(members)) = self.handle.request(Request::Members).await else { return None };
         let has_etcd_leader = Check::is_serving(checks)
-            && (status.partitions_without_quorum == 0 || self.has_etcd_quorum(&status, &members).await);
+            && (status.partitions_without_quorum == 0 || self.has_etcd_quorum(&members).await);
         Some(CoreState { status, stats: *stats, members, has_etcd_leader })
     }
 
     /// Whether the partition with the collection of etcd's API has a quorum.
-    async fn has_etcd_quorum(&self, status: &NodeStatus, members: &[MemberView]) -> bool {
+    async fn has_etcd_quorum(&self, members: &[MemberView]) -> bool {
         let key = Key::new(self.info.settings.etcd_collection.as_bytes());
         let Ok(Reply::Located(location)) = self.handle.request(Request::Locate { key }).await else {
             return false;
         };
         let holders: BTreeSet<_> = location.replicas.iter().filter_map(|(_, n)| Some((*n)?.id)).collect();
-        let voters = members.iter().filter(|m| holders.contains(&m.info.node.id) && can_vote(status, m));
+        let voters = members
+            .iter()
+            .filter(|m| holders.contains(&m.info.node.id) && m.condition.votes(Vote::Eventually));
         voters.count() > holders.len() / 2
     }
 }

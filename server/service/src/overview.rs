@@ -6,7 +6,7 @@ mod causes;
 
 pub use causes::Cause;
 
-use crate::availability::{can_take_data, is_responding};
+use crate::availability::can_take_data;
 use crate::convert::node;
 use crate::discovery::failures;
 use crate::error::unexpected;
@@ -17,7 +17,7 @@ use messages::{Reply, Request};
 use proto::error::ApiError;
 use proto::v1;
 use ring::NodeRef;
-use ring::members::MemberState;
+use ring::members::{Life, MemberState};
 use std::collections::BTreeMap;
 
 /// How long the finding about quotas is reused. It takes a call to every member.
@@ -54,7 +54,7 @@ impl Api {
                 .last_known()
                 .map_or(0, |view| failures::instances_on_dead_hosts(&view)),
             status: self.status_with(&s, findings).await,
-            responding: members.iter().filter(|m| is_responding(m)).count(),
+            responding: members.iter().filter(|m| m.condition.is_live()).count(),
             missing: missing.into_iter().map(node).collect(),
         })
     }
@@ -77,7 +77,7 @@ impl Api {
                 partitions.iter().flat_map(|p| &p.members).filter(|(_, is_live)| !is_live).map(|(n, _)| *n),
             );
         }
-        let silent = members.iter().filter(|m| !is_responding(m) && m.info.state != MemberState::Left);
+        let silent = members.iter().filter(|m| !m.condition.is_live() && m.condition.life != Life::Left);
         let is_short =
             members.iter().filter(|m| can_take_data(m)).count() < usize::from(s.replication_factor);
         let is_replaced = |m: &MemberView| {
@@ -90,7 +90,7 @@ impl Api {
         let identity = |n: NodeRef| (n.addr, n.id.is_durable().then_some(n.id));
         let mut awaited: BTreeMap<_, _> =
             awaited.into_iter().chain(silent).map(|n| (identity(n), n)).collect();
-        for member in members.iter().filter(|m| is_responding(m)) {
+        for member in members.iter().filter(|m| m.condition.is_live()) {
             awaited.remove(&identity(member.info.node));
             awaited.remove(&(member.info.node.addr, None));
         }

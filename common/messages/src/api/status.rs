@@ -5,7 +5,7 @@ use crate::compat::Level;
 use crate::counters::{Rounds, Totals};
 use crate::message::ReplicaKeyState;
 use core::time::Duration;
-use ring::members::{Degradation, MemberInfo};
+use ring::members::{Degradation, MemberCondition, MemberInfo};
 use ring::{Extent, NodeId, NodeRef, PartitionId, Position, RingId, Slot, Zone};
 use std::net::SocketAddr;
 use store::{Key, Value};
@@ -257,7 +257,9 @@ pub struct InspectedReplica {
 pub struct MemberView {
     /// The member's gossiped state.
     pub info: MemberInfo,
-    /// Whether this node suspects it.
+    /// What this node concludes about it.
+    pub condition: MemberCondition,
+    /// Whether this node suspects it. This is for display: decisions follow `condition`.
     pub is_suspected: bool,
     /// The time since the last contact with it.
     pub heard_ago: Duration,

@@ -5,7 +5,6 @@ use messages::api::{MemberView, NodeStatus};
 use messages::{Reply, Request};
 use proto::error::ApiError;
 use ring::Position;
-use ring::members::MemberState;
 use service::Api;
 use service::error::{closed, explain, unexpected};
 use service::info::ServerInfo;
@@ -61,7 +60,7 @@ pub async fn node_status(api: &Api) -> Result<Box<NodeStatus>, ApiError> {
 pub async fn members_alive(api: &Api) -> Result<Vec<MemberView>, ApiError> {
     let reply = api.handle().request(Request::Members).await.map_err(closed)?;
     let Reply::Members(mut members) = reply else { return Err(unexpected(&reply)) };
-    members.retain(|m| m.info.state == MemberState::Alive && !m.is_suspected);
+    members.retain(|m| m.condition.stays());
     members.sort_by_key(|m| m.info.node.id);
     Ok(members)
 }

@@ -131,7 +131,7 @@ fn a_lookup_serves_reads_of_replicas_that_are_not_where_the_member_table_places_
         let config = Config { table_members_max, partitions: 64, replication_factor: 1, ..with_lookups() };
         let mut h = Hosts::with(1, config).formed(1);
         h.write(1, "first");
-        // Host 2 neither gets its replicas nor is told who has them.
+        // Host 2 receives neither its replicas nor the addresses of their holders.
         h.mute(&[1], &[2], "SnapshotChunk");
         h.mute(&[1], &[2], "LeaderHint");
         h.start(2, &[1], false);
