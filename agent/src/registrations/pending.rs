@@ -1,7 +1,7 @@
 //! Turns the pending entries into requests for the ring.
 //!
 //! Invariant: an instance does not appear healthier than it is. The host's own checks precede it, and it comes with the checks of its
-//! caller, in their current states, and with its maintenance mode.
+//! caller, in their current states. Placeholders stand for its maintenance mode and for the failing checks of other callers.
 
 use super::{Entry, Registrations};
 use consul::at_agent::definition::{Definition, Subject};
@@ -89,9 +89,10 @@ impl Registrations {
             else {
                 continue;
             };
-            if check.is_maintenance() {
-                checks.push(Definition::maintenance_placeholder(&id));
-            } else if entry.authorization == authorization {
+            let is_own = entry.authorization == authorization;
+            if check.is_maintenance() || !is_own && self.status(&id) == Status::Critical {
+                checks.push(Definition::critical_placeholder(&id));
+            } else if is_own {
                 checks.push(check.with_status(self.status(&id)));
                 subjects.push(subject);
             }

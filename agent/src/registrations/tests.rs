@@ -85,6 +85,16 @@ fn each_part_returns_with_its_own_caller_and_no_instance_leaves_maintenance_mean
 }
 
 #[test]
+fn an_instance_does_not_return_without_the_failing_check_of_another_caller() {
+    let mut own = with_web();
+    own.record(&write("check/register", &json!({ "Name": "disk", "ServiceID": "web", "TTL": "9s" })), "cron");
+    heartbeat(&mut own, 2, false);
+    let (requests, bodies) = write_back(&mut own);
+    assert_eq!(requests, ["app service/register", "cron check/register"]);
+    assert_eq!(bodies[0]["Checks"][0], json!({ "CheckID": "disk", "TTL": "1h" }));
+}
+
+#[test]
 fn a_deregistration_at_a_node_lasts_through_an_empty_ring_and_an_older_backup() {
     let mut own = with_web();
     for ring in [1, 2] {

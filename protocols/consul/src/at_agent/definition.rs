@@ -99,8 +99,8 @@ impl Definition {
         self.route.starts_with("maintenance") || self.route.starts_with("service/maintenance/")
     }
 
-    /// A critical check that keeps an instance out of service until maintenance mode replaces it.
-    pub fn maintenance_placeholder(check_id: &str) -> Definition {
+    /// A critical check that keeps an instance out of service until the real check with this ID replaces it.
+    pub fn critical_placeholder(check_id: &str) -> Definition {
         let body = json!({ "CheckID": check_id, "TTL": "1h" }).to_string();
         Definition { route: CHECK_ROUTE.to_owned(), body }
     }
