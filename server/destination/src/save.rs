@@ -26,6 +26,8 @@ use std::io::{self, Read, Write};
 const STREAM_BYTES: usize = 8 << 20;
 /// With a key that may write but not delete, each further attempt would leave another file.
 const UNFINISHED_MAX: usize = 3;
+/// An idle ring reads its newest backup again once in so many attempts, which is daily by default. Providers bill downloads.
+const ATTEMPTS_PER_CHECK: u64 = 96;
 
 /// The memory that a backup of about this size needs.
 pub fn memory_bytes(location: &Location, bytes_estimate: u64) -> usize {
@@ -70,7 +72,7 @@ pub struct SaveJob<'a> {
 }
 
 impl SaveJob<'_> {
-    /// Stores a backup, unless `previous` has the same content and is still the newest in the destination.
+    /// Stores a backup, unless `previous` has the same content and is still the newest intact one in the destination.
     pub fn save(&self, take: TakeBackup<'_>, previous: Option<&Saved>) -> Result<Saved, Diagnostic> {
         let (newest, is_encrypted) = (self.listing.published().next_back(), self.keys.recipient().is_some());
         if !is_encrypted && newest.is_some_and(|(name, _)| name.is_encrypted) {
@@ -85,6 +87,10 @@ impl SaveJob<'_> {
             discarded?;
         }
         let previous = previous.filter(|saved| newest == Some((saved.name, saved.bytes)));
+        // An idle ring relies on one file for a long time, in which that file can rot.
+        let is_check_due = self.sequence.is_multiple_of(ATTEMPTS_PER_CHECK);
+        let previous =
+            previous.filter(|saved| !(saved.is_unchanged && is_check_due) || self.is_intact(saved));
         // A ring that was idle probably still is, so it is compared before anything is uploaded.
         if let Some(idle) = previous.filter(|saved| saved.is_unchanged)
             && self.copy(take()?.1, &mut io::sink()).map_err(|e| e.diagnose("the backup"))?.0 == idle.digest
@@ -130,6 +136,12 @@ impl SaveJob<'_> {
             }));
         }
         Ok(Saved { name, bytes, digest, is_unchanged: false })
+    }
+
+    fn is_intact(&self, saved: &Saved) -> bool {
+        let Ok(file) = self.storage.read(&saved.name.to_string()) else { return false };
+        let copied = self.keys.decrypt(file).and_then(|content| self.copy(content, &mut io::sink()));
+        copied.is_ok_and(|(digest, _)| digest == saved.digest)
     }
 
     /// Copies a backup. Returns its [`Saved::digest`], and the SHA-256 of all its bytes.

@@ -75,6 +75,21 @@ fn the_same_content_is_stored_again_only_for_a_new_key_or_a_lost_file() {
 }
 
 #[test]
+fn an_idle_ring_replaces_a_backup_that_has_rotted() {
+    let mut f = Fixture::new();
+    let path = f.folder.path().to_owned().join(f.save(1, &file(1, 1)).unwrap().name.to_string());
+    let mut files_after_a_day = || {
+        (0..ATTEMPTS_PER_CHECK).for_each(|_| drop(f.save(1, &file(1, 1)).unwrap()));
+        f.sequences().len()
+    };
+    assert_eq!(files_after_a_day(), 1);
+    let mut bytes = fs::read(&path).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    fs::write(&path, bytes).unwrap();
+    assert_eq!(files_after_a_day(), 2);
+}
+
+#[test]
 fn thinning_spares_other_rings_and_what_it_cannot_decrypt() {
     let (mut f, [lost, retired, current]) = (Fixture::new(), [(); 3].map(|()| new_key()));
     for sequence in 1..=18 {
