@@ -1,4 +1,4 @@
-//! `open`: ends a ring's wait for a restore, by restoring nothing into it.
+//! `open`: ends a ring's wait for a restore, or for the rest of one, by restoring nothing into it.
 
 use super::load::retried;
 use crate::client_error::diagnose;
@@ -6,7 +6,7 @@ use crate::options::ClientOptions;
 use crate::output::{Format, Output, rows};
 use crate::ring_name::ring_name;
 use clap::Args;
-use client::v1;
+use client::{Client, v1};
 use errors::Diagnostic;
 use serde_json::json;
 
@@ -33,7 +33,7 @@ impl Open {
                 "retry, or use another node",
             ));
         }
-        let was_closed = status.awaits_restore;
+        let was_closed = status.awaits_restore || has_closed_partitions(&client).await?;
         if was_closed {
             // The waiting clients may remember versions of a lost ring, so these are not issued again.
             let first_version = backup::first_version(0, u64::try_from(tls::now()).unwrap_or(0));
@@ -49,5 +49,13 @@ impl Open {
         let json = json!({ "ring": status.ring, "opened": was_closed });
         let table = rows(&["RING", "OPENED"], vec![vec![status.ring, was_closed.to_string()]]);
         Ok(Output { has_changed: was_closed, ..Output::new(plain, json, table) })
+    }
+}
+
+/// Whether a restore or an earlier `open` was interrupted. The status does not show that, but the start of a backup asks every partition.
+async fn has_closed_partitions(client: &Client) -> Result<bool, Diagnostic> {
+    match async { client.backup().await?.next().await }.await.map_err(diagnose) {
+        Err(error) if error.code == errors::RESTORE_UNFINISHED => Ok(true),
+        started => started.map(|_| false),
     }
 }

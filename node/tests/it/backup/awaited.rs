@@ -113,3 +113,14 @@ fn a_ring_is_opened_without_data_and_then_names_what_keeps_a_restore_out() {
         refused.fails(4, part);
     }
 }
+
+#[tokio::test]
+async fn open_finds_closed_partitions_that_the_status_does_not_show() {
+    let folder = Folder::new("half-open");
+    let node = folder.rooted_nodes(&[address()]).start_node().unwrap();
+    let root = Client::builder([node.endpoint()]).token(ROOT_TOKEN).connect().await.unwrap();
+    root.begin_restore(v1::BeginRestoreRequest { first_version: 1000, ..Default::default() }).await.unwrap();
+    assert!(!root.status().await.unwrap().awaits_restore);
+    assert!(folder.root(&node, "open").ok().starts_with("opened ring r-"));
+    folder.root(&node, "put greeting hello").ok();
+}
