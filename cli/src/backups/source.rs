@@ -1,7 +1,10 @@
 //! The content of a backup that is read several times.
 //!
-//! Invariant: each pass downloads and decrypts the backup again, so no decrypted byte reaches a disk, and a container needs no
-//! writable directory.
+//! Invariants:
+//! 1. Each pass downloads and decrypts the backup again, so no decrypted byte reaches a disk, and a container needs no
+//!    writable directory.
+//! 2. With a secret, an unencrypted backup is read only if the user named it. Otherwise, write access to the destination would be
+//!    enough to add an administrator to the restored ring.
 
 use super::stored::Found;
 use crate::options::ClientOptions;
@@ -9,9 +12,12 @@ use backup::FileError;
 use destination::encryption::{self, BackupKeys};
 use errors::Diagnostic;
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, Cursor, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
+
+/// So many bytes show whether a file is encrypted.
+const START_BYTES: usize = 32;
 
 enum Medium {
     File(File),
@@ -21,6 +27,7 @@ enum Medium {
 pub(crate) struct BackupSource {
     medium: Medium,
     keys: BackupKeys,
+    must_be_encrypted: bool,
     /// The path or URL of the file.
     pub(crate) path: PathBuf,
 }
@@ -32,21 +39,24 @@ impl BackupSource {
         path: PathBuf,
         target: &ClientOptions,
     ) -> Result<BackupSource, Diagnostic> {
-        Ok(BackupSource { medium: Medium::File(file), keys: BackupKeys::parse(target.backup_keys())?, path })
+        BackupSource::new(Medium::File(file), path, target)
     }
 
     pub(crate) fn of_destination(found: Found, target: &ClientOptions) -> Result<BackupSource, Diagnostic> {
         let path = found.storage.location().file(&found.name).into();
-        Ok(BackupSource {
-            medium: Medium::Destination(found),
-            keys: BackupKeys::parse(target.backup_keys())?,
-            path,
-        })
+        BackupSource::new(Medium::Destination(found), path, target)
+    }
+
+    fn new(medium: Medium, path: PathBuf, target: &ClientOptions) -> Result<BackupSource, Diagnostic> {
+        let keys = target.backup_keys();
+        let is_selected = matches!(&medium, Medium::Destination(found) if !found.is_named);
+        let must_be_encrypted = !keys.is_empty() && (is_selected || path.extension() == Some("age".as_ref()));
+        Ok(BackupSource { medium, keys: BackupKeys::parse(keys)?, must_be_encrypted, path })
     }
 
     /// Whether it is an unencrypted file or pipe that the user named.
     pub(crate) fn is_plain_file(&self) -> bool {
-        let (Medium::File(file), mut start) = (&self.medium, [0; 32]) else { return false };
+        let (Medium::File(file), mut start) = (&self.medium, [0; START_BYTES]) else { return false };
         file.read_at(&mut start, 0).is_err() || !encryption::is_encrypted(&start)
     }
 
@@ -60,7 +70,7 @@ impl BackupSource {
 
     /// Begins a pass over the content.
     pub(crate) fn read(&self) -> Result<Box<dyn Read>, FileError> {
-        self.keys.decrypt(match &self.medium {
+        let mut file: Box<dyn Read> = match &self.medium {
             Medium::File(file) => {
                 let mut file = file.try_clone()?;
                 // Only a pipe fails.
@@ -68,7 +78,22 @@ impl BackupSource {
                 Box::new(file)
             }
             Medium::Destination(found) => found.storage.read(&found.name).map_err(io::Error::other)?,
-        })
+        };
+        let mut start = Vec::new();
+        file.by_ref().take(ring::to_u64(START_BYTES)).read_to_end(&mut start)?;
+        if self.must_be_encrypted && !encryption::is_encrypted(&start) {
+            return Err(io::Error::other(self.unencrypted()).into());
+        }
+        self.keys.decrypt(Box::new(Cursor::new(start).chain(file)))
+    }
+
+    fn unencrypted(&self) -> Diagnostic {
+        Diagnostic::new(
+            errors::BACKUP_AMBIGUOUS,
+            format!("{} is not encrypted", self.path.display()),
+            "a ring with a secret encrypts its scheduled backups, so this file is older than the secret or has another origin",
+            "if you trust the file, pass its own path, which must not end in .age; otherwise select another backup with --at TIME",
+        )
     }
 
     pub(crate) fn into_rewindable(self) -> Result<Rewindable, FileError> {

@@ -72,6 +72,8 @@ pub(crate) struct Found {
     pub(crate) storage: Box<dyn Storage>,
     pub(crate) name: String,
     pub(crate) bytes: u64,
+    /// Whether the user named this file, and not just its destination.
+    pub(crate) is_named: bool,
 }
 
 impl BackupChoice {
@@ -89,13 +91,15 @@ impl BackupChoice {
         if let Some((parent, name)) = split_object(&location) {
             let storage = open(&parent)?;
             if let Some(&bytes) = storage.list(&name)?.get(&name) {
-                return self.refuse_for_file(path).map(|()| Some(Found { storage, name, bytes }));
+                return self
+                    .refuse_for_file(path)
+                    .map(|()| Some(Found { storage, name, bytes, is_named: true }));
             }
         }
         let storage = open(&location)?;
         let all = Listing::read(&*storage, None)?.restorable(&*storage)?;
         let StoredBackup { name, bytes, .. } = self.select(&all, &location)?.clone();
-        Ok(Some(Found { storage, name, bytes }))
+        Ok(Some(Found { storage, name, bytes, is_named: false }))
     }
 
     fn refuse_for_file(&self, path: &Path) -> Result<(), Diagnostic> {

@@ -350,7 +350,7 @@ catalogue! {
     BACKUP_KEY_MISSING = "KV-BAK-021", InvalidArgument, 400, Storage, NotDone;
     /// The destination has no backup of that ring or time.
     BACKUP_NOT_FOUND = "KV-BAK-022", NotFound, 404, Storage, NotDone;
-    /// Several backups in the destination may be the one that is meant.
+    /// It is not clear which backup is meant, or that backup should be encrypted and is not.
     BACKUP_AMBIGUOUS = "KV-BAK-023", InvalidArgument, 400, Usage, NotDone;
     /// Another process uses the data directory.
     DATA_LOCKED = "KV-DATA-001", FailedPrecondition, 409, Storage, NotDone;

@@ -96,6 +96,20 @@ fn a_directory_of_manual_backups_is_a_destination_too() {
 }
 
 #[test]
+fn with_a_secret_an_unencrypted_backup_is_read_only_if_it_is_named() {
+    let (folder, node) = (Folder::new("backup-planted"), launch::node());
+    let [directory, secret, disguised] = ["", "ring.secret", "x.age"].map(|name| path(&folder, name));
+    let saved = done(&node, &["backup", &directory]);
+    let file = saved["file"].as_str().unwrap();
+    fs::copy(file, &disguised).unwrap();
+    assert!(folder.kvnode().args(["secret", "new", &secret]).output().unwrap().status.success());
+    for source in [&directory, &disguised] {
+        assert_eq!(refused(&node, &["restore", source, "--secret-file", &secret]), "KV-BAK-023");
+    }
+    done(&node, &["backup", "verify", file, "--secret-file", &secret]);
+}
+
+#[test]
 fn list_without_a_destination_is_still_the_name_of_a_file() {
     let (folder, node) = (Folder::new("backup-named-list"), launch::node());
     done(&node, &["put", "k", "v", "--collection", "jobs"]);
