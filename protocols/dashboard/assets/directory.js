@@ -38,7 +38,7 @@ function pagedList(page, { title, noun, verb, cursor, columns, row, none, partia
     pages.hide();
     poll(signal, () => read(verb, { prefix: params.prefix, from: params[cursor] }, signal), present, REFRESH_MS);
   }
-  return { element: h("section", { class: "card" }, warning, view.element, pages.element), follow };
+  return { parts: [warning, view.element, pages.element], follow };
 }
 
 /** `needs` names the permission of the page. @type {(page: string, words: {about: any[], label: string, needs: any[]}, lists: ListOptions[]) => object} */
@@ -57,6 +57,6 @@ export function directory(page, { about, label, needs }, options) {
   const element = h("div", { id: `${page}-page` },
     h("form", { class: "card", onsubmit: submitted(() => go(page, { prefix: prefix.value })) }, title, h("p", { class: "soft" }, about),
       h("div", { class: "row" }, labelled(label, prefix, "grow"), h("button", { class: "main", type: "submit" }, "Search"))),
-    lists.map((list) => list.element));
+    lists.map((list, i) => h("section", { class: "card" }, i > 0 && h("h2", {}, options[i].title), list.parts)));
   return { element, show, close: reading.stop };
 }

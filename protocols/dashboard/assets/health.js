@@ -53,15 +53,17 @@ function serviceFindings({ health: { instances_on_dead_hosts: stranded }, status
 function headline({ status, health: { responding, missing: lost } }) {
   if (status.phase !== "member" && !status.outage) return "This node is not serving";
   if (status.awaits_restore && !status.outage) return "The ring awaits a restore";
+  if (status.outage && !lost.length) return "No quorum: too few nodes can vote";
   const nodes = lost.length ? `${count(responding)} of ${count(responding + lost.length)} nodes` : plural(responding, "node");
   return `${status.outage ? "No quorum: " : ""}${nodes} ${responding === 1 ? "is" : "are"} up`;
 }
 
-/** What the ring survives. @type {(status: object) => string} */
-function tolerance({ tolerated_failures: nodes, replication_factor: replicas, severity, members_alive: alive }) {
+/** What the ring survives. @type {(state: object) => string} */
+function tolerance({ health, status: { tolerated_failures: nodes, replication_factor: replicas } }) {
   if (nodes > 0) return `The ring keeps ${plural(replicas, "replica")} of each key, and can lose ${plural(nodes, "node")}.`;
   if (replicas < 3) return `The ring keeps only ${plural(replicas, "replica")} of each key, so it cannot lose a node.`;
-  return severity === "good" && alive < 3 ? "The ring needs three nodes to survive the loss of one." : "The ring serves every key, but cannot lose another node.";
+  if (health.missing.length) return "The ring serves every key, but cannot lose another node.";
+  return health.responding < 3 ? "The ring needs three nodes to survive the loss of one." : "The ring cannot lose a node at present.";
 }
 
 /** @type {(finding: Finding) => Element} */
@@ -84,7 +86,7 @@ export function healthCard() {
     element.className = `card health ${tone}`;
     refill(element, [
       status.ring && h("p", { class: "ring-title" }, "Ring ", status.ring_name && h("strong", {}, status.ring_name), " ", h("code", {}, status.ring)),
-      h("div", { class: "headline" }, h("h1", { id: "sentence" }, headline(state)), !tone.startsWith("bad") && h("p", { class: "soft" }, tolerance(status))),
+      h("div", { class: "headline" }, h("h1", { id: "sentence" }, headline(state)), !tone.startsWith("bad") && h("p", { class: "soft" }, tolerance(state))),
       findings.length > 0 && h("ul", { class: "findings", "aria-label": "Findings" }, findings.map(findingItem)),
       outage && h("h2", {}, "What to do"), outage && h("ol", {}, outage.advice.map((step) => h("li", {}, sentence(step)))),
     ]);

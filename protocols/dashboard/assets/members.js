@@ -39,7 +39,7 @@ function cpu({ resources: used }) {
 function meterCell({ words, part }) {
   if (part === undefined) return { text: words, cls: "soft usage" };
   const percent = Math.min(100, Math.round(100 * part)), tone = part >= FULL ? "bad" : part >= NEARLY_FULL ? "note" : "";
-  const make = () => h("div", { class: `meter ${tone}` }, h("b", {}, `${percent} %`), " ", h("span", { class: "soft" }, words),
+  const make = () => h("div", { class: `meter ${tone}` }, h("b", {}, `${percent} %`), " ", h("span", { class: "soft" }, words.replace(/ (?!of )/g, "\u00a0")),
     h("progress", { class: tone, max: 100, value: percent, "aria-hidden": "true" }));
   return { text: words, cls: "quota usage", mark: `${percent} ${tone}`, make };
 }
@@ -95,7 +95,7 @@ export function memberTable() {
     const rest = all.slice(ROWS_MAX), troubled = rest.filter((m) => m.urgency).length;
     footer.hidden = !rest.length;
     list.element.classList.toggle("sorts", rest.length > 0);
-    text(summary, showsAll ? "" : `${count(rest.length)} more, ${troubled ? `${count(troubled)} of them in trouble` : "all healthy"}`);
+    text(summary, showsAll ? "" : `${count(rest.length)} more, ${troubled ? `${count(troubled)} of them in trouble` : "all of them up"}`);
     text(more, showsAll ? "Show fewer" : `Show all ${count(all.length)} nodes`);
   }
   return { element: h("div", { class: "card", id: "members" }, scroll(list, "Nodes"), footer), update };

@@ -12,7 +12,7 @@ from leases import running
 from pages import SIZES, inspect
 from playwright.sync_api import Locator, Page, expect, sync_playwright
 
-PERCENT = re.compile(r"^\d+ % .* of ")
+PERCENT = re.compile(r"^\d+ % .* of\s")
 
 
 def rows(tab: Page, table: str = "Nodes") -> Locator:
@@ -81,7 +81,7 @@ def a_host_dies(tab: Page) -> None:
         assert tab.request.put(f"http://{spare}:8500/v1/agent/service/register", data={"Name": "billing", "Port": 80}).ok
         external = {"Node": "database", "Address": spare, "NodeMeta": {"rack": HOSTILE}}
         assert tab.request.put(f"http://{nodes[0][0]}/v1/catalog/register", data=external).ok
-        expect(rows(tab, "Hosts")).to_contain_text(["onerror", "billing"])
+        expect(rows(tab, "Hosts")).to_contain_text(["billing", "onerror"])
         agent.kill()
     go(tab, "overview")
     expect(findings(tab)).to_have_text([re.compile("No heartbeat arrives from 1 host: host-7")])
@@ -98,7 +98,7 @@ def a_host_dies(tab: Page) -> None:
 def one(tab: Page) -> None:
     healthy(tab, "1 node is up", ["Memory", "Disk", "CPU"])
     shutil.rmtree(json.loads(run("status", "-o", "json"))["durability"]["disk"]["path"])
-    outage(tab, "No quorum: 1 node is up", "was deleted or replaced")
+    outage(tab, "No quorum: too few nodes can vote", "was deleted or replaced")
     expect(rows(tab)).to_contain_text("disk gone")
 
 
@@ -143,7 +143,7 @@ def main() -> None:
     with sync_playwright() as p:
         browser = p.chromium.launch(executable_path="/usr/bin/chromium", args=["--no-sandbox"])
         context = browser.new_context(viewport={"width": 1280, "height": 860}, reduced_motion="reduce")
-        expect.set_options(timeout=90000)
+        expect.set_options(timeout=90000 if len(nodes) > 3 else 40000)
         {1: one, 3: three, 50: fifty}[len(nodes)](watched(context, nodes[0][0]))
         browser.close()
     if problems:
