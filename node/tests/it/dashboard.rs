@@ -102,11 +102,47 @@ fn pages_list_every_key_folder_and_lease_once() {
     }
     for keys_max in 1..5 {
         let body = json!({ "collection": "c", "prefix": "a/", "keys_max": keys_max, "folders": true });
-        assert_eq!(page.all("collections/keys", body, "keys", "key"), ["a/1", "a/2/", "a/20", "a/3/"]);
+        for verb in ["browse", "collections/keys"] {
+            assert_eq!(page.all(verb, body.clone(), "keys", "key"), ["a/1", "a/2/", "a/20", "a/3/"]);
+        }
     }
     (0..60).for_each(|i| page.add("c", &format!("leased/{i}"), Some(600)));
     let leases = page.all("collections/leases", json!({ "collection": "c" }), "leases", "lease");
     assert_eq!((leases.len(), std::collections::BTreeSet::from_iter(&leases).len()), (60, 60));
+}
+
+#[test]
+fn a_folder_of_plain_keys_is_skipped_and_listed_once() {
+    let node = launch::node();
+    let page = Page(&node, &[]);
+    // One page could not read through so many, two at a time.
+    (0..80).for_each(|i| page.add("", &format!("a/{i}"), None));
+    let longest = format!("{}/", "c".repeat(config::Settings::default().core.key_bytes_max - 1));
+    for key in ["a/", "a/\u{10ffff}", "a/\u{10ffff}1", "a/\u{10ffff}2", "a0", &longest, "d//", "é/1"] {
+        page.add("", key, None);
+    }
+    let first = page.ok("browse", json!({ "folders": true, "keys_max": 2 }));
+    assert_eq!([&first["keys"][0]["key"], &first["keys"][1]["key"]], ["a/", "a0"]);
+    for keys_max in [1, 2, 100] {
+        let all = page.all("browse", json!({ "folders": true, "keys_max": keys_max }), "keys", "key");
+        assert_eq!(all, ["a/", "a0", &longest, "d/", "é/"]);
+    }
+}
+
+#[test]
+fn hosts_are_paged_with_the_failing_ones_first() {
+    let node = launch::node();
+    for i in 0..55 {
+        let check = json!({ "Name": "disk", "Status": if i == 54 { "critical" } else { "passing" } });
+        let host =
+            json!({ "Node": format!("host-{i:02}"), "Address": format!("127.0.1.{i}"), "Check": check });
+        assert_eq!(node.http("PUT", "/v1/catalog/register", &[], &host.to_string()).status, 200);
+    }
+    let names = |prefix| {
+        Page(&node, &[]).all("collections/services/hosts", json!({ "prefix": prefix }), "items", "name")
+    };
+    assert_eq!(names(""), Vec::from_iter([54].into_iter().chain(0..54).map(|i| format!("host-{i:02}"))));
+    assert_eq!(names("127.0.1.7"), ["host-07"]);
 }
 
 #[test]
@@ -151,8 +187,20 @@ fn a_user_sees_only_what_it_may_read_and_revokes_only_what_it_may_write() {
         root.add(name, "k", Some(600));
     }
     assert_eq!(reader.all("browse", json!({}), "keys", "key"), ["public"]);
+    root.add("", "hidden/1", None);
+    assert_eq!(reader.all("browse", json!({ "folders": true }), "keys", "key"), ["public"]);
     assert_eq!(reader.all("collections", json!({}), "collections", "name"), ["public"]);
-    for view in ["keys", "value", "leases", "lease", "locks", "services", "services/summary", "changes"] {
+    for view in [
+        "keys",
+        "value",
+        "leases",
+        "lease",
+        "locks",
+        "services",
+        "services/summary",
+        "services/hosts",
+        "changes",
+    ] {
         let body =
             json!({ "collection": "secret", "key": "k", "lease": "1", "after": "1", "or_stale": true });
         assert_eq!(reader.ask(&format!("collections/{view}"), body).0, 403, "{view}");
@@ -261,6 +309,14 @@ fn only_an_administrator_changes_a_collection_and_only_a_monitor_scrapes_its_nam
     let node = launch::node_with(&["--users", file]);
     let headers = tokens.each_ref().map(|token| [("authorization", token.as_str())]);
     let [root, tenant, monitor, stranger] = headers.each_ref().map(|headers| Page(&node, headers));
+    for verb in ["users", "roles"] {
+        assert_eq!(
+            [&root, &tenant, &monitor, &stranger].map(|page| page.ask(verb, json!({})).0),
+            [200, 403, 403, 401]
+        );
+    }
+    assert_eq!(root.all("users", json!({}), "items", "name"), ["prometheus", "root", "tenant"]);
+    assert!(!root.ok("users", json!({})).to_string().contains("sha256"));
     root.add("blue", "k", None);
     root.add("salaries", "k", None);
     let blue = json!({ "collection": "blue", "quota_bytes": 1 });
