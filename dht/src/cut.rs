@@ -46,7 +46,7 @@ pub(crate) struct Cuts {
 impl Cuts {
     pub(crate) fn on_request(&mut self, ctx: &mut Context, id: RequestId, request: SnapshotRequest) {
         match request {
-            SnapshotRequest::Open { ttl } => self.openings.begin(ctx, id, ttl),
+            SnapshotRequest::Open(terms) => self.openings.begin(ctx, id, terms),
             SnapshotRequest::Release(snapshot) => {
                 ring_members(ctx).into_iter().for_each(|node| send(ctx, node, CutMessage::Release(snapshot)));
                 ctx.reply(id, Reply::Ok);
@@ -63,7 +63,11 @@ impl Cuts {
     ) {
         let Cuts { openings, coordinator, participant } = self;
         match message {
-            CutMessage::Open(reader, ttl) => coordinator.on_open(ctx, from, reader, ttl),
+            CutMessage::Open(reader, terms) => {
+                // The coordinator leads a partition, so it takes part in every cut.
+                let has_share = terms.user.is_none_or(|user| participant.has_share_left(ctx, user));
+                coordinator.on_open(ctx, from, reader, terms, has_share)
+            }
             CutMessage::Opened(snapshot) => openings.on_opened(ctx, snapshot),
             CutMessage::Waiting(reader, obstacle) => openings.on_waiting(reader, obstacle),
             CutMessage::Pin(cut, hold) => participant.on_pin(ctx, replicas, from, cut, hold),

@@ -21,14 +21,20 @@ pub struct SnapshotId {
     pub reader: u64,
 }
 
+/// What a snapshot is opened with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotTerms {
+    /// Its life, which is limited to [`SNAPSHOT_TTL_MAX`].
+    pub ttl: Duration,
+    /// The user against whose share of the cuts it counts, if the client has logged in.
+    pub user: Option<u64>,
+}
+
 /// A client's request about a snapshot. [`crate::sweep`] has the reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotRequest {
     /// Opens a snapshot that has every write which was acknowledged before this request.
-    Open {
-        /// Its life, which is limited to [`SNAPSHOT_TTL_MAX`].
-        ttl: Duration,
-    },
+    Open(SnapshotTerms),
     /// Ends a snapshot early.
     Release(SnapshotId),
 }
@@ -58,6 +64,8 @@ pub enum CutObstacle {
     NoLeader,
     /// Some partition has changed during the cut.
     Changed,
+    /// The user holds at least as many cuts as are free.
+    ShareUsed,
 }
 
 /// The second phase of a cut.
@@ -69,8 +77,8 @@ pub struct CutConfirmation {
     pub promise_count: u64,
     /// Those of the transactions with locks at the receiver that have committed.
     pub committed: Vec<TxId>,
-    /// The snapshots that share the cut, each with its life.
-    pub readers: Vec<(u64, Duration)>,
+    /// The snapshots that share the cut, by reader.
+    pub readers: Vec<(u64, SnapshotTerms)>,
 }
 
 /// What a node has pinned for a cut.
@@ -89,8 +97,8 @@ pub struct CutPins {
 /// A message about snapshots. Unless stated otherwise, the first number is the id of a cut.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CutMessage {
-    /// From a gateway to the coordinator, repeatedly: asks for a snapshot with this reader and life.
-    Open(u64, Duration),
+    /// From a gateway to the coordinator, repeatedly: asks for a snapshot with this reader.
+    Open(u64, SnapshotTerms),
     /// Replies to `Open`.
     Opened(SnapshotId),
     /// Tells the gateway why this reader still waits.
@@ -118,7 +126,7 @@ impl CutMessage {
             CutMessage::Pinned(_, pins) => {
                 pins.partitions.size_bytes() + 24 * (pins.locked_by.len() + pins.commits.len())
             }
-            CutMessage::Confirm(_, second) => 24 * (second.committed.len() + second.readers.len()),
+            CutMessage::Confirm(_, second) => 24 * second.committed.len() + 32 * second.readers.len(),
             CutMessage::Confirmed(_, partitions, _) => partitions.size_bytes(),
             CutMessage::Open(..)
             | CutMessage::Opened(_)

@@ -12,7 +12,7 @@ use crate::context::Context;
 use crate::context::timing::Timing;
 use crate::partition::HOLD_MAX;
 use core::time::Duration;
-use messages::cut::{CutConfirmation, CutMessage, CutObstacle, CutPins, SnapshotId};
+use messages::cut::{CutConfirmation, CutMessage, CutObstacle, CutPins, SnapshotId, SnapshotTerms};
 use messages::partition_set::PartitionSet;
 use rand_core::RngCore;
 use ring::members::Vote;
@@ -26,7 +26,7 @@ const HOLD_MIN: Duration = Duration::from_millis(80);
 #[derive(Debug)]
 struct Reader {
     gateway: NodeRef,
-    ttl: Duration,
+    terms: SnapshotTerms,
     asked_at: Time,
 }
 
@@ -63,14 +63,23 @@ pub(super) struct CutCoordinator {
 }
 
 impl CutCoordinator {
-    pub(super) fn on_open(&mut self, ctx: &mut Context, gateway: NodeRef, reader: u64, ttl: Duration) {
+    pub(super) fn on_open(
+        &mut self,
+        ctx: &mut Context,
+        gateway: NodeRef,
+        reader: u64,
+        terms: SnapshotTerms,
+        has_share: bool,
+    ) {
         if let Some(known) = self.readers.get_mut(&reader) {
             known.asked_at = ctx.now;
             send(ctx, gateway, CutMessage::Waiting(reader, self.obstacle));
         } else if let Some(snapshot) = self.opened.iter().find(|snapshot| snapshot.reader == reader) {
             send(ctx, gateway, CutMessage::Opened(*snapshot));
+        } else if !has_share {
+            send(ctx, gateway, CutMessage::Waiting(reader, CutObstacle::ShareUsed));
         } else if self.readers.len() < READERS_MAX {
-            self.readers.insert(reader, Reader { gateway, ttl, asked_at: ctx.now });
+            self.readers.insert(reader, Reader { gateway, terms, asked_at: ctx.now });
         } else {
             send(ctx, gateway, CutMessage::Waiting(reader, self.obstacle));
         }
@@ -128,7 +137,7 @@ impl CutCoordinator {
                 nonce: pins.nonce,
                 promise_count: ctx.process.promise_count(node.id),
                 committed: pins.locked_by.into_iter().filter(|tx| !undecided.contains(tx)).collect(),
-                readers: self.readers.iter().map(|(id, reader)| (*id, reader.ttl)).collect(),
+                readers: self.readers.iter().map(|(id, reader)| (*id, reader.terms)).collect(),
             };
             attempt.awaited.insert(node.id, node);
             send(ctx, node, CutMessage::Confirm(attempt.cut, confirmation));

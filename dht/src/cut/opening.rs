@@ -4,7 +4,7 @@ use super::{READERS_MAX, send};
 use crate::context::Context;
 use core::time::Duration;
 use messages::api::{Failure, Reply, RequestId};
-use messages::cut::{CutMessage, CutObstacle, SnapshotId, SnapshotReply};
+use messages::cut::{CutMessage, CutObstacle, SnapshotId, SnapshotReply, SnapshotTerms};
 use rand_core::RngCore;
 use ring::{NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ pub(super) const REPEAT_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 struct Opening {
     request: RequestId,
-    ttl: Duration,
+    terms: SnapshotTerms,
     deadline: Time,
     obstacle: CutObstacle,
 }
@@ -34,15 +34,20 @@ fn coordinator(ctx: &Context) -> NodeRef {
 }
 
 impl Openings {
-    pub(super) fn begin(&mut self, ctx: &mut Context, request: RequestId, ttl: Duration) {
-        if self.waiting.len() >= READERS_MAX {
+    pub(super) fn begin(&mut self, ctx: &mut Context, request: RequestId, terms: SnapshotTerms) {
+        // Requests that wait for their user's share leave half of the places to others.
+        let waits_for_share =
+            |o: &Opening| o.terms.user == terms.user && o.obstacle == CutObstacle::ShareUsed;
+        if self.waiting.len() >= READERS_MAX / 2 && self.waiting.values().any(waits_for_share) {
+            return ctx.reply(request, Reply::Snapshot(SnapshotReply::Postponed(CutObstacle::ShareUsed)));
+        } else if self.waiting.len() >= READERS_MAX {
             return ctx.reply(request, Reply::Failed(Failure::Busy));
         }
         let reader = ctx.rng.next_u64();
         let deadline = ctx.now + ctx.config.operation_deadline.saturating_sub(ctx.waited);
-        self.waiting.insert(reader, Opening { request, ttl, deadline, obstacle: CutObstacle::NoLeader });
+        self.waiting.insert(reader, Opening { request, terms, deadline, obstacle: CutObstacle::NoLeader });
         self.wake_at = Some(self.wake_at.unwrap_or(ctx.now + REPEAT_INTERVAL));
-        send(ctx, coordinator(ctx), CutMessage::Open(reader, ttl));
+        send(ctx, coordinator(ctx), CutMessage::Open(reader, terms));
     }
 
     pub(super) fn on_opened(&mut self, ctx: &mut Context, snapshot: SnapshotId) {
@@ -65,7 +70,7 @@ impl Openings {
             ctx.reply(opening.request, Reply::Snapshot(SnapshotReply::Postponed(opening.obstacle)));
         }
         for (reader, opening) in &self.waiting {
-            send(ctx, to, CutMessage::Open(*reader, opening.ttl));
+            send(ctx, to, CutMessage::Open(*reader, opening.terms));
             self.wake_at = Some(next);
         }
     }

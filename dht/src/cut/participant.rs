@@ -53,9 +53,25 @@ struct Participation {
 #[derive(Debug)]
 struct OpenCut {
     cut: u64,
-    /// When each of its snapshots ends, and when the last one does.
-    readers: BTreeMap<u64, Time>,
+    /// The end and the user of each of its snapshots.
+    readers: BTreeMap<u64, (Time, Option<u64>)>,
+    /// When the last snapshot of each user ends, and when the last of all does.
+    users: BTreeMap<u64, Time>,
     ends_at: Time,
+}
+
+impl OpenCut {
+    fn new(now: Time, cut: u64, readers: BTreeMap<u64, (Time, Option<u64>)>) -> OpenCut {
+        let (mut users, mut ends_at) = (BTreeMap::new(), now);
+        for &(end, user) in readers.values() {
+            ends_at = ends_at.max(end);
+            if let Some(user) = user {
+                let last = users.entry(user).or_insert(end);
+                *last = end.max(*last);
+            }
+        }
+        OpenCut { cut, readers, users, ends_at }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -213,21 +229,27 @@ impl CutParticipant {
             });
         }
         let readers = readers.into_iter().take(READERS_MAX);
-        let readers: BTreeMap<_, _> =
-            readers.map(|(id, ttl)| (id, ctx.now + ttl.min(SNAPSHOT_TTL_MAX))).collect();
-        self.open.push(OpenCut { cut, ends_at: readers.values().copied().fold(ctx.now, Time::max), readers });
+        let readers =
+            readers.map(|(id, terms)| (id, (ctx.now + terms.ttl.min(SNAPSHOT_TTL_MAX), terms.user)));
+        self.open.push(OpenCut::new(ctx.now, cut, readers.collect()));
         send(ctx, coordinator, CutMessage::Confirmed(cut, confirmed, self.paused_until.since(ctx.now)));
     }
 
     pub(super) fn is_open(&self, ctx: &Context, snapshot: SnapshotId) -> bool {
         let open = self.open.iter().find(|open| open.cut == snapshot.cut);
-        open.and_then(|open| open.readers.get(&snapshot.reader)).is_some_and(|end| *end > ctx.now)
+        open.and_then(|open| open.readers.get(&snapshot.reader)).is_some_and(|(end, _)| *end > ctx.now)
+    }
+
+    /// Whether a user holds no cut, or fewer than are free. The first user gets half of them, and the next half of the rest.
+    pub(super) fn has_share_left(&self, ctx: &Context, user: u64) -> bool {
+        let held = self.open.iter().filter(|open| open.users.get(&user).is_some_and(|end| *end > ctx.now));
+        held.count() < CUTS_MAX.saturating_sub(self.open.len()).max(1)
     }
 
     pub(super) fn release(&mut self, ctx: &Context, snapshot: SnapshotId) {
         if let Some(open) = self.open.iter_mut().find(|open| open.cut == snapshot.cut) {
             open.readers.remove(&snapshot.reader);
-            open.ends_at = open.readers.values().copied().fold(ctx.now, Time::max);
+            *open = OpenCut::new(ctx.now, open.cut, core::mem::take(&mut open.readers));
         }
     }
 

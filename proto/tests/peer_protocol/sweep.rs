@@ -4,7 +4,7 @@ use crate::samples::key;
 use core::time::Duration;
 use filter::FilterSource;
 use messages::Message;
-use messages::cut::{CutConfirmation, CutMessage, CutObstacle, CutPins, SnapshotId};
+use messages::cut::{CutConfirmation, CutMessage, CutObstacle, CutPins, SnapshotId, SnapshotTerms};
 use messages::find::Found;
 use messages::partition_set::PartitionSet;
 use messages::sweep::{SweepPage, SweepPlan, SweepQuery, SweepReply, SweepRequest, SweepTarget};
@@ -14,6 +14,7 @@ use store::{TxId, Value};
 
 const SNAPSHOT: SnapshotId = SnapshotId { cut: 1, reader: 2 };
 const TIME: Duration = Duration::from_secs(3);
+const TERMS: SnapshotTerms = SnapshotTerms { ttl: TIME, user: Some(9) };
 
 pub(crate) fn all() -> Vec<(&'static str, Message)> {
     let cut = |message| Message::Cut(Box::new(message));
@@ -21,19 +22,20 @@ pub(crate) fn all() -> Vec<(&'static str, Message)> {
     let filter = Some(FilterSource { expression: "a == 1".to_owned(), parameters: Vec::new() }.into());
     let pins = CutPins { nonce: 2, partitions: partitions(), locked_by: tx(6), commits: tx(7) };
     let confirmation =
-        CutConfirmation { nonce: 2, promise_count: 3, committed: tx(6), readers: vec![(7, TIME)] };
+        CutConfirmation { nonce: 2, promise_count: 3, committed: tx(6), readers: vec![(7, TERMS)] };
     vec![
         ("sweep-listing", sweep(SweepTarget::Listing { prefix: key("p"), after: Some(key("a")) })),
         ("sweep-range", sweep(SweepTarget::Range { span: KeyRange::all(), filter, include_values: true })),
         ("sweep-keys", sweep(SweepTarget::Keys(vec![key("k")]))),
         ("sweep-collections", sweep(SweepTarget::Collections(key("c")))),
         ("sweep-reply", reply()),
-        ("cut-open", cut(CutMessage::Open(2, TIME))),
+        ("cut-open", cut(CutMessage::Open(2, TERMS))),
         ("cut-opened", cut(CutMessage::Opened(SNAPSHOT))),
         ("cut-pause", cut(CutMessage::Waiting(2, CutObstacle::Pause))),
         ("cut-restoring", cut(CutMessage::Waiting(2, CutObstacle::Restoring))),
         ("cut-no-leader", cut(CutMessage::Waiting(2, CutObstacle::NoLeader))),
         ("cut-changed", cut(CutMessage::Waiting(2, CutObstacle::Changed))),
+        ("cut-share-used", cut(CutMessage::Waiting(2, CutObstacle::ShareUsed))),
         ("cut-pin", cut(CutMessage::Pin(1, TIME))),
         ("cut-pinned", cut(CutMessage::Pinned(1, pins))),
         ("cut-refused", cut(CutMessage::Refused(1, CutObstacle::TooMany, TIME))),

@@ -24,6 +24,7 @@ use messages::api::backup::BackupRequest;
 use messages::collections::Query;
 use messages::stale::StaleTarget;
 use messages::sweep::SweepTarget;
+use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::admin::AdminStep;
@@ -97,6 +98,12 @@ impl Caller {
             Principal::Unauthenticated => "unauthenticated client",
             Principal::User { user, .. } => &user.name,
         }
+    }
+
+    /// A number that stands for the user at every node, if the caller is a user.
+    pub fn user_id(&self) -> Option<u64> {
+        let digest = self.is_user().then(|| Sha256::digest(self.name()))?;
+        digest.first_chunk().copied().map(u64::from_le_bytes)
     }
 
     /// Whether it is the node itself, and no client.

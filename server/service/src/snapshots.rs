@@ -9,7 +9,9 @@ use crate::plain_keys::PAGE_BYTES_MAX;
 use auth::{Caller, Permission, Scope};
 use core::time::Duration;
 use errors::Diagnostic;
-use messages::cut::{CUTS_MAX, CutObstacle, SNAPSHOT_TTL_MAX, SnapshotId, SnapshotReply, SnapshotRequest};
+use messages::cut::{
+    CUTS_MAX, CutObstacle, SNAPSHOT_TTL_MAX, SnapshotId, SnapshotReply, SnapshotRequest, SnapshotTerms,
+};
 use messages::sweep::{SWEEP_KEYS_MAX, SweepPage, SweepQuery, SweepTarget};
 use messages::{Failure, Reply, Request};
 use proto::error::ApiError;
@@ -32,6 +34,11 @@ fn postponed(obstacle: CutObstacle) -> ApiError {
         CutObstacle::TooMany => (
             errors::NODE_BUSY,
             too_many.as_str(),
+            "release each snapshot after its last read, or wait until one expires",
+        ),
+        CutObstacle::ShareUsed => (
+            errors::NODE_BUSY,
+            "this user's snapshots keep as many instants as the ring has left for other users",
             "release each snapshot after its last read, or wait until one expires",
         ),
         CutObstacle::Restoring => (
@@ -82,8 +89,9 @@ impl Api {
             )
             .into());
         }
+        let terms = SnapshotTerms { ttl, user: self.handle.caller().user_id() };
         let reply =
-            self.handle.request(Request::Snapshot(SnapshotRequest::Open { ttl })).await.map_err(closed)?;
+            self.handle.request(Request::Snapshot(SnapshotRequest::Open(terms))).await.map_err(closed)?;
         if let Reply::Snapshot(SnapshotReply::Opened(id)) = reply { Ok(id) } else { Err(refusal(&reply)) }
     }
 

@@ -5,7 +5,7 @@ use crate::transactions::history::Write;
 use crate::transactions::values::{int, is_expiring, key, patch, tagged};
 use core::time::Duration;
 use messages::Request;
-use messages::cut::SnapshotRequest;
+use messages::cut::{SnapshotRequest, SnapshotTerms};
 use messages::tx::Step;
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Change, Condition, Data, Key, Value};
@@ -167,7 +167,9 @@ impl TxnClients {
     pub(super) fn first_request(&mut self, open: &mut PendingTxn) -> Request {
         let gets = |keys: &[Key]| keys.iter().map(|k| Step { key: k.clone(), change: None }).collect();
         match (open.plan, open.keys.first().cloned()) {
-            (TxnKind::Snapshot, _) => Request::Snapshot(SnapshotRequest::Open { ttl: SNAPSHOT_TTL }),
+            (TxnKind::Snapshot, _) => {
+                Request::Snapshot(SnapshotRequest::Open(SnapshotTerms { ttl: SNAPSHOT_TTL, user: None }))
+            }
             (TxnKind::Get, Some(key)) => Request::Get { key },
             (TxnKind::Put, Some(key)) => {
                 let step = self.write(open, key.clone(), None);

@@ -4,7 +4,7 @@ use super::sweeps::sweep;
 use core::time::Duration;
 use dht::Config;
 use messages::api::{TxOutcome, TxRequest};
-use messages::cut::{CUTS_MAX, CutObstacle, SnapshotId, SnapshotReply, SnapshotRequest};
+use messages::cut::{CUTS_MAX, CutObstacle, SnapshotId, SnapshotReply, SnapshotRequest, SnapshotTerms};
 use messages::sweep::SweepTarget;
 use messages::tx::Step;
 use messages::{Failure, Reply, Request};
@@ -14,10 +14,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use store::collection::{KeyRange, Op, Put, Txn};
 use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
 
-const OPEN: Request = Request::Snapshot(SnapshotRequest::Open { ttl: Duration::from_secs(60) });
+const OPEN: Request = open_as(None);
 const LOST: Result<Entries, Reply> = Err(Reply::Snapshot(SnapshotReply::Lost));
 
 type Entries = BTreeMap<Key, Value>;
+
+const fn open_as(user: Option<u64>) -> Request {
+    Request::Snapshot(SnapshotRequest::Open(SnapshotTerms { ttl: Duration::from_secs(60), user }))
+}
 
 fn key(number: i64) -> Key {
     Key::new(format!("k/{number}").as_bytes())
@@ -244,6 +248,28 @@ fn snapshots_that_are_not_released_are_limited_and_expire() {
     h.advance_ms(60_000);
     assert_eq!((cut_bytes(&h), scan(&mut h, 1, ids[0])), (0, LOST));
     open(&mut h, 2);
+}
+
+#[test]
+fn a_user_who_releases_no_snapshot_leaves_cuts_and_waiting_places_to_others() {
+    let mut h = Hosts::ring(1, 3);
+    h.advance_ms(5000);
+    let mut take_share = |user, share| {
+        let hosts = (1..=3).cycle().take(share);
+        let ids: Vec<_> = hosts.map(|host| opened(Some(h.call(host, open_as(Some(user)))))).collect();
+        let refusal = Reply::Snapshot(SnapshotReply::Postponed(CutObstacle::ShareUsed));
+        assert_eq!(h.call(2, open_as(Some(user))), refusal);
+        ids
+    };
+    let (first, second) = (take_share(1, CUTS_MAX / 2), take_share(2, CUTS_MAX / 4));
+    release(&mut h, second[0]);
+    opened(Some(h.call(3, open_as(Some(2)))));
+    for _ in 0..11 {
+        (0..100).for_each(|_| _ = h.submit(2, open_as(Some(1))));
+        h.advance_ms(10);
+    }
+    opened(Some(h.call(2, open_as(Some(3)))));
+    assert_eq!(scan(&mut h, 1, first[0]), all(0, 0));
 }
 
 #[test]
