@@ -243,8 +243,9 @@ impl Gateway {
             }
             GatewayOp::ExecuteWithSeq(seq, action) => {
                 let (seq, action) = (*seq, action.clone());
-                self.sessions.get(session).assign(seq, op_id);
-                let acked_up_to = self.sessions.get(session).acked_up_to(seq.session);
+                let session = self.sessions.find(session, seq.session);
+                session.assign(seq, op_id);
+                let acked_up_to = session.acked_up_to(seq.session);
                 PartitionOp::Execute(SessionSeq { acked_up_to, ..seq }, action)
             }
         };
@@ -387,7 +388,7 @@ impl Gateway {
                     (false, o.seq.take())
                 };
                 if let Some(t) = seq {
-                    self.sessions.get(SessionKey { partition, for_decisions: decision }).on_closed(t.session);
+                    self.sessions.on_closed(SessionKey { partition, for_decisions: decision }, t.session);
                 }
                 if is_certain && !decision {
                     // The write was not applied in the closed session, so it can be retried in a new one.
@@ -444,11 +445,11 @@ impl Gateway {
         answer: CommandResult,
     ) {
         let op_id = [false, true].into_iter().find_map(|for_decisions| {
-            let session = self.sessions.get(SessionKey { partition, for_decisions });
+            let session = SessionKey { partition, for_decisions };
             match entry {
-                OwnEntry::Execute(seq) => session.operation(seq),
+                OwnEntry::Execute(seq) => self.sessions.find(session, seq.session).operation(seq),
                 OwnEntry::OpenSession { nonce, .. } => {
-                    session.opened_by.filter(|o| o.0 == nonce).map(|o| o.1)
+                    self.sessions.get(session).opened_by.filter(|o| o.0 == nonce).map(|o| o.1)
                 }
             }
         });

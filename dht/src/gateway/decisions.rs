@@ -2,10 +2,14 @@
 //!
 //! A partition drops a decision when a later entry of the session acknowledges its id. A session that has become idle
 //! sends an empty commit for that.
+//!
+//! Ids are acknowledged in order, so a commit that cannot reach a participant blocks the later decisions of its session.
+//! New transactions then move to another session, and the blocked one is used again after it has drained.
 
 use super::{Gateway, GatewayOp, OperationResult, SessionKey, Waiter};
 use crate::context::Context;
 use core::time::Duration;
+use paxos::Index;
 use ring::{PartitionId, Time};
 use std::collections::BTreeMap;
 use store::{Action, SessionSeq, TxId};
@@ -16,7 +20,7 @@ const IDLE_AFTER: Duration = Duration::from_secs(5);
 /// The sessions whose latest released id is not acknowledged yet.
 #[derive(Debug, Default)]
 pub(super) struct UnackedDecisions {
-    released_at: BTreeMap<PartitionId, Time>,
+    released_at: BTreeMap<(PartitionId, Index), Time>,
     pub(super) due: Option<Time>,
 }
 
@@ -33,8 +37,9 @@ impl Gateway {
 
     /// Lets the session drop the decision of a transaction. Any lock that is left then counts as aborted.
     pub(crate) fn release_decision(&mut self, ctx: &Context, tx: &TxId) {
-        self.sessions.get(session_of(tx.partition)).complete(tx.session, tx.seq);
-        self.decisions.released_at.insert(tx.partition, ctx.now);
+        self.sessions.find(session_of(tx.partition), tx.session).complete(tx.session, tx.seq);
+        self.sessions.replace_if_blocked(session_of(tx.partition));
+        self.decisions.released_at.insert((tx.partition, tx.session), ctx.now);
         self.decisions.due.get_or_insert(ctx.now + IDLE_AFTER);
     }
 
@@ -43,13 +48,13 @@ impl Gateway {
             return;
         }
         let idle = self.decisions.released_at.iter().filter(|(_, at)| ctx.now.since(**at) >= IDLE_AFTER);
-        for partition in idle.map(|(partition, _)| *partition).collect::<Vec<_>>() {
-            let Some(tx) = self.allocate_txn_id(partition) else {
+        for (partition, index) in idle.map(|(session, _)| *session).collect::<Vec<_>>() {
+            let Some(seq) = self.sessions.find(session_of(partition), index).next_seq(0) else {
                 self.open_session(ctx, session_of(partition));
                 continue;
             };
-            self.decisions.released_at.remove(&partition);
-            let seq = SessionSeq { session: tx.session, seq: tx.seq, acked_up_to: 0 };
+            self.decisions.released_at.remove(&(partition, index));
+            let tx = TxId { partition, session: seq.session, seq: seq.seq };
             let empty = Action::Commit { keys: Vec::new(), op: None };
             self.begin(ctx, Waiter::DecisionAck(tx), partition, GatewayOp::ExecuteWithSeq(seq, empty));
         }
@@ -58,7 +63,7 @@ impl Gateway {
 
     pub(crate) fn on_decisions_acknowledged(&mut self, ctx: &Context, ack: &TxId, result: &OperationResult) {
         if matches!(result, OperationResult::Answered(_)) {
-            self.sessions.get(session_of(ack.partition)).complete(ack.session, ack.seq);
+            self.sessions.find(session_of(ack.partition), ack.session).complete(ack.session, ack.seq);
         } else {
             self.release_decision(ctx, ack);
         }

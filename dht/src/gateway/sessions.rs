@@ -1,9 +1,12 @@
 //! A gateway's state for each partition: its client sessions and the cached leader.
 
 use paxos::Index;
-use ring::{NodeId, NodeRef, PartitionId};
-use std::collections::VecDeque;
+use ring::{NodeId, NodeRef, PartitionId, to_u64};
+use std::collections::{BTreeMap, VecDeque};
 use store::SessionSeq;
+
+/// The most decisions that a session keeps only because an earlier transaction has not ended.
+const BLOCKED_DECISIONS_MAX: u64 = 256;
 
 /// Identifies a session of this gateway. Each partition has one for ordinary writes and one for transaction
 /// decisions, which are acknowledged much later.
@@ -64,6 +67,11 @@ impl GatewaySession {
         self.in_flight.front().map_or(self.last, |(n, _)| n - 1)
     }
 
+    /// The number of operations that have ended, but cannot be acknowledged before an earlier one.
+    fn blocked_count(&self) -> u64 {
+        self.in_flight.front().map_or(0, |(first, _)| self.last + 1 - first - to_u64(self.in_flight.len()))
+    }
+
     /// Marks a sequence number as ended.
     pub(super) fn complete(&mut self, index: Index, number: u64) {
         if self.index == Some(index)
@@ -94,7 +102,7 @@ impl GatewaySession {
     }
 
     /// The partition has closed the session, so the next write needs a new one.
-    pub(super) fn on_closed(&mut self, index: Index) {
+    fn on_closed(&mut self, index: Index) {
         if self.index == Some(index) {
             (self.index, self.last, self.is_doubted) = (None, 0, false);
             self.in_flight.clear();
@@ -135,6 +143,8 @@ impl GatewaySession {
 #[derive(Debug, Default)]
 pub(super) struct GatewaySessions {
     sessions: Vec<Option<Box<GatewaySession>>>,
+    /// Sessions for decisions in which no transaction begins for now. There is at most one for each concurrent transaction.
+    set_aside: BTreeMap<(PartitionId, Index), GatewaySession>,
     leaders: Vec<Option<NodeRef>>,
 }
 
@@ -145,6 +155,33 @@ impl GatewaySessions {
             self.sessions.resize_with(i + 1, || None);
         }
         self.sessions.get_mut(i).expect("the vector was just resized").get_or_insert_default()
+    }
+
+    /// The session with this ID if it is set aside, and otherwise the current one.
+    pub(super) fn find(&mut self, id: SessionKey, index: Index) -> &mut GatewaySession {
+        if !self.set_aside.contains_key(&(id.partition, index)) {
+            return self.get(id);
+        }
+        self.set_aside.get_mut(&(id.partition, index)).expect("it was just found")
+    }
+
+    /// The partition has closed the session with this ID.
+    pub(super) fn on_closed(&mut self, id: SessionKey, index: Index) {
+        self.set_aside.remove(&(id.partition, index));
+        self.get(id).on_closed(index);
+    }
+
+    /// Sets the current session aside if it has too many blocked decisions. An idle or a new one takes its place.
+    pub(super) fn replace_if_blocked(&mut self, id: SessionKey) {
+        let current = self.get(id);
+        let is_blocked = current.is_usable() && current.blocked_count() >= BLOCKED_DECISIONS_MAX;
+        let Some(index) = current.index.filter(|_| is_blocked) else { return };
+        let of_partition = (id.partition, 0)..=(id.partition, Index::MAX);
+        let idle = self.set_aside.extract_if(of_partition, |_, session| session.in_flight.is_empty()).next();
+        let mut next = idle.map(|(_, session)| session).unwrap_or_default();
+        next.doubt();
+        let blocked = core::mem::replace(self.get(id), next);
+        self.set_aside.insert((id.partition, index), blocked);
     }
 
     pub(super) fn doubt_all(&mut self) {
