@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+use crate::common::faulty::{FaultyNode, thread_cpu_time};
+use crate::common::http_get;
+use client::Client;
 use core::time::Duration;
 use dht::{Config, DhtNode};
 use messages::{Reply, Request};
@@ -29,4 +32,24 @@ async fn the_loop_replies_and_exits_when_the_last_handle_is_dropped() {
     }
     drop(handle);
     timeout(Duration::from_secs(10), running.ended()).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_longest_iteration_includes_the_work_on_a_request() {
+    let node = FaultyNode::start().await;
+    let longest = async || {
+        let page = http_get(node.addr, "/metrics").await.body;
+        let seconds = page.lines().find_map(|line| line.strip_prefix("kvnode_loop_iteration_max_seconds "));
+        Duration::from_secs_f64(seconds.unwrap().parse().unwrap())
+    };
+    let work = longest().await + Duration::from_millis(100);
+    node.inject(move |request| {
+        let began = thread_cpu_time();
+        while matches!(request, Request::Get { key } if key.as_bytes() == b"slow")
+            && thread_cpu_time() - began < work
+        {}
+        None
+    });
+    Client::connect([node.addr.to_string()]).await.unwrap().get("slow").await.unwrap();
+    assert!(longest().await >= work);
 }
