@@ -12,9 +12,11 @@ pub mod etcd_load;
 pub mod http1;
 pub mod json_rpc;
 pub mod keys;
+pub mod metrics;
 pub mod report;
 pub mod routed;
 pub mod secure;
+pub mod trend;
 pub mod usage;
 pub mod ycsb;
 
@@ -64,6 +66,13 @@ pub fn key(i: u32) -> Key {
 /// A value.
 pub fn value() -> Value {
     Value::bytes(&[b'v'; VALUE_BYTES])
+}
+
+/// Bytes that do not compress.
+pub fn random_bytes(count: usize) -> Vec<u8> {
+    let mut bytes = vec![0; count];
+    rand::fill(&mut bytes[..]);
+    bytes
 }
 
 /// A command that writes a key, with sequence number `number` in the client session opened at log index 1.

@@ -5,6 +5,7 @@
 mod commands {
     pub(crate) mod agents;
     pub(crate) mod backup;
+    pub(crate) mod churn;
     pub(crate) mod compare;
     pub(crate) mod consul;
     pub(crate) mod consul_checks;
@@ -21,14 +22,16 @@ mod commands {
     pub(crate) mod overload;
     pub(crate) mod scale;
     pub(crate) mod scheduled_backup;
+    pub(crate) mod size;
     pub(crate) mod threads;
     pub(crate) mod transactions;
 }
 
 use clap::Parser;
 use commands::{
-    agents, backup, compare, consul, consul_checks, contention, dns, documents, durability, echo, etcd,
-    key_spaces, memory, network, noisy_neighbour, overload, scale, scheduled_backup, threads, transactions,
+    agents, backup, churn, compare, consul, consul_checks, contention, dns, documents, durability, echo,
+    etcd, key_spaces, memory, network, noisy_neighbour, overload, scale, scheduled_backup, size, threads,
+    transactions,
 };
 use std::process::ExitCode;
 
@@ -73,6 +76,10 @@ enum Command {
     Overload,
     /// Ten million keys and ten thousand watchers, and their effect on another client
     Scale(scale::Settings),
+    /// Memory, disk, stalls, catching up, restart, backup and restore with 100 MB and 1 GB, compared with etcd
+    Size(size::Settings),
+    /// Churn through all protocols, with restarts; fails if memory, disk, open files or CPU time per call keep growing
+    Churn(churn::Settings),
     /// The echo server that `compare` starts
     #[command(hide = true)]
     Echo(echo::Settings),
@@ -99,6 +106,8 @@ fn main() -> ExitCode {
         Command::Contention(settings) => contention::run(&settings),
         Command::Overload => overload::run(),
         Command::Scale(settings) => scale::run(&settings),
+        Command::Size(settings) => size::run(&settings),
+        Command::Churn(settings) => churn::run(&settings),
         Command::Echo(settings) => echo::run(&settings),
     };
     match ended {

@@ -1,9 +1,14 @@
-//! CPU time and memory of other processes, from `/proc`.
+//! CPU time, memory and files of other processes, mostly from `/proc`.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
+
+/// The fields of `stat` with the user time of a process and of its ended children. The system time follows each.
+const OWN_TIME_FIELD: usize = 14;
+const CHILDREN_TIME_FIELD: usize = 16;
 
 /// The tick rate in which the kernel reports CPU time.
 #[derive(Clone, Copy, Debug)]
@@ -22,19 +27,28 @@ impl CpuClock {
 
     /// User and system time of all threads of these processes since they began.
     pub fn cpu_time(&self, pids: &[u32]) -> Result<Duration, String> {
+        self.read(pids, OWN_TIME_FIELD)
+    }
+
+    /// The same for the children that this process has waited for.
+    pub fn ended_children_time(&self) -> Result<Duration, String> {
+        self.read(&[std::process::id()], CHILDREN_TIME_FIELD)
+    }
+
+    fn read(&self, pids: &[u32], field: usize) -> Result<Duration, String> {
         let mut ticks = 0u32;
         for pid in pids {
             let path = format!("/proc/{pid}/stat");
             let stat = std::fs::read_to_string(&path).map_err(|e| format!("{path}: {e}"))?;
-            ticks += ticks_of(&stat).ok_or_else(|| format!("{path} is not as expected: {stat}"))?;
+            ticks += ticks_of(&stat, field).ok_or_else(|| format!("{path} is not as expected: {stat}"))?;
         }
         Ok(Duration::from_secs(1) * ticks / self.ticks_per_second)
     }
 }
 
-/// Fields 14 and 15; the second field is a name in parentheses that may contain anything.
-fn ticks_of(stat: &str) -> Option<u32> {
-    let mut after = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
+/// The sum of a field and the next. The second field is a name in parentheses that may contain anything.
+fn ticks_of(stat: &str, field: usize) -> Option<u32> {
+    let mut after = stat.rsplit_once(')')?.1.split_whitespace().skip(field - 3);
     let (user, system): (u32, u32) = (after.next()?.parse().ok()?, after.next()?.parse().ok()?);
     Some(user + system)
 }
@@ -77,6 +91,39 @@ pub fn peak_resident_bytes(pid: u32) -> Result<u64, String> {
     status_bytes(&[pid], "VmHWM:")
 }
 
+/// Makes [`peak_resident_bytes`] begin again at the present size.
+pub fn reset_peak_resident_bytes(pid: u32) -> Result<(), String> {
+    let path = format!("/proc/{pid}/clear_refs");
+    std::fs::write(&path, "5").map_err(|e| format!("{path}: {e}"))
+}
+
+/// The resident memory of a process without its program and other files, in bytes.
+pub fn anonymous_bytes(pid: u32) -> Result<u64, String> {
+    status_bytes(&[pid], "RssAnon:")
+}
+
+/// The number of files and sockets that a process has open.
+pub fn open_files(pid: u32) -> Result<u32, String> {
+    let path = format!("/proc/{pid}/fd");
+    Ok(std::fs::read_dir(&path).map_err(|e| format!("{path}: {e}"))?.map(|_| 1).sum())
+}
+
+/// The disk space of all files below a directory.
+pub fn directory_bytes(path: &Path) -> Result<u64, String> {
+    let mut sum = 0;
+    for entry in std::fs::read_dir(path).map_err(|e| format!("{}: {e}", path.display()))?.flatten() {
+        // A file may have been deleted since it was listed.
+        let Ok(metadata) = entry.metadata() else { continue };
+        sum += if metadata.is_dir() { directory_bytes(&entry.path())? } else { metadata.blocks() * 512 };
+    }
+    Ok(sum)
+}
+
+/// Converts bytes to megabytes.
+pub fn megabytes(bytes: u64) -> f64 {
+    f64::from(u32::try_from(bytes / 1000).unwrap_or(u32::MAX)) / 1e3
+}
+
 fn status_bytes(pids: &[u32], field: &str) -> Result<u64, String> {
     let mut sum = 0;
     for pid in pids {
@@ -96,8 +143,9 @@ mod tests {
 
     #[test]
     fn cpu_times_are_parsed_for_any_process_name() {
-        let stat = "7 (a) b) S 1 7 7 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 3 0 100 1000 10";
-        assert_eq!(ticks_of(stat), Some(300));
-        assert_eq!(ticks_of("7 (a"), None);
+        let stat = "7 (a) b) S 1 7 7 0 -1 4194560 100 0 0 0 250 50 8 4 20 0 3 0 100 1000 10";
+        assert_eq!(ticks_of(stat, OWN_TIME_FIELD), Some(300));
+        assert_eq!(ticks_of(stat, CHILDREN_TIME_FIELD), Some(12));
+        assert_eq!(ticks_of("7 (a", OWN_TIME_FIELD), None);
     }
 }

@@ -7,7 +7,7 @@ use benches::closed_loop::{LoadResult, Servers, repeat};
 use benches::etcd_calls::{first_read, preload};
 use benches::keys::Keys;
 use benches::usage::resident_bytes;
-use benches::{VALUE_BYTES, durable_ring, etcd_cluster, key_text};
+use benches::{VALUE_BYTES, durable_ring, etcd_cluster, key_text, random_bytes};
 use client::{Client, Condition, Operation, Value};
 use harness::binary::scratch;
 use harness::process::bare_command;
@@ -44,21 +44,15 @@ fn text(error: impl ToString) -> String {
     error.to_string()
 }
 
-fn random_value() -> Vec<u8> {
-    let mut value = vec![0; VALUE_BYTES];
-    rand::fill(&mut value[..]);
-    value
-}
-
 fn etcd_put(key: String) -> PutRequest {
-    PutRequest { key: key.into(), value: random_value().into(), ..Default::default() }
+    PutRequest { key: key.into(), value: random_bytes(VALUE_BYTES).into(), ..Default::default() }
 }
 
 async fn write(channel: Channel, key: String, is_plain: bool) -> Res<()> {
     if !is_plain {
         return EtcdClient::new(channel).put(etcd_put(key)).await.map(drop).map_err(text);
     }
-    let value = Some(proto::client_api::value_to_wire(&Value::bytes(&random_value())));
+    let value = Some(proto::client_api::value_to_wire(&Value::bytes(&random_bytes(VALUE_BYTES))));
     KvClient::new(channel)
         .put(proto::v1::PutRequest { key, value, ..Default::default() })
         .await
@@ -69,7 +63,8 @@ async fn write(channel: Channel, key: String, is_plain: bool) -> Res<()> {
 async fn preload_plain(addrs: &[SocketAddr], keys: u32) -> Res<()> {
     let kv = Client::connect(addrs.iter().map(SocketAddr::to_string)).await.map_err(text)?;
     for first in (0..keys).step_by(BATCH_KEYS) {
-        let put = |i| Operation::put(&key_text(i), &Value::bytes(&random_value()), Condition::Always);
+        let put =
+            |i| Operation::put(&key_text(i), &Value::bytes(&random_bytes(VALUE_BYTES)), Condition::Always);
         let batch: Vec<Operation> = (first..keys).take(BATCH_KEYS).map(put).collect();
         kv.batch(&batch).await.map_err(text)?.into_iter().try_for_each(|r| r.map(drop)).map_err(text)?;
     }

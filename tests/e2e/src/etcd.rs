@@ -6,7 +6,7 @@ use crate::place::Place;
 use crate::poll::{ensure, until};
 use crate::{Res, http};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -129,11 +129,16 @@ impl Etcd {
     /// Kills a member and deletes its data. Returns the command that rebuilds it from a snapshot.
     pub fn prepare_restore(&mut self, index: usize, snapshot: &Path) -> Res<Command> {
         self.kill(index);
-        let (data, mut command) = (self.data.path().join(index.to_string()), Command::new("etcdctl"));
+        let (data, mut command) = (self.data_dir(index), Command::new("etcdctl"));
         std::fs::remove_dir_all(&data).map_err(|e| format!("{}: {e}", data.display()))?;
         self.plan
             .identify(index, command.args(["snapshot", "restore"]).arg(snapshot).arg("--data-dir").arg(data));
         Ok(command)
+    }
+
+    /// A member's data directory.
+    pub fn data_dir(&self, index: usize) -> PathBuf {
+        self.data.path().join(index.to_string())
     }
 
     /// The members' client addresses.
