@@ -13,6 +13,7 @@
 mod backup;
 mod changed_keys;
 pub mod condition;
+mod digest;
 mod history;
 mod item;
 mod query;

@@ -10,6 +10,8 @@ pub mod change_log;
 pub mod collection;
 pub mod collections;
 pub mod command;
+pub mod digest;
+mod digest_writer;
 pub mod expiry;
 #[cfg(test)]
 mod golden;
@@ -35,6 +37,7 @@ pub use change::{Change, ChangeOutcome, ChangeRefusal, Condition, REMOVED_ITEMS_
 pub use collection::{Collection, CollectionEdit, EditResult, LeaseId, StoreError};
 pub use collections::Collections;
 pub use command::{Action, Command, CommandResult, SessionSeq};
+pub use digest_writer::DigestCursor;
 pub use key::Key;
 pub use record::{Index, Record, RecordRef};
 pub use records::{CutView, KeyView, PIN_BYTES, Records, TxnStatus};

@@ -1,0 +1,186 @@
+//! Hashes of the state that all replicas of a partition must share, one bounded slice at a time.
+//!
+//! These parts are left out, because they depend on when a replica received its snapshot or on how much memory it has:
+//! the contents of cached results, the order of events within a revision, compacted history that is not purged yet, and
+//! the revisions that follow from the moment at which an emptied collection was dropped.
+//!
+//! Invariants:
+//! 1. At one log index, the same cursor and size give the same hash and the same next cursor at every replica.
+//! 2. The hashes are part of the peer protocol. State that a later release adds must be hashed only where it exists.
+//!
+//! Source: `docs/design/protocol.md`, "Comparison of replicas".
+
+#[cfg(test)]
+mod tests;
+
+use crate::collection::Collection;
+use crate::digest_writer::{DigestCursor, DigestWriter, SliceEnd};
+use crate::key::Key;
+use crate::records::Records;
+use crate::restore::RestoreState;
+use crate::transaction::{CommitId, CommitSessionId, Decision, Intent, TxId};
+use core::ops::Bound;
+use ring::{PartitionId, to_u64};
+
+/// The hash of one slice.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Digest {
+    /// The CRC-32 of its items.
+    pub hash: u32,
+    /// Where the next slice begins, unless this one is the last.
+    pub next: Option<Box<DigestCursor>>,
+}
+
+type Written = Result<(), SliceEnd>;
+/// Writes the items of one kind from a cursor on.
+type Section<T> = fn(&T, &DigestCursor, &mut DigestWriter) -> Written;
+
+/// The position in this list is [`DigestCursor::section`].
+const SECTIONS: [Section<Records>; 13] = [
+    partition,
+    sessions,
+    locks,
+    decisions,
+    commits,
+    ttls,
+    holders,
+    shared_locks,
+    expired_keys,
+    plain_keys,
+    |records, from, to| collections(records, from, to, Collection::digest_header),
+    |records, from, to| collections(records, from, to, Collection::digest_leases),
+    |records, from, to| collections(records, from, to, Collection::digest_versions),
+];
+
+impl Records {
+    /// Hashes about `bytes_max` of the state, from a cursor or from its start. Returns `None` if that would take too long,
+    /// because much compacted history has yet to be purged.
+    pub fn digest(&self, from: Option<&DigestCursor>, bytes_max: usize) -> Option<Digest> {
+        let (start, mut to) = (DigestCursor::default(), DigestWriter::new(bytes_max));
+        let from = from.unwrap_or(&start);
+        let written = (0..).zip(SECTIONS).skip(from.section.into()).try_for_each(|(section, write)| {
+            to.section = section;
+            write(self, if section == from.section { from } else { &start }, &mut to)
+        });
+        let next = match written {
+            Ok(()) => None,
+            Err(SliceEnd::Full(next)) => Some(next),
+            Err(SliceEnd::GivenUp) => return None,
+        };
+        Some(Digest { hash: to.finish(next.is_some()), next })
+    }
+}
+
+fn numbers(tx: &TxId) -> [u64; 3] {
+    [tx.partition.0.into(), tx.session, tx.seq]
+}
+
+fn partition(records: &Records, _: &DigestCursor, to: &mut DigestWriter) -> Written {
+    let horizon = records.txn.as_ref().map(|txn| txn.horizon).unwrap_or_default();
+    let mut fields = vec![records.removed, records.versioning.version_offset, records.clock_us()];
+    fields.extend([horizon.ids, horizon.repeated_ids, horizon.last_repetition]);
+    fields.extend(match records.versioning.restore {
+        RestoreState::None => [0; 3],
+        RestoreState::Loading(id) => [1, id.backup, id.run],
+        RestoreState::Finished(id) => [2, id.backup, id.run],
+    });
+    fields.push(to_u64(records.placement_override.len()));
+    fields.extend(records.placement_override.iter().map(|node| node.0));
+    fields.extend(records.key_ages.iter().flat_map(|age| [age.up_to, age.age_ms]));
+    to.item(b"", [0; 3], &fields, b"")
+}
+
+fn sessions(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
+    for (index, session) in records.sessions.iter().filter(|(index, _)| *index >= from.id[0]) {
+        let mut fields = vec![session.gateway.0, session.nonce, session.acked_up_to];
+        fields.extend(session.results.iter().map(|(seq, _)| *seq));
+        to.item(b"", [index, 0, 0], &fields, b"")?;
+    }
+    Ok(())
+}
+
+fn locks(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
+    for (key, lock) in records.locks.range::<Key, _>(&from.key..) {
+        let (kind, ttl_ms) = match lock.intent {
+            Intent::Keep => (0, 0),
+            Intent::Delete => (1, 0),
+            Intent::Put(_) => (2, 0),
+            Intent::PutFor(_, ttl_ms) => (3, ttl_ms),
+        };
+        let value = lock.intent.value().map_or(&[][..], |value| value.as_bytes());
+        to.item(key.as_bytes(), numbers(&lock.tx), &[lock.version, kind, ttl_ms], value)?;
+    }
+    Ok(())
+}
+
+fn decisions(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
+    for ((session, seq), decision) in records.decisions.range((from.id[0], from.id[1])..) {
+        let fields = match decision {
+            Decision::Committed(participants) => {
+                participants.iter().map(|id| id.0.into()).chain([1]).collect()
+            }
+            Decision::Aborted => Vec::new(),
+        };
+        to.item(b"", [*session, *seq, 0], &fields, b"")?;
+    }
+    Ok(())
+}
+
+fn commits(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
+    let first = CommitId { session: CommitSessionId(from.id[0]), seq: from.id[1] };
+    for (id, (index, was_committed)) in records.commits.range(first..) {
+        to.item(b"", [id.session.0, id.seq, 0], &[*index, u64::from(*was_committed)], b"")?;
+    }
+    Ok(())
+}
+
+fn ttls(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
+    for (key, (version, ttl_ms)) in records.expiring.range::<Key, _>(&from.key..) {
+        to.item(key.as_bytes(), [0; 3], &[*version, *ttl_ms], b"")?;
+    }
+    Ok(())
+}
+
+fn holders(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
+    let Some(txn) = &records.txn else { return Ok(()) };
+    let partition = PartitionId(u32::try_from(from.id[0]).unwrap_or(u32::MAX));
+    for (tx, holder) in txn.holders.range(TxId { partition, session: from.id[1], seq: from.id[2] }..) {
+        to.item(b"", numbers(tx), &[holder.started_us], b"")?;
+    }
+    Ok(())
+}
+
+fn shared_locks(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
+    let Some(txn) = &records.txn else { return Ok(()) };
+    for (key, holders) in txn.shared.range::<Key, _>(&from.key..) {
+        to.item(key.as_bytes(), [0; 3], &holders.iter().flat_map(numbers).collect::<Vec<_>>(), b"")?;
+    }
+    Ok(())
+}
+
+fn expired_keys(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
+    let Some(txn) = &records.txn else { return Ok(()) };
+    txn.expired.range::<Key, _>(&from.key..).try_for_each(|key| to.item(key.as_bytes(), [0; 3], &[], b""))
+}
+
+fn plain_keys(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
+    for (key, record) in records.records_from(Bound::Included(&from.key)) {
+        let value = record.value.as_ref().map_or(&[][..], |value| value.as_bytes());
+        to.item(key.as_bytes(), [0; 3], &[record.version], value)?;
+    }
+    Ok(())
+}
+
+fn collections(
+    records: &Records,
+    from: &DigestCursor,
+    to: &mut DigestWriter,
+    write: Section<Collection>,
+) -> Written {
+    let start = DigestCursor::default();
+    for (name, collection) in records.collections.all.range::<Key, _>(&from.collection..) {
+        to.collection = name.clone();
+        write(collection, if *name == from.collection { from } else { &start }, to)?;
+    }
+    Ok(())
+}
