@@ -45,6 +45,9 @@ pub enum PeerWireError {
     /// The frame ends within a message.
     #[error("the frame is truncated")]
     Truncated,
+    /// The frame has changed on its way.
+    #[error("the checksum of the frame is wrong: check the network and the memory of both nodes")]
+    Checksum,
     /// The messages of the frame take too much memory when decoded.
     #[error("the decoded frame takes more than {0} bytes of memory")]
     TooLarge(usize),

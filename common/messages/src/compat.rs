@@ -87,6 +87,10 @@ pub enum Capability {
 
     /// One request reads all partitions of a node, and clients can open snapshots.
     Sweeps,
+    /// Replicas compare hashes of their states.
+    Comparisons,
+    /// Frames have a checksum where there is no TLS.
+    FrameChecksums,
     /// The ring's users can have permissions for single keys and ranges, and colons in their names.
     RangePermissions,
     /// A number can be added to without ending its TTL.
@@ -122,7 +126,7 @@ impl Capability {
             | Self::Documents
             | Self::LeaseFilters
             | Self::RegistryQuotaAtGateway => Need::Protocol(Protocol::V5),
-            Self::Sweeps => Need::Protocol(Protocol::V6),
+            Self::Sweeps | Self::Comparisons | Self::FrameChecksums => Need::Protocol(Protocol::V6),
 
             Self::DurableNodes | Self::BalancedPlacement | Self::Patches | Self::Backups => {
                 Need::Level(Level::L1)

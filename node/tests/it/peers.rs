@@ -295,15 +295,20 @@ async fn another_protocol_version_is_refused_by_both_sides() {
 }
 
 #[tokio::test(flavor = "local")]
-async fn an_oversized_or_malformed_frame_closes_only_its_connection() {
+async fn an_oversized_damaged_or_malformed_frame_closes_only_its_connection() {
     let mut a = node(1).await;
     let mut good = bytes::BytesMut::new();
     put_ring(&mut good, None);
     put_traced_message(&mut good, &probe(8), None);
+    let nonce_at = good.len() - 1;
+    good.extend_from_slice(&0x864e_10f4_u32.to_le_bytes());
+    let mut damaged = [&u32::try_from(good.len()).unwrap().to_le_bytes()[..], &good].concat();
+    damaged[4 + nonce_at] ^= 1;
     let (short_fragment, excess_fragment) = ([1, 0, 0, 128, 0], [&[14, 0, 0, 128][..], &[0; 14]].concat());
     for bad in [
         &short_fragment,
         &excess_fragment[..],
+        &damaged[..],
         &u32::MAX.to_le_bytes()[..],
         &[3, 0, 0, 0, 0x0a, 200, 1],
         &[1, 0, 0, 0, 0x07],

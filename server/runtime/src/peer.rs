@@ -17,6 +17,7 @@
 //! 7. Nodes with different ring names exchange no message.
 
 mod accept;
+mod checksum;
 mod connect;
 mod departed;
 mod duplicates;

@@ -81,7 +81,7 @@ async fn serve_connection(
     tokio::select! {
         biased;
         () = task::poll_when_woken(distrusted) => Err(io::Error::other("its secret was retired")),
-        ended = read_frames(stream, sender, peers, on_input) => ended,
+        ended = read_frames(stream, sender, protocol, peers, on_input) => ended,
     }
 }
 

@@ -1,8 +1,9 @@
 //! Framing.
 //!
-//! A frame is a four-byte length followed by a batch of messages in the encoding of `proto::peer`.
+//! A frame is a four-byte length followed by a batch of messages in the encoding of `proto::peer`, and perhaps a checksum.
 
 use super::Peers;
+use super::checksum::{self, CHECKSUM_BYTES};
 use super::fragment::FRAGMENT_BIT;
 use crate::buffer::rewind;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -20,11 +21,12 @@ const FRAME_TARGET_BYTES: usize = 192 << 10;
 const BUFFER_KEPT_BYTES: usize = 1 << 20;
 
 /// Frames that are being assembled for one write.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct FrameBuffer {
     buffer: BytesMut,
     /// The offset of the unfinished frame.
     open: Option<usize>,
+    pub(super) has_checksums: bool,
 }
 
 impl FrameBuffer {
@@ -33,13 +35,17 @@ impl FrameBuffer {
     }
 
     /// A buffer with space for about `bytes`, because a growing buffer briefly exists twice.
-    pub(super) fn with_capacity(bytes: usize) -> FrameBuffer {
-        FrameBuffer { buffer: BytesMut::with_capacity(bytes + bytes.min(64 << 10)), open: None }
+    pub(super) fn new(bytes: usize, has_checksums: bool) -> FrameBuffer {
+        FrameBuffer {
+            buffer: BytesMut::with_capacity(bytes + bytes.min(64 << 10)),
+            open: None,
+            has_checksums,
+        }
     }
 
     /// Appends a message to the open frame, or to a new one if that would exceed the size limit.
     pub(super) fn put(&mut self, message: &Message, trace: Option<Trace>, peers: &Peers, peer: NodeRef) {
-        let frame_bytes_max = peers.options.frame_bytes_max;
+        let frame_bytes_max = peers.options.frame_bytes_max - CHECKSUM_BYTES;
         let start = self.open.unwrap_or_else(|| self.open_frame(peers));
         let before = self.buffer.len();
         put_traced_message(&mut self.buffer, message, trace);
@@ -82,6 +88,9 @@ impl FrameBuffer {
 
     fn close_frame(&mut self) {
         let Some(start) = self.open.take() else { return };
+        if self.has_checksums {
+            checksum::append(&mut self.buffer, start + HEAD_BYTES);
+        }
         let size = u32::try_from(self.buffer.len() - start - HEAD_BYTES).unwrap_or(u32::MAX);
         self.buffer[start..start + HEAD_BYTES].copy_from_slice(&size.to_le_bytes());
     }
@@ -132,7 +141,7 @@ mod tests {
     #[test]
     fn the_buffer_of_a_large_frame_is_freed_once_it_is_written() {
         for (bytes, is_kept) in [(100 << 10, true), (8 << 20, false)] {
-            let mut frames = FrameBuffer::with_capacity(bytes);
+            let mut frames = FrameBuffer::new(bytes, false);
             frames.finish().put_bytes(7, bytes);
             frames.finish().advance(bytes);
             frames.clear();

@@ -2,7 +2,7 @@
 
 use super::fragment::{CHANNELS, FragmentHeader};
 use super::frame_budget::FramePermit;
-use super::{PeerInput, PeerInputHandler, Peers, frame};
+use super::{PeerInput, PeerInputHandler, Peers, checksum, frame};
 use crate::buffer::rewind;
 use crate::offload::{convert_if_large, is_large};
 use bytes::{Buf, Bytes, BytesMut};
@@ -32,6 +32,7 @@ struct PartialFrame {
 
 struct Receiver<'a> {
     sender: NodeRef,
+    has_checksums: bool,
     peers: &'a Peers,
     on_input: &'a PeerInputHandler,
     /// The memory of a large frame that arrives in one piece.
@@ -47,12 +48,14 @@ struct Receiver<'a> {
 pub(super) async fn read_frames(
     mut stream: MaybeTlsStream,
     sender: NodeRef,
+    protocol: u32,
     peers: &Peers,
     on_input: &PeerInputHandler,
 ) -> io::Result<()> {
     let (channels, batch, mut buffer) = <(_, _, BytesMut)>::default();
     let mut receiver = Receiver {
         sender,
+        has_checksums: checksum::is_used(&stream, protocol),
         peers,
         on_input,
         permit: None,
@@ -157,9 +160,10 @@ impl Receiver<'_> {
     async fn decode(&mut self, bytes: Bytes, header: Option<FragmentHeader>) -> Result<(), PeerWireError> {
         let size_bytes = header.map_or(bytes.len(), |header| header.frame_bytes);
         let decoded_bytes_max = self.peers.options.decoded_bytes_max;
-        let decode = move || match header {
-            Some(header) => decode_frame_within(header.unpack(bytes)?, decoded_bytes_max),
-            None => decode_frame_within(bytes, decoded_bytes_max),
+        let has_checksum = self.has_checksums;
+        let decode = move || {
+            let frame = if let Some(header) = header { header.unpack(bytes)? } else { bytes };
+            decode_frame_within(if has_checksum { checksum::strip(frame)? } else { frame }, decoded_bytes_max)
         };
         let frame = convert_if_large(&self.peers.inbound.account, size_bytes, decode).await?;
         if frame.unknown > 0 && self.peers.may_log(self.sender.addr.ip(), "undecodable") {

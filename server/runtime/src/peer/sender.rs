@@ -4,6 +4,7 @@
 //! thread, and the other classes keep the socket busy meanwhile.
 
 use super::Peers;
+use super::checksum;
 use super::connect::PeerConnection;
 use super::fragment::FragmentHeader;
 use super::frame::{FrameBuffer, HEAD_BYTES};
@@ -49,6 +50,7 @@ pub(super) struct EncodeJob {
     batch: MessageBatch<Attachment>,
     peer: NodeRef,
     has_fragments: bool,
+    has_checksums: bool,
     compresses: bool,
 }
 
@@ -76,7 +78,7 @@ impl EncodeJob {
     }
 
     fn encode(self, peers: &Peers, _permit: Option<FramePermit>) -> EncodedFrame {
-        let (class, mut frames) = (self.class, FrameBuffer::with_capacity(self.batch.size_bytes));
+        let (class, mut frames) = (self.class, FrameBuffer::new(self.batch.size_bytes, self.has_checksums));
         self.batch.messages.iter().for_each(|(message, a)| frames.put(message, a.trace, peers, self.peer));
         let frame = frames.into_first_frame();
         if !self.has_fragments {
@@ -125,6 +127,7 @@ pub(super) struct Sender {
 
 impl Sender {
     pub(super) fn new(connection: PeerConnection, limits: QueueLimits) -> Sender {
+        let has_checksums = checksum::is_used(&connection.stream, connection.protocol);
         let (writer, now) = (Writer::new(connection.stream), Instant::now());
         writer.limit_unsent(UnsentLimit::INITIAL.bytes());
         Sender {
@@ -135,7 +138,7 @@ impl Sender {
             classes: PerClass::default(),
             exclusive: None,
             jobs: Vec::new(),
-            frames: FrameBuffer::default(),
+            frames: FrameBuffer::new(0, has_checksums),
             unsent_limit: UnsentLimit::INITIAL,
             is_full: false,
             full_at: now,
@@ -292,7 +295,8 @@ impl Sender {
                 .for_each(|(message, a)| self.frames.put(message, a.trace, peers, self.peer));
             return self.queue.advance(self.time(now), class, self.frames.len() - before, 0);
         }
-        let job = EncodeJob { class, batch, peer: self.peer, has_fragments, compresses };
+        let has_checksums = self.frames.has_checksums;
+        let job = EncodeJob { class, batch, peer: self.peer, has_fragments, has_checksums, compresses };
         // A thread switch for each ordinary chunk would leave a fast link idle. Compression would stall the core.
         if compresses || job.is_large() {
             self.classes[class.index()] = ClassState::Encoding;
