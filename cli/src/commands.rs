@@ -36,6 +36,7 @@ mod txn;
 mod undo;
 mod upgrade;
 mod user;
+mod verify;
 mod version;
 mod watch;
 
@@ -108,6 +109,8 @@ pub(super) enum Command {
     Ring(cluster::Ring),
     /// Show the partition and the replicas of a key
     Locate(locate::Locate),
+    #[command(about = "Compare all replicas now, and repair those that differ")]
+    Verify(verify::Verify),
     /// Make a node hand over its data and leave the ring
     Leave(leave::Leave),
     #[command(about = "Retire a node that is down for good")]
@@ -238,6 +241,7 @@ impl Command {
             Command::Locate(c) => block_on(false, c.run(target))??,
             Command::Leave(c) => block_on(false, c.run(target))??,
             Command::Remove(c) => block_on(false, c.run(target))??,
+            Command::Verify(c) => block_on(false, c.run(target))??,
             Command::Upgrade(c) => block_on(false, c.run(target))??,
             Command::Backup(c) => return c.run(target, format),
             Command::Restore(c) => block_on(true, c.run(target, format))??,

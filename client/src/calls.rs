@@ -246,6 +246,13 @@ impl Client {
             .await
     }
 
+    /// Makes the ring compare all replicas, and returns the progress. Start with a `run` of 0, and repeat the call with that of
+    /// the response until nothing is pending. Never fails over.
+    pub async fn verify(&self, run: u64) -> Result<v1::VerifyResponse, Error> {
+        let request = v1::VerifyRequest { run };
+        self.call_first_endpoint(async move |mut node: ClusterClient<_>| node.verify(request).await).await
+    }
+
     /// Makes the node at the first endpoint hand over its replicas and leave the ring. Returns whether all of
     /// them found a new owner. Never fails over.
     pub async fn leave(&self) -> Result<bool, Error> {

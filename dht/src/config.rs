@@ -142,6 +142,12 @@ pub struct Config {
     pub restart_delay: Duration,
     /// How often a leader logs the remaining times of TTLs that are longer than this.
     pub ttl_checkpoint_interval: Duration,
+    /// How often a leader compares the replicas of its partitions, unless that takes longer.
+    pub comparison_interval: Duration,
+    /// The state that a comparison hashes in one step.
+    pub comparison_slice_bytes: usize,
+    /// The pause between those steps in the background.
+    pub comparison_pause: Duration,
     /// The release, as reported to peers.
     pub version: String,
     /// The newest peer protocol that this node speaks. The simulator lowers it to imitate an older release.
@@ -265,6 +271,9 @@ impl Default for Config {
             replay_work_bytes_max: 256 << 20,
             restart_delay: Duration::from_secs(2),
             ttl_checkpoint_interval: Duration::from_secs(300),
+            comparison_interval: Duration::from_secs(90),
+            comparison_slice_bytes: 1 << 20,
+            comparison_pause: Duration::from_millis(500),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             peer_protocol_max: Protocol::NEWEST,
         }

@@ -22,6 +22,7 @@ mod replication;
 mod stale;
 mod sweep;
 mod txn;
+mod verify;
 
 pub use config::{Config, PREFETCHED_MESSAGES_MAX};
 pub use context::memory::MemoryUsage;

@@ -57,6 +57,7 @@ use crate::stale::{Components, StaleReads};
 use crate::sweep::Sweeps;
 use crate::txn::Transactions;
 use crate::txn::recovery::TxnRecovery;
+use crate::verify::Verifier;
 use core::time::Duration;
 use messages::api::backup::{BackupError, BackupRequest};
 use messages::api::{AddressReport, Effect, Failure, Phase, Reply, Request, RequestId};
@@ -113,6 +114,7 @@ pub struct DhtNode {
     freshness: FreshnessChecks,
     recovery: ForcedRecovery,
     reclaim: Reclaim,
+    verifier: Verifier,
     stalls: Stalls,
     monitor: Monitor,
     claim_history: ClaimHistory,
@@ -189,6 +191,7 @@ impl DhtNode {
             freshness: FreshnessChecks::default(),
             recovery: ForcedRecovery::default(),
             reclaim: Reclaim::default(),
+            verifier: Verifier::default(),
             stalls: Stalls::default(),
             monitor: Monitor::default(),
             claim_history: ClaimHistory::default(),
@@ -381,6 +384,7 @@ impl DhtNode {
                 self.ctx.reply(id, Reply::LocalCollections(local));
             }
             Request::Inspect { key } => self.inspections.begin(ctx, &self.replicas, id, &key),
+            Request::Verify { run } => self.begin_verification(id, run),
             Request::Members => {
                 let members = self.member_views();
                 self.ctx.reply(id, Reply::Members(members));
@@ -516,6 +520,14 @@ impl DhtNode {
         self.drain_queues();
     }
 
+    /// For tests: changes the records of each replica without a log entry, as bad memory would.
+    #[cfg(feature = "test-hooks")]
+    pub fn change_records_for_tests(&mut self, mut change: impl FnMut(PartitionId, &mut store::Records)) {
+        for id in self.ctx.partitions.all() {
+            self.replicas.change(id, |p| change(id, &mut p.records));
+        }
+    }
+
     /// The stage of this node's lifecycle.
     pub fn phase(&self) -> Phase {
         self.ctx.phase
@@ -628,6 +640,13 @@ impl DhtNode {
         let is_too_new = !self.ctx.all_have(Capability::Documents);
         match self.not_ready().or(is_too_new.then_some(Failure::UpgradeNotFinished)) {
             None => self.subscriber.begin(&mut self.ctx, &self.replicas, id, watch),
+            Some(failure) => self.ctx.reply(id, Reply::Failed(failure)),
+        }
+    }
+
+    fn begin_verification(&mut self, id: RequestId, run: u64) {
+        match self.not_ready() {
+            None => self.verifier.on_request(&mut self.ctx, id, run),
             Some(failure) => self.ctx.reply(id, Reply::Failed(failure)),
         }
     }

@@ -13,6 +13,7 @@ mod blocked;
 mod expiry;
 pub(crate) mod find;
 mod freshness;
+mod hashing;
 mod health_room;
 pub(crate) mod index;
 mod keys;
@@ -32,6 +33,7 @@ use blocked::{BlockedRead, KeyRead};
 use expiry::Expiry;
 use find::RunningFind;
 use freshness::Freshness;
+use hashing::Hashing;
 use health_room::HealthLimits;
 use index::Indexes;
 use lock_queue::LockQueue;
@@ -212,6 +214,7 @@ pub struct Partition {
     pending: PendingRequests,
     /// When this replica was last known to be current.
     pub(crate) freshness: Freshness,
+    pub(crate) hashing: Hashing,
     /// The expiry timers, which only the leader has.
     expiry: Expiry,
     /// Whether entries were proposed and not sent yet.
@@ -260,6 +263,7 @@ impl Partition {
             indexes: Indexes::default(),
             pending: PendingRequests::default(),
             freshness: Freshness::default(),
+            hashing: Hashing::default(),
             expiry: Expiry::default(),
             has_unsent: false,
             trace: None,
@@ -279,6 +283,7 @@ impl Partition {
     /// Takes the records of a snapshot that the log has just installed.
     pub(crate) fn replace_records(&mut self, records: Records) {
         (self.records, self.indexes) = (records, Indexes::default());
+        self.hashing = Hashing::default();
         self.records.change_log = ChangeLog::starting_at(self.log.chosen());
     }
 
@@ -478,6 +483,7 @@ impl Partition {
     pub(crate) fn apply_decided(&mut self, ctx: &mut Context) -> usize {
         let (mut work_bytes, mut have_locks_changed) = (0, false);
         while let Some((index, entry)) = self.log.next_decided() {
+            self.hash_if_due(index - 1);
             let paxos::EntryPayload::Apply(command) = &entry.command else { continue };
             work_bytes += self.count_decided(index, command);
             if self.log.is_stale(&entry) {
@@ -506,6 +512,7 @@ impl Partition {
                 }
             }
         }
+        self.hash_if_due(self.log.chosen());
         if have_locks_changed {
             self.grant_locks(ctx);
         }

@@ -65,7 +65,7 @@ pub(crate) struct Replicas {
     all: PartitionMap<Partition>,
     /// The index at which each former replica was removed. Older snapshots are rejected.
     removed_at: BTreeMap<PartitionId, Index>,
-    /// The logs of the replicas whose stored snapshot is damaged, or which dropped their records to make room for one.
+    /// The logs of the replicas whose stored snapshot is damaged, which have diverged, or which dropped their records to make room.
     pub(crate) damaged: BTreeMap<PartitionId, Replica<Command>>,
     /// The replicas that have not caught up with a leader since the restart.
     recovering: BTreeSet<PartitionId>,

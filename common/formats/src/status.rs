@@ -4,6 +4,13 @@ use crate::health::{self, Line, Outage, durability_summary, health_summary, note
 use proto::v1;
 use serde_json::{Value as Json, json};
 
+/// What to do about a replica that has differed from its majority.
+pub const DIVERGENCE_FIX: &str =
+    "the majority repairs them, but check the memory and the disks of their nodes";
+/// What to do about replicas that differ while no majority agrees.
+pub const DISPUTE_FIX: &str =
+    "start any member that is down, and run 'kvnode verify'; if they still differ, restore a backup";
+
 /// The node's id, or `-`.
 pub fn id_of(n: Option<&v1::Node>) -> String {
     n.map_or_else(|| "-".to_owned(), |n| n.id.clone())

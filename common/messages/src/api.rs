@@ -29,6 +29,7 @@ use crate::stale::{StaleData, StaleTarget, Staleness};
 use crate::sweep::{SweepQuery, Swept};
 use crate::trace::Trace;
 use crate::tx::{Step, TxLog};
+use crate::verify::VerifyReport;
 use backup::{BackupError, BackupReply, BackupRequest};
 use core::time::Duration;
 use ring::members::Handicap;
@@ -112,6 +113,11 @@ pub enum Request {
     Inspect {
         /// The key.
         key: Key,
+    },
+    /// Makes all leaders compare their replicas now (`kvnode verify`). The reply has the progress so far.
+    Verify {
+        /// The run of the previous reply, or 0 to start one.
+        run: u64,
     },
     /// Lists the collections of the ring.
     ListCollections,
@@ -226,6 +232,8 @@ pub enum Reply {
     Stats(Box<NodeStats>),
     /// To `Inspect`, by slot.
     Inspected(Vec<InspectedReplica>),
+    /// To `Verify`.
+    Verified(Box<VerifyReport>),
     /// To `ListCollections`.
     Collections(Box<CollectionListing>),
     /// To `LocalCollections`.
@@ -555,6 +563,10 @@ pub enum Event {
     OldNodeRefused(NodeRef),
     /// The stored snapshot of this partition is damaged. The replica is silent until it has a new one.
     ReplicaDamaged(PartitionId),
+    /// The replica of this member differs from a majority, from which it is being repaired.
+    ReplicaDiverged(PartitionId, NodeRef),
+    /// The replicas of a partition that this node leads differ, and no majority agrees.
+    PartitionDisputed(PartitionId),
     /// This empty node creates no ring before these join addresses have said that they have no data.
     AwaitingSeeds(Vec<SocketAddr>),
     /// The disk has stalled, so this node gives up leadership; or it has been fast again for a while.

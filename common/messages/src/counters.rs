@@ -70,6 +70,10 @@ pub struct Totals {
     pub messages_relayed: u64,
     /// How often this node gave up the leadership of a partition because it reached no quorum.
     pub resignations: u64,
+    /// Comparisons that this node led, and in which all members of a partition were equal.
+    pub partitions_verified: u64,
+    /// Replicas that this node discarded because they differed from a majority.
+    pub replicas_diverged: u64,
 }
 
 /// Stale reads, by the source of their answer.
@@ -102,7 +106,7 @@ pub enum MessageKind {
     Operation,
     /// Log catch-up, snapshot transfer, leader hints and removal notices.
     CatchUp,
-    /// Operator queries and commands.
+    /// Operator queries and commands, and the comparison of replicas.
     Inspect,
 }
 
@@ -167,6 +171,7 @@ impl MessageKind {
             | Message::Balance(_) => MessageKind::CatchUp,
             Message::Relay { messages, .. } => messages.first().map_or(MessageKind::Gossip, MessageKind::of),
             Message::Inspect { .. }
+            | Message::Verify(_)
             | Message::InspectReply { .. }
             | Message::ListCollections { .. }
             | Message::ListCollectionsReply { .. }

@@ -25,6 +25,7 @@ pub mod sweep;
 pub mod trace;
 pub mod tx;
 pub mod tx_report;
+pub mod verify;
 
 pub use api::{Effect, Event, Failure, Reply, Request, RequestId};
 pub use message::Message;

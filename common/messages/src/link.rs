@@ -8,6 +8,7 @@ mod repeats;
 pub mod size;
 
 use crate::message::Message;
+use crate::verify::VerifyMessage;
 use ring::PartitionId;
 
 /// A smaller message costs about as much as asking whether it is needed.
@@ -40,6 +41,11 @@ impl Lane {
         match message {
             Message::Relay { messages, .. } => {
                 messages.first().map_or(Lane::Other, |first| Lane::of(first, size_bytes))
+            }
+            // Later entries must not overtake a request for hashes. Only one with a single slice can be large.
+            Message::Verify(message) => {
+                let VerifyMessage::Hash { slices, .. } = &**message else { return Lane::Other };
+                if let [slice] = &slices[..] { Lane::Log(slice.partition) } else { Lane::Control }
             }
             Message::Log { partition, .. }
             | Message::SnapshotRequest { partition }

@@ -12,6 +12,7 @@
 //! | rebalancing | `LeaderHint`, `SnapshotRequest`, `SnapshotChunk`, `SnapshotAck`, `SnapshotAbort`, `Balance`, `NoRoom`, `LastCopy` |
 //! | routing around a broken link | `Relay` |
 //! | operator queries | `Inspect`, `InspectReply`, `ListCollections`, `ListCollectionsReply`, `LocalCollections` |
+//! | comparison of replicas | `Verify` |
 //! | forced recovery | `RecoverySurvey`, `RecoverySurveyReply`, `ForceRecovery` |
 //!
 //! Assumes: the transport identifies sender and receiver, and drops messages addressed to another process.
@@ -30,6 +31,7 @@ use crate::key_watch::{ChangePoll, ChangePollReply};
 use crate::keys::{KeyPage, KeyQuery};
 use crate::stale::{StaleAnswer, StaleTarget};
 use crate::sweep::{SweepReply, SweepRequest};
+use crate::verify::VerifyMessage;
 use core::time::Duration;
 use paxos::{Ballot, Index, Membership, PaxosBody, PaxosMessage};
 use ring::members::{Gossip, MemberInfo};
@@ -468,6 +470,14 @@ pub enum Message {
     Cut(Box<CutMessage>),
     /// Tells a participant's leader that a slow transaction is making progress. Needs protocol 6.
     TxnProgress(TxId),
+    /// Compares replicas. Needs protocol 6.
+    Verify(Box<VerifyMessage>),
+}
+
+impl From<VerifyMessage> for Message {
+    fn from(message: VerifyMessage) -> Message {
+        Message::Verify(Box::new(message))
+    }
 }
 
 impl Message {

@@ -99,6 +99,7 @@ pub(crate) fn refusal(request: &Request, has_data: bool) -> Option<Reply> {
         | Request::Status
         | Request::Stats
         | Request::Inspect { .. }
+        | Request::Verify { .. }
         | Request::LocalCollections
         | Request::Members
         | Request::Ring

@@ -128,6 +128,7 @@ impl DhtNode {
             Message::Sweep(request) => self.finds.scans.begin(ctx, &mut self.replicas, from, *request),
             Message::SweepReply(reply) => self.sweeps.on_reply(ctx, from, *reply),
             Message::Cut(message) => self.cuts.on_message(ctx, &mut self.replicas, from, *message),
+            Message::Verify(message) => self.verifier.on_message(ctx, &mut self.replicas, from, *message),
             Message::FreshnessCheck { check_id } => freshness::on_check(ctx, &self.replicas, from, check_id),
             Message::FreshnessCheckReply { check_id, votes_ends } => {
                 freshness::on_check_reply(&mut self.replicas, from.id, check_id, &votes_ends);
@@ -141,6 +142,8 @@ impl DhtNode {
                 self.stale_reads.on_reply(node, from.id, read, answer);
             }
             Message::SnapshotRequest { partition } => {
+                // If its sender was the leader, that has discarded its replica.
+                self.replicas.on_replica_stopped(ctx, partition, from.id);
                 self.snapshot_sender.request(ctx, partition, from, false);
             }
             Message::SnapshotAbort { partition, transfer } => {
@@ -224,6 +227,7 @@ impl DhtNode {
     pub(super) fn forget_ring(&mut self) {
         self.gateway.forget_ring(&mut self.ctx);
         self.subscriber.forget_ring(&mut self.ctx);
+        self.verifier.forget_ring();
         self.snapshots = SnapshotTransfers::default();
         self.snapshot_sender = SnapshotSender::default();
         self.ctx.placement.overrides_mut().clear();
@@ -309,7 +313,9 @@ impl DhtNode {
         let ctx = &mut self.ctx;
         match notice {
             PartitionNotice::NeedsSnapshot(partition, from) => {
-                self.snapshots.request_snapshot(ctx, &self.replicas, partition, from)
+                if self.verifier.alarms.is_trusted(ctx, partition, from.id) {
+                    self.snapshots.request_snapshot(ctx, &self.replicas, partition, from);
+                }
             }
             PartitionNotice::Changed(partition) => {
                 self.rebalancer.enqueue(ctx, partition);

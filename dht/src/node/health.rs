@@ -50,6 +50,8 @@ impl DhtNode {
                 .collect(),
             replicas_refused: reports(ctx).filter_map(refused).collect(),
             stopped: listed(ctx, |h| &h.stopped).collect(),
+            diverged: self.verifier.alarms.recently_diverged(ctx.now),
+            disputed: self.verifier.alarms.disputed(),
             partitions_unserved: self.unserved_count(&stuck),
             stuck,
             ..AvailabilityStatus::default()

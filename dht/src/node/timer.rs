@@ -56,6 +56,7 @@ timers! {
     Transactions,
     TxnRecovery,
     Inspections,
+    Verifier,
     Listings,
     Publisher,
     Subscriber,
@@ -79,6 +80,7 @@ impl Timer {
                 | Timer::Sweeps
                 | Timer::Subscriber
                 | Timer::StaleReads
+                | Timer::Verifier
                 | Timer::Upgrade
                 | Timer::Stopping
         )
@@ -116,6 +118,7 @@ impl DhtNode {
             Timer::Transactions => self.tx.next_timeout(),
             Timer::TxnRecovery => self.tx_recovery.next_timeout(),
             Timer::Inspections => self.inspections.next_timeout(),
+            Timer::Verifier => self.verifier.next_timeout(ctx),
             Timer::Listings => self.listings.next_timeout(),
             Timer::Publisher => self.publisher.next_timeout(ctx, &self.replicas),
             Timer::Subscriber => self.subscriber.next_timeout(ctx),
@@ -165,6 +168,7 @@ impl DhtNode {
             Timer::Transactions => self.tx.handle_timeout(ctx, gateway),
             Timer::TxnRecovery => self.tx_recovery.handle_timeout(ctx, replicas, gateway),
             Timer::Inspections => self.inspections.handle_timeout(ctx),
+            Timer::Verifier => self.verifier.handle_timeout(ctx, replicas),
             Timer::Listings => self.listings.handle_timeout(ctx),
             Timer::Publisher => self.publisher.handle_timeout(ctx, replicas),
             Timer::Subscriber => self.subscriber.handle_timeout(ctx),

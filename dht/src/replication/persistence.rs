@@ -6,7 +6,7 @@
 
 use super::{PartitionNotice, Replicas};
 use crate::context::Context;
-use crate::context::journal::{Journal, StreamKind};
+use crate::context::journal::{Journal, Stream, StreamKind};
 use crate::partition::Partition;
 use messages::storage::WalRecord;
 use paxos::{ElectionDelay, Index, LogSnapshot, Outbox, SyncPoint};
@@ -86,13 +86,28 @@ impl Replicas {
         if self.get(id).is_none_or(|p| p.log.has_unwritten_state() || p.log.is_leader() || p.is_stopped) {
             return false;
         }
-        let Some(mut p) = self.remove(ctx, id) else { return false };
+        self.keep_only_votes(ctx, id);
+        true
+    }
+
+    /// Discards records that differ from those of a majority, also on disk, and asks `source` for a snapshot.
+    pub(crate) fn discard_diverged(&mut self, ctx: &mut Context, id: PartitionId, source: NodeRef) {
+        self.keep_only_votes(ctx, id);
+        if let (Some(journal), Some(log)) = (&mut ctx.journal, self.damaged.get_mut(&id)) {
+            journal.write_checkpoint(Stream { partition: id, id: 0, start: journal.head }, log);
+        }
+        // The repaired replica then asks for its leader before it campaigns. An idle leader would not contact it.
+        self.awaiting_quorum.insert(id);
+        self.notices.extend([PartitionNotice::Changed(id), PartitionNotice::NeedsSnapshot(id, source)]);
+    }
+
+    fn keep_only_votes(&mut self, ctx: &mut Context, id: PartitionId) {
+        let Some(mut p) = self.remove(ctx, id) else { return };
         // It learns of its leader again with the snapshot, which ends the election that is then scheduled.
         p.log.resign(&mut Outbox::default());
         p.log.suspect_leader(&mut Outbox::default());
         self.end_election(id);
         self.damaged.insert(id, p.log);
-        true
     }
 
     /// The memory-only nodes that are members of a local replica.

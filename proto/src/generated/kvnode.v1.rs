@@ -2843,6 +2843,46 @@ pub struct FinishUpgradeResponse {
     #[prost(message, repeated, tag = "5")]
     pub silent: ::prost::alloc::vec::Vec<Node>,
 }
+/// The request to compare all replicas.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VerifyRequest {
+    /// The `run` of the previous response, or 0 to start a verification.
+    #[prost(uint64, tag = "1")]
+    pub run: u64,
+}
+/// The progress of a verification. Each partition is pending, equal,
+/// unreplicated, incomplete, unreported or disputed.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VerifyResponse {
+    /// Identifies the verification.
+    #[prost(uint64, tag = "1")]
+    pub run: u64,
+    /// The partitions of the ring.
+    #[prost(uint32, tag = "2")]
+    pub partitions: u32,
+    /// Partitions whose comparison has not ended.
+    #[prost(uint32, tag = "3")]
+    pub pending: u32,
+    /// Partitions in which all replicas are equal, perhaps after a repair.
+    #[prost(uint32, tag = "4")]
+    pub equal: u32,
+    /// Partitions with only one replica.
+    #[prost(uint32, tag = "5")]
+    pub unreplicated: u32,
+    /// Partitions with a replica that is down, behind, being repaired or on an
+    /// older release.
+    #[prost(uint32, tag = "6")]
+    pub incomplete: u32,
+    /// Partitions for which no leader has answered.
+    #[prost(uint32, tag = "7")]
+    pub unreported: u32,
+    /// The partitions whose replicas differ while no majority agrees.
+    #[prost(uint32, repeated, tag = "8")]
+    pub disputed: ::prost::alloc::vec::Vec<u32>,
+    /// The replicas that have differed from a majority during the verification.
+    #[prost(message, repeated, tag = "9")]
+    pub diverged: ::prost::alloc::vec::Vec<PartitionReplica>,
+}
 /// The request to dissolve the node's ring.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DissolveRequest {
@@ -3633,6 +3673,27 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("kvnode.v1.Cluster", "FinishUpgrade"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// Makes the ring compare all replicas now, and repair those that differ from a
+        /// majority. Returns the progress at once: repeat it about every second until
+        /// nothing is pending.
+        pub async fn verify(
+            &mut self,
+            request: impl tonic::IntoRequest<super::VerifyRequest>,
+        ) -> std::result::Result<tonic::Response<super::VerifyResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Cluster/Verify");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Cluster", "Verify"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
         /// The node's statistics for the last hour. Keys that the caller may not read,
         /// and transactions that name one, are left out.
         pub async fn history(
@@ -3761,6 +3822,13 @@ pub mod cluster_server {
             tonic::Response<super::FinishUpgradeResponse>,
             tonic::Status,
         >;
+        /// Makes the ring compare all replicas now, and repair those that differ from a
+        /// majority. Returns the progress at once: repeat it about every second until
+        /// nothing is pending.
+        async fn verify(
+            &self,
+            request: tonic::Request<super::VerifyRequest>,
+        ) -> std::result::Result<tonic::Response<super::VerifyResponse>, tonic::Status>;
         /// The node's statistics for the last hour. Keys that the caller may not read,
         /// and transactions that name one, are left out.
         async fn history(
@@ -4273,6 +4341,49 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FinishUpgradeSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Cluster/Verify" => {
+                    #[allow(non_camel_case_types)]
+                    struct VerifySvc<T: Cluster>(pub Arc<T>);
+                    impl<T: Cluster> tonic::server::UnaryService<super::VerifyRequest>
+                    for VerifySvc<T> {
+                        type Response = super::VerifyResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::VerifyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cluster>::verify(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = VerifySvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -2,9 +2,10 @@
 
 use messages::Message;
 use messages::message::{AttemptResult, PartitionOp};
-use ring::PartitionId;
+use messages::verify::{ComparisonState, Divergence, StateSlice, VerifyMessage};
+use ring::{NodeId, NodeRef, PartitionId};
 use store::transaction::commit_id::ReadPoint;
-use store::{Key, TxId, Value};
+use store::{DigestCursor, Key, TxId, Value};
 
 fn transactions() -> Vec<(&'static str, Message)> {
     let (partition, op) = (PartitionId(1), PartitionOp::TxnRead(Key::new(b"k")));
@@ -30,7 +31,25 @@ fn transactions() -> Vec<(&'static str, Message)> {
     ]
 }
 
+fn comparisons() -> [(&'static str, Message); 6] {
+    use ComparisonState::{Disputed, Equal, Incomplete, Pending, Unreplicated};
+    let partition = PartitionId(1);
+    let from = DigestCursor { section: 5, collection: Key::new(b"c"), key: Key::new(b"k"), id: [6, 7, 8] };
+    let slices = vec![StateSlice { partition, index: 4, from: Some(Box::new(from)) }];
+    let minority = vec![NodeRef { id: NodeId(4), addr: ([10, 0, 0, 5], 6).into() }];
+    let divergence = Divergence { partition, round: 2, majority: vec![NodeId(3)], minority };
+    let states = [Pending, Equal, Unreplicated, Incomplete, Disputed].map(|state| (partition, state)).into();
+    [
+        ("verify-hash", VerifyMessage::Hash { round: 2, bytes_max: 3, slices }.into()),
+        ("verify-hashes", VerifyMessage::Hashes { round: 2, hashes: vec![None, Some(3)] }.into()),
+        ("verify-diverged", VerifyMessage::Diverged(divergence).into()),
+        ("verify-disputed", VerifyMessage::Disputed([partition].into_iter().collect()).into()),
+        ("verify-survey", VerifyMessage::Survey { survey: 2, run: 3 }.into()),
+        ("verify-progress", VerifyMessage::Progress { survey: 2, states }.into()),
+    ]
+}
+
 pub(crate) fn all() -> Vec<(String, Message)> {
-    let samples = crate::sweep::all().into_iter().chain(transactions());
+    let samples = crate::sweep::all().into_iter().chain(transactions()).chain(comparisons());
     samples.map(|(label, message)| (label.to_owned(), message)).collect()
 }

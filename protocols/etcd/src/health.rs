@@ -44,12 +44,15 @@ fn has(query: &str, parameter: &str) -> bool {
 }
 
 fn check_intact(status: &NodeStatus) -> Result<(), String> {
+    if !status.availability.disputed.is_empty() {
+        return Err(format!("partitions whose replicas differ: {}", status.availability.disputed.len()));
+    }
     let stopped = status.availability.stopped.iter().filter(|(_, node)| node.id == status.node.id).count();
     match (status.durability.partitions_damaged, stopped) {
         (0, 0) => Ok(()),
-        (damaged, _) => {
-            Err(format!("replicas with a damaged snapshot: {damaged}; stopped replicas: {stopped}"))
-        }
+        (damaged, _) => Err(format!(
+            "replicas with a damaged snapshot or diverged data: {damaged}; stopped replicas: {stopped}"
+        )),
     }
 }
 

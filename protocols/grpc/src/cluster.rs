@@ -54,6 +54,10 @@ impl Cluster for GrpcApi {
         Ok(Response::new(self.0.finish_upgrade(!r.get_ref().execute).await?))
     }
 
+    async fn verify(&self, r: Request<v1::VerifyRequest>) -> RpcResult<v1::VerifyResponse> {
+        Ok(Response::new(self.0.verify(r.get_ref().run).await?))
+    }
+
     async fn leave(&self, r: Request<v1::LeaveRequest>) -> RpcResult<v1::LeaveResponse> {
         Ok(Response::new(v1::LeaveResponse { clean: self.0.leave_ring(r.get_ref().force).await? }))
     }

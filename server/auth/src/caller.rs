@@ -324,6 +324,7 @@ impl Caller {
             Request::ForceRecovery { is_dry_run: false } => Permission::Administer("salvage"),
             Request::Dissolve { ring: Some(_) } => Permission::Administer("dissolve"),
             Request::Leave | Request::Stop => Permission::Administer("leave"),
+            Request::Verify { .. } => Permission::Administer("verify"),
             Request::Remove { .. } => Permission::Administer("remove"),
             Request::FinishUpgrade { is_dry_run: false } => Permission::Administer("upgrade"),
             Request::Start { .. } | Request::Seeds(_) | Request::SeedsUnresolved(_) => {

@@ -105,6 +105,7 @@ fn sum_values(reply: &Reply, bytes: fn(&Value) -> usize) -> usize {
         | Reply::Status(_)
         | Reply::Stats(_)
         | Reply::Inspected(_)
+        | Reply::Verified(_)
         | Reply::Collections(_)
         | Reply::LocalCollections(_)
         | Reply::Members(_)

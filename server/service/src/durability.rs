@@ -112,7 +112,7 @@ pub(crate) fn findings(s: &NodeStatus) -> Vec<Finding> {
     }
     if d.partitions_damaged > 0 {
         out.push(FindingKind::ReplicaDamaged.with(format!(
-            "replicas on this node with a damaged snapshot: {}; other members restore them, but check the disk",
+            "replicas on this node with a damaged snapshot or diverged data: {}; other members restore them, but check the disk",
             d.partitions_damaged
         )));
     }

@@ -44,6 +44,7 @@ kinds! {
     PartitionStuck => "partition_stuck", Critical;
     PartitionUnserved => "partition_unserved", Critical;
     ReplicaStopped => "replica_stopped", Critical;
+    PartitionDisputed => "partition_disputed", Critical;
     DiskImpaired => "disk_impaired", Critical;
     DiskDamaged => "disk_damaged", Critical;
     MemberFull => "member_full", Critical;
@@ -55,6 +56,7 @@ kinds! {
     UnderReplicated => "under_replicated", Warning;
     NotDurable => "not_durable", Warning;
     ReplicaDamaged => "replica_damaged", Warning;
+    ReplicaDiverged => "replica_diverged", Warning;
     ReplicaBehind => "replica_behind", Warning;
     ReplicasRefused => "replicas_refused", Warning;
     DiskRepaired => "disk_repaired", Warning;

@@ -88,6 +88,7 @@ fn findings(s: &NodeStatus) -> Vec<Finding> {
         )));
     }
     out.extend(availability::findings(s));
+    out.extend(crate::verify::findings(s));
     out.extend(s.degraded.iter().map(|(n, why)| match why {
         Degradation::Slow => FindingKind::MemberSlow.with(format!(
             "{} is much slower than the other members and leads no partitions: give it more CPU",

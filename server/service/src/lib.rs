@@ -38,6 +38,7 @@ pub mod slot_ranges;
 mod snapshots;
 mod transactions;
 pub mod users;
+mod verify;
 pub mod virtual_nodes;
 
 use auth::Caller;

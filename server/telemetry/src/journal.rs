@@ -97,6 +97,8 @@ impl Journal {
             Event::OldNodeRefused(node) => {
                 ("note", format!("{} was not admitted: its release is too old", node.addr))
             }
+            Event::ReplicaDiverged(id, at) => ("bad", format!("the replica of {id} at {} diverged", at.addr)),
+            Event::PartitionDisputed(id) => ("bad", format!("no majority of the replicas of {id} agrees")),
             Event::ReplicaDamaged(partition) => {
                 ("bad", format!("the stored snapshot of partition {partition} is damaged"))
             }

@@ -9,6 +9,7 @@
 
 mod bandwidth;
 mod connections;
+mod corruption;
 mod cpu;
 mod disks;
 mod faults;
@@ -540,7 +541,10 @@ impl<M: Machine> Cluster<M> {
                 Some(Effect::Emit(Event::InvariantViolated(partition, what))) => {
                     return violated("core invariant", format!("{partition} at {me}: {what}"));
                 }
-                Some(Effect::Emit(event)) => reaction = self.emit(node, event).or(reaction),
+                Some(Effect::Emit(event)) => {
+                    self.check_alarm(&event)?;
+                    reaction = self.emit(node, event).or(reaction);
+                }
             }
         }
         let Some(p) = self.processes.get_mut(&node) else { return Ok(()) };

@@ -47,6 +47,7 @@ pub const EXPECTED: &[&str] = &[
     "message Promise",
     "message Nack",
     "message TransferLeadership",
+    "message Verify",
 ];
 
 /// The further points that a thorough campaign of durable rings must reach.

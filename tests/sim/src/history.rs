@@ -76,6 +76,7 @@ impl ClientOutcome {
                 | Reply::Status(_)
                 | Reply::Stats(_)
                 | Reply::Inspected(_)
+                | Reply::Verified(_)
                 | Reply::Collections(_)
                 | Reply::LocalCollections(_)
                 | Reply::Members(_)

@@ -10,7 +10,7 @@ use core::fmt;
 use dht::partition::Partition;
 use paxos::{Ballot, Index};
 use ring::{NodeId, NodeRef, PartitionId, RingId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use store::collection::{KeyRange, PageBudget, RangeQuery};
 
 /// A violated invariant.
@@ -57,6 +57,8 @@ pub struct InvariantChecker {
     memberships: BTreeMap<State, Vec<NodeRef>>,
     /// The state hash of a partition at each log index, and the first node that reached it.
     states: BTreeMap<State, (u64, NodeId)>,
+    /// The replicas that a test has corrupted on purpose.
+    pub(crate) corrupted: BTreeSet<(PartitionId, NodeId)>,
     spare: Vec<(PartitionId, ReplicaProgress)>,
 }
 
@@ -120,6 +122,9 @@ impl InvariantChecker {
         let Some(ring) = ring else { return Ok(()) };
         for p in partitions {
             check_membership_agreement(&mut self.memberships, ring, p)?;
+            if self.corrupted.contains(&(p.id, node)) {
+                continue;
+            }
             let number = state_hash(p);
             let (known, first) = *self.states.entry((ring, p.id, p.log.chosen())).or_insert((number, node));
             if known != number {
@@ -209,5 +214,7 @@ fn state_hash(p: &Partition) -> u64 {
             add(&term.remaining_ms.unwrap_or(u64::MAX).to_be_bytes());
         }
     }
+    // The nodes' own hash must be equal at every index, and not only at those where they compare it.
+    add(&p.records.digest(None, usize::MAX).map_or(0, |digest| digest.hash).to_be_bytes());
     hash
 }

@@ -60,6 +60,7 @@ pub const MESSAGES: &[&str] = &[
     "message Sweep",
     "message SweepReply",
     "message Cut",
+    "message Verify",
 ];
 
 /// Returns a message's index in [`MESSAGES`] and its name.
@@ -105,6 +106,7 @@ pub fn message(message: &Message) -> (usize, &'static str) {
         Message::Sweep(_) => 49,
         Message::SweepReply(_) => 50,
         Message::Cut(_) => 51,
+        Message::Verify(_) => 52,
         Message::Log { message, .. } => match message.body {
             PaxosBody::Prepare { .. } => 25,
             PaxosBody::Promise { .. } => 26,
@@ -137,6 +139,6 @@ mod tests {
         };
         assert_eq!(message(&log(PaxosBody::TransferLeadership)).1, "TransferLeadership");
         assert_eq!(message(&log(PaxosBody::CatchUpRequest { chosen: 1 })).1, "CatchUpRequest");
-        assert_eq!(MESSAGES.len(), 52);
+        assert_eq!(MESSAGES.len(), 53);
     }
 }

@@ -286,6 +286,9 @@ fn config(d: &mut SimRng) -> Config {
         snapshot_chunk_bytes_max: d.pick(&[64, 300, 1000, 4096]).unwrap_or(300),
         snapshot_in_flight_bytes_max: d.pick(&[300, 2000, 8000, 1 << 20]).unwrap_or(2000),
         commit_id_retention: d.pick(&[30, 60]).map(Duration::from_secs).unwrap_or(base.commit_id_retention),
+        comparison_interval: Duration::from_secs(2),
+        comparison_slice_bytes: 4 << 10,
+        comparison_pause: Duration::from_millis(200),
         ..base
     }
 }

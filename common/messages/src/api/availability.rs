@@ -20,6 +20,10 @@ pub struct AvailabilityStatus {
     pub stuck: Vec<(PartitionId, NodeRef)>,
     /// Replicas that have stopped because an invariant was violated. Only the first few of each node are listed.
     pub stopped: Vec<(PartitionId, NodeRef)>,
+    /// Replicas that have recently differed from a majority, as their leaders have announced.
+    pub diverged: Vec<(PartitionId, NodeRef)>,
+    /// Partitions whose replicas differ while no majority agrees, from the same source.
+    pub disputed: Vec<PartitionId>,
     /// Partitions with fewer members that can still vote than they should have.
     pub partitions_under_replicated: usize,
     /// The part of `partitions_without_quorum` whose members are not known to be down, but that no leader has claimed for

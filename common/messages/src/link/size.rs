@@ -89,6 +89,7 @@ pub fn size_estimate(message: &Message) -> usize {
             Message::ChangePollReply(reply) => reply.size_bytes(),
             Message::Sweep(request) => request.partitions.size_bytes() + request.query.size_bytes(),
             Message::SweepReply(reply) => reply.size_bytes(),
+            Message::Verify(message) => message.size_bytes(),
             Message::Cut(message) => message.size_bytes(),
             Message::NoRoom { partitions } => partitions.len() * 2,
             Message::LastCopy { .. } | Message::SnapshotAbort { .. } => 0,

@@ -10,6 +10,7 @@ use crate::compat::{Capability, LevelMin, Protocol};
 use crate::find::FindScope;
 use crate::keys::KeyQuery;
 use crate::stale::{StaleAnswer, StaleData, StaleTarget};
+use crate::verify::VerifyMessage;
 use paxos::{Entry, EntryPayload, PaxosBody};
 use ring::ChordMessage;
 use ring::members::{Gossip, Impairment, MemberInfo, MemberState, ZonePreference};
@@ -95,8 +96,22 @@ impl Wire for Message {
             Self::LocalCollections { .. } => Capability::CollectionSummaries.protocol(),
             Self::SnapshotAbort { .. } => Capability::FlowControl.protocol(),
             Self::Sweep(_) | Self::SweepReply(_) | Self::Cut(_) => Capability::Sweeps.protocol(),
+            Self::Verify(message) => message.needs(),
             Self::TxnProgress(_) => Capability::SharedLocks.protocol(),
             Self::ChangePoll(_) | Self::ChangePollReply(_) => Capability::Documents.protocol(),
+        }
+    }
+}
+
+impl Wire for VerifyMessage {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::Hash { .. }
+            | Self::Hashes { .. }
+            | Self::Diverged(_)
+            | Self::Disputed(_)
+            | Self::Survey { .. }
+            | Self::Progress { .. } => Capability::Comparisons.protocol(),
         }
     }
 }

@@ -114,6 +114,7 @@ pub(super) fn describe(request: &Request, reply: Option<&Reply>, record: Record<
         | Request::Status
         | Request::Stats
         | Request::Inspect { .. }
+        | Request::Verify { .. }
         | Request::ListCollections
         | Request::LocalCollections
         | Request::Members

@@ -122,6 +122,7 @@ pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
         | Request::Status
         | Request::Stats
         | Request::Inspect { .. }
+        | Request::Verify { .. }
         | Request::ListCollections
         | Request::LocalCollections
         | Request::Members

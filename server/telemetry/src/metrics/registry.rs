@@ -116,6 +116,7 @@ pub const METRICS: &[Metric] = &[
         "kvnode_partitions_stuck",
         "Partitions that have pending entries and decide nothing; each leader reports only its first few",
     ),
+    gauge("kvnode_partitions_disputed", "Partitions whose replicas differ while no majority agrees"),
     gauge("kvnode_partitions_unserved", "Partitions that other nodes serve, and that this node cannot"),
     metric(
         Gauge,
@@ -304,6 +305,18 @@ pub const METRICS: &[Metric] = &[
         "kvnode_elections_won_total",
         &[],
         "Times that this node became the leader of a partition",
+    ),
+    metric(
+        Counter,
+        "kvnode_partitions_verified_total",
+        &[],
+        "Comparisons that this node led, and in which all replicas of a partition were equal",
+    ),
+    metric(
+        Counter,
+        "kvnode_replicas_diverged_total",
+        &[],
+        "Replicas that this node discarded because they differed from a majority",
     ),
     metric(Counter, "kvnode_snapshots_received_total", &[], "Snapshots received from other nodes"),
     metric(Counter, "kvnode_snapshots_sent_total", &[], "Snapshots sent to other nodes"),

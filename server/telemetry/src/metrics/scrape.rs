@@ -127,6 +127,7 @@ fn durability(e: &mut Exposition, s: &NodeStatus) {
 fn availability(e: &mut Exposition, a: &AvailabilityStatus) {
     e.count("kvnode_partitions_under_replicated", &[], to_u64(a.partitions_under_replicated));
     e.count("kvnode_partitions_stuck", &[], to_u64(a.stuck.len()));
+    e.count("kvnode_partitions_disputed", &[], to_u64(a.disputed.len()));
     e.count("kvnode_partitions_unserved", &[], to_u64(a.partitions_unserved));
     for (reason, impairment) in [
         ("disk_stalled", Impairment::DiskStalled),
@@ -204,6 +205,8 @@ fn node_stats(e: &mut Exposition, i: &NodeStats) {
     e.count("kvnode_snapshots_outgoing", &[], to_u64(i.snapshots_outgoing));
     e.count("kvnode_snapshots_incoming", &[], to_u64(i.snapshots_incoming));
     e.count("kvnode_elections_won_total", &[], i.totals.elections_won);
+    e.count("kvnode_partitions_verified_total", &[], i.totals.partitions_verified);
+    e.count("kvnode_replicas_diverged_total", &[], i.totals.replicas_diverged);
     e.count("kvnode_snapshots_received_total", &[], i.totals.snapshots_installed);
     e.count("kvnode_snapshots_sent_total", &[], i.totals.snapshots_sent);
     e.count("kvnode_snapshot_keys_sent_total", &[], i.totals.snapshot_keys_sent);

@@ -181,6 +181,9 @@ fn config(d: &mut SimRng, stretch: u32) -> Config {
         waiting_per_partition_max: d.pick(&[8, 64, 4096]).unwrap_or(4096),
         snapshot_chunk_bytes_max: d.pick(&[64, 300, 1000, 4096, 64 << 10]).unwrap_or(300),
         snapshot_in_flight_bytes_max: d.pick(&[300, 2000, 8000, 1 << 20]).unwrap_or(2000),
+        comparison_interval: Duration::from_secs(2),
+        comparison_slice_bytes: 1 << 10,
+        comparison_pause: Duration::from_millis(200),
         ..base
     }
 }

@@ -11,6 +11,7 @@ mod catching_up;
 mod checkpoints;
 mod damage;
 mod distance;
+mod divergence;
 mod full_disks;
 mod identity;
 mod leaving;

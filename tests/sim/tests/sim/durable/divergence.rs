@@ -1,0 +1,231 @@
+//! A replica that was corrupted in memory is repaired from a majority, or reported if there is none.
+
+use super::support::{ALL, back_up, config, put_item, ring, write_keys};
+use core::time::Duration;
+use dht::Config;
+use messages::verify::{ComparisonState, VerifyMessage, VerifyReport};
+use messages::{Message, Reply, Request};
+use ring::PartitionId;
+use sim::hosts::Hosts;
+use sim::network::NetworkConditions;
+use sim::process::Release;
+use sim::rng::{RngStream, SimRng};
+use store::backup::BackupEntry;
+
+const ONLY: PartitionId = PartitionId(0);
+
+fn sliced() -> Config {
+    Config { comparison_slice_bytes: 1000, ..config() }
+}
+
+/// A ring with one partition of several slices, whose first comparison has ended.
+fn filled() -> Hosts {
+    let mut h = ring(Hosts::with(1, sliced()), 3);
+    write_keys(&mut h, 1, "key", 40);
+    h.call(1, put_item("jobs", "job"));
+    assert_eq!(verify(&mut h, 1).states, [Some(ComparisonState::Equal)]);
+    h
+}
+
+fn corrupt(h: &mut Hosts, host: u16, text: &str) {
+    assert_eq!(h.cluster.corrupt(h.at(host), text), [ONLY]);
+}
+
+fn verify(h: &mut Hosts, host: u16) -> VerifyReport {
+    let mut run = 0;
+    for _ in 0..1000 {
+        let Reply::Verified(report) = h.call(host, Request::Verify { run }) else { panic!("no report") };
+        if report.states.iter().all(|state| !matches!(state, None | Some(ComparisonState::Pending))) {
+            return *report;
+        }
+        run = report.run;
+        h.advance_ms(100);
+    }
+    panic!("the verification does not end");
+}
+
+fn assert_repaired(h: &mut Hosts, nodes: usize) {
+    h.until("the replicas are back", |h| h.is_fully_replicated(nodes));
+    h.advance_ms(2000);
+    h.cluster.check_repaired().expect("all replicas are equal");
+    let report = verify(h, 1);
+    assert!(report.states.iter().all(|state| *state == Some(ComparisonState::Equal)), "{report:?}");
+}
+
+#[test]
+fn a_diverged_follower_is_repaired_within_two_minutes_and_without_an_election() {
+    let mut h = filled();
+    let [leader, victim, other] = h.roles();
+    let ballot = h.log(leader).promised();
+    corrupt(&mut h, victim, "item");
+    h.advance_ms(120_000);
+    let diverged = h.status(other).availability.diverged;
+    assert_eq!(diverged.iter().map(|(_, node)| node.id).collect::<Vec<_>>(), [h.at(victim)]);
+    assert_repaired(&mut h, 3);
+    assert_eq!(h.log(leader).promised(), ballot);
+}
+
+#[test]
+fn a_verification_reports_the_repair_of_a_leader() {
+    let mut h = filled();
+    let [leader, other, _] = h.roles();
+    corrupt(&mut h, leader, "key 020");
+    assert!(!h.has(other, "key 020"));
+    let report = verify(&mut h, other);
+    assert_eq!((report.states, report.diverged.len()), (vec![Some(ComparisonState::Equal)], 1));
+    assert!(h.has(other, "key 020"));
+    assert_repaired(&mut h, 3);
+}
+
+#[test]
+fn a_diverged_leader_serves_nothing_until_its_repair_and_keeps_its_votes_over_a_restart() {
+    let mut h = filled();
+    let [leader, other, _] = h.roles();
+    let votes = (h.log(leader).promised(), h.log(leader).last());
+    corrupt(&mut h, leader, "key 020");
+    h.mute(&ALL, &ALL, "SnapshotChunk");
+    assert_eq!(verify(&mut h, other).states, [Some(ComparisonState::Incomplete)]);
+    assert!(h.has(leader, "key 020"));
+    let entries = back_up(&mut h, leader).expect("the majority serves");
+    assert!(
+        entries.iter().any(|e| matches!(e, BackupEntry::Key { key, .. } if key.as_bytes() == b"key 020"))
+    );
+    h.cut_power(leader);
+    let stored: Vec<_> =
+        h.stored(leader).damaged_logs().map(|(_, log)| (log.promised(), log.last())).collect();
+    assert_eq!(stored, [votes]);
+    h.restart(&[leader]);
+    assert!(h.replica(leader).is_none());
+    h.heal();
+    assert_repaired(&mut h, 3);
+}
+
+#[test]
+fn two_replicas_that_are_damaged_in_different_slices_are_reported_and_kept() {
+    let mut h = filled();
+    corrupt(&mut h, 1, "first");
+    corrupt(&mut h, 2, "item");
+    assert_eq!(verify(&mut h, 1).states, [Some(ComparisonState::Disputed)]);
+    h.advance_ms(60_000);
+    for host in ALL {
+        assert_eq!(h.status(host).availability.disputed, [ONLY]);
+        assert_eq!(h.stats(host).totals.replicas_diverged, 0);
+    }
+    assert!(h.has(1, "key 020"));
+}
+
+#[test]
+fn a_dispute_between_two_members_ends_when_the_third_returns() {
+    let mut h = filled();
+    let [leader, victim, absent] = h.roles();
+    h.stop(absent);
+    corrupt(&mut h, victim, "key 020");
+    assert_eq!(verify(&mut h, leader).states, [Some(ComparisonState::Disputed)]);
+    assert!(h.replica(victim).is_some());
+    h.restart(&[absent]);
+    h.advance_ms(120_000);
+    ALL.into_iter().for_each(|host| assert_eq!(h.status(host).availability.disputed, []));
+    assert_repaired(&mut h, 3);
+}
+
+#[test]
+fn a_lost_result_ends_the_verification_and_the_next_one_repairs() {
+    let mut h = filled();
+    let [leader, victim, _] = h.roles();
+    corrupt(&mut h, victim, "key 020");
+    h.cluster
+        .network()
+        .mute_matching(|m| matches!(m, Message::Verify(m) if matches!(**m, VerifyMessage::Diverged(_))));
+    assert_eq!(verify(&mut h, leader).states, [Some(ComparisonState::Incomplete)]);
+    h.heal();
+    verify(&mut h, leader);
+    assert_repaired(&mut h, 3);
+}
+
+#[test]
+fn a_member_of_the_previous_release_is_left_out() {
+    let mut h = Hosts::with(1, Config { partitions: 16, ..sliced() });
+    h.install(&ALL, Release::V0_5);
+    let mut h = ring(h, 3);
+    for host in [1, 2] {
+        h.stop(host);
+        h.install(&[host], Release::Current);
+        h.restart(&[host]);
+        h.advance_ms(10_000);
+    }
+    h.call(1, Request::Verify { run: 7 });
+    h.advance_ms(3000);
+    let Reply::Verified(report) = h.call(1, Request::Verify { run: 7 }) else { panic!("no report") };
+    let mut states: Vec<_> = report.states.into_iter().flatten().collect();
+    states.dedup();
+    assert_eq!(states, [ComparisonState::Incomplete]);
+}
+
+#[test]
+fn an_idle_ring_is_compared_without_a_log_entry() {
+    let mut h = filled();
+    let [leader, ..] = h.roles();
+    let (last, verified) = (h.log(leader).last(), h.stats(leader).totals.partitions_verified);
+    h.advance_ms(120_000);
+    assert_eq!((h.log(leader).last(), h.stats(leader).totals.partitions_verified), (last, verified + 1));
+}
+
+/// Corrupts a minority of the replicas, while clients write over a faulty network and durable nodes lose power.
+fn corrupt_a_minority(seed: u64) {
+    let mut d = SimRng::new(seed, RngStream::Disks);
+    let (nodes, is_durable) = (if d.chance(500) { 3 } else { 5 }, d.chance(500));
+    let config = Config {
+        replication_factor: nodes,
+        partitions: d.pick(&[1, 4]).unwrap_or(1),
+        comparison_interval: Duration::from_secs(2),
+        comparison_pause: Duration::from_millis(50),
+        ..sliced()
+    };
+    let (h, hosts) = (Hosts::with(seed, config), Vec::from_iter(1..=u16::from(nodes)));
+    let mut h = if is_durable { h.formed_durable(nodes.into()) } else { h.formed(nodes.into()) };
+    write_keys(&mut h, 1, "key", 30);
+    h.call(1, put_item("jobs", "job"));
+    h.advance_ms(2000);
+    let first = d.pick(&hosts).unwrap_or(1);
+    for victim in (0..u16::from(nodes / 2)).map(|nth| (first + nth) % u16::from(nodes) + 1) {
+        let text = d.pick(&["key 007", "key 02", "write", "item", "jobs"]).unwrap_or("write");
+        assert_ne!(h.cluster.corrupt(h.at(victim), text), []);
+    }
+    let reliable = NetworkConditions::reliable(d.millis(1, 30));
+    let faults = NetworkConditions {
+        loss_per_mille: d.between(0, 30),
+        duplicate_per_mille: 50,
+        is_ordered: d.chance(500),
+        ..reliable
+    };
+    h.cluster.network().set_conditions(faults);
+    for step in 0..200 {
+        h.put(first, &format!("later {}", step % 10));
+        if is_durable && d.chance(5) {
+            h.cut_power(first);
+            h.restart(&[first]);
+        }
+        h.advance_ms(50);
+    }
+    h.heal();
+    h.advance_ms(15_000);
+    assert_repaired(&mut h, nodes.into());
+    assert!(hosts.iter().any(|host| h.stats(*host).totals.replicas_diverged > 0));
+}
+
+fn run_seeds(seeds: core::ops::Range<u64>) {
+    let failed: Vec<u64> =
+        seeds.filter(|seed| std::panic::catch_unwind(|| corrupt_a_minority(*seed)).is_err()).collect();
+    assert!(failed.is_empty(), "these seeds fail: {failed:?}");
+}
+
+#[test]
+fn a_corrupted_minority_is_repaired_under_writes_and_faults() {
+    run_seeds(0..8);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_corrupted_minority_is_repaired_with_many_seeds() {
+    run_seeds(8..100);
+}
