@@ -9,6 +9,7 @@ import subprocess
 import sys
 import tempfile
 from pathlib import Path
+from unittest import mock
 
 import kvnode
 from support import PACKAGE, Case, shared_ring, slow
@@ -65,6 +66,10 @@ class Package(Case):
     def test_the_tests_use_a_copy_that_was_installed_from_a_wheel(self):
         self.assertIn("Tag: py3-none-any", importlib.metadata.distribution("kvnode").read_text("WHEEL"))
         self.assertNotIn(PACKAGE, Path(kvnode.__file__).resolve().parents)
+
+    def test_the_attributes_of_a_lock_can_be_patched(self):
+        with self.client().lock(self.name) as lock, mock.patch.object(lock, "token", 0):
+            self.assertEqual(lock.token, 0)
 
     def test_generated_grpc_code_stays_importable(self):
         (self.folder / "kvnode/v1").mkdir(parents=True)

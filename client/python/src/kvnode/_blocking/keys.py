@@ -23,21 +23,16 @@ class Matches(Iterator[Entry]):
 
     def __init__(self, inner: _keys.Matches) -> None:
         self._inner = inner
+        self._copy_attributes()
 
-    @property
-    def revision(self) -> int:
-        return self._inner.revision
-
-    @property
-    def indexes(self) -> set[str]:
-        return self._inner.indexes
-
-    @property
-    def keys_read(self) -> int:
-        return self._inner.keys_read
+    def _copy_attributes(self) -> None:
+        self.revision, self.indexes, self.keys_read = self._inner.revision, self._inner.indexes, self._inner.keys_read
 
     def __next__(self) -> Entry:
-        return run_next(self._inner)
+        try:
+            return run_next(self._inner)
+        finally:
+            self._copy_attributes()
 
 
 class KeySpace:

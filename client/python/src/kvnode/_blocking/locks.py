@@ -15,18 +15,7 @@ class Lease:
 
     def __init__(self, inner: _lease.Lease) -> None:
         self._inner = inner
-
-    @property
-    def collection(self) -> str:
-        return self._inner.collection
-
-    @property
-    def id(self) -> int:
-        return self._inner.id
-
-    @property
-    def ttl(self) -> int:
-        return self._inner.ttl
+        self.collection, self.id, self.ttl = inner.collection, inner.id, inner.ttl
 
     @property
     def remaining(self) -> float:
@@ -75,18 +64,7 @@ class Lock:
     def __init__(self, inner: _lock.Lock) -> None:
         self._inner = inner
         self.lease = Lease(inner.lease)
-
-    @property
-    def name(self) -> str:
-        return self._inner.name
-
-    @property
-    def key(self) -> str:
-        return self._inner.key
-
-    @property
-    def token(self) -> int:
-        return self._inner.token
+        self.name, self.key, self.token = inner.name, inner.key, inner.token
 
     @property
     def is_lost(self) -> bool:
