@@ -47,6 +47,7 @@ fn a_terminal_gets_rounded_sizes_and_partitions() {
     ] {
         let (_, screen) = on_terminal(&format!("{line} --endpoint {}", node.ip()), "");
         assert!(screen.contains(part), "{screen}");
+        assert!(line != "members" || screen.lines().all(|row| row.len() <= 100), "{screen}");
     }
 }
 
