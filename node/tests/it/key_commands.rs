@@ -319,6 +319,7 @@ fn bash_completes_keys_and_collections_and_quotes_them() {
     for (typed, offered) in [
         ("get ", r"\$\(x\) user:ann"),
         ("-o json del --prefix user:a", "ann"),
+        (r"get \$\", r"\$\(x\)"),
         ("ls --collection j", "jobs"),
         ("put --ttl 1h --collection jobs ", "mail"),
         ("memb", "members"),

@@ -29,11 +29,14 @@ _kvnode_with_keys() {
     done < <("$1" ls -o plain --timeout 1s "${target[@]}" "${scope[@]}" 2>/dev/null)
     # The keys beyond the limit need not share the common prefix of these, so the shell must not insert it.
     ((${#found[@]} < limit)) || found+=("$current")
+    # An inserted common prefix can end in the middle of an escape, and that backslash would cancel the next one.
+    local typed=$2 backslashes=${2##*[!\\]}
+    ((${#backslashes} % 2 == 0)) || typed=${typed%\\}
     COMPREPLY=()
     for word in "${found[@]}"; do
         word=${word:${#current}}
         [[ -z $word ]] || printf -v word %q "$word"
-        COMPREPLY+=("$2$word")
+        COMPREPLY+=("$typed$word")
     done
     compopt +o default +o bashdefault 2>/dev/null
     return 0
