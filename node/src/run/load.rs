@@ -2,19 +2,18 @@
 //!
 //! Invariant: a directory that cannot be used is not modified.
 
-use super::load_reports::{self, LoadState};
 use super::repair::Repair;
-use super::{copies, random};
+use super::{copies, load_reports, random};
 use crate::listen::Sockets;
 use crate::notify;
 use crate::run_error::RunError;
 use crate::setup::Setup;
+use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use dht::{Config, DhtNode, Replay, RestoreError};
 use errors::text::shell_path;
 use errors::{DATA_DAMAGED, DATA_NEWER, Diagnostic, NODE_REMOVED};
 use messages::compat::Level;
-use parking_lot::Mutex;
 use ring::{NodeId, NodeKind, NodeRef};
 use runtime::event_loop::Clock;
 use runtime::wal::{self, WalPort, WalSizes, WalThreads};
@@ -71,13 +70,13 @@ pub(super) fn lock(path: &Path) -> Result<DataDir, RunError> {
 /// Creates the core, and answers probes on the client port for as long as that takes.
 pub(super) async fn load(dir: Option<DataDir>, setup: &Setup, sockets: &Sockets) -> Result<Loaded, RunError> {
     let (percent, progress) = watch::channel(0);
-    let state = Arc::new(Mutex::new(LoadState::default()));
+    let loaded_bytes = Arc::new(AtomicU64::new(0));
     let loader = Loader {
         config: setup.settings.core.clone(),
         addr: sockets.addr,
         client_addr: sockets.client_addr,
         percent,
-        state: Arc::clone(&state),
+        loaded_bytes: Arc::clone(&loaded_bytes),
     };
     let Some(dir) = dir else { return loader.without_wal(NodeKind::Memory) };
     let path = dir.path().to_owned();
@@ -93,6 +92,7 @@ pub(super) async fn load(dir: Option<DataDir>, setup: &Setup, sockets: &Sockets)
             notify::send_state(&notify::loading(percent));
         }
     };
+    let reports = load_reports::send(dir.clone(), &loaded_bytes, setup, sockets.addr);
     let loaded = async {
         let read = spawn_blocking(move || (loader.read(&dir), loader, dir));
         let (stored, loader, dir) = read.await.map_err(RunError::internal)?;
@@ -108,7 +108,7 @@ pub(super) async fn load(dir: Option<DataDir>, setup: &Setup, sockets: &Sockets)
     tokio::select! {
         loaded = loaded => loaded,
         never = pages => match never {},
-        never = load_reports::send(&state, setup, sockets.addr) => match never {},
+        never = reports => match never {},
         never = log => never,
     }
 }
@@ -118,7 +118,8 @@ struct Loader {
     addr: SocketAddr,
     client_addr: SocketAddr,
     percent: watch::Sender<u64>,
-    state: Arc<Mutex<LoadState>>,
+    /// The sum over both passes.
+    loaded_bytes: Arc<AtomicU64>,
 }
 
 impl Loader {
@@ -134,25 +135,21 @@ impl Loader {
 
     fn read(&self, dir: &DataDir) -> Stored {
         let (began, mut replay) = (Instant::now(), Replay::within(&self.config));
-        let log = dir
-            .node_id()
-            .and_then(|id| id.map(|id| Ok((id, self.replay(dir, id, &mut replay)?))).transpose());
+        let log =
+            dir.node_id().and_then(|id| id.map(|id| Ok((id, self.replay(dir, &mut replay)?))).transpose());
         if log.is_ok() {
             replay.apply_deferred();
         }
         Stored { began, replay, log }
     }
 
-    fn replay(&self, dir: &DataDir, id: NodeId, replay: &mut Replay) -> Result<Replayed, Error> {
-        self.state.lock().node = Some(id);
+    fn replay(&self, dir: &DataDir, replay: &mut Replay) -> Result<Replayed, Error> {
         let report = |from: u64, to: u64, Progress { read_bytes, total_bytes }| {
             self.percent.send_replace(from + (to - from) * read_bytes / total_bytes.max(1));
-            self.state.lock().loaded_bytes = read_bytes + if from == 0 { 0 } else { total_bytes };
+            let earlier_bytes = if from == 0 { 0 } else { total_bytes };
+            self.loaded_bytes.store(earlier_bytes + read_bytes, Ordering::Relaxed);
         };
-        let needed = dir.needed_streams(|batch, progress| {
-            self.state.lock().note_members(batch);
-            report(0, FIRST_PASS_PERCENT, progress);
-        })?;
+        let needed = dir.needed_streams(|progress| report(0, FIRST_PASS_PERCENT, progress))?;
         dir.replay(|batch, end_position, progress| {
             report(FIRST_PASS_PERCENT, 100, progress);
             replay.apply(needed.filter(batch), end_position)

@@ -5,14 +5,15 @@
 use crate::seeds;
 use crate::setup::Setup;
 use core::convert::Infallible;
+use core::future::pending;
+use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
-use messages::storage::{WalRecord, WriteBatch};
-use parking_lot::Mutex;
-use ring::{NodeId, NodeRef};
+use ring::NodeRef;
 use runtime::peer::report_loading;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use tokio::task::JoinSet;
+use storage::DataDir;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
 /// The number of reports within `--replace-after`, so that most of them may be lost.
@@ -20,40 +21,29 @@ const REPORTS_PER_GRACE_PERIOD: u32 = 10;
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 const INTERVAL_MAX: Duration = Duration::from_secs(2);
 
-/// What has been read of a data directory so far.
-#[derive(Clone, Debug, Default)]
-pub(super) struct LoadState {
-    pub(super) node: Option<NodeId>,
-    /// The sum over both passes.
-    pub(super) loaded_bytes: u64,
-    members: BTreeSet<SocketAddr>,
-}
-
-impl LoadState {
-    /// Takes the addresses of the members from a batch that has them.
-    pub(super) fn note_members(&mut self, batch: &WriteBatch) {
-        for record in &batch.records {
-            if let WalRecord::Node(node) = record {
-                self.members = node.ring.iter().flat_map(|ring| &ring.members).map(|m| m.node.addr).collect();
-            }
-        }
-    }
-}
-
-/// Reports the progress to the stored members and the join addresses, until the future is dropped.
-pub(super) async fn send(state: &Mutex<LoadState>, setup: &Setup, own: SocketAddr) -> Infallible {
+/// Reports `loaded_bytes` to the stored members and the join addresses, until the future is dropped.
+pub(super) async fn send(
+    dir: DataDir,
+    loaded_bytes: &AtomicU64,
+    setup: &Setup,
+    own: SocketAddr,
+) -> Infallible {
     let interval =
         (setup.settings.core.replace_after / REPORTS_PER_GRACE_PERIOD).clamp(INTERVAL_MIN, INTERVAL_MAX);
+    // A short start needs no report, and does not pay for the search.
+    sleep(interval).await;
+    let stored = spawn_blocking(move || (dir.node_id(), dir.recent_node_record())).await;
+    let Ok((Ok(Some(id)), node)) = stored else { return pending().await };
+    let members = node.and_then(|node| node.ring).map_or(Vec::new(), |ring| ring.members);
     let mut reports = JoinSet::new();
     loop {
-        sleep(interval).await;
-        while reports.try_join_next().is_some() {}
         let (seeds, _) = seeds::resolve(&setup.settings.join).await;
-        let LoadState { node, loaded_bytes, mut members } = state.lock().clone();
-        let Some(id) = node.filter(|_| loaded_bytes > 0) else { continue };
-        members.extend(seeds);
-        for addr in members.into_iter().filter(|addr| *addr != own) {
+        let addresses: BTreeSet<SocketAddr> = members.iter().map(|m| m.node.addr).chain(seeds).collect();
+        let loaded_bytes = loaded_bytes.load(Ordering::Relaxed).max(1);
+        for addr in addresses.into_iter().filter(|addr| *addr != own) {
             reports.spawn(report_loading(NodeRef { id, addr: own }, setup.peers.clone(), addr, loaded_bytes));
         }
+        sleep(interval).await;
+        while reports.try_join_next().is_some() {}
     }
 }

@@ -7,10 +7,11 @@ use crate::header::FileHeader;
 use crate::layout::Folder;
 use crate::names::{IDENTITY, IDENTITY_PENDING, LOCK, RECOVERED_PENDING, segment_name};
 use crate::needed_streams::NeededStreams;
+use crate::recent;
 use crate::relocate;
 use crate::scan::{BatchDecoder, Found, LogState, Progress, Report, Scanner};
 use crate::wal::{Wal, usable_segment_bytes};
-use messages::storage::WriteBatch;
+use messages::storage::{NodeRecord, WriteBatch};
 use ring::NodeId;
 use std::fmt::Display;
 use std::io::ErrorKind;
@@ -138,19 +139,20 @@ impl DataDir {
     }
 
     /// Reads the log once to find the streams that a replay or a scan has to load. It leaves damage for those to report.
-    /// `visit` gets each batch without its log updates and chunks.
-    pub fn needed_streams(
-        &self,
-        mut visit: impl FnMut(&WriteBatch, Progress),
-    ) -> Result<NeededStreams, Error> {
+    pub fn needed_streams(&self, mut on_progress: impl FnMut(Progress)) -> Result<NeededStreams, Error> {
         let mut needed = NeededStreams::default();
         self.scan_with(codec::decode_outline, |found| {
             if let Found::Batch { batch, progress, .. } = found {
                 batch.records.iter().for_each(|record| needed.note(record));
-                visit(&batch, progress);
+                on_progress(progress);
             }
         })?;
         Ok(needed)
+    }
+
+    /// The node's latest state, if the last segments have it. This is a hint that takes little time and ignores damage.
+    pub fn recent_node_record(&self) -> Option<NodeRecord> {
+        recent::node_record(&self.folder)
     }
 
     fn scan_with(&self, decode: BatchDecoder, mut visit: impl FnMut(Found)) -> Result<Report, Error> {

@@ -28,6 +28,7 @@ mod maintenance;
 pub mod memory_disk;
 mod names;
 mod needed_streams;
+mod recent;
 mod relocate;
 mod scan;
 mod scrub;

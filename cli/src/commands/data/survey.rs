@@ -36,7 +36,7 @@ impl Survey {
         let (mut replay, mut log_damage, mut reported) = (Replay::default(), Vec::new(), Instant::now());
         // Gaps are then reported by the summary, and do not stop the rest of a batch from being applied.
         replay.skip_damage();
-        let needed = dir.needed_streams(|_, _| ()).map_err(|e| diagnose(&e))?;
+        let needed = dir.needed_streams(|_| ()).map_err(|e| diagnose(&e))?;
         let report = dir.scan(|found| match found {
             Found::Damage(damage) => {
                 log_damage.push(Damage { what: damage.kind.to_string(), location: Some(damage.location) });

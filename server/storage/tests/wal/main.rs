@@ -9,6 +9,7 @@ mod golden;
 mod memory_disk;
 mod needed_streams;
 mod os_disk;
+mod recent;
 mod samples;
 mod scrub;
 mod support;

@@ -32,7 +32,7 @@ fn only_the_chunks_of_each_replicas_last_checkpoint_are_needed() {
     let batch = |(number, record)| WriteBatch { number, retain_from: 1, records: vec![record] };
     let batches: Vec<_> = (1..).zip(records.clone()).map(batch).collect();
 
-    let needed = open(&disk_with(&batches, SEGMENT_BYTES)).unwrap().needed_streams(|_, _| ()).unwrap();
+    let needed = open(&disk_with(&batches, SEGMENT_BYTES)).unwrap().needed_streams(|_| ()).unwrap();
     records.retain(|record| !left_out.contains(record));
     assert_eq!(Vec::from_iter(batches.into_iter().flat_map(|batch| needed.filter(batch).records)), records);
 }

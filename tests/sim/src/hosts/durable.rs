@@ -31,7 +31,7 @@ pub fn durable_config() -> Config {
 pub fn replay(disk: MemoryDisk) -> Result<Replay, storage::Error> {
     let mut replay = Replay::default();
     let dir = DataDir::open_read_only(Arc::new(disk), Path::new(DATA_DIR))?;
-    let needed = dir.needed_streams(|_, _| ())?;
+    let needed = dir.needed_streams(|_| ())?;
     dir.replay(|batch, end_position, _| replay.apply(needed.filter(batch), end_position))?;
     Ok(replay)
 }
