@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod bad_directories;
+mod catching_up;
 mod identity;
 mod loading;
 mod process;

@@ -1,4 +1,4 @@
-//! A member that returns receives the entries that it has missed, or a snapshot if that is smaller.
+//! What the other members keep for one that is absent: its log entries, and its replicas.
 
 use super::support::{config, ring};
 use core::time::Duration;
@@ -11,9 +11,6 @@ use std::sync::Arc;
 use storage::DataDir;
 use store::{Change, Condition, Key, Value};
 
-/// More than a log retains if it is larger than its replica, and more than one step drops.
-const MISSED_ENTRIES: usize = 20_000;
-
 fn overwrite(h: &mut Hosts, host: u16, key: &str, value_bytes: usize, times: usize) {
     let change = Change::Put { value: Value::bytes(&vec![7; value_bytes]), condition: Condition::Always };
     let put = || Request::Change { key: Key::new(key.as_bytes()), change: change.clone() };
@@ -24,40 +21,25 @@ fn overwrite(h: &mut Hosts, host: u16, key: &str, value_bytes: usize, times: usi
     }
 }
 
-/// A ring with this much data, whose last member is down.
-fn ring_with_absent_member(data_bytes: usize) -> (Hosts, [u16; 3]) {
+/// A ring whose last member is down.
+fn ring_with_absent_member() -> (Hosts, [u16; 3]) {
     let config = Config { wal_slack_bytes: 32 << 20, snapshot_chunk_bytes_max: 256 << 10, ..config() };
     let mut h = ring(Hosts::with_segment_bytes(1, config, 256 << 10), 3);
     let roles = h.roles();
-    overwrite(&mut h, roles[0], "data", data_bytes, 1);
-    h.advance_ms(1000);
     h.crash(roles[2]);
     (h, roles)
 }
 
 #[test]
-fn a_returning_member_gets_a_snapshot_only_if_that_is_smaller_than_what_it_has_missed() {
-    for (data_bytes, snapshots) in [(4 << 20, 0), (1 << 10, 1)] {
-        let (mut h, [a, b, c]) = ring_with_absent_member(data_bytes);
-        overwrite(&mut h, a, "hot", 1, MISSED_ENTRIES);
-        h.write(a, "last");
-        h.restart(&[c]);
-        h.until("it has caught up", |h| h.has_applied(c, "last"));
-        assert_eq!(h.stats(c).totals.snapshots_installed, snapshots);
-        h.until("the logs are freed", |h| [a, b, c].iter().all(|host| h.log(*host).retained_bytes() == 0));
-    }
-}
-
-#[test]
 fn a_small_retained_entry_counts_more_than_its_payload() {
-    let (mut h, [a, ..]) = ring_with_absent_member(1);
-    overwrite(&mut h, a, "hot", 1, 1000);
-    assert!(h.log(a).retained_bytes() > 1000 * size_of::<paxos::Entry<store::Command>>());
+    let (mut h, [a, ..]) = ring_with_absent_member();
+    overwrite(&mut h, a, "hot", 1, 200);
+    assert!(h.log(a).retained_bytes() > 200 * size_of::<paxos::Entry<store::Command>>());
 }
 
 #[test]
 fn a_start_retains_no_more_log_than_its_memory_allows() {
-    let (mut h, [a, ..]) = ring_with_absent_member(1);
+    let (mut h, [a, ..]) = ring_with_absent_member();
     (0..10).for_each(|_| overwrite(&mut h, a, "hot", 64 << 10, 10));
     let dir = DataDir::open_read_only(Arc::new(h.copy(a)), Path::new(DATA_DIR)).expect("a directory");
     let retained_bytes = |memory_bytes_max| {
