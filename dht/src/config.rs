@@ -170,6 +170,11 @@ impl Config {
         (self.slice_work_bytes / 16).max(1)
     }
 
+    /// The steps of one slice in which replicas settle. Each takes about as long as writing a key.
+    pub(crate) fn settle_steps(&self) -> usize {
+        (self.slice_work_bytes >> 12).max(16)
+    }
+
     /// The size limit of an action or a result. An entry of this size fits into a message after a batch of others.
     pub fn payload_bytes_max(&self) -> usize {
         self.message_bytes_max.saturating_sub(self.batch_bytes_max).saturating_sub(HEADER_BYTES)

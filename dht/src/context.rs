@@ -34,6 +34,7 @@ use restore_wait::RestoreWait;
 use ring::members::{GONE_AFTER, Members};
 use ring::{NodeId, NodeRef, PartitionId, Partitions, RingId, Time};
 use std::collections::VecDeque;
+use store::garbage::Garbage;
 use store::{CommandResult, Key, SessionSeq};
 
 /// A log entry that this node's gateway has asked for.
@@ -77,6 +78,8 @@ pub(crate) struct Context {
     pub(crate) local_results: VecDeque<(PartitionId, OwnEntry, CommandResult)>,
     /// The partition of each find that waits for a time slice, in the order of their turns.
     pub(crate) find_turns: VecDeque<PartitionId>,
+    /// What former replicas and terms have left to free.
+    pub(crate) garbage: Garbage,
     /// The trace context of the current input.
     pub(crate) trace: Option<Trace>,
     /// How much of its deadline the current request has spent before it reached the core.
@@ -119,6 +122,7 @@ impl Context {
             effects: VecDeque::new(),
             loopback: VecDeque::new(),
             local_results: VecDeque::new(),
+            garbage: Garbage::default(),
             find_turns: VecDeque::new(),
             trace: None,
             waited: Duration::ZERO,

@@ -566,6 +566,9 @@ impl DhtNode {
         }
         let partition = self.ctx.partition(&collection);
         self.rates.count(&collection);
+        if self.ctx.ring_has(Capability::LiveKeyLimits) {
+            edit.ignore_deleted_keys();
+        }
         self.begin_operation(id, invalid, partition, GatewayOp::Execute(Action::Edit { collection, edit }));
     }
 

@@ -24,7 +24,9 @@ mod quota;
 mod reads;
 mod results;
 mod retention;
+mod settle;
 mod undecided;
+mod watches;
 
 use crate::context::{Context, OwnEntry};
 pub(crate) use backup::HOLD_MAX;
@@ -43,7 +45,6 @@ use messages::link::size::size_estimate;
 use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
 use messages::trace::Trace;
 use paxos::{Index, Outbox, Replica};
-use query::ParkedWatch;
 pub(crate) use query::summary;
 pub(crate) use quota::SERVICE_REGISTRY;
 use reads::{PendingRead, ReadTarget};
@@ -53,6 +54,7 @@ use std::collections::{BTreeMap, VecDeque};
 use store::change_log::ChangeLog;
 use store::{Action, Command, CommandResult, Records, TxId};
 use undecided::UndecidedWork;
+use watches::{LargeWatch, ParkedWatch};
 
 /// The sender of an attempt, to whom the reply goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -154,6 +156,7 @@ struct PendingRequests {
     blocked: Vec<BlockedRead>,
     locks: LockQueue,
     watches: Vec<ParkedWatch>,
+    large_watches: VecDeque<LargeWatch>,
     finds: VecDeque<(Caller, RunningFind)>,
     holds: Holds,
     health_limits: HealthLimits,
@@ -199,6 +202,12 @@ pub(crate) struct ReplicaUsage {
     pub(crate) index_bytes: usize,
     /// The pins of snapshots for clients.
     pub(crate) cut_bytes: usize,
+    /// What the records take beyond `bytes`, see [`Records::overhead_bytes`].
+    pub(crate) overhead_bytes: usize,
+    /// The replicas that have work left for later slices.
+    pub(crate) unsettled: usize,
+    /// The replicas that a restore of the ring is loading.
+    pub(crate) restoring: usize,
 }
 
 /// This node's replica of a partition.
@@ -319,6 +328,9 @@ impl Partition {
             change_log_bytes: self.records.change_log.bytes(),
             index_bytes: self.indexes.bytes(),
             cut_bytes: self.records.cut_bytes(),
+            overhead_bytes: self.records.overhead_bytes(),
+            unsettled: usize::from(!self.is_settled()),
+            restoring: usize::from(self.records.is_restoring()),
         }
     }
 
@@ -473,6 +485,7 @@ impl Partition {
             work_bytes += self.count_decided(index, command);
             if !self.log.is_stale(&entry) {
                 self.records.apply(index, command);
+                self.records.settle_fully();
             }
         }
         self.records.change_log.trim(REPLAYED_CHANGES_BYTES_MAX);
@@ -482,6 +495,7 @@ impl Partition {
     /// Applies the decided entries and replies to their callers. Returns the work that this took.
     pub(crate) fn apply_decided(&mut self, ctx: &mut Context) -> usize {
         let (mut work_bytes, mut have_locks_changed) = (0, false);
+        let mut index_steps = ctx.config.settle_steps();
         while let Some((index, entry)) = self.log.next_decided() {
             self.hash_if_due(index - 1);
             let paxos::EntryPayload::Apply(command) = &entry.command else { continue };
@@ -490,7 +504,7 @@ impl Partition {
                 continue;
             }
             let ttl_writes = self.ttl_writes(index, command);
-            let answer = self.indexes.apply(&mut self.records, index, command);
+            let answer = self.indexes.apply(&mut self.records, index, command, &mut index_steps);
             if let Command::FinishTxn { tx, .. } = command {
                 self.unblock_reads(ctx, *tx);
                 have_locks_changed = true;
@@ -535,13 +549,15 @@ impl Partition {
 
     /// On loss of leadership, rejects unproposed requests and tells the other callers to ask the next leader.
     pub(crate) fn fail_pending(&mut self, ctx: &mut Context) {
-        (self.expiry, self.proposed_bytes, self.undecided) = (Expiry::default(), 0, UndecidedWork::default());
+        self.expiry.reset(&mut ctx.garbage);
+        (self.proposed_bytes, self.undecided) = (0, UndecidedWork::default());
         let pending = core::mem::take(&mut self.pending);
         pending.holds.reject(ctx);
         let refused =
             pending.reads.into_iter().map(|r| r.caller).chain(pending.blocked.into_iter().map(|b| b.caller));
         let refused = refused.chain(pending.locks.into_callers());
         let refused = refused.chain(pending.watches.into_iter().map(|f| f.caller));
+        let refused = refused.chain(pending.large_watches.into_iter().map(|watch| watch.caller));
         let refused = refused.chain(pending.finds.into_iter().map(|(caller, _)| caller));
         for caller in refused {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(None)));

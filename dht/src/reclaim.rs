@@ -116,7 +116,9 @@ impl Reclaim {
         all.into_iter()
             .take_while(|(bytes, ..)| *bytes > share)
             // Their last compaction is still under way.
-            .filter(|(_, id, _, collection)| !self.in_flight.contains(id) && !collection.needs_purge())
+            .filter(|(_, id, _, collection)| {
+                !self.in_flight.contains(id) && !collection.needs_purge() && collection.is_settled()
+            })
             .take(COMPACTIONS_MAX)
             .map(|(bytes, id, name, _)| (id, name.clone(), bytes - share))
             .collect()

@@ -23,6 +23,7 @@ mod persistence;
 mod pins;
 mod prefetch;
 pub(crate) mod proofs;
+mod settle;
 
 use crate::context::Context;
 use crate::context::journal::Stream;
@@ -37,6 +38,7 @@ use messages::message::{AttemptResult, PartitionOp, Rejection};
 use paxos::{ElectionDelay, Index, LogSnapshot, Membership, Outbox, Replica, ReplicaEvent};
 use ring::members::Vote;
 use ring::{NodeId, NodeRef, PartitionId, PartitionMap, Placement, Time};
+use settle::Settling;
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Command, Records};
 
@@ -86,6 +88,8 @@ pub(crate) struct Replicas {
     /// The next expiry in each partition that this node leads.
     expiries: BTreeMap<PartitionId, Time>,
     next_expiry: Option<Time>,
+    expiries_paused_until: Time,
+    settling: Settling,
     /// When the pins of each backup are dropped.
     pin_deadlines: BTreeMap<u64, Time>,
     flush_queue: FlushQueue,
@@ -206,7 +210,10 @@ impl Replicas {
             Some(p) => {
                 let is_newer = p.log.install_snapshot(snapshot, &mut out);
                 if is_newer {
+                    p.discard_records(&mut ctx.garbage);
                     p.replace_records(records);
+                } else {
+                    records.discard(&mut ctx.garbage);
                 }
                 is_newer
             }
@@ -242,6 +249,7 @@ impl Replicas {
         let mut records = Records::with_version_offset(version_offset);
         if let Some(p) = self.remove(ctx, id) {
             records = p.records;
+            records.report_replaced(false);
             for (index, entry) in p.log.undecided() {
                 if let paxos::EntryPayload::Apply(command) = &entry.command {
                     records.apply(index, command);
@@ -344,7 +352,7 @@ impl Replicas {
                     self.flush_queue.proposed.push(id);
                 }
             }
-            AttemptEffect::Nothing => {}
+            AttemptEffect::Nothing => self.usage.note_unsettled(p),
         }
         self.schedule_expiry(ctx, id);
     }
@@ -511,6 +519,7 @@ impl Replicas {
             ReplicaEvent::Elected => {
                 ctx.totals.elections_won += 1;
                 p.start_expiry(ctx);
+                self.usage.recount(p);
                 self.end_election(id);
                 self.schedule_tick(ctx, id);
                 if ctx.placement.has_durable() {
@@ -546,7 +555,8 @@ impl Replicas {
 
     /// Drops the replica once the next membership, which excludes this node, has decided an entry.
     fn on_removed(&mut self, ctx: &mut Context, id: PartitionId, members: &Membership) {
-        if let Some(p) = self.remove(ctx, id) {
+        if let Some(mut p) = self.remove(ctx, id) {
+            p.discard_records(&mut ctx.garbage);
             let removed_at = self.removed_at.entry(id).or_default();
             *removed_at = (*removed_at).max(members.index).max(p.log.chosen());
             if let Some(journal) = &mut ctx.journal {
@@ -611,6 +621,7 @@ impl Replicas {
         self.retry_thrifty_check(ctx);
         self.expire_due(ctx);
         self.expire_pins(ctx);
+        self.settle(ctx);
     }
 
     fn tick(&mut self, ctx: &mut Context, id: PartitionId) {
@@ -632,15 +643,17 @@ impl Replicas {
 
     pub(crate) fn next_timeout(&self, ctx: &Context) -> Option<Time> {
         // A clock jump is only detected if a timer was due during it.
-        let next_end = self
-            .next_expiry
-            .map(|at| at.min(ctx.now + CLOCK_CHECK_INTERVAL.min(ctx.config.ping_interval * 2)));
+        let next_end = self.next_expiry.map(|at| {
+            at.max(self.expiries_paused_until)
+                .min(ctx.now + CLOCK_CHECK_INTERVAL.min(ctx.config.ping_interval * 2))
+        });
         self.next_election
             .into_iter()
             .chain(self.next_tick)
             .chain(self.handovers.next_timeout)
             .chain(self.flush_queue.thrifty.map(|check| check.due))
             .chain(next_end)
+            .chain(self.next_settling(ctx))
             .chain(self.backlog.next_timeout(ctx.now))
             .chain(self.pin_deadlines.values().copied())
             .min()

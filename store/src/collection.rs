@@ -11,14 +11,21 @@
 //! Source: etcd's data model.
 
 mod backup;
-mod changed_keys;
 pub mod condition;
+mod deletion;
 mod digest;
+mod events;
 mod history;
+mod incoming;
 mod item;
+mod lease;
+mod leases;
+mod purge;
 mod query;
 mod read_back;
 mod reclaim;
+mod revision_log;
+mod scan;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -26,11 +33,14 @@ mod txn;
 mod update;
 mod versions;
 mod work;
+mod write;
 
-use changed_keys::ChangedKeys;
-use history::{Histories, KeyHistory};
+pub use events::LargeRevision;
+use history::{Histories, KeyHistory, KeyTotals};
 pub use history::{KeyVersion, VersionRef};
+pub(crate) use incoming::IncomingCollection;
 pub use item::{CollectionItem, KeyEvent, KeyRange, LeaseId, RangeEnd, RevisionEvents};
+pub use lease::Lease;
 pub use query::{OrderBy, PageBudget, Projection, RangeOrder, RangePage, RangeQuery, RangeResult};
 pub use snapshot::{CollectionMetadata, KeyHistoryChunk};
 pub use txn::{
@@ -38,20 +48,32 @@ pub use txn::{
 };
 pub use update::Update;
 pub use versions::VersionPage;
+pub(crate) use write::Observer;
 
 use crate::change::ChangeRefusal;
+use crate::garbage::Garbage;
 use crate::key::Key;
 use crate::record::Index;
+use purge::Purge;
+use revision_log::{ChangedKey, RevisionLog};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use txn::PendingRevision;
+use txn::ScanLimit;
 
 /// What a key counts, excluding its own bytes and its versions. Quotas depend on it, so it never changes.
 const KEY_BYTES: usize = 100;
 /// Approximate memory of one key in the change log.
 const CHANGE_BYTES: usize = 48;
-/// Key changes that one log entry purges, rounded up to a whole revision. Purging blocks the event loop.
-const PURGE_BATCH_MAX: usize = 2000;
+/// The keys that a deletion or a purge handles while its entry is applied. Unit tests get beyond it with few keys.
+pub(crate) const IMMEDIATE_KEYS_MAX: usize = if cfg!(test) { 8 } else { 512 };
+/// The memory of a lease beyond [`KEY_BYTES`]. Most of it is its timer, which any replica needs when it leads.
+const LEASE_OVERHEAD_BYTES: usize = 290;
+/// The memory that attaches a key to a lease.
+const ATTACHMENT_BYTES: usize = 64;
+/// The memory of an empty collection, with the first blocks of its lists.
+const COLLECTION_BYTES: usize = 1200;
+/// The first nodes of the trees of leases and attachments.
+const LEASE_ROOTS_BYTES: usize = 1000;
 
 /// Why a read or an edit of a collection failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -111,23 +133,40 @@ pub enum CollectionEdit {
         /// The oldest revision that stays readable.
         revision: Index,
     },
+    /// Like [`CollectionEdit::Txn`], but deleted keys do not count towards [`KEYS_MAX`]. Needs feature level 4.
+    LiveTxn(Txn),
 }
 
 impl CollectionEdit {
+    /// Its transaction, if it is one.
+    #[inline]
+    pub fn txn(&self) -> Option<&Txn> {
+        if let CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) = self { Some(txn) } else { None }
+    }
+
+    /// Turns a transaction that may scan a range into a [`CollectionEdit::LiveTxn`].
+    pub fn ignore_deleted_keys(&mut self) {
+        if let CollectionEdit::Txn(txn) = self
+            && !txn.is_cheap()
+        {
+            *self = CollectionEdit::LiveTxn(core::mem::take(txn));
+        }
+    }
+
     /// Approximate size of the payload.
     pub fn size_bytes(&self) -> usize {
-        if let CollectionEdit::Txn(t) = self { t.size_bytes() } else { 16 }
+        self.txn().map_or(16, Txn::size_bytes)
     }
 
     /// The updates in it.
     pub fn updates(&self) -> Vec<&Update> {
-        if let CollectionEdit::Txn(txn) = self { txn.updates() } else { Vec::new() }
+        self.txn().map_or_else(Vec::new, Txn::updates)
     }
 
     /// Whether a node accepts this edit even when its memory is full.
     pub fn is_allowed_when_full(&self) -> bool {
         match self {
-            CollectionEdit::Txn(t) => t.is_allowed_when_full(),
+            CollectionEdit::Txn(t) | CollectionEdit::LiveTxn(t) => t.is_allowed_when_full(),
             CollectionEdit::Grant { .. } => false,
             CollectionEdit::Revoke { .. } | CollectionEdit::Compact { .. } => true,
         }
@@ -150,25 +189,6 @@ impl EditResult {
     }
 }
 
-/// A lease.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Lease {
-    /// The index of the log entry that granted the lease.
-    pub granted: Index,
-    /// The lease expires if it is not renewed for this long.
-    pub ttl_s: u64,
-    /// The remaining time as last logged, unless the lease was renewed since.
-    pub remaining_ms: Option<u64>,
-    /// The keys attached to the lease.
-    pub keys: BTreeSet<Key>,
-}
-
-impl Lease {
-    fn new(granted: Index, ttl_s: u64) -> Lease {
-        Lease { granted, ttl_s, remaining_ms: None, keys: BTreeSet::new() }
-    }
-}
-
 /// Limits on the history that a collection retains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HistoryLimits {
@@ -179,24 +199,42 @@ pub struct HistoryLimits {
 }
 
 /// The keys of one collection with their history, and its leases.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default)]
 pub struct Collection {
     histories: Histories,
-    /// The change log: the keys that each revision changed, in order.
-    changes: VecDeque<(Index, ChangedKeys)>,
+    changes: RevisionLog,
     leases: BTreeMap<LeaseId, Lease>,
+    /// The keys whose last stored version has a lease.
+    attachments: BTreeSet<(LeaseId, Key)>,
     revision: Index,
     /// The compaction revision. Earlier revisions are not readable.
     compacted: Index,
-    live: usize,
-    /// Bytes of the live keys and their current versions.
-    live_bytes: usize,
-    bytes: usize,
+    /// The revisions before this one are purged, though `purges` may have yet to free them.
+    purged: Index,
+    purges: VecDeque<Purge>,
+    /// The keys whose last stored version has a value.
+    stored: KeyTotals,
+    /// What all stored keys and versions count.
+    versions_bytes: usize,
     pub(crate) quota_bytes: Option<u64>,
     /// The revision at which this replica last had no more history to free. Local, so not in snapshots.
     released: Index,
+    /// The next change whose replaced value is to be freed, see [`Collection::release`].
+    releasing: Option<ChangedKey>,
     /// The first invariant that an edit or a snapshot has violated.
     pub(crate) violation: Option<&'static str>,
+}
+
+impl PartialEq for Collection {
+    fn eq(&self, other: &Collection) -> bool {
+        let numbers = |c: &Collection| {
+            (c.revision, c.compacted, c.stored, c.versions_bytes, c.quota_bytes, c.violation)
+        };
+        numbers(self) == numbers(other)
+            && (&self.histories, &self.leases, &self.attachments)
+                == (&other.histories, &other.leases, &other.attachments)
+            && self.changes.since(0).eq(other.changes.since(0))
+    }
 }
 
 impl Collection {
@@ -219,27 +257,47 @@ impl Collection {
 
     /// The number of live keys.
     pub fn len(&self) -> usize {
-        self.live
+        self.live().keys
+    }
+
+    fn live(&self) -> KeyTotals {
+        self.stored.without(self.histories.unstored())
     }
 
     /// Whether there is no live key.
     pub fn is_empty(&self) -> bool {
-        self.live == 0
+        self.len() == 0
     }
 
     /// Approximate memory use, including history.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.bytes.saturating_sub(self.live_bytes + KEY_BYTES * self.live) + self.histories.live_bytes()
+        self.bytes().saturating_sub(self.stored.bytes + KEY_BYTES * self.stored.keys)
+            + self.histories.live_bytes()
+    }
+
+    /// The memory that it takes beyond that, see [`crate::Records::overhead_bytes`].
+    pub(crate) fn overhead_bytes(&self) -> usize {
+        COLLECTION_BYTES
+            + self.histories.rounding_bytes()
+            + LEASE_OVERHEAD_BYTES * self.leases.len()
+            + ATTACHMENT_BYTES * self.attachments.len()
+            + if self.leases.is_empty() { 0 } else { LEASE_ROOTS_BYTES }
+    }
+
+    /// The number of leases and stored keys, deleted ones included.
+    pub(crate) fn item_count(&self) -> usize {
+        self.histories.len() + self.leases.len()
     }
 
     /// Its size as clients see it: [`Collection::data_bytes`] and the history.
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.versions_bytes + CHANGE_BYTES * self.changes.len() + KEY_BYTES * self.leases.len()
     }
 
     /// The size of the live keys and the leases, without history. It is the same at every replica.
     pub fn data_bytes(&self) -> usize {
-        self.live_bytes + KEY_BYTES * (self.live + self.leases.len())
+        let live = self.live();
+        live.bytes + KEY_BYTES * (live.keys + self.leases.len())
     }
 
     /// The limit on [`Collection::data_bytes`]. The leader enforces it before it proposes a write.
@@ -247,40 +305,34 @@ impl Collection {
         self.quota_bytes
     }
 
-    /// Looks up a lease.
-    pub fn lease(&self, lease: LeaseId) -> Option<&Lease> {
-        self.leases.get(&lease)
-    }
-
-    /// All leases.
-    pub fn leases(&self) -> impl Iterator<Item = (LeaseId, &Lease)> {
-        self.leases.iter().map(|(id, l)| (*id, l))
-    }
-
-    /// The number of leases.
-    pub fn lease_count(&self) -> usize {
-        self.leases.len()
-    }
-
     /// Whether it has no keys, leases, events or quota left, so that it can be dropped.
     pub fn is_droppable(&self) -> bool {
-        self.live == 0 && self.leases.is_empty() && self.changes.is_empty() && self.quota_bytes.is_none()
+        self.is_empty()
+            && self.leases.is_empty()
+            && self.changes.last().is_none_or(|last| last.revision < self.purged)
+            && self.quota_bytes.is_none()
     }
 
     /// Applies the edit of the log entry at `index`.
-    pub(crate) fn edit(&mut self, index: Index, edit: &CollectionEdit) -> Result<EditResult, StoreError> {
-        let mut txn = None;
+    pub(crate) fn edit(
+        &mut self,
+        index: Index,
+        edit: &CollectionEdit,
+        observer: &mut dyn Observer,
+    ) -> Result<EditResult, StoreError> {
+        let (mut txn, was_settled, changes) = (None, self.is_settled(), self.changes.len());
         match edit {
-            CollectionEdit::Txn(t) => txn = Some(self.txn(index, t)?),
+            CollectionEdit::Txn(t) => txn = Some(self.txn(index, t, ScanLimit::StoredKeys, observer)?),
+            CollectionEdit::LiveTxn(t) => txn = Some(self.txn(index, t, ScanLimit::LiveKeys, observer)?),
             CollectionEdit::Grant { lease, ttl_s } => {
                 if self.leases.contains_key(lease) {
                     return Err(StoreError::LeaseExists);
                 }
-                self.leases.insert(*lease, Lease::new(index, *ttl_s));
-                self.bytes += KEY_BYTES;
+                self.leases.insert(*lease, Lease::new(index, *ttl_s, None));
+                observer.on_lease_changed(*lease, None);
             }
             CollectionEdit::Revoke { lease } => {
-                if !self.revoke_lease(index, *lease) {
+                if !self.revoke_lease(index, *lease, observer) {
                     return Err(StoreError::LeaseNotFound);
                 }
             }
@@ -293,21 +345,14 @@ impl Collection {
                 self.compacted = *revision;
             }
         }
+        if !was_settled {
+            // Each write may later need a deletion and two purges, so writers cannot outrun the slices.
+            self.settle(
+                &mut (3 * self.changes.len().saturating_sub(changes)).min(IMMEDIATE_KEYS_MAX),
+                observer,
+            );
+        }
         Ok(EditResult { revision: self.revision(), txn })
-    }
-
-    /// Expires the lease that the entry at `granted` created. A later lease with the same ID is unaffected.
-    pub(crate) fn expire(&mut self, index: Index, lease: LeaseId, granted: Index) {
-        if self.leases.get(&lease).is_some_and(|l| l.granted == granted) {
-            self.revoke_lease(index, lease);
-        }
-    }
-
-    /// Records the remaining time of the lease that the entry `granted` created, if it still exists.
-    pub(crate) fn checkpoint_lease(&mut self, id: LeaseId, granted: Index, remaining_ms: Option<u64>) {
-        if let Some(lease) = self.leases.get_mut(&id).filter(|l| l.granted == granted) {
-            lease.remaining_ms = remaining_ms;
-        }
     }
 
     fn violate(&mut self, invariant: &'static str) {
@@ -315,182 +360,29 @@ impl Collection {
     }
 
     fn release_bytes(&mut self, bytes: usize) {
-        match self.bytes.checked_sub(bytes) {
-            Some(left) => self.bytes = left,
+        match self.versions_bytes.checked_sub(bytes) {
+            Some(left) => self.versions_bytes = left,
             None => self.violate("a collection freed more bytes than it counted"),
         }
     }
 
-    fn revoke_lease(&mut self, index: Index, lease: LeaseId) -> bool {
-        let Some(Lease { keys, .. }) = self.leases.remove(&lease) else { return false };
-        self.release_bytes(KEY_BYTES);
-        let mut pending = PendingRevision { index, keys: Vec::new() };
-        for key in keys {
-            if self.delete(&mut pending, key).is_none_or(|deleted| deleted.lease != lease) {
-                self.violate("a lease lists a key that is not attached to it");
-            }
-        }
-        self.commit_revision(pending);
-        true
+    /// Whether it has no tombstones left to store, and no purged history left to free.
+    #[inline]
+    pub fn is_settled(&self) -> bool {
+        !self.is_deleting() && self.purges.is_empty() && self.releasing.is_none()
     }
 
-    /// Compacts the history before `first`. The latest revision can be compacted only if the collection has
-    /// no keys or leases.
-    pub(crate) fn compact(&mut self, first: Index) {
-        let is_in_use = self.live > 0 || !self.leases.is_empty();
-        let last = if is_in_use { self.revision } else { self.revision + 1 };
-        self.compacted = self.compacted.max(first.min(last));
+    /// See [`crate::Records::settle`]. Each kind of work gets steps only when those before it are done.
+    pub(crate) fn settle(&mut self, steps: &mut usize, observer: &mut dyn Observer) {
+        self.continue_deletions(steps, observer);
+        self.continue_purges(steps, observer);
+        self.continue_release(steps);
     }
 
-    /// Appends the revision to the change log, if it changed any key.
-    fn commit_revision(&mut self, pending: PendingRevision) {
-        if !pending.keys.is_empty() {
-            if pending.index <= self.revision {
-                self.violate("a revision is not above the one before it");
-            }
-            self.revision = pending.index;
-            self.bytes += CHANGE_BYTES * pending.keys.len();
-            self.changes.push_back((pending.index, pending.keys.into()));
-        }
-    }
-
-    /// Adds a version to a key's history. `build` makes it from a tombstone of this revision and the key's live version.
-    fn write(
-        &mut self,
-        pending: &mut PendingRevision,
-        key: &Key,
-        build: impl FnOnce(KeyVersion, Option<VersionRef<'_>>) -> KeyVersion,
-    ) {
-        let tombstone = KeyVersion {
-            mod_revision: pending.index,
-            create_revision: 0,
-            version: 0,
-            sub_revision: u32::try_from(pending.keys.len()).unwrap_or(u32::MAX),
-            lease: LeaseId::NONE,
-            value: None,
-        };
-        pending.keys.push(key.clone());
-        self.histories.push(key, |last| {
-            let live = last.filter(|last| last.value.is_some());
-            let version = build(tombstone, live);
-            let (size, lease) = (version.borrowed().size_bytes(), version.lease);
-            self.bytes += size + if last.is_none() { KEY_BYTES + key.as_bytes().len() } else { 0 };
-            if last.is_some_and(|last| last.mod_revision >= pending.index) {
-                self.violation.get_or_insert("a key changed twice in one revision");
-            }
-            if let Some(before) = live {
-                let live_bytes = self.live_bytes.checked_sub(key.as_bytes().len() + before.size_bytes());
-                match self.live.checked_sub(1).zip(live_bytes) {
-                    Some(left) => (self.live, self.live_bytes) = left,
-                    None => {
-                        _ = self.violation.get_or_insert("a collection has more live keys than it counted")
-                    }
-                }
-                if before.lease != lease
-                    && let Some(l) = self.leases.get_mut(&before.lease)
-                {
-                    l.keys.remove(key);
-                }
-            }
-            if version.value.is_some() {
-                self.live += 1;
-                self.live_bytes += key.as_bytes().len() + size;
-                if let Some(l) = self.leases.get_mut(&lease) {
-                    l.keys.insert(key.clone());
-                } else if lease != LeaseId::NONE {
-                    self.violation.get_or_insert("a key was attached to a lease that does not exist");
-                }
-            }
-            version
-        });
-    }
-
-    fn delete(&mut self, pending: &mut PendingRevision, key: Key) -> Option<CollectionItem> {
-        let before = self.histories.get(&key)?.live()?.item(&key);
-        self.write(pending, &key, |tombstone, _| tombstone);
-        Some(before)
-    }
-
-    /// The events after revision `after`, up to about `bytes_max`. A revision is never split.
-    pub fn changes(
-        &self,
-        after: Index,
-        include_previous: bool,
-        bytes_max: usize,
-    ) -> Result<Vec<RevisionEvents>, StoreError> {
-        if after.saturating_add(1) < self.compacted {
-            return Err(StoreError::Compacted(self.compacted));
-        }
-        let from = self.changes.partition_point(|(r, _)| *r <= after);
-        let mut bytes = 0;
-        let mut all = Vec::new();
-        for (revision, keys) in self.changes.range(from..) {
-            if bytes >= bytes_max {
-                break;
-            }
-            let event = |key: &Key| {
-                let (version, before) = self.histories.get(key)?.at(*revision)?;
-                let is_live = |v: &VersionRef<'_>| include_previous && v.value.is_some();
-                Some(KeyEvent {
-                    current: version.item(key),
-                    previous: before.filter(is_live).map(|v| v.item(key)),
-                })
-            };
-            let events: Vec<KeyEvent> = keys.iter().filter_map(event).collect();
-            let revision = RevisionEvents { revision: *revision, events };
-            bytes += revision.size_bytes();
-            all.push(revision);
-        }
-        Ok(all)
-    }
-
-    /// The revision to compact at, if the history exceeds `max`.
-    pub fn retention_compaction_point(&self, max: HistoryLimits) -> Option<Index> {
-        let len = self.changes.len();
-        let over = if len > max.revisions {
-            len - max.revisions / 10 * 9
-        } else if self.bytes.saturating_sub(self.live_bytes)
-            > max.bytes + self.live * (KEY_BYTES + CHANGE_BYTES) + self.leases.len() * KEY_BYTES
-        {
-            len / 2
-        } else {
-            return None;
-        };
-        self.changes.get(over).or(self.changes.back()).map(|c| c.0).filter(|r| *r > self.compacted)
-    }
-
-    /// Whether compacted history still occupies memory.
-    pub fn needs_purge(&self) -> bool {
-        self.changes.front().is_some_and(|(r, _)| *r < self.compacted)
-    }
-
-    /// Frees one batch of compacted history. Returns the keys that have no versions left.
-    pub(crate) fn purge(&mut self) -> Vec<Key> {
-        let mut gone = Vec::new();
-        let mut left = PURGE_BATCH_MAX;
-        while left > 0
-            && let Some((_, keys)) = self.changes.pop_front_if(|(r, _)| *r < self.compacted)
-        {
-            left = left.saturating_sub(keys.len());
-            let mut freed = CHANGE_BYTES * keys.len();
-            for key in &*keys {
-                let (versions_bytes, is_gone) = self.histories.purge(key, self.compacted);
-                freed += versions_bytes;
-                if is_gone {
-                    freed += KEY_BYTES + key.as_bytes().len();
-                    gone.push(key.clone());
-                }
-            }
-            self.release_bytes(freed);
-        }
-        if self.changes.len() < self.changes.capacity() / 4 {
-            self.changes.shrink_to_fit();
-        }
-        gone
-    }
-
-    /// The keys that the latest revision changed.
-    pub(crate) fn last_changed(&self) -> &[Key] {
-        self.changes.back().map_or(&[], |(_, keys)| keys)
+    pub(crate) fn discard(self, garbage: &mut Garbage) {
+        self.histories.discard(garbage);
+        self.changes.discard(garbage);
+        garbage.add(self.leases.into_iter());
+        garbage.add(self.attachments.into_iter());
     }
 }

@@ -5,14 +5,13 @@
 //! 2. The staged copy of a restore counts towards memory, but its keys and leases are neither listed nor counted.
 //! 3. The ring's own collection is not counted either, and is not part of a backup's entries. A restore of the ring spares it.
 
-use crate::collection::{
-    Collection, CollectionEdit, CollectionMetadata, EditResult, KeyHistoryChunk, LeaseId, StoreError,
-};
+use crate::collection::{Collection, CollectionMetadata, Lease, LeaseId, Observer};
 use crate::key::{Key, RESERVED, RING_COLLECTION};
 use crate::record::Index;
 use crate::ttl::LeaseCheckpoint;
+use core::ops::Bound;
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The name of the staged copy that a restore of this collection loads. It sorts after the names of clients.
 pub(crate) fn staged_name(name: &Key) -> Key {
@@ -25,12 +24,14 @@ pub(crate) fn is_of_clients(name: &Key) -> bool {
 }
 
 /// Sums over the collections of a partition. They are read after every log entry, so they are maintained incrementally.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 struct Totals {
     keys: usize,
     leases: usize,
     bytes: usize,
     history_bytes: usize,
+    overhead_bytes: usize,
+    unsettled: BTreeSet<Key>,
 }
 
 impl Totals {
@@ -41,6 +42,10 @@ impl Totals {
         }
         self.bytes += collection.memory_bytes();
         self.history_bytes += collection.history_bytes();
+        self.overhead_bytes += collection.overhead_bytes() + name.heap_bytes();
+        if !collection.is_settled() {
+            self.unsettled.insert(name.clone());
+        }
     }
 
     fn subtract(&mut self, name: &Key, collection: &Collection) {
@@ -50,6 +55,10 @@ impl Totals {
         }
         self.bytes -= collection.memory_bytes();
         self.history_bytes -= collection.history_bytes();
+        self.overhead_bytes -= collection.overhead_bytes() + name.heap_bytes();
+        if !collection.is_settled() {
+            self.unsettled.remove(name);
+        }
     }
 }
 
@@ -97,6 +106,7 @@ impl Collections {
     /// Inserts or removes a whole collection, and returns the former one.
     pub(crate) fn replace(&mut self, name: &Key, new: Option<Collection>) -> Option<Collection> {
         let former = self.all.remove(name).inspect(|former| self.totals.subtract(name, former));
+        self.violation = self.violation.or(new.as_ref().and_then(|new| new.violation));
         self.all.extend(new.inspect(|new| self.totals.add(name, new)).map(|new| (name.clone(), new)));
         former
     }
@@ -126,11 +136,42 @@ impl Collections {
         self.totals.history_bytes
     }
 
-    /// See [`Collection::release`].
-    pub(crate) fn release(&mut self, name: &Key) {
+    pub(crate) fn overhead_bytes(&self) -> usize {
+        self.totals.overhead_bytes
+    }
+
+    #[inline]
+    pub(crate) fn is_settled(&self) -> bool {
+        self.totals.unsettled.is_empty()
+    }
+
+    /// The names of the collections that are not settled.
+    pub fn unsettled(&self) -> impl Iterator<Item = &Key> {
+        self.totals.unsettled.iter()
+    }
+
+    /// Whether any collection [`Collection::is_deleting`].
+    pub(crate) fn is_deleting(&self) -> bool {
+        self.unsettled().any(|name| self.get(name).is_deleting())
+    }
+
+    /// The leases after one of them, by collection and ID. Those of staged copies come last.
+    pub(crate) fn leases_after(
+        &self,
+        after: Option<(Key, LeaseId)>,
+    ) -> impl Iterator<Item = (&Key, LeaseId, &Lease)> {
+        let start = after.as_ref().map_or(Bound::Unbounded, |(name, _)| Bound::Included(name.clone()));
+        self.all.range((start, Bound::Unbounded)).flat_map(move |(name, collection)| {
+            let after = after.as_ref().filter(|(first, _)| first == name).map(|(_, id)| *id);
+            collection.leases_after(after).map(move |(id, lease)| (name, id, lease))
+        })
+    }
+
+    /// Does work on a collection that needs no log entry.
+    pub(crate) fn maintain(&mut self, name: &Key, work: impl FnOnce(&mut Collection)) {
         if let Some(collection) = self.all.get_mut(name) {
             self.totals.subtract(name, collection);
-            collection.release();
+            work(collection);
             self.violation = self.violation.or(collection.violation);
             self.totals.add(name, collection);
         }
@@ -146,38 +187,11 @@ impl Collections {
         self.totals.leases
     }
 
-    /// Applies an edit to a collection, and calls `on_changed` for each key whose history changed.
-    pub(crate) fn edit(
-        &mut self,
-        index: Index,
-        name: &Key,
-        edit: &CollectionEdit,
-        on_changed: impl FnMut(&Key),
-    ) -> Result<EditResult, StoreError> {
-        self.change(index, name, on_changed, |c| c.edit(index, edit))
-    }
-
-    /// Expires a lease.
-    pub(crate) fn expire(
-        &mut self,
-        index: Index,
-        name: &Key,
-        lease: (LeaseId, Index),
-        on_changed: impl FnMut(&Key),
-    ) {
-        self.change(index, name, on_changed, |c| c.expire(index, lease.0, lease.1));
-    }
-
     /// Records the remaining times of leases.
     pub(crate) fn checkpoint_leases(&mut self, name: &Key, leases: &[LeaseCheckpoint]) {
         if let Some(collection) = self.all.get_mut(name) {
             leases.iter().for_each(|c| collection.checkpoint_lease(c.lease, c.granted, c.remaining_ms));
         }
-    }
-
-    /// Compacts the history before revision `first`, and drops the collection if nothing is left.
-    pub(crate) fn compact(&mut self, index: Index, name: &Key, first: Index, on_changed: impl FnMut(&Key)) {
-        self.change(index, name, on_changed, |c| c.compact(first));
     }
 
     /// Removes and returns all collections except the ring's own. New ones start at `revision`.
@@ -188,54 +202,28 @@ impl Collections {
         removed
     }
 
+    /// Applies a log entry to a collection. Also returns the collection, if nothing is left of it.
     pub(crate) fn change<T>(
         &mut self,
-        index: Index,
         name: &Key,
-        mut on_changed: impl FnMut(&Key),
-        change: impl FnOnce(&mut Collection) -> T,
-    ) -> T {
-        let dropped = self.dropped;
-        let collection = self.all.entry(name.clone()).or_insert_with(|| Collection::new(dropped));
-        self.totals.subtract(name, collection);
-        let done = change(collection);
-        if collection.revision() == index {
-            collection.last_changed().iter().for_each(&mut on_changed);
-        }
-        if collection.needs_purge() {
-            collection.purge().iter().for_each(on_changed);
-        }
+        observer: &mut dyn Observer,
+        change: impl FnOnce(&mut Collection, &mut dyn Observer) -> T,
+    ) -> (T, Option<Collection>) {
+        let existing =
+            self.all.entry(name.clone()).and_modify(|collection| self.totals.subtract(name, collection));
+        let collection = existing.or_insert_with(|| Collection::new(self.dropped));
+        let done = change(collection, observer);
+        collection.purge(observer);
         self.violation = self.violation.or(collection.violation);
         if collection.is_droppable() && !name.is_reserved() {
-            self.dropped = dropped.max(collection.revision());
-            self.all.remove(name);
-        } else {
-            self.totals.add(name, collection);
+            self.dropped = self.dropped.max(collection.revision());
+            return (done, self.all.remove(name));
         }
-        done
+        self.totals.add(name, collection);
+        (done, None)
     }
 
-    /// Installs one key's history from a snapshot.
-    pub(crate) fn install_history(&mut self, chunk: KeyHistoryChunk) {
-        let KeyHistoryChunk { collection, key, since, versions } = chunk;
-        self.all.entry(collection).or_default().install_history(&key, since, versions);
-    }
-
-    /// Installs the metadata from the last chunk of a snapshot.
-    pub(crate) fn finish_snapshot(&mut self, all_metadata: Vec<CollectionMetadata>, dropped: Index) {
-        let mut before = core::mem::take(&mut self.all);
-        self.totals = Totals::default();
-        for metadata in all_metadata {
-            let mut collection = before.remove(&metadata.name).unwrap_or_default();
-            collection.finish_snapshot(&metadata);
-            self.violation = self.violation.or(collection.violation);
-            self.totals.add(&metadata.name, &collection);
-            self.all.insert(metadata.name, collection);
-        }
-        self.dropped = dropped;
-    }
-
-    pub(crate) fn metadata(&self) -> Vec<CollectionMetadata> {
-        self.all.iter().map(|(name, c)| c.metadata(name)).collect()
+    pub(crate) fn metadata(&self, with_leases: bool) -> Vec<CollectionMetadata> {
+        self.all.iter().map(|(name, c)| c.metadata(name, with_leases)).collect()
     }
 }

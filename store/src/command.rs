@@ -317,7 +317,7 @@ impl CommandResult {
             CommandResult::Refused { version, value, .. } => value.is_none() && *version > 0,
             CommandResult::Edited(edited) => {
                 matches!(**edited, Ok(EditResult { txn: None, .. }))
-                    && matches!(action, Action::Edit { edit: CollectionEdit::Txn(_), .. })
+                    && matches!(action, Action::Edit { edit, .. } if edit.txn().is_some())
             }
             CommandResult::Conflict(keys) => keys.is_empty() && !matches!(action, Action::Conclude(_)),
             CommandResult::Locked(_)

@@ -13,6 +13,7 @@
 mod key_ages;
 #[cfg(test)]
 mod tests;
+mod upkeep;
 
 use crate::command::expired_key_bytes;
 use crate::ttl::{KeyAge, LeaseCheckpoint};
@@ -21,6 +22,7 @@ use core::time::Duration;
 use key_ages::KeyStarts;
 use ring::Time;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use upkeep::{Started, logged_times};
 
 /// A proposed expiry that has not been applied is proposed again after this interval.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,8 +30,14 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const PURGE_INTERVAL: Duration = Duration::from_millis(1);
 /// How many times a collection's revision is sampled per history retention period.
 const SAMPLES_PER_RETENTION: u32 = 8;
-/// The timers of overwritten keys and revoked leases are swept once they outnumber the others by this many.
+/// The timers of overwritten keys and revoked leases are swept once they exceed a quarter of the others by this many.
 const STALE_TIMERS_MAX: usize = 64;
+/// The steps of upkeep that an election or a write takes at once. A node may win a thousand elections together.
+const IMMEDIATE_STEPS: usize = 16;
+/// The checks of renewed or obsolete timers that one call skips.
+const SKIPPED_CHECKS_MAX: usize = 2048;
+/// This much work of ending a lease counts as one byte of its round.
+const WORK_PER_ROUND_BYTE: usize = 32;
 
 /// The staged copy of a restore is discarded after this long without a step.
 pub const RESTORE_IDLE_MAX: Duration = Duration::from_secs(60);
@@ -55,18 +63,32 @@ struct ExpiryTimer {
     renewal_index: Index,
 }
 
+/// A checkpoint of the leases that is being logged in rounds.
+#[derive(Debug)]
+struct LeasePass {
+    at: Time,
+    only_long: bool,
+    after: Option<(Key, LeaseId)>,
+}
+
 /// The expiry timers of one partition at its leader.
 #[derive(Debug)]
 pub struct ExpiryTimers {
     timers: BTreeMap<Expiring, ExpiryTimer>,
     /// When to check each timer. A renewal does not update this queue, so the deadline may be later.
     checks: BTreeSet<(Time, Expiring)>,
+    /// Set while some keys or leases may lack their timers.
+    starting: Option<Started>,
+    swept_up_to: Option<(Time, Expiring)>,
+    lease_pass: Option<LeasePass>,
     key_starts: KeyStarts,
     /// The remaining times of longer TTLs are logged at this interval.
     checkpoint_interval: Duration,
     next_checkpoint: Option<Time>,
     /// The last deadline of a key with such a TTL.
     long_keys_until: Time,
+    /// The same for leases.
+    long_leases_until: Time,
     /// Samples of each collection's revision over time, for time-based compaction.
     revision_samples: BTreeMap<Key, VecDeque<(Time, Index)>>,
     /// Collections with compacted history still to purge: when to continue, and the compaction revision.
@@ -83,12 +105,16 @@ impl ExpiryTimers {
             checkpoint_interval,
             next_checkpoint: None,
             long_keys_until: Time(0),
+            long_leases_until: Time(0),
+            starting: None,
+            swept_up_to: None,
+            lease_pass: None,
             revision_samples: BTreeMap::new(),
             purges: BTreeMap::new(),
         }
     }
 
-    /// Starts a timer for everything in `records`, whose last entry has the version `applied`.
+    /// Begins to start a timer for everything in `records`, whose last entry has the version `applied`.
     pub fn start(
         now: Time,
         records: &Records,
@@ -99,18 +125,10 @@ impl ExpiryTimers {
         if !records.expiring().is_empty() {
             timers.key_starts = KeyStarts::resume(now, &records.key_ages, applied);
         }
-        for (key, (version, ttl_ms)) in records.expiring() {
-            let left_ms = ttl_ms.saturating_sub(KeyAge::lookup_ms(&records.key_ages, *version));
-            let (ttl, left) = (Duration::from_millis(*ttl_ms), Duration::from_millis(left_ms));
-            timers.run(now, Expiring::Key(key.clone(), *version), ttl, left);
-        }
+        timers.start_missing();
+        let mut steps = IMMEDIATE_STEPS;
+        timers.settle(now, records, &mut steps);
         for (name, collection) in records.collections().iter() {
-            for (id, lease) in collection.leases() {
-                let ttl = Duration::from_secs(lease.ttl_s);
-                let left = lease.remaining_ms.map_or(ttl, Duration::from_millis);
-                let timer = timers.run(now, Expiring::Lease(name.clone(), id, lease.granted), ttl, left);
-                timer.is_checkpointed = lease.remaining_ms.is_some();
-            }
             timers.sample_revision(now, name, collection.revision(), Duration::ZERO);
             if collection.needs_purge() {
                 timers.schedule_purge(now, name, collection.compacted());
@@ -124,7 +142,10 @@ impl ExpiryTimers {
 
     /// Whether no timer is running.
     pub fn is_empty(&self) -> bool {
-        self.checks.is_empty() && self.revision_samples.is_empty() && self.purges.is_empty()
+        self.checks.is_empty()
+            && self.starting.is_none()
+            && self.revision_samples.is_empty()
+            && self.purges.is_empty()
     }
 
     /// Starts the timer of a key or lease that the last entry has written, or restarts that of a lease or a restore.
@@ -133,11 +154,8 @@ impl ExpiryTimers {
             self.key_starts.record(now, version);
         }
         self.run(now, expiring, ttl, ttl);
-        let live = records.expiring().len() + records.collections().lease_count();
-        if self.timers.len() > 2 * live + STALE_TIMERS_MAX {
-            self.timers.retain(|expiring, _| still_exists(records, expiring));
-            self.checks.retain(|(_, expiring)| self.timers.contains_key(expiring));
-        }
+        let mut steps = IMMEDIATE_STEPS;
+        self.sweep(records, &mut steps);
     }
 
     fn run(&mut self, now: Time, expiring: Expiring, ttl: Duration, left: Duration) -> &mut ExpiryTimer {
@@ -146,6 +164,8 @@ impl ExpiryTimers {
             self.next_checkpoint.get_or_insert(now + self.checkpoint_interval);
             if matches!(expiring, Expiring::Key(..)) {
                 self.long_keys_until = self.long_keys_until.max(deadline);
+            } else {
+                self.long_leases_until = self.long_leases_until.max(deadline);
             }
         }
         let timer = self.timers.entry(expiring).or_insert_with_key(|expiring| {
@@ -156,9 +176,12 @@ impl ExpiryTimers {
         timer
     }
 
-    /// The remaining TTL. `None` if there is no timer, or the expiry has been proposed.
-    pub fn remaining(&self, now: Time, expiring: &Expiring) -> Option<Duration> {
-        self.timers.get(expiring).filter(|t| !t.is_proposed).map(|t| t.deadline.since(now))
+    /// The remaining TTL of a key or lease. `None` if its expiry has been proposed.
+    pub fn remaining(&self, now: Time, records: &Records, expiring: &Expiring) -> Option<Duration> {
+        match self.timers.get(expiring) {
+            Some(timer) => (!timer.is_proposed).then(|| timer.deadline.since(now)),
+            None => logged_times(records, expiring).map(|(ttl, left)| left.unwrap_or(ttl)),
+        }
     }
 
     /// Whether the next renewal of this lease has to be logged.
@@ -202,19 +225,27 @@ impl ExpiryTimers {
         self.checks.first().map(|check| check.0).into_iter().chain(self.next_checkpoint).min()
     }
 
+    /// The number of timers that have to be checked, as far as one round goes.
+    pub fn due_checks(&self, now: Time) -> usize {
+        self.checks.iter().take(SKIPPED_CHECKS_MAX).take_while(|check| check.0 <= now).count()
+    }
+
     /// Whether an expiry or a checkpoint is due.
     pub fn is_due(&mut self, now: Time, records: &Records) -> bool {
-        self.has_expired(now, records) || self.next_checkpoint.is_some_and(|at| at <= now)
+        self.has_expired(now, records, &mut 0) || self.next_checkpoint.is_some_and(|at| at <= now)
     }
 
     /// Skips the checks of timers that were renewed or are obsolete. Returns whether the next one has expired.
-    fn has_expired(&mut self, now: Time, records: &Records) -> bool {
-        while let Some((_, expiring)) = self.checks.first().filter(|check| check.0 <= now) {
+    fn has_expired(&mut self, now: Time, records: &Records, skipped: &mut usize) -> bool {
+        while *skipped < SKIPPED_CHECKS_MAX
+            && let Some((_, expiring)) = self.checks.first().filter(|check| check.0 <= now)
+        {
             let deadline =
                 self.timers.get(expiring).filter(|_| still_exists(records, expiring)).map(|t| t.deadline);
             if deadline.is_some_and(|deadline| deadline <= now) {
                 return true;
             }
+            *skipped += 1;
             match (self.checks.pop_first(), deadline) {
                 (Some((_, expiring)), Some(deadline)) => _ = self.checks.insert((deadline, expiring)),
                 (Some((_, expiring)), None) => _ = self.timers.remove(&expiring),
@@ -226,9 +257,9 @@ impl ExpiryTimers {
 
     /// The commands that expire what was due at `at`, until they reach `bytes_max`. The rest stays due.
     pub fn expiries(&mut self, at: Time, records: &Records, bytes_max: usize) -> Vec<Command> {
-        let (mut keys, mut due, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let (mut keys, mut due, mut bytes, mut skipped) = (Vec::new(), Vec::new(), 0, 0);
         while bytes < bytes_max
-            && self.has_expired(at, records)
+            && self.has_expired(at, records, &mut skipped)
             && let Some((_, expiring)) = self.checks.pop_first()
             && let Some(timer) = self.timers.get_mut(&expiring)
         {
@@ -245,7 +276,7 @@ impl ExpiryTimers {
                 }
                 Expiring::Restore(collection, restore) => Command::ExpireRestore { collection, restore },
             };
-            bytes += command.size_bytes();
+            bytes += command.size_bytes() + records.work_bytes(&command) / WORK_PER_ROUND_BYTE;
             due.push(command);
         }
         if !keys.is_empty() {
@@ -259,9 +290,8 @@ impl ExpiryTimers {
         if self.next_checkpoint.take_if(|due| *due <= at).is_none() {
             return false;
         }
-        let mut leases = records.collections().iter().flat_map(|(_, collection)| collection.leases());
         let has_long = self.has_long_keys(at, records)
-            || leases.any(|(_, lease)| Duration::from_secs(lease.ttl_s) > self.checkpoint_interval);
+            || self.long_leases_until > at && records.collections().leases_after(None).next().is_some();
         self.next_checkpoint = has_long.then(|| at + self.checkpoint_interval);
         true
     }
@@ -270,7 +300,8 @@ impl ExpiryTimers {
         self.long_keys_until > at && !records.expiring().is_empty()
     }
 
-    /// The commands that log the remaining times as of `at`: of all TTLs, or `only_long` ones. The caller proposes them.
+    /// The commands that log the remaining times as of `at`: of all TTLs, or `only_long` ones. The caller proposes them, and
+    /// then those of [`ExpiryTimers::more_checkpoints`].
     pub fn checkpoints(
         &mut self,
         at: Time,
@@ -283,25 +314,45 @@ impl ExpiryTimers {
             let ages = self.key_starts.ages(at, bytes_max / KeyAge::BYTES);
             commands.extend((!ages.is_empty()).then_some(Command::CheckpointKeyAges { ages }));
         }
-        for (name, collection) in records.collections().iter() {
-            let mut leases = Vec::new();
-            for (id, lease) in collection.leases() {
-                let ttl = Duration::from_secs(lease.ttl_s);
-                let timer = self.timers.get_mut(&Expiring::Lease(name.clone(), id, lease.granted));
-                let Some(timer) = timer.filter(|_| !only_long || ttl > self.checkpoint_interval) else {
-                    continue;
-                };
-                let left = if timer.is_proposed { Duration::ZERO } else { timer.deadline.since(at) };
-                if left < ttl {
-                    timer.is_checkpointed = true;
-                    let remaining_ms =
-                        Some(u64::try_from(left.as_micros().div_ceil(1000)).unwrap_or(u64::MAX));
-                    leases.push(LeaseCheckpoint { lease: id, granted: lease.granted, remaining_ms });
-                }
-            }
-            commands.extend(lease_checkpoints(name, &leases, bytes_max));
-        }
+        let pass = self.lease_pass.get_or_insert(LeasePass { at, only_long, after: None });
+        (pass.at, pass.only_long) = (at, only_long && pass.only_long);
+        commands.extend(self.more_checkpoints(records, bytes_max));
         commands
+    }
+
+    /// Whether the last checkpoint has leases left.
+    pub fn is_checkpointing(&self) -> bool {
+        self.lease_pass.is_some()
+    }
+
+    /// The next round of that checkpoint, of at most about `bytes_max`.
+    pub fn more_checkpoints(&mut self, records: &Records, bytes_max: usize) -> Vec<Command> {
+        let Some(LeasePass { at, only_long, mut after }) = self.lease_pass.take() else { return Vec::new() };
+        let mut leases = records.collections().leases_after(after.take());
+        let mut round = BTreeMap::<&Key, Vec<LeaseCheckpoint>>::new();
+        for (name, id, lease) in leases.by_ref().take(bytes_max.div_ceil(LeaseCheckpoint::BYTES).max(1)) {
+            after = Some((name.clone(), id));
+            let ttl = Duration::from_secs(lease.ttl_s);
+            let timer = self.timers.get_mut(&Expiring::Lease(name.clone(), id, lease.granted));
+            let Some(timer) = timer.filter(|_| !only_long || ttl > self.checkpoint_interval) else {
+                continue;
+            };
+            let left = if timer.is_proposed { Duration::ZERO } else { timer.deadline.since(at) };
+            if left < ttl {
+                timer.is_checkpointed = true;
+                let remaining_ms = Some(u64::try_from(left.as_micros().div_ceil(1000)).unwrap_or(u64::MAX));
+                round.entry(name).or_default().push(LeaseCheckpoint {
+                    lease: id,
+                    granted: lease.granted,
+                    remaining_ms,
+                });
+            }
+        }
+        self.lease_pass = leases.next().map(|_| LeasePass { at, only_long, after });
+        round
+            .into_iter()
+            .map(|(name, leases)| Command::CheckpointLeases { collection: name.clone(), leases })
+            .collect()
     }
 
     /// The compactions to propose now.

@@ -13,6 +13,7 @@ pub mod command;
 pub mod digest;
 mod digest_writer;
 pub mod expiry;
+pub mod garbage;
 #[cfg(test)]
 mod golden;
 pub mod key;

@@ -1,25 +1,36 @@
 //! An ordered map from keys to values with a few fixed fields, built to take little memory. A key can have several versions.
 //!
 //! A `BTreeMap` leaves a third to a half of its slots empty, and each value would be an allocation with two reference counts.
-//! Here that tree only finds a [`Leaf`], which is no larger than its entries and has their small values in one buffer.
-//!
-//! Invariants:
-//! 1. A leaf has the keys from its bound up to the bound of the next one. The first leaf has no bound.
-//! 2. A leaf has at most `ENTRIES_MAX` entries, and each but the first has at least `ENTRIES_MIN`.
+//! Here a tree only finds a [`Leaf`], which is no larger than its entries and has their small values in one buffer.
 
+mod cursor;
 mod leaf;
 #[cfg(test)]
 mod tests;
+mod tree;
 
+pub(crate) use cursor::{Cursor, Direction, Passed};
 pub(crate) use leaf::PACKED_BYTES_MAX;
+pub(crate) use tree::Summary;
 
+use crate::garbage::Garbage;
 use crate::key::Key;
 use crate::value::{Value, ValueRef};
 use core::ops::{Bound, Range};
-use leaf::{ENTRIES_MAX, Leaf};
-use std::collections::BTreeMap;
+use leaf::Leaf;
+use tree::{Node, Tree};
 
-const ENTRIES_MIN: usize = ENTRIES_MAX / 8;
+/// The fixed fields of a version.
+pub(crate) trait Fields: Copy + Default + Send + Sync + 'static {
+    /// The revision that wrote it.
+    fn revision(&self) -> u64;
+}
+
+impl Fields for u64 {
+    fn revision(&self) -> u64 {
+        *self
+    }
+}
 
 /// The fields and the value that one write gave a key.
 pub(crate) type Version<F> = (F, Option<Value>);
@@ -48,85 +59,100 @@ impl<'a, F> Stored<'a, F> {
     }
 }
 
+/// The approximate memory of the last versions that have a value. It does not depend on the order of past changes.
+#[derive(Clone, Copy, Debug, Default)]
+struct LiveMemory {
+    bytes: usize,
+    rounding_bytes: usize,
+}
+
+impl LiveMemory {
+    #[inline]
+    fn add<F: Fields>(&mut self, entry: Stored<'_, F>) -> Summary {
+        self.bytes += entry.live_bytes();
+        self.rounding_bytes += entry.rounding_bytes();
+        Summary::of(entry)
+    }
+
+    #[inline]
+    fn subtract<F: Fields>(&mut self, entry: Stored<'_, F>) -> Summary {
+        self.bytes -= entry.live_bytes();
+        self.rounding_bytes -= entry.rounding_bytes();
+        Summary::of(entry)
+    }
+}
+
 /// The map, with fields of the type `F`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PackedMap<F> {
-    first: Leaf<F>,
-    others: BTreeMap<Key, Leaf<F>>,
-    len: usize,
-    live_bytes: usize,
+    root: Tree<F>,
+    memory: LiveMemory,
 }
 
-impl<F: Copy + Default> PackedMap<F> {
+impl<F: Fields> PackedMap<F> {
+    pub(crate) fn summary(&self) -> Summary {
+        self.root.summary
+    }
+
     pub(crate) fn len(&self) -> usize {
-        self.len
+        self.root.summary.len
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.len == 0
+        self.len() == 0
     }
 
-    /// The approximate memory of the last versions that have a value. It does not depend on the order of past changes.
+    /// The approximate memory of the last versions that have a value.
     pub(crate) fn live_bytes(&self) -> usize {
-        self.live_bytes
+        self.memory.bytes
+    }
+
+    /// What the allocator adds to that, by rounding up long keys and large values.
+    pub(crate) fn rounding_bytes(&self) -> usize {
+        self.memory.rounding_bytes
     }
 
     /// Begins to load the start of any search into the CPU's cache.
     #[inline]
     pub(crate) fn prefetch(&self) {
-        if self.others.is_empty() {
-            self.first.prefetch();
-        } else {
-            core::hint::black_box(self.others.first_key_value());
+        match &self.root.node {
+            Node::Leaf(leaf) => leaf.prefetch(),
+            Node::Inner { bounds, .. } => _ = core::hint::black_box(bounds[bounds.len() / 2].heap_bytes()),
         }
     }
 
-    fn leaf(&self, key: &Key) -> &Leaf<F> {
-        self.others.range(..=key).next_back().map_or(&self.first, |(_, leaf)| leaf)
-    }
-
-    /// The leaf for a key, with its bound.
-    fn leaf_mut(&mut self, key: &Key) -> (Option<&Key>, &mut Leaf<F>) {
-        let other = self.others.range_mut(..=key).next_back();
-        other.map_or((None, &mut self.first), |(bound, leaf)| (Some(bound), leaf))
-    }
-
     pub(crate) fn get(&self, key: &Key) -> Option<Stored<'_, F>> {
-        let leaf = self.leaf(key);
+        let leaf = self.root.leaf(key);
         leaf.search(key).ok().map(|position| leaf.entry(position))
     }
 
     /// The entries from `start` on, in order.
-    pub(crate) fn iter_from(&self, start: Bound<&Key>) -> impl Iterator<Item = Stored<'_, F>> + use<'_, F> {
-        let (mut leaf, mut position, mut later) = match start {
-            Bound::Unbounded => (&self.first, 0, self.others.range::<Key, _>(..)),
-            Bound::Included(key) | Bound::Excluded(key) => {
-                let (leaf, skipped) = (self.leaf(key), usize::from(matches!(start, Bound::Excluded(_))));
-                let position = leaf.search(key).map_or_else(|next| next, |found| found + skipped);
-                (leaf, position, self.others.range::<Key, _>((Bound::Excluded(key), Bound::Unbounded)))
-            }
+    pub(crate) fn iter_from(&self, start: Bound<&Key>) -> Cursor<'_, F> {
+        self.range(start, None)
+    }
+
+    /// The entries from `start` on that lie before `end`.
+    pub(crate) fn range(&self, start: Bound<&Key>, end: Option<&Key>) -> Cursor<'_, F> {
+        let first = match start {
+            Bound::Unbounded => 0,
+            Bound::Included(key) => self.root.rank(key, false),
+            Bound::Excluded(key) => self.root.rank(key, true),
         };
-        core::iter::from_fn(move || {
-            if position == leaf.len() {
-                (leaf, position) = (later.next()?.1, 0);
-            }
-            position += 1;
-            Some(leaf.entry(position - 1))
-        })
+        Cursor::new(&self.root, first..end.map_or(self.len(), |end| self.root.rank(end, false)))
+    }
+
+    /// The entry of one key, if there is one.
+    pub(crate) fn only(&self, key: &Key) -> Cursor<'_, F> {
+        Cursor::of_key(&self.root, key)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = Stored<'_, F>> {
         self.iter_from(Bound::Unbounded)
     }
 
-    /// The fields of each key's last version.
-    pub(crate) fn fields_mut(&mut self) -> impl Iterator<Item = &mut F> {
-        core::iter::once(&mut self.first).chain(self.others.values_mut()).flat_map(Leaf::fields_mut)
-    }
-
     /// Replaces a key's versions with the one that `build` makes from its present entry.
     pub(crate) fn update(&mut self, key: &Key, build: impl FnOnce(Option<Stored<'_, F>>) -> Version<F>) {
-        self.write(key, build, Leaf::replace);
+        self.write(key, build, |leaf, position, version| leaf.replace(position, key, version));
     }
 
     /// Like [`PackedMap::update`], but the present versions stay.
@@ -140,56 +166,45 @@ impl<F: Copy + Default> PackedMap<F> {
         build: impl FnOnce(Option<Stored<'_, F>>) -> Version<F>,
         overwrite: impl FnOnce(&mut Leaf<F>, usize, Version<F>),
     ) {
-        let (_, leaf) = self.leaf_mut(key);
-        let found = leaf.search(key);
-        let before = found.ok().map(|position| leaf.entry(position));
-        let freed = before.map_or(0, |before| before.live_bytes());
-        let (fields, value) = build(before);
-        let new = Stored { key, fields: &fields, value: value.as_ref().map(ValueRef::from), newer: &[] };
-        let added = new.live_bytes();
-        match found {
-            Ok(position) => overwrite(leaf, position, (fields, value)),
-            Err(position) => leaf.insert(position, key, fields, new.value),
-        }
-        if let Some((bound, upper)) = leaf.split_if_full() {
-            self.others.insert(bound, upper);
-        }
-        self.len += usize::from(found.is_err());
-        self.live_bytes = self.live_bytes + added - freed;
+        self.root.edit(key, |leaf| {
+            let found = leaf.search(key);
+            let before = found.ok().map(|position| leaf.entry(position));
+            let removed = before.map_or_else(Summary::default, |before| self.memory.subtract(before));
+            let (fields, value) = build(before);
+            let new = Stored { key, fields: &fields, value: value.as_ref().map(ValueRef::from), newer: &[] };
+            let added = self.memory.add(new);
+            match found {
+                Ok(position) => overwrite(leaf, position, (fields, value)),
+                Err(position) => leaf.insert(position, key, fields, new.value),
+            }
+            [removed, added]
+        });
     }
 
     /// Keeps only a key's versions with these numbers. Without any, the key is removed.
     pub(crate) fn retain_versions(&mut self, key: &Key, kept: Range<usize>) {
-        if kept.is_empty() {
-            return self.remove(key);
-        }
-        let (_, leaf) = self.leaf_mut(key);
-        let Ok(position) = leaf.search(key) else { return };
-        let freed = leaf.entry(position).live_bytes();
-        leaf.retain_versions(position, kept);
-        self.live_bytes = leaf.entry(position).live_bytes() + self.live_bytes - freed;
+        self.root.edit(key, |leaf| {
+            let Ok(position) = leaf.search(key) else { return [Summary::default(); 2] };
+            let removed = self.memory.subtract(leaf.entry(position));
+            if kept.is_empty() {
+                leaf.remove(position);
+                return [removed, Summary::default()];
+            }
+            leaf.retain_versions(position, kept);
+            [removed, self.memory.add(leaf.entry(position))]
+        });
     }
 
     pub(crate) fn remove(&mut self, key: &Key) {
-        let (bound, leaf) = self.leaf_mut(key);
-        let Ok(position) = leaf.search(key) else { return };
-        let freed = leaf.entry(position).live_bytes();
-        leaf.remove(position);
-        if let Some(bound) = bound.filter(|_| leaf.len() < ENTRIES_MIN).cloned()
-            && let Some(mut small) = self.others.remove(&bound)
-        {
-            let (_, previous) = self.leaf_mut(&bound);
-            let positions = 0..small.len();
-            previous.append(&mut small, positions);
-            let upper = previous.split_if_full();
-            self.others.extend(upper);
-        }
-        self.len -= 1;
-        self.live_bytes -= freed;
+        self.retain_versions(key, 0..0);
+    }
+
+    pub(crate) fn discard(self, garbage: &mut Garbage) {
+        garbage.add_pieces(self.len(), self.root.into_leaves().map(|leaf| leaf.len()));
     }
 }
 
-impl<F: Copy + Default + PartialEq> PartialEq for PackedMap<F> {
+impl<F: Fields + PartialEq> PartialEq for PackedMap<F> {
     fn eq(&self, other: &PackedMap<F>) -> bool {
         self.iter().eq(other.iter())
     }

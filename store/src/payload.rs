@@ -17,7 +17,7 @@ impl paxos::Payload for Command {
 
 /// The memory of an action's lists. With small keys and values, it is several times the encoded size.
 fn list_bytes(action: &Action) -> usize {
-    if let Action::Edit { edit: CollectionEdit::Txn(txn), .. } = action {
+    if let Action::Edit { edit: CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn), .. } = action {
         txn_list_bytes(txn)
     } else if let Action::Commit { keys, .. } | Action::Lock { keys, .. } = action {
         size_of_val(keys.as_slice())

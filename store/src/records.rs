@@ -20,6 +20,7 @@ mod legacy_commit;
 mod locks;
 mod replaced;
 mod restore;
+mod settle;
 #[cfg(test)]
 mod tests;
 mod work;
@@ -29,8 +30,10 @@ pub use replaced::Replaced;
 
 use crate::change::{Change, ChangeOutcome};
 use crate::change_log::ChangeLog;
+use crate::collection::Collection;
 use crate::collections::Collections;
 use crate::command::{Action, Command, CommandResult, SessionSeq};
+use crate::garbage::Garbage;
 use crate::key::Key;
 use crate::packed_map::PackedMap;
 use crate::record::{Index, Record, RecordRef};
@@ -49,6 +52,8 @@ use std::collections::BTreeMap;
 
 /// Approximate memory of a key's TTL, with the timer that a leader keeps for it.
 const TTL_BYTES: usize = 200;
+/// What they take beyond that, in trees whose nodes are half empty.
+const TTL_OVERHEAD_BYTES: usize = 150;
 /// Approximate memory of a decision or a commit ID.
 const OUTCOME_BYTES: usize = 64;
 /// An idle partition keeps the last result of each session. This much is part of a replica's fixed overhead.
@@ -79,11 +84,12 @@ pub struct Records {
     pub(crate) placement_override: Vec<NodeId>,
     pub(crate) outgoing: Vec<OutgoingSnapshot>,
     pub(crate) pins: Vec<Pin>,
+    pub(crate) garbage: Garbage,
     /// The last entry that was applied to this copy of the state.
     applied: Index,
     /// The latest changes of plain keys. Its owner trims it, and starts it again when the state comes from a snapshot.
     pub change_log: ChangeLog,
-    /// Collects the plain keys that the current command writes, if they are asked for.
+    /// Collects the keys that are written, if they are asked for.
     replaced: Option<Vec<Replaced>>,
     pub(crate) violation: Option<&'static str>,
 }
@@ -207,7 +213,7 @@ impl Records {
     /// Frees the values that a collection's latest revision replaced, if it is compacted up to there. No command can see them, so this
     /// needs no log entry.
     pub fn release_history(&mut self, collection: &Key) {
-        self.collections.release(collection);
+        self.collections.maintain(collection, Collection::release);
     }
 
     /// Whether no lock and no decision is left.
@@ -229,6 +235,14 @@ impl Records {
             + self.collections.bytes()
             + TTL_BYTES * self.expiring.len()
             + for_retries.saturating_sub(IDLE_BYTES)
+    }
+
+    /// The memory that it takes beyond [`Records::bytes`]. Release 0.5 did not count this, so it stops new writes, but never keeps
+    /// existing data from a node.
+    pub fn overhead_bytes(&self) -> usize {
+        self.records.rounding_bytes()
+            + self.collections.overhead_bytes()
+            + TTL_OVERHEAD_BYTES * self.expiring.len()
     }
 
     pub(crate) fn violate(&mut self, invariant: &'static str) {
@@ -336,9 +350,7 @@ impl Records {
                 CommandResult::Done { version: index, value: None }
             }
             Command::ExpireLease { collection, lease, granted } => {
-                let on_changed = change_tracker(&mut self.outgoing, collection, index);
-                self.collections.expire(index, collection, (*lease, *granted), on_changed);
-                self.save_items(collection, index);
+                self.change_collection(collection, |c, observer| c.expire(index, *lease, *granted, observer));
                 CommandResult::Done { version: index, value: None }
             }
             Command::CheckpointKeyAges { ages } => {
@@ -351,6 +363,7 @@ impl Records {
             }
             Command::CheckpointLeases { collection, leases } => {
                 self.collections.checkpoint_leases(collection, leases);
+                leases.iter().for_each(|checkpoint| self.resend_lease(collection, checkpoint.lease));
                 CommandResult::Done { version: index, value: None }
             }
             Command::ExpireRestore { collection, restore } => {
@@ -366,8 +379,7 @@ impl Records {
                 CommandResult::Done { version: index, value: None }
             }
             Command::Compact { collection, first } => {
-                let on_changed = change_tracker(&mut self.outgoing, collection, index);
-                self.collections.compact(index, collection, *first, on_changed);
+                self.change_collection(collection, |c, _| c.compact(*first));
                 CommandResult::Done { version: index, value: None }
             }
         }
@@ -423,9 +435,7 @@ impl Records {
                 }
             }
             Action::Edit { collection, edit } => {
-                let on_changed = change_tracker(&mut self.outgoing, collection, index);
-                let edited = self.collections.edit(index, collection, edit, on_changed);
-                self.save_items(collection, index);
+                let edited = self.change_collection(collection, |c, observer| c.edit(index, edit, observer));
                 CommandResult::Edited(Box::new(edited))
             }
             Action::Commit { keys, op } => self
@@ -516,7 +526,7 @@ impl Records {
         let has_record = |(key, (version, _)): (&Key, &(Index, u64))| {
             self.record(key).is_some_and(|record| record.version >= *version)
         };
-        if self.records.iter().any(|record| record.value.is_none()) {
+        if self.records.summary().live < self.records.len() {
             self.violate("a snapshot has a record without a value");
         } else if !self.expiring.iter().all(has_record) {
             self.violate("a snapshot has a TTL without its record");
@@ -530,19 +540,6 @@ impl Records {
         match self.decisions.get(&(tx.session, tx.seq)) {
             Some(Decision::Committed(participants)) => participants,
             Some(Decision::Aborted) | None => &[],
-        }
-    }
-}
-
-/// Returns a callback that marks a collection's key as changed in all outgoing snapshots.
-pub(crate) fn change_tracker<'a>(
-    outgoing: &'a mut [OutgoingSnapshot],
-    collection: &'a Key,
-    index: Index,
-) -> impl FnMut(&Key) + 'a {
-    move |key| {
-        for o in &mut *outgoing {
-            o.mark_changed(SnapshotCursor::CollectionKey(collection.clone(), key.clone()), index);
         }
     }
 }

@@ -11,16 +11,21 @@
 //! 3. A chunk exceeds its budget by at most one version of one key, and the limit on metadata. The exception is a
 //!    receiver that needs the metadata whole, if locks, TTLs or leases alone are above that limit.
 
+mod incoming;
 #[cfg(test)]
 mod tests;
 
-use crate::collection::{Collection, KeyHistoryChunk};
+pub use incoming::IncomingSnapshot;
+
+use crate::collection::{Collection, IMMEDIATE_KEYS_MAX, KeyHistoryChunk, Lease, LeaseId};
 use crate::key::Key;
 use crate::record::{Index, Record, RecordRef};
 use crate::records::Records;
-use crate::sessions::{ClientSessions, SMALL_RESULT_BYTES};
-use crate::snapshot_metadata::{Form, PartSender, SnapshotMetadata, Table, Whole};
-use crate::snapshot_progress::{OutgoingSnapshot, SnapshotCursor};
+use crate::sessions::SMALL_RESULT_BYTES;
+use crate::snapshot_metadata::{
+    Form, Item, ItemChange, ItemName, Part, PartSender, SnapshotMetadata, Whole, change_bytes,
+};
+use crate::snapshot_progress::{LeaseProgress, OutgoingSnapshot, SnapshotCursor};
 use crate::value::ValueRef;
 use core::ops::Bound;
 use serde::{Deserialize, Serialize};
@@ -100,15 +105,18 @@ impl Records {
             metadata_bytes_max,
             may_split,
             parts: PartSender::default(),
+            leases: None,
         });
     }
 
     /// Cancels an outgoing snapshot.
     pub fn end_snapshot(&mut self, id: u64) {
-        self.outgoing.retain(|o| o.id != id);
+        self.outgoing.extract_if(.., |o| o.id == id).for_each(|ended| ended.discard(&mut self.garbage));
     }
 
     /// Builds the next chunk, of about `bytes_max`. The last one completes the snapshot at the current state.
+    ///
+    /// Returns `None` if the snapshot has ended, as it does when a large collection that it has begun to send is replaced.
     pub fn next_chunk(&mut self, id: u64, bytes_max: usize) -> Option<SnapshotChunk> {
         let i = self.outgoing.iter().position(|o| o.id == id)?;
         let mut out = self.outgoing.swap_remove(i);
@@ -116,14 +124,25 @@ impl Records {
             SnapshotChunk { number: out.next, records: Vec::new(), histories: Vec::new(), metadata: None };
         out.next += 1;
         let mut budget = ChunkBudget(bytes_max);
-        if self.add_changed(&mut out, &mut chunk, &mut budget)
+        let has_all_keys = self.add_changed(&mut out, &mut chunk, &mut budget)
             && self.add_keys(&mut out, &mut chunk, &mut budget)
-            && self.add_collections(&mut out, &mut chunk, &mut budget)
-        {
-            chunk.metadata = Some(Box::new(SnapshotMetadata(self.next_metadata(&mut out, budget.0))));
-        }
+            && self.add_collections(&mut out, &mut chunk, &mut budget);
+        let awaits_tombstones = has_all_keys && self.collections.is_deleting();
+        let metadata = if has_all_keys && !awaits_tombstones {
+            Some(self.next_leases_and_metadata(&mut out, &mut budget))
+        } else {
+            self.announcement(&mut out, &chunk).map(Form::Part)
+        };
+        chunk.metadata = metadata.map(|form| Box::new(SnapshotMetadata(form)));
         if !chunk.is_last() {
             self.outgoing.push(out);
+        }
+        if awaits_tombstones {
+            // Storing them marks their keys for the next chunk.
+            let mut steps = IMMEDIATE_KEYS_MAX;
+            self.for_each_unsettled(|collection, observer| {
+                collection.continue_deletions(&mut steps, observer)
+            });
         }
         Some(chunk)
     }
@@ -156,17 +175,68 @@ impl Records {
         sizes.next().is_none().then_some(bytes)
     }
 
+    /// Announces a large collection, so that the receiver knows which of the versions that follow have events.
+    fn announcement(&self, out: &mut OutgoingSnapshot, chunk: &SnapshotChunk) -> Option<Part> {
+        let name = &chunk.histories.last().filter(|_| out.may_split)?.collection;
+        let large = self.collections.all.get(name).filter(|c| c.item_count() > IMMEDIATE_KEYS_MAX)?;
+        out.parts.announce(large.metadata(name, false))
+    }
+
+    fn next_leases_and_metadata(&self, out: &mut OutgoingSnapshot, budget: &mut ChunkBudget) -> Form {
+        if out.may_split
+            && out.parts.rounds == 0
+            && self.collections.leases_after(None).nth(IMMEDIATE_KEYS_MAX).is_some()
+        {
+            out.leases.get_or_insert_default();
+        }
+        let mut changes = Vec::new();
+        if out.leases.as_mut().is_some_and(|progress| !self.add_leases(progress, &mut changes, budget)) {
+            return Form::Part(Part { changes, is_last: false });
+        }
+        let mut form = self.next_metadata(out, budget.0);
+        if let Form::Part(part) = &mut form {
+            part.changes.extend(changes);
+        }
+        form
+    }
+
+    /// Adds the leases that have changed or were not sent yet. Returns whether all of them fit.
+    fn add_leases(
+        &self,
+        progress: &mut LeaseProgress,
+        changes: &mut Vec<ItemChange>,
+        budget: &mut ChunkBudget,
+    ) -> bool {
+        while budget.has_space()
+            && let Some((name, id)) = progress.changed.pop_first()
+        {
+            budget.spend(change_bytes(changes.push_mut(lease_change(
+                &name,
+                id,
+                self.collections.get(&name).lease(id),
+            ))));
+        }
+        for (name, id, lease) in self.collections.leases_after(progress.sent_up_to.clone()) {
+            if !budget.has_space() {
+                return false;
+            }
+            budget.spend(change_bytes(changes.push_mut(lease_change(name, id, Some(lease)))));
+            progress.sent_up_to = Some((name.clone(), id));
+        }
+        progress.changed.is_empty()
+    }
+
     fn next_metadata(&self, out: &mut OutgoingSnapshot, bytes_max: usize) -> Form {
         if !out.parts.has_unsent() {
             let (mut whole, limit, rounds) =
-                (self.whole_metadata(), out.metadata_bytes_max, out.parts.rounds);
+                (self.whole_metadata(out.leases.is_none()), out.metadata_bytes_max, out.parts.rounds);
             let last_bytes_max = limit >> ROUNDS_TO_LIMIT.saturating_sub(rounds);
             whole.truncate_results(limit);
             if !out.may_split && whole.size_bytes() > limit {
                 whole.truncate_results(SMALL_RESULT_BYTES);
             }
             let fits = rounds == 0 && (!out.may_split || whole.size_bytes() <= last_bytes_max);
-            if fits && !whole.needs_parts() {
+            if fits && out.leases.is_none() && !whole.needs_parts() {
                 return Form::Whole(Box::new(whole));
             } else if rounds > ROUNDS_TO_LIMIT {
                 // The results change faster than they can be sent.
@@ -250,7 +320,7 @@ impl Records {
         out.changed.is_empty()
     }
 
-    fn whole_metadata(&self) -> Whole {
+    fn whole_metadata(&self, with_leases: bool) -> Whole {
         Whole {
             sessions: self.sessions.iter().map(|(i, t)| (i, t.clone())).collect(),
             locks: self.locks.iter().map(|(k, l)| (k.clone(), l.clone())).collect(),
@@ -258,31 +328,13 @@ impl Records {
             commits: self.commits.iter().map(|(o, c)| (*o, *c)).collect(),
             removed: self.removed,
             expiring: self.expiring.iter().map(|(k, m)| (k.clone(), *m)).collect(),
-            collections: self.collections.metadata(),
+            collections: self.collections.metadata(with_leases),
             collections_dropped: self.collections.dropped,
             versioning: self.versioning,
             placement_override: self.placement_override.clone(),
             key_ages: self.key_ages.clone(),
             txn: self.txn.clone(),
         }
-    }
-
-    fn install_metadata(&mut self, metadata: Whole) {
-        match ClientSessions::from_snapshot(metadata.sessions) {
-            Some(sessions) => self.sessions = sessions,
-            None => self.violate("a snapshot has a result twice, or one that is acknowledged"),
-        }
-        self.locks = metadata.locks.into_iter().collect();
-        self.decisions = metadata.decisions.into_iter().collect();
-        self.commits = metadata.commits.into_iter().collect();
-        self.removed = metadata.removed;
-        self.versioning = metadata.versioning;
-        self.placement_override = metadata.placement_override;
-        self.expiring = metadata.expiring.into_iter().collect();
-        self.key_ages = metadata.key_ages;
-        self.txn = metadata.txn;
-        self.collections.finish_snapshot(metadata.collections, metadata.collections_dropped);
-        self.check_snapshot();
     }
 }
 
@@ -303,54 +355,8 @@ fn add_history(
     }
 }
 
-/// A snapshot that is being received. The replica keeps its old state until the snapshot is complete.
-#[derive(Debug, Default)]
-pub struct IncomingSnapshot {
-    records: Records,
-    /// The parts of the metadata so far.
-    table: Table,
-    next: u32,
-}
-
-impl IncomingSnapshot {
-    /// The number of chunks received.
-    pub fn chunks_received(&self) -> u32 {
-        self.next
-    }
-
-    /// Applies a chunk, and returns the complete state after the last one. Ignores chunks out of sequence.
-    pub fn receive(&mut self, chunk: SnapshotChunk) -> Option<Records> {
-        if chunk.number != self.next {
-            return None;
-        }
-        self.next += 1;
-        for (key, record) in chunk.records {
-            match record {
-                Some(record) => self.records.records.update(&key, |_| (record.version, record.value)),
-                None => self.records.records.remove(&key),
-            }
-        }
-        for history in chunk.histories {
-            self.records.collections.install_history(history);
-        }
-        let metadata = match chunk.metadata?.0 {
-            Form::Whole(whole) => Some(*whole),
-            Form::Part(part) => {
-                for (name, item) in part.changes {
-                    match item {
-                        Some(item) => self.table.insert(name, item),
-                        None => self.table.remove(&name),
-                    };
-                }
-                Whole::from_table(part.is_last.then(|| core::mem::take(&mut self.table))?)
-            }
-        };
-        let mut records = core::mem::take(&mut self.records);
-        match metadata {
-            Some(metadata) => records.install_metadata(metadata),
-            None => records.violate("the parts of a snapshot's metadata do not fit together"),
-        }
-        records.recount_bytes();
-        Some(records)
-    }
+fn lease_change(name: &Key, id: LeaseId, lease: Option<&Lease>) -> ItemChange {
+    let item =
+        lease.map(|l| Item::Lease { granted: l.granted, ttl_s: l.ttl_s, remaining_ms: l.remaining_ms });
+    (ItemName::Lease(name.clone(), id), item)
 }

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! 1. After the last part, the receiver's table equals the sender's at the moment when that part was built.
-//! 2. Parts are used only if the metadata is too large, or has state that needs feature level 2 or later.
+//! 2. Parts are used only if the metadata or a collection is large, or for state that needs feature level 2 or later.
 
 use crate::collection::{CollectionMetadata, LeaseId};
 use crate::command::CommandResult;
@@ -78,7 +78,7 @@ pub(crate) struct Part {
 }
 
 /// An item's name, and its new content unless it was removed.
-type ItemChange = (ItemName, Option<Item>);
+pub(crate) type ItemChange = (ItemName, Option<Item>);
 pub(crate) type Table = BTreeMap<ItemName, Item>;
 
 /// The name of an item. A session sorts before its results, and a collection before its leases and its quota.
@@ -124,7 +124,7 @@ fn decision_bytes(decision: &Decision) -> usize {
     if let Decision::Committed(participants) = decision { 5 * participants.len() } else { 0 }
 }
 
-fn change_bytes((name, item): &ItemChange) -> usize {
+pub(crate) fn change_bytes((name, item): &ItemChange) -> usize {
     let of_name = match name {
         ItemName::Lock(key)
         | ItemName::Ttl(key)
@@ -240,7 +240,7 @@ impl Whole {
         all.into_iter().collect()
     }
 
-    /// `None` if the table is not that of any state.
+    /// `None` if the table is not that of any state. A receiver keeps leases out of its table.
     pub(crate) fn from_table(table: Table) -> Option<Whole> {
         let mut whole = table.contains_key(&ItemName::Partition).then(Whole::default)?;
         for named in table {
@@ -284,11 +284,6 @@ impl Whole {
                         remaining_ms,
                         quota_bytes: None,
                     });
-                }
-                (ItemName::Lease(name, id), Item::Lease { granted, ttl_s, remaining_ms }) => {
-                    let collection = whole.collection(&name)?;
-                    collection.leases.push((id, granted, ttl_s));
-                    collection.remaining_ms.extend(remaining_ms.map(|ms| (id, ms)));
                 }
                 (ItemName::Quota(name), Item::Quota { quota_bytes }) => {
                     whole.collection(&name)?.quota_bytes = Some(quota_bytes);
@@ -334,6 +329,17 @@ impl PartSender {
     /// Whether the current round has parts left.
     pub(crate) fn has_unsent(&self) -> bool {
         !self.unsent.is_empty()
+    }
+
+    /// The part that tells the receiver a collection's revisions ahead of the rounds, unless it knows of the collection.
+    pub(crate) fn announce(&mut self, metadata: CollectionMetadata) -> Option<Part> {
+        let name = ItemName::Collection(metadata.name);
+        if self.has_unsent() || self.table.contains_key(&name) {
+            return None;
+        }
+        let item = Item::Collection { revision: metadata.revision, compacted: metadata.compacted };
+        self.table.insert(name.clone(), item.clone());
+        Some(Part { changes: vec![(name, Some(item))], is_last: false })
     }
 
     /// Starts a round, or returns it as the last part if it is no larger than `last_bytes_max`.

@@ -1,9 +1,14 @@
 //! How far an outgoing snapshot has got. Writes update it, and [`crate::snapshot`] builds chunks from it.
 
+use crate::collection::{Collection, IMMEDIATE_KEYS_MAX, LeaseId};
+use crate::garbage::Garbage;
 use crate::key::Key;
 use crate::record::Index;
 use crate::snapshot_metadata::PartSender;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The keys and leases of a replaced collection that are marked as changed in one step.
+const MARKED_ITEMS_MAX: usize = 16 * IMMEDIATE_KEYS_MAX;
 
 /// A snapshot that this replica is sending.
 #[derive(Debug)]
@@ -20,6 +25,16 @@ pub(crate) struct OutgoingSnapshot {
     /// Whether large metadata may travel in parts.
     pub(crate) may_split: bool,
     pub(crate) parts: PartSender,
+    /// Set if there are so many leases that they are sent like keys, instead of with the other metadata.
+    pub(crate) leases: Option<LeaseProgress>,
+}
+
+/// How far the leases of a snapshot have been sent.
+#[derive(Debug, Default)]
+pub(crate) struct LeaseProgress {
+    pub(crate) sent_up_to: Option<(Key, LeaseId)>,
+    /// Leases that changed after they were sent.
+    pub(crate) changed: BTreeSet<(Key, LeaseId)>,
 }
 
 /// A position in a snapshot. Plain keys are sent before the keys of collections.
@@ -37,5 +52,31 @@ impl OutgoingSnapshot {
         if self.sent_up_to.as_ref().is_some_and(|g| cursor <= *g) {
             self.changed.entry(cursor).and_modify(|first| *first = index.min(*first)).or_insert(index);
         }
+    }
+
+    /// The same for a lease.
+    pub(crate) fn mark_lease(&mut self, name: &Key, id: LeaseId) {
+        if let Some(leases) = &mut self.leases
+            && leases.sent_up_to.as_ref().is_some_and(|last| (name, id) <= (&last.0, last.1))
+        {
+            leases.changed.insert((name.clone(), id));
+        }
+    }
+
+    /// The same for all keys and leases of a collection. Returns false if they are too many, so that the snapshot has to end.
+    pub(crate) fn mark_collection(&mut self, name: &Key, collection: &Collection) -> bool {
+        let cursor = |key: &Key| SnapshotCursor::CollectionKey(name.clone(), key.clone());
+        if collection.item_count() > MARKED_ITEMS_MAX {
+            return self.sent_up_to < Some(cursor(&Key::new(b"")))
+                && self.leases.is_none()
+                && self.parts.rounds == 0;
+        }
+        collection.history_keys(None).for_each(|key| self.mark_changed(cursor(key), 0));
+        collection.leases().for_each(|(id, _)| self.mark_lease(name, id));
+        true
+    }
+
+    pub(crate) fn discard(self, garbage: &mut Garbage) {
+        garbage.add(self.changed.into_iter());
     }
 }

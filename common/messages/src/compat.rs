@@ -91,6 +91,10 @@ pub enum Capability {
     Comparisons,
     /// Frames have a checksum where there is no TLS.
     FrameChecksums,
+    /// Deleted keys do not count towards the limits of a collection's transactions.
+    LiveKeyLimits,
+    /// The overhead of leases, TTLs and the allocator counts when replicas are placed.
+    OverheadInLoad,
     /// The ring's users can have permissions for single keys and ranges, and colons in their names.
     RangePermissions,
     /// A number can be added to without ending its TTL.
@@ -138,7 +142,11 @@ impl Capability {
             | Self::FirstRevisionKept
             | Self::BalanceBySize => Need::Level(Level::L2),
             Self::RingCollection | Self::CollectionUpdates | Self::Agents => Need::Level(Level::L3),
-            Self::RangePermissions | Self::ExpiringCounters | Self::SharedLocks => Need::Level(Level::L4),
+            Self::LiveKeyLimits
+            | Self::OverheadInLoad
+            | Self::RangePermissions
+            | Self::ExpiringCounters
+            | Self::SharedLocks => Need::Level(Level::L4),
         }
     }
 

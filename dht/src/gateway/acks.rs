@@ -15,7 +15,7 @@ use paxos::Index;
 use ring::{PartitionId, Time};
 use std::collections::{BTreeMap, VecDeque};
 use store::sessions::{SMALL_RESULT_BYTES, cached_bytes};
-use store::{Action, Change, CollectionEdit, Condition, SessionSeq};
+use store::{Action, Change, Condition, SessionSeq};
 
 /// Results of a smaller total wait for the next write.
 const LARGE_BYTES: usize = 4 << 10;
@@ -98,7 +98,7 @@ fn may_return_data(action: &Action) -> bool {
                 | Change::PutFor { condition: Condition::Always, .. }
                 | Change::Delete { condition: Condition::Always }
         ),
-        Action::Edit { edit, .. } => matches!(edit, CollectionEdit::Txn(_)),
+        Action::Edit { edit, .. } => edit.txn().is_some(),
         Action::Commit { keys, .. } | Action::Lock { keys, .. } => !keys.is_empty(),
         Action::Prepare { .. } | Action::Conclude(_) => true,
         Action::Decide { .. }

@@ -15,8 +15,7 @@ impl Gateway {
         let Some(action) = o.operation.action().filter(|action| answer.is_truncated(action)) else {
             return self.complete(ctx, op_id, OperationResult::Answered(AttemptResult::Applied(answer)));
         };
-        let is_read_only =
-            matches!(action, Action::Edit { edit: CollectionEdit::Txn(txn), .. } if txn.is_read_only());
+        let is_read_only = matches!(action, Action::Edit { edit: CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn), .. } if txn.is_read_only());
         if is_read_only || matches!(answer, CommandResult::Refused { .. } | CommandResult::Conflict(_)) {
             self.run_again(ctx, op_id);
         } else {

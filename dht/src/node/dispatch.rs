@@ -480,7 +480,7 @@ impl DhtNode {
             (self.monitor.scheduling_delay_ms(ctx.now), self.monitor.packet_bytes_max(ctx));
         self.balancer.maintain(ctx, &mut self.replicas, &mut self.rebalancer);
         let load = if ctx.is_balanced() { self.balancer.load(ctx, &self.replicas) } else { Load::default() };
-        let load = self.snapshots.room.reported(load);
+        let load = self.snapshots.room.reported(ctx, load, self.replicas.overhead_bytes());
         ctx.members.set_relay_candidates(self.routing.neighbours());
         ctx.end_restart_delays();
         let health = self.check_health();

@@ -21,8 +21,9 @@ use ring::members::Vote;
 use store::admin::AdminStep;
 use store::collection::HistoryLimits;
 use store::expiry::{Expiring, ExpiryTimers, RESTORE_IDLE_MAX, lease_checkpoints};
+use store::garbage::Garbage;
 use store::ttl::LeaseCheckpoint;
-use store::{Action, Change, CollectionEdit, Command, Key, LeaseId};
+use store::{Action, Change, CollectionEdit, Command, Key, LeaseId, Records};
 
 /// The size of one round of expiries, and of one checkpoint entry. All partitions may propose one at the same time.
 const ROUND_BYTES_MAX: usize = 64 << 10;
@@ -30,6 +31,8 @@ const ROUND_BYTES_MAX: usize = 64 << 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A checkpoint of this age still serves for a planned end of the term.
 const HANDOVER_AGE_MIN: Duration = Duration::from_millis(250);
+/// A handover waits this long for a checkpoint that takes many rounds.
+const HANDOVER_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// What a leader knows about expiry during one term. All times are running times.
 #[derive(Debug, Default)]
@@ -42,6 +45,8 @@ pub(super) struct Expiry {
     /// No leadership check begins before this.
     paused_until: Time,
     handover: Option<Handover>,
+    /// The last entry of the last further round of a checkpoint.
+    checkpoint_index: Index,
 }
 
 /// The checkpoints for a planned end of the term.
@@ -54,12 +59,18 @@ struct Handover {
 }
 
 impl Expiry {
+    pub(super) fn reset(&mut self, garbage: &mut Garbage) {
+        if let Some(timers) = core::mem::take(self).timers {
+            timers.discard(garbage);
+        }
+    }
+
     fn timers(&mut self, config: &Config) -> &mut ExpiryTimers {
         self.timers.get_or_insert_with(|| Box::new(ExpiryTimers::new(config.ttl_checkpoint_interval)))
     }
 
-    fn remaining(&self, ctx: &Context, expiring: &Expiring) -> Option<Duration> {
-        self.timers.as_ref()?.remaining(ctx.running_time, expiring)
+    fn remaining(&self, ctx: &Context, records: &Records, expiring: &Expiring) -> Option<Duration> {
+        self.timers.as_ref()?.remaining(ctx.running_time, records, expiring)
     }
 }
 
@@ -69,8 +80,8 @@ fn round_bytes_max(config: &Config) -> usize {
 
 impl Partition {
     /// Begins a term of this node as the leader.
-    pub(crate) fn start_expiry(&mut self, ctx: &Context) {
-        self.expiry = Expiry::default();
+    pub(crate) fn start_expiry(&mut self, ctx: &mut Context) {
+        self.expiry.reset(&mut ctx.garbage);
         self.start_timers(ctx);
     }
 
@@ -91,7 +102,11 @@ impl Partition {
         let (version, _) = self.records.expiring().get(key)?;
         if self.expiry.is_started && self.log.is_serving() {
             // It has none left if its expiry is proposed.
-            Some(self.expiry.remaining(ctx, &Expiring::Key(key.clone(), *version)).unwrap_or(Duration::ZERO))
+            Some(
+                self.expiry
+                    .remaining(ctx, &self.records, &Expiring::Key(key.clone(), *version))
+                    .unwrap_or(Duration::ZERO),
+            )
         } else {
             self.records.logged_ttl_ms(key).map(Duration::from_millis)
         }
@@ -100,7 +115,9 @@ impl Partition {
     /// The remaining time of a lease, which is zero if it does not exist. `None` while its expiry is proposed.
     pub(super) fn lease_remaining(&self, ctx: &Context, name: &Key, id: LeaseId) -> Option<Duration> {
         match self.records.collections().get(name).lease(id) {
-            Some(lease) => self.expiry.remaining(ctx, &Expiring::Lease(name.clone(), id, lease.granted)),
+            Some(lease) => {
+                self.expiry.remaining(ctx, &self.records, &Expiring::Lease(name.clone(), id, lease.granted))
+            }
             None => Some(Duration::ZERO),
         }
     }
@@ -112,6 +129,7 @@ impl Partition {
         for (id, lease) in ids.iter().filter_map(|id| Some((*id, collection.lease(*id)?))) {
             let (timers, expiring) =
                 (self.expiry.timers(&ctx.config), Expiring::Lease(name.clone(), id, lease.granted));
+            timers.resume(ctx.running_time, &self.records, &expiring);
             index = index.max(timers.renewal_index(&expiring));
             if timers.is_checkpointed(&expiring) {
                 checkpointed.push(LeaseCheckpoint { lease: id, granted: lease.granted, remaining_ms: None });
@@ -230,11 +248,57 @@ impl Partition {
         }
         let collection = records.collections().get(name);
         if matches!(step, AdminStep::FinishRestore { .. }) && collection.revision() == index {
-            for (id, lease) in collection.leases() {
-                let expiring = Expiring::Lease(name.clone(), id, lease.granted);
-                timers.schedule(ctx.running_time, records, expiring, Duration::from_secs(lease.ttl_s));
-            }
+            timers.start_missing();
         }
+    }
+
+    /// Compacts a history that has grown too large while its collection was not settled.
+    pub(super) fn limit_history(&mut self, ctx: &Context, name: &Key) {
+        if self.expiry.is_started
+            && self.log.is_serving()
+            && self.records.collections().get(name).is_settled()
+        {
+            self.track_history(ctx, 0, name);
+        }
+    }
+
+    pub(super) fn are_timers_settled(&self) -> bool {
+        self.expiry
+            .timers
+            .as_ref()
+            .is_none_or(|timers| timers.is_settled(&self.records) && !self.is_checkpoint_round_due())
+    }
+
+    fn is_checkpointing(&self) -> bool {
+        self.expiry.timers.as_ref().is_some_and(|timers| timers.is_checkpointing())
+    }
+
+    fn is_checkpoint_round_due(&self) -> bool {
+        self.is_checkpointing()
+            && self.expiry.checkpoint_index <= self.log.chosen()
+            && !self.pending.holds.is_active()
+    }
+
+    /// Starts and removes timers, and proposes the next round of a checkpoint once the last one is decided.
+    pub(super) fn settle_timers(&mut self, ctx: &Context, steps: &mut usize) {
+        let is_round_due = self.is_checkpoint_round_due();
+        let Some(timers) = &mut self.expiry.timers else { return };
+        timers.settle(ctx.running_time, &self.records, steps);
+        if is_round_due {
+            for command in timers.more_checkpoints(&self.records, round_bytes_max(&ctx.config)) {
+                self.propose_internal(command);
+            }
+            (self.expiry.checkpoint_index, *steps) = (self.log.last(), 0);
+        }
+    }
+
+    /// The timers that [`Partition::expire_due`] would have to handle now.
+    pub(crate) fn due_checks(&self, ctx: &Context) -> usize {
+        self.expiry
+            .timers
+            .as_ref()
+            .filter(|_| !self.expiry.is_checking)
+            .map_or(0, |timers| timers.due_checks(ctx.running_time))
     }
 
     fn track_history(&mut self, ctx: &Context, index: Index, name: &Key) {
@@ -285,9 +349,9 @@ impl Partition {
 
     /// Proposes the compactions that are due, begins a leadership check for the expiries, and answers parked watches that
     /// have timed out.
-    pub(crate) fn expire_due(&mut self, ctx: &Context) {
+    pub(crate) fn expire_due(&mut self, ctx: &mut Context) {
         if !self.log.is_serving() {
-            self.expiry = Expiry::default();
+            self.expiry.reset(&mut ctx.garbage);
         }
         self.time_out_watches(ctx.now);
         let (now, expiry) = (ctx.running_time, &mut self.expiry);
@@ -318,6 +382,7 @@ impl Partition {
     pub(super) fn on_expiry_confirmed(&mut self, ctx: &Context, began: Time) {
         let (config, expiry) = (&ctx.config, &mut self.expiry);
         expiry.is_checking = false;
+        let collections = self.records.collections();
         let is_slow = ctx.running_time.since(began) > ctx.timeout(Timing::ExpiryCheck);
         let grace = ctx.timeout(Timing::Renewal);
         // Slow checks in direct succession mean a slow network. A grace period for each would prevent all expiries.
@@ -326,7 +391,9 @@ impl Partition {
             // The quorum was gone for too short a time to end the term. Gateways now repeat the renewals that were lost.
             expiry.paused_until = ctx.running_time + grace;
             return;
-        } else if self.pending.holds.is_active() {
+        } else if self.pending.holds.is_active()
+            || collections.unsettled().any(|name| collections.get(name).has_many_deletions())
+        {
             expiry.paused_until = ctx.running_time + POLL_INTERVAL;
             return;
         }
@@ -348,7 +415,9 @@ impl Partition {
             // A handover that keeps failing logs less and less often.
             let age_max =
                 HANDOVER_AGE_MIN.max(last_at.since(first_at) / 4).min(ctx.config.ttl_checkpoint_interval);
-            if index > self.log.chosen() {
+            if self.is_checkpointing() {
+                return now.since(first_at) >= HANDOVER_WAIT_MAX;
+            } else if index.max(self.expiry.checkpoint_index) > self.log.chosen() {
                 return now.since(last_at) >= HANDOVER_AGE_MIN;
             } else if now.since(last_at) < age_max {
                 return true;

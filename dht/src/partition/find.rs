@@ -3,7 +3,7 @@
 //! Invariants:
 //! 1. A page has every match from the start of its range up to its `next` key, and `next` is after that start.
 //! 2. An index only supplies candidates, which are then filtered like any key. They include the keys that it may not list under
-//!    their value: the locked ones, and those that have changed since the revision or the cut being read.
+//!    their value: the locked ones, those that wait to be indexed, and those that have changed since the revision or the cut being read.
 
 use super::index::Candidates;
 use super::{Caller, Partition};
@@ -255,6 +255,10 @@ impl Partition {
     /// Takes the candidates of the index that has the fewest, unless there are too many.
     pub(crate) fn choose_index(&self, ctx: &Context, find: &mut RunningFind, work_left: &mut usize) {
         let (Some(filter), span) = (&find.filter, &find.query.span) else { return };
+        let collection = find.query.collection().map(|name| self.records.collections().get(name));
+        if collection.as_ref().is_some_and(|c| c.is_deleting() && find.page.revision < c.revision()) {
+            return;
+        }
         let visits_max = (ctx.config.find_slice_bytes() * CANDIDATE_SLICES_MAX / STEP_WORK_BYTES / 2).max(1);
         let usable = self.indexes.covering(find.query.collection(), span).filter_map(|index| {
             let found = index.candidates(&filter.term_ranges(&index.definition.field)?, span, visits_max);
@@ -267,11 +271,11 @@ impl Partition {
         else {
             return;
         };
-        let unlisted: Vec<Key> = if let Some(view) = find.cut.and_then(|cut| self.at_cut(cut)) {
+        let mut unlisted: Vec<Key> = if let Some(view) = find.cut.and_then(|cut| self.at_cut(cut)) {
             let changed = view.changed_from(&span.from).take_while(|(key, _)| span.reaches(key));
             changed.map(|(key, _)| key.clone()).take(visits_max + 1).collect()
         } else {
-            match find.query.collection().map(|name| self.records.collections().get(name)) {
+            match collection {
                 Some(collection) => {
                     collection.keys_changed_after(find.page.revision).take(visits_max + 1).cloned().collect()
                 }
@@ -281,6 +285,7 @@ impl Partition {
                 }
             }
         };
+        unlisted.extend(index.waiting_keys().take(visits_max + 1).cloned());
         *work_left = work_left.saturating_sub(STEP_WORK_BYTES * unlisted.len());
         if unlisted.len() <= visits_max {
             keys.extend(unlisted);

@@ -87,7 +87,7 @@ impl Partition {
 
 /// Whether an edit of the registry adds or enlarges a host, an instance or a check.
 fn registers(registry: &Collection, edit: &CollectionEdit) -> bool {
-    let CollectionEdit::Txn(txn) = edit else { return false };
+    let Some(txn) = edit.txn() else { return false };
     txn.success.iter().chain(&txn.failure).any(|op| match op {
         Op::Put(Put { key, value, .. }) => {
             let old_bytes = current_item(registry, key).and_then(|item| Some(item.value?.as_bytes().len()));

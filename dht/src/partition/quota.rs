@@ -52,7 +52,8 @@ impl Partition {
 
     /// Whether a write deletes a key, and frees what it adds to others, like the release of one of Consul's locks.
     pub(crate) fn is_release(&self, action: &Action) -> bool {
-        let Action::Edit { collection, edit: edit @ CollectionEdit::Txn(txn) } = action else { return false };
+        let Action::Edit { collection, edit } = action else { return false };
+        let Some(txn) = edit.txn() else { return false };
         txn.success.iter().any(|op| matches!(op, Op::Delete { .. }))
             && frees_what_it_adds(&self.records.collections().get(collection), edit)
     }
@@ -85,7 +86,7 @@ pub(super) fn current_item(collection: &Collection, key: &Key) -> Option<Collect
 /// Whether a transaction only deletes keys and replaces values, and adds no more bytes than it frees. A key counts only if the
 /// transaction compares its current revision, so the answer holds whatever the undecided writes do.
 fn frees_what_it_adds(collection: &Collection, edit: &CollectionEdit) -> bool {
-    let CollectionEdit::Txn(txn) = edit else { return false };
+    let Some(txn) = edit.txn() else { return false };
     let pins =
         txn.compares.iter().filter(|c| c.relation == Relation::Equal && c.span.until == RangeEnd::SingleKey);
     let pinned = pins.filter_map(|compare| {

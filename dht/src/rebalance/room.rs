@@ -4,9 +4,11 @@
 //! 1. A node keeps a reserve of its memory free of new replicas, except while the replicas of a restarted member are restored.
 //! 2. Sender and receiver apply the same rule to the same load. A node opens its reserve by reporting a higher limit, which
 //!    senders of all releases follow.
+//! 3. During that, and until an upgrade is finished, data counts as in release 0.5. So what fitted then returns to a restarted node.
 
 use crate::context::Context;
 use crate::partition::Partition;
+use messages::compat::Capability;
 use ring::members::MemberState;
 use ring::{Load, NodeRef};
 
@@ -38,7 +40,10 @@ pub(crate) struct Room {
 
 impl Room {
     /// This node's load as [`has_room`] is to see it, here and at the senders.
-    pub(crate) fn reported(&self, load: Load) -> Load {
+    pub(crate) fn reported(&self, ctx: &Context, mut load: Load, overhead_bytes: usize) -> Load {
+        if self.is_reserve_open || !ctx.ring_has(Capability::OverheadInLoad) {
+            load.data_bytes = load.data_bytes.saturating_sub(ring::to_u64(overhead_bytes));
+        }
         if !self.is_reserve_open {
             return load;
         }

@@ -29,6 +29,7 @@ use paxos::{Index, LogSnapshot};
 use ring::members::MemberState;
 use ring::{Load, NodeId, NodeRef, PartitionId, Time, to_u64};
 use std::collections::BTreeMap;
+use store::garbage::Garbage;
 use store::{IncomingSnapshot, SnapshotChunk};
 
 /// A replica counts as refused until its leader has not offered it for this long.
@@ -70,6 +71,8 @@ pub(crate) struct SnapshotTransfers {
     /// Bytes received for incomplete incoming transfers.
     incoming_bytes: usize,
     last_completed: Time,
+    /// What dropped transfers had received. The next timeout passes it on.
+    garbage: Garbage,
     next_check: Option<Time>,
 }
 
@@ -123,8 +126,8 @@ impl SnapshotTransfers {
                     || is_member(ctx, replicas, id)
                     || is_leaving_without_notice(ctx, from),
             };
+            self.drop_transfer(id);
             self.incoming.insert(id, fresh);
-            self.recount_incoming_bytes();
             self.next_check.get_or_insert(ctx.now + CHECK_INTERVAL);
         }
         let bytes = chunk.size_bytes();
@@ -145,8 +148,7 @@ impl SnapshotTransfers {
         let Some((records, snapshot)) = complete.zip(snapshot) else {
             return send_ack(ctx, from, ack(chunks, None));
         };
-        self.incoming.remove(&id);
-        self.recount_incoming_bytes();
+        self.drop_transfer(id);
         self.requested.remove(&id);
         self.refused.remove(&id);
         let index = snapshot.index;
@@ -219,11 +221,10 @@ impl SnapshotTransfers {
         }
         let load =
             Load { data_bytes: to_u64(used_bytes), data_bytes_max: to_u64(limit_bytes), leader_load: 0 };
-        if has_room(self.room.reported(load), bytes) && !ctx.disk.is_full() {
+        if has_room(self.room.reported(ctx, load, replicas.overhead_bytes()), bytes) && !ctx.disk.is_full() {
             return true;
         }
-        self.incoming.remove(&id);
-        self.recount_incoming_bytes();
+        self.drop_transfer(id);
         self.on_no_room(ctx, &[id]);
         false
     }
@@ -265,35 +266,40 @@ impl SnapshotTransfers {
     /// Drops a transfer that its sender has given up.
     pub(crate) fn on_abort(&mut self, from: NodeId, (id, transfer): (PartitionId, u64)) {
         if self.incoming.get(&id).is_some_and(|t| t.id == transfer && t.from.id == from) {
-            self.incoming.remove(&id);
-            self.recount_incoming_bytes();
+            self.drop_transfer(id);
         }
     }
 
     /// Drops the short transfers from a node that is suspected, and all from one that is gone.
     pub(crate) fn on_node_lost(&mut self, ctx: &Context, node: NodeId) {
-        self.incoming.retain(|_, t| t.from.id != node || outlasts_suspicion(ctx, node, t.began));
-        self.recount_incoming_bytes();
+        self.retain_transfers(|_, t| t.from.id != node || outlasts_suspicion(ctx, node, t.began));
     }
 
-    fn recount_incoming_bytes(&mut self) {
+    fn drop_transfer(&mut self, id: PartitionId) {
+        self.retain_transfers(|other, _| other != id);
+    }
+
+    fn retain_transfers(&mut self, mut keeps: impl FnMut(PartitionId, &mut IncomingTransfer) -> bool) {
+        for (_, dropped) in self.incoming.extract_if(.., |id, t| !keeps(*id, t)) {
+            dropped.receiver.discard(&mut self.garbage);
+        }
         self.incoming_bytes = self.incoming.values().map(|t| t.bytes).sum();
     }
 
     /// Drops the transfers that have timed out.
-    pub(crate) fn handle_timeout(&mut self, ctx: &Context) {
+    pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
+        ctx.garbage.append(core::mem::take(&mut self.garbage));
         if self.next_check.is_none_or(|t| t > ctx.now) {
             return;
         }
         let (now, timeout) = (ctx.now, ctx.config.snapshot_timeout);
-        self.incoming.retain(|_, t| {
+        self.retain_transfers(|_, t| {
             if ctx.links.is_arriving(t.from.id, Lane::Snapshots) {
                 t.last_chunk = now;
             }
             now.since(t.last_chunk) < silence_max(ctx, t.from.id) + timeout
                 && !ctx.member(t.from.id).is_gone()
         });
-        self.recount_incoming_bytes();
         self.requested.retain(|id, t| now.since(*t) < timeout || self.incoming.contains_key(id));
         if self.incoming.is_empty() && self.requested.is_empty() && now.since(self.last_completed) >= timeout
         {

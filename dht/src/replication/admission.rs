@@ -58,7 +58,10 @@ impl Replicas {
         }
         let (size_bytes, work_bytes) = (action.size_bytes(), p.expected_work_bytes(action));
         let overloaded = AttemptResult::Rejected(Rejection::Overloaded);
-        if p.is_overloaded(ctx, size_bytes, work_bytes) || ctx.is_batch_full(size_bytes) {
+        if p.is_overloaded(ctx, size_bytes, work_bytes)
+            || p.awaits_deletions(ctx, action, work_bytes)
+            || ctx.is_batch_full(size_bytes)
+        {
             caller.respond(ctx, overloaded);
         } else if !has_waited && self.backlog.is_paused(&ctx.config, work_bytes) {
             let input = Input::Attempt(caller, op, ctx.now);

@@ -2,7 +2,12 @@
 
 use super::Replicas;
 use crate::context::Context;
-use ring::PartitionId;
+use core::time::Duration;
+use ring::{PartitionId, Time};
+
+/// After this many timers, the other partitions wait for [`PAUSE`]. Their rounds of expiries would otherwise be applied together.
+const CHECKS_MAX: usize = 2048;
+const PAUSE: Duration = Duration::from_millis(10);
 
 impl Replicas {
     /// Updates the timer with a partition's next expiry, if it has one.
@@ -25,24 +30,33 @@ impl Replicas {
     pub(crate) fn checkpoint_for_handover(&mut self, ctx: &Context, id: PartitionId) -> bool {
         let Some(p) = self.all.get_mut(id) else { return true };
         let is_ready = p.checkpoint_for_handover(ctx);
+        self.usage.recount(p);
         self.flush_queue.enqueue(p);
         is_ready
     }
 
     /// Processes the partitions in which an expiry is due.
     pub(super) fn expire_due(&mut self, ctx: &mut Context) {
-        if self.next_expiry.is_none_or(|t| t > ctx.now) {
+        if self.next_expiry.is_none_or(|t| t.max(self.expiries_paused_until) > ctx.now) {
             return;
         }
-        let due: Vec<PartitionId> =
-            self.expiries.iter().filter(|(_, at)| **at <= ctx.now).map(|(id, _)| *id).collect();
-        for id in due {
+        let mut due: Vec<(Time, PartitionId)> =
+            self.expiries.iter().filter(|(_, at)| **at <= ctx.now).map(|(id, at)| (*at, *id)).collect();
+        due.sort_unstable();
+        let mut checks = 0;
+        for (_, id) in due {
+            if checks >= CHECKS_MAX {
+                self.expiries_paused_until = ctx.now + PAUSE;
+                break;
+            }
             let Some(p) = self.all.get_mut(id) else {
                 self.expiries.remove(&id);
                 continue;
             };
             p.release_holds(ctx);
+            checks += p.due_checks(ctx);
             p.expire_due(ctx);
+            self.usage.recount(p);
             self.flush_queue.enqueue(p);
             self.schedule_expiry(ctx, id);
         }

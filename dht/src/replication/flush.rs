@@ -75,6 +75,7 @@ impl Replicas {
         self.flush_queue.reading.retain(|id| {
             let Some(p) = self.all.get_mut(*id) else { return false };
             p.answer_reads(ctx);
+            self.usage.note_unsettled(p);
             if p.has_unsent {
                 // A confirmed expiry or renewal is proposed.
                 self.flush_queue.proposed.push(*id);

@@ -22,7 +22,7 @@ const TRIMMED_ENTRIES_MAX: u64 = 8192;
 impl ReplicaUsage {
     /// The bytes that no compaction can free.
     pub(crate) fn live_bytes(&self) -> usize {
-        self.bytes.saturating_sub(self.history_bytes)
+        self.bytes.saturating_sub(self.history_bytes) + self.overhead_bytes
     }
 
     /// Replaces a partition's contribution to a node's total.
@@ -35,6 +35,17 @@ impl ReplicaUsage {
         self.change_log_bytes = self.change_log_bytes + now.change_log_bytes - before.change_log_bytes;
         self.index_bytes = self.index_bytes + now.index_bytes - before.index_bytes;
         self.cut_bytes = self.cut_bytes + now.cut_bytes - before.cut_bytes;
+        self.overhead_bytes = self.overhead_bytes + now.overhead_bytes - before.overhead_bytes;
+        self.restoring = self.restoring + now.restoring - before.restoring;
+        self.unsettled = self.unsettled + now.unsettled - before.unsettled;
+    }
+
+    /// Counts a partition again if a read has left it work for later slices.
+    #[inline]
+    pub(super) fn note_unsettled(&mut self, p: &mut Partition) {
+        if p.has_large_watches() {
+            self.recount(p);
+        }
     }
 
     /// Updates a node's total with the current usage of one partition.
@@ -91,6 +102,7 @@ impl Replicas {
     ) -> bool {
         let Some(p) = self.all.get_mut(id) else { return false };
         change(&mut p.indexes, &p.records);
+        p.records.report_replaced(!p.indexes.is_empty());
         self.usage.recount(p);
         !p.indexes.are_complete()
     }
@@ -110,9 +122,16 @@ impl Replicas {
         self.usage.live_bytes()
     }
 
+    /// The part of that which release 0.5 did not count.
+    pub(crate) fn overhead_bytes(&self) -> usize {
+        self.usage.overhead_bytes
+    }
+
     /// The headroom: the memory for data, minus live data and what is about to become that.
     fn headroom_bytes(&self, ctx: &Context) -> usize {
-        ctx.data_bytes_max().saturating_sub(self.live_bytes() + ctx.memory.in_flight_bytes())
+        // A backup fits into a ring of the size that it came from, whichever release wrote it.
+        let live_bytes = self.live_bytes() - if self.usage.restoring > 0 { self.overhead_bytes() } else { 0 };
+        ctx.data_bytes_max().saturating_sub(live_bytes + ctx.memory.in_flight_bytes())
     }
 
     /// The budget for history and retained log: the headroom minus a quarter of the limit, but at least half
@@ -223,7 +242,10 @@ fn lacks_disk_space(ctx: &Context, p: &Partition) -> bool {
 /// Whether a write frees more than it takes, because its revision lets the tombstones of the previous one be
 /// compacted. Without this exception, deleting many small keys at once would leave a full node full.
 fn unpins_tombstones(p: &Partition, action: &Action) -> bool {
-    let Action::Edit { collection, edit: CollectionEdit::Txn(_) } = action else { return false };
+    let Action::Edit { collection, edit: CollectionEdit::Txn(_) | CollectionEdit::LiveTxn(_) } = action
+    else {
+        return false;
+    };
     p.log.last() == p.log.chosen()
         && p.records
             .collections()

@@ -107,6 +107,7 @@ impl Replicas {
         p.log.resign(&mut Outbox::default());
         p.log.suspect_leader(&mut Outbox::default());
         self.end_election(id);
+        p.discard_records(&mut ctx.garbage);
         self.damaged.insert(id, p.log);
     }
 

@@ -356,7 +356,9 @@ impl Caller {
             return Ok(leases);
         }
         match edit {
-            CollectionEdit::Txn(txn) => self.authorize_txn(collection, txn, &mut leases)?,
+            CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) => {
+                self.authorize_txn(collection, txn, &mut leases)?
+            }
             CollectionEdit::Grant { .. } => {}
             CollectionEdit::Revoke { lease } => leases.push(*lease),
             // It drops the history of all keys.

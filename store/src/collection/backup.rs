@@ -1,5 +1,6 @@
 //! Reading a collection for a backup, and loading one from it.
 
+use super::history::KeyTotals;
 use super::{Collection, CollectionItem, KEY_BYTES, KeyVersion, Lease, LeaseId};
 use crate::key::Key;
 use crate::record::Index;
@@ -9,26 +10,15 @@ use core::ops::Bound;
 const UNKNOWN_LEASE_TTL_S: u64 = 60;
 
 impl Collection {
-    /// The keys after `after` that have a history, each with its state unless it is deleted.
+    /// The keys after `after` that have a history, each with its state at `revision` unless it was absent.
     pub(crate) fn items_after(
         &self,
         after: Option<&Key>,
+        revision: Index,
     ) -> impl Iterator<Item = (&Key, Option<CollectionItem>)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let histories = self.histories.iter_from(from);
-        histories.map(|(key, history)| (key, history.live().map(|version| version.item(key))))
-    }
-
-    /// The keys that `revision` changed if it is the latest, each with its state before that.
-    pub(crate) fn replaced_by(
-        &self,
-        revision: Index,
-    ) -> impl Iterator<Item = (&Key, Option<CollectionItem>)> {
-        let keys = self.changes.back().filter(|(latest, _)| *latest == revision);
-        keys.into_iter().flat_map(|(_, keys)| keys.iter()).map(move |key| {
-            let before = self.histories.get(key).and_then(|history| history.live_at(revision - 1));
-            (key, before.map(|version| version.item(key)))
-        })
+        histories.map(move |(key, history)| (key, history.live_at(revision).map(|version| version.item(key))))
     }
 
     /// Moves to a later revision without an event, and compacts the history before it.
@@ -38,10 +28,7 @@ impl Collection {
 
     /// Makes all loaded keys count as modified at `revision`.
     pub(crate) fn set_mod_revisions(&mut self, revision: Index) {
-        for version in self.histories.last_versions_mut() {
-            (version.create_revision, version.mod_revision) =
-                (version.create_revision.min(revision), revision);
-        }
+        self.histories.restored_at = revision;
     }
 
     pub(crate) fn load_lease(&mut self, lease: LeaseId, ttl_s: u64) {
@@ -55,9 +42,6 @@ impl Collection {
         if item.value.is_none() || self.histories.get(&item.key).is_some() {
             return;
         }
-        if let Some(lease) = self.loaded_lease(item.lease) {
-            lease.keys.insert(item.key.clone());
-        }
         let version = KeyVersion {
             // A later revision would have to be in the change log.
             mod_revision: item.mod_revision.min(self.revision.saturating_sub(1)),
@@ -67,20 +51,21 @@ impl Collection {
             lease: item.lease,
             value: item.value.clone(),
         };
-        let bytes = item.key.as_bytes().len() + version.borrowed().size_bytes();
-        (self.live, self.live_bytes, self.bytes) =
-            (self.live + 1, self.live_bytes + bytes, self.bytes + KEY_BYTES + bytes);
-        self.histories.push(&item.key, |_| version);
+        let totals = KeyTotals::of(&item.key, version.borrowed());
+        if let Some(lease) = self.loaded_lease(item.lease) {
+            lease.attached = lease.attached.and(totals);
+            self.attachments.insert((item.lease, item.key.clone()));
+        }
+        self.stored = self.stored.and(totals);
+        self.versions_bytes += KEY_BYTES + totals.bytes;
+        self.histories.push(&item.key, |_, _| version);
     }
 
     /// Makes the first revision readable, and returns a lease, which is created if it is missing.
     fn loaded_lease(&mut self, lease: LeaseId) -> Option<&mut Lease> {
         self.compacted = self.revision;
         (lease != LeaseId::NONE).then(|| {
-            self.leases.entry(lease).or_insert_with(|| {
-                self.bytes += KEY_BYTES;
-                Lease::new(self.revision, UNKNOWN_LEASE_TTL_S)
-            })
+            self.leases.entry(lease).or_insert_with(|| Lease::new(self.revision, UNKNOWN_LEASE_TTL_S, None))
         })
     }
 }

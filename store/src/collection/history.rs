@@ -2,9 +2,10 @@
 //!
 //! Invariant: a stored history has at least one version, and its versions have strictly ascending revisions.
 
-use super::item::{CollectionItem, LeaseId};
+use super::item::{CollectionItem, KeyRange, LeaseId, RangeEnd};
+use crate::garbage::Garbage;
 use crate::key::Key;
-use crate::packed_map::{PackedMap, Stored};
+use crate::packed_map::{Cursor, Direction, Fields, PackedMap, Passed, Stored};
 use crate::record::Index;
 use crate::value::{Value, ValueRef};
 use core::ops::Bound;
@@ -19,7 +20,7 @@ pub struct KeyVersion<V = Option<Value>> {
     pub(super) mod_revision: Index,
     pub(super) create_revision: Index,
     pub(super) version: u32,
-    /// The position of this change within its revision.
+    /// The events of a revision are ordered by this, and then by their keys.
     pub(super) sub_revision: u32,
     pub(super) lease: LeaseId,
     /// `None` is a tombstone.
@@ -30,9 +31,16 @@ pub struct KeyVersion<V = Option<Value>> {
 pub type VersionRef<'a> = KeyVersion<Option<ValueRef<'a>>>;
 
 impl<V> KeyVersion<V> {
-    fn with_value<W>(&self, value: W) -> KeyVersion<W> {
+    #[inline]
+    pub(super) fn with_value<W>(&self, value: W) -> KeyVersion<W> {
         let KeyVersion { mod_revision, create_revision, version, sub_revision, lease, .. } = *self;
         KeyVersion { mod_revision, create_revision, version, sub_revision, lease, value }
+    }
+}
+
+impl Fields for KeyVersion<()> {
+    fn revision(&self) -> Index {
+        self.mod_revision
     }
 }
 
@@ -70,9 +78,78 @@ impl<'a> VersionRef<'a> {
     }
 }
 
+/// The number of some live keys, and their size with their current versions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct KeyTotals {
+    pub(super) keys: usize,
+    pub(super) bytes: usize,
+}
+
+impl KeyTotals {
+    #[inline]
+    pub(super) fn of(key: &Key, version: VersionRef<'_>) -> KeyTotals {
+        KeyTotals { keys: 1, bytes: key.as_bytes().len() + version.size_bytes() }
+    }
+
+    #[inline]
+    pub(super) fn and(self, other: KeyTotals) -> KeyTotals {
+        KeyTotals { keys: self.keys + other.keys, bytes: self.bytes + other.bytes }
+    }
+
+    #[inline]
+    pub(super) fn without(self, other: KeyTotals) -> KeyTotals {
+        KeyTotals {
+            keys: self.keys.saturating_sub(other.keys),
+            bytes: self.bytes.saturating_sub(other.bytes),
+        }
+    }
+}
+
+/// The keys that a deferred deletion selects, among those that were live before its revision.
+#[derive(Clone, Debug)]
+pub(super) enum DeletedKeys {
+    Range(KeyRange),
+    Lease(LeaseId),
+}
+
+/// A deletion whose tombstones are not all stored yet.
+#[derive(Clone, Debug)]
+pub(super) struct Deletion {
+    pub(super) keys: DeletedKeys,
+    pub(super) tombstone: KeyVersion<()>,
+    /// The keys before this one have their tombstones.
+    pub(super) next: Key,
+    /// The keys that lack them.
+    pub(super) left: KeyTotals,
+}
+
+impl Deletion {
+    pub(super) fn may_touch(&self, span: &KeyRange) -> bool {
+        match &self.keys {
+            DeletedKeys::Range(own) => own.contains(&span.from) || span.contains(&own.from),
+            DeletedKeys::Lease(_) => true,
+        }
+    }
+
+    fn selects(&self, stored: Stored<'_, KeyVersion<()>>) -> bool {
+        let (last, value) = stored.last();
+        value.is_some()
+            && last.mod_revision < self.tombstone.mod_revision
+            && match &self.keys {
+                DeletedKeys::Range(span) => span.contains(stored.key),
+                DeletedKeys::Lease(lease) => last.lease == *lease,
+            }
+    }
+}
+
 /// The retained versions of one key.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct KeyHistory<'a>(Stored<'a, KeyVersion<()>>);
+pub(super) struct KeyHistory<'a> {
+    stored: Stored<'a, KeyVersion<()>>,
+    /// The last version, if that is the tombstone of a deferred deletion.
+    unstored: Option<&'a KeyVersion<()>>,
+    restored_at: Index,
+}
 
 impl<'a> KeyHistory<'a> {
     #[inline]
@@ -82,21 +159,32 @@ impl<'a> KeyHistory<'a> {
 
     #[inline]
     fn len(self) -> usize {
-        1 + self.0.newer.len()
+        1 + self.stored.newer.len() + usize::from(self.unstored.is_some())
     }
 
     #[inline]
     fn version(self, number: usize) -> VersionRef<'a> {
-        let (fields, value) = self.0.version(number);
-        fields.with_value(value)
+        if let Some(tombstone) = self.unstored
+            && number > self.stored.newer.len()
+        {
+            return tombstone.with_value(None);
+        }
+        let (fields, value) = self.stored.version(number);
+        let mut version = fields.with_value(value);
+        if version.mod_revision < self.restored_at {
+            version.mod_revision = self.restored_at;
+            version.create_revision = version.create_revision.min(self.restored_at);
+        }
+        version
     }
 
     /// The number of versions before `revision`.
     fn count_before(self, revision: Index) -> usize {
-        if self.0.fields.mod_revision >= revision {
+        if self.version(0).mod_revision >= revision {
             return 0;
         }
-        1 + self.0.newer.partition_point(|(v, _)| v.mod_revision < revision)
+        1 + self.stored.newer.partition_point(|(v, _)| v.mod_revision < revision)
+            + usize::from(self.unstored.is_some_and(|v| v.mod_revision < revision))
     }
 
     /// The current version, unless it is a tombstone.
@@ -113,8 +201,9 @@ impl<'a> KeyHistory<'a> {
     /// The latest version at or before `revision`.
     #[inline]
     pub(super) fn up_to(self, revision: Index) -> Option<VersionRef<'a>> {
-        if self.last().mod_revision <= revision {
-            return Some(self.last());
+        let last = self.last();
+        if last.mod_revision <= revision {
+            return Some(last);
         }
         // Each event asks for the version before the last.
         let previous = Some(self.version(self.len().checked_sub(2)?)).filter(|v| v.mod_revision <= revision);
@@ -134,49 +223,117 @@ impl<'a> KeyHistory<'a> {
 }
 
 /// The histories of all keys. Most keys have one version, and pay nothing for the others'.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Histories(PackedMap<KeyVersion<()>>);
+#[derive(Clone, Debug, Default)]
+pub(super) struct Histories {
+    map: PackedMap<KeyVersion<()>>,
+    /// Oldest first. A key belongs to the first one that selects it.
+    pub(super) deletions: Vec<Deletion>,
+    /// The versions from before this revision were restored, and count as written by it.
+    pub(super) restored_at: Index,
+}
+
+impl PartialEq for Histories {
+    fn eq(&self, other: &Histories) -> bool {
+        let mut pairs = self.iter_from(Bound::Unbounded).zip(other.iter_from(Bound::Unbounded));
+        self.len() == other.len() && pairs.all(|(a, b)| a.0 == b.0 && a.1.since(0).eq(b.1.since(0)))
+    }
+}
 
 impl Histories {
     pub(super) fn len(&self) -> usize {
-        self.0.len()
+        self.map.len()
     }
 
     /// The approximate memory of the live keys and their current versions.
     pub(super) fn live_bytes(&self) -> usize {
-        self.0.live_bytes()
+        self.map.live_bytes()
+    }
+
+    pub(super) fn rounding_bytes(&self) -> usize {
+        self.map.rounding_bytes()
+    }
+
+    /// No stored version has a later revision.
+    pub(super) fn newest(&self) -> Index {
+        self.map.summary().newest
+    }
+
+    #[inline]
+    pub(super) fn history<'a>(&'a self, stored: Stored<'a, KeyVersion<()>>) -> KeyHistory<'a> {
+        let unstored = self.deletions.iter().find(|d| d.selects(stored)).map(|d| &d.tombstone);
+        KeyHistory { stored, unstored, restored_at: self.restored_at }
     }
 
     pub(super) fn get(&self, key: &Key) -> Option<KeyHistory<'_>> {
-        self.0.get(key).map(KeyHistory)
+        self.map.get(key).map(|stored| self.history(stored))
+    }
+
+    pub(super) fn cursor(&self, span: &KeyRange) -> Cursor<'_, KeyVersion<()>> {
+        match &span.until {
+            RangeEnd::SingleKey => self.map.only(&span.from),
+            RangeEnd::Before(end) => self.map.range(Bound::Included(&span.from), Some(end)),
+            RangeEnd::Unbounded => self.map.iter_from(Bound::Included(&span.from)),
+        }
     }
 
     pub(super) fn iter_from(
         &self,
         start: Bound<&Key>,
     ) -> impl Iterator<Item = (&Key, KeyHistory<'_>)> + use<'_> {
-        self.0.iter_from(start).map(|stored| (stored.key, KeyHistory(stored)))
+        self.map.iter_from(start).map(|stored| (stored.key, self.history(stored)))
     }
 
-    /// The last version of each key, without its value.
-    pub(super) fn last_versions_mut(&mut self) -> impl Iterator<Item = &mut KeyVersion<()>> {
-        self.0.fields_mut()
+    /// The deleted keys whose tombstones are not stored yet.
+    #[inline]
+    pub(super) fn unstored(&self) -> KeyTotals {
+        self.deletions.iter().fold(KeyTotals::default(), |sum, deletion| sum.and(deletion.left))
     }
 
-    /// Adds the version that `build` makes from the key's last one.
-    pub(super) fn push(&mut self, key: &Key, build: impl FnOnce(Option<VersionRef<'_>>) -> KeyVersion) {
-        self.0.push(key, |stored| {
-            let version = build(stored.map(|stored| KeyHistory(stored).last()));
+    /// How many of them one revision has deleted.
+    pub(super) fn unstored_at(&self, revision: Index) -> usize {
+        self.deletions.iter().filter(|d| d.tombstone.mod_revision == revision).map(|d| d.left.keys).sum()
+    }
+
+    /// Those of them that were deleted as part of a range while they had this lease.
+    pub(super) fn in_deleted_ranges(&self, lease: LeaseId, granted: Index) -> KeyTotals {
+        let mut totals = KeyTotals::default();
+        for deletion in self.deletions.iter().filter(|d| d.tombstone.mod_revision > granted) {
+            let DeletedKeys::Range(span) = &deletion.keys else { continue };
+            let mut cursor = self.cursor(span);
+            while let Some(passed) = cursor.step(Direction::Ascending, &|summary| summary.live == 0) {
+                let Passed::Entry(stored) = passed else { continue };
+                let (last, value) = stored.last();
+                if last.lease == lease && self.history(stored).unstored == Some(&deletion.tombstone) {
+                    totals = totals.and(KeyTotals::of(stored.key, last.with_value(value)));
+                }
+            }
+        }
+        totals
+    }
+
+    /// Removes a key from its deferred deletion, if it has one. The caller stores the tombstone.
+    pub(super) fn take_tombstone(&mut self, key: &Key) -> Option<KeyVersion<()>> {
+        let stored = self.map.get(key)?;
+        let at = self.deletions.iter().position(|deletion| deletion.selects(stored))?;
+        let (deletion, (last, value)) = (&mut self.deletions[at], stored.last());
+        deletion.left = deletion.left.without(KeyTotals::of(key, last.with_value(value)));
+        Some(if deletion.left.keys > 0 { deletion.tombstone } else { self.deletions.remove(at).tombstone })
+    }
+
+    /// Adds the version that `build` makes from the key's last stored one. It also gets the map's own copy of the key, to share.
+    pub(super) fn push(&mut self, key: &Key, build: impl FnOnce(&Key, Option<VersionRef<'_>>) -> KeyVersion) {
+        self.map.push(key, |stored| {
+            let last = stored
+                .map(|stored| KeyHistory { stored, unstored: None, restored_at: self.restored_at }.last());
+            let version = build(stored.map_or(key, |stored| stored.key), last);
             (version.with_value(()), version.value)
         });
     }
 
-    /// Replaces a key's versions at or after `since` with those from a snapshot chunk.
-    pub(super) fn replace(&mut self, key: &Key, since: Index, versions: Vec<KeyVersion>) {
-        if let Some(history) = self.get(key) {
-            self.0.retain_versions(key, 0..history.count_before(since));
-        }
-        versions.into_iter().for_each(|version| self.push(key, |_| version));
+    /// Drops a key's versions at or after `since`.
+    pub(super) fn truncate(&mut self, key: &Key, since: Index) {
+        let kept = self.get(key).map_or(0, |history| history.count_before(since));
+        self.map.retain_versions(key, 0..kept);
     }
 
     /// Drops a key's versions that are not visible at `revision` or later. Returns their bytes, and whether they were its last.
@@ -198,15 +355,14 @@ impl Histories {
         self.drop_oldest(key, replaced)
     }
 
-    /// The keys that have several versions.
-    pub(super) fn rewritten_keys(&self) -> Vec<Key> {
-        self.0.iter().filter(|stored| !stored.newer.is_empty()).map(|stored| stored.key.clone()).collect()
+    pub(super) fn discard(self, garbage: &mut Garbage) {
+        self.map.discard(garbage);
     }
 
     fn drop_oldest(&mut self, key: &Key, count: usize) -> usize {
         let Some(history) = (count > 0).then(|| self.get(key)).flatten() else { return 0 };
         let freed = history.since(0).take(count).map(VersionRef::size_bytes).sum();
-        self.0.retain_versions(key, count..history.len());
+        self.map.retain_versions(key, count..history.len());
         freed
     }
 }

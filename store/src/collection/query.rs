@@ -1,11 +1,13 @@
 //! Range reads of a collection at one revision, in pages of bounded size.
 
 use super::item::{CollectionItem, KeyRange};
-use super::{Collection, KeyHistory, StoreError};
+use super::scan::{Scan, Scanned};
+use super::{Collection, StoreError};
 use crate::key::Key;
+use crate::packed_map::Direction;
 use crate::record::Index;
 use crate::value::ValueRef;
-use core::ops::Bound;
+use ring::to_u64;
 use serde::{Deserialize, Serialize};
 
 /// What a range read returns.
@@ -83,6 +85,35 @@ impl RangeQuery {
             create_revision: (0, 0),
             mod_revision: (0, 0),
         }
+    }
+
+    pub(super) fn read_revision(&self) -> Index {
+        if self.revision == 0 { Index::MAX } else { self.revision }
+    }
+
+    fn has_filters(&self) -> bool {
+        self.create_revision != (0, 0) || self.mod_revision != (0, 0)
+    }
+
+    /// How many of the first stored keys of a scan lie beyond the limit of a descending read, as far as `visits_max` steps show.
+    fn keys_beyond_limit(&self, scan: &Scan<'_>, visits_max: u64) -> usize {
+        if self.limit == 0 || self.order != (RangeOrder { by: OrderBy::Key, is_descending: true }) {
+            return 0;
+        }
+        let (mut scan, mut missing) = (scan.clone(), usize::try_from(self.limit).unwrap_or(usize::MAX));
+        for _ in 0..visits_max {
+            missing -= match scan.step(Direction::Descending, if self.has_filters() { 0 } else { missing }) {
+                Some(Scanned::Key(_, v)) => {
+                    usize::from(v.is_some_and(|v| self.matches_filters(v.create_revision, v.mod_revision)))
+                }
+                Some(Scanned::Run(keys)) => keys,
+                None => break,
+            };
+            if missing == 0 {
+                return scan.cursor.len();
+            }
+        }
+        0
     }
 
     fn matches_filters(&self, created: Index, changed: Index) -> bool {
@@ -174,7 +205,7 @@ impl RangePage {
 /// Limits on the work for one page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PageBudget {
-    /// The maximum number of keys to scan, including deleted ones.
+    /// The maximum number of keys to visit, including deleted ones. A run that is skipped or only counted is one visit.
     pub keys_max: u64,
     /// The approximate maximum size of the returned items.
     pub bytes_max: u64,
@@ -195,35 +226,39 @@ impl Collection {
     /// Reads from the start of the range until it ends or the budget is spent.
     pub fn page(&self, range: &RangeQuery, budget: PageBudget) -> Result<RangePage, StoreError> {
         self.check_revision(range.revision)?;
-        let read_revision = if range.revision == 0 { Index::MAX } else { range.revision };
         let mut page = RangePage { revision: self.revision(), ..RangePage::default() };
-        let needs_all = !range.order.is_key_order();
+        let limit = if range.order.is_key_order() && range.limit > 0 { range.limit } else { u64::MAX };
         let needs_value = range.projection == Projection::All || range.order.by == OrderBy::Value;
-        let (mut bytes, mut seen) = (0, 0);
-        for (key, history) in self.span(&range.span) {
-            if seen >= budget.keys_max || bytes >= budget.bytes_max {
-                page.next = Some(key.clone());
-                break;
-            }
-            seen += 1;
-            let Some(mut version) = history.live_at(read_revision) else { continue };
-            page.count += 1;
-            if !range.matches_filters(version.create_revision, version.mod_revision) {
-                continue;
-            }
-            page.matches += 1;
-            let is_past_limit = !needs_all && range.limit > 0 && page.matches > range.limit;
-            if range.projection != Projection::Count && !is_past_limit {
-                version.value.take_if(|_| !needs_value);
-                let item = version.item(key);
-                bytes += u64::try_from(item.size_bytes()).unwrap_or(u64::MAX);
-                page.items.push(item);
+        let (mut bytes, mut visits) = (0, 0);
+        let mut rest = self.scan(&range.span, range.read_revision());
+        let counted = rest.split_to(range.keys_beyond_limit(&rest, budget.keys_max));
+        let run_keys_max = if range.has_filters() { 0 } else { usize::MAX };
+        for (mut scan, may_return) in [(counted, false), (rest, range.projection != Projection::Count)] {
+            while scan.cursor.len() > 0 {
+                if visits >= budget.keys_max || bytes >= budget.bytes_max {
+                    page.next = scan.cursor.next().map(|stored| stored.key.clone());
+                    return Ok(page);
+                }
+                visits += 1;
+                let is_returned = may_return && page.matches < limit;
+                match scan.step(Direction::Ascending, if is_returned { 0 } else { run_keys_max }) {
+                    Some(Scanned::Run(keys)) => {
+                        page.count += to_u64(keys);
+                        page.matches += to_u64(keys);
+                    }
+                    Some(Scanned::Key(key, Some(mut version))) => {
+                        let is_match = range.matches_filters(version.create_revision, version.mod_revision);
+                        page.count += 1;
+                        page.matches += u64::from(is_match);
+                        if is_match && is_returned {
+                            version.value.take_if(|_| !needs_value);
+                            bytes += to_u64(page.items.push_mut(version.item(key)).size_bytes());
+                        }
+                    }
+                    Some(Scanned::Key(_, None)) | None => {}
+                }
             }
         }
         Ok(page)
-    }
-
-    pub(super) fn span(&self, span: &KeyRange) -> impl Iterator<Item = (&Key, KeyHistory<'_>)> {
-        self.histories.iter_from(Bound::Included(&span.from)).take_while(|(key, _)| span.reaches(key))
     }
 }

@@ -3,7 +3,8 @@
 //! Invariants:
 //! 1. Nothing here changes the result of a logged command, so each replica may do it at its own time.
 
-use super::{CHANGE_BYTES, Collection, KEY_BYTES, VersionRef};
+use super::revision_log::ChangedKey;
+use super::{CHANGE_BYTES, Collection, IMMEDIATE_KEYS_MAX, KEY_BYTES, VersionRef};
 use crate::record::Index;
 
 /// Changes that are examined to choose one compaction. A longer history takes several compactions.
@@ -15,22 +16,20 @@ impl Collection {
         if self.released == self.revision {
             return 0;
         }
-        self.bytes.saturating_sub(self.data_bytes())
+        // Until its tombstone is stored, a deleted key takes only the memory of a live one.
+        self.bytes().saturating_sub(self.data_bytes() + KEY_BYTES * self.histories.unstored().keys)
     }
 
     /// The revision to compact at in order to free about `bytes`. None if it is compacted up to its latest revision.
     pub fn compaction_point(&self, bytes: usize) -> Option<Index> {
-        let (mut freed, mut examined) = (0, 0);
-        for (revision, keys) in &self.changes {
-            let is_enough = freed >= bytes || examined >= EXAMINED_MAX || *revision == self.revision;
-            if is_enough && *revision > self.compacted {
-                return Some(*revision);
+        let mut freed = 0;
+        for (examined, change) in self.changes.since(self.purged).enumerate() {
+            if freed >= bytes || examined >= EXAMINED_MAX || change.revision == self.revision {
+                let first = (change.revision + u64::from(change.sub_revision > 0)).max(self.compacted + 1);
+                return self.changes.since(first).next().map(|next| next.revision);
             }
-            examined += keys.len();
-            for key in keys.iter().take(EXAMINED_MAX) {
-                let replaced = self.histories.get(key).and_then(|h| h.at(*revision)?.1);
-                freed += CHANGE_BYTES + replaced.map_or(0, VersionRef::size_bytes);
-            }
+            let replaced = self.histories.get(&change.key).and_then(|h| h.at(change.revision)?.1);
+            freed += CHANGE_BYTES + replaced.map_or(0, VersionRef::size_bytes);
         }
         None
     }
@@ -40,24 +39,38 @@ impl Collection {
     /// No read can see them any more, but compaction frees them only after a later revision, which a full node would refuse. As in
     /// etcd, the events of the compacted revision then lack their previous values.
     pub(crate) fn release(&mut self) {
-        if self.compacted < self.revision || self.needs_purge() {
+        if self.compacted < self.revision || self.needs_purge() || !self.is_settled() {
             return;
         }
-        self.released = self.revision;
+        self.releasing = Some(ChangedKey::start_of(self.revision));
+        let mut steps = IMMEDIATE_KEYS_MAX;
+        self.continue_release(&mut steps);
+    }
+
+    pub(super) fn continue_release(&mut self, steps: &mut usize) {
+        let Some(first) = self.releasing.take() else { return };
         let mut freed = 0;
-        for key in self.changes.iter().flat_map(|(_, keys)| keys.iter()) {
-            freed += self.histories.drop_replaced_before(key, self.revision + 1);
+        for change in self.changes.iter_from(&first).take_while(|change| change.revision == first.revision) {
+            if *steps == 0 {
+                self.releasing = Some(change.clone());
+                break;
+            }
+            *steps -= 1;
+            freed += self.histories.drop_replaced_before(&change.key, first.revision + 1);
+        }
+        if self.releasing.is_none() {
+            self.released = first.revision;
         }
         self.release_bytes(freed);
     }
 
     /// Whether the latest revision left at least `bytes` of tombstones. They can be compacted only after another revision.
     pub fn has_pinned_tombstones(&self, bytes: usize) -> bool {
-        let deleted = self.last_changed().iter().filter_map(|key| {
+        let deleted = self.changes.since(self.revision).filter_map(|ChangedKey { key, .. }| {
             let tombstone = Some(self.histories.get(key)?.last()).filter(|v| v.value.is_none())?;
             Some(KEY_BYTES + CHANGE_BYTES + key.as_bytes().len() + tombstone.size_bytes())
         });
-        let mut sum = 0;
+        let mut sum = (KEY_BYTES + CHANGE_BYTES) * self.histories.unstored_at(self.revision);
         for tombstone_bytes in deleted {
             sum += tombstone_bytes;
             if sum >= bytes {

@@ -1,6 +1,6 @@
 //! Snapshots of a collection. Only key histories and metadata are sent; the receiver derives the rest.
 
-use super::{CHANGE_BYTES, Collection, KEY_BYTES, KeyHistory, KeyVersion, Lease, LeaseId, VersionRef};
+use super::{Collection, KeyHistory, KeyVersion, LeaseId, VersionRef};
 use crate::key::Key;
 use crate::record::Index;
 use core::ops::Bound;
@@ -85,13 +85,10 @@ impl Collection {
         self.histories.iter_from(start).map(|(key, history)| wire_bytes(key, history, 0))
     }
 
-    pub(crate) fn install_history(&mut self, key: &Key, since: Index, versions: Vec<KeyVersion>) {
-        self.histories.replace(key, since, versions);
-    }
-
-    pub(crate) fn metadata(&self, name: &Key) -> CollectionMetadata {
-        let leases = self.leases.iter().map(|(id, l)| (*id, l.granted, l.ttl_s)).collect();
-        let remaining_ms = self.leases.iter().filter_map(|(id, l)| Some((*id, l.remaining_ms?))).collect();
+    pub(crate) fn metadata(&self, name: &Key, with_leases: bool) -> CollectionMetadata {
+        let listed = || self.leases().take_while(|_| with_leases);
+        let leases = listed().map(|(id, l)| (id, l.granted, l.ttl_s)).collect();
+        let remaining_ms = listed().filter_map(|(id, l)| Some((id, l.remaining_ms?))).collect();
         CollectionMetadata {
             name: name.clone(),
             revision: self.revision,
@@ -100,58 +97,6 @@ impl Collection {
             remaining_ms,
             quota_bytes: self.quota_bytes,
         }
-    }
-
-    /// Rebuilds the change log, the leases' key sets and the counters once all histories have arrived.
-    pub(crate) fn finish_snapshot(&mut self, metadata: &CollectionMetadata) {
-        (self.revision, self.compacted) = (metadata.revision, metadata.compacted);
-        self.quota_bytes = metadata.quota_bytes;
-        let lease = |&(id, granted, ttl_s): &(LeaseId, Index, u64)| {
-            (
-                id,
-                Lease { remaining_ms: metadata.remaining_ms.get(&id).copied(), ..Lease::new(granted, ttl_s) },
-            )
-        };
-        self.leases = metadata.leases.iter().map(lease).collect();
-        (self.live, self.live_bytes, self.bytes) = (0, 0, KEY_BYTES * self.leases.len());
-        let is_ordered = |history: KeyHistory<'_>| {
-            history.since(0).is_sorted_by(|a, b| a.mod_revision < b.mod_revision)
-                && history.last().mod_revision <= self.revision
-        };
-        if !self.histories.iter_from(Bound::Unbounded).all(|(_, history)| is_ordered(history)) {
-            self.violate("a snapshot has a key whose revisions are out of order");
-        }
-        for key in self.histories.rewritten_keys() {
-            // These versions were compacted during the transfer, and no later compaction would visit them.
-            self.histories.drop_replaced_before(&key, self.compacted);
-        }
-        let mut changes: Vec<(Index, u32, &Key)> = Vec::new();
-        for (key, history) in self.histories.iter_from(Bound::Unbounded) {
-            self.bytes += KEY_BYTES + key.as_bytes().len();
-            for version in history.since(0) {
-                self.bytes += version.size_bytes();
-                // A key's current version may be older than the compaction revision.
-                if version.mod_revision >= self.compacted {
-                    self.bytes += CHANGE_BYTES;
-                    changes.push((version.mod_revision, version.sub_revision, key));
-                }
-            }
-            if let Some(live) = history.live() {
-                self.live += 1;
-                self.live_bytes += key.as_bytes().len() + live.size_bytes();
-                if let Some(l) = self.leases.get_mut(&live.lease) {
-                    l.keys.insert(key.clone());
-                } else if live.lease != LeaseId::NONE {
-                    self.violation.get_or_insert("a snapshot has a key whose lease does not exist");
-                }
-            }
-        }
-        changes.sort_unstable();
-        let keys = |changes: &[(Index, u32, &Key)]| {
-            changes.iter().map(|change| change.2.clone()).collect::<Vec<_>>()
-        };
-        self.changes =
-            changes.chunk_by(|a, b| a.0 == b.0).map(|changes| (changes[0].0, keys(changes).into())).collect();
     }
 }
 

@@ -1,3 +1,7 @@
+mod model;
+
+use super::purge::PURGE_BATCH_MAX;
+use super::write::Unobserved;
 use super::*;
 use crate::command::{Action, Command, CommandResult, SessionSeq};
 use crate::records::Records;
@@ -26,8 +30,12 @@ fn range(span: KeyRange) -> Op {
     Op::Range(RangeQuery::of(span))
 }
 
+fn edit(c: &mut Collection, index: Index, edit: &CollectionEdit) -> Result<EditResult, StoreError> {
+    c.edit(index, edit, &mut Unobserved)
+}
+
 fn do_ops(c: &mut Collection, index: Index, ops: Vec<Op>) -> Result<EditResult, StoreError> {
-    c.edit(index, &CollectionEdit::Txn(Txn { success: ops, ..Txn::default() }))
+    edit(c, index, &CollectionEdit::Txn(Txn { success: ops, ..Txn::default() }))
 }
 
 fn contents_at(c: &Collection, revision: Index) -> Result<Vec<(String, String)>, StoreError> {
@@ -71,10 +79,13 @@ fn a_revision_is_readable_until_it_is_compacted() {
     assert_eq!(contents_at(&c, 8), Ok(pairs(&[("a", "2"), ("b", "1")])));
     assert_eq!(contents_at(&c, 0), Ok(pairs(&[("a", "2")])));
     assert_eq!(contents_at(&c, 10), Err(StoreError::FutureRevision(9)));
-    assert_eq!(c.edit(11, &CollectionEdit::Compact { revision: 10 }), Err(StoreError::FutureRevision(9)));
-    c.edit(11, &CollectionEdit::Compact { revision: 7 }).expect("done");
-    c.purge();
-    assert_eq!(c.edit(12, &CollectionEdit::Compact { revision: 7 }), Err(StoreError::Compacted(7)));
+    assert_eq!(
+        edit(&mut c, 11, &CollectionEdit::Compact { revision: 10 }),
+        Err(StoreError::FutureRevision(9))
+    );
+    edit(&mut c, 11, &CollectionEdit::Compact { revision: 7 }).expect("done");
+    c.purge(&mut Unobserved);
+    assert_eq!(edit(&mut c, 12, &CollectionEdit::Compact { revision: 7 }), Err(StoreError::Compacted(7)));
     assert_eq!(contents_at(&c, 5), Err(StoreError::Compacted(7)));
     assert_eq!(contents_at(&c, 7), Ok(pairs(&[("a", "2"), ("b", "1")])));
     assert_eq!(c.changes(5, true, 1000), Err(StoreError::Compacted(7)));
@@ -92,8 +103,9 @@ fn compacted_history_is_purged_in_bounded_batches() {
     c.compact(20);
     let mut left = Vec::new();
     while c.needs_purge() {
-        c.purge();
-        left.push(c.changes.len());
+        c.purge(&mut Unobserved);
+        c.settle(&mut (2 * PURGE_BATCH_MAX), &mut Unobserved);
+        left.push(c.changes.revision_count());
     }
     assert_eq!(left, [16, 12, 8, 4, 1]);
     assert_eq!(c.len(), 5 * PURGE_BATCH_MAX, "live keys survive compaction");
@@ -134,7 +146,7 @@ fn a_transaction_compares_first_and_reads_its_own_writes() {
         success: vec![range(KeyRange::all()), put("a", "1"), range(KeyRange::all())],
         failure: vec![range(KeyRange::one(key("a")))],
     };
-    let done = c.edit(4, &CollectionEdit::Txn(txn.clone())).expect("done");
+    let done = edit(&mut c, 4, &CollectionEdit::Txn(txn.clone())).expect("done");
     let txn_done = done.txn.expect("a transaction");
     assert!(txn_done.succeeded && done.revision == 4);
     let counts: Vec<(u64, Index)> = txn_done
@@ -143,7 +155,7 @@ fn a_transaction_compares_first_and_reads_its_own_writes() {
         .filter_map(|r| if let TxnOpResult::Range(r) = r { Some((r.count, r.revision)) } else { None })
         .collect();
     assert_eq!(counts, [(0, 1), (1, 4)]);
-    let again = c.edit(6, &CollectionEdit::Txn(txn)).expect("done");
+    let again = edit(&mut c, 6, &CollectionEdit::Txn(txn)).expect("done");
     assert!(!again.txn.expect("a transaction").succeeded);
     assert_eq!(again.revision, 4, "nothing was changed");
 }
@@ -165,20 +177,23 @@ fn a_failing_transaction_changes_nothing() {
 fn keys_expire_with_their_latest_lease_in_one_revision() {
     let mut c = Collection::default();
     let (one, two) = (LeaseId(1), LeaseId(2));
-    c.edit(2, &CollectionEdit::Grant { lease: one, ttl_s: 5 }).expect("done");
-    c.edit(3, &CollectionEdit::Grant { lease: two, ttl_s: 5 }).expect("done");
-    assert_eq!(c.edit(3, &CollectionEdit::Grant { lease: two, ttl_s: 5 }), Err(StoreError::LeaseExists));
+    edit(&mut c, 2, &CollectionEdit::Grant { lease: one, ttl_s: 5 }).expect("done");
+    edit(&mut c, 3, &CollectionEdit::Grant { lease: two, ttl_s: 5 }).expect("done");
+    assert_eq!(
+        edit(&mut c, 3, &CollectionEdit::Grant { lease: two, ttl_s: 5 }),
+        Err(StoreError::LeaseExists)
+    );
     do_ops(&mut c, 4, vec![put_with("b", "1", one), put_with("a", "1", one), put_with("c", "1", one)])
         .expect("done");
     do_ops(&mut c, 5, vec![put_with("c", "2", two)]).expect("done");
-    c.expire(6, one, 99);
+    c.expire(6, one, 99, &mut Unobserved);
     assert_eq!(c.len(), 3, "the expiry was for another lease with that ID");
-    c.expire(7, one, 2);
+    c.expire(7, one, 2, &mut Unobserved);
     assert_eq!(contents_at(&c, 0), Ok(pairs(&[("c", "2")])));
     let last = c.changes(6, true, 1000).expect("known");
     let gone: Vec<&[u8]> = last.iter().flat_map(|r| &r.events).map(|e| e.current.key.as_bytes()).collect();
     assert_eq!((last.len(), gone), (1, vec![&b"a"[..], b"b"]));
-    assert_eq!(c.edit(8, &CollectionEdit::Revoke { lease: one }), Err(StoreError::LeaseNotFound));
+    assert_eq!(edit(&mut c, 8, &CollectionEdit::Revoke { lease: one }), Err(StoreError::LeaseNotFound));
 }
 
 #[test]
@@ -296,7 +311,9 @@ proptest! {
         while receiver_state.is_none() {
             send_chunk(&mut records, &mut receiver_state);
         }
-        let received = receiver_state.expect("the transfer is complete");
+        let mut received = receiver_state.expect("the transfer is complete");
+        records.settle_fully();
+        received.settle_fully();
         for name in &names {
             let (from, to) = (records.collections().get(name), received.collections().get(name));
             prop_assert_eq!(from.revision(), to.revision());
@@ -314,7 +331,8 @@ proptest! {
 fn leases_do_not_count_towards_the_history_limit() {
     let (mut c, max) = (Collection::default(), HistoryLimits { revisions: 100, bytes: 2000 });
     for id in 1..=100_i64 {
-        c.edit(id.unsigned_abs() + 1, &CollectionEdit::Grant { lease: LeaseId(id), ttl_s: 60 }).unwrap();
+        edit(&mut c, id.unsigned_abs() + 1, &CollectionEdit::Grant { lease: LeaseId(id), ttl_s: 60 })
+            .unwrap();
     }
     let mut overwrite = |index| {
         do_ops(&mut c, index, vec![put("k", "v")]).unwrap();
@@ -322,4 +340,42 @@ fn leases_do_not_count_towards_the_history_limit() {
     };
     assert_eq!((200..204).find_map(&mut overwrite), None);
     assert!((204..280).find_map(&mut overwrite).is_some());
+}
+
+#[test]
+fn deleted_keys_count_only_towards_the_limit_of_the_released_transaction() {
+    let mut c = Collection::default();
+    for (index, half) in [(2, "a"), (4, "b")] {
+        do_ops(&mut c, index, (0..=KEYS_MAX / 2).map(|n| put(&format!("{half}{n:06}"), "")).collect())
+            .unwrap();
+        do_ops(&mut c, index + 1, vec![delete(KeyRange::prefix(half.as_bytes()))]).unwrap();
+    }
+    let read = Txn::unconditional(range(KeyRange::all()));
+    assert_eq!(edit(&mut c, 6, &CollectionEdit::Txn(read.clone())), Err(StoreError::TooLarge));
+    assert!(edit(&mut c, 7, &CollectionEdit::LiveTxn(read.clone())).is_ok());
+    c.compact(4);
+    c.purge(&mut Unobserved);
+    assert!(!c.is_settled());
+    assert!(
+        edit(&mut c, 8, &CollectionEdit::Txn(read)).is_ok(),
+        "purged keys do not count, even before they are freed"
+    );
+}
+
+#[test]
+fn a_page_with_its_count_takes_few_visits_in_either_order_and_at_an_earlier_revision() {
+    let mut c = Collection::default();
+    do_ops(&mut c, 2, (0..30_000).map(|n| put(&format!("{n:05}"), "")).collect()).unwrap();
+    do_ops(&mut c, 3, vec![delete(KeyRange::prefix(b"0"))]).unwrap();
+    do_ops(&mut c, 4, vec![delete(KeyRange::one(key("20000")))]).unwrap();
+    c.settle(&mut 30_000, &mut Unobserved);
+    for (is_descending, first) in [(false, "10000"), (true, "29999")] {
+        for (revision, count) in [(0, 19_999), (3, 20_000)] {
+            let order = RangeOrder { by: OrderBy::Key, is_descending };
+            let range = RangeQuery { limit: 10, order, revision, ..RangeQuery::of(KeyRange::all()) };
+            let page = c.page(&range, PageBudget { keys_max: 400, bytes_max: 1 << 20 }).unwrap();
+            assert_eq!((page.count, page.items.len(), &page.next), (count, 10, &None));
+            assert_eq!(range.sort_and_limit(page).items[0].key, key(first));
+        }
+    }
 }

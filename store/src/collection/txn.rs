@@ -8,8 +8,9 @@
 //! Source: etcd's `Txn`.
 
 use super::item::{CollectionItem, KeyRange, LeaseId, RangeEnd};
-use super::query::{PageBudget, Projection, RangePage, RangeQuery, RangeResult};
+use super::query::{PageBudget, Projection, RangeQuery, RangeResult};
 use super::update::{PlannedUpdate, PlannedUpdates, Update};
+use super::write::{Observer, PendingRevision};
 use super::{Collection, KeyVersion, StoreError, VersionRef};
 use crate::key::Key;
 use crate::record::Index;
@@ -18,7 +19,7 @@ use core::cmp::Ordering;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// Keys that one transaction may scan, including deleted ones. The scan blocks the event loop.
+/// Keys that one transaction may scan. The scan blocks the event loop.
 pub const KEYS_MAX: u64 = 200_000;
 /// Bytes that one transaction may return.
 pub const RESULT_BYTES_MAX: u64 = 16 << 20;
@@ -303,10 +304,21 @@ struct TxnPlan<'a> {
     steps: Vec<(&'a Op, Option<TxnPlan<'a>>)>,
 }
 
+/// Which keys count towards [`KEYS_MAX`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ScanLimit {
+    /// Deleted keys count until they are purged. A descending range also counts the bytes of the keys beyond its limit.
+    StoredKeys,
+    LiveKeys,
+}
+
 /// What is left of a transaction's limits while it is checked, and the values that the check has computed.
 struct TxnCheck<'a> {
     txn: &'a Txn,
+    limit: ScanLimit,
     left: PageBudget,
+    /// Whether a range had too many keys with its deleted ones.
+    has_too_many_stored: bool,
     updates: PlannedUpdates,
 }
 
@@ -317,32 +329,34 @@ impl TxnCheck<'_> {
         left.bytes_max = left.bytes_max.saturating_sub(u64::try_from(result_bytes).unwrap_or(u64::MAX));
         if left.keys_max == 0 || left.bytes_max == 0 { Err(StoreError::TooLarge) } else { Ok(()) }
     }
-
-    fn spend_page(&mut self, page: &RangePage, returns_items: bool) -> Result<(), StoreError> {
-        let items = page.items.iter().filter(|_| returns_items);
-        self.spend(page.count, items.map(CollectionItem::size_bytes).sum())?;
-        if page.next.is_some() { Err(StoreError::TooLarge) } else { Ok(()) }
-    }
-}
-
-/// A revision under construction, with the keys changed so far.
-pub(super) struct PendingRevision {
-    pub(super) index: Index,
-    pub(super) keys: Vec<Key>,
 }
 
 impl Collection {
-    pub(super) fn txn(&mut self, index: Index, txn: &Txn) -> Result<TxnResult, StoreError> {
+    pub(super) fn txn(
+        &mut self,
+        index: Index,
+        txn: &Txn,
+        limit: ScanLimit,
+        observer: &mut dyn Observer,
+    ) -> Result<TxnResult, StoreError> {
         let plan = self.plan(txn);
         let left = PageBudget { keys_max: KEYS_MAX, bytes_max: RESULT_BYTES_MAX };
-        let mut check = TxnCheck { txn, left, updates: PlannedUpdates::default() };
-        self.check(&plan, &mut check)?;
-        let mut pending = PendingRevision { index, keys: Vec::new() };
+        let mut check =
+            TxnCheck { txn, limit, left, has_too_many_stored: false, updates: PlannedUpdates::default() };
+        let checked = self.check(&plan, &mut check);
+        if check.has_too_many_stored && !self.purges.is_empty() {
+            // The result must not depend on how much this replica has freed.
+            let mut steps = usize::MAX;
+            self.settle(&mut steps, observer);
+            return self.txn(index, txn, limit, observer);
+        }
+        checked?;
+        let mut pending = PendingRevision::new(index, observer);
         let done = self.run(&plan, &mut pending, &mut check.updates.all.into_iter());
         if done.is_err() {
             self.violate("a transaction failed after it had passed its check");
         }
-        self.commit_revision(pending);
+        self.commit_revision(&pending);
         done
     }
 
@@ -370,7 +384,7 @@ impl Collection {
             };
             compare.relation.holds(order)
         };
-        let mut live = self.span(&compare.span).filter_map(|(_, h)| h.live()).peekable();
+        let mut live = self.live_versions(&compare.span).map(|(_, version)| version).peekable();
         if live.peek().is_none() { holds(None) } else { live.all(|v| holds(Some(v))) }
     }
 
@@ -378,9 +392,7 @@ impl Collection {
     fn check(&self, plan: &TxnPlan<'_>, check: &mut TxnCheck<'_>) -> Result<(), StoreError> {
         for (op, nested) in &plan.steps {
             match op {
-                Op::Range(r) => {
-                    check.spend_page(&self.page(r, check.left)?, r.projection != Projection::Count)?
-                }
+                Op::Range(r) => self.check_range(r, check)?,
                 Op::Put(p) => {
                     let exists = || self.histories.get(&p.key).is_some_and(|h| h.live().is_some());
                     if (p.value.is_none() || p.lease.is_none()) && !exists() {
@@ -393,7 +405,7 @@ impl Collection {
                 Op::Delete { span, include_previous } => {
                     let projection = if *include_previous { Projection::All } else { Projection::Count };
                     let range = RangeQuery { projection, ..RangeQuery::of(span.clone()) };
-                    check.spend_page(&self.page(&range, check.left)?, *include_previous)?;
+                    self.check_range(&range, check)?;
                 }
                 Op::Update(update) => {
                     let position =
@@ -413,10 +425,30 @@ impl Collection {
         Ok(())
     }
 
+    /// The limits never depend on the steps of a scan, which differ between replicas with the shape of their trees.
+    fn check_range(&self, range: &RangeQuery, check: &mut TxnCheck<'_>) -> Result<(), StoreError> {
+        self.check_revision(range.revision)?;
+        let scan = self.scan(&range.span, range.read_revision());
+        let keys_max = usize::try_from(check.left.keys_max).unwrap_or(usize::MAX);
+        if check.limit == ScanLimit::StoredKeys && scan.cursor.len() > keys_max {
+            check.has_too_many_stored = true;
+            return Err(StoreError::TooLarge);
+        }
+        check.spend(ring::to_u64(scan.count(keys_max)), 0)?;
+        if range.projection == Projection::Count {
+            return Ok(());
+        }
+        let limit =
+            if check.limit == ScanLimit::StoredKeys && range.order.is_descending { 0 } else { range.limit };
+        let page = self
+            .page(&RangeQuery { limit, ..range.clone() }, PageBudget { keys_max: u64::MAX, ..check.left })?;
+        check.spend(0, page.items.iter().map(CollectionItem::size_bytes).sum())
+    }
+
     fn run(
         &mut self,
         plan: &TxnPlan<'_>,
-        pending: &mut PendingRevision,
+        pending: &mut PendingRevision<'_>,
         updates: &mut impl Iterator<Item = PlannedUpdate>,
     ) -> Result<TxnResult, StoreError> {
         let mut results = Vec::with_capacity(plan.steps.len());
@@ -425,22 +457,18 @@ impl Collection {
                 Op::Range(r) => {
                     let all = PageBudget { keys_max: u64::MAX, bytes_max: u64::MAX };
                     let mut ranged = r.sort_and_limit(self.page(r, all)?);
-                    if !pending.keys.is_empty() {
+                    if pending.changes > 0 {
                         ranged.revision = pending.index;
                     }
                     TxnOpResult::Range(ranged)
                 }
                 Op::Put(p) => TxnOpResult::Put { previous: self.put(pending, p) },
                 Op::Delete { span, include_previous } => {
-                    let live = self.span(span).filter(|(_, h)| h.live().is_some());
-                    let keys: Vec<Key> = live.map(|(k, _)| k.clone()).collect();
-                    let count = u64::try_from(keys.len()).unwrap_or(u64::MAX);
-                    let mut before = Vec::new();
-                    for key in keys {
-                        let item = self.delete(pending, key);
-                        before.extend(item.filter(|_| *include_previous));
+                    let mut previous = Vec::new();
+                    if *include_previous {
+                        previous.extend(self.live_versions(span).map(|(key, version)| version.item(key)));
                     }
-                    TxnOpResult::Deleted { count, previous: before }
+                    TxnOpResult::Deleted { count: ring::to_u64(self.delete_range(pending, span)), previous }
                 }
                 Op::Txn(_) => match nested {
                     Some(plan) => TxnOpResult::Txn(self.run(plan, pending, updates)?),
@@ -457,7 +485,7 @@ impl Collection {
 
     fn update(
         &mut self,
-        pending: &mut PendingRevision,
+        pending: &mut PendingRevision<'_>,
         update: &Update,
         planned: PlannedUpdate,
     ) -> TxnOpResult {
@@ -465,14 +493,14 @@ impl Collection {
         let result = value.clone().filter(|_| update.change.returns_value());
         match (unchanged_since, value) {
             (Some(_), _) => {}
-            (None, None) => _ = self.delete(pending, key),
+            (None, None) => _ = self.delete_range(pending, &KeyRange::one(key)),
             (None, value) => _ = self.put(pending, &Put { key, value, lease: None, include_previous: false }),
         }
         TxnOpResult::Updated { mod_revision: unchanged_since.unwrap_or(pending.index), value: result }
     }
 
     /// Returns the previous item, if there is one and the put asks for it.
-    fn put(&mut self, pending: &mut PendingRevision, put: &Put) -> Option<CollectionItem> {
+    fn put(&mut self, pending: &mut PendingRevision<'_>, put: &Put) -> Option<CollectionItem> {
         let mut previous = None;
         self.write(pending, &put.key, |tombstone, before| {
             previous = before.filter(|_| put.include_previous).map(|b| b.item(&put.key));

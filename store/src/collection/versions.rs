@@ -1,6 +1,6 @@
 //! Reads of a collection's versions in place, for finds and for the history of a key.
 
-use super::{Collection, CollectionItem, KeyRange, PageBudget, VersionRef};
+use super::{Collection, CollectionItem, PageBudget, VersionRef};
 use crate::key::Key;
 use crate::record::Index;
 use serde::{Deserialize, Serialize};
@@ -17,24 +17,14 @@ pub struct VersionPage {
 }
 
 impl Collection {
-    /// The keys of a range that have a history, each with its version at a readable revision unless it was absent.
-    pub fn versions_at<'a>(
-        &'a self,
-        span: &KeyRange,
-        revision: Index,
-    ) -> impl Iterator<Item = (&'a Key, Option<VersionRef<'a>>)> {
-        self.span(span).map(move |(key, history)| (key, history.live_at(revision)))
-    }
-
     /// The version of a key at a readable revision, unless it was absent.
     pub fn version_at(&self, key: &Key, revision: Index) -> Option<VersionRef<'_>> {
         self.histories.get(key)?.live_at(revision)
     }
 
-    /// The keys that have changed after a readable revision. They may repeat.
+    /// The keys that have changed after a readable revision. They may repeat, and are incomplete while [`Collection::is_deleting`].
     pub fn keys_changed_after(&self, revision: Index) -> impl Iterator<Item = &Key> {
-        let first = self.changes.partition_point(|(changed, _)| *changed <= revision);
-        self.changes.range(first..).flat_map(|(_, keys)| keys.iter())
+        self.changes.since(revision.saturating_add(1)).map(|change| &change.key)
     }
 
     /// The versions of a key before a revision that are not compacted. The last may exceed the limit on bytes.

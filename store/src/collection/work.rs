@@ -1,7 +1,7 @@
 //! The cost of editing a collection, in the unit of `records::work`.
 
 use super::{
-    Collection, KEYS_MAX, KeyRange, LeaseId, Op, OrderBy, PURGE_BATCH_MAX, RangeEnd, RangeOrder, Txn,
+    Collection, IMMEDIATE_KEYS_MAX, KEYS_MAX, KeyRange, LeaseId, Op, OrderBy, RangeEnd, RangeOrder, Txn,
 };
 use crate::record::Index;
 
@@ -12,11 +12,13 @@ const READ_BYTES: usize = 64;
 /// The further work of sorting it.
 const SORT_BYTES: usize = 128;
 /// The work of deleting one key, or of purging one change.
-const DELETE_BYTES: usize = 256;
+const DELETE_BYTES: usize = 512;
 /// Bytes that are compared in the time of one byte of work.
 const COMPARED_PER_BYTE: usize = 16;
-/// The keys that one estimate counts. A range beyond them is taken to be the whole collection.
-const COUNTED_KEYS_MAX: usize = 4096;
+/// The most keys that pending entries are taken to add to a range.
+const ADDED_KEYS_MAX: usize = 4096;
+/// The deleted keys that a scan may visit for each live one.
+const RUN_KEYS: usize = 64;
 /// The least that a put adds to the size of an entry.
 const PUT_BYTES_MIN: usize = 24;
 
@@ -49,25 +51,26 @@ struct Estimate<'a> {
     collection: &'a Collection,
     /// Keys that may be added to any range before it is scanned.
     added: usize,
-    /// How many more keys may be counted.
-    countable: usize,
     /// What the entries before the transaction may write.
     pending_bytes: usize,
 }
 
 impl Estimate<'_> {
-    /// An upper bound of the keys in a range, deleted ones included.
-    fn keys(&mut self, span: &KeyRange) -> usize {
+    /// An upper bound of the keys that a scan of a range visits. Deleted keys are skipped only in runs.
+    fn keys(&self, span: &KeyRange) -> usize {
         if span.until == RangeEnd::SingleKey {
             return 0;
         }
-        let counted = self.collection.span(span).take(self.countable + 1).count();
-        let is_exact = counted <= self.countable;
-        self.countable = self.countable.saturating_sub(counted);
-        self.added + if is_exact { counted } else { self.collection.histories.len() }
+        let with_deleted = self.collection.histories.cursor(span).len();
+        self.added
+            + if with_deleted <= RUN_KEYS {
+                with_deleted
+            } else {
+                with_deleted.min(RUN_KEYS * (1 + self.collection.stored_keys(span)))
+            }
     }
 
-    fn txn(&mut self, txn: &Txn) -> usize {
+    fn txn(&self, txn: &Txn) -> usize {
         let mut bytes = 0_usize;
         for compare in &txn.compares {
             let per_key = COMPARE_BYTES + compare.target.size_bytes() / COMPARED_PER_BYTE;
@@ -76,7 +79,7 @@ impl Estimate<'_> {
         bytes.saturating_add(self.branch(&txn.success).max(self.branch(&txn.failure)))
     }
 
-    fn branch(&mut self, ops: &[Op]) -> usize {
+    fn branch(&self, ops: &[Op]) -> usize {
         // An operation that would scan more fails.
         let scanned_max = usize::try_from(KEYS_MAX).unwrap_or(usize::MAX);
         let op_bytes = |op: &Op| match op {
@@ -92,7 +95,10 @@ impl Estimate<'_> {
                 } else {
                     usize::from(range.order != RangeOrder::default())
                 };
-                self.keys(&range.span).min(scanned_max) * (READ_BYTES + sorts * SORT_BYTES)
+                // Keys that are deleted now may have been present at an earlier revision.
+                let past =
+                    if range.revision == 0 { 0 } else { self.collection.histories.cursor(&range.span).len() };
+                self.keys(&range.span).max(past).min(scanned_max) * (READ_BYTES + sorts * SORT_BYTES)
             }
         };
         ops.iter().map(op_bytes).fold(0, usize::saturating_add)
@@ -103,8 +109,8 @@ impl Collection {
     /// The work of a transaction, if the entries before it may write up to `pending_bytes`.
     pub(crate) fn txn_work_bytes(&self, txn: &Txn, pending_bytes: usize) -> usize {
         // Large pending entries are mostly values, so their share is limited.
-        let added = txn.put_count() + (pending_bytes / PUT_BYTES_MIN).min(COUNTED_KEYS_MAX);
-        Estimate { collection: self, added, countable: COUNTED_KEYS_MAX, pending_bytes }.txn(txn)
+        let added = txn.put_count() + (pending_bytes / PUT_BYTES_MIN).min(ADDED_KEYS_MAX);
+        Estimate { collection: self, added, pending_bytes }.txn(txn)
     }
 
     /// About how many versions of keys it holds.
@@ -114,18 +120,13 @@ impl Collection {
 
     /// The work of ending a lease.
     pub(crate) fn revoke_work_bytes(&self, lease: LeaseId) -> usize {
-        self.lease(lease).map_or(0, |lease| DELETE_BYTES * lease.keys.len())
+        self.lease(lease).map_or(0, |lease| DELETE_BYTES * lease.attached.keys)
     }
 
-    /// The work of the batch that is purged after a compaction at `first`.
+    /// The work of what is freed at once after a compaction at `first`.
     pub(crate) fn purge_work_bytes(&self, first: Index) -> usize {
-        let mut changes = 0;
-        for (revision, keys) in &self.changes {
-            if *revision >= first.max(self.compacted) || changes >= PURGE_BATCH_MAX {
-                break;
-            }
-            changes += keys.len();
-        }
-        DELETE_BYTES * changes
+        let purged =
+            self.changes.since(self.purged).take_while(|change| change.revision < first.max(self.compacted));
+        DELETE_BYTES * purged.take(IMMEDIATE_KEYS_MAX).count()
     }
 }

@@ -100,6 +100,7 @@ fn replicas_agree_while_they_purge_at_different_times() {
         log.execute(txn(vec![put_op(&format!("key {number}"), blob(1))]));
     }
     log.execute(txn(vec![Op::Delete { span: KeyRange::all(), include_previous: false }]));
+    log.records.settle_fully();
     let compact = Command::Compact { collection: key("c"), first: log.index + 1 };
     log.apply(&compact);
     assert!(log.records.collections().get(&key("c")).needs_purge());

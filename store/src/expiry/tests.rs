@@ -22,7 +22,11 @@ fn grant(log: &mut TestLog, id: i64, ttl_s: u64) -> Expiring {
 }
 
 fn start(now_ms: u64, log: &TestLog) -> ExpiryTimers {
-    ExpiryTimers::start(at(now_ms), &log.records, log.index, INTERVAL)
+    let mut timers = ExpiryTimers::start(at(now_ms), &log.records, log.index, INTERVAL);
+    while !timers.is_settled(&log.records) {
+        timers.settle(at(now_ms), &log.records, &mut 100);
+    }
+    timers
 }
 
 fn apply(log: &mut TestLog, commands: Vec<Command>) {
@@ -101,8 +105,8 @@ fn only_long_ttls_are_logged_periodically_and_a_new_leader_continues_from_there(
     assert!(timers.is_checkpointed(&long) && !timers.is_checkpointed(&short));
 
     let next = start(5, &log);
-    let left =
-        [&short, &long, &long_key].map(|expiring| next.remaining(at(5), expiring).map(|d| d.as_secs()));
+    let left = [&short, &long, &long_key]
+        .map(|expiring| next.remaining(at(5), &log.records, expiring).map(|d| d.as_secs()));
     assert_eq!(left, [Some(300), Some(700), Some(700)]);
     assert!(next.is_checkpointed(&long) && !next.is_checkpointed(&short));
 }
@@ -150,6 +154,40 @@ fn the_checkpoint_of_very_many_keys_is_small() {
         let commands = timers.checkpoints(at(2_000_000_000), &log.records, true, bytes_max);
         assert!(matches!(&commands[..], [one] if one.size_bytes() < expected_max));
     }
+}
+
+#[test]
+fn many_leases_are_checkpointed_started_and_swept_in_slices() {
+    let mut log = TestLog::new();
+    let leases: Vec<_> = (1..=500).map(|id| grant(&mut log, id, 1000)).collect();
+    let (mut timers, round_bytes) = (start(0, &log), 100 * LeaseCheckpoint::BYTES);
+    let mut rounds = vec![timers.checkpoints(at(400_000), &log.records, true, round_bytes)];
+    while timers.is_checkpointing() {
+        rounds.push(timers.more_checkpoints(&log.records, round_bytes));
+    }
+    assert_eq!(rounds.len(), 5);
+    apply(&mut log, rounds.concat());
+
+    let mut next = ExpiryTimers::start(at(0), &log.records, log.index, INTERVAL);
+    assert!(next.timers.len() <= IMMEDIATE_STEPS);
+    assert!(
+        leases
+            .iter()
+            .all(|lease| next.remaining(at(0), &log.records, lease) == Some(Duration::from_secs(600)))
+    );
+    let renewed = &leases[499];
+    next.resume(at(0), &log.records, renewed);
+    assert!(next.is_checkpointed(renewed), "a renewal before the lease's turn has to be logged too");
+    next.schedule(at(0), &log.records, renewed.clone(), Duration::from_secs(1000));
+    next.settle(at(0), &log.records, &mut 2000);
+    assert_eq!(next.expiries(at(599_999), &log.records, ROUND_BYTES), []);
+    let expired = next.expiries(at(600_000), &log.records, ROUND_BYTES);
+    assert_eq!(expired.len(), 499);
+
+    apply(&mut log, expired);
+    assert!(!next.is_settled(&log.records));
+    next.settle(at(600_000), &log.records, &mut 2000);
+    assert!(next.is_settled(&log.records) && next.timers.contains_key(renewed));
 }
 
 proptest! {

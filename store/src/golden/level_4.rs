@@ -37,6 +37,7 @@ fn the_commands_and_snapshots_of_level_4_keep_their_bytes() {
     log.records.begin_bounded_snapshot(1, 1 << 20, true);
     let chunk = log.records.next_chunk(1, usize::MAX).unwrap();
     text += &line("snapshot", &chunk);
+    text += &line("live-txn", &crate::CollectionEdit::LiveTxn(crate::collection::Txn::default()));
     assert!(text == include_str!("level-4.txt"), "these differ from their golden bytes:\n{text}");
 
     let copy = IncomingSnapshot::default().receive(chunk).expect("it is complete");

@@ -19,6 +19,8 @@ pub(crate) const PACKED_BYTES_MAX: usize = 512;
 const LONG_KEY_BYTES: usize = 40;
 /// The most that an entry counts beyond its slot, key and value. No entry then counts more than in 0.4, so what fitted still fits.
 const EXTRA_BYTES_MAX: usize = 60;
+/// The pages at the end of a large block are never touched, so they take no memory.
+const ROUNDING_BYTES_MAX: usize = 8 << 10;
 
 #[derive(Clone, Copy, Debug)]
 enum ValuePlace {
@@ -52,6 +54,22 @@ impl<F> Stored<'_, F> {
             let value_bytes = value.as_bytes().len();
             let extra = value_bytes / 6 + if self.key.heap_bytes() > 0 { LONG_KEY_BYTES } else { 0 };
             size_of::<Slot<F>>() + self.key.as_bytes().len() + value_bytes + extra.min(EXTRA_BYTES_MAX)
+        })
+    }
+
+    /// What the allocator's size classes add to that.
+    #[inline]
+    pub(super) fn rounding_bytes(&self) -> usize {
+        let rounding = |bytes: usize| (block_capacity::<u8>(bytes) - bytes).min(ROUNDING_BYTES_MAX);
+        self.last().1.map_or(0, |value| {
+            let (key_bytes, value_bytes) = (self.key.heap_bytes(), value.as_bytes().len());
+            let of_key = if key_bytes > 0 { rounding(key_bytes) } else { 0 };
+            of_key
+                + if value_bytes > PACKED_BYTES_MAX {
+                    rounding(2 * size_of::<usize>() + value_bytes)
+                } else {
+                    0
+                }
         })
     }
 }
@@ -115,12 +133,6 @@ impl<F: Copy + Default> Leaf<F> {
         }
     }
 
-    pub(super) fn fields_mut(&mut self) -> impl Iterator<Item = &mut F> {
-        let single = self.slots.iter_mut().filter(|slot| slot.newer.is_none()).map(|slot| &mut slot.fields);
-        let several = self.newer.iter_mut().flat_map(|all| all.iter_mut());
-        single.chain(several.filter_map(|newer| Some(&mut newer.last_mut()?.0)))
-    }
-
     pub(super) fn insert(&mut self, position: usize, key: &Key, fields: F, value: Option<ValueRef<'_>>) {
         let value = self.add_value(value);
         reserve(&mut self.slots, 1);
@@ -147,7 +159,9 @@ impl<F: Copy + Default> Leaf<F> {
         self.set_newer(position, newer);
     }
 
-    pub(super) fn replace(&mut self, position: usize, version: Version<F>) {
+    /// The slot takes the writer's copy of the key, whose bytes a TTL and its timer share.
+    pub(super) fn replace(&mut self, position: usize, key: &Key, version: Version<F>) {
+        self.slots[position].key = key.clone();
         self.set_oldest(position, version);
         self.remove_newer(position);
     }

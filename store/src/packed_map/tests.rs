@@ -1,5 +1,6 @@
 use super::*;
 use proptest::prelude::*;
+use std::collections::BTreeMap;
 
 fn key(number: u16) -> Key {
     Key::new(format!("{number:05}{}", "-".repeat(usize::from(number % 3) * 10)).as_bytes())
@@ -22,12 +23,23 @@ fn any_step() -> impl Strategy<Value = Step> {
     prop_oneof![1 => Just(Step::Update), 4 => Just(Step::Push), 2 => (0usize..3, 0usize..2).prop_map(|(a, b)| Step::Trim(a, b)), 2 => Just(Step::Remove)]
 }
 
+/// The leaves of a tree, whose summaries are checked on the way.
+fn leaves(tree: &Tree<u64>) -> Vec<&Leaf<u64>> {
+    let all = match &tree.node {
+        Node::Leaf(leaf) => vec![leaf],
+        Node::Inner { children, .. } => children.iter().flat_map(leaves).collect(),
+    };
+    let last: Vec<_> = all.iter().flat_map(|leaf| (0..leaf.len()).map(|at| leaf.entry(at).last())).collect();
+    assert_eq!(
+        (tree.summary.len, tree.summary.live),
+        (last.len(), last.iter().filter(|v| v.1.is_some()).count())
+    );
+    assert!(last.iter().all(|(revision, _)| **revision <= tree.summary.newest));
+    all
+}
+
 fn allocated_bytes(map: &PackedMap<u64>) -> usize {
-    map.others
-        .values()
-        .chain([&map.first])
-        .map(|leaf| 2 * size_of::<(Key, Leaf<u64>)>() + leaf.allocated_bytes())
-        .sum()
+    leaves(&map.root).iter().map(|leaf| 2 * size_of::<(Key, Tree<u64>)>() + leaf.allocated_bytes()).sum()
 }
 
 proptest! {
@@ -79,7 +91,9 @@ proptest! {
             }
             prop_assert_eq!(map.get(&probe).map(|entry| owned(entry).1), model.get(&probe).cloned());
             prop_assert_eq!((map.len(), map.live_bytes()), (model.len(), map.iter().map(|e| e.live_bytes()).sum()));
-            prop_assert!(map.others.values().all(|leaf| (ENTRIES_MIN..=ENTRIES_MAX).contains(&leaf.len())));
+            let leaves = leaves(&map.root);
+            let sizes = tree::ENTRIES_MIN..leaf::ENTRIES_MAX;
+            prop_assert!(leaves.len() == 1 || leaves.iter().all(|leaf| sizes.contains(&leaf.len())));
         }
     }
 }

@@ -13,7 +13,7 @@
 #[cfg(test)]
 mod tests;
 
-use super::{Records, change_tracker};
+use super::Records;
 use crate::admin::AdminStep;
 use crate::backup::BackupEntry;
 use crate::collection::Collection;
@@ -27,11 +27,10 @@ impl Records {
     pub(super) fn administer(&mut self, mut version: Index, name: &Key, step: &AdminStep) -> CommandResult {
         match step {
             AdminStep::SetQuota { quota_bytes } => {
-                let on_changed = change_tracker(&mut self.outgoing, name, version);
-                self.collections.change(version, name, on_changed, |c| c.quota_bytes = *quota_bytes);
+                self.change_collection(name, |c, _| c.quota_bytes = *quota_bytes);
             }
             AdminStep::Delete => {
-                if self.replace_collection(name, None).is_none() {
+                if !self.replace_collection(name, None) {
                     return CommandResult::Aborted;
                 }
                 self.collections.dropped = version;
@@ -48,7 +47,7 @@ impl Records {
             AdminStep::Load { entries, .. } => {
                 let staged = staged_name(name);
                 for entry in entries.iter().filter(|entry| !matches!(entry, BackupEntry::Key { .. })) {
-                    self.load(version, &staged, entry);
+                    self.load(&staged, entry);
                 }
             }
             AdminStep::FinishRestore { may_overwrite, .. } => {
@@ -66,12 +65,15 @@ impl Records {
     }
 
     fn finish_restore(&mut self, version: Index, name: &Key, may_overwrite: bool) -> CommandResult {
-        let mut restored = self.replace_collection(&staged_name(name), None).unwrap_or_default();
         let former = self.collections.get(name);
         if !may_overwrite && (!former.is_empty() || former.lease_count() > 0) {
+            self.replace_collection(&staged_name(name), None);
             return CommandResult::Conflict(vec![name.clone()]);
         }
-        restored.quota_bytes = former.quota_bytes.or(restored.quota_bytes);
+        let quota_bytes = former.quota_bytes;
+        let mut restored = self.collections.replace(&staged_name(name), None).unwrap_or_default();
+        self.resend_collection(&staged_name(name), &restored);
+        restored.quota_bytes = quota_bytes.or(restored.quota_bytes);
         // The keys take this entry's version. They have no events, so the first readable revision must be a later one.
         let revision = self.raise_version(version, version.saturating_add(1));
         restored.set_mod_revisions(version);
@@ -85,17 +87,14 @@ impl Records {
         CommandResult::Done { version: revision, value: None }
     }
 
-    /// Inserts or removes a whole collection, and returns the former one.
-    fn replace_collection(&mut self, name: &Key, new: Option<Collection>) -> Option<Collection> {
-        let former = self.collections.replace(name, None);
-        if !self.outgoing.is_empty() {
-            let keys = former.iter().chain(&new).flat_map(|collection| collection.history_keys(None));
-            keys.for_each(|key| self.resend_history(name, key));
+    /// Inserts or removes a whole collection. Returns whether there was one before.
+    fn replace_collection(&mut self, name: &Key, new: Option<Collection>) -> bool {
+        if let Some(new) = &new {
+            self.resend_collection(name, new);
         }
-        if !name.is_reserved() {
-            self.save_replaced_collection(name, former.as_ref(), new.as_ref());
-        }
-        self.collections.replace(name, new);
-        former
+        let former = self.collections.replace(name, new);
+        let existed = former.is_some();
+        self.retire(name, former.unwrap_or_default());
+        existed
     }
 }

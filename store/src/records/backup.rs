@@ -1,6 +1,6 @@
 //! Backups: a copy-on-write view of a partition at one log index.
 //!
-//! Pinning copies only the locks, leases and quotas. From then on, the first write to a key saves its former state, so the
+//! Pinning copies only the locks and quotas. From then on, the first change of a key or a lease saves its former state, so the
 //! view can be read in pages while writes continue. Pins are local to a replica, and are not part of its state.
 //!
 //! Invariants:
@@ -13,13 +13,15 @@ pub(super) mod cut;
 
 use super::Records;
 use crate::backup::{BackupEntry, BackupPage, BackupPosition, PinId, PinSummary};
-use crate::collection::{Collection, CollectionItem};
+use crate::collection::{Collection, CollectionItem, Lease, LeaseId, VersionRef};
 use crate::collections::is_of_clients;
+use crate::garbage::Garbage;
 use crate::key::Key;
 use crate::record::{Index, RecordRef};
 use crate::transaction::{Decision, Intent, Lock, TxId};
 use core::ops::Bound;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// Approximate memory of a saved key, apart from its entry.
 const SAVED_KEY_BYTES: usize = 100;
@@ -33,8 +35,10 @@ pub(crate) struct Pin {
     is_of_backup: bool,
     summary: PinSummary,
     locks: BTreeMap<Key, Lock>,
-    /// The pinned state of the leases, the locked keys and the keys that have changed. `None` means absent.
+    /// The pinned state of the quotas, the locked keys, and the keys and leases that have changed. `None` means absent.
     saved: BTreeMap<BackupPosition, Option<BackupEntry>>,
+    /// The collections that were replaced as a whole, as they were then.
+    kept: BTreeMap<Key, Arc<Collection>>,
     saved_bytes: usize,
 }
 
@@ -46,6 +50,44 @@ impl Pin {
             self.saved_bytes += SAVED_KEY_BYTES + entry.as_ref().map_or(key_bytes, BackupEntry::size_bytes);
             entry
         });
+    }
+
+    /// Whether it reads this collection from the current state.
+    fn follows(&self, name: &Key) -> bool {
+        self.is_of_backup && is_of_clients(name) && !self.kept.contains_key(name)
+    }
+
+    /// Saves the state that a key of a collection had before `revision`.
+    pub(super) fn save_item(
+        &mut self,
+        name: &Key,
+        key: &Key,
+        revision: Index,
+        before: Option<VersionRef<'_>>,
+    ) {
+        if self.follows(name) && revision > self.summary.version_max {
+            let (position, entry) = item_entry(name, key, before.map(|version| version.item(key)));
+            self.save(position, entry);
+        }
+    }
+
+    pub(super) fn save_lease(&mut self, name: &Key, id: LeaseId, before: Option<&Lease>) {
+        if self.follows(name) {
+            let (position, entry) = lease_entry(name, id, before);
+            self.save(position, entry);
+        }
+    }
+
+    pub(super) fn keep_collection(&mut self, name: &Key, former: &Arc<Collection>) {
+        if self.follows(name) {
+            self.saved_bytes += former.memory_bytes() + former.overhead_bytes();
+            self.kept.insert(name.clone(), Arc::clone(former));
+        }
+    }
+
+    pub(super) fn discard(self, garbage: &mut Garbage) {
+        garbage.add(self.saved.into_iter());
+        self.kept.into_values().filter_map(Arc::into_inner).for_each(|unused| unused.discard(garbage));
     }
 
     /// The entry of a saved key, with the write of a committed transaction that had locked it.
@@ -76,10 +118,6 @@ impl Records {
         pin.summary.entries =
             u64::try_from(self.len() + self.collections.lease_count() + quotas).unwrap_or(u64::MAX);
         for (name, collection) in self.collections.of_clients() {
-            for (lease, granted) in collection.leases() {
-                let entry = BackupEntry::Lease { collection: name.clone(), lease, ttl_s: granted.ttl_s };
-                pin.save(BackupPosition::Lease(name.clone(), lease), Some(entry));
-            }
             if let Some(quota_bytes) = collection.quota_bytes() {
                 let entry = BackupEntry::Quota { collection: name.clone(), quota_bytes };
                 pin.save(BackupPosition::Quota(name.clone()), Some(entry));
@@ -107,6 +145,7 @@ impl Records {
             summary,
             locks: BTreeMap::new(),
             saved: BTreeMap::new(),
+            kept: BTreeMap::new(),
             saved_bytes: 0,
         };
         for key in locks.keys() {
@@ -117,7 +156,9 @@ impl Records {
 
     /// Drops the pin of a backup or a cut.
     pub fn unpin(&mut self, backup: u64) {
-        self.pins.retain(|pin| pin.id.backup != backup);
+        self.pins
+            .extract_if(.., |pin| pin.id.backup == backup)
+            .for_each(|pin| pin.discard(&mut self.garbage));
         self.pins.shrink_to_fit();
     }
 
@@ -137,7 +178,7 @@ impl Records {
         let pin = self.pins.iter().find(|pin| pin.id == id && pin.summary.index == index)?;
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let mut saved = pin.saved.range((from, Bound::Unbounded)).map(|(position, _)| position).peekable();
-        let mut current = self.current_entries(after).peekable();
+        let mut current = self.current_entries(pin, after).peekable();
         let (mut entries, mut bytes) = (Vec::new(), 0);
         loop {
             let is_first = |s: &&BackupPosition| current.peek().is_none_or(|(c, _)| *s <= c);
@@ -158,27 +199,57 @@ impl Records {
         }
     }
 
-    /// The keys of the current state after a position, in order. Deleted keys that have history are included.
+    /// The leases and keys after a position that a pin has unless it has saved them, in order. Deleted keys with history are included.
     fn current_entries<'a>(
         &'a self,
+        pin: &'a Pin,
         after: Option<&'a BackupPosition>,
     ) -> impl Iterator<Item = (BackupPosition, Option<BackupEntry>)> {
-        let (keys_from, items_after) = match after {
-            None | Some(BackupPosition::Lease(..)) => (Some(Bound::Unbounded), None),
-            Some(BackupPosition::Key(key)) => (Some(Bound::Excluded(key)), None),
-            Some(BackupPosition::Item(name, key)) => (None, Some((name, key))),
-            Some(BackupPosition::Quota(_)) => (None, None),
+        let all = Some(Bound::Unbounded);
+        let (leases_from, keys_from, items_from) = match after {
+            None => (all, all, all),
+            Some(BackupPosition::Lease(name, _)) => (Some(Bound::Included(name)), all, all),
+            Some(BackupPosition::Key(key)) => (None, Some(Bound::Excluded(key)), all),
+            Some(BackupPosition::Item(name, _)) => (None, None, Some(Bound::Included(name))),
+            Some(BackupPosition::Quota(_)) => (None, None, None),
         };
+        let leases = self.pinned_collections(pin, leases_from).flat_map(move |(name, collection)| {
+            let after = if let Some(BackupPosition::Lease(first, id)) = after {
+                (first == name).then_some(*id)
+            } else {
+                None
+            };
+            collection.leases_after(after).map(|(id, lease)| lease_entry(name, id, Some(lease)))
+        });
         let records = keys_from.into_iter().flat_map(|from| self.records_from(from));
         let keys = records.map(|(key, record)| (BackupPosition::Key(key.clone()), self.entry(key, record)));
-        let from = items_after.map_or(Bound::Unbounded, |(name, _)| Bound::Included(name));
-        let has_items = !matches!(after, Some(BackupPosition::Quota(_)));
-        let collections = self.collections.all.range::<Key, _>((from, Bound::Unbounded));
-        let collections = collections.take_while(move |(name, _)| has_items && !name.is_reserved());
-        keys.chain(collections.filter(|(name, _)| is_of_clients(name)).flat_map(move |(name, collection)| {
-            let after = items_after.filter(|(first, _)| *first == name).map(|(_, key)| key);
-            collection.items_after(after).map(|(key, item)| item_entry(name, key, item))
-        }))
+        let items = self.pinned_collections(pin, items_from).flat_map(move |(name, collection)| {
+            let after = if let Some(BackupPosition::Item(first, key)) = after {
+                (first == name).then_some(key)
+            } else {
+                None
+            };
+            collection
+                .items_after(after, pin.summary.version_max)
+                .map(|(key, item)| item_entry(name, key, item))
+        });
+        leases.chain(keys).chain(items)
+    }
+
+    /// The collections of clients from a name on. Those that a pin has kept take the place of the current ones.
+    fn pinned_collections<'a>(
+        &'a self,
+        pin: &'a Pin,
+        mut start: Option<Bound<&'a Key>>,
+    ) -> impl Iterator<Item = (&'a Key, &'a Collection)> {
+        core::iter::from_fn(move || {
+            let names = (start?, Bound::Unbounded);
+            let kept = pin.kept.range::<Key, _>(names).next().map(|(name, kept)| (name, &**kept));
+            let current = self.collections.all.range::<Key, _>(names).find(|(name, _)| is_of_clients(name));
+            let next = kept.into_iter().chain(current).min_by_key(|(name, _)| *name)?;
+            start = Some(Bound::Excluded(next.0));
+            Some(next)
+        })
     }
 
     fn entry(&self, key: &Key, record: RecordRef<'_>) -> Option<BackupEntry> {
@@ -202,36 +273,15 @@ impl Records {
             pin.save(BackupPosition::Key(key.clone()), entry.clone());
         }
     }
-
-    /// Saves the former state of the keys that `revision` has just changed in a collection.
-    pub(crate) fn save_items(&mut self, name: &Key, revision: Index) {
-        for pin in self.pins.iter_mut().filter(|pin| pin.is_of_backup && is_of_clients(name)) {
-            let Some(collection) = self.collections.all.get(name) else { return };
-            for (key, item) in collection.replaced_by(revision) {
-                let (position, entry) = item_entry(name, key, item);
-                pin.save(position, entry);
-            }
-        }
-    }
-
-    /// Saves the keys of a collection that is replaced as a whole, and the absence of those that only the new one has.
-    pub(super) fn save_replaced_collection(
-        &mut self,
-        name: &Key,
-        former: Option<&Collection>,
-        new: Option<&Collection>,
-    ) {
-        for pin in self.pins.iter_mut().filter(|pin| pin.is_of_backup) {
-            let added = new.into_iter().flat_map(|c| c.history_keys(None)).map(|key| (key, None));
-            for (key, item) in former.into_iter().flat_map(|c| c.items_after(None)).chain(added) {
-                let (position, entry) = item_entry(name, key, item);
-                pin.save(position, entry);
-            }
-        }
-    }
 }
 
 fn item_entry(name: &Key, key: &Key, item: Option<CollectionItem>) -> (BackupPosition, Option<BackupEntry>) {
     let entry = item.map(|item| BackupEntry::Item { collection: name.clone(), item });
     (BackupPosition::Item(name.clone(), key.clone()), entry)
+}
+
+fn lease_entry(name: &Key, id: LeaseId, lease: Option<&Lease>) -> (BackupPosition, Option<BackupEntry>) {
+    let entry =
+        lease.map(|lease| BackupEntry::Lease { collection: name.clone(), lease: id, ttl_s: lease.ttl_s });
+    (BackupPosition::Lease(name.clone(), id), entry)
 }

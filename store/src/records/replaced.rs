@@ -1,9 +1,7 @@
 //! Reports which values a command has replaced, so that data which is derived from them can follow.
 
 use super::Records;
-use crate::command::{Action, Command, CommandResult};
 use crate::key::Key;
-use crate::record::Index;
 use crate::value::Value;
 
 /// A key that a command has written or deleted.
@@ -18,21 +16,14 @@ pub struct Replaced {
 }
 
 impl Records {
-    /// Like [`Records::apply`]. The keys of a collection that is restored or deleted as a whole are not reported.
-    pub fn apply_and_report(&mut self, index: Index, command: &Command) -> (CommandResult, Vec<Replaced>) {
-        self.replaced = Some(Vec::new());
-        let result = self.apply(index, command);
-        let mut replaced = self.replaced.take().unwrap_or_default();
-        if let Command::Execute { action: Action::Edit { collection, .. }, .. }
-        | Command::ExpireLease { collection, .. } = command
-        {
-            let changed = self.collections.get(collection);
-            replaced.extend(changed.replaced_by(self.version_at(index)).map(|(key, before)| Replaced {
-                collection: Some(collection.clone()),
-                key: key.clone(),
-                previous: before.and_then(|item| item.value),
-            }));
-        }
-        (result, replaced)
+    /// Starts or stops collecting the keys that are written.
+    pub fn report_replaced(&mut self, is_wanted: bool) {
+        self.replaced = is_wanted.then(|| self.take_replaced());
+    }
+
+    /// The keys that were written since the last call. Those of a large deletion are reported as it settles, and those of a collection
+    /// that is restored, deleted or dropped as a whole are not.
+    pub fn take_replaced(&mut self) -> Vec<Replaced> {
+        self.replaced.as_mut().map(core::mem::take).unwrap_or_default()
     }
 }

@@ -12,9 +12,10 @@
 //!
 //! Source: `docs/design/protocol.md`, "Backup and restore".
 
-use super::{Records, change_tracker};
+use super::Records;
 use crate::backup::BackupEntry;
 use crate::change_log::ChangeLog;
+use crate::collection::LeaseId;
 use crate::command::CommandResult;
 use crate::key::Key;
 use crate::record::Index;
@@ -64,8 +65,7 @@ impl Records {
     /// Moves a collection to a revision above `above`, and compacts it there.
     pub(crate) fn raise_revision(&mut self, version: Index, name: &Key, above: Index) -> CommandResult {
         let version = self.raise_version(version, above.saturating_add(1).min(FIRST_VERSION_MAX));
-        let on_changed = change_tracker(&mut self.outgoing, name, version);
-        self.collections.change(version, name, on_changed, |c| c.restart_at(version));
+        self.change_collection(name, |c, _| c.restart_at(version));
         CommandResult::Done { version, value: None }
     }
 
@@ -82,7 +82,7 @@ impl Records {
                 self.versioning.restore = RestoreState::Loading(id);
             }
             RestoreStep::Load(entries) if is_own => {
-                entries.iter().for_each(|entry| self.load(version, entry.routing_key(), entry))
+                entries.iter().for_each(|entry| self.load(entry.routing_key(), entry))
             }
             RestoreStep::Finish if is_own || self.versioning.restore == RestoreState::Finished(id) => {
                 self.versioning.restore = RestoreState::Finished(id);
@@ -105,7 +105,7 @@ impl Records {
     }
 
     fn clear(&mut self, version: Index) {
-        self.pins.clear();
+        self.pins.drain(..).for_each(|pin| pin.discard(&mut self.garbage));
         for key in self.iter().map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             self.write(version, &key, None);
         }
@@ -115,30 +115,34 @@ impl Records {
             txn.horizon.ids = version;
         }
         for (name, collection) in self.collections.clear(version) {
-            for (key, _) in collection.items_after(None) {
-                self.resend_history(&name, key);
-            }
+            self.retire(&name, collection);
         }
     }
 
     /// Loads an entry under the name of this key or collection.
-    pub(super) fn load(&mut self, version: Index, name: &Key, entry: &BackupEntry) {
+    pub(super) fn load(&mut self, name: &Key, entry: &BackupEntry) {
         match entry {
             BackupEntry::Key { value, version, ttl_ms, .. } => {
                 self.write(*version, name, Some(value.clone()));
                 self.expiring.extend(ttl_ms.map(|ttl_ms| (name.clone(), (*version, ttl_ms))));
             }
             BackupEntry::Lease { lease, ttl_s, .. } => {
-                self.collections.change(version, name, |_| (), |c| c.load_lease(*lease, *ttl_s));
+                self.change_collection(name, |c, _| c.load_lease(*lease, *ttl_s));
+                self.resend_lease(name, *lease);
             }
             BackupEntry::Item { item, .. } => {
-                self.collections.change(version, name, |_| (), |c| c.load_item(item));
+                self.change_collection(name, |c, _| c.load_item(item));
                 self.resend_history(name, &item.key);
+                self.resend_lease(name, item.lease);
             }
             BackupEntry::Quota { quota_bytes, .. } => {
-                self.collections.change(version, name, |_| (), |c| c.quota_bytes = Some(*quota_bytes));
+                self.change_collection(name, |c, _| c.quota_bytes = Some(*quota_bytes));
             }
         }
+    }
+
+    pub(super) fn resend_lease(&mut self, name: &Key, id: LeaseId) {
+        self.outgoing.iter_mut().for_each(|snapshot| snapshot.mark_lease(name, id));
     }
 
     /// Makes outgoing snapshots send all of a key's history again.

@@ -57,8 +57,8 @@ impl Records {
                 change.work_bytes(self.records.get(key).and_then(|record| record.value), pending_bytes)
             }
             Action::Edit { collection, edit } => match edit {
-                CollectionEdit::Txn(txn) if txn.is_cheap() => 0,
-                CollectionEdit::Txn(txn) => {
+                CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) if txn.is_cheap() => 0,
+                CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) => {
                     self.collections.get(collection).txn_work_bytes(txn, pending_bytes)
                 }
                 CollectionEdit::Revoke { lease } => {

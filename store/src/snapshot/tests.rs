@@ -65,7 +65,7 @@ fn transfer(from: &mut Records, to: &mut IncomingSnapshot) -> Option<Records> {
 }
 
 fn assert_same(received: &Records, sent: &Records) {
-    assert_eq!(received.whole_metadata(), sent.whole_metadata());
+    assert_eq!(received.whole_metadata(true), sent.whole_metadata(true));
     assert_eq!((&received.records, received.collections()), (&sent.records, sent.collections()));
     assert_eq!((received.bytes(), received.violation()), (sent.bytes(), None));
 }

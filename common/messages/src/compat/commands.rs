@@ -136,6 +136,7 @@ impl LevelMin for CollectionEdit {
     fn level_min(&self) -> Level {
         match self {
             Self::Txn(txn) => txn.level_min(),
+            Self::LiveTxn(txn) => Capability::LiveKeyLimits.level().and(txn.level_min()),
             Self::Grant { .. } | Self::Revoke { .. } | Self::Compact { .. } => Level::L0,
         }
     }

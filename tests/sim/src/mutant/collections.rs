@@ -31,7 +31,9 @@ impl CollectionMutator {
         if let Message::Attempt { op: PartitionOp::Execute(_, Action::Edit { edit, .. }), .. } = message {
             match (rule, edit) {
                 (Rule::LeaseTtlKept, CollectionEdit::Grant { ttl_s, .. }) => *ttl_s = 1,
-                (Rule::LocksCompared, CollectionEdit::Txn(txn)) => txn.compares.clear(),
+                (Rule::LocksCompared, CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn)) => {
+                    txn.compares.clear()
+                }
                 _ => {}
             }
         } else if let Message::Attempt {

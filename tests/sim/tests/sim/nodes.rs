@@ -20,6 +20,7 @@ mod identity;
 mod key_queries;
 mod key_spaces;
 mod key_watches;
+mod large_steps;
 mod leases;
 mod leaving;
 mod links;

@@ -1,0 +1,49 @@
+//! The work that a replica does in slices between its inputs, because it grows with the data.
+
+use super::Partition;
+use crate::context::Context;
+use store::garbage::Garbage;
+use store::{Action, CollectionEdit, Key};
+
+impl Partition {
+    /// Whether [`Partition::settle`] has nothing to do.
+    #[inline]
+    pub(super) fn is_settled(&self) -> bool {
+        self.is_stopped
+            || self.records.is_settled()
+                && self.indexes.is_settled()
+                && !self.has_large_watches()
+                && self.are_timers_settled()
+    }
+
+    /// Works until the steps are used up. Timers and indexes leave some of them to the records.
+    pub(crate) fn settle(&mut self, ctx: &mut Context, steps: &mut usize) {
+        let mut share = steps.div_ceil(2);
+        *steps -= share;
+        self.settle_timers(ctx, &mut share);
+        self.indexes.settle(&self.records, &mut share);
+        *steps += share;
+        let unsettled: Vec<Key> = self.records.collections().unsettled().cloned().collect();
+        self.continue_large_watch(ctx, steps);
+        self.records.settle(steps);
+        self.indexes.follow(&mut self.records, steps);
+        unsettled.iter().for_each(|name| self.limit_history(ctx, name));
+    }
+
+    /// Whether an action should wait until the tombstones of large deletions are stored, because it would visit their keys in one step.
+    pub(crate) fn awaits_deletions(&self, ctx: &Context, action: &Action, work_bytes: usize) -> bool {
+        let (Action::Edit { collection, edit }, false) = (action, self.records.is_settled()) else {
+            return false;
+        };
+        let collection = self.records.collections().get(collection);
+        collection.is_deleting() && work_bytes >= ctx.config.slice_work_bytes
+            || collection.has_many_deletions() && work_bytes > 0
+            || matches!(edit, CollectionEdit::Grant { lease, .. } if collection.is_deleting_keys_of(*lease))
+    }
+
+    /// Gives up the records and the indexes, to be freed in slices.
+    pub(crate) fn discard_records(&mut self, garbage: &mut Garbage) {
+        core::mem::take(&mut self.records).discard(garbage);
+        core::mem::take(&mut self.indexes).discard(garbage);
+    }
+}

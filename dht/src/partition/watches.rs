@@ -1,0 +1,215 @@
+//! The watches of collections at a leader: those that wait for a change, and those whose next revision is read in slices.
+//!
+//! Invariant: a reply has whole revisions, and fits into a peer message.
+
+use super::{Caller, Partition, RECOVERY_EPOCH_SHIFT, ReadTarget, recovery_epoch};
+use crate::config::Config;
+use crate::context::Context;
+use messages::collections::{Query, QueryData, QueryResult};
+use messages::message::{AttemptResult, Rejection};
+use paxos::Index;
+use ring::Time;
+use store::collection::LargeRevision;
+use store::{Key, StoreError};
+
+/// The watches of one partition that may wait for a large revision. Only the first of them holds events.
+const LARGE_WATCHES_MAX: usize = 64;
+/// The approximate size limit of one batch of changes.
+const CHANGES_BYTES_MAX: usize = 1 << 20;
+/// A larger revision is sent without previous values. The receiver reads them in pages if it needs them.
+const WITH_PREVIOUS_BYTES_MAX: usize = 32 << 20;
+
+/// A watch query that waits for its collection to change.
+#[derive(Debug)]
+pub(super) struct ParkedWatch {
+    pub(super) caller: Caller,
+    collection: Key,
+    after: Index,
+    include_previous: bool,
+    /// The last index that followers may have known as decided when the query arrived. The reply covers it.
+    sent: Index,
+    deadline: Time,
+}
+
+/// The last entry of a partition's log, and the difference between a revision and the index of its entry.
+#[derive(Clone, Copy, Debug)]
+struct LogPosition {
+    chosen: Index,
+    version_offset: Index,
+}
+
+/// A watch query whose next revision is being read.
+#[derive(Debug)]
+pub(super) struct LargeWatch {
+    pub(super) caller: Caller,
+    collection: Key,
+    include_previous: bool,
+    revision: LargeRevision,
+}
+
+impl Partition {
+    pub(super) fn park_watch(
+        &mut self,
+        ctx: &Context,
+        caller: Caller,
+        collection: Key,
+        after: Index,
+        include_previous: bool,
+    ) {
+        let until = ctx.now + ctx.config.watch_poll_timeout;
+        let sent = self.log.highest_sent();
+        let watch = ParkedWatch { caller, collection, after, include_previous, sent, deadline: until };
+        self.pending.watches.push(watch);
+    }
+
+    /// Answers a watch with the changes after a revision, or begins to read them if they are many.
+    pub(super) fn answer_watch(
+        &mut self,
+        ctx: &mut Context,
+        caller: Caller,
+        name: Key,
+        after: Index,
+        include_previous: bool,
+    ) {
+        let collection = self.records.collections().get(&name);
+        let data = changes(&ctx.config, &collection, self.position(), after, include_previous);
+        let is_empty = matches!(&data, Ok(QueryData::Changes { revisions, .. }) if revisions.is_empty());
+        let Some(revision) = is_empty.then(|| collection.large_revision_after(after)).flatten() else {
+            return respond(ctx, caller, &collection, data);
+        };
+        let watches = &mut self.pending.large_watches;
+        let is_same = |other: Caller| (other.node.id, other.operation) == (caller.node.id, caller.operation);
+        if let Some(earlier) = watches.iter_mut().find(|watch| is_same(watch.caller)) {
+            earlier.caller = caller;
+        } else if watches.len() < LARGE_WATCHES_MAX {
+            watches.push_back(LargeWatch { caller, collection: name, include_previous, revision });
+        } else {
+            caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
+        }
+    }
+
+    #[inline]
+    pub(crate) fn has_large_watches(&self) -> bool {
+        !self.pending.large_watches.is_empty()
+    }
+
+    /// Reads further events for the first watch of a large revision.
+    pub(super) fn continue_large_watch(&mut self, ctx: &mut Context, steps: &mut usize) {
+        let Some(mut watch) = self.pending.large_watches.pop_front() else { return };
+        let collection = self.records.collections().get(&watch.collection);
+        let read = collection.read_events(&mut watch.revision, watch.include_previous, steps);
+        let (up_to, bytes, bytes_max) =
+            (watch.revision.read.revision, watch.revision.size_bytes, revision_bytes_max(&ctx.config));
+        match read {
+            Err(error) => respond(ctx, watch.caller, &collection, Err(error)),
+            Ok(_) if watch.include_previous && bytes > WITH_PREVIOUS_BYTES_MAX.min(bytes_max) => {
+                self.answer_watch(ctx, watch.caller, watch.collection, up_to - 1, false);
+            }
+            Ok(_) if bytes > bytes_max => {
+                respond(ctx, watch.caller, &collection, Err(StoreError::Compacted(up_to + 1)))
+            }
+            Ok(false) => return self.pending.large_watches.push_front(watch),
+            Ok(true) => {
+                let data = QueryData::Changes { revisions: vec![watch.revision.read], up_to };
+                return respond(ctx, watch.caller, &collection, Ok(data));
+            }
+        }
+        ctx.garbage.add(watch.revision.read.events.into_iter());
+    }
+
+    /// Answers the parked watches whose collection has changed.
+    pub(super) fn notify_watches(&mut self, ctx: &mut Context) {
+        if self.pending.watches.is_empty() {
+            return;
+        }
+        let (collections, chosen) = (self.records.collections(), self.log.chosen());
+        let has_changes = |f: &mut ParkedWatch| {
+            f.sent <= chosen
+                && !self.records.is_closed(&f.collection)
+                && collections.get(&f.collection).revision() > f.after
+        };
+        let ready: Vec<ParkedWatch> = self.pending.watches.extract_if(.., has_changes).collect();
+        for f in ready {
+            self.answer_watch(ctx, f.caller, f.collection, f.after, f.include_previous);
+        }
+    }
+
+    fn position(&self) -> LogPosition {
+        LogPosition { chosen: self.log.chosen(), version_offset: self.records.version_at(0) }
+    }
+
+    /// When the next parked watch times out.
+    pub(super) fn next_watch_timeout(&self) -> Option<Time> {
+        self.pending.watches.iter().map(|f| f.deadline).min()
+    }
+
+    /// Answers the parked watches that have timed out. A reply without changes needs a leadership check like any other read.
+    pub(super) fn time_out_watches(&mut self, now: Time) {
+        let late: Vec<ParkedWatch> = self.pending.watches.extract_if(.., |f| f.deadline <= now).collect();
+        for f in late {
+            let query = Query::Changes { after: f.after, include_previous: f.include_previous };
+            self.queue_read(f.caller, ReadTarget::Query(f.collection, Box::new(query)));
+        }
+    }
+}
+
+fn respond(
+    ctx: &mut Context,
+    caller: Caller,
+    collection: &store::Collection,
+    data: Result<QueryData, StoreError>,
+) {
+    let result = data.map(|data| QueryResult { revision: collection.revision(), data });
+    caller.respond(ctx, AttemptResult::Queried(Box::new(result)));
+}
+
+fn batch_bytes_max(config: &Config) -> usize {
+    CHANGES_BYTES_MAX.min(config.message_bytes_max / 16)
+}
+
+/// The margin is for the headers, and for events that encode to slightly more than they count.
+fn revision_bytes_max(config: &Config) -> usize {
+    config.message_bytes_max / 32 * 31 - batch_bytes_max(config)
+}
+
+/// Whether a watcher that has seen revision `after` may have seen writes that a forced recovery has since
+/// lost. The lost writes are unknown, so the history counts as compacted for it.
+fn crosses_recovery(chosen: Index, revision: Index, after: Index) -> bool {
+    let has_seen_writes = after > 1;
+    has_seen_writes
+        && recovery_epoch(after) < recovery_epoch(chosen)
+        && (after > revision || recovery_epoch(after) < recovery_epoch(revision))
+}
+
+/// The first changes after revision `after`.
+fn changes(
+    config: &Config,
+    collection: &store::Collection,
+    LogPosition { chosen, version_offset }: LogPosition,
+    after: Index,
+    include_previous: bool,
+) -> Result<QueryData, StoreError> {
+    let index = |revision: Index| revision.saturating_sub(version_offset);
+    if crosses_recovery(chosen, index(collection.revision()), index(after)) {
+        return Err(StoreError::Compacted(
+            (recovery_epoch(chosen) << RECOVERY_EPOCH_SHIFT) + 1 + version_offset,
+        ));
+    }
+    let revision_bytes_max = revision_bytes_max(config);
+    let mut revisions = collection.changes(after, include_previous, batch_bytes_max(config))?;
+    // Only the last revision can be large, since it ends the batch.
+    if let Some(last) =
+        revisions.last_mut().filter(|r| r.size_bytes() > WITH_PREVIOUS_BYTES_MAX.min(revision_bytes_max))
+    {
+        last.events.iter_mut().for_each(|event| event.previous = None);
+    }
+    if let Some(oversized) = revisions.pop_if(|r| r.size_bytes() > revision_bytes_max)
+        && revisions.is_empty()
+    {
+        // It cannot be delivered. Watchers respond to a compaction by listing again.
+        return Err(StoreError::Compacted(oversized.revision + 1));
+    }
+    let is_all = revisions.last().is_none_or(|r| r.revision == collection.revision());
+    let up_to = if is_all { collection.revision() } else { revisions.last().map_or(after, |r| r.revision) };
+    Ok(QueryData::Changes { revisions, up_to: up_to.max(after) })
+}

@@ -1,0 +1,51 @@
+//! The slices in which replicas settle and garbage is freed. At most one runs in each loop iteration, and replicas take turns.
+//!
+//! Source: `docs/design/protocol.md`, "Large steps".
+
+use super::Replicas;
+use crate::context::Context;
+use core::time::Duration;
+use ring::{PartitionId, Time};
+
+/// The least time from the start of one slice to that of the next.
+const SLICE_INTERVAL: Duration = Duration::from_millis(1);
+
+/// When the next slice may start, and which replica had the last turn.
+#[derive(Debug, Default)]
+pub(super) struct Settling {
+    not_before: Time,
+    last: Option<PartitionId>,
+}
+
+impl Replicas {
+    pub(super) fn next_settling(&self, ctx: &Context) -> Option<Time> {
+        (self.usage.unsettled > 0 || !ctx.garbage.is_empty()).then(|| self.settling.not_before.max(ctx.now))
+    }
+
+    pub(super) fn settle(&mut self, ctx: &mut Context) {
+        if self.next_settling(ctx) != Some(ctx.now) {
+            return;
+        }
+        self.settling.not_before = ctx.now + SLICE_INTERVAL;
+        ctx.garbage.free(&mut ctx.config.settle_steps());
+        let mut turns: Vec<PartitionId> =
+            self.iter().filter(|p| p.counted.unsettled > 0).map(|p| p.id).collect();
+        let served = turns.partition_point(|id| Some(*id) <= self.settling.last);
+        turns.rotate_left(served);
+        let (mut turns, mut steps) = (turns.into_iter(), ctx.config.settle_steps());
+        while steps > 0
+            && let Some(id) = turns.next()
+        {
+            self.settling.last = Some(id);
+            self.change(id, |p| {
+                if !p.is_stopped {
+                    p.settle(ctx, &mut steps)
+                }
+            });
+            if self.get(id).is_some_and(|p| p.records.violation().is_some()) {
+                self.stop(ctx, id);
+            }
+            self.schedule_expiry(ctx, id);
+        }
+    }
+}

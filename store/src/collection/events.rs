@@ -1,0 +1,97 @@
+//! The events of a collection's revisions, from which watches are served.
+
+use super::revision_log::ChangedKey;
+use super::{Collection, IMMEDIATE_KEYS_MAX, KeyEvent, RevisionEvents, StoreError};
+use crate::record::Index;
+
+/// A revision with more events is read in slices.
+const EVENTS_MAX: usize = 16 * IMMEDIATE_KEYS_MAX;
+
+/// The events of one large revision, as far as they have been read.
+#[derive(Debug)]
+pub struct LargeRevision {
+    next: ChangedKey,
+    /// The revision, with its first events.
+    pub read: RevisionEvents,
+    /// Their size on the wire.
+    pub size_bytes: usize,
+}
+
+impl Collection {
+    /// The events after revision `after`, up to about `bytes_max`. A revision is never split, and they end before a large one.
+    pub fn changes(
+        &self,
+        after: Index,
+        include_previous: bool,
+        bytes_max: usize,
+    ) -> Result<Vec<RevisionEvents>, StoreError> {
+        if after.saturating_add(1) < self.compacted {
+            return Err(StoreError::Compacted(self.compacted));
+        }
+        let mut changes = self.changes.since(after.saturating_add(1)).peekable();
+        let (mut all, mut bytes) = (Vec::new(), 0);
+        while bytes < bytes_max
+            && let Some(first) = changes.next()
+        {
+            let revision = first.revision;
+            let is_single = !self.is_deleting() && changes.peek().is_none_or(|next| next.revision > revision);
+            if !is_single && self.is_large(revision) {
+                break;
+            }
+            let mut events = Vec::from_iter(self.event(first, include_previous));
+            while let Some(change) = changes.next_if(|change| change.revision == revision) {
+                events.extend(self.event(change, include_previous));
+            }
+            bytes += all.push_mut(RevisionEvents { revision, events }).size_bytes();
+        }
+        Ok(all)
+    }
+
+    fn is_large(&self, revision: Index) -> bool {
+        self.histories.unstored_at(revision) > 0 || self.changes.count(revision) > EVENTS_MAX
+    }
+
+    fn event(&self, change: &ChangedKey, include_previous: bool) -> Option<KeyEvent> {
+        let (version, before) = self.histories.get(&change.key)?.at(change.revision)?;
+        let previous = before.filter(|v| include_previous && v.value.is_some());
+        Some(KeyEvent { current: version.item(&change.key), previous: previous.map(|v| v.item(&change.key)) })
+    }
+
+    /// Begins to read the first revision after `after`, if it is too large for [`Collection::changes`].
+    pub fn large_revision_after(&self, after: Index) -> Option<LargeRevision> {
+        let first = self.changes.since(after.saturating_add(1)).next()?;
+        (after + 1 >= self.compacted && self.is_large(first.revision)).then(|| LargeRevision {
+            next: first.clone(),
+            read: RevisionEvents { revision: first.revision, events: Vec::new() },
+            size_bytes: 0,
+        })
+    }
+
+    /// Reads further events until the steps are used up, once all of them are stored. Returns whether the revision is complete.
+    pub fn read_events(
+        &self,
+        large: &mut LargeRevision,
+        include_previous: bool,
+        steps: &mut usize,
+    ) -> Result<bool, StoreError> {
+        let RevisionEvents { revision, events } = &mut large.read;
+        if *revision < self.compacted {
+            return Err(StoreError::Compacted(self.compacted));
+        } else if self.histories.unstored_at(*revision) > 0 {
+            return Ok(false);
+        } else if events.is_empty() {
+            events.reserve_exact(self.changes.count(*revision));
+        }
+        for change in self.changes.iter_from(&large.next).take_while(|change| change.revision == *revision) {
+            if *steps == 0 {
+                large.next = change.clone();
+                return Ok(false);
+            }
+            *steps -= 1;
+            events.extend(
+                self.event(change, include_previous).inspect(|event| large.size_bytes += event.size_bytes()),
+            );
+        }
+        Ok(true)
+    }
+}

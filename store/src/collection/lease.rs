@@ -1,0 +1,23 @@
+//! The state of one lease.
+
+use super::history::KeyTotals;
+use crate::record::Index;
+
+/// A lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Lease {
+    /// The index of the log entry that granted the lease.
+    pub granted: Index,
+    /// The lease expires if it is not renewed for this long.
+    pub ttl_s: u64,
+    /// The remaining time as last logged, unless the lease was renewed since.
+    pub remaining_ms: Option<u64>,
+    /// Its keys, with those of deleted ranges whose tombstones are not stored yet.
+    pub(super) attached: KeyTotals,
+}
+
+impl Lease {
+    pub(crate) fn new(granted: Index, ttl_s: u64, remaining_ms: Option<u64>) -> Lease {
+        Lease { granted, ttl_s, remaining_ms, attached: KeyTotals::default() }
+    }
+}

@@ -1,0 +1,79 @@
+//! The leases of a collection, and the keys that are attached to them.
+
+use super::history::DeletedKeys;
+use super::write::{Observer, PendingRevision};
+use super::{Collection, IMMEDIATE_KEYS_MAX, Lease, LeaseId};
+use crate::key::Key;
+use crate::record::Index;
+use core::ops::Bound;
+
+impl Collection {
+    /// Looks up a lease.
+    pub fn lease(&self, lease: LeaseId) -> Option<&Lease> {
+        self.leases.get(&lease)
+    }
+
+    /// All leases.
+    pub fn leases(&self) -> impl Iterator<Item = (LeaseId, &Lease)> {
+        self.leases_after(None)
+    }
+
+    pub(crate) fn leases_after(&self, after: Option<LeaseId>) -> impl Iterator<Item = (LeaseId, &Lease)> {
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        self.leases.range((start, Bound::Unbounded)).map(|(id, lease)| (*id, lease))
+    }
+
+    /// The number of leases.
+    pub fn lease_count(&self) -> usize {
+        self.leases.len()
+    }
+
+    /// The keys of a lease from `first` on, in order.
+    pub fn lease_keys(&self, lease: LeaseId, first: Key) -> impl Iterator<Item = &Key> {
+        self.attached_keys(lease, first).filter(|key| !self.is_deleting() || self.value(key).is_some())
+    }
+
+    /// Like [`Collection::lease_keys`], with the deleted keys whose tombstones are not stored yet.
+    pub(super) fn attached_keys(&self, lease: LeaseId, first: Key) -> impl Iterator<Item = &Key> {
+        self.attachments.range((lease, first)..).take_while(move |(id, _)| *id == lease).map(|(_, key)| key)
+    }
+
+    /// Expires the lease that the entry at `granted` created. A later lease with the same ID is unaffected.
+    pub(crate) fn expire(
+        &mut self,
+        index: Index,
+        lease: LeaseId,
+        granted: Index,
+        observer: &mut dyn Observer,
+    ) {
+        if self.leases.get(&lease).is_some_and(|l| l.granted == granted) {
+            self.revoke_lease(index, lease, observer);
+        }
+    }
+
+    /// Records the remaining time of the lease that the entry `granted` created, if it still exists.
+    pub(crate) fn checkpoint_lease(&mut self, id: LeaseId, granted: Index, remaining_ms: Option<u64>) {
+        if let Some(lease) = self.leases.get_mut(&id).filter(|l| l.granted == granted) {
+            lease.remaining_ms = remaining_ms;
+        }
+    }
+
+    pub(super) fn revoke_lease(&mut self, index: Index, id: LeaseId, observer: &mut dyn Observer) -> bool {
+        let Some(lease) = self.leases.remove(&id) else { return false };
+        observer.on_lease_changed(id, Some(&lease));
+        let mut pending = PendingRevision::new(index, observer);
+        if lease.attached.keys <= IMMEDIATE_KEYS_MAX {
+            for key in self.lease_keys(id, Key::new(b"")).cloned().collect::<Vec<_>>() {
+                self.delete(&mut pending, &key);
+            }
+        } else {
+            let first = self.lease_keys(id, Key::new(b"")).next().cloned();
+            if let Some(first) = first {
+                let totals = lease.attached.without(self.histories.in_deleted_ranges(id, lease.granted));
+                self.defer_deletion(&mut pending, DeletedKeys::Lease(id), first, totals);
+            }
+        }
+        self.commit_revision(&pending);
+        true
+    }
+}

@@ -1,0 +1,102 @@
+//! Frees compacted history.
+//!
+//! Each log entry of a collection *purges* one batch of compacted revisions. The batches are part of the entry's frozen effect,
+//! because they decide when an empty collection is dropped. A replica frees a large batch later, in slices.
+//!
+//! Invariant: nothing is freed while a deletion is deferred, so the log of revisions names every key that has something to free.
+
+use super::write::Observer;
+use super::{CHANGE_BYTES, Collection, HistoryLimits, IMMEDIATE_KEYS_MAX, KEY_BYTES};
+use crate::record::Index;
+
+/// Key changes that one log entry purges, rounded up to a whole revision.
+pub(super) const PURGE_BATCH_MAX: usize = 2000;
+
+/// Purged revisions that have yet to be freed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Purge {
+    before: Index,
+    /// The compaction revision at the time.
+    compacted: Index,
+}
+
+impl Collection {
+    /// Compacts the history before `first`. The latest revision can be compacted only if the collection has
+    /// no keys or leases.
+    pub(crate) fn compact(&mut self, first: Index) {
+        let is_in_use = !self.is_empty() || !self.leases.is_empty();
+        let last = if is_in_use { self.revision } else { self.revision + 1 };
+        self.compacted = self.compacted.max(first.min(last));
+    }
+
+    /// The revision to compact at, if the history exceeds `max`. Its size is known only while the collection is settled.
+    pub fn retention_compaction_point(&self, max: HistoryLimits) -> Option<Index> {
+        let len = self.changes.revision_count();
+        let over = if !self.is_settled() {
+            return None;
+        } else if len > max.revisions {
+            len - max.revisions / 10 * 9
+        } else if self.bytes().saturating_sub(self.data_bytes() + CHANGE_BYTES * self.len()) > max.bytes {
+            len / 2
+        } else {
+            return None;
+        };
+        self.changes
+            .nth_revision(over)
+            .or(self.changes.last().map(|last| last.revision))
+            .filter(|r| *r > self.compacted)
+    }
+
+    /// Whether further log entries have to purge compacted history.
+    pub fn needs_purge(&self) -> bool {
+        self.purged < self.compacted
+            && self.changes.since(self.purged).next().is_some_and(|first| first.revision < self.compacted)
+    }
+
+    /// Purges one batch of compacted history.
+    pub(crate) fn purge(&mut self, observer: &mut dyn Observer) {
+        if self.needs_purge() {
+            self.purge_before(self.end_of_batch(), observer);
+        } else {
+            self.purged = self.compacted;
+        }
+    }
+
+    fn end_of_batch(&self) -> Index {
+        let mut count = 0;
+        for change in self.changes.since(self.purged).take_while(|change| change.revision < self.compacted) {
+            count +=
+                1 + if change.sub_revision == 0 { self.histories.unstored_at(change.revision) } else { 0 };
+            if count >= PURGE_BATCH_MAX {
+                return change.revision + 1;
+            }
+        }
+        self.compacted
+    }
+
+    pub(super) fn purge_before(&mut self, before: Index, observer: &mut dyn Observer) {
+        let mut steps = if self.is_settled() { IMMEDIATE_KEYS_MAX } else { 0 };
+        self.purged = before;
+        self.purges.pop_back_if(|last| last.compacted == self.compacted);
+        self.purges.push_back(Purge { before, compacted: self.compacted });
+        self.continue_purges(&mut steps, observer);
+    }
+
+    pub(super) fn continue_purges(&mut self, steps: &mut usize, observer: &mut dyn Observer) {
+        while *steps > 0
+            && let Some(purge) = self.purges.front()
+        {
+            let Some(change) = self.changes.pop_before(purge.before) else {
+                self.purges.pop_front();
+                continue;
+            };
+            *steps -= 1;
+            let (mut freed, is_gone) = self.histories.purge(&change.key, purge.compacted);
+            if is_gone {
+                freed += KEY_BYTES + change.key.as_bytes().len();
+                observer.on_key_purged(&change.key);
+            }
+            self.release_bytes(freed);
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Scans a range of a collection at one revision. Runs of deleted keys, and of keys that are only counted, take one step.
+
+use super::history::Histories;
+use super::{Collection, KeyRange, KeyVersion, VersionRef};
+use crate::key::Key;
+use crate::packed_map::{Cursor, Direction, Passed, Summary};
+use crate::record::Index;
+
+/// What one step of a scan has passed.
+pub(super) enum Scanned<'a> {
+    /// A key, with its version unless it was absent.
+    Key(&'a Key, Option<VersionRef<'a>>),
+    /// A run of keys, of which so many were present.
+    Run(usize),
+}
+
+#[derive(Clone)]
+pub(super) struct Scan<'a> {
+    histories: &'a Histories,
+    pub(super) cursor: Cursor<'a, KeyVersion<()>>,
+    revision: Index,
+    /// The summaries of subtrees do not know of deferred deletions.
+    has_exact_counts: bool,
+}
+
+impl<'a> Scan<'a> {
+    /// Passes the next key, or a run with at most `run_keys_max` present keys.
+    #[inline]
+    pub(super) fn step(&mut self, direction: Direction, run_keys_max: usize) -> Option<Scanned<'a>> {
+        let (revision, live_max) = (self.revision, if self.has_exact_counts { run_keys_max } else { 0 });
+        let skips = |summary: Summary| summary.newest <= revision && summary.live <= live_max;
+        Some(match self.cursor.step(direction, &skips)? {
+            Passed::Entry(stored) => {
+                Scanned::Key(stored.key, self.histories.history(stored).live_at(revision))
+            }
+            Passed::Subtree(summary) => Scanned::Run(summary.live),
+        })
+    }
+
+    /// Removes the first `len` stored keys, and returns a scan of them.
+    pub(super) fn split_to(&mut self, len: usize) -> Scan<'a> {
+        Scan { cursor: self.cursor.split_to(len), ..*self }
+    }
+
+    /// The number of present keys. Counting stops when they reach `keys_max`.
+    pub(super) fn count(mut self, keys_max: usize) -> usize {
+        let mut count = 0;
+        while count < keys_max
+            && let Some(scanned) = self.step(Direction::Ascending, usize::MAX)
+        {
+            count += match scanned {
+                Scanned::Key(_, version) => usize::from(version.is_some()),
+                Scanned::Run(keys) => keys,
+            };
+        }
+        count
+    }
+}
+
+impl Collection {
+    pub(super) fn scan(&self, span: &KeyRange, revision: Index) -> Scan<'_> {
+        let has_exact_counts = !self
+            .histories
+            .deletions
+            .iter()
+            .any(|d| d.tombstone.mod_revision <= revision && d.may_touch(span));
+        Scan { histories: &self.histories, cursor: self.histories.cursor(span), revision, has_exact_counts }
+    }
+
+    /// The keys in a range whose last stored version has a value. A scan may have to visit each of them.
+    pub(super) fn stored_keys(&self, span: &KeyRange) -> usize {
+        let (mut cursor, mut count) = (self.histories.cursor(span), 0);
+        while let Some(passed) = cursor.step(Direction::Ascending, &|_| true) {
+            count += match passed {
+                Passed::Entry(stored) => usize::from(stored.last().1.is_some()),
+                Passed::Subtree(summary) => summary.live,
+            };
+        }
+        count
+    }
+
+    /// The keys of a range with their versions at a readable revision. Some absent keys are included, so that each step is short.
+    pub fn versions_at<'a>(
+        &'a self,
+        span: &KeyRange,
+        revision: Index,
+    ) -> impl Iterator<Item = (&'a Key, Option<VersionRef<'a>>)> + use<'a> {
+        let mut scan = self.scan(span, revision);
+        core::iter::from_fn(move || {
+            loop {
+                if let Scanned::Key(key, version) = scan.step(Direction::Ascending, 0)? {
+                    return Some((key, version));
+                }
+            }
+        })
+    }
+
+    /// The live keys of a range.
+    pub(super) fn live_versions<'a>(
+        &'a self,
+        span: &KeyRange,
+    ) -> impl Iterator<Item = (&'a Key, VersionRef<'a>)> + use<'a> {
+        self.versions_at(span, Index::MAX).filter_map(|(key, version)| Some((key, version?)))
+    }
+}

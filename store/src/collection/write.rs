@@ -1,0 +1,138 @@
+//! Adds versions to the keys of a collection, and keeps its counters, its leases and its log of revisions in step.
+
+use super::history::KeyTotals;
+use super::revision_log::ChangedKey;
+use super::{Collection, KEY_BYTES, KeyVersion, Lease, LeaseId, VersionRef};
+use crate::key::Key;
+use crate::record::Index;
+
+/// Learns of each change of what a collection stores.
+pub(crate) trait Observer {
+    /// A version of a key is stored. For a deferred deletion, that happens after its revision.
+    fn on_key_written(&mut self, key: &Key, revision: Index, before: Option<VersionRef<'_>>);
+    /// A key has lost its last version.
+    fn on_key_purged(&mut self, key: &Key);
+    /// A lease was granted, or has ended.
+    fn on_lease_changed(&mut self, id: LeaseId, before: Option<&Lease>);
+}
+
+/// The observer of a collection that nothing depends on yet.
+pub(crate) struct Unobserved;
+
+impl Observer for Unobserved {
+    fn on_key_written(&mut self, _: &Key, _: Index, _: Option<VersionRef<'_>>) {}
+    fn on_key_purged(&mut self, _: &Key) {}
+    fn on_lease_changed(&mut self, _: LeaseId, _: Option<&Lease>) {}
+}
+
+/// A revision under construction.
+pub(super) struct PendingRevision<'a> {
+    pub(super) index: Index,
+    /// The sub-revision of the next change.
+    pub(super) changes: u32,
+    observer: &'a mut dyn Observer,
+}
+
+impl PendingRevision<'_> {
+    pub(super) fn new(index: Index, observer: &mut dyn Observer) -> PendingRevision<'_> {
+        PendingRevision { index, changes: 0, observer }
+    }
+
+    /// The tombstone of the next change.
+    pub(super) fn next_tombstone(&mut self) -> KeyVersion<()> {
+        let sub_revision = self.changes;
+        self.changes = sub_revision.saturating_add(1);
+        KeyVersion { mod_revision: self.index, sub_revision, ..KeyVersion::default() }
+    }
+}
+
+impl Collection {
+    /// Makes the revision the latest, if it changed any key.
+    pub(super) fn commit_revision(&mut self, pending: &PendingRevision<'_>) {
+        if pending.changes > 0 {
+            if pending.index <= self.revision {
+                self.violate("a revision is not above the one before it");
+            }
+            self.revision = pending.index;
+        }
+    }
+
+    /// Adds a version to a key's history. `build` makes it from a tombstone of this revision and the key's live version.
+    pub(super) fn write(
+        &mut self,
+        pending: &mut PendingRevision<'_>,
+        key: &Key,
+        build: impl FnOnce(KeyVersion, Option<VersionRef<'_>>) -> KeyVersion,
+    ) {
+        if self.is_deleting() {
+            self.store_tombstone(key, pending.observer);
+        }
+        let tombstone = pending.next_tombstone().with_value(None);
+        self.store(key, pending.observer, |live| build(tombstone, live));
+    }
+
+    /// Deletes a key that exists.
+    pub(super) fn delete(&mut self, pending: &mut PendingRevision<'_>, key: &Key) {
+        let mut existed = false;
+        self.write(pending, key, |tombstone, live| {
+            existed = live.is_some();
+            tombstone
+        });
+        if !existed {
+            self.violate("a key that does not exist was deleted");
+        }
+    }
+
+    /// Stores the tombstone that a deferred deletion owes a key, if any does.
+    pub(super) fn store_tombstone(&mut self, key: &Key, observer: &mut dyn Observer) {
+        if let Some(tombstone) = self.histories.take_tombstone(key) {
+            self.store(key, observer, |_| tombstone.with_value(None));
+        }
+    }
+
+    fn store(
+        &mut self,
+        key: &Key,
+        observer: &mut dyn Observer,
+        build: impl FnOnce(Option<VersionRef<'_>>) -> KeyVersion,
+    ) {
+        self.histories.push(key, |key, last| {
+            let live = last.filter(|last| last.value.is_some());
+            let version = build(live);
+            let KeyVersion { mod_revision: revision, sub_revision, lease, .. } = version;
+            if last.is_some_and(|last| last.mod_revision >= revision) {
+                self.violation.get_or_insert("a key changed twice in one revision");
+            }
+            observer.on_key_written(key, revision, live);
+            self.changes.insert(ChangedKey { revision, sub_revision, key: key.clone() });
+            self.versions_bytes += version.borrowed().size_bytes()
+                + if last.is_none() { KEY_BYTES + key.as_bytes().len() } else { 0 };
+            if let Some(before) = live {
+                let totals = KeyTotals::of(key, before);
+                self.stored = self.stored.without(totals);
+                // The ID may have been granted again since a deferred deletion.
+                if let Some(former) = self
+                    .leases
+                    .get_mut(&before.lease)
+                    .filter(|l| before.lease != LeaseId::NONE && l.granted <= revision)
+                {
+                    former.attached = former.attached.without(totals);
+                }
+                if before.lease != lease {
+                    self.attachments.remove(&(before.lease, key.clone()));
+                }
+            }
+            if version.value.is_some() {
+                let totals = KeyTotals::of(key, version.borrowed());
+                self.stored = self.stored.and(totals);
+                if let Some(new) = self.leases.get_mut(&lease).filter(|_| lease != LeaseId::NONE) {
+                    new.attached = new.attached.and(totals);
+                    self.attachments.insert((lease, key.clone()));
+                } else if lease != LeaseId::NONE {
+                    self.violation.get_or_insert("a key was attached to a lease that does not exist");
+                }
+            }
+            version
+        });
+    }
+}

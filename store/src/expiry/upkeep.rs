@@ -1,0 +1,114 @@
+//! Starts the timers of a new leader, and removes obsolete ones, in slices.
+//!
+//! A timer starts from its last logged remaining time whenever its turn comes. So it can be late, but never early.
+
+use super::{Expiring, ExpiryTimers, STALE_TIMERS_MAX, still_exists};
+use crate::garbage::Garbage;
+use crate::key::RING_COLLECTION;
+use crate::{Key, LeaseId, Records};
+use core::ops::Bound;
+use core::time::Duration;
+use ring::Time;
+
+/// The last key or lease that has had its turn. Keys come first.
+#[derive(Debug)]
+pub(super) enum Started {
+    Keys(Option<Key>),
+    Leases(Option<(Key, LeaseId)>),
+}
+
+/// The TTL of a key or lease, and what was last logged as remaining of it.
+pub(super) fn logged_times(records: &Records, expiring: &Expiring) -> Option<(Duration, Option<Duration>)> {
+    match expiring {
+        Expiring::Key(key, _) => Some((
+            Duration::from_millis(records.expiring().get(key)?.1),
+            records.logged_ttl_ms(key).map(Duration::from_millis),
+        )),
+        Expiring::Lease(name, id, _) => {
+            records.collections().get(name).lease(*id).map(|lease| {
+                (Duration::from_secs(lease.ttl_s), lease.remaining_ms.map(Duration::from_millis))
+            })
+        }
+        Expiring::Restore(..) => None,
+    }
+}
+
+impl ExpiryTimers {
+    /// Whether [`ExpiryTimers::settle`] has nothing to do.
+    pub fn is_settled(&self, records: &Records) -> bool {
+        self.starting.is_none() && !self.has_stale_timers(records, 2 * STALE_TIMERS_MAX)
+    }
+
+    /// Starts and removes timers until the steps are used up.
+    pub fn settle(&mut self, now: Time, records: &Records, steps: &mut usize) {
+        while *steps > 0
+            && let Some(started) = self.starting.take()
+        {
+            *steps = steps.saturating_sub(2);
+            self.starting = self.start_next(now, records, started);
+        }
+        self.sweep(records, steps);
+    }
+
+    /// Gives every key and lease that has no timer its turn.
+    pub fn start_missing(&mut self) {
+        self.starting = Some(Started::Keys(None));
+    }
+
+    fn start_next(&mut self, now: Time, records: &Records, started: Started) -> Option<Started> {
+        match started {
+            Started::Keys(last) => {
+                let after = last.map_or(Bound::Unbounded, Bound::Excluded);
+                let Some((key, (version, _))) = records.expiring().range((after, Bound::Unbounded)).next()
+                else {
+                    return Some(Started::Leases(None));
+                };
+                self.resume(now, records, &Expiring::Key(key.clone(), *version));
+                Some(Started::Keys(Some(key.clone())))
+            }
+            Started::Leases(last) => {
+                let (name, id, lease) =
+                    records.collections().leases_after(last).next().filter(|next| !next.0.is_reserved())?;
+                self.resume(now, records, &Expiring::Lease(name.clone(), id, lease.granted));
+                Some(Started::Leases(Some((name.clone(), id))))
+            }
+        }
+    }
+
+    /// Starts the timer of a key or lease from what was logged, unless it is running.
+    pub fn resume(&mut self, now: Time, records: &Records, expiring: &Expiring) {
+        if !self.timers.contains_key(expiring)
+            && let Some((ttl, left)) = logged_times(records, expiring)
+        {
+            self.run(now, expiring.clone(), ttl, left.unwrap_or(ttl)).is_checkpointed = left.is_some();
+        }
+    }
+
+    fn has_stale_timers(&self, records: &Records, allowed: usize) -> bool {
+        let collections = records.collections();
+        let live = records.expiring().len() + collections.lease_count();
+        let excess = self.timers.len().saturating_sub(live + live / 4 + allowed);
+        excess > 0
+            && excess
+                > collections.staged().count() + collections.get(&Key::new(RING_COLLECTION)).lease_count()
+    }
+
+    /// Examines timers in turn, while too many of them are obsolete.
+    pub(super) fn sweep(&mut self, records: &Records, steps: &mut usize) {
+        while *steps > 0 && self.has_stale_timers(records, STALE_TIMERS_MAX) {
+            *steps -= 1;
+            let after = self.swept_up_to.take().map_or(Bound::Unbounded, Bound::Excluded);
+            self.swept_up_to = self.checks.range((after, Bound::Unbounded)).next().cloned();
+            if let Some(check) = self.swept_up_to.as_ref().filter(|check| !still_exists(records, &check.1)) {
+                self.checks.remove(check);
+                self.timers.remove(&check.1);
+            }
+        }
+    }
+
+    /// Gives up the timers, to be freed in slices.
+    pub fn discard(self, garbage: &mut Garbage) {
+        garbage.add(self.timers.into_iter());
+        garbage.add(self.checks.into_iter());
+    }
+}

@@ -1,0 +1,63 @@
+//! Large structures that are no longer needed. They are freed in slices, because dropping one would stall the event loop.
+
+use core::fmt;
+
+/// A structure with at most this many items is dropped at once.
+const SMALL_ITEMS_MAX: usize = 64;
+/// The items that are freed in the time of one step, see [`crate::Records::settle`].
+const ITEMS_PER_STEP: usize = 4;
+
+/// Each call of `next` frees some items, and returns their number.
+type Pieces = Box<dyn Iterator<Item = usize> + Send + Sync>;
+
+/// What has yet to be freed.
+#[derive(Default)]
+pub struct Garbage(Vec<Pieces>);
+
+impl Garbage {
+    /// Whether nothing is left.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Takes the items of a structure.
+    pub fn add(&mut self, items: impl ExactSizeIterator + Send + Sync + 'static) {
+        self.add_pieces(items.len(), items.map(|_| 1));
+    }
+
+    pub(crate) fn add_pieces(
+        &mut self,
+        items: usize,
+        pieces: impl Iterator<Item = usize> + Send + Sync + 'static,
+    ) {
+        if items > SMALL_ITEMS_MAX {
+            self.0.push(Box::new(pieces));
+        }
+    }
+
+    /// Takes all of another one.
+    pub fn append(&mut self, other: Garbage) {
+        self.0.extend(other.0);
+    }
+
+    /// Frees items until the steps are used up.
+    pub fn free(&mut self, steps: &mut usize) {
+        let mut left = steps.saturating_mul(ITEMS_PER_STEP);
+        while left > 0
+            && let Some(pieces) = self.0.last_mut()
+        {
+            match pieces.next() {
+                Some(items) => left = left.saturating_sub(items),
+                None => _ = self.0.pop(),
+            }
+        }
+        *steps = left / ITEMS_PER_STEP;
+    }
+}
+
+impl fmt::Debug for Garbage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Garbage({})", self.0.len())
+    }
+}

@@ -1,0 +1,114 @@
+//! A scan of a packed map from either end, which can pass over whole subtrees.
+
+use super::leaf::Leaf;
+use super::tree::{Node, Summary, Tree};
+use super::{Fields, Stored};
+use crate::key::Key;
+use core::ops::Range;
+
+/// The end from which a scan proceeds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Direction {
+    Ascending,
+    Descending,
+}
+
+/// What one step of a scan has passed.
+pub(crate) enum Passed<'a, F> {
+    Entry(Stored<'a, F>),
+    Subtree(Summary),
+}
+
+/// The entries that a scan has yet to pass.
+#[derive(Clone)]
+pub(crate) struct Cursor<'a, F> {
+    root: &'a Tree<F>,
+    /// Their positions in the whole map.
+    ranks: Range<usize>,
+    /// The last leaf that was entered, with the rank of its first entry.
+    leaf: Option<(&'a Leaf<F>, usize)>,
+}
+
+impl<'a, F: Fields> Cursor<'a, F> {
+    pub(super) fn new(root: &'a Tree<F>, ranks: Range<usize>) -> Cursor<'a, F> {
+        Cursor { root, ranks, leaf: None }
+    }
+
+    /// The scan of one key never leaves its leaf, so its ranks are counted from there.
+    pub(super) fn of_key(root: &'a Tree<F>, key: &Key) -> Cursor<'a, F> {
+        let leaf = root.leaf(key);
+        Cursor { root, ranks: leaf.search(key).map_or(0..0, |at| at..at + 1), leaf: Some((leaf, 0)) }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.ranks.len()
+    }
+
+    /// Removes the first `len` entries, and returns a scan of them.
+    pub(crate) fn split_to(&mut self, len: usize) -> Cursor<'a, F> {
+        let first = Cursor { ranks: self.ranks.start..self.ranks.start + len, ..*self };
+        self.ranks.start += len;
+        first
+    }
+
+    /// Passes the next entry, or the largest subtree that begins with it and that the caller `skips`.
+    #[inline]
+    pub(crate) fn step(
+        &mut self,
+        direction: Direction,
+        skips: &dyn Fn(Summary) -> bool,
+    ) -> Option<Passed<'a, F>> {
+        if self.ranks.is_empty() {
+            return None;
+        }
+        let rank = if direction == Direction::Ascending { self.ranks.start } else { self.ranks.end - 1 };
+        let passed = match self.leaf {
+            Some((leaf, first)) if first <= rank && rank < first + leaf.len() => {
+                Passed::Entry(leaf.entry(rank - first))
+            }
+            Some(_) | None => self.descend(rank, skips),
+        };
+        let len = if let Passed::Subtree(summary) = &passed { summary.len } else { 1 };
+        match direction {
+            Direction::Ascending => self.ranks.start += len,
+            Direction::Descending => self.ranks.end -= len,
+        }
+        Some(passed)
+    }
+
+    fn descend(&mut self, rank: usize, skips: &dyn Fn(Summary) -> bool) -> Passed<'a, F> {
+        let (mut tree, mut first) = (self.root, 0);
+        loop {
+            if self.ranks.start <= first && first + tree.summary.len <= self.ranks.end && skips(tree.summary)
+            {
+                return Passed::Subtree(tree.summary);
+            }
+            match &tree.node {
+                Node::Leaf(leaf) => {
+                    self.leaf = Some((leaf, first));
+                    return Passed::Entry(leaf.entry(rank - first));
+                }
+                Node::Inner { children, .. } => {
+                    let mut at = 0;
+                    while first + children[at].summary.len <= rank {
+                        first += children[at].summary.len;
+                        at += 1;
+                    }
+                    tree = &children[at];
+                }
+            }
+        }
+    }
+}
+
+impl<'a, F: Fields> Iterator for Cursor<'a, F> {
+    type Item = Stored<'a, F>;
+
+    #[inline]
+    fn next(&mut self) -> Option<Stored<'a, F>> {
+        match self.step(Direction::Ascending, &|_| false)? {
+            Passed::Entry(entry) => Some(entry),
+            Passed::Subtree(_) => None,
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! The work that commands leave for later, and the local state that follows a collection: snapshots, pins and reports.
+//!
+//! A command takes its whole effect when it is applied. If it deletes or frees much, the replica is *unsettled* until
+//! [`Records::settle`] has caught up. No result depends on when that happens.
+
+use super::backup::Pin;
+use super::{Records, Replaced};
+use crate::collection::{Collection, Lease, LeaseId, Observer, VersionRef};
+use crate::collections::Collections;
+use crate::garbage::Garbage;
+use crate::key::Key;
+use crate::record::Index;
+use crate::snapshot_progress::{OutgoingSnapshot, SnapshotCursor};
+use crate::value::ValueRef;
+use std::sync::Arc;
+
+/// The local state that has to follow the changes of one collection.
+struct Dependents<'a> {
+    name: &'a Key,
+    outgoing: &'a mut [OutgoingSnapshot],
+    pins: &'a mut [Pin],
+    replaced: Option<&'a mut Vec<Replaced>>,
+}
+
+impl Dependents<'_> {
+    fn resend(&mut self, key: &Key, since: Index) {
+        for snapshot in &mut *self.outgoing {
+            snapshot.mark_changed(SnapshotCursor::CollectionKey(self.name.clone(), key.clone()), since);
+        }
+    }
+}
+
+impl Observer for Dependents<'_> {
+    fn on_key_written(&mut self, key: &Key, revision: Index, before: Option<VersionRef<'_>>) {
+        self.resend(key, revision);
+        self.pins.iter_mut().for_each(|pin| pin.save_item(self.name, key, revision, before));
+        if let Some(replaced) = &mut self.replaced {
+            let previous = before.and_then(VersionRef::value).map(ValueRef::to_value);
+            replaced.push(Replaced { collection: Some(self.name.clone()), key: key.clone(), previous });
+        }
+    }
+
+    fn on_key_purged(&mut self, key: &Key) {
+        self.resend(key, 0);
+    }
+
+    fn on_lease_changed(&mut self, id: LeaseId, before: Option<&Lease>) {
+        self.outgoing.iter_mut().for_each(|snapshot| snapshot.mark_lease(self.name, id));
+        self.pins.iter_mut().for_each(|pin| pin.save_lease(self.name, id, before));
+    }
+}
+
+impl Records {
+    /// Whether [`Records::settle`] has nothing to do.
+    #[inline]
+    pub fn is_settled(&self) -> bool {
+        self.collections.is_settled() && self.garbage.is_empty()
+    }
+
+    /// Stores tombstones and frees memory until the steps are used up. A step takes about as long as writing one key.
+    pub fn settle(&mut self, steps: &mut usize) {
+        self.garbage.free(steps);
+        self.for_each_unsettled(|collection, observer| collection.settle(steps, observer));
+    }
+
+    /// Settles in one step, for a caller that serves nothing meanwhile.
+    pub fn settle_fully(&mut self) {
+        let mut steps = usize::MAX;
+        self.settle(&mut steps);
+    }
+
+    pub(crate) fn for_each_unsettled(&mut self, mut work: impl FnMut(&mut Collection, &mut dyn Observer)) {
+        for name in self.collections.unsettled().cloned().collect::<Vec<_>>() {
+            let (collections, mut dependents) = self.with_dependents(&name);
+            collections.maintain(&name, |collection| work(collection, &mut dependents));
+        }
+    }
+
+    fn with_dependents<'a>(&'a mut self, name: &'a Key) -> (&'a mut Collections, Dependents<'a>) {
+        let (outgoing, pins, replaced) = (&mut self.outgoing, &mut self.pins, self.replaced.as_mut());
+        (&mut self.collections, Dependents { name, outgoing, pins, replaced })
+    }
+
+    /// Applies a log entry to a collection, which is created or dropped as needed.
+    pub(super) fn change_collection<T>(
+        &mut self,
+        name: &Key,
+        change: impl FnOnce(&mut Collection, &mut dyn Observer) -> T,
+    ) -> T {
+        let (collections, mut dependents) = self.with_dependents(name);
+        let (done, dropped) = collections.change(name, &mut dependents, change);
+        if let Some(dropped) = dropped.filter(|dropped| dropped.item_count() > 0) {
+            self.retire(name, dropped);
+        }
+        done
+    }
+
+    /// Takes a collection that was removed. Pins keep it for as long as they need it.
+    pub(super) fn retire(&mut self, name: &Key, former: Collection) {
+        self.resend_collection(name, &former);
+        let former = Arc::new(former);
+        self.pins.iter_mut().for_each(|pin| pin.keep_collection(name, &former));
+        if let Some(unused) = Arc::into_inner(former) {
+            unused.discard(&mut self.garbage);
+        }
+    }
+
+    /// Tells the outgoing snapshots of a collection that comes or goes as a whole, and ends those that had better start again.
+    pub(super) fn resend_collection(&mut self, name: &Key, collection: &Collection) {
+        for ended in self.outgoing.extract_if(.., |snapshot| !snapshot.mark_collection(name, collection)) {
+            ended.discard(&mut self.garbage);
+        }
+    }
+
+    /// Gives up the whole state, to be freed in slices.
+    pub fn discard(self, garbage: &mut Garbage) {
+        garbage.append(self.garbage);
+        garbage.add(self.expiring.into_iter());
+        self.records.discard(garbage);
+        self.collections.all.into_values().for_each(|collection| collection.discard(garbage));
+        self.pins.into_iter().for_each(|pin| pin.discard(garbage));
+        self.outgoing.into_iter().for_each(|snapshot| snapshot.discard(garbage));
+    }
+}

@@ -1,0 +1,108 @@
+//! The receiving side of a snapshot.
+
+use super::SnapshotChunk;
+use crate::collection::{IncomingCollection, KeyHistoryChunk, Lease};
+use crate::garbage::Garbage;
+use crate::key::Key;
+use crate::records::Records;
+use crate::sessions::ClientSessions;
+use crate::snapshot_metadata::{Form, Item, ItemChange, ItemName, Table, Whole};
+use std::collections::BTreeMap;
+
+/// A snapshot that is being received. The replica keeps its old state until the snapshot is complete.
+#[derive(Debug, Default)]
+pub struct IncomingSnapshot {
+    records: Records,
+    collections: BTreeMap<Key, IncomingCollection>,
+    /// The parts of the metadata so far, without the leases.
+    table: Table,
+    next: u32,
+}
+
+impl IncomingSnapshot {
+    /// The number of chunks received.
+    pub fn chunks_received(&self) -> u32 {
+        self.next
+    }
+
+    /// Applies a chunk, and returns the complete state after the last one. Ignores chunks out of sequence.
+    pub fn receive(&mut self, chunk: SnapshotChunk) -> Option<Records> {
+        if chunk.number != self.next {
+            return None;
+        }
+        self.next += 1;
+        for (key, record) in chunk.records {
+            match record {
+                Some(record) => self.records.records.update(&key, |_| (record.version, record.value)),
+                None => self.records.records.remove(&key),
+            }
+        }
+        for KeyHistoryChunk { collection, key, since, versions } in chunk.histories {
+            self.collections.entry(collection).or_default().install_history(&key, since, versions);
+        }
+        let metadata = match chunk.metadata?.0 {
+            Form::Whole(whole) => Some(*whole),
+            Form::Part(part) => {
+                part.changes.into_iter().for_each(|change| self.install_item(change));
+                Whole::from_table(part.is_last.then(|| core::mem::take(&mut self.table))?)
+            }
+        };
+        let mut records = core::mem::take(&mut self.records);
+        match metadata {
+            Some(metadata) => records.install_metadata(metadata, core::mem::take(&mut self.collections)),
+            None => records.violate("the parts of a snapshot's metadata do not fit together"),
+        }
+        records.recount_bytes();
+        Some(records)
+    }
+
+    fn install_item(&mut self, change: ItemChange) {
+        if let (ItemName::Collection(name), Some(Item::Collection { compacted, .. })) = &change {
+            self.collections.entry(name.clone()).or_default().set_compacted(*compacted);
+        }
+        match change {
+            (ItemName::Lease(name, id), Some(Item::Lease { granted, ttl_s, remaining_ms })) => {
+                self.collections
+                    .entry(name)
+                    .or_default()
+                    .install_lease(id, Some(Lease::new(granted, ttl_s, remaining_ms)));
+            }
+            (ItemName::Lease(name, id), None) => {
+                self.collections.entry(name).or_default().install_lease(id, None)
+            }
+            (name, Some(item)) => _ = self.table.insert(name, item),
+            (name, None) => _ = self.table.remove(&name),
+        }
+    }
+
+    /// Gives up what has arrived, to be freed in slices.
+    pub fn discard(self, garbage: &mut Garbage) {
+        self.records.discard(garbage);
+        self.collections.into_values().for_each(|collection| collection.discard(garbage));
+    }
+}
+
+impl Records {
+    fn install_metadata(&mut self, metadata: Whole, mut arrived: BTreeMap<Key, IncomingCollection>) {
+        match ClientSessions::from_snapshot(metadata.sessions) {
+            Some(sessions) => self.sessions = sessions,
+            None => self.violate("a snapshot has a result twice, or one that is acknowledged"),
+        }
+        self.locks = metadata.locks.into_iter().collect();
+        self.decisions = metadata.decisions.into_iter().collect();
+        self.commits = metadata.commits.into_iter().collect();
+        self.removed = metadata.removed;
+        self.versioning = metadata.versioning;
+        self.placement_override = metadata.placement_override;
+        self.expiring = metadata.expiring.into_iter().collect();
+        self.key_ages = metadata.key_ages;
+        self.txn = metadata.txn;
+        self.collections.dropped = metadata.collections_dropped;
+        for listed in &metadata.collections {
+            let collection = arrived.remove(&listed.name).unwrap_or_default().finish(listed);
+            self.collections.replace(&listed.name, Some(collection));
+        }
+        arrived.into_values().for_each(|dropped| dropped.discard(&mut self.garbage));
+        self.check_snapshot();
+    }
+}

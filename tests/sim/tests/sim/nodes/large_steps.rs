@@ -1,0 +1,120 @@
+//! Work that grows with the data runs in slices, and clients see no difference.
+
+use dht::Config;
+use filter::FilterSource;
+use messages::collections::{Query, QueryData};
+use messages::find::{FindPage, FindQuery, FindScope, IndexDefinition};
+use messages::{Reply, Request};
+use sim::hosts::Hosts;
+use store::collection::{KeyRange, Op, PageBudget, Put, Txn};
+use store::{CollectionEdit, Key, LeaseId, Records, Value};
+
+const LEASE: LeaseId = LeaseId(7);
+
+fn collection() -> Key {
+    Key::new(b"c")
+}
+
+fn key(number: usize) -> Key {
+    Key::new(format!("{number:05}").as_bytes())
+}
+
+/// A ring with short slices and one lease.
+fn ring() -> Hosts {
+    let config = Config { partitions: 1, slice_work_bytes: 128 << 10, ..Config::default() };
+    let mut h = Hosts::with(1, config).formed_durable(3);
+    h.advance_ms(3000);
+    edit(&mut h, CollectionEdit::Grant { lease: LEASE, ttl_s: 3600 });
+    h
+}
+
+/// Returns the revision.
+fn edit(h: &mut Hosts, edit: CollectionEdit) -> u64 {
+    let reply = h.call(1, Request::Edit { collection: collection(), edit });
+    let Reply::Edited(edited) = reply else { panic!("{reply:?}") };
+    edited.expect("the edit applies").revision
+}
+
+fn put(h: &mut Hosts, numbers: core::ops::Range<usize>, value: &str) -> u64 {
+    let put = |n| {
+        Op::Put(Put {
+            key: key(n),
+            value: Some(Value::string(value)),
+            lease: Some(LEASE),
+            include_previous: false,
+        })
+    };
+    edit(h, CollectionEdit::Txn(Txn { success: numbers.map(put).collect(), ..Txn::default() }))
+}
+
+fn records(h: &Hosts, host: u16) -> &Records {
+    &h.replica(host).expect("a replica").records
+}
+
+fn find(h: &mut Hosts, expression: &str, revision: u64) -> FindPage {
+    let query = FindQuery {
+        scope: FindScope::Collection { name: collection(), revision },
+        span: KeyRange::all(),
+        filter: Some(FilterSource::new(expression).into()),
+        include_values: false,
+        budget: PageBudget { keys_max: 1000, bytes_max: 1 << 20 },
+    };
+    let Reply::Found(page) = h.call(1, Request::Find(Box::new(query))) else { panic!("the find failed") };
+    page.expect("the revision is kept")
+}
+
+#[test]
+fn a_lease_with_many_keys_ends_at_once_and_a_watcher_gets_one_whole_revision() {
+    let mut h = ring();
+    (0..10).for_each(|n| _ = put(&mut h, n * 1000..(n + 1) * 1000, "v"));
+    let revision = edit(&mut h, CollectionEdit::Revoke { lease: LEASE });
+    let at_leader = records(&h, h.roles()[0]);
+    assert!(at_leader.collections().key_count() == 0 && !at_leader.is_settled());
+
+    let query = Query::Changes { after: revision - 1, include_previous: true };
+    let Reply::Queried(result) = h.call(2, Request::Query { collection: collection(), query }) else {
+        panic!("the watch failed")
+    };
+    let QueryData::Changes { revisions, up_to } = result.expect("it is kept").data else {
+        panic!("no changes")
+    };
+    assert_eq!((revisions.len(), up_to), (1, revision));
+    assert!(
+        revisions[0].events.iter().filter_map(|e| Some(e.previous.clone()?.key)).eq((0..10_000).map(key))
+    );
+    h.until("all have settled", |h| (1..=3).all(|host| records(h, host).is_settled()));
+}
+
+#[test]
+fn a_find_sees_the_keys_that_wait_to_be_indexed_or_deleted() {
+    let mut h = ring();
+    let index = IndexDefinition {
+        collection: Some(collection()),
+        prefix: Key::new(b""),
+        field: "a".parse().expect("a field"),
+    };
+    (1..=3).for_each(|host| _ = h.call(host, Request::SetIndexes(vec![index.clone()])));
+    put(&mut h, 0..1000, r#"{"a": [0]}"#);
+    h.advance_ms(1000);
+    // Each of these documents takes a slice of its own.
+    let written = put(&mut h, 800..1000, &format!(r#"{{"a": {:?}}}"#, Vec::from_iter(1..40)));
+    for pause_ms in [0, 2000] {
+        h.advance_ms(pause_ms);
+        let page = find(&mut h, "7 in a", 0);
+        assert_eq!((page.found.len(), page.index.is_some()), (200, true));
+    }
+    edit(&mut h, CollectionEdit::Revoke { lease: LEASE });
+    assert_eq!([0, written].map(|revision| find(&mut h, "7 in a", revision).found.len()), [0, 200]);
+}
+
+#[test]
+fn a_new_leader_expires_more_leases_than_one_slice_starts() {
+    let mut h = ring();
+    (100..400).for_each(|id| _ = edit(&mut h, CollectionEdit::Grant { lease: LeaseId(id), ttl_s: 20 }));
+    let [leader, follower, _] = h.roles();
+    h.cut_power(leader);
+    h.advance_ms(19_000);
+    assert_eq!(records(&h, follower).collections().lease_count(), 301);
+    h.advance_ms(5000);
+    assert_eq!(records(&h, follower).collections().lease_count(), 1);
+}
