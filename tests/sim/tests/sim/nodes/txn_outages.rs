@@ -103,9 +103,10 @@ fn a_commit_that_cannot_reach_a_participant_keeps_few_later_decisions() {
         assert!(blocked > before + 10_000, "no decision was blocked: {before}, {blocked}");
         assert!(later < blocked + 1000, "decisions pile up: {blocked}, {later}");
         h.heal();
+        h.until("the decisions are dropped", |h| state(h).0 < before + 1000);
         h.until("nothing is left", |h| h.cluster.transaction_residue().is_none());
         assert_eq!(value(&mut h, lost), Some(Value::int(outage)));
         assert_eq!(value(&mut h, healthy), Some(Value::int(401 * outage)));
-        assert!(state(&h).0 < before + 1000 && state(&h).1 <= 3, "{:?}", state(&h));
+        assert_eq!(state(&h).1, 2, "the two sessions take turns");
     }
 }
