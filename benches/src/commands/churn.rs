@@ -39,6 +39,7 @@ pub(crate) struct Settings {
 pub(crate) fn run(settings: &Settings) -> Res<()> {
     let mut ring = Ring::processes(NODES)
         .flags(&FLAGS)
+        .flags(&["--operation-deadline", &format!("{}s", gateway::DEADLINE.as_secs())])
         .env(&[("KVNODE_DNS_LISTEN", &format!("{{ip}}:{}", dns::PORT)), ("KVNODE_DNS_ZONE", "consul")])
         .env(&[
             ("KVNODE_ERLANG_LISTEN", "{ip}"),

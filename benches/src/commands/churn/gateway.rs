@@ -4,7 +4,11 @@ use client::Client;
 use std::error::Error;
 use std::fmt;
 use std::net::SocketAddr;
+use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
+
+/// On a busy machine, the pause between two snapshots can exceed the default deadline.
+pub(super) const DEADLINE: Duration = Duration::from_secs(15);
 
 /// The result of a step, with the error of any protocol.
 pub(super) type Step<T> = Result<T, Box<dyn Error + Send + Sync>>;
@@ -31,7 +35,7 @@ pub(super) struct Gateway {
 
 impl Gateway {
     pub(super) fn new(addr: SocketAddr) -> Step<Gateway> {
-        let native = Client::builder([addr.to_string()]).connect_lazily()?;
+        let native = Client::builder([addr.to_string()]).deadline(DEADLINE).connect_lazily()?;
         Ok(Gateway { addr, native, etcd: channel(addr)? })
     }
 }
