@@ -43,7 +43,6 @@ function show(isFirst) {
     if (PAGES[a.hash.slice(1)] === page) a.setAttribute("aria-current", "page");
     else a.removeAttribute("aria-current");
   }
-  document.querySelector("nav").scrollLeft = document.querySelector("nav [aria-current]").offsetLeft - innerWidth / 3;
   if (!isFirst) main.focus({ preventScroll: true });
   window.scrollTo(0, 0);
 }
