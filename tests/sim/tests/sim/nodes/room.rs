@@ -90,7 +90,8 @@ fn a_lagging_member_drops_its_records_to_make_room_for_a_snapshot() {
     h.heal();
     h.step_until("the stale records are dropped", |h| h.replica(lagging).is_none());
     h.until("the member has caught up", |h| h.has_applied(lagging, "later 199"));
-    h.advance_ms(100);
+    // The member may have become the leader, which stores its decided index only after a tick.
+    h.advance_ms(1000);
     h.cut_power(lagging);
     h.restart(&[lagging]);
     assert!(h.has_applied(lagging, "later 199"));
