@@ -84,8 +84,10 @@ fn the_loss_of_the_items_after_a_full_slice_changes_its_hash() {
 #[test]
 fn a_snapshot_and_released_history_change_no_hash() {
     let mut log = sample();
-    let revision = log.records.collections().get(&key("c")).revision();
-    log.execute(edit(CollectionEdit::Compact { revision }));
+    for name in ["other item", "item"] {
+        log.execute(txn(vec![put_op(name, blob(1))]));
+        log.execute(edit(CollectionEdit::Compact { revision: log.index }));
+    }
     let mut other = copy(&mut log.records);
     let before = other.collections().get(&key("c")).bytes();
     other.release_history(&key("c"));
