@@ -43,7 +43,7 @@ impl Verify {
 fn output(r: &VerifyResponse) -> Output {
     let (total, incomplete) = (r.partitions, r.incomplete + r.unreported);
     let (mut lines, mut problems) = (Vec::new(), Vec::new());
-    if r.unreplicated < total {
+    if r.equal > 0 {
         lines.push(format!("all replicas are equal in {} of {total} partitions", r.equal));
     }
     if r.unreplicated > 0 {

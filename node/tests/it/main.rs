@@ -70,3 +70,4 @@ mod traces;
 mod transactions;
 mod transactions_guide;
 mod users;
+mod verify;
