@@ -195,8 +195,7 @@ def several_at_once(a, b):
     hot = a.get_by_role("table", name="Hot keys").locator("tbody tr")
     expect(hot.filter(has_text="from").first).to_be_visible()
     a.get_by_label("Show").select_option("troubled")
-    at_first_attempt = table.filter(has=a.locator("[data-label=Attempts]", has_text=re.compile("^1$")))
-    expect(at_first_attempt.filter(has_text="decide")).to_have_count(0)
+    expect(table.get_by_text("committed", exact=True)).to_have_count(0)
     # Another node tells of it some seconds later.
     go(b, "transactions")
     rows = b.get_by_role("table", name="Transactions, newest first").locator("tbody tr")
