@@ -9,8 +9,9 @@ use telemetry::history::MetricsHistory;
 
 pub(super) fn health_json(overview: &Overview) -> Json {
     let cause = |c: &Cause| json!({ "kind": c.kind, "severity": c.severity.name(), "text": c.text, "consequences": c.consequences });
-    // The page has its own place for these three.
+    // The page has its own place for these, and must not call a missing node replaced.
     let rest = StatusResponse {
+        members_lost: if overview.missing.is_empty() { overview.status.members_lost } else { 0 },
         dead_hosts: None,
         failing_services: None,
         last_backup_age_seconds: None,

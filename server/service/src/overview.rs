@@ -16,8 +16,8 @@ use messages::api::{MemberView, NodeStatus, Phase};
 use messages::{Reply, Request};
 use proto::error::ApiError;
 use proto::v1;
-use ring::NodeRef;
 use ring::members::{Life, MemberState};
+use ring::{NodeKind, NodeRef};
 use std::collections::BTreeMap;
 
 /// How long the finding about quotas is reused. It takes a call to every member.
@@ -36,6 +36,20 @@ pub struct Overview {
     pub causes: Vec<Cause>,
     /// How many of the failing instances are on dead hosts.
     pub instances_on_dead_hosts: usize,
+}
+
+/// Whether a member cannot return under its ID.
+fn is_gone(m: &MemberView) -> bool {
+    m.condition.life == Life::Left || m.info.state == MemberState::Dead && !m.info.node.id.is_durable()
+}
+
+/// The dead nodes that have left a ring with fewer nodes than replicas. The vacancies are those of the members that went last.
+fn unreplaced(members: &[MemberView], replicas: usize) -> Vec<NodeRef> {
+    let vacancies = replicas.saturating_sub(members.iter().filter(|m| can_take_data(m)).count());
+    let mut gone: Vec<&MemberView> =
+        members.iter().filter(|m| is_gone(m) && m.info.node.id.kind() != NodeKind::Gateway).collect();
+    gone.sort_by_key(|m| m.heard_ago);
+    gone.iter().take(vacancies).filter(|m| m.info.state == MemberState::Dead).map(|m| m.info.node).collect()
 }
 
 impl Api {
@@ -77,15 +91,10 @@ impl Api {
                 partitions.iter().flat_map(|p| &p.members).filter(|(_, is_live)| !is_live).map(|(n, _)| *n),
             );
         }
-        let silent = members.iter().filter(|m| !m.condition.is_live() && m.condition.life != Life::Left);
-        let is_short =
-            members.iter().filter(|m| can_take_data(m)).count() < usize::from(s.replication_factor);
-        let is_replaced = |m: &MemberView| {
-            m.info.state == MemberState::Dead
-                && !m.info.node.id.is_durable()
-                && !(is_short && awaited.is_empty())
-        };
-        let silent: Vec<NodeRef> = silent.filter(|m| !is_replaced(m)).map(|m| m.info.node).collect();
+        if awaited.is_empty() {
+            awaited = unreplaced(members, usize::from(s.replication_factor));
+        }
+        let silent = members.iter().filter(|m| !m.condition.is_live() && !is_gone(m)).map(|m| m.info.node);
         // A memory-only node gets a new ID at each start, so it is identified by its address.
         let identity = |n: NodeRef| (n.addr, n.id.is_durable().then_some(n.id));
         let mut awaited: BTreeMap<_, _> =
