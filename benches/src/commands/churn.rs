@@ -28,6 +28,9 @@ const RESTARTED: usize = NODES - 1;
 const RECOVERS_WITHIN: Duration = Duration::from_secs(180);
 /// History is limited so that it stops growing within the first minutes.
 const FLAGS: [&str; 6] = ["--max-memory", "1GiB", "--history-retention", "2m", "--history-bytes-max", "4MiB"];
+/// A partition keeps some memory from its first session, TTL or collection on. With all 1024, that would grow throughout the run.
+/// Only the debug build reads this variable.
+const FEWER_PARTITIONS: (&str, &str) = ("WIRE_TEST_PARTITIONS", "64");
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Settings {
@@ -46,6 +49,7 @@ pub(crate) fn run(settings: &Settings) -> Res<()> {
             ("KVNODE_ERLANG_COOKIE", COOKIE),
             ("KVNODE_ERLANG_EPMD", "0"),
         ])
+        .env(&[FEWER_PARTITIONS])
         .timeout(RECOVERS_WITHIN)
         .start_durable(&scratch("churn")?)?;
     let runtime = benches::runtime()?;
