@@ -293,13 +293,15 @@ impl FaultyNode {
         let core = FaultyCore { node, replies: VecDeque::new(), shared: Arc::clone(&shared) };
 
         let ((handle, calls), stop) = (NodeHandle::channel(64), CancellationToken::new());
+        let peers = Peers::new(me, PeerOptions::default());
         let info = ServerInfo {
             settings,
+            traffic: Arc::clone(peers.traffic()),
             probe_interval: Duration::from_millis(100),
             ..ServerInfo::new(me.addr, addr)
         };
         let server = ClientServer::new(handle.clone(), info, kvnode::PROTOCOLS, stop.clone()).unwrap();
-        let mut setup = LoopSetup::new(Box::new(core), clock, Peers::new(me, PeerOptions::default()), calls);
+        let mut setup = LoopSetup::new(Box::new(core), clock, peers, calls);
         setup.clients = Some(server.listen_on(listener).unwrap());
         (FaultyNode { addr, stop, handle, shared, _running: None }, setup)
     }
