@@ -1,8 +1,7 @@
 //! The cost of editing a collection, in the unit of `records::work`.
 
-use super::{
-    Collection, IMMEDIATE_KEYS_MAX, KEYS_MAX, KeyRange, LeaseId, Op, OrderBy, RangeEnd, RangeOrder, Txn,
-};
+use super::purge::PURGE_BATCH_MAX;
+use super::{Collection, KEYS_MAX, KeyRange, LeaseId, Op, OrderBy, RangeEnd, RangeOrder, Txn};
 use crate::record::Index;
 
 /// The work of comparing one key of a range.
@@ -123,10 +122,11 @@ impl Collection {
         self.lease(lease).map_or(0, |lease| DELETE_BYTES * lease.attached.keys)
     }
 
-    /// The work of what is freed at once after a compaction at `first`.
+    /// The work of the batch that is purged after a compaction at `first`. A replay does all of it at once.
     pub(crate) fn purge_work_bytes(&self, first: Index) -> usize {
         let purged =
             self.changes.since(self.purged).take_while(|change| change.revision < first.max(self.compacted));
-        DELETE_BYTES * purged.take(IMMEDIATE_KEYS_MAX).count()
+        let last = purged.take(PURGE_BATCH_MAX).enumerate().last();
+        DELETE_BYTES * last.map_or(0, |(earlier, last)| earlier + self.changes.count(last.revision))
     }
 }

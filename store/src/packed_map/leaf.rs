@@ -299,14 +299,14 @@ fn block_capacity<T>(len: usize) -> usize {
     bytes.next_multiple_of((bytes.next_power_of_two() / 8).max(1)) / size_of::<T>()
 }
 
-fn reserve<T>(buffer: &mut Vec<T>, additional: usize) {
+pub(super) fn reserve<T>(buffer: &mut Vec<T>, additional: usize) {
     if buffer.len() + additional > buffer.capacity() {
         buffer.reserve_exact(block_capacity::<T>(buffer.len() + additional) - buffer.len());
     }
 }
 
 /// `Vec::shrink_to` would not do, because mimalloc keeps a block that stays half full.
-fn shrink<T>(buffer: &mut Vec<T>) {
+pub(super) fn shrink<T>(buffer: &mut Vec<T>) {
     let capacity = block_capacity::<T>(buffer.len() + buffer.len() / 16);
     if capacity < buffer.capacity() {
         let mut former = core::mem::replace(buffer, Vec::with_capacity(capacity));

@@ -38,8 +38,16 @@ fn leaves(tree: &Tree<u64>) -> Vec<&Leaf<u64>> {
     all
 }
 
-fn allocated_bytes(map: &PackedMap<u64>) -> usize {
-    leaves(&map.root).iter().map(|leaf| 2 * size_of::<(Key, Tree<u64>)>() + leaf.allocated_bytes()).sum()
+/// The higher levels are left out, because only the narrow nodes of unit tests make them many.
+fn allocated_bytes(tree: &Tree<u64>) -> usize {
+    match &tree.node {
+        Node::Leaf(leaf) => leaf.allocated_bytes(),
+        Node::Inner { bounds, children } => {
+            let own = bounds.capacity() * size_of::<Key>() + children.capacity() * size_of::<Tree<u64>>();
+            let is_lowest = matches!(children[0].node, Node::Leaf(_));
+            children.iter().map(allocated_bytes).sum::<usize>() + if is_lowest { own } else { 0 }
+        }
+    }
 }
 
 proptest! {
@@ -106,7 +114,7 @@ fn the_counted_memory_follows_the_allocated_one_while_keys_come_and_go() {
     keys.clone().for_each(|key| map.update(&key, |_| (1, Some(Value::bytes(&[7; 128])))));
     for removed in [0, 10_000, 19_000] {
         keys.clone().take(removed).for_each(|key| map.remove(&key));
-        let (allocated, counted) = (allocated_bytes(&map), map.live_bytes());
+        let (allocated, counted) = (allocated_bytes(&map.root), map.live_bytes());
         assert!((counted / 8 * 7..=counted).contains(&allocated), "{allocated} of {counted}");
         assert!(counted <= map.len() * (16 + 128 + 64));
     }
@@ -119,7 +127,10 @@ fn overwrites_and_their_compaction_leave_the_packed_values_in_place() {
         (0..2000).for_each(|n| map.push(&key(n), |_| (1, Some(Value::bytes(&[7; 128])))))
     };
     let layout = |map: &PackedMap<u64>| {
-        (allocated_bytes(map), map.iter().map(|e| e.value.unwrap().as_bytes().as_ptr()).collect::<Vec<_>>())
+        (
+            allocated_bytes(&map.root),
+            map.iter().map(|e| e.value.unwrap().as_bytes().as_ptr()).collect::<Vec<_>>(),
+        )
     };
     push_all(&mut map);
     let before = layout(&map);

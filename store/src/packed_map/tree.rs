@@ -4,7 +4,7 @@
 //! 1. A child has the keys from the bound before it up to the bound after it. All leaves have the same depth.
 //! 2. Each node is below its limit on entries or children. Each but the root has at least its minimum.
 
-use super::leaf::{ENTRIES_MAX, Leaf};
+use super::leaf::{ENTRIES_MAX, Leaf, reserve, shrink};
 use super::{Fields, Stored};
 use crate::key::Key;
 
@@ -146,9 +146,11 @@ impl<F: Fields> Tree<F> {
             at = at.saturating_sub(1);
             let upper = children.remove(at + 1);
             children[at].append(bounds.remove(at), upper);
+            shrink(children);
         }
         if let Some((bound, upper)) = children[at].split_if_full() {
             bounds.insert(at, bound);
+            reserve(children, 1);
             children.insert(at + 1, upper);
         }
     }
@@ -167,6 +169,7 @@ impl<F: Fields> Tree<F> {
             (Node::Inner { bounds, children }, Node::Inner { bounds: more_bounds, children: more }) => {
                 bounds.push(bound);
                 bounds.extend(more_bounds);
+                reserve(children, more.len());
                 children.extend(more);
             }
             _ => unreachable!("all leaves have the same depth"),
@@ -181,6 +184,7 @@ impl<F: Fields> Tree<F> {
                 let half = children.len() / 2;
                 let upper =
                     Node::Inner { bounds: bounds.split_off(half), children: children.split_off(half) };
+                shrink(children);
                 (bounds.remove(half - 1), upper)
             }
         };
