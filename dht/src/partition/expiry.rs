@@ -323,6 +323,7 @@ impl Partition {
         } else if let Some(first) = collection.retention_compaction_point(max)
             && let first = first.min(self.records.oldest_cut_revision().unwrap_or(Index::MAX))
             && first > collection.compacted()
+            && !self.delays_compaction(name)
         {
             self.propose_internal(Command::Compact { collection: name.clone(), first });
         }

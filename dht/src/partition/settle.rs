@@ -23,18 +23,23 @@ impl Partition {
         self.settle_timers(ctx, &mut share);
         self.indexes.settle(&self.records, &mut share);
         *steps += share;
-        let unsettled: Vec<Key> = self.records.collections().unsettled().cloned().collect();
+        let watched = self.pending.large_watches.front().map(|watch| &watch.collection);
+        let unsettled: Vec<Key> = self.records.collections().unsettled().chain(watched).cloned().collect();
         self.continue_large_watch(ctx, steps);
         self.records.settle(steps);
         self.indexes.follow(&mut self.records, steps);
         unsettled.iter().for_each(|name| self.limit_history(ctx, name));
     }
 
-    /// Whether an action should wait until the tombstones of large deletions are stored, because it would visit their keys in one step.
+    /// Whether an action should wait for large deletions, because it would visit their keys in one step, or compact their events
+    /// before a watcher has them.
     pub(crate) fn awaits_deletions(&self, ctx: &Context, action: &Action, work_bytes: usize) -> bool {
-        let (Action::Edit { collection, edit }, false) = (action, self.records.is_settled()) else {
+        let Action::Edit { collection, edit } = action else { return false };
+        if matches!(edit, CollectionEdit::Compact { .. }) {
+            return self.delays_compaction(collection);
+        } else if self.records.is_settled() {
             return false;
-        };
+        }
         let collection = self.records.collections().get(collection);
         collection.is_deleting() && work_bytes >= ctx.config.slice_work_bytes
             || collection.has_many_deletions() && work_bytes > 0

@@ -42,7 +42,9 @@ struct LogPosition {
 #[derive(Debug)]
 pub(super) struct LargeWatch {
     pub(super) caller: Caller,
-    collection: Key,
+    pub(super) collection: Key,
+    /// Whether its watcher had kept up when the revision was written.
+    is_current: bool,
     include_previous: bool,
     revision: LargeRevision,
 }
@@ -82,7 +84,14 @@ impl Partition {
         if let Some(earlier) = watches.iter_mut().find(|watch| is_same(watch.caller)) {
             earlier.caller = caller;
         } else if watches.len() < LARGE_WATCHES_MAX {
-            watches.push_back(LargeWatch { caller, collection: name, include_previous, revision });
+            let is_current = collection.is_deleting() || collection.revision() == revision.read.revision;
+            watches.push_back(LargeWatch {
+                caller,
+                is_current,
+                collection: name,
+                include_previous,
+                revision,
+            });
         } else {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
         }
@@ -91,6 +100,11 @@ impl Partition {
     #[inline]
     pub(crate) fn has_large_watches(&self) -> bool {
         !self.pending.large_watches.is_empty()
+    }
+
+    /// Whether compactions of a collection wait, because a watcher that has kept up is still getting a large revision.
+    pub(crate) fn delays_compaction(&self, name: &Key) -> bool {
+        self.pending.large_watches.iter().any(|watch| watch.is_current && watch.collection == *name)
     }
 
     /// Reads further events for the first watch of a large revision.

@@ -214,7 +214,8 @@ impl SnapshotTransfers {
     ) -> bool {
         let (used_bytes, limit_bytes) = (replicas.live_bytes() + self.incoming_bytes, ctx.data_bytes_max());
         if self.incoming.get(&id).is_some_and(|t| t.is_required) {
-            let needs_room = used_bytes + bytes > limit_bytes && is_member(ctx, replicas, id);
+            let needs_room =
+                used_bytes - replicas.overhead_bytes() + bytes > limit_bytes && is_member(ctx, replicas, id);
             // A snapshot that this member has not asked for may be older than its records.
             let is_lagging = self.requested.contains_key(&id);
             return !(needs_room && is_lagging) || replicas.drop_records(ctx, id);

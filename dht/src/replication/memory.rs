@@ -220,7 +220,7 @@ impl Replicas {
 
     /// Frees what is left of a collection's history after it was compacted up to its latest revision.
     pub(crate) fn release_history(&mut self, id: PartitionId, name: &Key) {
-        let Some(p) = self.all.get_mut(id) else { return };
+        let Some(p) = self.all.get_mut(id).filter(|p| !p.delays_compaction(name)) else { return };
         p.records.release_history(name);
         self.usage.recount(p);
         let collection = p.records.collections().get(name);

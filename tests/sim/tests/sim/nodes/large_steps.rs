@@ -118,3 +118,21 @@ fn a_new_leader_expires_more_leases_than_one_slice_starts() {
     h.advance_ms(5000);
     assert_eq!(records(&h, follower).collections().lease_count(), 1);
 }
+
+#[test]
+fn a_compaction_waits_for_the_watcher_of_a_large_deletion() {
+    let mut h = ring();
+    let after = put(&mut h, 0..3000, "v");
+    h.submit(
+        2,
+        Request::Query { collection: collection(), query: Query::Changes { after, include_previous: false } },
+    );
+    h.advance_ms(10);
+    let revision = edit(&mut h, CollectionEdit::Revoke { lease: LEASE });
+    let leader = h.roles()[0];
+    h.submit(1, Request::Edit { collection: collection(), edit: CollectionEdit::Compact { revision } });
+    let compacted = |h: &Hosts| records(h, leader).collections().get(&collection()).compacted();
+    h.step_until("the tombstones are stored", |h| records(h, leader).is_settled());
+    assert!(compacted(&h) < revision);
+    h.until("it is compacted", |h| compacted(h) == revision);
+}
