@@ -170,8 +170,11 @@ pub fn health_summary(s: &v1::StatusResponse) -> String {
 pub fn notes(s: &v1::StatusResponse) -> Vec<String> {
     let is_replaced = s.members_lost > 0 && s.fully_replicated && s.findings.is_empty();
     let who = || count_text(s.members_lost, "member");
-    let replaced =
-        is_replaced.then(|| format!("{} lost in the last hour; all replicas have been replaced", who()));
+    let outcome = match s.members_alive < s.replication_factor {
+        true => "add a node to replace the lost replicas",
+        false => "all replicas have been replaced",
+    };
+    let replaced = is_replaced.then(|| format!("{} lost in the last hour; {outcome}", who()));
     let unfinished =
         s.durability.as_ref().filter(|d| !s.ring.is_empty() && d.feature_level < d.feature_level_max);
     let upgrade = unfinished.map(|d| {
@@ -222,6 +225,20 @@ pub fn age_text(seconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_ring_with_too_few_members_has_replaced_no_replicas() {
+        for (members_alive, part) in [(2, "add a node"), (3, "have been replaced")] {
+            let status = v1::StatusResponse {
+                members_alive,
+                members_lost: 1,
+                replication_factor: 3,
+                fully_replicated: true,
+                ..Default::default()
+            };
+            assert!(notes(&status).concat().contains(part), "{members_alive} members");
+        }
+    }
 
     #[test]
     fn zone_tolerance_is_claimed_only_if_every_zone_is_known() {
