@@ -26,6 +26,17 @@ use store::{Action, CollectionEdit, Key};
 const PASS_INTERVAL: Duration = Duration::from_millis(10);
 /// Collections that one pass compacts.
 const COMPACTIONS_MAX: usize = 64;
+/// Enough log for the elections of a rolling restart in every partition.
+const SPARED_LOG_BYTES_MAX: usize = 4 << 20;
+
+/// The log that a node keeps although its data alone exceeds the limit, as it can after an upgrade. Without any, each restart
+/// of another member would take a snapshot of every partition.
+fn spared_log_bytes(ctx: &Context, replicas: &Replicas) -> usize {
+    if replicas.live_bytes() <= ctx.data_bytes_max() {
+        return 0;
+    }
+    replicas.log_bytes().min(SPARED_LOG_BYTES_MAX).min(ctx.config.memory_bytes_max / 16)
+}
 
 /// The compactions that this node has asked for.
 #[derive(Debug, Default)]
@@ -37,7 +48,8 @@ pub(crate) struct Reclaim {
 
 impl Reclaim {
     pub(crate) fn next_timeout(&self, ctx: &Context, replicas: &Replicas) -> Option<Time> {
-        let is_over = replicas.reclaimable_bytes() > replicas.reclaimable_bytes_max(ctx)
+        let is_over = replicas.reclaimable_bytes()
+            > replicas.reclaimable_bytes_max(ctx) + spared_log_bytes(ctx, replicas)
             || replicas.change_log_bytes() > ctx.change_log_bytes_max();
         (is_over && matches!(ctx.phase, Phase::Member | Phase::Leaving)).then(|| self.next_pass.max(ctx.now))
     }
@@ -64,7 +76,9 @@ impl Reclaim {
         // Truncating the log only forces a snapshot transfer, while compacting history makes clients fail. So the log
         // gets the smaller share.
         let history_bytes = replicas.reclaimable_bytes() - replicas.log_bytes() - change_bytes;
-        if !replicas.trim_logs(target.saturating_sub(history_bytes).max(target / 4)) {
+        let log_bytes_max =
+            target.saturating_sub(history_bytes).max(target / 4) + spared_log_bytes(ctx, replicas);
+        if !replicas.trim_logs(log_bytes_max) {
             return;
         }
         // Entries that cannot be trimmed are about to be decided or delivered, and history is not given up

@@ -52,6 +52,25 @@ fn a_start_retains_no_more_log_than_its_memory_allows() {
 }
 
 #[test]
+fn a_node_above_its_limit_keeps_the_elections_that_a_member_has_missed() {
+    let config = Config { snapshot_chunk_bytes_max: 256 << 10, ..config() };
+    let mut h = ring(Hosts::with_segment_bytes(1, config, 256 << 10), 3);
+    (0..20).for_each(|key| overwrite(&mut h, 1, &key.to_string(), 64 << 10, 1));
+    h.advance_ms(1000);
+    h.cut_all_power();
+    h.cluster.config_mut().memory_bytes_max = 1 << 20;
+    h.restart(&[1, 2, 3]);
+    h.advance_ms(5000);
+    let [leader, a, b] = h.roles();
+    let last = h.log(leader).last();
+    h.crash(leader);
+    h.advance_ms(3000);
+    for log in [h.log(a), h.log(b)] {
+        assert!(log.last() > last && log.retained_entries() >= log.last() - last);
+    }
+}
+
+#[test]
 fn a_loading_member_is_replaced_only_when_it_gets_no_further() {
     let config = Config { partitions: 8, replace_after: Duration::from_secs(5), ..config() };
     let mut h = ring(Hosts::with(1, config), 4);
