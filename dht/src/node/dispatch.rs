@@ -468,7 +468,7 @@ impl DhtNode {
         self.rates.maintain(ctx.now);
         self.finds.maintain(ctx, &mut self.replicas);
         self.replicas.request_repairs(ctx);
-        let (keys, bytes) = (ring::to_u64(self.replicas.keys()), ring::to_u64(self.replicas.bytes()));
+        let (keys, bytes) = (ring::to_u64(self.replicas.keys()), ring::to_u64(self.replicas.memory_bytes()));
         let replicas = u32::try_from(self.replicas.iter().count()).unwrap_or(u32::MAX);
         self.replicas.reserve_health_room(ctx);
         // Report a full node only after two checks in a row, since in-flight data can fill it briefly.

@@ -163,7 +163,7 @@ impl DhtNode {
             partitions_awaited: missing.awaited,
             keys: ring::to_u64(self.replicas.keys()),
             leases: ring::to_u64(self.replicas.leases()),
-            bytes: ring::to_u64(self.replicas.bytes()),
+            bytes: ring::to_u64(self.replicas.memory_bytes()),
             bytes_max: u64::try_from(ctx.config.memory_bytes_max).unwrap_or(u64::MAX),
             writes_refused: ctx.memory.recent_refusals(ctx.now),
             replicas: self.replicas.iter().count(),
@@ -243,7 +243,7 @@ impl DhtNode {
         // This node's own figures are more current than its last gossip.
         let mut info = self.ctx.members.me().clone();
         info.keys = ring::to_u64(self.replicas.keys());
-        info.bytes = ring::to_u64(self.replicas.bytes());
+        info.bytes = ring::to_u64(self.replicas.memory_bytes());
         let version = Some(self.ctx.config.version.clone());
         let me = MemberView {
             info,

@@ -117,6 +117,11 @@ impl Replicas {
         }
     }
 
+    /// Bytes of all records, with their history and their overhead.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.usage.bytes + self.usage.overhead_bytes
+    }
+
     /// Bytes of all records, without their history.
     pub(crate) fn live_bytes(&self) -> usize {
         self.usage.live_bytes()
