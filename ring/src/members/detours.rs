@@ -20,7 +20,7 @@ const DETOURS_MAX: usize = 64;
 /// A detour comes into use after this many direct pings without an ack.
 const PINGS_BEFORE_USE: u32 = 3;
 /// A death and its refutation take up to this many times `dead_after` to cross several members by gossip.
-const REFUTATION_TIMEOUTS: u32 = 6;
+const REFUTATION_TIMEOUTS: u32 = 12;
 
 /// The way to a member through a relay.
 #[derive(Clone, Debug)]
