@@ -276,7 +276,7 @@ fn a_user_who_releases_no_snapshot_leaves_cuts_and_waiting_places_to_others() {
 fn a_snapshot_ends_before_its_memory_refuses_a_write() {
     let config = Config { partitions: PARTITIONS, memory_bytes_max: 4 << 20, ..Config::default() };
     let mut h = Hosts::with(1, config).formed(3);
-    let large = |byte| Value::bytes(&vec![byte; 32 << 10]);
+    let large = |byte| Value::bytes(&vec![byte; (32 << 10) - 32]);
     fill(&mut h, 1, 110, &large(1));
     h.advance_ms(5000);
     let id = open(&mut h, 1);

@@ -10,8 +10,8 @@ use store::collection::{KeyRange, Op, PageBudget, Put, RangeEnd, RangeQuery, Txn
 use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
 
 const LIMIT: usize = 1 << 20;
-/// 64 values fill a node.
-const VALUE_BYTES: usize = LIMIT / 64;
+/// 64 values fill a node. With its header, each fits a size class of the allocator, whose rounding counts too.
+const VALUE_BYTES: usize = LIMIT / 64 - 32;
 
 fn ring(nodes: u16) -> Hosts {
     let mut h =
