@@ -93,6 +93,7 @@ fn a_slow_node_replies_in_parts() {
     h.advance_ms(5000);
     // Renewing the outdated votes would take a slow node longer than a sweep waits.
     list(&mut h, 1);
+    h.advance_ms(500);
     list(&mut h, 1);
     let replies = h.cluster.coverage().reached()["message SweepReply"];
     let slow = h.at(2);
