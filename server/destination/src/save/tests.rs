@@ -7,7 +7,6 @@ use store::backup::BackupEntry;
 use store::{Key, Value};
 use tempfile::TempDir;
 
-#[allow(deprecated, reason = "secrets have X25519 keys")]
 fn new_key() -> String {
     age::x25519::Identity::generate().to_string().expose_secret().to_owned()
 }
