@@ -65,7 +65,9 @@ fn a_restart_halts_at_a_node_that_has_no_room_for_a_missing_replica() {
     let status = h.status(1);
     assert!(status.availability.awaited_without_room > 0, "{status:?}");
     // Snapshots are admitted by their encoded size, so the last ones add the overhead of their keys to 102 %.
-    assert!(status.bytes <= ring::to_u64(MEMORY_BYTES * 103 / 100), "{status:?}");
+    // A returning replica is admitted as release 0.5 counted it, while the status adds the allocator's rounding.
+    let bytes: usize = h.node(1).partitions().map(|p| p.records.bytes()).sum();
+    assert!(bytes <= MEMORY_BYTES * 103 / 100, "{bytes} bytes: {status:?}");
     h.time_to_read(2, &keys);
 }
 
