@@ -31,7 +31,7 @@ from .errors import (
     UsageWarning,
 )
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 __all__ = [
     "AccessDeniedError",
