@@ -2,7 +2,7 @@
 //!
 //! Invariant: a stored history has at least one version, and its versions have strictly ascending revisions.
 
-use super::item::{CollectionItem, KeyRange, LeaseId, RangeEnd};
+use super::item::{CollectionItem, ITEM_BYTES, KeyRange, LeaseId, RangeEnd};
 use crate::garbage::Garbage;
 use crate::key::Key;
 use crate::packed_map::{Cursor, Direction, Fields, PackedMap, Passed, Stored};
@@ -52,6 +52,13 @@ impl KeyVersion {
 }
 
 impl<'a> VersionRef<'a> {
+    #[inline]
+    pub(super) fn of(item: &'a CollectionItem) -> VersionRef<'a> {
+        let CollectionItem { mod_revision, create_revision, version, lease, .. } = *item;
+        let value = item.value.as_ref().map(ValueRef::from);
+        KeyVersion { mod_revision, create_revision, version, sub_revision: 0, lease, value }
+    }
+
     /// The value, unless this is a tombstone.
     pub fn value(self) -> Option<ValueRef<'a>> {
         self.value
@@ -67,6 +74,12 @@ impl<'a> VersionRef<'a> {
             version: self.version,
             lease: self.lease,
         }
+    }
+
+    /// The [`CollectionItem::size_bytes`] of this version of `key`.
+    #[inline]
+    pub(super) fn item_bytes(self, key: &Key) -> usize {
+        ITEM_BYTES + key.as_bytes().len() + self.value.map_or(0, |v| v.as_bytes().len())
     }
 
     pub(super) fn owned(self) -> KeyVersion {

@@ -14,6 +14,9 @@ impl LeaseId {
     pub const NONE: LeaseId = LeaseId(0);
 }
 
+/// What an item counts, excluding its key and value.
+pub(super) const ITEM_BYTES: usize = 40;
+
 /// A key at some revision, like etcd's `KeyValue`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CollectionItem {
@@ -34,7 +37,7 @@ pub struct CollectionItem {
 impl CollectionItem {
     /// Approximate size on the wire. The limits of logged transactions are defined by it, so it never changes.
     pub fn size_bytes(&self) -> usize {
-        40 + self.key.as_bytes().len() + self.value.as_ref().map_or(0, |v| v.as_bytes().len())
+        ITEM_BYTES + self.key.as_bytes().len() + self.value.as_ref().map_or(0, |v| v.as_bytes().len())
     }
 }
 

@@ -2,13 +2,17 @@
 
 use super::item::{CollectionItem, KeyRange};
 use super::scan::{Scan, Scanned};
-use super::{Collection, StoreError};
+use super::{Collection, StoreError, VersionRef};
 use crate::key::Key;
 use crate::packed_map::Direction;
 use crate::record::Index;
 use crate::value::ValueRef;
+use core::cmp::Ordering;
 use ring::to_u64;
 use serde::{Deserialize, Serialize};
+
+/// An item that has not been copied.
+type Found<'a> = (&'a Key, VersionRef<'a>);
 
 /// What a range read returns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,6 +54,20 @@ pub struct RangeOrder {
 impl RangeOrder {
     fn is_key_order(self) -> bool {
         self == RangeOrder::default()
+    }
+
+    #[inline]
+    fn compare(self, a: &Found<'_>, b: &Found<'_>) -> Ordering {
+        let ((key_a, a), (key_b, b)) = if self.is_descending { (b, a) } else { (a, b) };
+        match self.by {
+            OrderBy::Key => key_a.cmp(key_b),
+            OrderBy::Version => a.version.cmp(&b.version),
+            OrderBy::CreateRevision => a.create_revision.cmp(&b.create_revision),
+            OrderBy::ModRevision => a.mod_revision.cmp(&b.mod_revision),
+            OrderBy::Value => {
+                a.value.map(ValueRef::comparable_bytes).cmp(&b.value.map(ValueRef::comparable_bytes))
+            }
+        }
     }
 }
 
@@ -123,25 +141,11 @@ impl RangeQuery {
 
     /// Sorts items into the requested order. The sort is stable, so ties stay in key order.
     pub fn sort(&self, items: &mut [CollectionItem]) {
-        let order = self.order;
-        if order.is_key_order() {
-            return;
+        if !self.order.is_key_order() {
+            items.sort_by(|a, b| {
+                self.order.compare(&(&a.key, VersionRef::of(a)), &(&b.key, VersionRef::of(b)))
+            });
         }
-        items.sort_by(|a, b| {
-            let (a, b) = if order.is_descending { (b, a) } else { (a, b) };
-            match order.by {
-                OrderBy::Key => a.key.cmp(&b.key),
-                OrderBy::Version => a.version.cmp(&b.version),
-                OrderBy::CreateRevision => a.create_revision.cmp(&b.create_revision),
-                OrderBy::ModRevision => a.mod_revision.cmp(&b.mod_revision),
-                OrderBy::Value => {
-                    let [a, b] = [a, b].map(|item| {
-                        item.value.as_ref().map(|value| ValueRef::from(value).comparable_bytes())
-                    });
-                    a.cmp(&b)
-                }
-            }
-        });
     }
 
     /// Sorts the collected items and applies the limit.
@@ -225,6 +229,40 @@ impl Collection {
 
     /// Reads from the start of the range until it ends or the budget is spent.
     pub fn page(&self, range: &RangeQuery, budget: PageBudget) -> Result<RangePage, StoreError> {
+        let mut items = Vec::new();
+        let page = self.visit_page(range, budget, &mut |(key, version)| items.push(version.item(key)))?;
+        Ok(RangePage { items, ..page })
+    }
+
+    /// Reads a whole range. Of a sorted one, it copies only the items within the limit.
+    pub(super) fn range(&self, range: &RangeQuery) -> Result<RangeResult, StoreError> {
+        let all = PageBudget { keys_max: u64::MAX, bytes_max: u64::MAX };
+        let (false, Ok(limit @ 1..)) = (range.order.is_key_order(), usize::try_from(range.limit)) else {
+            return Ok(range.sort_and_limit(self.page(range, all)?));
+        };
+        let keep_first = |found: &mut Vec<Found<'_>>| {
+            found.sort_by(|a, b| range.order.compare(a, b));
+            found.truncate(limit);
+        };
+        let mut first = Vec::new();
+        let page = self.visit_page(range, all, &mut |found| {
+            first.push(found);
+            if first.len() / 2 >= limit {
+                keep_first(&mut first);
+            }
+        })?;
+        keep_first(&mut first);
+        let items = first.into_iter().map(|(key, version)| version.item(key)).collect();
+        Ok(range.sort_and_limit(RangePage { items, ..page }))
+    }
+
+    /// Like [`Collection::page`], but passes the items to `visit` instead of returning them.
+    pub(super) fn visit_page<'a>(
+        &'a self,
+        range: &RangeQuery,
+        budget: PageBudget,
+        visit: &mut dyn FnMut(Found<'a>),
+    ) -> Result<RangePage, StoreError> {
         self.check_revision(range.revision)?;
         let mut page = RangePage { revision: self.revision(), ..RangePage::default() };
         let limit = if range.order.is_key_order() && range.limit > 0 { range.limit } else { u64::MAX };
@@ -252,7 +290,8 @@ impl Collection {
                         page.matches += u64::from(is_match);
                         if is_match && is_returned {
                             version.value.take_if(|_| !needs_value);
-                            bytes += to_u64(page.items.push_mut(version.item(key)).size_bytes());
+                            bytes += to_u64(version.item_bytes(key));
+                            visit((key, version));
                         }
                     }
                     Some(Scanned::Key(_, None)) | None => {}

@@ -95,6 +95,22 @@ impl Collection {
         })
     }
 
+    /// The live versions of a range, without the runs of keys that were all last modified before `revision`.
+    pub(super) fn modified_since<'a>(
+        &'a self,
+        span: &KeyRange,
+        revision: Index,
+    ) -> impl Iterator<Item = VersionRef<'a>> + use<'a> {
+        let (histories, mut cursor) = (&self.histories, self.histories.cursor(span));
+        let skips = move |run: Summary| run.live == 0 || run.newest.max(histories.restored_at) < revision;
+        core::iter::from_fn(move || cursor.step(Direction::Ascending, &skips)).filter_map(|passed| {
+            match passed {
+                Passed::Entry(stored) => histories.history(stored).live(),
+                Passed::Subtree(_) => None,
+            }
+        })
+    }
+
     /// The live keys of a range.
     pub(super) fn live_versions<'a>(
         &'a self,

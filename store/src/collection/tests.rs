@@ -379,3 +379,20 @@ fn a_page_with_its_count_takes_few_visits_in_either_order_and_at_an_earlier_revi
         }
     }
 }
+
+#[test]
+fn a_check_that_a_range_is_unmodified_visits_only_the_neighbours_of_modified_keys() {
+    let mut c = Collection::default();
+    do_ops(&mut c, 2, (0..30_000).map(|n| put(&format!("{n:05}"), "")).collect()).unwrap();
+    do_ops(&mut c, 3, vec![put("20000", "new")]).unwrap();
+    assert!(c.modified_since(&KeyRange::all(), 3).count() < 100);
+    for (prefix, bound, expected) in
+        [("", 4, true), ("", 3, false), ("1", 3, true), ("1", 2, false), ("1", -1, false)]
+    {
+        let (span, target) = (KeyRange::prefix(prefix.as_bytes()), CompareOperand::ModRevision(bound));
+        let txn =
+            Txn { compares: vec![Compare { span, relation: Relation::Less, target }], ..Txn::default() };
+        let done = c.txn(4, &txn, txn::ScanLimit::LiveKeys, &mut Unobserved).unwrap();
+        assert_eq!(done.succeeded, expected, "{prefix:?} below {bound}");
+    }
+}

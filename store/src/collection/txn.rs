@@ -385,7 +385,16 @@ impl Collection {
             compare.relation.holds(order)
         };
         let mut live = self.live_versions(&compare.span).map(|(_, version)| version).peekable();
-        if live.peek().is_none() { holds(None) } else { live.all(|v| holds(Some(v))) }
+        if live.peek().is_none() {
+            holds(None)
+        } else if let (CompareOperand::ModRevision(bound), Relation::Less) =
+            (&compare.target, compare.relation)
+        {
+            // Clients check in this way that nothing has changed under a prefix, however large it is.
+            self.modified_since(&compare.span, Index::try_from(*bound).unwrap_or(0)).all(|v| holds(Some(v)))
+        } else {
+            live.all(|v| holds(Some(v)))
+        }
     }
 
     /// Checks, before anything is written, that every operation will succeed within the limits.
@@ -440,9 +449,11 @@ impl Collection {
         }
         let limit =
             if check.limit == ScanLimit::StoredKeys && range.order.is_descending { 0 } else { range.limit };
-        let page = self
-            .page(&RangeQuery { limit, ..range.clone() }, PageBudget { keys_max: u64::MAX, ..check.left })?;
-        check.spend(0, page.items.iter().map(CollectionItem::size_bytes).sum())
+        let (budget, mut bytes) = (PageBudget { keys_max: u64::MAX, ..check.left }, 0);
+        self.visit_page(&RangeQuery { limit, ..range.clone() }, budget, &mut |(key, version)| {
+            bytes += version.item_bytes(key);
+        })?;
+        check.spend(0, bytes)
     }
 
     fn run(
@@ -455,8 +466,7 @@ impl Collection {
         for (op, nested) in &plan.steps {
             results.push(match op {
                 Op::Range(r) => {
-                    let all = PageBudget { keys_max: u64::MAX, bytes_max: u64::MAX };
-                    let mut ranged = r.sort_and_limit(self.page(r, all)?);
+                    let mut ranged = self.range(r)?;
                     if pending.changes > 0 {
                         ranged.revision = pending.index;
                     }

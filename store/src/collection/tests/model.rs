@@ -5,7 +5,7 @@ use crate::admin::AdminStep;
 use crate::backup::{BackupEntry, PinId};
 use crate::collection::{
     CollectionItem, KeyRange, Op, OrderBy, PageBudget, Projection, Put, RangeEnd, RangeOrder, RangePage,
-    RangeQuery, Txn,
+    RangeQuery, RangeResult, Txn,
 };
 use crate::testing::{TestLog, blob, edit, key};
 use crate::{Action, Collection, CollectionEdit, Command, IncomingSnapshot, Index, Key, LeaseId};
@@ -216,6 +216,18 @@ fn check_range(c: &Collection, state: &State, range: &RangeQuery) {
         items: matching.filter(|_| range.projection == Projection::All).cloned().collect(),
         ..RangePage::default()
     };
+    for by in [OrderBy::Key, OrderBy::Version, OrderBy::CreateRevision, OrderBy::Value] {
+        let sorted = RangeQuery { order: RangeOrder { by, ..range.order }, ..range.clone() };
+        assert_eq!(
+            RangeResult { revision: 0, ..c.range(&sorted).unwrap() },
+            sorted.sort_and_limit(expected.clone())
+        );
+    }
+    if range.revision == 0 {
+        let since = range.mod_revision.0;
+        let modified = c.modified_since(&range.span, since).filter(|v| v.mod_revision >= since);
+        assert_eq!(to_u64(modified.count()), expected.matches);
+    }
     assert_eq!(range.sort_and_limit(read), range.sort_and_limit(expected));
 }
 
