@@ -16,6 +16,8 @@ use std::time::{Duration, Instant};
 use writes::Writer;
 
 const ABSENT: usize = NODES - 1;
+/// So many new keys with empty values reach every partition, and show when a member has caught up in all of them.
+const MARKER_KEYS: u32 = 10_000;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Settings {
@@ -73,29 +75,29 @@ fn measure(system: System, data_megabytes: u32, value_bytes: u16) -> Res<Vec<(St
     let (file, missed_from) = (disk.join(format!("backup-{}", std::process::id())), keys - keys / 10);
     let mut run =
         Run { cluster: Cluster::start(system, &disk)?, clock: CpuClock::new()?, figures: Vec::new() };
-    let writer = Writer::connect(system, &run.cluster.addrs()[..ABSENT], value_bytes.into())?;
+    let writer = Writer::connect(system, &run.cluster.addrs()[..ABSENT])?;
     for (name, end) in [("load", keys), ("overwrite", missed_from)] {
         let slowest = run.phase(name, |cluster| {
-            let slowest = writer.write(0..end)?;
+            let slowest = writer.write(0..end, value_bytes.into())?;
             cluster.wait_for_keys(keys).map(|()| slowest)
         })?;
         run.record(&format!("{name}: slowest read, ms"), 1e3 * slowest.as_secs_f64());
     }
 
     run.cluster.kill(ABSENT)?;
-    writer.write(missed_from..keys)?;
-    // One more key shows when the member has caught up.
-    writer.write(keys..keys + 1)?;
+    writer.write(missed_from..keys, value_bytes.into())?;
+    writer.write(keys..keys + MARKER_KEYS, 0)?;
+    let keys = keys + MARKER_KEYS;
     drop(writer);
-    run.phase("catch-up", |cluster| cluster.start_missing(keys + 1))?;
+    run.phase("catch-up", |cluster| cluster.start_missing(keys))?;
     run.record("catch-up: received, MB", run.cluster.received_bytes(ABSENT)? / 1e6);
 
     run.cluster.kill_all()?;
-    run.phase("restart", |cluster| cluster.start_missing(keys + 1))?;
+    run.phase("restart", |cluster| cluster.start_missing(keys))?;
     run.phase("backup", |cluster| cluster.back_up(&file))?;
     run.record("backup: file, MB", megabytes(std::fs::metadata(&file).map_err(|e| e.to_string())?.len()));
     run.cluster.kill_all()?;
-    run.phase("restore", |cluster| cluster.restore(&file, keys + 1))?;
+    run.phase("restore", |cluster| cluster.restore(&file, keys))?;
     std::fs::remove_file(&file).map_err(|e| e.to_string())?;
     Ok(run.figures)
 }

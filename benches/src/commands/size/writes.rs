@@ -104,24 +104,23 @@ async fn repeat<F: Future<Output = Res<()>>>(call: impl Fn() -> F) -> Res<()> {
 pub(super) struct Writer {
     reader: Connection,
     writers: Vec<Connection>,
-    value_bytes: usize,
     runtime: Runtime,
 }
 
 impl Writer {
-    pub(super) fn connect(system: System, addrs: &[SocketAddr], value_bytes: usize) -> Res<Writer> {
+    pub(super) fn connect(system: System, addrs: &[SocketAddr]) -> Res<Writer> {
         let runtime = benches::runtime()?;
         let open = |addr: &SocketAddr| runtime.block_on(Connection::open(system, *addr));
         let writers = addrs.iter().cycle().take(CLIENTS).map(open).collect::<Res<_>>()?;
-        Ok(Writer { reader: open(&addrs[0])?, writers, value_bytes, runtime })
+        Ok(Writer { reader: open(&addrs[0])?, writers, runtime })
     }
 
     /// Writes these keys, and returns the time of the slowest read meanwhile.
-    pub(super) fn write(&self, keys: Range<u32>) -> Res<Duration> {
+    pub(super) fn write(&self, keys: Range<u32>, value_bytes: usize) -> Res<Duration> {
         self.runtime.block_on(async {
             let (mut clients, mut slowest) = (JoinSet::<Res<()>>::new(), Duration::ZERO);
             for (number, connection) in self.writers.iter().cloned().enumerate() {
-                let (keys, value_bytes) = (keys.clone(), self.value_bytes);
+                let keys = keys.clone();
                 clients.spawn(async move {
                     for first in keys.clone().step_by(BATCH_KEYS).skip(number).step_by(CLIENTS) {
                         let batch: Vec<u32> = (first..keys.end).take(BATCH_KEYS).collect();
