@@ -24,6 +24,7 @@ mod commands {
     pub(crate) mod scheduled_backup;
     pub(crate) mod size;
     pub(crate) mod threads;
+    pub(crate) mod train;
     pub(crate) mod transactions;
 }
 
@@ -74,6 +75,8 @@ enum Command {
     Contention(contention::Settings),
     /// Up to a hundred times more clients than saturate the CPUs; needs `ulimit -n 20000`
     Overload,
+    /// The mixed load on which `cargo xtask dist` trains the optimiser; it measures nothing
+    Train,
     /// Ten million keys and ten thousand watchers, and their effect on another client
     Scale(scale::Settings),
     /// Memory, disk, stalls, catching up, restart, backup and restore with 100 MB and 1 GB, compared with etcd
@@ -105,6 +108,7 @@ fn main() -> ExitCode {
         Command::Transactions(settings) => transactions::run(&settings),
         Command::Contention(settings) => contention::run(&settings),
         Command::Overload => overload::run(),
+        Command::Train => commands::train::run(),
         Command::Scale(settings) => scale::run(&settings),
         Command::Size(settings) => size::run(&settings),
         Command::Churn(settings) => churn::run(&settings),

@@ -3,9 +3,9 @@
 //! The last node is restarted again and again. The others run throughout, so that their leaks add up. The clients keep a fixed rate and
 //! no wall time is judged, so the machine may be busy with other work.
 
-mod clients;
+pub(super) mod clients;
 mod etcd;
-mod gateway;
+pub(super) mod gateway;
 mod native;
 mod others;
 mod samples;
@@ -15,6 +15,7 @@ use benches::erlang_rpc::COOKIE;
 use clients::Clients;
 use harness::binary::scratch;
 use harness::ring::NODES;
+use harness::ring::builder::Builder;
 use harness::ring::faults::Fault;
 use harness::{Res, Ring};
 use samples::Samples;
@@ -39,8 +40,9 @@ pub(crate) struct Settings {
     minutes: u64,
 }
 
-pub(crate) fn run(settings: &Settings) -> Res<()> {
-    let mut ring = Ring::processes(NODES)
+/// A ring that serves all workloads of [`Clients`].
+pub(super) fn ring_of_all_protocols() -> Builder {
+    Ring::processes(NODES)
         .flags(&FLAGS)
         .flags(&["--operation-deadline", &format!("{}s", gateway::DEADLINE.as_secs())])
         .env(&[("KVNODE_DNS_LISTEN", &format!("{{ip}}:{}", dns::PORT)), ("KVNODE_DNS_ZONE", "consul")])
@@ -49,9 +51,11 @@ pub(crate) fn run(settings: &Settings) -> Res<()> {
             ("KVNODE_ERLANG_COOKIE", COOKIE),
             ("KVNODE_ERLANG_EPMD", "0"),
         ])
-        .env(&[FEWER_PARTITIONS])
         .timeout(RECOVERS_WITHIN)
-        .start_durable(&scratch("churn")?)?;
+}
+
+pub(crate) fn run(settings: &Settings) -> Res<()> {
+    let mut ring = ring_of_all_protocols().env(&[FEWER_PARTITIONS]).start_durable(&scratch("churn")?)?;
     let runtime = benches::runtime()?;
     let clients = runtime.block_on(Clients::start(&ring.client_addrs()))?;
     let (began, length) = (Instant::now(), Duration::from_secs(60 * settings.minutes) / PERIODS);

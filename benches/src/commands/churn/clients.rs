@@ -43,7 +43,7 @@ struct Rounds {
 }
 
 /// The running clients. They end with their runtime.
-pub(super) struct Clients {
+pub(crate) struct Clients {
     gateways: Vec<Gateway>,
     gateways_used: AtomicUsize,
     calls: AtomicU32,
@@ -51,7 +51,7 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    pub(super) async fn start(addrs: &[SocketAddr]) -> Res<Arc<Clients>> {
+    pub(crate) async fn start(addrs: &[SocketAddr]) -> Res<Arc<Clients>> {
         let gateways =
             addrs.iter().copied().map(Gateway::new).collect::<Step<Vec<_>>>().map_err(|e| e.to_string())?;
         native::prepare(&gateways[0]).await.map_err(|e| e.to_string())?;

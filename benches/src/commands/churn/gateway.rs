@@ -8,10 +8,10 @@ use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
 
 /// On a busy machine, the pause between two snapshots can exceed the default deadline.
-pub(super) const DEADLINE: Duration = Duration::from_secs(15);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(15);
 
 /// The result of a step, with the error of any protocol.
-pub(super) type Step<T> = Result<T, Box<dyn Error + Send + Sync>>;
+pub(crate) type Step<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
 /// An answer that no fault excuses.
 #[derive(Debug)]
