@@ -1,5 +1,10 @@
 //! Project chores, run with `cargo xtask`. Each task prints the commands that it runs.
 
+mod dist;
+mod process;
+
+use dist::Shipped;
+use process::{Error, Result, cargo, command, run, script, static_binary, static_build, target_dir};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
@@ -7,7 +12,7 @@ const USAGE: &str = "Usage: cargo xtask TASK [ARGUMENTS]
 
   dist             build the static binary that is shipped, and print its path
   image [TAG]      build a container image from that binary, without a registry (default tag: kvnode)
-  packages         build the archive and the Debian package from that binary, into target/packages
+  packages         build the archive and the Debian package from that binary, into target/packages, beside its symbols
   test [SUITE [FILTER]...]
                    run all tests, or those of one suite:
                      quick    what cargo test --workspace runs
@@ -25,21 +30,12 @@ const USAGE: &str = "Usage: cargo xtask TASK [ARGUMENTS]
                    a store (kvnode, etcd), a size (3, 5) or a fault (paused, inbound, outbound, link, stalled-disk,
                    full-disk, dead, crash-loop, deleted-data)
 
+dist, image and packages use profile-guided optimisation, which needs llvm-profdata. With --no-pgo they build without it.
 The system tests, chaos, mixed-versions and lasting-faults build a static release binary, unless WIRE_TEST_BINARY names one.";
 
 /// The exit code of a chaos run that is not possible.
 const CHAOS_SKIPPED: u8 = 77;
-/// The variable from which the build takes the commit that `kvnode version` prints.
-const COMMIT_VARIABLE: &str = "KVNODE_BUILD_COMMIT";
-
-enum Error {
-    /// The task could not be carried out.
-    Message(String),
-    /// A command failed with this exit code, and has printed why.
-    Exit(u8),
-}
-
-type Result<T = ()> = std::result::Result<T, Error>;
+const NO_PGO: &str = "--no-pgo";
 
 fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).collect();
@@ -49,10 +45,7 @@ fn main() -> ExitCode {
             println!("{USAGE}");
             Ok(())
         }
-        ["dist"] => build_static("dist").map(|binary| println!("{}", binary.display())),
-        ["image"] => image("kvnode"),
-        ["image", tag] if !tag.starts_with('-') => image(tag),
-        ["packages"] => packages(),
+        ["dist" | "image" | "packages", ..] => ship(&words),
         ["test"] => ["quick", "slow", "core", "system"].map(|suite| test(suite, &[])).into_iter().collect(),
         ["test", suite, filters @ ..] => test(suite, filters),
         ["sim", args @ ..] => run(&mut release_run("kvnode-sim", args)),
@@ -62,10 +55,7 @@ fn main() -> ExitCode {
         ["lasting-faults", parts @ ..] if !parts.iter().any(|part| part.starts_with('-')) => {
             lasting_faults(parts)
         }
-        _ => {
-            eprintln!("error: unknown task or arguments: {}\n\n{USAGE}", words.join(" "));
-            Err(Error::Exit(2))
-        }
+        _ => usage_error(&words),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -77,35 +67,24 @@ fn main() -> ExitCode {
     }
 }
 
-/// Builds `kvnode` with the C library linked in, and returns its path.
-fn build_static(profile: &str) -> Result<PathBuf> {
-    let host = host()?;
-    // Only what is shipped names its commit: every other build would be linked again after each one.
-    let commit = (profile == "dist").then(commit).flatten();
-    // With --target the flags reach the program but not the procedural macros, which cannot be static.
-    run(cargo()
-        .args(["build", "--locked", "--profile", profile, "--package", "kvnode", "--target", &host])
-        .env("RUSTFLAGS", "-C target-feature=+crt-static")
-        .envs(commit.map(|commit| (COMMIT_VARIABLE, commit)))
-        .env_remove("CARGO_ENCODED_RUSTFLAGS"))?;
-    Ok(target_dir().join(host).join(profile).join("kvnode"))
-}
-
-/// The commit that is checked out, unless the caller has named one or the source is no git repository.
-fn commit() -> Option<String> {
-    // An unpacked archive may lie inside another project's repository.
-    if std::env::var_os(COMMIT_VARIABLE).is_some() || !workspace().join(".git").exists() {
-        return None;
+/// Runs a task that needs the shipped binary.
+fn ship(words: &[&str]) -> Result {
+    let build = || dist::build(!words.contains(&NO_PGO));
+    match words.iter().copied().filter(|word| *word != NO_PGO).collect::<Vec<_>>().as_slice() {
+        ["dist"] => build().map(|shipped| println!("{}", shipped.binary.display())),
+        ["image"] => image(&build()?.binary, "kvnode"),
+        ["image", tag] if !tag.starts_with('-') => image(&build()?.binary, tag),
+        ["packages"] => packages(&build()?),
+        _ => usage_error(words),
     }
-    let output = command("git")
-        .args(["describe", "--always", "--dirty", "--abbrev=8", "--exclude=*"])
-        .output()
-        .ok()?;
-    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-fn image(tag: &str) -> Result {
-    let binary = build_static("dist")?;
+fn usage_error(words: &[&str]) -> Result {
+    eprintln!("error: unknown task or arguments: {}\n\n{USAGE}", words.join(" "));
+    Err(Error::Exit(2))
+}
+
+fn image(binary: &Path, tag: &str) -> Result {
     // A context of its own, because the target directory may be outside the workspace.
     let context = target_dir().join("image");
     run(command("install").arg("-D").arg("-t").arg(&context).arg(binary).arg("LICENSE"))?;
@@ -114,10 +93,11 @@ fn image(tag: &str) -> Result {
         .arg(context))
 }
 
-fn packages() -> Result {
-    let (binary, folder) = (build_static("dist")?, target_dir().join("packages"));
-    run(script("deploy/archive").args([&binary, &folder]))?;
-    run(script("deploy/debian/build").args([&binary, &folder]))
+fn packages(shipped: &Shipped) -> Result {
+    let folder = target_dir().join("packages");
+    run(script("deploy/archive").args([&shipped.binary, &folder]))?;
+    run(script("deploy/debian/build").args([&shipped.binary, &folder]))?;
+    run(command("install").args(["-m", "644"]).args([&shipped.symbols, &folder]))
 }
 
 /// Builds the `kvnode` that `cargo test` uses, and returns its path.
@@ -127,7 +107,8 @@ fn build_debug() -> Result<PathBuf> {
 }
 
 fn build_release() -> Result<PathBuf> {
-    build_static("release")
+    run(&mut static_build("release", &[])?)?;
+    static_binary("release")
 }
 
 fn binary_under_test(build: fn() -> Result<PathBuf>) -> Result<PathBuf> {
@@ -220,62 +201,4 @@ fn release_run(package: &str, args: &[&str]) -> Command {
     let mut command = cargo();
     command.args(["run", "--locked", "--release", "--package", package, "--"]).args(args);
     command
-}
-
-fn workspace() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask is a folder of the workspace")
-}
-
-fn target_dir() -> PathBuf {
-    workspace().join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
-}
-
-fn host() -> Result<String> {
-    let output = command("rustc").args(["--print", "host-tuple"]).output();
-    match output {
-        Ok(output) if output.status.success() => {
-            Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
-        }
-        Ok(output) => {
-            Err(Error::Message(format!("rustc failed: {}", String::from_utf8_lossy(&output.stderr))))
-        }
-        Err(e) => Err(Error::Message(format!("cannot run rustc: {e}"))),
-    }
-}
-
-fn cargo() -> Command {
-    command(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
-}
-
-fn script(path: &str) -> Command {
-    command(workspace().join(path))
-}
-
-/// A command that runs in the root of the workspace.
-fn command(program: impl AsRef<std::ffi::OsStr>) -> Command {
-    let mut command = Command::new(program);
-    command.current_dir(workspace());
-    // `cargo run` sets these variables. Build scripts would see them as a change and cause a rebuild.
-    for (name, _) in std::env::vars_os() {
-        if name.to_str().is_some_and(|n| n.starts_with("CARGO_PKG_") || n.starts_with("CARGO_MANIFEST_")) {
-            command.env_remove(name);
-        }
-    }
-    command
-}
-
-fn run(command: &mut Command) -> Result {
-    let program = command.get_program().display().to_string();
-    let variables = command.get_envs().filter_map(|(name, value)| Some((name.display(), value?.display())));
-    let mut words: Vec<String> = variables.map(|(name, value)| format!("{name}='{value}'")).collect();
-    words.push(program.clone());
-    words.extend(command.get_args().map(|arg| arg.display().to_string()));
-    eprintln!("$ {}", words.join(" "));
-
-    let status = command.status().map_err(|e| Error::Message(format!("cannot run {program}: {e}")))?;
-    match status.code().and_then(|code| u8::try_from(code).ok()) {
-        Some(0) => Ok(()),
-        Some(code) => Err(Error::Exit(code)),
-        None => Err(Error::Message(format!("{program} ended with {status}"))),
-    }
 }
