@@ -1,6 +1,8 @@
 # The image of kvnode: one static program and nothing else.
 #
 #   docker build -t kvnode .                      compiles in a container
+#   docker build -t kvnode --build-arg PROFILE=dist .
+#                                                 the same, fully optimised like a release; it takes several times as long
 #   cargo xtask image                             compiles outside, and builds the stage `prebuilt`, which copies
 #                                                 ./kvnode, or the static program that --build-arg BINARY=PATH names
 #
@@ -42,15 +44,31 @@ FROM base AS prebuilt
 ARG BINARY=kvnod[e]
 COPY LICENS[E] ${BINARY} /
 
+# The workspace without its code: the manifests, and an empty file for each target. An edit of the code leaves it unchanged.
+FROM ${RUST} AS skeleton
+WORKDIR /src
+COPY . .
+RUN mkdir /skeleton \
+ && find . \( -name Cargo.toml -o -name Cargo.lock -o -name lib.rs -o -name main.rs -o -path './benches/benches/*' \) -type f \
+      -exec cp --parents --target-directory /skeleton {} + \
+ && echo '#![allow(warnings)] fn main() {}' >/empty.rs \
+ && find /skeleton -name '*.rs' -exec cp /empty.rs {} ';'
+
+# The dependencies get a layer of their own, because the classic builder has no cache mounts.
 FROM ${RUST} AS build
 WORKDIR /src
+ARG PROFILE=image
+# With --target the flags reach the program but not the procedural macros, which cannot be static.
+ENV BUILD="env RUSTFLAGS=-Ctarget-feature=+crt-static cargo build --profile $PROFILE --locked -p kvnode --target host-tuple"
+COPY --from=skeleton /skeleton .
+RUN if [ "$PROFILE" = dist ]; then command -v llvm-profdata || rustup component add llvm-tools; else $BUILD; fi
 COPY . .
 # The commit that `kvnode version` prints: --build-arg KVNODE_BUILD_COMMIT=$(git rev-parse --short=8 HEAD)
 ARG KVNODE_BUILD_COMMIT
-# With --target the flags reach the program but not the procedural macros, which cannot be static.
-RUN host="$(rustc -vV | sed -n 's/^host: //p')" \
- && RUSTFLAGS="-C target-feature=+crt-static" cargo build --profile dist --locked -p kvnode --target "$host" \
- && cp "target/$host/dist/kvnode" /kvnode
+# Cargo compares modification times, and the sources may be older than the build of the empty files.
+RUN find . -path ./target -prune -o -name '*.rs' -exec touch {} + \
+ && if [ "$PROFILE" = dist ]; then cargo xtask dist && cp target/shipped/kvnode /kvnode; \
+    else $BUILD && strip -o /kvnode "target/$(rustc --print host-tuple)/$PROFILE/kvnode"; fi
 
 FROM base AS kvnode
 COPY --from=build /kvnode /src/LICENSE /
