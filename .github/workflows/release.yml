@@ -5,16 +5,36 @@ on:
     tags: ["v*"]
 
 permissions:
-  contents: write
+  contents: read
 
 defaults:
   run:
     shell: bash
 
 jobs:
-  release:
+  check:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
+    strategy:
+      matrix:
+        script: [.ci/run, .ci/full semver advisories]
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The upgrade tests and the check of the client's API need the last release.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+      # The tests create namespaces and containers, which needs root.
+      - name: Run ${{ matrix.script }}
+        run: sudo env "PATH=$PATH" "HOME=$HOME" ${{ matrix.script }}
+
+  release:
+    needs: check
+    runs-on: ubuntu-24.04
+    timeout-minutes: 150
+    permissions:
+      contents: write
     steps:
       - uses: actions/checkout@v4
         with:
@@ -22,7 +42,7 @@ jobs:
       # What is shipped is built without a cache.
       - name: Install Rust
         run: |
-          rustup toolchain install 1.95 --profile minimal
+          rustup toolchain install 1.95 --profile minimal --component llvm-tools
           rustup default 1.95
       - name: Check that the tag names the version
         run: |
@@ -37,8 +57,9 @@ jobs:
       - name: Build the image
         run: |
           cargo xtask image "kvnode:$VERSION"
-          docker run --rm "kvnode:$VERSION" version
           docker save "kvnode:$VERSION" | gzip >"target/packages/kvnode-$VERSION-image-$(uname -m).tar.gz"
+      - name: Start the packages and the image
+        run: sudo .ci/start-packages target/packages "kvnode:$VERSION"
       - name: Attach them to the release
         env:
           GH_TOKEN: ${{ github.token }}
