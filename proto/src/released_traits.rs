@@ -1,6 +1,6 @@
 //! Traits that generated messages had in an earlier release, and that prost no longer derives for them.
 
-use crate::v1::WatchRequest;
+use crate::v1::{CollectionPermissions, WatchRequest};
 use core::hash::{Hash, Hasher};
 
 /// Equality is reflexive unless a parameter of the filter is NaN.
@@ -11,5 +11,26 @@ impl Hash for WatchRequest {
         let WatchRequest { collection, span, from, shows_before, filter } = self;
         // Parameters may be doubles, which have no hash.
         (collection, span, from, shows_before, filter.as_ref().map(|filter| &filter.expression)).hash(state);
+    }
+}
+
+impl Eq for CollectionPermissions {}
+
+impl Hash for CollectionPermissions {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        let CollectionPermissions { collection, read, write, ranges } = self;
+        (collection, read, write, ranges).hash(state);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::HashSet;
+
+    #[test]
+    fn permissions_of_a_collection_can_be_hashed() {
+        let of = |name: &str| CollectionPermissions { collection: name.to_owned(), ..Default::default() };
+        assert_eq!(HashSet::from(["a", "b", "a"].map(of)).len(), 2);
     }
 }
