@@ -2,9 +2,18 @@
 
 use errors::Diagnostic;
 use runtime::signals::StopSignals;
+use std::pin::Pin;
 
 /// Runs `work` to its end, on all cores if `is_parallel`.
 pub(super) fn block_on<T>(is_parallel: bool, work: impl Future<Output = T>) -> Result<T, Diagnostic> {
+    block_on_erased(is_parallel, Box::pin(work))
+}
+
+/// Erasing the future's type avoids compiling tokio's schedulers once for each command.
+fn block_on_erased<T>(
+    is_parallel: bool,
+    work: Pin<Box<dyn Future<Output = T> + '_>>,
+) -> Result<T, Diagnostic> {
     let mut builder = if is_parallel {
         tokio::runtime::Builder::new_multi_thread()
     } else {
