@@ -33,7 +33,7 @@ pub(crate) struct Lock {
     /// The lock expires this long after its last renewal
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = crate::options::duration)]
     ttl: Duration,
-    /// Give up with exit code 4 if the lock is not free within this time, or with
+    /// Give up with exit code 13 if the lock is not free within this time, or with
     /// 0s at once [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = config::duration)]
     wait: Option<Duration>,
@@ -70,6 +70,10 @@ enum Loss {
 impl Lock {
     /// An unanswered request leaves no doubt here: the command has not run, and a place in the queue expires with its lease.
     fn not_acquired(&self, report: Diagnostic) -> Diagnostic {
+        if report.code == errors::KEY_LOCKED {
+            // That code shares its exit code with a lost lock, whose command may have run in part.
+            return Diagnostic { code: errors::LOCK_TAKEN, ..report };
+        }
         if report.code != errors::OUTCOME_UNKNOWN {
             return report;
         }

@@ -43,8 +43,10 @@ pub enum Exit {
     Join = 11,
     /// Ring or node id conflict.
     Conflict = 12,
+    /// `kvnode lock --wait` gave up, and its command has not run.
+    LockTaken = 13,
     /// The exit code of a supervised command.
-    Command(u8) = 13,
+    Command(u8) = 14,
 }
 
 impl Exit {
@@ -64,6 +66,7 @@ impl Exit {
             Exit::Bind => 10,
             Exit::Join => 11,
             Exit::Conflict => 12,
+            Exit::LockTaken => 13,
             Exit::Command(code) => code,
         }
     }
@@ -200,6 +203,8 @@ catalogue! {
     COLLECTION_NOT_EMPTY = "KV-COL-010", FailedPrecondition, 409, Condition, NotDone;
     /// The collection has no such revision: nothing in it changed then.
     REVISION_NOT_FOUND = "KV-COL-011", NotFound, 404, NotFound, NotDone;
+    /// The lock was still taken when `kvnode lock --wait` gave up. The command has not run.
+    LOCK_TAKEN = "KV-COL-012", Aborted, 409, LockTaken, NotDone;
     /// An expression, or the field of an index, is malformed or too complex.
     EXPRESSION_MALFORMED = "KV-FIND-001", InvalidArgument, 400, Usage, NotDone;
     /// The ring or the key space has the most indexes that it may have.

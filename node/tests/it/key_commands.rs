@@ -298,14 +298,14 @@ async fn a_lock_gives_up_leaves_the_queue_and_names_what_blocks_it() {
     let held = locks.lock("job", std::time::Duration::from_secs(60)).await.unwrap();
     for wait in ["0s", "300ms"] {
         let refused = sh.run(&format!("lock job --ttl 1m --wait {wait} -- echo ran"));
-        refused.says(4, &format!("held by the key \"job/{:x}\"", held.lease().id()));
+        refused.says(13, &format!("held by the key \"job/{:x}\"", held.lease().id()));
         assert_eq!(refused.out, "");
     }
     held.unlock().await.unwrap();
     assert_eq!(sh.run("lock job --wait 0s -- echo ran").ok().out, "ran\n");
 
     sh.run("put orders/1 v --collection shop").ok();
-    sh.run("lock orders --collection shop --wait 0s -- true").says(4, "\"orders/1\" belongs to no lock");
+    sh.run("lock orders --collection shop --wait 0s -- true").says(13, "\"orders/1\" belongs to no lock");
 }
 
 #[test]
