@@ -33,6 +33,11 @@ fn the_command_finds_documents_of_every_form_in_both_key_spaces() {
             run(&["find", "--where", "city == $c", "--bind", &format!("c={text}"), "--limit", "9"], 0, "")
         };
         assert!(bound("Oslo").starts_with("other\n") && !bound(r#"x" or city != ""#).contains("user/"));
+        for (text, warns) in [("30", true), ("true", true), ("Oslo", false), ("007", false)] {
+            assert_eq!(bound(text).contains("warning: $c is taken as the text"), warns, "{text}");
+        }
+        let quoted = run(&["find", "--where", "city == $c", "--bind-json", r#"c="30""#], 0, "");
+        assert!(!quoted.contains("warning"), "{quoted}");
         let malformed = run(&["find", "--where", "city = Oslo"], 2, "KV-FIND-001");
         assert!(malformed.contains("character 6: city ▶= Oslo"), "{malformed}");
     }
