@@ -219,6 +219,20 @@ class Tasks(AsyncCase):
             await keys.transaction(body)
             self.assertEqual(await keys.get(self.name), seen[0] + 1)
 
+    async def test_the_writes_of_a_transaction_may_be_awaited(self) -> None:
+        old = f"{self.name}/old"
+
+        async def move(tx: aio.Transaction) -> None:
+            await tx.put(self.name, await tx.get(old))
+            await tx.delete(old)
+            if isinstance(tx, aio.PlainTransaction):
+                await tx.patch(self.name, {"n": 2})
+
+        for keys, expected in [(self.keys, {"n": 1}), (self.kv, {"n": 2})]:
+            await keys.put(old, {"n": 1})
+            await keys.transaction(move)
+            self.assertEqual([await keys.get(self.name), await keys.get(old)], [expected, None])
+
     async def test_a_plain_function_and_a_second_block_are_refused(self) -> None:
         with self.assertRaisesRegex(TypeError, "async function"):
             await self.kv.transaction(lambda tx: tx.put(self.name, 1))

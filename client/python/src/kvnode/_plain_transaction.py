@@ -11,7 +11,7 @@ from typing import Any
 from ._keys import Patch
 from ._log import OPERATIONS_PER_CALL_MAX, Log
 from ._operation import Operation
-from ._transaction import Transaction, reads_have_changed
+from ._transaction import Buffered, Transaction, reads_have_changed
 from ._transport import Transport
 from ._wire import Message
 
@@ -39,22 +39,25 @@ class PlainTransaction(Transaction):
         self._is_consistent = True
         self._has_failed = False
 
-    def put(self, key: str, value: object, *, ttl: float | None = None) -> None:
+    def put(self, key: str, value: object, *, ttl: float | None = None) -> Buffered:
         """Writes a key at the commit. It expires `ttl` after that, which needs feature level 4."""
         operation = Operation.put(key, value, ttl=ttl)
         super().put(key, value)
         self._overwrite(key, operation)
+        return Buffered()
 
-    def delete(self, key: str) -> None:
+    def delete(self, key: str) -> Buffered:
         super().delete(key)
         self._overwrite(key, Operation.delete(key))
+        return Buffered()
 
-    def patch(self, key: str, patch: Patch) -> None:
+    def patch(self, key: str, patch: Patch) -> Buffered:
         """Like `KeySpace.patch`, at the commit. The transaction raises its error. It needs feature level 4."""
         self._check_open()
         operation = Operation.patch(key, patch)
         self._writes.pop(key, None)
         self._operations.setdefault(key, []).append(operation)
+        return Buffered()
 
     def _overwrite(self, key: str, operation: Operation) -> None:
         earlier = self._operations.setdefault(key, [])

@@ -9,7 +9,7 @@ import abc
 import copy
 import inspect
 import time
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Generator, Iterable
 from typing import Any, TypeVar, cast
 
 from . import _wire
@@ -23,6 +23,13 @@ Attempt = TypeVar("Attempt", bound="Transaction")
 
 # The pause after the first conflict. It grows linearly with the number of conflicts.
 CONFLICT_PAUSE_S = 0.003
+
+
+class Buffered:
+    """The result of a write that waits for the commit. Awaiting it is allowed, and does nothing."""
+
+    def __await__(self) -> Generator[None, None, None]:
+        yield from ()
 
 
 class Transaction(abc.ABC):
@@ -57,15 +64,17 @@ class Transaction(abc.ABC):
         found = self._reads[key]
         return default if found is None else copy.deepcopy(found["value"])
 
-    def put(self, key: str, value: object) -> None:
+    def put(self, key: str, value: object) -> Buffered:
         """Writes a key at the commit, without a TTL or lease."""
         self._check_open()
         self._writes[key] = Value(value)
+        return Buffered()
 
-    def delete(self, key: str) -> None:
+    def delete(self, key: str) -> Buffered:
         """Deletes a key at the commit."""
         self._check_open()
         self._writes[key] = None
+        return Buffered()
 
     async def _end(self) -> None:
         """Refuses further use, and waits for a read that the function has left running."""
@@ -125,7 +134,7 @@ async def run(transaction: Attempt, body: Callable[[Attempt], Awaitable[T]], tim
         is_committing = False
         try:
             running = body(transaction)
-            if not inspect.isawaitable(running):
+            if isinstance(running, Buffered) or not inspect.isawaitable(running):
                 raise TypeError("the body of a transaction of kvnode.aio must be an async function")
             result = await running
             await transaction._end()

@@ -1,6 +1,7 @@
 """The client for asyncio. It has the methods of `kvnode.Client`, and uses the errors and result types of `kvnode`.
 
-- Await what calls the ring or waits. The writes inside a transaction and the reads of a mirror do neither.
+- Await what calls the ring or waits. The reads of a mirror do neither.
+- A write inside a transaction is sent with the commit, so it works with and without `await`.
 - Iterate over `ls`, `find`, `history` and a watch with `async for`.
 - Open a lock, lease, watch, mirror or snapshot with `async with`. A cancelled task then leaves none of them behind.
 - A write or a transaction that is cancelled may still be applied, as after an `OutcomeUnknownError`.
