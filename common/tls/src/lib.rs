@@ -6,6 +6,7 @@
 //! 2. Session resumption is disabled, so certificates are verified on every connection.
 
 mod certificate;
+mod client_hello;
 mod credentials;
 mod diagnosis;
 mod error;
@@ -20,6 +21,7 @@ mod stream;
 mod user_credential;
 
 pub use certificate::{Certificate, SECRET_AUTHORITY_PREFIX, is_host_name, now};
+pub use client_hello::{JOINING_PROTOCOL, may_be_member};
 pub use credentials::{Credentials, Expiry, PeerChain, SecretCertificates};
 pub use error::Error;
 pub use explain::explain;

@@ -44,6 +44,7 @@ struct Configs {
     for_clients: Arc<ServerConfig>,
     for_nodes: Arc<ServerConfig>,
     to_nodes: Arc<ClientConfig>,
+    to_nodes_while_joining: Arc<ClientConfig>,
     credentials: Credentials,
     issued: Option<Issued>,
 }
@@ -55,6 +56,7 @@ impl Configs {
             for_clients: credentials.for_clients(accepts == TlsMode::ClientCertificates)?,
             for_nodes: credentials.for_nodes()?,
             to_nodes: credentials.to_node(&[])?,
+            to_nodes_while_joining: credentials.to_node(&[tls::JOINING_PROTOCOL])?,
             credentials,
             issued: sources.issued.clone(),
         })
@@ -243,7 +245,20 @@ impl NodeTls {
 
     /// Performs the TLS handshake on an outbound peer connection.
     pub async fn connect(&self, addr: SocketAddr, socket: TcpStream) -> io::Result<MaybeTlsStream> {
-        let config = Arc::clone(&self.current().to_nodes);
+        self.connect_as(true, addr, socket).await
+    }
+
+    /// Like [`NodeTls::connect`]. A node that is in no ring says so, because its failure must not make the other side unready.
+    pub(crate) async fn connect_as(
+        &self,
+        is_member: bool,
+        addr: SocketAddr,
+        socket: TcpStream,
+    ) -> io::Result<MaybeTlsStream> {
+        let config = match is_member {
+            true => Arc::clone(&self.current().to_nodes),
+            false => Arc::clone(&self.current().to_nodes_while_joining),
+        };
         let handshake = async move { tls::connect(config, &addr.ip().to_string(), socket).await };
         self.offload(handshake).await?
     }

@@ -1,6 +1,7 @@
 //! Who gets in with the secret or a credential, who stays out, and where the secret must not appear.
 
 use super::site::{SECRET, Site};
+use crate::common::folder::curl;
 use crate::common::launch::{self, wait};
 use harness::address::{address, addresses};
 use harness::daemon::Daemon;
@@ -108,6 +109,26 @@ fn a_stranger_gets_nothing_at_any_port_and_learns_why() {
     let erlang = format!("--listen {0} --erlang-listen {0} {SECRET}", address());
     site.run(&erlang).fails(2, "erlang-user");
     site.run(&format!("{erlang} --erlang-user root")).fails(2, "cookie");
+}
+
+#[test]
+#[ignore = "slow"]
+fn failed_handshakes_of_clients_and_joining_nodes_leave_a_lone_node_ready() {
+    let (site, stranger) = (Site::new(), Site::new());
+    for (own, others, logged) in
+        [(SECRET, &[SECRET, ""][..], "TLS handshake with a peer failed"), ("", &[SECRET], "a peer uses TLS")]
+    {
+        let ip = address();
+        let join = |flags: &&str| stranger.nodes(&[address()], flags).spawn_joining(0, &[ip]).unwrap();
+        let _joining = Vec::from_iter(others.iter().map(join));
+        let node = site.nodes(&[ip], own).spawn_node(0).unwrap();
+        wait("the node is ready", || {
+            for protocols in ["--alpn", "--no-alpn"] {
+                assert_ne!(curl(&stranger.0, &[protocols, &format!("https://{ip}:14195")]).0, Some(0));
+            }
+            node.log().contains(logged) && site.at(&node, &format!("healthcheck {own}")).code == Some(0)
+        });
+    }
 }
 
 #[test]

@@ -106,14 +106,23 @@ async fn accept_tls(
     from: SocketAddr,
     peers: &Peers,
 ) -> io::Result<Option<MaybeTlsStream>> {
-    let Some(secure) = peers.secure() else { return Ok(Some(MaybeTlsStream::Plain(socket))) };
-    if tls::speaks_tls(&socket).await? {
+    let speaks_tls = tls::speaks_tls(&socket).await?;
+    let may_be_tls_member = speaks_tls && tls::may_be_member(&socket).await?;
+    let Some(secure) = peers.secure() else {
+        if may_be_tls_member {
+            peers.record_tls_mismatch(from, tls::Error::OnlyTls);
+        }
+        return Ok(Some(MaybeTlsStream::Plain(socket)));
+    };
+    if speaks_tls {
         let accepted = secure.accept_node(socket).await;
         if let Some(cause) = accepted.as_ref().err().and_then(|e| secure.explain(e)) {
             if peers.may_log(from.ip(), "security") {
                 warn!(%from, code = cause.code(), fix = cause.fix(), "TLS handshake with a peer failed: {cause}");
             }
-            peers.record_tls_mismatch(from, cause);
+            if may_be_tls_member {
+                peers.record_tls_mismatch(from, cause);
+            }
         }
         return accepted.map(Some);
     }
@@ -129,7 +138,9 @@ async fn accept_tls(
     socket.shutdown().await?;
     // Closing with unread data would reset the connection and discard the response.
     let mut unread = [0u8; 1024];
-    if socket.read(&mut unread).await.is_ok_and(|count| unread[..count].starts_with(&Hello::MAGIC)) {
+    let count = socket.read(&mut unread).await.unwrap_or(0);
+    let hello = read_handshake(&mut &unread[..count]).await.ok().and_then(|body| Hello::decode(body).ok());
+    if hello.map_or(unread.starts_with(&Hello::MAGIC), |hello| hello.ring.is_some()) {
         peers.record_tls_mismatch(from, tls::Error::NoTls);
     }
     Ok(None)
@@ -153,7 +164,6 @@ async fn accept_handshake(
         Err(HandshakeError::Io(e)) => return Err(e),
         Err(HandshakeError::Malformed(e)) => Err(e),
         Err(HandshakeError::Foreign(received)) if received.first() == Some(&tls::FIRST_BYTE) => {
-            peers.record_tls_mismatch(from, tls::Error::OnlyTls);
             if peers.may_log(from.ip(), "tls") {
                 let fix = "give this node the ring's secret (--secret-file), or a certificate from the same CA (--cert-file)";
                 warn!(%from, fix, "a peer uses TLS, but this node has no certificate");

@@ -163,7 +163,7 @@ async fn connect_tls(
 ) -> Result<MaybeTlsStream, PeerError> {
     let Some(secure) = peers.secure() else { return Ok(MaybeTlsStream::Plain(tcp)) };
     let limit = peers.options.handshake_timeout + round_trip * STEP_ROUND_TRIPS;
-    let cause = match timeout(limit, secure.connect(addr, tcp)).await {
+    let cause = match timeout(limit, secure.connect_as(peers.ring().is_some(), addr, tcp)).await {
         Ok(Ok(stream)) => return Ok(stream),
         Ok(Err(e)) if tls::is_plain(&e) => {
             if secure.accepts_plain() {
