@@ -3,6 +3,7 @@
 
 mod bad_directories;
 mod catching_up;
+mod divergence;
 mod identity;
 mod loading;
 mod process;
