@@ -115,6 +115,7 @@ fn a_stranger_gets_nothing_at_any_port_and_learns_why() {
 #[ignore = "slow"]
 fn failed_handshakes_of_clients_and_joining_nodes_leave_a_lone_node_ready() {
     let (site, stranger) = (Site::new(), Site::new());
+    stranger.write("ca.pem", &stranger.secret("ca"));
     for (own, others, logged) in
         [(SECRET, &[SECRET, ""][..], "TLS handshake with a peer failed"), ("", &[SECRET], "a peer uses TLS")]
     {
