@@ -36,6 +36,11 @@ fn common_name(name: &str) -> DistinguishedName {
     subject
 }
 
+/// The library's default is P-384, whose handshakes are several times slower on both sides.
+fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+}
+
 fn failed(cause: impl core::fmt::Display) -> Error {
     Error::Other(format!("cannot issue a certificate from the secret: {cause}"))
 }
@@ -48,7 +53,7 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         (params.not_before, params.not_after) = (date_time_ymd(1975, 1, 1), date_time_ymd(4096, 1, 1));
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         Ok(Authority { certificate: params.self_signed(&key)?.der().clone(), key: key.serialize_der() })
     }
 
@@ -74,7 +79,7 @@ impl Authority {
         (params.not_before, params.not_after) = (date(-VALIDITY_S)?, date(VALIDITY_S)?);
         let signer = KeyPair::try_from(self.key.as_slice()).map_err(failed)?;
         let issuer = Issuer::from_ca_cert_der(&self.certificate, signer).map_err(failed)?;
-        let key = KeyPair::generate().map_err(failed)?;
+        let key = generate_key().map_err(failed)?;
         Identity::from_der(
             params.signed_by(&key, &issuer).map_err(failed)?.der().clone(),
             key.serialize_der(),

@@ -31,6 +31,12 @@ fn the_released_formats_are_read_and_written_unchanged() {
 }
 
 #[test]
+fn a_new_secret_has_a_key_on_the_fast_curve() {
+    let key = rcgen::KeyPair::try_from(Secret::generate().unwrap().authority.key.as_slice()).unwrap();
+    assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+}
+
+#[test]
 fn secrets_are_found_however_their_lines_were_joined() {
     let lines: Vec<&str> = FILE.lines().take(2).collect();
     for separator in ["", " ", ",", "\r\n", "\n\n\u{feff}", "\", \"", " # the next\n"] {
