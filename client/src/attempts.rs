@@ -3,7 +3,8 @@
 //! Invariants:
 //! 1. A read is never reported as possibly applied.
 //! 2. Any other call is reported as not applied only if every attempt was.
-//! 3. A node's answer that there is no quorum outranks a later attempt that the deadline cut short, within those rules.
+//! 3. A node's answer that there is no quorum, or that it is not ready, outranks a later attempt that the deadline cut short,
+//!    within those rules.
 
 use crate::authorization::Authorization;
 use crate::error::{Error, FailedAttempt, Outcome};
@@ -116,18 +117,22 @@ struct Failures {
     effect: Effect,
     reported: Option<Error>,
     lacked_quorum: bool,
+    /// Which node last answered that it is not ready, and why.
+    not_ready: Option<String>,
 }
 
 impl Failures {
     fn new(effect: Effect) -> Failures {
-        Failures { effect, reported: None, lacked_quorum: false }
+        Failures { effect, reported: None, lacked_quorum: false, not_ready: None }
     }
 
     fn rank(&self, error: &Error) -> u8 {
         let is_unknown = error.outcome() == Outcome::Unknown;
         if is_unknown && self.effect != Effect::Read {
-            3
+            4
         } else if error.is_no_quorum() {
+            3
+        } else if error.is_not_ready() {
             2
         } else {
             u8::from(error.detail().is_some_and(|detail| detail.status == Code::DeadlineExceeded))
@@ -137,6 +142,9 @@ impl Failures {
     /// Records a failed attempt. Of two equally telling ones, the later counts.
     fn record(&mut self, error: Error) {
         self.lacked_quorum |= error.is_no_quorum();
+        if let Some(detail) = error.detail().filter(|_| error.is_not_ready()) {
+            self.not_ready = Some(format!("earlier, {} was not ready: {}", detail.endpoint, detail.cause));
+        }
         if self.reported.as_ref().is_none_or(|reported| self.rank(reported) <= self.rank(&error)) {
             self.reported = Some(error);
         }
@@ -149,6 +157,9 @@ impl Failures {
             && let Error::Unknown(detail) = &mut error
         {
             detail.message = format!("no quorum: {}", detail.message);
+        }
+        if let (Some(not_ready), Error::Unknown(detail)) = (self.not_ready, &mut error) {
+            detail.cause = format!("{}; {not_ready}", detail.cause);
         }
         if self.effect == Effect::Read { error.of_read() } else { error }
     }

@@ -167,6 +167,10 @@ impl Error {
         self.detail().is_some_and(|d| d.is_any_of(&[errors::NO_QUORUM]))
     }
 
+    pub(crate) fn is_not_ready(&self) -> bool {
+        self.detail().is_some_and(|d| d.is_any_of(&[errors::NODE_NOT_READY]))
+    }
+
     pub(crate) fn is_unauthenticated(&self) -> bool {
         self.detail().is_some_and(|detail| detail.is_any_of(&[errors::UNAUTHENTICATED]))
     }

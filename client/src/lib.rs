@@ -447,6 +447,8 @@ impl Client {
         let mut attempts = Attempts::new(effect, self.0.authorization.as_ref());
         // How long a node took to answer that there is no quorum.
         let mut refusal_took: Option<Duration> = None;
+        // How long the last attempt took, if its node answered that it is not ready.
+        let mut not_ready_took: Option<Duration> = None;
         loop {
             let Some(node) = self.pick(key, attempt) else {
                 return Err(Error::CannotConnect { tried: Vec::new() });
@@ -466,6 +468,10 @@ impl Client {
                 channel => channel,
             };
             let (sent, sent_token) = (Instant::now(), attempts.token());
+            // The deadline would cut off the next such answer, and leave the outcome unknown.
+            if effect != Effect::Read && not_ready_took.is_some_and(|took| sent + 2 * took >= deadline) {
+                return Err(attempts.into_error());
+            }
             let failed = match channel {
                 Err(error) => FailedAttempt { error, is_safe_to_retry: true, is_connection: true },
                 Ok(channel) => {
@@ -490,6 +496,7 @@ impl Client {
             if failed.error.is_no_quorum() {
                 refusal_took = Some(sent.elapsed());
             }
+            not_ready_took = failed.error.is_not_ready().then(|| sent.elapsed());
             let has_untried = failed.is_connection && attempt < configured.len();
             let pause = match attempts.fail(&node, failed, sent_token.as_ref()) {
                 Next::Repeat => continue,

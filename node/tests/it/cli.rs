@@ -410,3 +410,18 @@ async fn a_derived_default_is_shown_with_its_source() {
     let line = r.out.lines().find(|l| l.starts_with("ping-interval")).unwrap_or_default();
     assert!(line.contains("100ms") && line.ends_with("derived from suspect-after"), "{line}{}", r.err);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_timeout_does_not_hide_that_the_ring_awaits_a_restore() {
+    let check = async |args: &[&str], code: &str| {
+        let node = FaultyNode::start().await;
+        let mut refusal = Some(Fault::Reply(Reply::Failed(Failure::AwaitingRestore)));
+        node.inject(move |request| {
+            matches!(request, Request::Get { key } | Request::Change { key, .. } if key.as_bytes() == b"k")
+                .then(|| refusal.take().unwrap_or(Fault::Hold))
+        });
+        let r = on(&node, &[args, &["--timeout", "3s"]].concat()).await;
+        assert!(r.code == 5 && r.err.contains(code) && r.err.contains("--await-restore"), "{}", r.err);
+    };
+    tokio::join!(check(&["get", "k"], "KV-NODE-001"), check(&["put", "k", "v"], "KV-OP-002"));
+}
