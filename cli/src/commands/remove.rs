@@ -6,12 +6,19 @@ use crate::confirm::confirm;
 use crate::options::ClientOptions;
 use crate::output::{Output, rows};
 use clap::Args;
+use client::Client;
 use errors::Diagnostic;
 use formats::health;
 use formats::status::{self, address_of, id_of};
 use proto::v1::member::State;
-use proto::v1::{Member, NodeKind};
+use proto::v1::{Member, NodeKind, StatusResponse};
 use serde_json::json;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long the command waits for the elections and membership changes that follow a removal.
+const SETTLE_TIME_MAX: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Retire a node that is down for good.
 #[derive(Debug, Args)]
@@ -45,6 +52,22 @@ fn is_even_split(members: &[Member], replication_factor: u32) -> bool {
     unreachable > 0 && [holders, holders.min(factor)].contains(&(2 * unreachable))
 }
 
+fn is_settled(status: &StatusResponse) -> bool {
+    status.fully_replicated && health::outage(status).is_none()
+}
+
+/// The status once the ring has settled, or after `wait`. An earlier one would advise a repair of what the ring repairs by itself.
+async fn settled_status(client: &Client, wait: Duration) -> Option<StatusResponse> {
+    let deadline = Instant::now() + wait;
+    loop {
+        let status = client.status().await.ok()?;
+        if is_settled(&status) || Instant::now() >= deadline {
+            return Some(status);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
 impl Remove {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let mut node = Addressed::first(target).await?;
@@ -71,8 +94,10 @@ impl Remove {
             true => format!("{id} at {address} was removed"),
             false => format!("{id} has already left or been removed"),
         }];
+        let is_final = r.executed && !r.pending;
         // The removal has succeeded even if the status cannot be read.
-        let after = node.client.status().await.ok();
+        let after =
+            settled_status(&node.client, if is_final { SETTLE_TIME_MAX } else { Duration::ZERO }).await;
         if let Some(s) = &after {
             lines.push(health::health_summary(s));
             lines.extend(
@@ -85,8 +110,13 @@ impl Remove {
             "status": after.as_ref().map(status::status),
         });
         let table = rows(&["NODE", "OVERLAY", "EXECUTED"], vec![vec![id, address, r.executed.to_string()]]);
-        let notes =
-            Vec::from_iter(risk.filter(|_| r.executed && !r.pending).map(|risk| format!("warning: {risk}")));
+        let mut notes = Vec::from_iter(risk.filter(|_| is_final).map(|risk| format!("warning: {risk}")));
+        if is_final && after.is_some_and(|status| !is_settled(&status)) {
+            notes.push(
+                "the ring may still be replacing the node: check 'kvnode status' before you act on a finding"
+                    .to_owned(),
+            );
+        }
         Ok(Output { has_changed: r.executed, notes, ..Output::new(lines.join("\n"), json, table) })
     }
 }

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use crate::common::folder::{Folder, on_terminal};
-use crate::common::launch::{self, wait};
+use crate::common::launch::{self, wait, wait_for};
 use crate::data_commands::{error_code, run};
 use harness::address::addresses;
 
@@ -34,7 +34,15 @@ fn a_lost_durable_member_blocks_salvage_until_it_is_removed() {
     let (exit, question) = on_terminal(&format!("remove {second} {endpoint}"), "no\n");
     assert!(exit == Some(2) && question.contains("both sides accept writes"), "{question}");
 
-    wait("it is removed", || run(&["remove", &second, "--yes", &endpoint]).1["executed"] == true);
+    let removed = wait_for("it is removed", || match run(&["remove", &second, "--yes", &endpoint]).1 {
+        output if output["executed"] == true => Ok(output),
+        output => Err(output.to_string()),
+    });
+    let advice = removed["status"]["findings"].to_string();
+    assert!(
+        advice.starts_with('[') && !advice.contains("salvage") && !advice.contains("members back"),
+        "{advice}"
+    );
     let (exit, again) = run(&["remove", &id, "--yes", &endpoint]);
     assert!(exit == 0 && again["already_gone"] == true, "{again}");
     wait("the survivor serves", || run(&["get", "k", &endpoint]).0 == 0);

@@ -82,9 +82,15 @@ fn findings(s: &NodeStatus) -> Vec<Finding> {
     // New nodes cannot replace the members of a partition that has no quorum.
     let is_all_lost = s.partitions_without_quorum >= s.availability.partitions_under_replicated.max(1);
     if s.phase == Phase::Member && !s.is_fully_replicated && !is_all_lost {
+        let fix = match s.members_lost + s.durability.absent.len() {
+            0 => "wait while the ring copies them, and add nodes if that number does not fall",
+            _ => "bring the missing members back, or add nodes to replace them",
+        };
         out.push(FindingKind::UnderReplicated.with(format!(
-            "some keys have fewer than {}, in {} of {} partitions: bring the missing members back, or add nodes to replace them",
-            count_text(s.replication_factor, "replica"), s.availability.partitions_under_replicated, s.partitions
+            "some keys have fewer than {}, in {} of {} partitions: {fix}",
+            count_text(s.replication_factor, "replica"),
+            s.availability.partitions_under_replicated,
+            s.partitions
         )));
     }
     out.extend(availability::findings(s));
