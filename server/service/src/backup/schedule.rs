@@ -99,6 +99,10 @@ impl Schedule<'_> {
             if seen.record_age() < seen.record.wait(&node, self.settings, view.has_problem()) {
                 continue;
             }
+            // After a restart, the status does not show an unfinished restore at once. A listing fails until its end.
+            if seen.record.success.is_none() && self.api.list_keys("", None, 1, None).await.is_err() {
+                continue;
+            }
             let claim = seen.record.claimed(node, auth::now_s());
             match self.write(&records, vec![claim.to_write()]).await {
                 Ok(true) => self.attempt(&mut worker, ring, claim).await,
