@@ -47,6 +47,10 @@ impl Site {
         for line in SETUP {
             site.call(line).unwrap_or_else(|error| panic!("{line}: {error}"));
         }
+        for (name, change) in [("$CREATED", "put new v"), ("$DELETED", "del old")] {
+            let output = site.call(&format!("kvnode {change} --collection jobs -o json")).unwrap();
+            site.names.push((name, output.parse::<serde_json::Value>().unwrap()["version"].to_string()));
+        }
         wait_for("the service resolves", || site.call("DNS web.service.kvnode"));
         (site, others)
     }

@@ -10,6 +10,7 @@ pub(super) const SETUP: &[&str] = &[
     "kvnode put older v",
     "kvnode put k v --collection etcd",
     "kvnode put old v --collection etcd",
+    "kvnode put old v --collection jobs",
     "PUT /v1/kv/k v",
     "PUT /v1/kv/old v",
     "PUT /v1/kv/older v",
@@ -58,6 +59,13 @@ pub(super) const FEATURES: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "Start a watch",
+        &[
+            "kvnode watch k --initial --events 1 => put k v",
+            "kvnode watch k --initial --events 1 --collection etcd => put k",
+        ],
+    ),
+    (
         "Write or patch a key",
         &[
             "kvnode put new v",
@@ -86,6 +94,8 @@ pub(super) const FEATURES: &[(&str, &[&str])] = &[
             r#"PUT /v1/txn [{"KV":{"Verb":"get","Key":"k"}},{"KV":{"Verb":"delete","Key":"older"}}]"#,
         ],
     ),
+    ("Undo that restores", &["kvnode undo $DELETED --collection jobs --yes --timeout 10s"]),
+    ("Undo that only deletes", &["kvnode undo $CREATED --collection jobs --yes --timeout 10s => deleted 1"]),
     ("Grant a lease", &[r#"POST /v3/lease/grant {"TTL":60}"#, "PUT /v1/session/create {}"]),
     ("Renew a lease", &[r#"POST /v3/lease/keepalive {"ID":1} => 3600"#, "PUT /v1/session/renew/$HOLDER"]),
     ("Revoke a lease", &[r#"POST /v3/lease/revoke {"ID":2}"#, "PUT /v1/session/destroy/$IDLE => true"]),
