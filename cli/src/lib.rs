@@ -104,6 +104,9 @@ fn run(
         ));
     }
     let mut target = options.target;
+    if let Some(path) = target.empty_token_file().filter(|_| format != Format::Json) {
+        print_stderr(format!("warning: the token file {} is empty, and is ignored", path.display()));
+    }
     target.files = options.server.files(env);
     target.prints_json = format == Format::Json;
     target.secret_source = options.server.secret(env)?;

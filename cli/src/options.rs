@@ -161,6 +161,11 @@ impl ClientOptions {
         given.into_iter().find_map(|(name, is_given)| is_given.then_some(name))
     }
 
+    /// The token file, if it is empty and so has no effect.
+    pub(super) fn empty_token_file(&self) -> Option<&PathBuf> {
+        self.token_file.as_ref().filter(|_| self.token.is_none())
+    }
+
     /// Fills in options that no flag set from the environment.
     fn fill_from_env(&mut self, env: &BTreeMap<String, String>) -> Result<(), Diagnostic> {
         if self.endpoint.iter().all(String::is_empty) && self.local.is_none() {

@@ -20,6 +20,8 @@ fn the_secret_is_root_and_a_credential_is_its_user() {
     site.at(&node, "put other 1 --token-file shop.credential").fails(7, "KV-ACC-003");
     site.root(&node, "put other 1 --token-file shop.credential").fails(7, "KV-ACC-003");
     site.0.run_as(&credential[..200], &node, "get shop/a").fails(2, "incomplete");
+    site.write("empty.credential", "\n");
+    site.at(&node, "get shop/a --token-file empty.credential").fails(7, "empty.credential is empty");
     assert_eq!(site.root(&node, "get shop/a").ok(), "1");
     assert!(
         site.run(&format!("status --local={}", node.pid()))
