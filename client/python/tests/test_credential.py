@@ -27,6 +27,12 @@ class Credential(Case):
                 kvnode.Client(proxy.endpoint, token=text)
             self.assertNotIn(text[30:50], str(caught.exception))
 
+    def test_a_file_may_have_a_byte_order_mark(self) -> None:
+        path = self.ring.folder / "shop.credential"
+        for encoding in ("utf-8", "utf-16-le", "utf-16-be"):
+            path.write_bytes(f"\ufeff{self.credential.strip()}\r\n".encode(encoding))
+            self.assertEqual(self.client(self.ring.endpoints, token_file=path).incr(f"shop/{encoding}"), 1)
+
     def test_a_client_follows_its_file_through_a_rotation(self) -> None:
         ring, path = self.ring, self.ring.folder / "shop.credential"
         path.write_text(self.credential)

@@ -1,6 +1,7 @@
 """The token or credential, and the TLS files. Files are read when needed, so that they can be replaced at any time."""
 
 import base64
+import codecs
 import contextlib
 import os
 import re
@@ -45,6 +46,14 @@ def parse_login(text: str) -> Login:
     return Login(token, b"".join(base64.urlsafe_b64decode(each + "==") for each in authorities))
 
 
+def _read_text(path: Path) -> str:
+    """Follows a byte order mark, which PowerShell writes. It raises no decoding error, which would hold the token."""
+    data = path.read_bytes()
+    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        return data.decode("utf-16", "replace")
+    return data.removeprefix(codecs.BOM_UTF8).decode("latin-1")
+
+
 class Credentials:
     """How a client proves who it is, and whom it trusts."""
 
@@ -64,7 +73,7 @@ class Credentials:
             None if path is None else Path(path).absolute() for path in (token_file, ca_file, cert_file, key_file)
         )
         if self._token_file is not None:
-            token = self._token_file.read_text("latin-1")
+            token = _read_text(self._token_file)
         self._login = None if token is None else parse_login(token)
         has_credential = self._login is not None and bool(self._login.authorities)
         self.uses_tls = has_credential or ca_file is not None or cert_file is not None
@@ -75,7 +84,7 @@ class Credentials:
         """The last one stays in use while its file is missing, empty or incomplete."""
         if self._token_file is not None:
             with contextlib.suppress(OSError, ValueError):
-                self._login = parse_login(self._token_file.read_text("latin-1"))
+                self._login = parse_login(_read_text(self._token_file))
         return self._login
 
     def headers(self) -> dict[str, str]:
