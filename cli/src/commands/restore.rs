@@ -7,6 +7,7 @@
 mod collection;
 mod load;
 pub(super) mod open;
+mod pace;
 mod ring;
 mod ring_records;
 

@@ -109,6 +109,20 @@ impl Block {
         self.for_each(&mut |entry| entries.push(entry)).map(|()| entries)
     }
 
+    /// Moves the first of a block's entries into a block of their own: as many as fit `content_bytes_max`, and at least one.
+    pub fn take_from(entries: &mut &[BackupEntry], content_bytes_max: usize) -> Block {
+        let mut content = Vec::new();
+        while let Some((first, rest)) = entries.split_first() {
+            let encoded = Entry::new(first).encode_length_delimited_to_vec();
+            if !content.is_empty() && content.len() + encoded.len() > content_bytes_max {
+                break;
+            }
+            content.extend(encoded);
+            *entries = rest;
+        }
+        Block::new(ENTRIES, &content)
+    }
+
     pub(crate) fn for_each(&self, visit: &mut dyn FnMut(BackupEntry)) -> Result<(), FileError> {
         let mut content = self.content()?;
         for _ in 0..ENTRIES_MAX {

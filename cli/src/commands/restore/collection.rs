@@ -6,6 +6,7 @@
 
 use super::Job;
 use super::load::retried;
+use super::pace::Pace;
 use crate::backups::file;
 use crate::backups::retry::{Retry, is_transient};
 use crate::backups::signal::stop_signal;
@@ -16,6 +17,7 @@ use crate::ring_name::ring_name;
 use client::{Client, Error, v1};
 use errors::{Diagnostic, Outcome, count_text, key_text};
 use serde_json::json;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
@@ -127,10 +129,14 @@ impl Job<'_> {
         // A task, because the file is read without yielding, and may have nothing of this collection for a long time.
         let mut background = JoinSet::new();
         background.spawn(keep_alive(self.client.clone(), staged.clone()));
-        let template = staged.clone();
+        let (template, pace) = (staged.clone(), Arc::new(Pace::new()));
         let send = move |client: Client, block: backup::Block| {
-            let request = v1::LoadCollectionBlockRequest { block: block.bytes().clone(), ..template.clone() };
-            async move { client.load_collection_block(request).await }
+            let (template, pace) = (template.clone(), Arc::clone(&pace));
+            let request = move |part: backup::Block| v1::LoadCollectionBlockRequest {
+                block: part.bytes().clone(),
+                ..template.clone()
+            };
+            async move { pace.send(block, |part| client.load_collection_block(request(part))).await }
         };
         let loaded = tokio::select! {
             biased;

@@ -2,6 +2,7 @@
 
 use super::Job;
 use super::load::retried;
+use super::pace::Pace;
 use crate::backups::file;
 use crate::backups::retry::is_transient;
 use crate::output::Output;
@@ -9,6 +10,7 @@ use client::{Client, v1};
 use errors::Diagnostic;
 use messages::compat::{Capability, Level};
 use serde_json::json;
+use std::sync::Arc;
 
 /// A restore that has closed the ring.
 pub(super) struct Begun {
@@ -85,8 +87,12 @@ impl Job<'_> {
     pub(super) async fn complete_ring(&self, begun: Begun) -> Result<Output, Diagnostic> {
         let v1::BeginRestoreResponse { restore, is_loaded, is_awaited } = begun.response;
         if !is_loaded {
-            let send = move |client: Client, block: backup::Block| async move {
-                client.load_block(v1::LoadBlockRequest { restore, block: block.bytes().clone() }).await
+            let pace = Arc::new(Pace::new());
+            let send = move |client: Client, block: backup::Block| {
+                let pace = Arc::clone(&pace);
+                let request =
+                    move |part: backup::Block| v1::LoadBlockRequest { restore, block: part.bytes().clone() };
+                async move { pace.send(block, |part| client.load_block(request(part))).await }
             };
             self.load(None, send).await.map_err(unfinished)?;
         }
