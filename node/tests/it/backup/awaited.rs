@@ -131,3 +131,19 @@ async fn open_finds_closed_partitions_that_the_status_does_not_show() {
     assert!(folder.root(&node, "open").ok().starts_with("opened ring r-"));
     folder.root(&node, "put greeting hello").ok();
 }
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn no_backup_is_attempted_during_a_restore_that_the_status_does_not_show() {
+    let folder = Folder::new("restoring");
+    // The missing directory makes every attempt visible.
+    let node = folder.rooted_nodes(&[address()]).flags(&["--backup-to", "missing"]).start_node().unwrap();
+    let has_attempted = || folder.root(&node, "status").out.contains("the last backup failed");
+    let root = Client::builder([node.endpoint()]).token(ROOT_TOKEN).connect().await.unwrap();
+    root.begin_restore(v1::BeginRestoreRequest { first_version: 1000, ..Default::default() }).await.unwrap();
+    folder.root(&node, "user add restored --monitor").ok();
+    assert_eq!(folder.root(&node, "ls k --timeout 3s").code, Some(5), "the ring is closed");
+    assert!(!has_attempted());
+    folder.root(&node, "open").ok();
+    wait("the schedule begins", has_attempted);
+}
