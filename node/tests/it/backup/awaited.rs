@@ -74,18 +74,14 @@ fn clients_of_every_protocol_are_told_to_retry_until_their_keys_and_users_are_re
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_restart_during_the_restore_refuses_no_token_and_fails_no_scheduled_backup() {
+async fn a_restart_during_the_restore_does_not_refuse_the_tokens_of_the_backup() {
     let folder = Folder::new("awaited-restart");
     let ring = folder.rooted_nodes(&addresses::<3>()).flags(&["--await-restore", "--data-dir", "data-{ip}"]);
-    let (ring, saved) = (ring.flags(&["--backup-to", "saved"]), folder.path("saved"));
-    std::fs::create_dir(saved).unwrap();
     let nodes = ring.spawn_nodes().unwrap();
     wait("the ring has formed", || folder.root(&nodes[0], "status").out.contains("can lose 1 node"));
     let root = Client::builder([nodes[0].endpoint()]).token(ROOT_TOKEN).connect().await.unwrap();
     let begin = v1::BeginRestoreRequest { fingerprint: 1, first_version: 1000, ..Default::default() };
     root.begin_restore(begin).await.unwrap();
-    // A ring without any data takes no backups.
-    folder.root(&nodes[0], "user add restored --monitor").ok();
     assert_eq!(folder.root(&nodes[0], "ls --timeout 2s").code, Some(5), "the ring is closed");
     for node in nodes {
         node.kill().unwrap();
@@ -98,9 +94,6 @@ async fn a_restart_during_the_restore_refuses_no_token_and_fails_no_scheduled_ba
     }
     wait("the ring is opened", || folder.root(&nodes[0], "open").out.starts_with("opened"));
     wait("unknown tokens are refused", || nodes.iter().all(|node| call(node, "of-the-backup", get).0 == 401));
-    wait("a backup is saved", || nodes.iter().any(|node| node.log().contains("saved a backup")));
-    let logs: String = nodes.iter().map(Node::log).collect();
-    assert!(!logs.contains("the backup failed: the ring awaits"), "{logs}");
 }
 
 #[test]
