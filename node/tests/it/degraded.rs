@@ -14,7 +14,8 @@ use harness::process::Node;
 use std::thread;
 
 const PAGE: &str = include_str!("../../../docs/guide/availability.md");
-const FULL: (usize, &[&str]) = (1, &["KV-OP-004", "database space exceeded"]);
+const FULL: (usize, &[&str]) =
+    (1, &["KV-OP-004", "database space exceeded", "the earlier values are too old"]);
 const NO_QUORUM: (usize, &[&str]) =
     (2, &["no quorum", "KV-OP-002", "etcdserver: request timed out", r#""timeout""#, r#""abort""#]);
 
@@ -47,10 +48,9 @@ impl Site {
         for line in SETUP {
             site.call(line).unwrap_or_else(|error| panic!("{line}: {error}"));
         }
-        for (name, change) in [("$CREATED", "put new v"), ("$DELETED", "del old")] {
-            let output = site.call(&format!("kvnode {change} --collection jobs -o json")).unwrap();
-            site.names.push((name, output.parse::<serde_json::Value>().unwrap()["version"].to_string()));
-        }
+        let deleted: serde_json::Value =
+            site.call("kvnode del old --collection jobs -o json").unwrap().parse().unwrap();
+        site.names.push(("$DELETED", deleted["version"].to_string()));
         wait_for("the service resolves", || site.call("DNS web.service.kvnode"));
         (site, others)
     }
