@@ -242,7 +242,8 @@ async fn echo(channel: Channel, key: String, value: Bytes) -> Result<(), String>
     EchoClient::new(channel).echo(EchoMessage { key, value }).await.map(|_| ()).map_err(|s| s.to_string())
 }
 
-async fn write(channel: Channel, key: String) -> Result<(), String> {
+/// Writes a key.
+pub async fn write(channel: Channel, key: String) -> Result<(), String> {
     KvClient::new(channel).put(write_of(key)).await.map(|_| ()).map_err(|s| s.to_string())
 }
 
@@ -252,7 +253,8 @@ async fn large_write(channel: Channel, number: u32) -> Result<(), String> {
     KvClient::new(channel).put(request).await.map(|_| ()).map_err(|s| s.to_string())
 }
 
-async fn read(channel: Channel, key: String) -> Result<(), String> {
+/// Reads a key.
+pub async fn read(channel: Channel, key: String) -> Result<(), String> {
     KvClient::new(channel).get(read_of(key)).await.map(|_| ()).map_err(|s| s.to_string())
 }
 
@@ -287,7 +289,7 @@ async fn erlang_writes(ip: IpAddr, mut keys: Keys, until: Instant) -> LoadResult
 }
 
 /// A batch has succeeded if all of its operations have.
-async fn batch(mut client: KvClient<Channel>, request: BatchRequest) -> Result<(), String> {
+pub async fn batch(mut client: KvClient<Channel>, request: BatchRequest) -> Result<(), String> {
     let answer = client.batch(request).await.map_err(|s| s.to_string())?.into_inner();
     match answer.results.into_iter().find(|r| !matches!(r.kind, Some(Done::Put(_) | Done::Get(_)))) {
         Some(other) => Err(format!("{other:?}")),
@@ -322,7 +324,8 @@ fn read_of(key: String) -> GetRequest {
     GetRequest { key, stale: None }
 }
 
-fn write_of(key: String) -> PutRequest {
+/// The request that writes a key.
+pub fn write_of(key: String) -> PutRequest {
     PutRequest { key, value: Some(value()), ..Default::default() }
 }
 

@@ -10,6 +10,7 @@ mod commands {
     pub(crate) mod consul;
     pub(crate) mod consul_checks;
     pub(crate) mod contention;
+    pub(crate) mod costs;
     pub(crate) mod dns;
     pub(crate) mod documents;
     pub(crate) mod durability;
@@ -30,9 +31,9 @@ mod commands {
 
 use clap::Parser;
 use commands::{
-    agents, backup, churn, compare, consul, consul_checks, contention, dns, documents, durability, echo,
-    etcd, key_spaces, memory, network, noisy_neighbour, overload, scale, scheduled_backup, size, threads,
-    transactions,
+    agents, backup, churn, compare, consul, consul_checks, contention, costs, dns, documents, durability,
+    echo, etcd, key_spaces, memory, network, noisy_neighbour, overload, scale, scheduled_backup, size,
+    threads, transactions,
 };
 use std::process::ExitCode;
 
@@ -43,6 +44,8 @@ enum Command {
     Compare(compare::Settings),
     /// The same for kvnode's etcd API, and the cost of watches
     Etcd(etcd::Settings),
+    /// Instructions and allocations of common operations; fails at 5 % more than benches/costs.csv has; needs valgrind and strace
+    Costs(costs::Settings),
     /// A durable ring compared with etcd on the same disk: throughput, restart time and checkpoints
     Durability(durability::Settings),
     /// CPU time of a durable ring and of its busiest thread, with and without IO threads; needs `ulimit -n 20000`
@@ -92,6 +95,7 @@ fn main() -> ExitCode {
     let ended = match Command::parse() {
         Command::Compare(settings) => compare::run(&settings),
         Command::Etcd(settings) => etcd::run(&settings),
+        Command::Costs(settings) => costs::run(&settings),
         Command::Durability(settings) => durability::run(settings),
         Command::Threads(settings) => threads::run(&settings),
         Command::Memory(settings) => memory::run(&settings),

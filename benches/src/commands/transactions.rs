@@ -3,7 +3,7 @@
 //! The two take turns in short rounds, and a ratio is the median of the rounds' ratios, so it does not depend on the
 //! machine's changing speed.
 
-mod bank;
+pub(super) mod bank;
 mod round;
 
 use bank::{BankApi, Teller};

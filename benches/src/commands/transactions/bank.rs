@@ -13,25 +13,25 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum BankApi {
+pub(crate) enum BankApi {
     Kvnode { has_one_call_ids: bool },
     Etcd,
 }
 
 /// An account and the amount that is added to it. With 0, the account is only read.
-pub(super) type Posting = (u32, i64);
+pub(crate) type Posting = (u32, i64);
 
 /// One client. Each call is one attempt, which fails with `ABORTED` after a conflict.
-pub(super) struct Teller {
-    pub(super) api: BankApi,
-    pub(super) channel: Channel,
+pub(crate) struct Teller {
+    pub(crate) api: BankApi,
+    pub(crate) channel: Channel,
     /// The prefix of the accounts' keys, which a slash follows.
-    pub(super) bank: String,
+    pub(crate) bank: String,
 }
 
 impl Teller {
     /// Whether a node accepts a commit id for a transaction in one call. Release 0.5 does not.
-    pub(super) async fn has_one_call_ids(channel: Channel) -> Res<bool> {
+    pub(crate) async fn has_one_call_ids(channel: Channel) -> Res<bool> {
         let teller =
             Teller { api: BankApi::Kvnode { has_one_call_ids: true }, channel, bank: "probe".to_owned() };
         match teller.write_all(1, 0, 0).await {
@@ -45,7 +45,7 @@ impl Teller {
         format!("{}/{account:04}", self.bank)
     }
 
-    pub(super) async fn read_then_commit(
+    pub(crate) async fn read_then_commit(
         &self,
         postings: [Posting; 2],
         conflicts: u32,
@@ -69,7 +69,7 @@ impl Teller {
     }
 
     /// etcd cannot add, so its client reads first.
-    pub(super) async fn add(&self, postings: [Posting; 2], conflicts: u32) -> Result<(), Status> {
+    pub(crate) async fn add(&self, postings: [Posting; 2], conflicts: u32) -> Result<(), Status> {
         let BankApi::Kvnode { has_one_call_ids } = self.api else {
             return self.read_then_commit(postings, conflicts).await;
         };
@@ -80,7 +80,7 @@ impl Teller {
         self.execute(one_call(additions.to_vec(), has_one_call_ids, conflicts)).await.map(drop)
     }
 
-    pub(super) async fn read_all(&self, accounts: u32, conflicts: u32) -> Result<Vec<i64>, Status> {
+    pub(crate) async fn read_all(&self, accounts: u32, conflicts: u32) -> Result<Vec<i64>, Status> {
         let keys = (0..accounts).map(|account| self.key(account));
         match self.api {
             BankApi::Etcd => Ok(self.etcd_read(keys.collect()).await?.0),
@@ -90,7 +90,7 @@ impl Teller {
         }
     }
 
-    pub(super) async fn write_all(&self, accounts: u32, balance: i64, conflicts: u32) -> Result<(), Status> {
+    pub(crate) async fn write_all(&self, accounts: u32, balance: i64, conflicts: u32) -> Result<(), Status> {
         let writes = (0..accounts).map(|account| (self.key(account), balance));
         match self.api {
             BankApi::Etcd => self.etcd_txn(Vec::new(), writes.map(etcd_put).collect()).await.map(drop),
@@ -101,7 +101,7 @@ impl Teller {
     }
 
     /// Lists the accounts' keys, and returns their number.
-    pub(super) async fn list(&self) -> Result<usize, Status> {
+    pub(crate) async fn list(&self) -> Result<usize, Status> {
         let (prefix, channel) = (format!("{}/", self.bank), self.channel.clone());
         if matches!(self.api, BankApi::Etcd) {
             let range_end = format!("{}0", self.bank).into();
