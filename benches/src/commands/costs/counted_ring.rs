@@ -159,9 +159,9 @@ fn pipes_flag(directory: &Path) -> String {
     format!("--vgdb-prefix={}/vgdb", directory.display())
 }
 
-/// Opens a connection, and waits until the node has answered on it.
+/// Opens a connection, and waits until the node has answered on it. An unknown path costs the least.
 fn connect(node: &Node) -> Res<()> {
-    http::open(node.client_addr(), "/livez", None, TIMEOUT)?.text().map(drop)
+    http::open(node.client_addr(), "/nothing", None, TIMEOUT)?.text().map(drop)
 }
 
 /// Ends the strace that has started a node, because a process can have only one tracer.

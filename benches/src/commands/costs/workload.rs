@@ -14,8 +14,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
-/// The keys in the ring.
-const KEYS: u32 = 10_000;
+/// The keys in the ring. Writing them fills the change logs, which a stopped clock lets a node trim only once.
+const KEYS: u32 = 20_000;
 /// The transfers through each node. No two of them share an account.
 const TRANSFERS: u32 = 256;
 /// A node whose clock stands still never gives up an operation, so the client has to.
