@@ -44,7 +44,7 @@ fn log(i: u32, body: PaxosBody<Command>) -> Message {
 fn accept(i: u32) -> Message {
     let after = 1000 + u64::from(i);
     let command = paxos::EntryPayload::Apply(put(key(i), u64::from(i) + 1));
-    let entries = vec![Arc::new(Entry { created_by: BALLOT, command })];
+    let entries = vec![Arc::new(Entry { created_by: BALLOT, command })].into();
     let body = PaxosBody::Accept {
         ballot: BALLOT,
         after,

@@ -105,6 +105,7 @@ impl Membership {
     }
 
     /// Whether `id` is a member.
+    #[inline]
     pub fn contains(&self, id: NodeId) -> bool {
         self.nodes.iter().any(|n| n.id == id)
     }

@@ -7,12 +7,14 @@
 //! Source: Lamport 2001, Paxos made simple; van Renesse and Altinbuken 2015, Paxos made moderately complex;
 //! Lamport, Malkhi, Zhou 2010, Reconfiguring a state machine; `docs/design/protocol.md`.
 
+mod entries;
 pub mod entry;
 pub mod log;
 pub mod message;
 pub mod process;
 mod replica;
 
+pub use entries::Entries;
 pub use entry::{Ballot, Entry, EntryPayload, Index, Membership, Payload};
 pub use message::{PaxosBody, PaxosMessage};
 pub use process::{BOOT_SHIFT, LinkRoom, ProcessState};

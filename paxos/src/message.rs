@@ -1,5 +1,6 @@
 //! Messages between the replicas of one partition.
 
+use crate::entries::Entries;
 use crate::entry::{Ballot, Entry, Index, Membership};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -48,7 +49,8 @@ pub enum PaxosBody<C> {
         /// The index before the first of `entries`.
         after: Index,
         /// The proposed entries. An empty `Accept` still carries `chosen` and asks for a vote.
-        entries: Vec<Arc<Entry<C>>>,
+        #[serde(with = "crate::entries")]
+        entries: Entries<C>,
         /// All entries up to this index are decided.
         chosen: Index,
         /// Every member knows that the entries up to this index are decided, so they can be truncated.
@@ -81,7 +83,8 @@ pub enum PaxosBody<C> {
         /// The index before the first of `entries`.
         after: Index,
         /// The decided entries, in order.
-        entries: Vec<Arc<Entry<C>>>,
+        #[serde(with = "crate::entries")]
+        entries: Entries<C>,
         /// The highest index that the sender knows to be decided.
         chosen: Index,
     },

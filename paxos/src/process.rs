@@ -73,8 +73,9 @@ impl ProcessState {
     }
 
     /// Whether `node` is proved dead.
+    #[inline]
     pub fn is_dead(&self, node: NodeId) -> bool {
-        self.dead.contains(&node)
+        !self.dead.is_empty() && self.dead.contains(&node)
     }
 
     /// The nodes that are proved dead.
@@ -103,6 +104,7 @@ impl ProcessState {
         };
     }
 
+    #[inline]
     pub(crate) fn link_room(&self, node: NodeId) -> Option<LinkRoom> {
         self.link_room.get(&node).copied()
     }
@@ -119,6 +121,7 @@ impl ProcessState {
     }
 
     /// How often a replica of this process has promised a ballot that superseded one of `leader`.
+    #[inline]
     pub fn promise_count(&self, leader: NodeId) -> u64 {
         self.counter_base + self.promise_counts.get(&leader).copied().unwrap_or(0)
     }

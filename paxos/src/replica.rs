@@ -353,6 +353,7 @@ impl<C: Payload> Replica<C> {
     }
 
     /// Delivers the next decided entry to the state machine. Each entry is delivered once, in order.
+    #[inline]
     pub fn next_decided(&mut self) -> Option<(Index, Arc<Entry<C>>)> {
         if self.delivered >= self.chosen {
             self.truncate_unneeded();

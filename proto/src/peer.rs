@@ -104,8 +104,7 @@ pub fn put_ring(frame: &mut BytesMut, ring: Option<RingId>) {
 /// Appends one message to a frame, with its trace context if it has one.
 pub fn put_traced_message(frame: &mut BytesMut, message: &Message, trace: Option<Trace>) {
     let begin = frame.len();
-    frame.put_u32_le(0);
-    frame.put_u8(u8::from(trace.is_some()));
+    frame.extend_from_slice(&[0, 0, 0, 0, u8::from(trace.is_some())]);
     if let Some(t) = trace {
         t.id.iter().for_each(|half| frame.put_u64_le(*half));
         frame.put_u64_le(t.span.get());
@@ -253,7 +252,7 @@ mod tests {
                 let body = paxos::PaxosBody::Accept {
                     ballot,
                     after,
-                    entries: vec![entry, Arc::new(members)],
+                    entries: vec![entry, Arc::new(members)].into(),
                     chosen: after,
                     chosen_by_all: 0,
                     check_id: 9,

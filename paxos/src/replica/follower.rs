@@ -1,6 +1,7 @@
 //! The follower role: accepting the leader's proposals, and catching up.
 
 use super::{ElectionDelay, Outbox, Replica, ReplicaEvent, Role};
+use crate::entries::Entries;
 use crate::entry::{Ballot, Entry, Index, Membership, Payload};
 use crate::message::PaxosBody;
 use crate::process::ProcessState;
@@ -14,7 +15,7 @@ const CATCH_UP_ENTRIES_MAX: usize = 512;
 pub(super) struct Accept<C> {
     pub(super) ballot: Ballot,
     pub(super) after: Index,
-    pub(super) entries: Vec<Arc<Entry<C>>>,
+    pub(super) entries: Entries<C>,
     pub(super) chosen: Index,
     pub(super) chosen_by_all: Index,
     pub(super) check_id: u64,
@@ -120,7 +121,7 @@ impl<C: Payload> Replica<C> {
         &mut self,
         from: NodeRef,
         after: Index,
-        entries: Vec<Arc<Entry<C>>>,
+        entries: Entries<C>,
         chosen: Index,
         out: &mut Outbox<C>,
     ) {

@@ -1,6 +1,7 @@
 //! The leader role (Paxos phase 2): proposing, replicating, deciding, and confirming leadership for reads.
 
 use super::{Outbox, Replica, Role};
+use crate::entries::Entries;
 use crate::entry::{Ballot, Entry, EntryPayload, Index, Payload};
 use crate::message::{PaxosBody, PaxosMessage};
 use crate::process::ProcessState;
@@ -173,7 +174,7 @@ struct AcceptHeader {
 }
 
 impl AcceptHeader {
-    fn accept<C>(self, after: Index, entries: Vec<Arc<Entry<C>>>) -> PaxosMessage<C> {
+    fn accept<C>(self, after: Index, entries: Entries<C>) -> PaxosMessage<C> {
         let AcceptHeader { membership, ballot, chosen, chosen_by_all, check_id } = self;
         PaxosMessage {
             membership,
@@ -242,7 +243,7 @@ impl<C: Payload> Replica<C> {
                 let Some(next) = self.log.get(after + 1) else {
                     // A follower that lacks truncated entries reports a gap, and then gets a snapshot.
                     (f.sent, f.is_paused) = (self.log.truncated(), true);
-                    out.messages.push((f.node, header.accept(f.sent, Vec::new())));
+                    out.messages.push((f.node, header.accept(f.sent, Entries::new())));
                     break;
                 };
                 // The partitions that share a link with a backlog take turns, one message each.
@@ -250,8 +251,7 @@ impl<C: Payload> Replica<C> {
                     out.deferred.push((f.node.id, next.entry.size_bytes()));
                     break;
                 }
-                let mut entries =
-                    Vec::with_capacity(self.log.iter_from(after + 1).len().min(ENTRIES_PER_ACCEPT_MAX));
+                let mut entries = Entries::new();
                 for a in self.log.batch_from(after + 1, batch_bytes).take(ENTRIES_PER_ACCEPT_MAX) {
                     entries.push(Arc::clone(&a.entry));
                     f.sent += 1;
@@ -308,7 +308,7 @@ impl<C: Payload> Replica<C> {
             } else {
                 (f.is_paused, f.idle_ticks) = (is_behind, 0);
                 f.sent_chosen_by_all = header.chosen_by_all;
-                out.messages.push((f.node, header.accept(f.sent, Vec::new())));
+                out.messages.push((f.node, header.accept(f.sent, Entries::new())));
             }
         }
         has_pending_work
@@ -319,7 +319,7 @@ impl<C: Payload> Replica<C> {
         let header = self.accept_header(process);
         let Role::Leader(l) = &self.role else { return };
         for f in l.followers.iter().filter(|f| !process.is_dead(f.node.id)) {
-            out.messages.push((f.node, header.accept(f.sent, Vec::new())));
+            out.messages.push((f.node, header.accept(f.sent, Entries::new())));
         }
     }
 
@@ -339,7 +339,7 @@ impl<C: Payload> Replica<C> {
     pub(super) fn send_empty_accept(&self, process: &ProcessState, to: NodeId, out: &mut Outbox<C>) {
         let Role::Leader(l) = &self.role else { return };
         if let Some(f) = l.followers.iter().find(|f| f.node.id == to) {
-            out.messages.push((f.node, self.accept_header(process).accept(f.sent, Vec::new())));
+            out.messages.push((f.node, self.accept_header(process).accept(f.sent, Entries::new())));
         }
     }
 
@@ -359,7 +359,7 @@ impl<C: Payload> Replica<C> {
             sent_max: f.sent_max,
             ..FollowerProgress::new(f.node, f.sent)
         };
-        out.messages.push((f.node, header.accept(self.log.last(), Vec::new())));
+        out.messages.push((f.node, header.accept(self.log.last(), Entries::new())));
     }
 
     pub(super) fn on_accepted(

@@ -11,6 +11,7 @@
 //!    promise. That state is not stored, so a ballot is never used again after a restart.
 
 use super::{ElectionDelay, Outbox, Replica, ReplicaEvent, Role};
+use crate::entries::Entries;
 use crate::entry::{EntryPayload, Index, Membership, Payload};
 use crate::message::PaxosBody;
 use crate::process::ProcessState;
@@ -211,7 +212,7 @@ impl<C: Payload> Replica<C> {
                 let accept = PaxosBody::Accept {
                     ballot,
                     after: index,
-                    entries: Vec::new(),
+                    entries: Entries::new(),
                     chosen: index,
                     chosen_by_all: 0,
                     check_id,

@@ -29,6 +29,7 @@ impl<C: Payload> Replica<C> {
     }
 
     /// Whether further calls of [`Replica::next_decided`] have entries to drop.
+    #[inline]
     pub fn has_unneeded_entries(&self) -> bool {
         self.log.truncated() < self.last_unneeded()
     }
@@ -41,15 +42,20 @@ impl<C: Payload> Replica<C> {
     }
 
     /// Truncates the delivered entries that no member or learner needs, and those beyond the retention limit.
+    #[inline]
     pub(super) fn truncate_unneeded(&mut self) {
-        self.truncate_towards(self.last_unneeded());
+        if self.has_unneeded_entries() {
+            self.truncate_towards(self.last_unneeded());
+        }
     }
 
     /// The index up to which all learners have the log.
+    #[inline]
     pub(super) fn learner_index_min(&self) -> Index {
         self.learners.iter().map(|n| n.index).min().unwrap_or(Index::MAX)
     }
 
+    #[inline]
     fn last_unneeded(&self) -> Index {
         let too_old = if self.retains_all { 0 } else { self.delivered.saturating_sub(RETAINED_ENTRIES_MAX) };
         self.chosen_by_all.min(self.learner_index_min()).max(too_old).min(self.delivered)

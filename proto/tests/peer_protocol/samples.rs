@@ -56,7 +56,7 @@ pub(crate) fn all() -> Vec<(String, Message)> {
         |body| Message::Log { partition: PARTITION, message: paxos::PaxosMessage { membership: 40, body } };
     let decided = |command| {
         let entry = Entry { created_by: ballot(41), command: paxos::EntryPayload::Apply(command) };
-        log(PaxosBody::Decided { after: 42, entries: vec![Arc::new(entry)], chosen: 43 })
+        log(PaxosBody::Decided { after: 42, entries: vec![Arc::new(entry)].into(), chosen: 43 })
     };
     let request = |work| Message::Attempt {
         partition: PARTITION,
@@ -182,7 +182,7 @@ pub(crate) fn placement_override() -> Vec<(String, Message)> {
     records.begin_snapshot(3);
     let chunk = records.next_chunk(3, usize::MAX).expect("a chunk");
     let entry = Entry { created_by: Ballot::default(), command: paxos::EntryPayload::Apply(command) };
-    let body = PaxosBody::Decided { after: 0, entries: vec![entry.into()], chosen: 1 };
+    let body = PaxosBody::Decided { after: 0, entries: vec![Arc::new(entry)].into(), chosen: 1 };
     let samples = [
         (
             "command",
@@ -265,7 +265,7 @@ fn paxos_bodies() -> Vec<PaxosBody<Command>> {
         PaxosBody::Accept {
             ballot: ballot(4),
             after: 5,
-            entries: entries(),
+            entries: entries().into(),
             chosen: 6,
             chosen_by_all: 7,
             check_id: 8,
@@ -279,7 +279,7 @@ fn paxos_bodies() -> Vec<PaxosBody<Command>> {
             check_id: 8,
         },
         PaxosBody::CatchUpRequest { chosen: 4 },
-        PaxosBody::Decided { after: 4, entries: entries(), chosen: 5 },
+        PaxosBody::Decided { after: 4, entries: entries().into(), chosen: 5 },
         PaxosBody::CatchUpHint { chosen: 4, truncated: 5 },
         PaxosBody::Removed { members: membership() },
         PaxosBody::TransferLeadership,

@@ -148,7 +148,7 @@ impl ResourceChecker {
         {
             return violated(
                 "frame",
-                format!("{node} sent {} bytes of entries at once", encoded_bytes(entries)),
+                format!("{node} sent {} bytes of entries at once", encoded_bytes(&entries.as_slice())),
             );
         }
         Ok(())
