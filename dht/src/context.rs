@@ -175,11 +175,13 @@ impl Context {
         self.emit(why);
     }
 
+    #[inline]
     pub(crate) fn send(&mut self, to: NodeRef, message: Message) {
         self.send_traced(self.trace, to, message);
     }
 
     /// Sends a message with a trace context other than that of the current input.
+    #[inline]
     pub(crate) fn send_traced(&mut self, trace: Option<Trace>, to: NodeRef, message: Message) {
         let trace = trace.filter(|_| message.is_traced());
         if to.id == self.me.id {

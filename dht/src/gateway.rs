@@ -288,10 +288,14 @@ impl Gateway {
         let (partition, last) = (o.partition, o.target);
         let turn = core::mem::take(&mut o.distrusts_hints).then_some(o.redirects / REDIRECTS_MAX);
         let is_early = turn.is_none() && ctx.now.since(o.began) < ctx.config.attempt_timeout;
-        let cached = self.sessions.leader(partition).filter(|l| turn.is_none() && ctx.member(l.id).is_live());
-        if cached.is_some_and(|l| last.is_some() || l.id == ctx.me.id || ctx.member(l.id).outranked.is_none())
-        {
-            return cached;
+        let mut cached = self.sessions.leader(partition).filter(|_| turn.is_none());
+        if let Some(leader) = cached {
+            let condition = ctx.member(leader.id);
+            if !condition.is_live() {
+                cached = None;
+            } else if last.is_some() || leader.id == ctx.me.id || condition.outranked.is_none() {
+                return cached;
+            }
         }
         let mut live = ctx.nodes_to_ask(partition, last.is_some());
         live.retain(|n| ctx.member(n.id).has_joined());

@@ -237,6 +237,10 @@ impl DhtNode {
 
     /// Advances the clock. A call long after the due timeout means a stall or a clock jump.
     fn advance_clock(&mut self, now: Time) {
+        if now == self.ctx.now {
+            // The messages of one frame share their time.
+            return;
+        }
         let passed = now.since(self.ctx.now);
         let is_late = passed > LATE_AFTER && self.next_timeout().is_some_and(|at| now.since(at) > LATE_AFTER);
         let credit = self.stalls.credit(now, passed, is_late);
@@ -268,6 +272,7 @@ impl DhtNode {
     }
 
     /// Handles a message that has come from `from`, directly or through a relay.
+    #[inline]
     fn receive(&mut self, from: NodeRef, message: Message) {
         // A cross-ring message does not show that its sender is still in this ring.
         if self.ctx.ring.is_some() && !message.is_cross_ring() {

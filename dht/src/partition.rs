@@ -19,6 +19,7 @@ pub(crate) mod index;
 mod keys;
 mod lock_queue;
 mod probes;
+mod proposals;
 mod query;
 mod quota;
 mod reads;
@@ -45,12 +46,12 @@ use messages::link::size::size_estimate;
 use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
 use messages::trace::Trace;
 use paxos::{Index, Outbox, Replica};
+use proposals::Proposals;
 pub(crate) use query::summary;
 pub(crate) use quota::SERVICE_REGISTRY;
 use reads::{PendingRead, ReadTarget};
 use ring::{NodeId, NodeRef, PartitionId};
-use smallvec::{SmallVec, smallvec};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use store::change_log::ChangeLog;
 use store::{Action, Command, CommandResult, Records, TxId};
 use undecided::UndecidedWork;
@@ -152,7 +153,7 @@ impl ProposalKey {
 #[derive(Debug, Default)]
 struct PendingRequests {
     reads: Vec<PendingRead>,
-    proposals: BTreeMap<ProposalKey, SmallVec<[Caller; 1]>>,
+    proposals: Proposals,
     blocked: Vec<BlockedRead>,
     locks: LockQueue,
     watches: Vec<ParkedWatch>,
@@ -160,30 +161,6 @@ struct PendingRequests {
     finds: VecDeque<(Caller, RunningFind)>,
     holds: Holds,
     health_limits: HealthLimits,
-}
-
-impl PendingRequests {
-    /// Removes a proposal, and returns its callers.
-    fn end(&mut self, key: ProposalKey) -> Option<SmallVec<[Caller; 1]>> {
-        let callers = self.proposals.remove(&key)?;
-        if self.proposals.is_empty() {
-            // An emptied tree keeps its root, which would be a kilobyte of cold memory in each partition.
-            self.proposals.clear();
-        }
-        Some(callers)
-    }
-
-    /// Adds a caller to a pending proposal. Returns false if there is none.
-    fn join(&mut self, key: ProposalKey, caller: Caller) -> bool {
-        let Some(callers) = self.proposals.get_mut(&key) else { return false };
-        // A later attempt of the same operation replaces the earlier one.
-        match callers.iter_mut().find(|c| c.node.id == caller.node.id && c.operation == caller.operation) {
-            Some(earlier) if earlier.attempt < caller.attempt => *earlier = caller,
-            Some(_) => {}
-            None => callers.push(caller),
-        }
-        true
-    }
 }
 
 /// The keys and memory usage of one replica, or of all replicas on a node.
@@ -305,7 +282,7 @@ impl Partition {
             d.reads.len(),
             d.proposals.len(),
             d.blocked.len() + d.locks.len(),
-            d.proposals.keys().next()
+            d.proposals.any_key()
         )
     }
 
@@ -426,7 +403,7 @@ impl Partition {
             return AttemptEffect::Nothing;
         }
         let (name, bytes) = (ProposalKey::of(&command), command.size_bytes() + command.amplification_bytes());
-        if name.is_some_and(|name| self.pending.join(name, caller)) {
+        if name.is_some_and(|name| self.pending.proposals.join(name, caller)) {
             return AttemptEffect::Nothing;
         }
         let work_bytes =
@@ -450,7 +427,9 @@ impl Partition {
         }
         ctx.count_for_batch(bytes);
         self.trace = self.trace.or(ctx.trace);
-        self.pending.proposals.extend(name.map(|name| (name, smallvec![caller])));
+        if let Some(name) = name {
+            self.pending.proposals.begin(name, caller);
+        }
         AttemptEffect::Proposed
     }
 
@@ -517,8 +496,11 @@ impl Partition {
             } else if let Some(own) = self.own_entry(ctx.me.id, command, &answer) {
                 ctx.local_results.push_back((self.id, own, answer.clone()));
             }
-            let callers = ProposalKey::of(command).and_then(|key| self.pending.end(key)).unwrap_or_default();
-            for caller in callers {
+            let Some(callers) = ProposalKey::of(command).and_then(|key| self.pending.proposals.end(key))
+            else {
+                continue;
+            };
+            for &caller in &callers {
                 if let (CommandResult::Locked(_), Command::Execute { seq, action }) = (&answer, command) {
                     self.execute(ctx, caller, *seq, action.clone());
                 } else if !learns_result_locally(&self.log, caller, index, command, &answer) {
@@ -562,13 +544,16 @@ impl Partition {
         for caller in refused {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(None)));
         }
-        for caller in pending.proposals.into_values().flatten() {
+        for caller in pending.proposals.into_callers() {
             caller.respond(ctx, AttemptResult::LeadershipLost);
         }
     }
 
     /// Sends the log's outgoing messages. On a durable node, promises and votes wait for this replica's state.
     pub(crate) fn send_messages(&self, ctx: &mut Context, out: &mut Outbox<Command>) {
+        if out.messages.is_empty() && out.deferred.is_empty() {
+            return;
+        }
         for (to, message) in out.messages.drain(..) {
             let waits = ctx.journal.is_some() && message.body.requires_sync();
             let message = Message::Log { partition: self.id, message };

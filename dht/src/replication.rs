@@ -205,10 +205,10 @@ impl Replicas {
         {
             return false;
         }
-        let mut out = take_outbox(&mut self.out, ctx);
+        let out = prepare_outbox(&mut self.out, ctx);
         let is_installed = match self.all.get_mut(id) {
             Some(p) => {
-                let is_newer = p.log.install_snapshot(snapshot, &mut out);
+                let is_newer = p.log.install_snapshot(snapshot, out);
                 if is_newer {
                     p.discard_records(&mut ctx.garbage);
                     p.replace_records(records);
@@ -220,7 +220,7 @@ impl Replicas {
             None => {
                 let log = match self.damaged.remove(&id) {
                     Some(mut log) => {
-                        log.install_snapshot(snapshot, &mut out);
+                        log.install_snapshot(snapshot, out);
                         self.recovering.insert(id);
                         log
                     }
@@ -238,7 +238,7 @@ impl Replicas {
             journal.write_checkpoint(stream, &mut p.log);
             p.written_in = journal.head.batch;
         }
-        self.process_outputs(ctx, id, out);
+        self.process_outputs(ctx, id);
         true
     }
 
@@ -402,11 +402,11 @@ impl Replicas {
         id: PartitionId,
         input: impl FnOnce(&mut Partition, &mut Context, &mut Outbox<Command>),
     ) {
-        let mut out = take_outbox(&mut self.out, ctx);
+        let out = prepare_outbox(&mut self.out, ctx);
         if let Some(p) = self.all.get_mut(id).filter(|p| !p.is_stopped) {
-            input(p, ctx, &mut out);
+            input(p, ctx, out);
         }
-        self.process_outputs(ctx, id, out);
+        self.process_outputs(ctx, id);
     }
 
     /// Schedules a check for lagging members of a partition.
@@ -428,10 +428,10 @@ impl Replicas {
         } else if let paxos::PaxosBody::Prepare { ballot, .. } = message.body {
             self.note_successor(ctx, id, from, ballot);
         }
-        let mut out = take_outbox(&mut self.out, ctx);
+        let out = prepare_outbox(&mut self.out, ctx);
         match self.all.get_mut(id) {
             Some(p) if p.is_stopped => {}
-            Some(p) => p.log.handle(&mut ctx.process, from, message, &mut out),
+            Some(p) => p.log.handle(&mut ctx.process, from, message, out),
             None => {
                 // The sender counts this node as a member, and does not know that it has no replica.
                 let removed_at = self.removed_at.get(&id).copied().unwrap_or(0);
@@ -440,13 +440,12 @@ impl Replicas {
                 }
             }
         }
-        self.process_outputs(ctx, id, out);
+        self.process_outputs(ctx, id);
     }
 
     /// Sends the log's messages, applies its decided entries and handles its events.
-    fn process_outputs(&mut self, ctx: &mut Context, id: PartitionId, mut out: Outbox<Command>) {
-        let events = core::mem::take(&mut out.events);
-        self.out = out;
+    fn process_outputs(&mut self, ctx: &mut Context, id: PartitionId) {
+        let events = core::mem::take(&mut self.out.events);
         self.steps += 1;
         let Some(p) = self.all.get_mut(id) else { return };
         if p.is_stopped || p.log.violation(&ctx.process).is_some() {
@@ -625,11 +624,11 @@ impl Replicas {
     }
 
     fn tick(&mut self, ctx: &mut Context, id: PartitionId) {
-        let mut out = take_outbox(&mut self.out, ctx);
+        let out = prepare_outbox(&mut self.out, ctx);
         // While entries are being replicated, a lagging member reports its gap by itself.
         let needs_tick = |p: &mut Partition| {
             core::mem::take(&mut p.sent_since_tick) && !p.log.has_waiting_follower()
-                || p.log.tick_with_delays(&ctx.process, |id| answer_ticks(ctx, id), &mut out)
+                || p.log.tick_with_delays(&ctx.process, |id| answer_ticks(ctx, id), out)
         };
         if self.all.get_mut(id).is_some_and(needs_tick) {
             self.ticking.insert(id);
@@ -638,7 +637,7 @@ impl Replicas {
             // The log is truncated only once the leader has synced what is decided.
             journal.is_lazy_due |= self.all.get(id).is_some_and(|p| p.log.has_unwritten_state());
         }
-        self.process_outputs(ctx, id, out);
+        self.process_outputs(ctx, id);
     }
 
     pub(crate) fn next_timeout(&self, ctx: &Context) -> Option<Time> {
@@ -687,7 +686,9 @@ fn answer_ticks(ctx: &Context, id: NodeId) -> u32 {
     u32::try_from(delay.as_micros() / ctx.config.leader_tick_interval.as_micros().max(1)).unwrap_or(u32::MAX)
 }
 
-/// Takes the outbox that all replicas share, for one input.
-fn take_outbox(out: &mut Outbox<Command>, ctx: &Context) -> Outbox<Command> {
-    Outbox { limits: ctx.config.message_limits(), ..core::mem::take(out) }
+/// Prepares the outbox that all replicas share for one input. [`Replicas::process_outputs`] must empty it before the next.
+#[inline]
+fn prepare_outbox<'a>(out: &'a mut Outbox<Command>, ctx: &Context) -> &'a mut Outbox<Command> {
+    out.limits = ctx.config.message_limits();
+    out
 }

@@ -253,6 +253,7 @@ pub enum CommandResult {
 
 impl CommandResult {
     /// An upper bound of the encoded keys and values in it.
+    #[inline]
     pub fn size_bytes(&self) -> usize {
         match self {
             CommandResult::Done { value, .. } | CommandResult::Refused { value, .. } => {
@@ -332,11 +333,13 @@ impl CommandResult {
 
 impl Command {
     /// How much more than its own size it may add to the data.
+    #[inline]
     pub fn amplification_bytes(&self) -> usize {
         if let Command::Execute { action, .. } = self { action.amplification_bytes() } else { 0 }
     }
 
     /// An upper bound of its encoded size, which it exceeds by a small factor at most.
+    #[inline]
     pub fn size_bytes(&self) -> usize {
         HEADER_BYTES
             + match self {
@@ -372,6 +375,7 @@ pub(crate) fn expired_key_bytes(key: &Key) -> usize {
 
 impl Action {
     /// An upper bound of its encoded keys, values and lists.
+    #[inline]
     pub fn size_bytes(&self) -> usize {
         match self {
             Action::Change { key, change, .. } => key.as_bytes().len() + change.size_bytes(),
@@ -388,6 +392,7 @@ impl Action {
     }
 
     /// How much more than its own size it may add to the data.
+    #[inline]
     pub fn amplification_bytes(&self) -> usize {
         if let Action::Change { change, .. } = self {
             change.amplification_bytes()

@@ -30,6 +30,7 @@ enum KeyRepr {
 
 impl Key {
     /// The key with these bytes.
+    #[inline]
     pub fn new(bytes: &[u8]) -> Key {
         let mut inline = [0; INLINE_MAX];
         match (u8::try_from(bytes.len()), inline.get_mut(..bytes.len())) {

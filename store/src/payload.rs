@@ -5,10 +5,12 @@ use crate::collection::{Op, Txn};
 use crate::command::{Action, Command};
 
 impl paxos::Payload for Command {
+    #[inline]
     fn size_bytes(&self) -> usize {
         Command::size_bytes(self)
     }
 
+    #[inline]
     fn heap_bytes(&self) -> usize {
         let lists = if let Command::Execute { action, .. } = self { list_bytes(action) } else { 0 };
         Command::size_bytes(self) + lists
@@ -16,6 +18,7 @@ impl paxos::Payload for Command {
 }
 
 /// The memory of an action's lists. With small keys and values, it is several times the encoded size.
+#[inline]
 fn list_bytes(action: &Action) -> usize {
     if let Action::Edit { edit: CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn), .. } = action {
         txn_list_bytes(txn)

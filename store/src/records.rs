@@ -227,6 +227,7 @@ impl Records {
     }
 
     /// Approximate memory use of keys, TTLs, locks, collections, cached results, decisions and commit IDs.
+    #[inline]
     pub fn bytes(&self) -> usize {
         let for_retries =
             self.sessions.results_bytes() + OUTCOME_BYTES * (self.decisions.len() + self.commits.len());

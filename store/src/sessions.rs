@@ -31,6 +31,7 @@ const SLOT_BYTES: usize = 64;
 const SPARE_SLOTS: usize = 64;
 
 /// The memory that a session needs for this result, if the partition has room for it.
+#[inline]
 pub fn cached_bytes(result: &CommandResult) -> usize {
     SLOT_BYTES + if is_large_refusal(result) { 0 } else { result.heap_bytes() }
 }
@@ -155,7 +156,8 @@ impl ClientSessions {
         if seq.acked_up_to > session.acked_up_to {
             session.acked_up_to = seq.acked_up_to;
             let gone = session.results.partition_point(|(n, _)| *n <= seq.acked_up_to);
-            self.results_bytes -= session.results.drain(..gone).map(|(_, r)| cached_bytes(&r)).sum::<usize>();
+            self.results_bytes -= total_bytes(&session.results[..gone]);
+            session.results.drain(..gone);
             if session.results.capacity() > 4 * session.results.len().max(SPARE_SLOTS) {
                 session.results.shrink_to(2 * session.results.len());
             }

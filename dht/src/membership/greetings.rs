@@ -50,6 +50,7 @@ impl Greetings {
     }
 
     /// Greets the nodes to which messages were dropped, and schedules a round if this node's state has changed.
+    #[inline]
     pub(crate) fn flush(&mut self, ctx: &mut Context) {
         while let Some(to) = ctx.peers.to_greet.pop() {
             greet_unless_recent(ctx, to);

@@ -27,6 +27,7 @@ impl Holds {
         !self.deadlines.is_empty()
     }
 
+    #[inline]
     pub(super) fn next_deadline(&self) -> Option<Time> {
         self.deadlines.iter().map(|(_, at)| *at).min()
     }

@@ -330,6 +330,7 @@ impl Partition {
     }
 
     /// The time of the next expiry, or timeout of a parked watch or a hold.
+    #[inline]
     pub(crate) fn next_expiry(&self, ctx: &Context) -> Option<Time> {
         let running_time = self.expiry.timers.as_ref().and_then(|timers| {
             let not_before = if self.expiry.is_checking {

@@ -143,7 +143,7 @@ impl Partition {
     }
 
     pub(crate) fn is_finishing(&self, tx: TxId) -> bool {
-        self.pending.proposals.contains_key(&ProposalKey::FinishTxn(tx))
+        self.pending.proposals.contains(&ProposalKey::FinishTxn(tx))
     }
 
     fn must_wait(&self, request: &LockRequest, is_claimed: impl Fn(&Key, LockMode) -> bool) -> bool {
@@ -183,7 +183,7 @@ impl Partition {
     /// Proposes the waiting requests whose locks have become free, the oldest first.
     pub(super) fn grant_locks(&mut self, ctx: &mut Context) {
         let (queue, proposals) = (&mut self.pending.locks, &self.pending.proposals);
-        queue.proposed.retain(|(name, _)| proposals.contains_key(name));
+        queue.proposed.retain(|(name, _)| proposals.contains(name));
         if queue.waiting.is_empty() {
             return;
         }

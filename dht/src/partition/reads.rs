@@ -114,6 +114,7 @@ impl Partition {
     }
 
     /// Whether any read has no leadership check assigned yet.
+    #[inline]
     pub(crate) fn has_new_reads(&self) -> bool {
         self.pending.reads.iter().any(|r| r.proof == LeadershipProof::CheckDue)
     }

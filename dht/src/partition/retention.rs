@@ -15,16 +15,19 @@ const RETAINED_BYTES_MIN: usize = 1 << 20;
 
 impl Partition {
     /// The memory of the log, without this leader's proposals, which count as data.
+    #[inline]
     pub(crate) fn log_bytes(&self) -> usize {
         self.log.retained_bytes().saturating_sub(self.proposed_bytes)
     }
 
     /// Whether every member can catch up from the log, and that takes fewer bytes than a snapshot.
+    #[inline]
     pub(crate) fn is_log_cheaper(&self) -> bool {
         self.log.catch_up_bytes().is_some_and(|bytes| bytes <= self.records.bytes())
     }
 
     /// Truncates the log if those of the `node` are too large. A member that needs the entries gets a snapshot.
+    #[inline]
     pub(crate) fn limit_log(&mut self, config: &Config, node: &ReplicaUsage) {
         let is_cheaper = self.is_log_cheaper();
         self.log.set_retains_all(is_cheaper);

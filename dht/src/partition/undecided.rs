@@ -35,6 +35,7 @@ impl UndecidedWork {
         }
     }
 
+    #[inline]
     pub(super) fn on_decided(&mut self, index: Index) {
         while let Some((_, bytes)) = self.entries.pop_front_if(|(entry_index, _)| *entry_index <= index) {
             self.total_bytes -= bytes;
@@ -65,6 +66,6 @@ impl Partition {
 
     /// If an earlier attempt of this write is still undecided, lets the caller wait for that entry.
     pub(crate) fn join_proposal(&mut self, caller: Caller, seq: SessionSeq) -> bool {
-        self.pending.join(ProposalKey::Seq(seq.session, seq.seq), caller)
+        self.pending.proposals.join(ProposalKey::Seq(seq.session, seq.seq), caller)
     }
 }

@@ -78,6 +78,7 @@ impl Replicas {
     }
 
     /// Handles a Paxos message from another replica. The sender repeats one that is dropped here.
+    #[inline]
     pub(crate) fn on_log(
         &mut self,
         ctx: &mut Context,
@@ -93,6 +94,7 @@ impl Replicas {
         }
     }
 
+    #[inline]
     fn admit_log(
         &mut self,
         ctx: &mut Context,

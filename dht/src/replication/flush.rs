@@ -6,7 +6,7 @@
 //!
 //! Source: Moraru, Andersen and Kaminsky 2013, There is more consensus in egalitarian parliaments (thrifty operation).
 
-use super::{Replicas, take_outbox};
+use super::{Replicas, prepare_outbox};
 use crate::context::Context;
 use crate::context::timing::NEGLIGIBLE;
 use crate::partition::Partition;
@@ -99,10 +99,10 @@ impl Replicas {
             }
             let is_ticking = core::mem::replace(&mut p.sent_since_tick, true);
             ctx.rounds.record(RoundKind::Accept);
-            let mut out = take_outbox(&mut self.out, ctx);
+            let out = prepare_outbox(&mut self.out, ctx);
             ctx.trace = p.trace.take();
-            p.log.replicate(&ctx.process, &mut out);
-            self.process_outputs(ctx, id, out);
+            p.log.replicate(&ctx.process, out);
+            self.process_outputs(ctx, id);
             ctx.trace = None;
             if !is_ticking {
                 self.schedule_tick(ctx, id);

@@ -1,0 +1,76 @@
+//! The callers that wait for a leader's undecided proposals.
+//!
+//! Most partitions have at most one proposal at a time, so one is stored without allocating a tree.
+
+use super::{Caller, ProposalKey};
+use smallvec::SmallVec;
+use std::collections::BTreeMap;
+
+type Callers = SmallVec<[Caller; 1]>;
+
+#[derive(Debug, Default)]
+pub(super) struct Proposals {
+    inline: Option<(ProposalKey, Callers)>,
+    others: BTreeMap<ProposalKey, Callers>,
+}
+
+impl Proposals {
+    #[inline]
+    pub(super) fn len(&self) -> usize {
+        usize::from(self.inline.is_some()) + self.others.len()
+    }
+
+    pub(super) fn contains(&self, key: &ProposalKey) -> bool {
+        self.inline.as_ref().is_some_and(|(own, _)| own == key) || self.others.contains_key(key)
+    }
+
+    /// One of the proposals, for debugging.
+    #[cfg(feature = "test-hooks")]
+    pub(super) fn any_key(&self) -> Option<&ProposalKey> {
+        self.inline.iter().map(|(key, _)| key).chain(self.others.keys()).next()
+    }
+
+    /// Adds a proposal that [`Proposals::join`] has not found.
+    #[inline]
+    pub(super) fn begin(&mut self, key: ProposalKey, caller: Caller) {
+        let callers = Callers::from_buf([caller]);
+        if self.inline.is_none() {
+            self.inline = Some((key, callers));
+        } else {
+            self.others.insert(key, callers);
+        }
+    }
+
+    /// Adds a caller to a pending proposal. Returns false if there is none.
+    pub(super) fn join(&mut self, key: ProposalKey, caller: Caller) -> bool {
+        let inline = self.inline.as_mut().filter(|(own, _)| *own == key).map(|(_, callers)| callers);
+        let Some(callers) = inline.or_else(|| self.others.get_mut(&key)) else { return false };
+        // A later attempt of the same operation replaces the earlier one.
+        match callers.iter_mut().find(|c| c.node.id == caller.node.id && c.operation == caller.operation) {
+            Some(earlier) if earlier.attempt < caller.attempt => *earlier = caller,
+            Some(_) => {}
+            None => callers.push(caller),
+        }
+        true
+    }
+
+    /// Removes a proposal, and returns its callers.
+    #[inline]
+    pub(super) fn end(&mut self, key: ProposalKey) -> Option<Callers> {
+        if let Some((_, callers)) = self.inline.take_if(|(own, _)| *own == key) {
+            return Some(callers);
+        }
+        let callers = self.others.remove(&key)?;
+        if self.others.is_empty() {
+            // An emptied tree keeps its root, which would be a kilobyte of cold memory in each partition.
+            self.others.clear();
+        }
+        Some(callers)
+    }
+
+    /// All callers, in the order of their proposals' keys.
+    pub(super) fn into_callers(mut self) -> impl Iterator<Item = Caller> {
+        self.others.extend(self.inline);
+        self.others.into_values().flatten()
+    }
+}
