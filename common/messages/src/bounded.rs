@@ -36,6 +36,7 @@ impl DecodeBudget {
     }
 
     /// Deserializes a value and charges it, including its own size. Also returns the bytes that follow it.
+    #[inline]
     pub fn decode<'de, T: Deserialize<'de>>(&self, bytes: &'de [u8]) -> postcard::Result<(T, &'de [u8])> {
         self.charge::<T, postcard::Error>()?;
         let mut from = postcard::Deserializer::from_bytes(bytes);

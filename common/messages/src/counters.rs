@@ -123,7 +123,23 @@ impl MessageKind {
         MessageKind::Inspect,
     ];
 
+    /// Its position in [`MessageKind::ALL`].
+    #[inline]
+    pub fn index(self) -> usize {
+        match self {
+            MessageKind::Join => 0,
+            MessageKind::Gossip => 1,
+            MessageKind::Elect => 2,
+            MessageKind::Accept => 3,
+            MessageKind::LeadershipCheck => 4,
+            MessageKind::Operation => 5,
+            MessageKind::CatchUp => 6,
+            MessageKind::Inspect => 7,
+        }
+    }
+
     /// The category of `message`.
+    #[inline]
     pub fn of(message: &Message) -> MessageKind {
         use paxos::PaxosBody;
         match message {

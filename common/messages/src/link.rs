@@ -37,6 +37,7 @@ pub enum Lane {
 
 impl Lane {
     /// The lane of a message of this size, which is the same on both hops of a relay.
+    #[inline]
     pub fn of(message: &Message, size_bytes: usize) -> Lane {
         match message {
             Message::Relay { messages, .. } => {
@@ -119,6 +120,7 @@ impl Class {
         [Class::Control, Class::Small, Class::Medium, Class::Large, Class::Snapshot];
 
     /// The class of a message of this size in this lane.
+    #[inline]
     pub fn of(lane: Lane, size_bytes: usize) -> Class {
         match lane {
             Lane::Control => Class::Control,

@@ -482,6 +482,7 @@ impl From<VerifyMessage> for Message {
 
 impl Message {
     /// The partition that the message is about, if it is about exactly one.
+    #[inline]
     pub fn partition(&self) -> Option<PartitionId> {
         if let Message::Log { partition, .. }
         | Message::Attempt { partition, .. }
@@ -508,6 +509,7 @@ impl Message {
     }
 
     /// Whether the message responds to one from its receiver, and so proves that its sender can receive.
+    #[inline]
     pub fn is_answer(&self) -> bool {
         if let Message::Log { message, .. } = self {
             return matches!(
@@ -530,6 +532,7 @@ impl Message {
     }
 
     /// Whether the message is valid between nodes that are not in the same ring.
+    #[inline]
     pub fn is_cross_ring(&self) -> bool {
         matches!(
             self,

@@ -140,6 +140,7 @@ pub fn size_estimate(message: &Message) -> usize {
         }
 }
 
+#[inline]
 fn entry(entry: &Entry<store::Command>) -> usize {
     match &entry.command {
         EntryPayload::Apply(c) => 16 + c.size_bytes(),

@@ -79,7 +79,7 @@ impl LinkState {
 /// The link to whichever process listens at one address.
 #[derive(Debug)]
 pub(super) struct Link {
-    addr: SocketAddr,
+    pub(super) addr: SocketAddr,
     state: RefCell<LinkState>,
     wake: Notify,
 }

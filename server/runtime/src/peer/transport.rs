@@ -11,6 +11,8 @@ use std::sync::Arc;
 
 /// Closed links are removed once in this many flushes.
 const FLUSHES_PER_CLEANUP: u32 = 1024;
+/// This many of the staged links are searched before the table of all links.
+const SEARCHED_LINKS_MAX: usize = 4;
 
 /// The sending half. Messages are staged during an iteration and sent by [`Transport::flush`].
 pub struct Transport {
@@ -46,6 +48,13 @@ impl Transport {
         // Only `IdentityProbe` is sent to the node's own address, to check that it is reachable there.
         let is_own = to.id == NodeId::ANY && to.addr == self.peers.me.addr;
         if is_own && !matches!(message, Message::IdentityProbe { .. }) {
+            return;
+        }
+        // In a small ring, this is quicker than hashing the address.
+        if let Some(link) =
+            self.staged.iter().take(SEARCHED_LINKS_MAX).find(|link| link.addr == to.addr && !link.is_closed())
+        {
+            link.stage(to.id, message, trace, &self.peers);
             return;
         }
         let start_link = || link::start(to.addr, &self.peers, &self.on_input);

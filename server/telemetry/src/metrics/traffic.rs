@@ -179,16 +179,13 @@ pub(super) struct Operations {
 pub(super) struct PerKind([AtomicU64; MessageKind::ALL.len()]);
 
 impl PerKind {
+    #[inline]
     fn add(&self, kind: MessageKind, n: u64) {
-        for (k, counter) in MessageKind::ALL.iter().zip(&self.0) {
-            if *k == kind {
-                counter.fetch_add(n, Ordering::Relaxed);
-            }
-        }
+        self.0[kind.index()].fetch_add(n, Ordering::Relaxed);
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (MessageKind, u64)> + '_ {
-        MessageKind::ALL.into_iter().zip(self.0.iter().map(|n| n.load(Ordering::Relaxed)))
+        MessageKind::ALL.into_iter().map(|kind| (kind, self.0[kind.index()].load(Ordering::Relaxed)))
     }
 
     fn total(&self) -> u64 {
