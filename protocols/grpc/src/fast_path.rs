@@ -2,8 +2,8 @@
 //!
 //! [`super::kv`] defines their semantics. Nothing here blocks: large responses are built on another runtime.
 
+use super::get_response::{encode_copied, encode_shared};
 use super::kv::{BatchResults, Finisher, Prepared, PreparedOperation, fits};
-use super::large_get::{encode_nested, encode_shared};
 use crate::GrpcApi;
 use crate::limits::{BATCH, check_counts, check_operations};
 use auth::Caller;
@@ -111,13 +111,16 @@ impl KvCall<'_> {
                 {
                     return responder.send_parts(parts);
                 }
+                let value = value.clone();
                 if is_expensive {
-                    let value = value.clone();
                     return responder.encode_and_send(value_bytes(&reply), move |grant| {
-                        Ok(encode_nested(&value, tail, |bytes| grant.resize(bytes))
+                        Ok(encode_copied(&value, tail, |bytes| grant.resize(bytes))
                             .map_err(ApiError::from)?)
                     });
                 }
+                return responder.frame_and_send(false, value_bytes(&reply), move || {
+                    encode_copied(&value, tail, |_| Ok(()))
+                });
             }
             responder.build_and_send(is_expensive, value_bytes(&reply), move || finish.respond(reply));
         });

@@ -6,13 +6,16 @@
 //! Source: "gRPC over HTTP2", `Timeout`: at most eight digits and a unit.
 
 use core::time::Duration;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 use proto::error::ApiError;
 use service::error::deadline_exceeded;
 
+/// A name that is given as text would be parsed for each call.
+static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+
 /// The timeout in the headers; `None` if it is absent or malformed.
 pub(super) fn from_headers(headers: &HeaderMap) -> Option<Duration> {
-    let text = headers.get("grpc-timeout")?.to_str().ok()?;
+    let text = headers.get(&TIMEOUT)?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|b| b.is_ascii_digit()) {
         return None;

@@ -29,7 +29,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use h2::RecvStream;
 use h2::server::{Builder, SendResponse};
-use http::{Request, Response, StatusCode, Uri};
+use http::{HeaderName, Request, Response, StatusCode, Uri};
 use proto::framing::{PREFIX_BYTES, Prefix};
 use runtime::budget::{Account, Class};
 use runtime::event_loop::{AdmissionTicket, CoreHandle};
@@ -57,6 +57,8 @@ const UNSENT_BYTES_MAX: usize = 512;
 const CALL_OVERHEAD_BYTES: usize = 4 << 10;
 /// Larger messages take the slow path.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
+
+static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
 type StreamingCall = Pin<Box<dyn Future<Output = ()>>>;
 
@@ -154,7 +156,7 @@ fn fast_path_of(router: &Router, request: &Request<RecvStream>) -> Option<(usize
         && router.client.identity != ClientIdentity::RejectedPlaintext
         && request.method() == http::Method::POST
         && is_grpc(request)
-        && !request.headers().contains_key("grpc-encoding")
+        && !request.headers().contains_key(&ENCODING)
         && !router.is_for_other_ring(request);
     if !is_eligible {
         return None;

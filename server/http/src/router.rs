@@ -8,7 +8,7 @@ use crate::{ClientServer, deadline, pages};
 use auth::Caller;
 use core::future::ready;
 use errors::Diagnostic;
-use http::{HeaderValue, Method, Request, Response};
+use http::{HeaderName, HeaderValue, Method, Request, Response};
 use proto::RING_HEADER;
 use proto::error::ApiError;
 use runtime::budget::Class;
@@ -127,7 +127,8 @@ impl Router {
 
     /// Whether the request names a ring that this node is not in.
     pub(super) fn is_for_other_ring<B>(&self, request: &Request<B>) -> bool {
-        request.headers().get(RING_HEADER).is_some_and(|named| self.own_ring().as_ref() != Some(named))
+        static RING: HeaderName = HeaderName::from_static(RING_HEADER);
+        request.headers().get(&RING).is_some_and(|named| self.own_ring().as_ref() != Some(named))
     }
 
     fn own_ring(&self) -> Option<HeaderValue> {

@@ -1,5 +1,5 @@
-//! Encodes the response to a get of a large value without building a protobuf tree. Strings and bytes are sent
-//! without a copy, and lists and objects are encoded directly from their stored form.
+//! Encodes the response to a get without building a protobuf tree. Large strings and bytes are sent
+//! without a copy, and all other values are encoded directly from their stored form.
 //!
 //! Source: the Protocol Buffers encoding, and `proto/kvnode/v1/kv.proto` and `value.proto` for field numbers.
 
@@ -46,22 +46,22 @@ pub(super) fn encode_shared(value: &Value, tail: &GetResponse) -> Option<[Bytes;
 }
 
 /// A `GetResponse` with any other value, and what `reserve` returned for its length before it was allocated.
-pub(super) fn encode_nested<E>(
+pub(super) fn encode_copied<E>(
     value: &Value,
     tail: GetResponse,
     reserve: impl FnOnce(usize) -> Result<(), E>,
 ) -> Result<Bytes, E> {
-    if !(1..=INLINE_DEPTH_MAX).contains(&value.shape().depth) {
+    if value.shape().depth > INLINE_DEPTH_MAX {
         reserve(value.as_bytes().len())?;
         return Ok(framed(&GetResponse { value: Some(value_to_wire(value)), ..tail }));
     }
-    let mut counted = Count(0);
-    counted.put_delimited(1, &value.view());
+    let (mut counted, view) = (Count(0), value.view());
+    counted.put_delimited(1, &view);
     let size = counted.0 + tail.encoded_len();
     reserve(size)?;
     let mut message = Vec::with_capacity(PREFIX_BYTES + size);
     put_prefix(&mut message, size);
-    message.put_delimited(1, &value.view());
+    message.put_delimited(1, &view);
     message.put_message(&tail);
     Ok(message.into())
 }
@@ -190,10 +190,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn lists_and_objects_are_encoded_as_prost_encodes_them(data in any_data(), version in 0u64..300) {
+        fn copied_values_are_encoded_as_prost_encodes_them(data in any_data(), version in 0u64..300) {
             let value = Value::encode(&data);
             let tail = GetResponse { version, ..GetResponse::default() };
-            let message = encode_nested(&value, tail, |_| Ok::<_, ()>(())).expect("the reservation succeeds");
+            let message = encode_copied(&value, tail, |_| Ok::<_, ()>(())).expect("the reservation succeeds");
             prop_assert_eq!(message, framed(&GetResponse { value: Some(value_to_wire(&value)), version, stale: None }));
         }
 
