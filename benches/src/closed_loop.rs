@@ -217,7 +217,7 @@ pub async fn run(work: BenchWorkload, shape: LoadShape, servers: &Servers, time:
                 let kind = |key| {
                     if work == BenchWorkload::Batch { Op::Put(write_of(key)) } else { Op::Get(read_of(key)) }
                 };
-                let operations = (0..BATCH).map(|_| Operation { kind: Some(kind(keys.draw())) }).collect();
+                let operations = (0..BATCH).map(|_| Operation::from(kind(keys.draw()))).collect();
                 batch(KvClient::new(channel.clone()), BatchRequest { operations })
             })),
             BenchWorkload::ErlangWrite => clients.spawn(erlang_writes(addr.ip(), keys, until)),

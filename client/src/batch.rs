@@ -4,98 +4,91 @@ use crate::calls::{kv, patch_request, ttl_milliseconds};
 use crate::error::Error;
 use crate::{Client, Condition, Patch, Value};
 use proto::client_api::{condition_to_wire, value_from_wire, value_to_wire};
+use proto::operations::OperationKind as Op;
 use proto::v1;
-use proto::v1::operation::Kind as Op;
 use proto::v1::operation_result::Kind as Done;
 use std::time::Duration;
 
 /// One operation of a batch or transaction.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Operation(pub(crate) v1::Operation);
+pub struct Operation(pub(crate) Op);
 
 impl Operation {
-    fn new(kind: Op) -> Operation {
-        Operation(v1::Operation { kind: Some(kind) })
-    }
-
     /// Whether this is a get or a delete, for which a missing key is a result rather than a failure.
     pub fn is_read_or_delete(&self) -> bool {
-        matches!(self.0.kind, Some(Op::Get(_) | Op::Delete(_)))
+        matches!(self.0, Op::Get(_) | Op::Delete(_))
     }
 
     pub(crate) fn is_get(&self) -> bool {
-        matches!(self.0.kind, Some(Op::Get(_)))
+        matches!(self.0, Op::Get(_))
     }
 
     pub(crate) fn is_unconditional_put(&self) -> bool {
-        let (Some(Op::Put(put)) | Some(Op::PutFor(v1::PutForOperation { put: Some(put), .. }))) =
-            &self.0.kind
-        else {
+        let (Op::Put(put) | Op::PutFor(v1::PutForOperation { put: Some(put), .. })) = &self.0 else {
             return false;
         };
         put.condition == condition_to_wire(Condition::Always)
     }
 
     pub(crate) fn key(&self) -> &str {
-        match &self.0.kind {
-            Some(Op::Get(r)) => &r.key,
-            Some(Op::Put(r)) => &r.key,
-            Some(Op::PutFor(r)) => r.put.as_ref().map_or("", |put| &put.key),
-            Some(Op::Patch(r)) => &r.key,
-            Some(Op::Delete(r)) => &r.key,
-            Some(Op::TestAndSet(r)) => &r.key,
-            Some(Op::AddOnNumber(r)) => &r.key,
-            Some(Op::AddDelOnList(r)) => &r.key,
-            None => "",
+        match &self.0 {
+            Op::Get(r) => &r.key,
+            Op::Put(r) => &r.key,
+            Op::PutFor(r) => r.put.as_ref().map_or("", |put| &put.key),
+            Op::Patch(r) => &r.key,
+            Op::Delete(r) => &r.key,
+            Op::TestAndSet(r) => &r.key,
+            Op::AddOnNumber(r) => &r.key,
+            Op::AddDelOnList(r) => &r.key,
         }
     }
 
     /// As [`Client::get`].
     pub fn get(key: &str) -> Operation {
-        Operation::new(Op::Get(v1::GetRequest { key: key.to_owned(), stale: None }))
+        Operation(Op::Get(v1::GetRequest { key: key.to_owned(), stale: None }))
     }
 
     /// As [`Client::put_if`].
     pub fn put(key: &str, value: &Value, condition: Condition) -> Operation {
         let (value, condition) = (Some(value_to_wire(value)), condition_to_wire(condition));
-        Operation::new(Op::Put(v1::PutRequest { key: key.to_owned(), value, condition }))
+        Operation(Op::Put(v1::PutRequest { key: key.to_owned(), value, condition }))
     }
 
     /// As [`Client::put_for`]. It needs nodes of 0.6, and in a transaction feature level 4.
     pub fn put_for(key: &str, value: &Value, condition: Condition, ttl: Duration) -> Operation {
         let (value, condition) = (Some(value_to_wire(value)), condition_to_wire(condition));
         let put = Some(v1::PutRequest { key: key.to_owned(), value, condition });
-        Operation::new(Op::PutFor(v1::PutForOperation { put, ttl_milliseconds: ttl_milliseconds(ttl) }))
+        Operation(Op::PutFor(v1::PutForOperation { put, ttl_milliseconds: ttl_milliseconds(ttl) }))
     }
 
     /// As [`Client::patch_if`]. It needs nodes of 0.6, and in a transaction feature level 4.
     pub fn patch(key: &str, patch: &Patch, condition: Condition) -> Operation {
-        Operation::new(Op::Patch(patch_request(key, patch, condition)))
+        Operation(Op::Patch(patch_request(key, patch, condition)))
     }
 
     /// As [`Client::delete_if`].
     pub fn delete(key: &str, condition: Condition) -> Operation {
         let condition = condition_to_wire(condition);
-        Operation::new(Op::Delete(v1::DeleteRequest { key: key.to_owned(), condition }))
+        Operation(Op::Delete(v1::DeleteRequest { key: key.to_owned(), condition }))
     }
 
     /// As [`Client::test_and_set`].
     pub fn test_and_set(key: &str, old: &Value, new: &Value) -> Operation {
         let (old, new) = (Some(value_to_wire(old)), Some(value_to_wire(new)));
-        Operation::new(Op::TestAndSet(v1::TestAndSetRequest { key: key.to_owned(), old, new }))
+        Operation(Op::TestAndSet(v1::TestAndSetRequest { key: key.to_owned(), old, new }))
     }
 
     /// As [`Client::add_on_number`].
     pub fn add_on_number(key: &str, by: &Value) -> Operation {
         let by = Some(value_to_wire(by));
-        Operation::new(Op::AddOnNumber(v1::AddOnNumberRequest { key: key.to_owned(), by }))
+        Operation(Op::AddOnNumber(v1::AddOnNumberRequest { key: key.to_owned(), by }))
     }
 
     /// As [`Client::add_del_on_list`].
     pub fn add_del_on_list(key: &str, add: &[Value], remove: &[Value]) -> Operation {
         let list = |l: &[Value]| l.iter().map(value_to_wire).collect();
         let (add, remove) = (list(add), list(remove));
-        Operation::new(Op::AddDelOnList(v1::AddDelOnListRequest { key: key.to_owned(), add, remove }))
+        Operation(Op::AddDelOnList(v1::AddDelOnListRequest { key: key.to_owned(), add, remove }))
     }
 }
 
@@ -116,7 +109,7 @@ impl Client {
     pub async fn batch(&self, operations: &[Operation]) -> Result<Vec<Result<Answer, Error>>, Error> {
         let is_read = operations.iter().all(Operation::is_get);
         let call = |c| {
-            let operations = operations.iter().map(|o| o.0.clone()).collect();
+            let operations = operations.iter().map(|o| o.0.clone().into()).collect();
             async move { kv(c).batch(v1::BatchRequest { operations }).await }
         };
         let (answer, node) = self.run(None, is_read, call).await?;
@@ -155,7 +148,6 @@ fn decode_result(kind: Option<Done>, endpoint: &str) -> Result<Answer, Error> {
             Ok(Answer { version: r.version, value, existed: true })
         }
         Some(Done::AddDelOnList(r)) => plain(r.version),
-        Some(Done::Patch(r)) => plain(r.version),
         Some(Done::Error(e)) => Err(Error::from_result(e, endpoint)),
         None => Err(Error::malformed_response(endpoint, "a result without a kind")),
     }

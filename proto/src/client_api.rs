@@ -33,6 +33,9 @@ pub enum WireError {
     /// A `oneof` is unset, or a `oneof` or enum has an unknown kind.
     #[error("a {0} without a known kind")]
     NoKind(&'static str),
+    /// More than one field of an operation is set.
+    #[error("an Operation with more than one kind")]
+    SeveralKinds,
     /// An enum value other than `NULL_VALUE`.
     #[error("a null_value other than NULL_VALUE")]
     BadNull,

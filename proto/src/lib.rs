@@ -7,6 +7,7 @@ pub mod codec;
 pub mod collections;
 pub mod error;
 pub mod framing;
+pub mod operations;
 pub mod peer;
 mod released_traits;
 pub mod scan;

@@ -34,6 +34,8 @@ fn generate(out: &Path) {
     fs::write(out.join("kvnode.v1.bin"), services.encode_to_vec()).unwrap();
     let builder = || tonic_prost_build::configure().bytes(".").emit_rerun_if_changed(false).out_dir(out);
     let api = builder().btree_map(".").codec_path("crate::codec::Codec").build_transport(false);
+    // A batch has thousands of operations, and few of them have these fields.
+    let api = api.boxed(".kvnode.v1.Operation.patch").boxed(".kvnode.v1.Operation.put_for");
     api.compile_fds(services).unwrap();
     builder().build_client(false).build_server(false).compile_fds(messages).unwrap();
     let etcd = compile("etcd");

@@ -82,8 +82,8 @@ async fn preload_plain(servers: &Servers, numbers: Range<u32>) -> Res<()> {
         let (mut kv, firsts) =
             (KvClient::new(channel.clone()), numbers.clone().step_by(100).skip(turn).step_by(channels.len()));
         clients.spawn(async move {
-            let put = |key: String| v1::Operation {
-                kind: Some(v1::operation::Kind::Put(plain_put(key.clone(), &initial_document(&key)))),
+            let put = |key: String| {
+                v1::Operation::from(v1::operation::Kind::Put(plain_put(key.clone(), &initial_document(&key))))
             };
             for first in firsts {
                 let operations = (first..first + 100).map(key_text).map(put).collect();

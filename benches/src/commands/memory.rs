@@ -73,7 +73,7 @@ impl Connection {
                     }),
                     Write::Delete => operation::Kind::Delete(v1::DeleteRequest { key, ..Default::default() }),
                 });
-                let operations = kinds.map(|kind| v1::Operation { kind: Some(kind) }).collect();
+                let operations = kinds.map(v1::Operation::from).collect();
                 let results = kv
                     .batch(v1::BatchRequest { operations })
                     .await

@@ -12,11 +12,11 @@ use crate::find::optional_value;
 use crate::{Answer, Condition, Operation};
 use errors::{Diagnostic, key_text};
 use proto::client_api::condition_from_wire;
+use proto::operations::OperationKind as Op;
 use proto::v1;
 use proto::v1::compare::{Relation, Target};
 use proto::v1::edit_operation::Kind;
 use proto::v1::edit_result::Kind as Done;
-use proto::v1::operation::Kind as Op;
 use proto::v1::patch_request::Format;
 use proto::v1::update_item::Kind as Update;
 use std::collections::BTreeMap;
@@ -33,7 +33,7 @@ enum Requirement<'a> {
 
 impl Requirement<'_> {
     fn of(operation: &Operation) -> Option<Requirement<'_>> {
-        let condition = match operation.0.kind.as_ref()? {
+        let condition = match &operation.0 {
             Op::Put(r) => r.condition,
             Op::PutFor(r) => r.put.as_ref()?.condition,
             Op::Delete(r) => r.condition,
@@ -90,7 +90,7 @@ fn not_found(key: &str, endpoint: &str) -> Error {
 fn append(edit: Edit, operation: &Operation, lease: i64) -> Option<Edit> {
     let key = operation.key();
     let put = |value| Kind::Put(v1::PutItem { key: key.to_owned(), value, lease, ..Default::default() });
-    Some(match operation.0.kind.clone()? {
+    Some(match operation.0.clone() {
         Op::Get(_) => edit.read(Range::of(Span::key(key))),
         Op::Put(r) => edit.and(put(r.value)),
         Op::PutFor(r) => edit.and(put(r.put?.value)),
@@ -160,7 +160,7 @@ impl Collection {
         let (mut edit, mut explanation, mut requirements) = (Edit::new(), Edit::new(), Vec::new());
         for operation in operations {
             let mut lease = 0;
-            if let Some(Op::PutFor(put)) = &operation.0.kind {
+            if let Op::PutFor(put) = &operation.0 {
                 lease = match leases.entry(put.ttl_milliseconds) {
                     Entry::Occupied(granted) => *granted.get(),
                     Entry::Vacant(place) => {

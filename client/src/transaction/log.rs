@@ -53,7 +53,7 @@ impl Log {
     fn request(&self, operations: &[Operation]) -> v1::ExecuteRequest {
         v1::ExecuteRequest {
             log: self.encoded.clone(),
-            operations: operations.iter().map(|o| o.0.clone()).collect(),
+            operations: operations.iter().map(|o| o.0.clone().into()).collect(),
             conflicts: self.conflicts,
             ..v1::ExecuteRequest::default()
         }

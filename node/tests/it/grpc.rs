@@ -436,7 +436,7 @@ async fn a_retried_commit_above_the_limits_has_an_unknown_outcome() {
     let put = |key_bytes: usize, value_bytes: usize| {
         let value = Some(proto::client_api::value_to_wire(&Value::string(&"x".repeat(value_bytes))));
         let put = v1::PutRequest { key: "k".repeat(key_bytes), value, ..Default::default() };
-        v1::Operation { kind: Some(v1::operation::Kind::Put(put)) }
+        v1::Operation::from(v1::operation::Kind::Put(put))
     };
     for (repeated_commit, code, outcome) in
         [(false, Code::ResourceExhausted, "not_done"), (true, Code::DeadlineExceeded, "unknown")]

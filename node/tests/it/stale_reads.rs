@@ -40,7 +40,7 @@ async fn every_form_of_a_stale_read_has_an_age_within_its_limit() {
     let url = format!("http://{}", ring[0].endpoint());
     let channel = tonic::transport::Endpoint::from_shared(url).unwrap().connect_lazy();
     let get = v1::GetRequest { key: "k".to_owned(), stale: Some(v1::StaleRead::within(current)) };
-    let operations = vec![v1::Operation { kind: Some(operation::Kind::Get(get)) }];
+    let operations = vec![v1::Operation::from(operation::Kind::Get(get))];
     let batch =
         KvClient::new(channel.clone()).batch(v1::BatchRequest { operations: operations.clone() }).await;
     let result = batch.unwrap().into_inner().results.remove(0).kind;

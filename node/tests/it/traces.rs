@@ -146,7 +146,7 @@ async fn an_operation_is_one_trace_over_all_nodes_that_it_touches() {
     complete_trace(&spans, 100, |all| names(all).contains("kvnode get")).await;
 
     let operations =
-        (1..=6).map(|i| v1::Operation { kind: Some(v1::operation::Kind::Put(put(&format!("secret {i}")))) });
+        (1..=6).map(|i| v1::Operation::from(v1::operation::Kind::Put(put(&format!("secret {i}")))));
     let all_at_once = v1::ExecuteRequest {
         operations: operations.collect(),
         commit: true,

@@ -23,12 +23,12 @@ async fn service(node: &Node) -> TransactionsClient<Channel> {
 }
 
 fn get(key: &str) -> v1::Operation {
-    v1::Operation { kind: Some(Op::Get(v1::GetRequest { key: key.into(), stale: None })) }
+    v1::Operation::from(Op::Get(v1::GetRequest { key: key.into(), stale: None }))
 }
 
 fn put(key: &str, value: i64) -> v1::Operation {
     let value = Some(proto::client_api::value_to_wire(&Value::int(value)));
-    v1::Operation { kind: Some(Op::Put(v1::PutRequest { key: key.into(), value, ..Default::default() })) }
+    v1::Operation::from(Op::Put(v1::PutRequest { key: key.into(), value, ..Default::default() }))
 }
 
 fn number(value: &Option<client::Entry>) -> i64 {
@@ -93,8 +93,7 @@ async fn a_failed_operation_aborts_the_transaction() {
     let kv = Client::connect(ring.iter().map(Node::endpoint)).await.unwrap();
     kv.put("text", Value::string("x")).await.unwrap();
     let by = Some(proto::client_api::value_to_wire(&Value::int(1)));
-    let add =
-        v1::Operation { kind: Some(Op::AddOnNumber(v1::AddOnNumberRequest { key: "text".into(), by })) };
+    let add = v1::Operation::from(Op::AddOnNumber(v1::AddOnNumberRequest { key: "text".into(), by }));
     let request = v1::ExecuteRequest {
         operations: vec![put("other", 1), add, get("gone")],
         commit: true,

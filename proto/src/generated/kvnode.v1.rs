@@ -4917,11 +4917,17 @@ pub struct PatchResponse {
     #[prost(uint64, tag = "1")]
     pub version: u64,
 }
-/// One operation of a batch or transaction.
+/// One operation of a batch or transaction. Set exactly one field.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Operation {
+    /// As Kv.Patch. In a transaction it needs feature level 4.
+    #[prost(message, optional, boxed, tag = "7")]
+    pub patch: ::core::option::Option<::prost::alloc::boxed::Box<PatchRequest>>,
+    /// A put with a TTL. In a transaction it needs feature level 4.
+    #[prost(message, optional, boxed, tag = "8")]
+    pub put_for: ::core::option::Option<::prost::alloc::boxed::Box<PutForOperation>>,
     /// The operation.
-    #[prost(oneof = "operation::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "operation::Kind", tags = "1, 2, 3, 4, 5, 6")]
     pub kind: ::core::option::Option<operation::Kind>,
 }
 /// Nested message and enum types in `Operation`.
@@ -4947,12 +4953,6 @@ pub mod operation {
         /// As Kv.AddDelOnList.
         #[prost(message, tag = "6")]
         AddDelOnList(super::AddDelOnListRequest),
-        /// As Kv.Patch. In a transaction it needs feature level 4.
-        #[prost(message, tag = "7")]
-        Patch(super::PatchRequest),
-        /// A put with a TTL. In a transaction it needs feature level 4.
-        #[prost(message, tag = "8")]
-        PutFor(super::PutForOperation),
     }
 }
 /// Writes a key with a TTL, in a batch or transaction.
@@ -4969,7 +4969,7 @@ pub struct PutForOperation {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct OperationResult {
     /// The response or the error.
-    #[prost(oneof = "operation_result::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 15")]
+    #[prost(oneof = "operation_result::Kind", tags = "1, 2, 3, 4, 5, 6, 15")]
     pub kind: ::core::option::Option<operation_result::Kind>,
 }
 /// Nested message and enum types in `OperationResult`.
@@ -4980,7 +4980,7 @@ pub mod operation_result {
         /// The response to get.
         #[prost(message, tag = "1")]
         Get(super::GetResponse),
-        /// The response to put and put_for.
+        /// The response to put, put_for and patch.
         #[prost(message, tag = "2")]
         Put(super::PutResponse),
         /// The response to delete.
@@ -4995,9 +4995,6 @@ pub mod operation_result {
         /// The response to add_del_on_list.
         #[prost(message, tag = "6")]
         AddDelOnList(super::AddDelOnListResponse),
-        /// The response to patch.
-        #[prost(message, tag = "7")]
-        Patch(super::PatchResponse),
         /// The gRPC status that the operation would have returned as a single call.
         #[prost(message, tag = "15")]
         Error(super::OperationError),

@@ -11,8 +11,8 @@ use messages::stale::{StaleTarget, Staleness};
 use messages::{Reply, Request as CoreRequest};
 use proto::client_api::{self, WireError, condition_from_wire, value_from_wire, value_to_wire};
 use proto::error::ApiError;
+use proto::operations::OperationKind as Op;
 use proto::v1::kv_server::Kv;
-use proto::v1::operation::Kind as Op;
 use proto::v1::operation_result::Kind as Done;
 use proto::v1::patch_request::Format;
 use proto::v1::{self, BatchRequest, BatchResponse};
@@ -229,14 +229,16 @@ impl GrpcApi {
         fn of<T: 'static>(p: Prepared<T>, wrap: fn(T) -> Done) -> PreparedOperation {
             with(p, |finish| Finisher::Other(Box::new(move |reply| finish.respond(reply).map(wrap))))
         }
-        Ok(match op.kind.ok_or_else(|| malformed(WireError::NoValue))? {
+        Ok(match Op::try_from(op).map_err(malformed)? {
             Op::Get(r) => with(self.prepare_get(r)?, Finisher::Get),
             Op::Put(r) => with(self.prepare_put(r)?, Finisher::Put),
             Op::Delete(r) => of(self.prepare_delete(r)?, Done::Delete),
             Op::TestAndSet(r) => of(self.prepare_test_and_set(r)?, Done::TestAndSet),
             Op::AddOnNumber(r) => of(self.prepare_add_on_number(r)?, Done::AddOnNumber),
             Op::AddDelOnList(r) => of(self.prepare_add_del_on_list(r)?, Done::AddDelOnList),
-            Op::Patch(r) => of(self.prepare_patch(r)?, Done::Patch),
+            Op::Patch(r) => {
+                of(self.prepare_patch(r)?, |done| Done::Put(v1::PutResponse { version: done.version }))
+            }
             Op::PutFor(r) => with(self.prepare_put_for(r.put, r.ttl_milliseconds)?, Finisher::Put),
         })
     }

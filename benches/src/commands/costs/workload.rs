@@ -94,9 +94,7 @@ impl CountedOperation {
             Self::Put => write(node, key_text(number)).await,
             Self::Get => read(node, key_text(number)).await,
             Self::BatchKey => {
-                let put = |i| Operation {
-                    kind: Some(operation::Kind::Put(write_of(key_text(number * BATCH + i)))),
-                };
+                let put = |i| Operation::from(operation::Kind::Put(write_of(key_text(number * BATCH + i))));
                 batch(KvClient::new(node), BatchRequest { operations: (0..BATCH).map(put).collect() }).await
             }
             Self::Transfer => {

@@ -75,7 +75,7 @@ impl Teller {
         };
         let additions = postings.map(|(account, amount)| {
             let request = v1::AddOnNumberRequest { key: self.key(account), by: Some(integer(amount)) };
-            v1::Operation { kind: Some(operation::Kind::AddOnNumber(request)) }
+            v1::Operation::from(operation::Kind::AddOnNumber(request))
         });
         self.execute(one_call(additions.to_vec(), has_one_call_ids, conflicts)).await.map(drop)
     }
@@ -174,12 +174,12 @@ fn integer(number: i64) -> v1::Value {
 }
 
 fn get(key: String) -> v1::Operation {
-    v1::Operation { kind: Some(operation::Kind::Get(v1::GetRequest { key, ..Default::default() })) }
+    v1::Operation::from(operation::Kind::Get(v1::GetRequest { key, ..Default::default() }))
 }
 
 fn put((key, balance): (String, i64)) -> v1::Operation {
     let request = v1::PutRequest { key, value: Some(integer(balance)), ..Default::default() };
-    v1::Operation { kind: Some(operation::Kind::Put(request)) }
+    v1::Operation::from(operation::Kind::Put(request))
 }
 
 fn etcd_put((key, balance): (String, i64)) -> request_op::Request {
