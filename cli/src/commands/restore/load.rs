@@ -17,6 +17,8 @@ use tokio::task::JoinSet;
 const LOADS_MAX: usize = 4;
 /// Their content, beyond the first. Large values are loaded one at a time.
 const LOADING_BYTES_MAX: usize = 4 << 20;
+/// The least that an entry counts towards that limit. A replica may apply all blocks in one step, whose time depends on their entries.
+const ENTRY_BYTES_MIN: usize = LOADING_BYTES_MAX / backup::ENTRIES_MAX;
 
 pub(super) async fn retried<T, A>(format: Format, step: impl Fn() -> A) -> Result<T, Diagnostic>
 where
@@ -46,18 +48,16 @@ impl Job<'_> {
         let (retry_lock, only) = (Arc::new(RwLock::new(())), only.map(|name| Key::new(name.as_bytes())));
         while let Some(block) = reader.next_block().map_err(unreadable)? {
             bar.set_position(reader.offset());
+            let entries = block.entries().map_err(unreadable)?;
             if let Some(name) = &only
-                && !block
-                    .entries()
-                    .map_err(unreadable)?
-                    .iter()
-                    .any(|entry| backup::is_of_collection(entry, name))
+                && !entries.iter().any(|entry| backup::is_of_collection(entry, name))
             {
                 // Lets the caller notice a signal.
                 tokio::task::yield_now().await;
                 continue;
             }
-            let bytes = block.content_bytes();
+            let bytes = block.content_bytes().max(ENTRY_BYTES_MIN * entries.len());
+            drop(entries);
             while loads.len() >= LOADS_MAX || (!loads.is_empty() && loading_bytes + bytes > LOADING_BYTES_MAX)
             {
                 loading_bytes -= join_next(&mut loads).await?;
