@@ -9,6 +9,7 @@
 use crate::names;
 use crate::relay;
 use crate::rng::SimRng;
+use crate::traffic::TrafficMeter;
 use core::time::Duration;
 use messages::Message;
 use ring::Time;
@@ -110,6 +111,8 @@ pub struct Network {
     rejecting: BTreeMap<(SocketAddr, SocketAddr), Time>,
     fault_next: u64,
     tally: NetworkStats,
+    /// Counts what is sent, while a script has set it.
+    pub meter: Option<TrafficMeter>,
 }
 
 impl Network {
@@ -125,6 +128,7 @@ impl Network {
             rejecting: BTreeMap::new(),
             fault_next: 0,
             tally: NetworkStats::default(),
+            meter: None,
         }
     }
 
@@ -223,6 +227,7 @@ impl Network {
             out.push(now + Duration::from_micros(1));
             return;
         }
+        self.meter.iter_mut().for_each(|meter| meter.record(now, (from, to), message));
         let is_once = relay::contents(message).iter().any(|m| matches!(m, Message::Attempt { .. }));
         let w = self.conditions;
         if self.draw.chance(w.replay_per_mille) {

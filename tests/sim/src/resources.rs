@@ -12,15 +12,14 @@
 //! 5. "replay": a start takes about a second of CPU time.
 
 pub mod bursts;
-pub(crate) mod size;
 mod work;
 
-pub use size::memory_bytes;
 pub(crate) use work::ReplayWork;
 
 use crate::invariants::{Violation, violated};
 use crate::relay;
 use crate::settings::Settings;
+use crate::size::{encoded_bytes, memory_bytes};
 use core::time::Duration;
 use dht::Config;
 use dht::partition::Partition;
@@ -28,7 +27,6 @@ use messages::Message;
 use messages::storage::{WalRecord, WriteBatch};
 use paxos::{EntryPayload, Index, PaxosBody};
 use ring::{NodeId, PartitionId};
-use size::encoded_bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use store::Command;
 use work::LoggedWork;

@@ -10,7 +10,7 @@ use super::{Cluster, Queued};
 use crate::invariants::Violation;
 use crate::machine::Machine;
 use crate::process::Input;
-use crate::resources::size::encoded_bytes;
+use crate::size::encoded_bytes;
 use core::time::Duration;
 use messages::Message;
 use messages::compat::Capability;
