@@ -91,6 +91,8 @@ pub enum Capability {
     Comparisons,
     /// Frames have a checksum where there is no TLS.
     FrameChecksums,
+    /// The reply to a freshness check lists no partitions if the two nodes agree.
+    FreshnessDigests,
     /// Deleted keys do not count towards the limits of a collection's transactions.
     LiveKeyLimits,
     /// The overhead of leases, TTLs and the allocator counts when replicas are placed.
@@ -130,7 +132,9 @@ impl Capability {
             | Self::Documents
             | Self::LeaseFilters
             | Self::RegistryQuotaAtGateway => Need::Protocol(Protocol::V5),
-            Self::Sweeps | Self::Comparisons | Self::FrameChecksums => Need::Protocol(Protocol::V6),
+            Self::Sweeps | Self::Comparisons | Self::FrameChecksums | Self::FreshnessDigests => {
+                Need::Protocol(Protocol::V6)
+            }
 
             Self::DurableNodes | Self::BalancedPlacement | Self::Patches | Self::Backups => {
                 Need::Level(Level::L1)

@@ -153,7 +153,10 @@ impl MessageKind {
             | Message::IdentityReply { .. }
             | Message::Dissolve { .. } => MessageKind::Join,
             Message::Gossip(_) | Message::Greeting(_) | Message::Chord(_) => MessageKind::Gossip,
-            Message::FreshnessCheck { .. } | Message::FreshnessCheckReply { .. } => MessageKind::Gossip,
+            Message::FreshnessCheck { .. }
+            | Message::FreshnessCheckReply { .. }
+            | Message::FreshnessDigest { .. }
+            | Message::FreshnessMatch { .. } => MessageKind::Gossip,
             Message::StaleRead { .. } | Message::StaleReadReply { .. } => MessageKind::Operation,
             Message::Log { message, .. } => match &message.body {
                 PaxosBody::Prepare { .. }

@@ -80,6 +80,8 @@ impl Lane {
             | Message::LeadershipCheckReply { .. } => Lane::Control,
             Message::FreshnessCheck { .. }
             | Message::FreshnessCheckReply { .. }
+            | Message::FreshnessDigest { .. }
+            | Message::FreshnessMatch { .. }
             | Message::ChangePoll(_)
             | Message::Sweep(_)
             | Message::LeaderHint { .. }

@@ -6,7 +6,7 @@
 //! | membership | `Gossip`, `Greeting`, `Chord`, `IdentityProbe`, `IdentityReply` |
 //! | consensus | `Log` (wraps a [`PaxosBody`]), `LeadershipCheck`, `LeadershipCheckReply` |
 //! | forwarding to a leader | `Attempt`, `AttemptReply` |
-//! | stale reads | `StaleRead`, `StaleReadReply`, `FreshnessCheck`, `FreshnessCheckReply` |
+//! | stale reads | `StaleRead`, `StaleReadReply`, `FreshnessCheck`, `FreshnessCheckReply`, `FreshnessDigest`, `FreshnessMatch` |
 //! | watches of plain keys | `ChangePoll`, `ChangePollReply` |
 //! | listings, finds and snapshots for clients | `Sweep`, `SweepReply`, `Cut` |
 //! | rebalancing | `LeaderHint`, `SnapshotRequest`, `SnapshotChunk`, `SnapshotAck`, `SnapshotAbort`, `Balance`, `NoRoom`, `LastCopy` |
@@ -29,7 +29,7 @@ use crate::find::{FindPage, FindQuery};
 use crate::greeting::Greeting;
 use crate::key_watch::{ChangePoll, ChangePollReply};
 use crate::keys::{KeyPage, KeyQuery};
-use crate::stale::{StaleAnswer, StaleTarget};
+use crate::stale::{StaleAnswer, StaleTarget, VotesDigest};
 use crate::sweep::{SweepReply, SweepRequest};
 use crate::verify::VerifyMessage;
 use core::time::Duration;
@@ -472,6 +472,18 @@ pub enum Message {
     TxnProgress(TxId),
     /// Compares replicas. Needs protocol 6.
     Verify(Box<VerifyMessage>),
+    /// A `FreshnessCheck` that says which reply the sender expects. Needs protocol 6.
+    FreshnessDigest {
+        /// Echoed in the reply.
+        check_id: u64,
+        /// Where the sender's own votes end in the shared partitions.
+        digest: VotesDigest,
+    },
+    /// Replaces a `FreshnessCheckReply` that would have the expected digest. Needs protocol 6.
+    FreshnessMatch {
+        /// The id of the check.
+        check_id: u64,
+    },
 }
 
 impl From<VerifyMessage> for Message {
@@ -525,6 +537,7 @@ impl Message {
             Message::AttemptReply { .. }
                 | Message::LeadershipCheckReply { .. }
                 | Message::FreshnessCheckReply { .. }
+                | Message::FreshnessMatch { .. }
                 | Message::StaleReadReply { .. }
                 | Message::SweepReply(_)
                 | Message::SnapshotAck { .. }

@@ -9,7 +9,9 @@ use crate::collections::QueryResult;
 use crate::keys::{KeyPage, KeyQuery};
 use core::time::Duration;
 use paxos::Index;
+use ring::PartitionId;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 use store::collection::{PageBudget, RangeQuery};
 use store::{Key, StoreError, Value};
 
@@ -81,4 +83,21 @@ pub enum StaleAnswer {
     Behind(Option<Duration>),
     /// The node has no replica that may answer.
     NoReplica,
+}
+
+/// Identifies the contents of a `FreshnessCheckReply` by the first bytes of their SHA-256 hash.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VotesDigest([u8; 8]);
+
+impl VotesDigest {
+    /// The digest of where a node's votes end, in the order of the partitions.
+    pub fn of(votes_ends: &[(PartitionId, Index)]) -> VotesDigest {
+        let mut hasher = Sha256::new();
+        for (partition, end) in votes_ends {
+            hasher.update(partition.0.to_le_bytes());
+            hasher.update(end.to_le_bytes());
+        }
+        let hash = hasher.finalize();
+        VotesDigest(core::array::from_fn(|i| hash[i]))
+    }
 }

@@ -129,7 +129,15 @@ impl DhtNode {
             Message::SweepReply(reply) => self.sweeps.on_reply(ctx, from, *reply),
             Message::Cut(message) => self.cuts.on_message(ctx, &mut self.replicas, from, *message),
             Message::Verify(message) => self.verifier.on_message(ctx, &mut self.replicas, from, *message),
-            Message::FreshnessCheck { check_id } => freshness::on_check(ctx, &self.replicas, from, check_id),
+            Message::FreshnessCheck { check_id } => {
+                freshness::on_check(ctx, &self.replicas, from, check_id, None)
+            }
+            Message::FreshnessDigest { check_id, digest } => {
+                freshness::on_check(ctx, &self.replicas, from, check_id, Some(digest))
+            }
+            Message::FreshnessMatch { check_id } => {
+                self.freshness.on_match(&mut self.replicas, from.id, check_id)
+            }
             Message::FreshnessCheckReply { check_id, votes_ends } => {
                 freshness::on_check_reply(&mut self.replicas, from.id, check_id, &votes_ends);
             }

@@ -30,6 +30,10 @@ impl Freshness {
         self.latest.is_some()
     }
 
+    pub(crate) fn has_open_check(&self) -> bool {
+        self.open.is_some()
+    }
+
     /// Replaces the open check.
     pub(crate) fn begin_check(&mut self, check_id: u64, now: Time) {
         self.open = Some((check_id, now));

@@ -3,12 +3,16 @@
 //! Once per interval, a node asks each peer with which it shares partitions where its votes end in all of them. A replica
 //! that has applied everything up to the reports of a quorum was current when the check was sent.
 //!
+//! A check has a digest of the sender's own votes, so a peer that agrees need not list its partitions. A node with many peers
+//! first asks only a quorum of each partition, and *follows up* with the other members of those that stay unconfirmed.
+//!
 //! Invariants:
-//! 1. A confirmation has the time at which its check was sent, on this node's clock. Delays and pauses therefore only
+//! 1. A confirmation has the time at which its check began, on this node's clock. Delays and pauses therefore only
 //!    increase an age, and no two clocks are compared.
 //! 2. A confirmation ends with its process, so a replica that was read from disk has an unknown age.
 //! 3. A transaction commits only after its lock is decided. The age of a locked key is therefore that of the last
 //!    confirmation from before the lock.
+//! 4. The follow-up is due one interval after the previous check began, so a silent peer makes no replica older.
 //!
 //! Source: `docs/design/protocol.md`, "Stale reads".
 
@@ -17,18 +21,42 @@ use crate::context::timing::Timing;
 use crate::replication::Replicas;
 use messages::Message;
 use messages::compat::Capability;
+use messages::stale::VotesDigest;
 use paxos::Index;
 use ring::{NodeId, NodeRef, PartitionId, Time};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A new replica is checked after this share of the interval.
 const FIRST_CHECK_DIVISOR: u32 = 10;
+/// The follow-up comes after this share of the interval.
+const FOLLOW_UP_DIVISOR: u32 = 20;
+/// Up to this many peers are all asked at once. The failure detector of such a ring would otherwise ping them instead.
+const ASKED_AT_ONCE_MAX: usize = 11;
+
+/// A peer's part in the latest check.
+#[derive(Debug)]
+struct PeerCheck {
+    node: NodeRef,
+    /// Where this node's votes ended when the check began, in the partitions that it shares with the peer.
+    votes_ends: Vec<(PartitionId, Index)>,
+    is_asked: bool,
+}
+
+impl PeerCheck {
+    fn ask(&mut self, ctx: &mut Context, check_id: u64) {
+        self.is_asked = true;
+        ctx.send(self.node, Message::FreshnessDigest { check_id, digest: VotesDigest::of(&self.votes_ends) });
+    }
+}
 
 /// Schedules the checks of one node.
 #[derive(Debug, Default)]
 pub(crate) struct FreshnessChecks {
     next: Option<Time>,
     last: Time,
+    check_id: u64,
+    peers: BTreeMap<NodeId, PeerCheck>,
+    follow_up_at: Option<Time>,
 }
 
 impl FreshnessChecks {
@@ -44,40 +72,105 @@ impl FreshnessChecks {
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         if replicas.is_empty() || !ctx.config.peer_protocol_max.has(Capability::StaleReads) {
-            self.next = None;
+            (self.next, self.follow_up_at) = (None, None);
         } else if self.next.is_none_or(|at| at <= ctx.now) {
-            (self.last, self.next) = (ctx.now, Some(ctx.now + ctx.timeout(Timing::Freshness)));
-            send_check(ctx, replicas);
+            self.begin_check(ctx, replicas);
+            self.send_check(ctx, replicas);
+        } else if self.follow_up_at.take_if(|at| *at <= ctx.now).is_some() {
+            self.follow_up(ctx, replicas);
         }
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Time> {
-        self.next
+        self.follow_up_at.or(self.next)
     }
-}
 
-fn send_check(ctx: &mut Context, replicas: &mut Replicas) {
-    let check_id = ctx.next_id();
-    let mut peers: BTreeMap<NodeId, NodeRef> = BTreeMap::new();
-    for id in ctx.partitions.all() {
-        let Some(p) = replicas.get_mut(id).filter(|p| p.log.is_member(&ctx.process)) else { continue };
-        p.conclude_check(ctx);
-        p.freshness.begin_check(check_id, ctx.now);
-        p.freshness.record(check_id, ctx.me.id, p.log.votes_end());
-        peers.extend(p.log.members().nodes.iter().map(|n| (n.id, *n)));
+    /// Records that a peer's votes end where this node's did when the check began.
+    pub(crate) fn on_match(&self, replicas: &mut Replicas, from: NodeId, check_id: u64) {
+        if let Some(peer) = self.peers.get(&from).filter(|_| check_id == self.check_id) {
+            on_check_reply(replicas, from, check_id, &peer.votes_ends);
+        }
     }
-    for peer in peers.into_values() {
-        if super::can_ask(ctx, peer.id) {
-            ctx.send(peer, Message::FreshnessCheck { check_id });
+
+    fn begin_check(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
+        (self.last, self.check_id) = (ctx.now, ctx.next_id());
+        self.peers.clear();
+        for id in ctx.partitions.all() {
+            let Some(p) = replicas.get_mut(id).filter(|p| p.log.is_member(&ctx.process)) else { continue };
+            p.conclude_check(ctx);
+            p.freshness.begin_check(self.check_id, ctx.now);
+            p.freshness.record(self.check_id, ctx.me.id, p.log.votes_end());
+            for node in p.log.members().nodes.iter().filter(|n| n.id != ctx.me.id) {
+                let new = || PeerCheck { node: *node, votes_ends: Vec::new(), is_asked: false };
+                self.peers.entry(node.id).or_insert_with(new).votes_ends.push((id, p.log.votes_end()));
+            }
+        }
+        self.peers.retain(|id, _| super::can_ask(ctx, *id));
+    }
+
+    fn send_check(&mut self, ctx: &mut Context, replicas: &Replicas) {
+        let interval = ctx.timeout(Timing::Freshness);
+        let first = (self.peers.len() > ASKED_AT_ONCE_MAX).then(|| quorums(ctx, replicas));
+        let delay = first.is_some().then(|| interval / FOLLOW_UP_DIVISOR);
+        self.follow_up_at = delay.map(|delay| ctx.now + delay);
+        self.next = Some(ctx.now + (interval - delay.unwrap_or_default()));
+        for (id, peer) in &mut self.peers {
+            if first.as_ref().is_none_or(|first| first.contains(id)) {
+                peer.ask(ctx, self.check_id);
+            }
+        }
+    }
+
+    fn follow_up(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
+        for peer in self.peers.values_mut().filter(|peer| !peer.is_asked) {
+            let is_needed = peer.votes_ends.iter().any(|(id, _)| {
+                replicas.get_mut(*id).is_some_and(|p| {
+                    p.conclude_check(ctx);
+                    p.freshness.has_open_check()
+                })
+            });
+            if is_needed {
+                peer.ask(ctx, self.check_id);
+            }
         }
     }
 }
 
+/// Few nodes that include a quorum of each local partition. The leaders are among them, because a follower notices a crash
+/// soonest by its open connection.
+fn quorums(ctx: &Context, replicas: &Replicas) -> BTreeSet<NodeId> {
+    let leaders = replicas.iter().filter_map(|p| p.log.leader()).map(|leader| leader.id);
+    let mut chosen: BTreeSet<NodeId> =
+        leaders.filter(|id| super::can_ask(ctx, *id)).chain([ctx.me.id]).collect();
+    for members in replicas.iter().map(|p| p.log.members()) {
+        let ids = members.nodes.iter().map(|n| n.id);
+        for id in ids.clone().filter(|id| super::can_ask(ctx, *id)) {
+            if ids.clone().filter(|id| chosen.contains(id)).count() < members.quorum() {
+                chosen.insert(id);
+            }
+        }
+    }
+    chosen
+}
+
 /// Reports where this node's votes end, in the partitions of which `from` is a member.
-pub(crate) fn on_check(ctx: &mut Context, replicas: &Replicas, from: NodeRef, check_id: u64) {
+pub(crate) fn on_check(
+    ctx: &mut Context,
+    replicas: &Replicas,
+    from: NodeRef,
+    check_id: u64,
+    expected: Option<VotesDigest>,
+) {
     let shared = replicas.iter().filter(|p| p.log.members().contains(from.id));
-    let votes_ends = shared.map(|p| (p.id, p.log.votes_end())).collect();
-    ctx.send(from, Message::FreshnessCheckReply { check_id, votes_ends });
+    let votes_ends: Vec<_> = shared.map(|p| (p.id, p.log.votes_end())).collect();
+    // The reply may take another way than the check, through a relay of an older release.
+    let can_match =
+        ctx.members.relay_to(from.id).is_none_or(|via| ctx.peer_has(via.id, Capability::FreshnessDigests));
+    if can_match && expected.is_some_and(|digest| digest == VotesDigest::of(&votes_ends)) {
+        ctx.send(from, Message::FreshnessMatch { check_id });
+    } else {
+        ctx.send(from, Message::FreshnessCheckReply { check_id, votes_ends });
+    }
 }
 
 /// Records a peer's reports. They are evaluated when an age is needed, and before the next check.

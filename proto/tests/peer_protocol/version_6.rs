@@ -2,6 +2,7 @@
 
 use messages::Message;
 use messages::message::{AttemptResult, PartitionOp};
+use messages::stale::VotesDigest;
 use messages::verify::{ComparisonState, Divergence, StateSlice, VerifyMessage};
 use ring::{NodeId, NodeRef, PartitionId};
 use store::transaction::commit_id::ReadPoint;
@@ -49,7 +50,16 @@ fn comparisons() -> [(&'static str, Message); 6] {
     ]
 }
 
+fn freshness() -> [(&'static str, Message); 2] {
+    let digest = VotesDigest::of(&[(PartitionId(2), 3), (PartitionId(4), 5)]);
+    [
+        ("freshness-digest", Message::FreshnessDigest { check_id: 1, digest }),
+        ("freshness-match", Message::FreshnessMatch { check_id: 1 }),
+    ]
+}
+
 pub(crate) fn all() -> Vec<(String, Message)> {
-    let samples = crate::sweep::all().into_iter().chain(transactions()).chain(comparisons());
+    let samples =
+        crate::sweep::all().into_iter().chain(transactions()).chain(comparisons()).chain(freshness());
     samples.map(|(label, message)| (label.to_owned(), message)).collect()
 }

@@ -305,7 +305,7 @@ impl MutantNode {
             {
                 *age /= 2;
             }
-            Message::FreshnessCheck { check_id } if self.rule == Rule::FreshnessByQuorum => {
+            Message::FreshnessDigest { check_id, .. } if self.rule == Rule::FreshnessByQuorum => {
                 let (check_id, votes_ends) = (*check_id, self.node.partitions().map(|p| (p.id, 0)).collect());
                 self.injected_inbound.push_back((to, Message::FreshnessCheckReply { check_id, votes_ends }));
                 return None;

@@ -130,6 +130,8 @@ pub fn size_estimate(message: &Message) -> usize {
             | Message::LeadershipCheck { .. }
             | Message::LeadershipCheckReply { .. }
             | Message::FreshnessCheck { .. }
+            | Message::FreshnessDigest { .. }
+            | Message::FreshnessMatch { .. }
             | Message::StaleReadReply { .. }
             | Message::SnapshotRequest { .. }
             | Message::SnapshotAck { .. }

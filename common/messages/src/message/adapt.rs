@@ -31,6 +31,9 @@ impl Message {
                 let collections = LegacyListing::of(&local.listing);
                 *self = Message::ListCollectionsReply { listing: *listing, collections };
             }
+            Message::FreshnessDigest { check_id, .. } if lacks(Capability::FreshnessDigests) => {
+                *self = Message::FreshnessCheck { check_id: *check_id };
+            }
             Message::Relay { messages, .. } => messages.retain_mut(|m| m.adapt_to(protocol)),
             _ => {}
         }

@@ -88,6 +88,9 @@ impl Wire for Message {
             Self::FreshnessCheck { .. } | Self::FreshnessCheckReply { .. } => {
                 Capability::StaleReads.protocol()
             }
+            Self::FreshnessDigest { .. } | Self::FreshnessMatch { .. } => {
+                Capability::FreshnessDigests.protocol()
+            }
             Self::StaleRead { target, .. } => target.needs(),
             Self::StaleReadReply { answer, .. } => answer.needs(),
             Self::Balance(message) => message.needs(),

@@ -8,6 +8,7 @@ use messages::tx::Step;
 use messages::{Failure, Reply, Request};
 
 use sim::hosts::{Hosts, durable_config};
+use sim::process::Release;
 use store::{Change, Condition, Key, Value};
 
 const PROMPT: Duration = Duration::from_millis(100);
@@ -218,5 +219,51 @@ fn a_locked_key_is_as_old_as_its_lock() {
     assert!(!locked.is_empty());
     for key in &keys {
         assert_eq!(age(&mut h, 2, key) > Duration::from_secs(5), locked.contains(key), "{key}");
+    }
+}
+
+#[test]
+fn in_a_large_ring_a_peer_that_answers_no_check_makes_no_replica_older() {
+    let mut h = Hosts::with(1, Config { partitions: 128, ..Config::default() }).formed(24);
+    let keys: Vec<String> = (0..100).map(|i| format!("key {i}")).collect();
+    keys.iter().for_each(|key| h.write(1, key));
+    h.advance_ms(5000);
+    let is_local = |key: &&String| {
+        h.node(1).partitions().any(|p| p.records.lookup(&Key::new(key.as_bytes())).record.is_some())
+    };
+    let local: Vec<&String> = keys.iter().filter(is_local).collect();
+    assert!(local.len() > 5);
+    for silent in 2..=24 {
+        let fault = h.mute(&[silent], &[1], "FreshnessCheckReply");
+        for _ in 0..30 {
+            h.advance_ms(50);
+            assert!(local.iter().all(|key| age(&mut h, 1, key) < HEALTHY), "host {silent} is silent");
+        }
+        h.reconnect(fault);
+        h.advance_ms(200);
+    }
+}
+
+#[test]
+fn a_replica_that_misses_a_write_does_not_match_its_peers() {
+    let mut h = ring(3);
+    let [leader, follower, other] = h.roles();
+    for kind in ["Accept", "Decided", "SnapshotChunk"] {
+        h.mute(&[leader, other], &[follower], kind);
+    }
+    h.write(leader, "later");
+    h.advance_ms(3000);
+    assert!(matches!(read(&mut h, follower, "later"), Ok((false, Some(age))) if age.as_secs() >= 3));
+}
+
+#[test]
+fn the_age_stays_small_beside_a_release_without_digests() {
+    for old in [&[1][..], &[1, 2]] {
+        let mut h = Hosts::with(1, Config { partitions: 1, ..Config::default() });
+        h.install(old, Release::V0_5);
+        let mut h = h.formed(3);
+        h.write(1, "k");
+        h.advance_ms(5000);
+        assert!((1..=3).all(|host| age(&mut h, host, "k") < HEALTHY));
     }
 }
