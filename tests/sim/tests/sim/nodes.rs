@@ -17,6 +17,7 @@ mod finds;
 mod growing;
 mod hot;
 mod identity;
+mod idle;
 mod key_queries;
 mod key_spaces;
 mod key_watches;

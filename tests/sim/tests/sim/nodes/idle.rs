@@ -1,0 +1,49 @@
+//! The traffic of a ring without clients, with the default settings.
+
+use dht::Config;
+use sim::hosts::Hosts;
+use sim::traffic::TrafficMeter;
+
+const MEASURED_SECONDS: usize = 10;
+
+/// The bytes that a node sends in a second, once the ring has become quiet after some writes.
+fn idle_rate(mut h: Hosts) -> usize {
+    (0..20).for_each(|i| h.write(1, &format!("key {i}")));
+    h.advance_ms(20_000);
+    h.cluster.network().meter = Some(TrafficMeter::default());
+    h.advance_ms(1000 * ring::to_u64(MEASURED_SECONDS));
+    let mut meter = h.cluster.network().meter.take().expect("it was set");
+    let nodes = h.cluster.serving().len();
+    meter.bytes.values_mut().for_each(|bytes| *bytes /= nodes * MEASURED_SECONDS);
+    let rate = meter.bytes.values().sum();
+    println!(
+        "one of {nodes} nodes sends {rate} bytes a second to {} peers: {:?}",
+        meter.links() / nodes,
+        meter.bytes
+    );
+    assert!(meter.bytes.contains_key("Gossip") && meter.bytes.contains_key("FreshnessCheckReply"));
+    rate
+}
+
+/// A ring whose nodes are all founders, so that no replica has to move.
+fn founded(nodes: u16) -> Hosts {
+    let mut h = Hosts::with(1, Config::default());
+    for host in 1..=nodes {
+        h.start(host, &[1], false);
+    }
+    h.advance_ms(5000);
+    h.until("the ring formed", |h| h.is_fully_replicated(nodes.into()));
+    h
+}
+
+#[test]
+fn three_idle_nodes_exchange_at_most_20_gib_a_month() {
+    for h in [founded(3), Hosts::with(1, Config::default()).formed_durable(3)] {
+        assert!(3 * idle_rate(h) * 30 * 24 * 3600 <= 20 << 30);
+    }
+}
+
+#[test]
+fn an_idle_node_among_100_sends_at_most_three_times_as_much_as_one_among_9() {
+    assert!(idle_rate(founded(100)) <= 3 * idle_rate(founded(9)));
+}
