@@ -435,6 +435,24 @@ async fn a_durable_node_is_reached_when_it_returns_to_an_address() {
     }
 }
 
+async fn read_hello(s: &mut TcpStream) -> Hello {
+    s.read_exact(&mut [0; 8]).await.unwrap();
+    let mut body = vec![0; usize::try_from(s.read_u32_le().await.unwrap()).unwrap()];
+    s.read_exact(&mut body).await.unwrap();
+    Hello::decode(body.into()).unwrap()
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "local")]
+async fn a_connection_uses_no_jumbo_frames() {
+    let mut a = node(1).await;
+    let listener = TcpListener::bind(loopback()).await.unwrap();
+    a.send(NodeRef { id: NodeId(5), addr: listener.local_addr().unwrap() }, probe(1));
+    let (mut s, _) = listener.accept().await.unwrap();
+    let packet_bytes = read_hello(&mut s).await.packet_bytes;
+    assert!((1400..=1460).contains(&packet_bytes), "{packet_bytes}");
+}
+
 #[tokio::test(flavor = "local")]
 async fn a_new_message_is_not_sent_over_an_old_protocol() {
     let mut a = node(1).await;
@@ -443,10 +461,7 @@ async fn a_new_message_is_not_sent_over_an_old_protocol() {
     let new = || Message::JoinDenied(messages::message::JoinRefusal::UpgradeNotFinished);
     a.send(old, new());
     let (mut s, _) = listener.accept().await.unwrap();
-    s.read_exact(&mut [0; 8]).await.unwrap();
-    let mut body = vec![0; usize::try_from(s.read_u32_le().await.unwrap()).unwrap()];
-    s.read_exact(&mut body).await.unwrap();
-    let mut packet = vec![0; usize::try_from(Hello::decode(body.into()).unwrap().packet_bytes).unwrap()];
+    let mut packet = vec![0; usize::try_from(read_hello(&mut s).await.packet_bytes).unwrap()];
     let body = Welcome { protocol: (2, 2), ring: None, sender: old, result: Ok(2) }.encode();
     let size = u32::try_from(body.len()).unwrap().to_le_bytes();
     s.write_all(&[&Hello::MAGIC[..], &size, &body].concat()).await.unwrap();

@@ -25,8 +25,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::debug;
 
-/// Caps the probe size on networks with a larger MTU, such as the loopback interface.
-pub(super) const PACKET_BYTES_MAX: usize = 9000;
+/// Connections use no jumbo frames, because an idle one sends a full-size packet every second.
+const MTU_MAX: u16 = 1500;
+/// The largest probe, which comes from a node that does use jumbo frames, such as one of release 0.5.
+const PACKET_BYTES_MAX: usize = 9000;
 /// MTUs to try if full-size packets are lost: those of common tunnels, and smaller ones.
 const MTU_CANDIDATES: [u16; 10] = [1500, 1450, 1420, 1380, 1280, 1000, 900, 700, 576, 400];
 /// Timeout for the probe's echo. It allows for one random packet loss.
@@ -245,11 +247,14 @@ async fn attempt(
     Ok(PeerConnection { stream, peer: NodeRef { id: sender, addr }, protocol, packet_bytes, mtu_limit })
 }
 
-/// Connects, clamping the MSS in both directions if `mtu_limit` is set.
+/// Connects, clamping the MSS in both directions.
 async fn open(addr: SocketAddr, mtu_limit: Option<u16>) -> io::Result<TcpStream> {
     let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    if let Some(size) = mtu_limit {
-        SockRef::from(&socket).set_tcp_mss(u32::from(size - head_bytes(addr)))?;
+    let segment_bytes = mtu_limit.unwrap_or(MTU_MAX) - head_bytes(addr);
+    let clamped = SockRef::from(&socket).set_tcp_mss(segment_bytes.into());
+    // Some systems refuse this size before the connection is open. Without a black hole, that only costs traffic.
+    if mtu_limit.is_some() {
+        clamped?;
     }
     socket.connect(addr).await
 }
