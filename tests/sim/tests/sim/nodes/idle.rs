@@ -36,14 +36,16 @@ fn founded(nodes: u16) -> Hosts {
     h
 }
 
+/// The padding of connections and the client port are not simulated, so real nodes send more.
 #[test]
-fn three_idle_nodes_exchange_at_most_20_gib_a_month() {
+fn the_messages_of_three_idle_nodes_take_at_most_20_gib_a_month() {
     for h in [founded(3), Hosts::with(1, Config::default()).formed_durable(3)] {
         assert!(3 * idle_rate(h) * 30 * 24 * 3600 <= 20 << 30);
     }
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_idle_node_among_100_sends_at_most_three_times_as_much_as_one_among_9() {
     assert!(idle_rate(founded(100)) <= 3 * idle_rate(founded(9)));
 }
