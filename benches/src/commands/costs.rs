@@ -46,7 +46,7 @@ pub(crate) fn run(settings: &Settings) -> Res<()> {
     println!("\ncallgrind_annotate reads the profiles in {}.", profiles.display());
     ensure(grown.is_empty(), || {
         format!(
-            "costs have grown by {GROWTH_PERCENT_MAX} % or more: {}; if that is intended, run this with --update",
+            "costs have grown by {GROWTH_PERCENT_MAX} % or more: {}; if that is intended, run 'UPDATE_EXPECT=1 .ci/full costs'",
             grown.join(", ")
         )
     })
