@@ -61,8 +61,8 @@ pub(super) const SCENARIOS: [Scenario; 24] = [
 
 /// A scenario, its baseline, and the largest ratio of their CPU times that the project aims for.
 pub(super) const TARGETS: [(&str, &str, f64); 8] = [
-    ("write", "echo", 1.4),
-    ("read", "echo", 1.1),
+    ("write", "echo", 1.2),
+    ("read", "echo", 1.05),
     ("batch-write", "echo", 0.2),
     ("batch-read", "echo", 0.08),
     ("erlang-write", "write", 1.0),
