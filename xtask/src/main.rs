@@ -119,11 +119,13 @@ fn test(suite: &str, filters: &[&str]) -> Result {
     match suite {
         "quick" => run(cargo_test("--workspace --").args(filters)),
         "slow" => run(cargo_test("--workspace --lib --test it --test wal -- --ignored").args(filters)),
-        "core" => run(cargo_test("--release -p kvnode-sim -p kvnode-paxos --tests -- --include-ignored")
-            // It can take more than an hour. docs/design/testing.md has its command.
-            .args(["--skip", "a_thousand_nodes_join"])
-            .args(filters)
-            .env("WIRE_TEST_SCOPE", "full")),
+        "core" => {
+            run(cargo_test("--release -p kvnode-sim-tests -p kvnode-paxos --tests -- --include-ignored")
+                // It can take more than an hour. docs/design/testing.md has its command.
+                .args(["--skip", "a_thousand_nodes_join"])
+                .args(filters)
+                .env("WIRE_TEST_SCOPE", "full"))
+        }
         "system" => system_tests("full", &binary_under_test(build_release)?, filters),
         "gate" => system_tests("gate", &binary_under_test(build_debug)?, filters),
         _ => Err(Error::Message(format!("there is no suite {suite}; cargo xtask help lists them"))),

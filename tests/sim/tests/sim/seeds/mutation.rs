@@ -143,7 +143,7 @@ fn broken_quotas_and_restores_are_detected_by_the_tenant() {
 }
 
 #[test]
-#[ignore = "takes minutes: cargo test --release -p kvnode-sim --test sim seeds::mutation -- --ignored --nocapture"]
+#[ignore = "takes minutes: cargo test --release -p kvnode-sim-tests seeds::mutation -- --ignored --nocapture"]
 fn all_but_the_rare_mutations_are_detected() {
     // `availability.rs` covers the other modes.
     let common = RULES.iter().filter(|rule| rule.mode == Mode::Safety && !RARE.contains(&rule.name));
