@@ -98,6 +98,7 @@ fn shedding_ends_and_is_undone_when_the_data_is_deleted() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "gate"), ignore = "slow")]
 fn zones_and_overrides_survive_a_restart_of_all_nodes() {
     let mut h = unequal(1, Config { wal_slack_bytes: 16 << 10, ..config() }, three_zones()).formed_durable(6);
     // Fuller nodes of this size have no memory for the log entries that the late host misses.

@@ -68,6 +68,7 @@ fn assert_retries_use_lookups(h: &mut Hosts) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "gate"), ignore = "slow")]
 fn a_ring_works_with_lookups_and_without_a_leader_cache() {
     for seed in crate::sample(1..3).chain(crate::sample(3..5)) {
         let mut h = Hosts::with(seed, with_lookups());

@@ -62,6 +62,7 @@ fn crashes_break_nothing() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "gate"), ignore = "slow")]
 fn harsh_faults_break_nothing() {
     for (seed, profile) in
         [(15, Profile::Messages), (16, Profile::Messages), (17, Profile::Crash), (18, Profile::Crash)]

@@ -82,6 +82,7 @@ fn assert_detected(mutations: &[(&str, u64)]) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "gate"), ignore = "slow")]
 fn broken_rules_of_paxos_violate_agreement() {
     assert_detected(&[
         ("no-gaps", 13),
@@ -92,11 +93,13 @@ fn broken_rules_of_paxos_violate_agreement() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "gate"), ignore = "slow")]
 fn a_read_that_skips_announced_entries_violates_linearizability() {
     assert_detected(&[("announced-awaited", 12)]);
 }
 
 #[test]
+#[cfg_attr(not(feature = "gate"), ignore = "slow")]
 fn broken_watches_ranges_and_leases_are_detected() {
     assert_detected(&[
         ("events-complete", 2),

@@ -35,6 +35,7 @@ fn transactions_of_a_steady_ring_are_serial() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "gate"), ignore = "slow")]
 fn faults_of_the_network_leave_no_lock() {
     seeds(Profile::Messages, 1..17);
 }
