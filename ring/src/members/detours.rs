@@ -21,6 +21,8 @@ const DETOURS_MAX: usize = 64;
 const PINGS_BEFORE_USE: u32 = 3;
 /// A death and its refutation take up to this many times `dead_after` to cross several members by gossip.
 const REFUTATION_TIMEOUTS: u32 = 12;
+/// The detour to a dead member is kept for this many times `dead_after`, which spans several rounds of anti-entropy.
+const GRACE_TIMEOUTS: u32 = 4;
 
 /// The way to a member through a relay.
 #[derive(Clone, Debug)]
@@ -129,14 +131,15 @@ impl Members {
 
     /// Pings each member with a detour directly, and probes those that have fallen silent.
     pub(super) fn check_detours(&mut self, now: Time) {
-        // A node that cannot receive reports false deaths, and their refutation takes a moment.
-        let may_return =
-            |m: &Member| m.info.state == MemberState::Dead && now.since(m.since) < self.config.dead_after;
-        self.detours.retain(|id, detour| {
-            self.table.others.get(id).is_some_and(|m| m.is_in_ring() || detour.is_in_use() && may_return(m))
-        });
+        // A node that cannot receive reports false deaths, and their refutation cannot cross the broken link.
+        let grace = self.config.dead_after * GRACE_TIMEOUTS;
+        let may_return = |m: &Member| m.info.state == MemberState::Dead && now.since(m.since) < grace;
+        self.detours
+            .retain(|id, _| self.table.others.get(id).is_some_and(|m| m.is_in_ring() || may_return(m)));
         for (id, detour) in &mut self.detours {
-            let direct = self.table.others.get(id).and_then(|m| m.round_trip).unwrap_or_default();
+            // The silence of a dead member says nothing about its link.
+            let Some(member) = self.table.others.get(id).filter(|m| m.is_in_ring()) else { continue };
+            let direct = member.round_trip.unwrap_or_default();
             let is_overdue = now.since(detour.since) >= for_retries(direct) * 2;
             detour.pings = detour.pings.saturating_add(u32::from(is_overdue));
         }

@@ -68,6 +68,38 @@ fn a_death_report_is_ignored_after_recent_direct_contact() {
 }
 
 #[test]
+fn a_false_death_report_does_not_reset_the_age_of_a_broken_link() {
+    // The report arrives before the detour is in use, and afterwards.
+    for (reported_ms, is_in_use) in [(2100, false), (3500, true)] {
+        let mut m = lone(DetectorConfig::default(), 1, 2..4);
+        let run_until = |m: &mut Members, end: Time| {
+            run_alone(m, end, |m, now| {
+                m.record_answer(now, NodeId(3));
+                if now >= Time::from_millis(1600) && m.get(NodeId(2)).unwrap().is_in_ring() {
+                    m.handle_gossip(now, node(3), Gossip::IndirectAck { probe: m.probe, target: NodeId(2) });
+                }
+            })
+        };
+        let report = |about| Gossip::Table { members: vec![about], has_data: false };
+
+        let reported_at = Time::from_millis(reported_ms);
+        run_until(&mut m, reported_at);
+        assert!(m.has_detours());
+        m.handle_gossip(reported_at, node(3), report(info(2, 1, MemberState::Dead)));
+        assert!(!m.is_live(NodeId(2)));
+
+        let refuted_at = reported_at + Duration::from_millis(1500);
+        run_until(&mut m, refuted_at);
+        assert_eq!(m.relay_to(NodeId(2)).is_some(), is_in_use);
+        m.handle_gossip(refuted_at, node(3), report(info(2, 2, MemberState::Alive)));
+
+        let end = refuted_at + Duration::from_secs(1);
+        run_until(&mut m, end);
+        assert_eq!(m.relayed(end, end.since(reported_at)).collect::<Vec<_>>(), [NodeId(2)]);
+    }
+}
+
+#[test]
 fn the_death_timeout_backs_off_after_indirect_refutations() {
     let mut m = lone(DetectorConfig::default(), 1, 2..4);
     let mut incarnation = 1;
