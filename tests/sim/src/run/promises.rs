@@ -20,6 +20,8 @@ use store::Key;
 const READERS: usize = 12;
 /// The transactions that run at once while one of them is large.
 const CONTENDERS: usize = 6;
+/// A large transaction begins after this many small ones at the latest. A single node answers each at once, so they never overlap.
+const SMALL_BEFORE_LARGE_MAX: usize = 100;
 /// A call in a calm period may take this many message delays and syncs, and a fixed time for backoffs.
 const CALL_DELAYS_MAX: u32 = 150;
 const CALL_BACKOFFS_MAX: Duration = Duration::from_millis(200);
@@ -100,12 +102,17 @@ impl<M: Machine> Run<M> {
         let limit = (self.settings.network.delay + sync) * CALL_DELAYS_MAX + CALL_BACKOFFS_MAX;
         let (before, roles) = (self.uncommitted(), self.roles());
         let mut large = vec![TxnKind::LargeRead, TxnKind::LargeWrite];
+        let mut small_count = 0;
         loop {
             let has_large = self.open_txns.values().any(|open| open.kind() != TxnKind::Small);
-            if self.open_txns.len() < CONTENDERS && (has_large || !large.is_empty()) {
-                self.begin_txn(TxnKind::Small)?;
-            } else if let Some(kind) = large.pop_if(|_| !has_large) {
+            let is_contended = self.open_txns.len() >= CONTENDERS;
+            let is_large_due = !has_large && (is_contended || small_count >= SMALL_BEFORE_LARGE_MAX);
+            if let Some(kind) = large.pop_if(|_| is_large_due) {
+                small_count = 0;
                 self.begin_txn(kind)?;
+            } else if !is_contended && (has_large || !large.is_empty()) {
+                small_count += 1;
+                self.begin_txn(TxnKind::Small)?;
             } else if self.is_answered() {
                 return Ok(());
             }

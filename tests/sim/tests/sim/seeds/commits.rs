@@ -36,6 +36,12 @@ fn the_same_seed_twice_gives_the_same_transcript() {
     assert_eq!(passes(1).digest, passes(1).digest);
 }
 
+/// In this seed, a forced recovery leaves one node, which answers every call at once.
+#[test]
+fn the_calm_period_ends_although_no_calls_overlap() {
+    assert_eq!(passes(141).coverage.get("calm period"), 1);
+}
+
 fn is_applied(reply: &Reply) -> bool {
     matches!(reply, Reply::Transacted(t) if matches!(&t.outcome, TxOutcome::Committed(versions) if !versions.is_empty()))
 }
