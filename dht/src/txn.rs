@@ -103,6 +103,7 @@ impl Transactions {
         let call = TxCall {
             request,
             started_us: self.clock.next_us(ctx.now),
+            round_trip: ctx.distance(),
             locks_decider: false,
             overwritten,
             is_contended,

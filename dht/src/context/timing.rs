@@ -52,6 +52,7 @@ pub(crate) enum Timing {
     /// The repetition of a lost renewal.
     Renewal,
     /// The wait of an older transaction, before it aborts the holder of a lock. Most holders finish sooner.
+    /// A deadlock lasts this long, so neither a stall nor one slow member may prolong it.
     Wound,
     /// A freshness check, with the entries that its replies name. The next check replaces it.
     Freshness,
@@ -84,7 +85,7 @@ impl Context {
             Timing::StopLinger => ms(100) + farthest,
             Timing::ExpiryCheck => config.ping_interval + self.distance() * 2,
             Timing::Renewal => config.attempt_timeout + config.ping_interval + self.distance() * 3,
-            Timing::Wound => ms(9) + farthest,
+            Timing::Wound => ms(9) + self.distance(),
             Timing::Freshness => config.freshness_interval.max(self.distance() * 3),
         }
     }

@@ -81,6 +81,8 @@ pub(super) struct TxCall {
     pub(super) request: TxRequest,
     /// When the call arrived, by the coordinators' clock.
     pub(super) started_us: u64,
+    /// The round trip to half of the ring at that time. It sets the head start, which must be the same in every attempt.
+    pub(super) round_trip: Duration,
     /// Whether the decision partition must be locked too, because the coordinator has to compute its writes.
     pub(super) locks_decider: bool,
     /// Keys of the log that this node knows to have changed.
@@ -100,7 +102,6 @@ pub(super) struct Coordinator {
     value_bytes_max: usize,
     /// The size limit of the keys and values in one partition, which travel in one entry.
     participant_bytes_max: usize,
-    round_trip: Duration,
     stage: Stage,
     outputs: VecDeque<CoordinatorOutput>,
     round: Round,
@@ -132,7 +133,6 @@ impl Coordinator {
             is_legacy: !ctx.ring_has(Capability::SharedLocks),
             value_bytes_max: ctx.config.value_bytes_max,
             participant_bytes_max: ctx.config.payload_bytes_max(),
-            round_trip: ctx.round_trip_max(),
             stage: Stage::Reading,
             outputs: VecDeque::new(),
             round: Vec::new(),

@@ -95,7 +95,7 @@ impl Coordinator {
     }
 
     pub(super) fn accesses(&self, keys: Vec<KeyAccess>) -> Accesses {
-        let head_start_us = u64::try_from((HEAD_START + self.round_trip).as_micros()).unwrap_or(0)
+        let head_start_us = u64::try_from((HEAD_START + self.call.round_trip).as_micros()).unwrap_or(0)
             * ring::to_u64(self.participants.len().min(HEAD_START_PARTITIONS_MAX));
         Accesses {
             keys,

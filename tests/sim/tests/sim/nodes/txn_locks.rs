@@ -101,6 +101,26 @@ fn large_transactions_commit_beside_small_ones() {
 }
 
 #[test]
+fn a_stall_that_is_over_does_not_prolong_a_deadlock() {
+    let mut h = Hosts::ring(1, 3);
+    let write_all = || transact(one_call((0..40).map(|n| add(&account(n), 1)).collect()));
+    for _ in 0..5 {
+        h.advance_ms(3000);
+        let stalled = h.at(3);
+        h.cluster.pause(stalled);
+        h.advance_ms(600);
+        h.cluster.resume(stalled).expect("no violation");
+        h.advance_ms(20);
+        let began = h.cluster.now();
+        for id in [1, 2, 3].map(|host| h.submit(host, write_all())) {
+            assert!(h.reply(id).as_ref().is_some_and(is_committed));
+        }
+        let took = h.cluster.now().since(began);
+        assert!(took < Duration::from_millis(200), "{took:?}");
+    }
+}
+
+#[test]
 fn a_call_that_writes_despite_the_read_only_hint_commits() {
     let mut h = ring();
     let mut load = Load::start(&mut h, transfer);
