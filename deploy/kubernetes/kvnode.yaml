@@ -75,7 +75,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: kvnode
-          image: kvnode:0.6.0
+          image: kvnode:0.7.0
           env:
             - name: LISTEN_ADDRESS
               valueFrom: { fieldRef: { fieldPath: status.podIP } }

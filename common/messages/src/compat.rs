@@ -188,10 +188,12 @@ impl Protocol {
     pub const V5: Protocol = Protocol(5);
     /// The protocol of release 0.6.
     pub const V6: Protocol = Protocol(6);
+    /// The protocol of release 0.7.
+    pub const V7: Protocol = Protocol(7);
     /// The oldest protocol that this release speaks.
     pub const OLDEST: Protocol = Protocol::V2;
     /// The newest protocol that this release speaks.
-    pub const NEWEST: Protocol = Protocol::V6;
+    pub const NEWEST: Protocol = Protocol::V7;
 
     /// The protocol with the number that a handshake has negotiated.
     pub const fn from_number(number: u32) -> Protocol {
@@ -239,6 +241,8 @@ impl Level {
     pub const L3: Level = Level(3);
     /// The level of release 0.6.
     pub const L4: Level = Level(4);
+    /// The level of release 0.7.
+    pub const L5: Level = Level(5);
     /// The highest level that this release supports.
     pub const NEWEST: Level = Protocol::NEWEST.level_max();
 
