@@ -26,6 +26,8 @@ pub enum Release {
     V0_4,
     /// Release 0.5, with peer protocol 5 and feature level 3.
     V0_5,
+    /// Release 0.6, with peer protocol 6 and feature level 4.
+    V0_6,
     /// This release.
     Current,
 }
@@ -37,6 +39,7 @@ impl Release {
             Release::V0_3 => Protocol::V3,
             Release::V0_4 => Protocol::V4,
             Release::V0_5 => Protocol::V5,
+            Release::V0_6 => Protocol::V6,
             Release::Current => Protocol::NEWEST,
         }
     }

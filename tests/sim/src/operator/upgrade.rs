@@ -61,10 +61,14 @@ impl UpgradeFrom {
     pub(super) fn kind(self) -> Option<ProcessKind> {
         match self {
             UpgradeFrom::Old => Some(ProcessKind::Old),
-            UpgradeFrom::Memory0_3 | UpgradeFrom::Memory0_4 | UpgradeFrom::Memory0_5 => {
-                Some(ProcessKind::Memory)
-            }
-            UpgradeFrom::Durable0_3 | UpgradeFrom::Durable0_4 | UpgradeFrom::Durable0_5 => None,
+            UpgradeFrom::Memory0_3
+            | UpgradeFrom::Memory0_4
+            | UpgradeFrom::Memory0_5
+            | UpgradeFrom::Memory0_6 => Some(ProcessKind::Memory),
+            UpgradeFrom::Durable0_3
+            | UpgradeFrom::Durable0_4
+            | UpgradeFrom::Durable0_5
+            | UpgradeFrom::Durable0_6 => None,
         }
     }
 
@@ -74,6 +78,7 @@ impl UpgradeFrom {
             UpgradeFrom::Old | UpgradeFrom::Memory0_3 | UpgradeFrom::Durable0_3 => Release::V0_3,
             UpgradeFrom::Memory0_4 | UpgradeFrom::Durable0_4 => Release::V0_4,
             UpgradeFrom::Memory0_5 | UpgradeFrom::Durable0_5 => Release::V0_5,
+            UpgradeFrom::Memory0_6 | UpgradeFrom::Durable0_6 => Release::V0_6,
         }
     }
 }

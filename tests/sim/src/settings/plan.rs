@@ -25,6 +25,10 @@ pub enum UpgradeFrom {
     Memory0_5,
     /// Release 0.5 with disks.
     Durable0_5,
+    /// Release 0.6 without disks.
+    Memory0_6,
+    /// Release 0.6 with disks.
+    Durable0_6,
 }
 
 /// A fault that the operator can inject.
@@ -133,15 +137,14 @@ impl Settings {
         };
         let moves_addresses = self.profile != Profile::Steady && d.chance(400);
         // The seed shows the release.
-        let (memory, durable) = if self.seed.is_multiple_of(3) {
-            (UpgradeFrom::Memory0_3, UpgradeFrom::Durable0_3)
-        } else if self.seed % 5 < 2 {
-            (UpgradeFrom::Memory0_5, UpgradeFrom::Durable0_5)
-        } else {
-            (UpgradeFrom::Memory0_4, UpgradeFrom::Durable0_4)
+        let (memory, durable) = match self.seed % 4 {
+            0 => (UpgradeFrom::Memory0_3, UpgradeFrom::Durable0_3),
+            1 => (UpgradeFrom::Memory0_4, UpgradeFrom::Durable0_4),
+            2 => (UpgradeFrom::Memory0_5, UpgradeFrom::Durable0_5),
+            _ => (UpgradeFrom::Memory0_6, UpgradeFrom::Durable0_6),
         };
         let origins = if self.scenario == Scenario::Commits {
-            [UpgradeFrom::Durable0_5; 4]
+            [if self.seed % 8 < 4 { UpgradeFrom::Durable0_6 } else { UpgradeFrom::Durable0_5 }; 4]
         } else {
             [UpgradeFrom::Old, memory, durable, durable]
         };

@@ -123,6 +123,7 @@ fn reinstall(h: &mut Hosts, hosts: &[u16], release: Release) {
 fn a_durable_ring_of_the_previous_release_can_be_rolled_back_until_the_upgrade_is_finished() {
     roll_back_and_finish(Release::V0_3, Level::L1);
     roll_back_and_finish(Release::V0_5, Level::L3);
+    roll_back_and_finish(Release::V0_6, Level::L4);
 }
 
 fn roll_back_and_finish(previous: Release, level: Level) {

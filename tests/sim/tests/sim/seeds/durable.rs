@@ -67,7 +67,7 @@ fn swarms_of_faults_lose_nothing() {
     }
 }
 
-const ORIGINS: [UpgradeFrom; 7] = [
+const ORIGINS: [UpgradeFrom; 9] = [
     UpgradeFrom::Old,
     UpgradeFrom::Memory0_3,
     UpgradeFrom::Durable0_3,
@@ -75,6 +75,8 @@ const ORIGINS: [UpgradeFrom; 7] = [
     UpgradeFrom::Durable0_4,
     UpgradeFrom::Memory0_5,
     UpgradeFrom::Durable0_5,
+    UpgradeFrom::Memory0_6,
+    UpgradeFrom::Durable0_6,
 ];
 
 #[test]
@@ -84,7 +86,7 @@ fn a_campaign_of_upgrades_starts_from_every_release() {
         settings.with_storage(Storage::Upgrade).with_liveness(1).plan?.upgrade_from
     };
     for from in ORIGINS {
-        assert!((1..=50).any(|seed| origin(seed) == Some(from)), "{from:?}");
+        assert!((1..=100).any(|seed| origin(seed) == Some(from)), "{from:?}");
     }
 }
 
