@@ -78,13 +78,22 @@ impl Storage for Directory {
         Ok(Box::new(PartialFile { directory: self, file, unsynced_bytes: 0 }))
     }
 
-    fn publish(&self, name: &str) -> Result<(), Diagnostic> {
-        let renamed = fs::rename(self.0.join(partial(name)), self.0.join(name));
-        renamed.and_then(|()| self.sync()).map_err(|e| self.error("write to", &e))
+    fn abort(&self, _: &str) -> Result<(), Diagnostic> {
+        Ok(())
     }
 
-    fn discard(&self, name: &str) -> Result<(), Diagnostic> {
-        self.delete(&partial(name))
+    fn upload_file(&self, name: &str) -> String {
+        partial(name)
+    }
+
+    fn publish(&self, name: &str) -> Result<(), Diagnostic> {
+        let (from, to) = (self.0.join(partial(name)), self.0.join(name));
+        // The process that wrote the file may have died before it synced it.
+        let renamed = File::open(&from).and_then(|file| file.sync_all()).and_then(|()| fs::rename(from, &to));
+        // Another node may have published it.
+        let renamed =
+            renamed.or_else(|e| if e.kind() == ErrorKind::NotFound && to.exists() { Ok(()) } else { Err(e) });
+        renamed.and_then(|()| self.sync()).map_err(|e| self.error("write to", &e))
     }
 }
 

@@ -6,6 +6,7 @@
 //! 1. A backup is listed only after it was read back and verified.
 //! 2. The backups of a ring are ordered by their sequence numbers, never by a clock.
 //! 3. A ring deletes only its own files.
+//! 4. Only retention deletes a file that verifies.
 //!
 //! Source: `docs/design/backup-format.md`.
 
@@ -18,6 +19,9 @@ mod retention;
 mod s3;
 pub mod save;
 pub mod storage;
+#[cfg(test)]
+mod test_bucket;
+mod unfinished;
 
 use config::backup::Location;
 use errors::Diagnostic;

@@ -86,13 +86,7 @@ impl Storage for S3 {
         Ok(Box::new(upload::ObjectUpload::new(&self.client, self.key(name), bytes_estimate)))
     }
 
-    fn publish(&self, name: &str) -> Result<(), Diagnostic> {
-        self.delete(&partial(name))
-    }
-
-    fn discard(&self, name: &str) -> Result<(), Diagnostic> {
-        upload::abort_all(&self.client, &self.key(name))?;
-        self.delete(name)?;
-        self.delete(&partial(name))
+    fn abort(&self, name: &str) -> Result<(), Diagnostic> {
+        upload::abort_all(&self.client, &self.key(name))
     }
 }

@@ -12,8 +12,8 @@ use crate::encryption::BackupKeys;
 use crate::listing::Listing;
 use crate::name::BackupName;
 use crate::pace::Supervision;
-use crate::retention;
 use crate::storage::{Storage, unusable};
+use crate::{retention, unfinished};
 use backup::{FileError, Reader};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use config::backup::Location;
@@ -81,10 +81,10 @@ impl SaveJob<'_> {
             return Err(unusable("write to", &self.storage.location(), cause, fix));
         }
         // `tidy` reports a failure. It ends the attempt only if the attempts before have left nothing but unfinished uploads.
-        let discarded = self.discard_unfinished(self.listing);
+        let settled = self.settle_unfinished(self.listing);
         let in_vain = self.listing.unfinished().filter(|name| newest.is_none_or(|(last, _)| last < *name));
         if in_vain.count() >= UNFINISHED_MAX {
-            discarded?;
+            settled?;
         }
         let previous = previous.filter(|saved| newest == Some((saved.name, saved.bytes)));
         // An idle ring relies on one file for a long time, in which that file can rot.
@@ -106,7 +106,10 @@ impl SaveJob<'_> {
             self.storage.publish(&name.to_string())?;
         } else {
             // If this fails, the next attempt finds the upload.
-            _ = self.storage.discard(&name.to_string());
+            _ = match &stored {
+                Ok(_) => self.storage.discard(&name.to_string()),
+                Err(_) => unfinished::settle(self.storage, self.keys, self.supervision, &name.to_string()),
+            };
         }
         stored
     }
@@ -160,18 +163,20 @@ impl SaveJob<'_> {
         Ok((BASE64_STANDARD.encode(digest.finalize()), reader.sha256()))
     }
 
-    fn discard_unfinished(&self, listing: &Listing) -> Result<(), Diagnostic> {
+    fn settle_unfinished(&self, listing: &Listing) -> Result<(), Diagnostic> {
         let mut earlier = listing.unfinished().filter(|name| name.sequence <= self.sequence);
-        earlier.try_for_each(|name| self.storage.discard(&name.to_string()))
+        earlier.try_for_each(|name| {
+            unfinished::settle(self.storage, self.keys, self.supervision, &name.to_string())
+        })
     }
 
-    /// Deletes the unfinished uploads, and the backups before `saved` that are no longer needed.
+    /// Settles the unfinished uploads, and deletes the backups before `saved` that are no longer needed.
     pub fn tidy(&self, saved: &Saved) -> Result<(), Diagnostic> {
         let listing = Listing::read(self.storage, Some(self.ring))?;
         let names: Vec<_> =
             listing.published().map(|(name, _)| name).filter(|name| *name <= saved.name).collect();
         // One file that cannot be deleted must not keep the others.
-        let mut result = self.discard_unfinished(&listing);
+        let mut result = self.settle_unfinished(&listing);
         for name in retention::surplus(&names) {
             result = result.and(self.delete_if_own(&name.to_string()));
         }

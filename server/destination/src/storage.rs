@@ -25,10 +25,24 @@ pub trait Storage {
     fn delete(&self, name: &str) -> Result<(), Diagnostic>;
     /// Starts a file of about this size, or less.
     fn create(&self, name: &str, bytes_estimate: u64) -> Result<Box<dyn Upload + '_>, Diagnostic>;
+    /// Removes the parts of an upload that was not completed, even if another process started it.
+    fn abort(&self, name: &str) -> Result<(), Diagnostic>;
+
+    /// The file that holds an upload until it is published.
+    fn upload_file(&self, name: &str) -> String {
+        name.to_owned()
+    }
+
     /// Makes a finished upload count.
-    fn publish(&self, name: &str) -> Result<(), Diagnostic>;
-    /// Removes all that an unpublished upload has stored, even if another process started it.
-    fn discard(&self, name: &str) -> Result<(), Diagnostic>;
+    fn publish(&self, name: &str) -> Result<(), Diagnostic> {
+        self.delete(&partial(name))
+    }
+
+    /// Removes what an upload has left, but never a file with the final name.
+    fn discard(&self, name: &str) -> Result<(), Diagnostic> {
+        self.abort(name)?;
+        self.delete(&partial(name))
+    }
 }
 
 /// A file that is being written.

@@ -136,6 +136,7 @@ fn uploads_that_cannot_be_removed_do_not_pile_up() {
         .concat();
     let (storage, _) = &scripted(vec![
         response(200, "", &format!("<ListBucketResult>{left}</ListBucketResult>")),
+        response(200, "", "<ListBucketResult/>"),
         response(200, "", "<ListMultipartUploadsResult/>"),
         error(403, "", "AccessDenied"),
     ]);

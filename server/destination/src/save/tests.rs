@@ -1,5 +1,7 @@
 use super::*;
 use crate::directory::Directory;
+use crate::storage::partial;
+use crate::test_bucket::TestBucket;
 use age::secrecy::ExposeSecret;
 use backup::{Header, Writer};
 use std::fs;
@@ -115,6 +117,35 @@ fn a_failed_attempt_leaves_nothing_and_spares_the_upload_of_its_successor() {
     }
     assert_eq!(f.save(1, &file(1, 2)[..60]).unwrap_err().code, errors::BACKUP_TRUNCATED);
     assert_eq!(f.sequences(), [1, 9]);
+}
+
+#[test]
+fn an_upload_that_looks_unfinished_is_discarded_only_if_it_is_damaged() {
+    let folder = tempfile::tempdir().unwrap();
+    let (keys, lost) = (&BackupKeys::parse([new_key()]).unwrap(), &BackupKeys::parse([new_key()]).unwrap());
+    let (ring, whole, supervision) = (RingId(1), file(1, 1), &Supervision::default());
+    let name = |sequence| BackupName { ring, sequence, time_s: 0, is_encrypted: true };
+    let storages: [&dyn Storage; 2] = [&TestBucket::default(), &Directory(folder.path().into())];
+    for storage in storages {
+        for (sequence, keys, bytes) in [(1, keys, &whole[..]), (2, keys, &whole[..60]), (3, lost, &whole[..])]
+        {
+            let mut upload = storage.create(&name(sequence).to_string(), 0).unwrap();
+            keys.encrypt(&mut upload, |output| Ok(output.write_all(bytes)?)).unwrap();
+            upload.finish().unwrap();
+        }
+        let listing = &Listing::read(storage, Some(ring)).unwrap();
+        let job = SaveJob { storage, listing, keys, ring, sequence: 4, bytes_estimate: 0, supervision };
+        job.tidy(&job.save(&|| Ok((0, Box::new(io::Cursor::new(file(1, 2))))), None).unwrap()).unwrap();
+
+        let listing = Listing::read(storage, Some(ring)).unwrap();
+        assert_eq!(listing.published().map(|(name, _)| name.sequence).collect::<Vec<_>>(), [1, 4]);
+        assert!(storage.list(&name(2).to_string()).unwrap().is_empty());
+        let undecided = storage.list(&name(3).to_string()).unwrap();
+        assert!(
+            undecided.contains_key(&partial(&name(3).to_string()))
+                && undecided.values().any(|bytes| *bytes > 0)
+        );
+    }
 }
 
 #[test]
