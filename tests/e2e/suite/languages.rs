@@ -1,6 +1,6 @@
 //! The Python package, and the examples of `docs/guide/clients.md` against a ring that loses the node that they use.
 
-use harness::binary::{BINARY_VARIABLE, kvnode, scratch, workspace};
+use harness::binary::{BINARY_VARIABLE, empty_scratch, kvnode, scratch, workspace};
 use harness::daemon::{Daemon, output};
 use harness::poll::{ensure, until};
 use harness::process::Node;
@@ -75,16 +75,13 @@ pub(crate) fn python() -> Res<()> {
 }
 
 pub(crate) fn go() -> Res<()> {
-    let (root, source) = (scratch("go")?, scratch("go/src/example")?);
+    let (root, source) = (empty_scratch("go")?, scratch("go/src/example")?);
     for file in files("examples/go")?.iter().filter(|file| file.extension().is_some_and(|e| e == "go")) {
         let copy = source.join(file.file_name().unwrap_or_default());
         std::fs::copy(file, copy).map_err(|e| format!("cannot copy {}: {e}", file.display()))?;
     }
-    let unformatted = output(Command::new("gofmt").arg("-l").arg(&source))?;
-    ensure(!unformatted.lines().any(|file| !file.ends_with(".pb.go")), || {
-        format!("run gofmt on {unformatted}")
-    })?;
-    generate(&mut Command::new("protoc"), &["go", "go-grpc"], &source)?;
+    std::os::unix::fs::symlink(workspace().join("client/go"), root.join("src/kvnode"))
+        .map_err(|e| format!("cannot link the Go package: {e}"))?;
     for action in ["vet", "build"] {
         let mut go = Command::new("go");
         go.env("GO111MODULE", "off").env("GOPATH", format!("{}:{GO_LIBRARIES}", root.display()));

@@ -24,7 +24,7 @@ use std::process::Command;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-const OTHER_LANGUAGES: [&str; 6] = ["text", "toml", "yaml", "nginx", "rust", "python"];
+const OTHER_LANGUAGES: [&str; 7] = ["text", "toml", "yaml", "nginx", "rust", "python", "go"];
 /// The page that needs machines with engines, and is a test of its own.
 const PRODUCTION: &str = "docs/guide/production.md";
 /// How long a command is repeated.

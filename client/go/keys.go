@@ -1,0 +1,161 @@
+package kvnode
+
+import (
+	"context"
+
+	pb "kvnode/v1"
+)
+
+// KeySpace has the operations on the plain keys of a [Client], or on the keys of a [Collection].
+type KeySpace struct {
+	transport    *transport
+	collection   string
+	isCollection bool
+}
+
+func (k KeySpace) do(ctx context.Context, op Op) (Result, error) {
+	if !k.isCollection {
+		return k.doPlain(ctx, op)
+	}
+	results, err := k.edit(ctx, []Op{op}, nil)
+	if err != nil {
+		return Result{}, err
+	}
+	return results[0], nil
+}
+
+// Get reads a key's value into target, as [Entry.Decode] does. A missing key is [ErrNotFound].
+func (k KeySpace) Get(ctx context.Context, key string, target any) error {
+	entry, err := k.Entry(ctx, key)
+	if err != nil {
+		return err
+	}
+	return entry.Decode(target)
+}
+
+// Entry returns a key's value with its version. A missing key is [ErrNotFound].
+func (k KeySpace) Entry(ctx context.Context, key string) (Entry, error) {
+	if !k.isCollection {
+		result, err := k.doPlain(ctx, OpGet(key))
+		return result.Entry, err
+	}
+	item, _, err := k.readItem(ctx, key, 0)
+	if err == nil && item == nil {
+		err = keyNotFound(key)
+	}
+	return itemEntry(item), err
+}
+
+// Put writes a key, and returns its version. Without [WithTTL] or [WithLease], the key becomes permanent.
+func (k KeySpace) Put(ctx context.Context, key string, value any, options ...Option) (version uint64, err error) {
+	result, err := k.do(ctx, OpPut(key, value, options...))
+	return result.Version, err
+}
+
+// Delete deletes a key, and returns whether it existed.
+func (k KeySpace) Delete(ctx context.Context, key string, options ...Option) (existed bool, err error) {
+	result, err := k.do(ctx, OpDelete(key, options...))
+	return result.Existed, err
+}
+
+// CompareAndSwap writes a key if it has the old value. Otherwise it fails with [ErrConflict] or [ErrNotFound].
+func (k KeySpace) CompareAndSwap(ctx context.Context, key string, old, value any) (version uint64, err error) {
+	result, err := k.do(ctx, OpCompareAndSwap(key, old, value))
+	return result.Version, err
+}
+
+// Add adds to a number, and returns the sum. A missing key counts as zero. Without [WithTTL], a plain key loses its TTL.
+// For a plain key, the value is nil in the rare case that the ring has applied the addition, but lost the sum.
+func (k KeySpace) Add(ctx context.Context, key string, by any, options ...Option) (sum Entry, err error) {
+	result, err := k.do(ctx, newOp(opAdd, key, by, options))
+	return result.Entry, err
+}
+
+// Patch changes a part of a document. A list is a JSON Patch, and anything else is a JSON Merge Patch.
+func (k KeySpace) Patch(ctx context.Context, key string, patch any, options ...Option) (version uint64, err error) {
+	result, err := k.do(ctx, OpPatch(key, patch, options...))
+	return result.Version, err
+}
+
+// Commit runs operations in order as one transaction, at most once. If one fails, nothing is written, and it returns
+// that error. Only a get may find no key. It needs no reads by the client, and therefore suits contended keys.
+//
+// Without an error, the transaction has committed. The results are nil if their response was lost.
+// In a collection, only one operation may write each key.
+func (k KeySpace) Commit(ctx context.Context, ops ...Op) (results []Result, err error) {
+	if k.isCollection {
+		return k.edit(ctx, ops, nil)
+	}
+	err = retryConflicts(ctx, func(conflicts uint32) (bool, error) {
+		results, err = (&txLog{transport: k.transport, conflicts: conflicts}).commitInOneCall(ctx, ops)
+		return hasCode(err, codeTransactionConflict), err
+	})
+	return results, err
+}
+
+// Query selects keys. Its zero value selects all of them.
+type Query struct {
+	Prefix string
+	// Where is an expression that documents must match, such as "city == $city and age >= 30".
+	Where string
+	// Params has the value of each $name in Where. Pass all text from users this way.
+	Params map[string]any
+	// KeysOnly leaves the values out of a listing.
+	KeysOnly bool
+	// Revision is for collections. A listing shows this revision, and a watch starts after it. 0 is the current one.
+	Revision uint64
+}
+
+// filter checks a query, and returns its expression.
+func (k KeySpace) filter(q Query) (filter *pb.Filter, err error) {
+	switch {
+	case k.isCollection && k.collection == "":
+		// A listing would take it for the plain keys.
+		return nil, malformed("the name of the collection is empty", "name a collection")
+	case q.Revision != 0 && !k.isCollection:
+		return nil, malformed("plain keys have no revisions", "leave out Revision, or use a collection")
+	case q.Where == "" && len(q.Params) > 0:
+		return nil, malformed("the query has Params, but no expression", "set Where")
+	case q.Where == "":
+		return nil, nil
+	}
+	filter = &pb.Filter{Expression: q.Where, Parameters: map[string]*pb.Value{}}
+	for name, value := range q.Params {
+		if filter.Parameters[name], err = encode(value); err != nil {
+			return nil, err
+		}
+	}
+	return filter, nil
+}
+
+// List calls visit for each selected key in byte order, and stops with the first error that it returns.
+// A collection is read at one revision. A listing of plain keys has each key that matches throughout,
+// but shows one instant only in a [Snapshot].
+func (k KeySpace) List(ctx context.Context, q Query, visit func(Entry) error) error {
+	filter, err := k.filter(q)
+	if err != nil {
+		return err
+	}
+	return visitPages(visit, func(page []byte) (*pb.FindResponse, error) {
+		return pb.NewDocumentsClient(k.transport).Find(ctx, &pb.FindRequest{
+			Collection: k.collection, Prefix: q.Prefix, Filter: filter, KeysOnly: q.KeysOnly, Revision: q.Revision, Page: page,
+		})
+	})
+}
+
+func visitPages(visit func(Entry) error, fetch func(page []byte) (*pb.FindResponse, error)) error {
+	for page := []byte(nil); ; {
+		response, err := fetch(page)
+		if err != nil {
+			return err
+		}
+		for _, document := range response.Documents {
+			if err := visit(documentEntry(document)); err != nil {
+				return err
+			}
+		}
+		if page = response.NextPage; len(page) == 0 {
+			return nil
+		}
+	}
+}

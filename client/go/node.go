@@ -1,0 +1,235 @@
+package kvnode
+
+import (
+	"context"
+	"errors"
+	"io"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+)
+
+const (
+	// The pause between the health checks of a node for which a call is waiting.
+	checkInterval = time.Second
+	// For how long other nodes are tried first after a failure.
+	avoidFor = 5 * time.Second
+)
+
+// node sends single attempts of calls to one address.
+//
+// Invariant: a failure has an unknown outcome if the node may have the request, and has not refused it.
+type node struct {
+	target
+	identity *identity
+	// Ends all calls.
+	closed <-chan struct{}
+
+	mutex     sync.Mutex
+	link      *link
+	isRemoved bool
+	failedAt  time.Time
+}
+
+// attempt says how a call is sent to one node.
+type attempt struct {
+	method   string
+	request  proto.Message
+	isStream bool
+	token    string
+	// How long the connection may take.
+	connectTimeout time.Duration
+	// A write cannot move to another node once it is sent, so these check the node before that.
+	needsConfirmation, needsNewCheck bool
+	// Whether the call is abandoned if the node falls silent or stops being ready.
+	mayLeave bool
+}
+
+// exchange is an attempt whose request was sent. It must be closed.
+type exchange struct {
+	node   *node
+	stream grpc.ClientStream
+	close  context.CancelFunc
+	// Why the client has abandoned it.
+	leftBecause atomic.Pointer[string]
+}
+
+func (n *node) avoid() {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	n.failedAt = time.Now()
+}
+
+func (n *node) isAvoided() bool {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	return time.Since(n.failedAt) < avoidFor
+}
+
+// acquire returns the current link, and counts the caller as one of its users.
+func (n *node) acquire() (*link, error) {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	if n.isRemoved {
+		return nil, errors.New("it is no longer in use")
+	}
+	if n.link == nil {
+		l, err := dial(n.target, n.identity)
+		if err != nil {
+			return nil, err
+		}
+		n.link = l
+	}
+	n.link.users.Add(1)
+	return n.link, nil
+}
+
+// replace makes later calls open a new connection. The calls in progress keep theirs.
+func (n *node) replace(l *link) {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	if l != nil && n.link == l {
+		n.link = nil
+		go func() {
+			l.users.Wait()
+			l.conn.Close()
+		}()
+	}
+}
+
+func (n *node) remove() {
+	n.mutex.Lock()
+	n.isRemoved = true
+	l := n.link
+	n.mutex.Unlock()
+	n.replace(l)
+}
+
+func (n *node) send(ctx context.Context, a attempt) (*exchange, *Error) {
+	l, err := n.acquire()
+	if err != nil {
+		return nil, n.cannotConnect(err)
+	}
+	if a.token != "" {
+		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+a.token)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	e := &exchange{node: n, close: cancel}
+	go n.supervise(ctx, l, e, a.mayLeave)
+
+	if e.stream, err = n.open(ctx, cancel, l, a); err != nil {
+		cancel()
+		l.mutex.Lock()
+		defer l.mutex.Unlock()
+		if refusal := tlsRefusal(n.address, l.handshakeErr); refusal != nil {
+			return nil, refusal
+		}
+		return nil, n.cannotConnect(err)
+	}
+	// With io.EOF, the node has answered early, and the response has its reason.
+	if err := e.stream.SendMsg(a.request); err != nil && err != io.EOF {
+		cancel()
+		if _, invalid := proto.Marshal(a.request); invalid != nil {
+			return nil, malformed(invalid.Error(), "use UTF-8 in keys and strings, and a []byte for other data")
+		}
+		return nil, afterSending(n.address, err)
+	}
+	return e, nil
+}
+
+// open starts a call without sending its request. Unlike with Invoke, a failure then proves that nothing was applied.
+func (n *node) open(ctx context.Context, cancel context.CancelFunc, l *link, a attempt) (grpc.ClientStream, error) {
+	if _, isConfirmed := l.state(); a.needsNewCheck || a.needsConfirmation && !isConfirmed {
+		c := l.check(0)
+		if err := n.await(ctx, l, c); err != nil {
+			return nil, err
+		}
+		if c.health == unready {
+			return nil, errors.New("it is not ready")
+		}
+	}
+	connecting := time.AfterFunc(a.connectTimeout, cancel)
+	stream, err := l.conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: a.isStream}, a.method)
+	if !connecting.Stop() {
+		return nil, errors.New("no connection within " + a.connectTimeout.String())
+	}
+	if err != nil && ctx.Err() == nil {
+		// gRPC would repeat this error until its own backoff has passed.
+		n.replace(l)
+	}
+	return stream, err
+}
+
+// await waits for a health check. It returns an error if the node did not answer.
+func (n *node) await(ctx context.Context, l *link, c *check) error {
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-c.done:
+	}
+	if c.health != ready {
+		n.avoid()
+	}
+	// A NAT may have forgotten a silent connection. One that is still being opened gets more time.
+	if c.health == broken || c.health == silent && !l.lastActive().IsZero() {
+		n.replace(l)
+	}
+	return c.err
+}
+
+// supervise checks the node's health for as long as an exchange lasts, and then releases its link.
+func (n *node) supervise(ctx context.Context, l *link, e *exchange, mayLeave bool) {
+	defer l.users.Done()
+	leave := func(reason string) {
+		e.leftBecause.Store(&reason)
+		e.close()
+	}
+	// Only the change counts, because a node that is not ready may still serve some keys.
+	wasUnready, _ := l.state()
+	ticker := time.NewTicker(checkInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-n.closed:
+			leave("the client was closed")
+			return
+		case <-ticker.C:
+		}
+		c := l.check(checkInterval)
+		switch err := n.await(ctx, l, c); {
+		case ctx.Err() != nil || !mayLeave:
+		case c.health == silent:
+			leave("it does not answer its health check")
+		case c.health == unready && !wasUnready:
+			leave("it is no longer ready")
+		case err == nil:
+			wasUnready = c.health == unready
+		}
+	}
+}
+
+func (n *node) cannotConnect(err error) *Error {
+	return notApplied(ErrUnavailable, codeCannotConnect, "cannot connect to any node",
+		n.address+": "+status.Convert(err).Message(), "check the endpoints, and that the nodes run")
+}
+
+// receive waits for the next response. The exchange is closed if that fails.
+func (e *exchange) receive(response proto.Message) *Error {
+	err := e.stream.RecvMsg(response)
+	if err == nil {
+		return nil
+	}
+	e.close()
+	failure := afterSending(e.node.address, err)
+	if reason := e.leftBecause.Load(); reason != nil && failure.isUnknown {
+		failure.Cause = e.node.address + ": " + *reason
+	}
+	return failure
+}

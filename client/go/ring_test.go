@@ -1,0 +1,363 @@
+package kvnode
+
+// Rings of real nodes on Linux's loopback addresses, and a proxy that injects faults.
+// WIRE_TEST_BINARY names the kvnode program.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"reflect"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/emptypb"
+)
+
+// The limit on anything that should happen soon. No test measures how long it takes.
+const patience = time.Minute
+
+var (
+	ctx     = context.Background()
+	subnet  string
+	octets  atomic.Int32
+	scratch string
+
+	shared     *ring
+	sharedOnce sync.Once
+)
+
+func TestMain(m *testing.M) {
+	if os.Getenv("WIRE_TEST_BINARY") == "" {
+		fmt.Println("set WIRE_TEST_BINARY to the absolute path of the kvnode program, or run .ci/go")
+		os.Exit(2)
+	}
+	// It reserves a subnet in the same way as tests/e2e/src/address.rs.
+	var reservation net.PacketConn
+	for i := os.Getpid() * 8; reservation == nil; i++ {
+		subnet = fmt.Sprintf("127.%d.%d", i%0xff00/256+1, i%256)
+		reservation, _ = net.ListenPacket("unixgram", "@kvnode-tests-"+subnet)
+	}
+	scratch = must(os.MkdirTemp("", "kvnode-go-"))
+	status := m.Run()
+	if shared != nil {
+		shared.close()
+	}
+	reservation.Close()
+	if status == 0 {
+		os.RemoveAll(scratch)
+	} else {
+		fmt.Println("the logs of the nodes are in", scratch)
+	}
+	os.Exit(status)
+}
+
+// must is for the steps that a test only prepares or observes with.
+func must[T any](value T, err error) T {
+	ok(err)
+	return value
+}
+
+func ok(err error) {
+	if err != nil {
+		panic(err)
+	}
+}
+
+func equal(t *testing.T, got, want any) {
+	t.Helper()
+	if !reflect.DeepEqual(got, want) {
+		t.Fatalf("got %#v, want %#v", got, want)
+	}
+}
+
+// fails checks that an error matches the targets, has one outcome, and is complete. An empty code stands for any.
+func fails(t *testing.T, err error, code string, targets ...error) {
+	t.Helper()
+	var e *Error
+	if !errors.As(err, &e) || code != "" && e.Code != code || e.Message == "" || e.Cause == "" || e.Fix == "" {
+		t.Fatalf("got %v, want a complete error %s", err, code)
+	}
+	if errors.Is(err, ErrNotApplied) == errors.Is(err, ErrOutcomeUnknown) {
+		t.Fatalf("%v does not have one outcome", err)
+	}
+	for _, target := range targets {
+		if !errors.Is(err, target) {
+			t.Fatalf("%v does not match %q", err, target)
+		}
+	}
+}
+
+func errorOf[T any](_ T, err error) error { return err }
+
+func until(t *testing.T, what string, holds func() bool) {
+	t.Helper()
+	for deadline := time.Now().Add(patience); !holds(); time.Sleep(50 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatal("timed out waiting until", what)
+		}
+	}
+}
+
+func within(t *testing.T, limit time.Duration) context.Context {
+	limited, cancel := context.WithTimeout(ctx, limit)
+	t.Cleanup(cancel)
+	return limited
+}
+
+// concurrently runs work in several goroutines, and waits for them.
+func concurrently(count int, work func(i int)) {
+	var running sync.WaitGroup
+	for i := 0; i < count; i++ {
+		running.Add(1)
+		go func(i int) {
+			defer running.Done()
+			work(i)
+		}(i)
+	}
+	running.Wait()
+}
+
+type ring struct {
+	folder    string
+	addresses []string
+	nodes     []*exec.Cmd
+	// Both the nodes and the command line get these.
+	secret []string
+	// Whether the nodes have data directories.
+	isDurable bool
+}
+
+func newRing(size int) *ring {
+	r := &ring{folder: must(os.MkdirTemp(scratch, "ring-")), nodes: make([]*exec.Cmd, size)}
+	for range r.nodes {
+		r.addresses = append(r.addresses, fmt.Sprintf("%s.%d", subnet, octets.Add(1)))
+	}
+	return r
+}
+
+// sharedRing is for the tests that harm no node.
+func sharedRing(t *testing.T) *ring {
+	sharedOnce.Do(func() {
+		shared = newRing(3)
+		shared.startAll(t)
+	})
+	return shared
+}
+
+func ownRing(t *testing.T, size int) *ring {
+	r := newRing(size)
+	t.Cleanup(r.close)
+	r.startAll(t)
+	return r
+}
+
+// securedRing is durable. The file app.credential in its folder may write the keys under "bank/".
+func securedRing(t *testing.T, size int) *ring {
+	r := newRing(size)
+	t.Cleanup(r.close)
+	must(r.run("secret", "new", "ring.secret"))
+	r.secret, r.isDurable = []string{"--secret-file", "ring.secret"}, true
+	r.startAll(t)
+	r.addUser("app", r.path("app.credential"))
+	return r
+}
+
+func (r *ring) addUser(name, path string) {
+	ok(os.WriteFile(path, []byte(must(r.run("user", "add", name, "--write", "bank/", "--credential"))), 0o600))
+}
+
+func (r *ring) path(name string) string { return filepath.Join(r.folder, name) }
+
+func (r *ring) endpoints() string { return strings.Join(r.addresses, ",") }
+
+func (r *ring) command(args ...string) *exec.Cmd {
+	command := exec.Command(os.Getenv("WIRE_TEST_BINARY"), append(args, r.secret...)...)
+	command.Dir, command.Env = r.folder, []string{"WIRE_TEST_PARTITIONS=16", "WIRE_TEST_SKIP_PROBATION=1"}
+	// No node outlives a test that panics.
+	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	return command
+}
+
+// run returns the output of the command line.
+func (r *ring) run(args ...string) (string, error) {
+	command, problems := r.command(args...), &strings.Builder{}
+	command.Env, command.Stderr = append(command.Env, "KVNODE_ENDPOINT="+r.endpoints()), problems
+	output, err := command.Output()
+	if err != nil {
+		err = fmt.Errorf("kvnode %v: %w: %s", args, err, problems)
+	}
+	return string(output), err
+}
+
+func (r *ring) start(i int) {
+	args := []string{"--listen", r.addresses[i], "--join", r.endpoints()}
+	if r.isDurable {
+		args = append(args, "--data-dir", "data-"+r.addresses[i])
+	}
+	if len(r.nodes) == 1 {
+		args = append(args, "--replication-factor", "1")
+	}
+	log := must(os.OpenFile(r.path(r.addresses[i]+".log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600))
+	defer log.Close()
+	r.nodes[i] = r.command(args...)
+	r.nodes[i].Stdout, r.nodes[i].Stderr = log, log
+	ok(r.nodes[i].Start())
+}
+
+func (r *ring) startAll(t *testing.T) {
+	for i := range r.nodes {
+		r.start(i)
+	}
+	r.awaitComplete(t)
+}
+
+func (r *ring) awaitComplete(t *testing.T) {
+	for _, address := range r.addresses {
+		until(t, "the ring is complete", func() bool {
+			if _, err := r.run("healthcheck", "--endpoint", address); err != nil || len(r.nodes) == 1 {
+				return err == nil
+			}
+			// On a busy machine, the command fails with findings about slow nodes.
+			status, _ := r.run("status", "--endpoint", address, "--timeout", "2s")
+			return strings.Contains(status, "can lose 1 node")
+		})
+	}
+}
+
+func (r *ring) kill(i int) {
+	if node := r.nodes[i]; node != nil {
+		r.nodes[i] = nil
+		ok(node.Process.Kill())
+		_ = node.Wait()
+	}
+}
+
+func (r *ring) close() {
+	for i := range r.nodes {
+		r.kill(i)
+	}
+}
+
+func connect(t *testing.T, config Config) *Client {
+	if config.Timeout == 0 {
+		config.Timeout = patience
+	}
+	kv := must(New(config))
+	t.Cleanup(kv.Close)
+	return kv
+}
+
+func sharedClient(t *testing.T) *Client {
+	return connect(t, Config{Endpoints: sharedRing(t).endpoints()})
+}
+
+// fault replaces the handling of a call. It may forward it any number of times, and returns whether to send the response.
+type fault func(forward func()) (responds bool)
+
+func loseRequest(func()) bool { return false }
+
+func loseResponse(forward func()) bool {
+	forward()
+	return false
+}
+
+// proxy forwards unary calls to a node. It loses a call by closing its connections.
+type proxy struct {
+	net.Listener
+	upstream *grpc.ClientConn
+
+	mutex       sync.Mutex
+	connections []net.Conn
+	faults      map[string][]fault
+	calls       map[string]int
+}
+
+func newProxy(t *testing.T, r *ring) *proxy {
+	p := &proxy{
+		Listener: must(net.Listen("tcp", subnet+".254:0")),
+		upstream: must(grpc.Dial(r.addresses[0]+":8000", grpc.WithInsecure())),
+		faults:   map[string][]fault{},
+		calls:    map[string]int{},
+	}
+	server := grpc.NewServer(grpc.UnknownServiceHandler(p.handle))
+	go server.Serve(p)
+	t.Cleanup(func() {
+		server.Stop()
+		p.upstream.Close()
+	})
+	return p
+}
+
+func (p *proxy) client(t *testing.T) *Client {
+	return connect(t, Config{Endpoints: p.Addr().String(), DisableRouting: true})
+}
+
+// inject applies faults to the next calls of a method, such as "Kv/Put". A nil fault lets a call pass.
+func (p *proxy) inject(method string, faults ...fault) {
+	p.mutex.Lock()
+	defer p.mutex.Unlock()
+	p.faults[method], p.calls[method] = faults, 0
+}
+
+// count returns the number of calls since inject.
+func (p *proxy) count(method string) int {
+	p.mutex.Lock()
+	defer p.mutex.Unlock()
+	return p.calls[method]
+}
+
+func (p *proxy) Accept() (net.Conn, error) {
+	connection, err := p.Listener.Accept()
+	if err == nil {
+		p.mutex.Lock()
+		defer p.mutex.Unlock()
+		p.connections = append(p.connections, connection)
+	}
+	return connection, err
+}
+
+func (p *proxy) nextFault(method string) (next fault) {
+	p.mutex.Lock()
+	defer p.mutex.Unlock()
+	method = strings.TrimPrefix(method, "/kvnode.v1.")
+	if faults := p.faults[method]; p.calls[method] < len(faults) {
+		next = faults[p.calls[method]]
+	}
+	p.calls[method]++
+	return next
+}
+
+func (p *proxy) handle(_ any, stream grpc.ServerStream) (err error) {
+	method, _ := grpc.MethodFromServerStream(stream)
+	// An empty message keeps all fields as unknown ones.
+	request, response := &emptypb.Empty{}, &emptypb.Empty{}
+	if err := stream.RecvMsg(request); err != nil {
+		return err
+	}
+	forward := func() { err = p.upstream.Invoke(ctx, method, proto.Clone(request), response) }
+	if fault := p.nextFault(method); fault == nil {
+		forward()
+	} else if !fault(forward) {
+		p.mutex.Lock()
+		defer p.mutex.Unlock()
+		for _, connection := range p.connections {
+			connection.Close()
+		}
+		return errors.New("lost")
+	}
+	if err != nil {
+		return err
+	}
+	return stream.SendMsg(response)
+}

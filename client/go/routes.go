@@ -1,0 +1,152 @@
+package kvnode
+
+import (
+	"context"
+	"crypto/sha256"
+	"math/big"
+	"math/bits"
+	"sync"
+	"time"
+
+	pb "kvnode/v1"
+)
+
+const refreshInterval = 3 * time.Second
+
+// routes maps keys to the leaders of their partitions. An outdated route only costs a hop, since any node serves any key.
+type routes struct {
+	// The members that this client can reach, by ID.
+	members map[string]*node
+	// For each partition; nil if its leader is unknown or unreachable.
+	leaders []*node
+	// The numbers of hashes in a slot and in a partition, as in ring/src/partition.rs.
+	slotLength, partitionLength *big.Int
+}
+
+func newRoutes(view *pb.LeadersResponse, members map[string]*node) *routes {
+	r := &routes{members: members}
+	partitions := uint(len(view.GetLeaders()))
+	if view.GetReplicationFactor() == 0 || bits.OnesCount(partitions) != 1 {
+		return r
+	}
+	one := big.NewInt(1)
+	r.slotLength = new(big.Int).Div(powerOfTwo(128), big.NewInt(int64(view.ReplicationFactor)))
+	r.partitionLength = new(big.Int).Sub(r.slotLength, one)
+	r.partitionLength.Rsh(r.partitionLength, uint(bits.TrailingZeros(partitions))).Add(r.partitionLength, one)
+	r.leaders = make([]*node, partitions)
+	for partition, index := range view.Leaders {
+		if uint(index) < uint(len(view.Nodes)) {
+			r.leaders[partition] = members[view.Nodes[index]]
+		}
+	}
+	return r
+}
+
+func (r *routes) partitionOf(key string) int {
+	digest := sha256.Sum256([]byte(key))
+	n := new(big.Int).SetBytes(digest[:16])
+	return int(n.Mod(n, r.slotLength).Div(n, r.partitionLength).Int64())
+}
+
+func (r *routes) leaderOf(key string) *node {
+	if r == nil || r.leaders == nil || key == "" {
+		return nil
+	}
+	return r.leaders[r.partitionOf(key)]
+}
+
+// refreshIfDue updates the nodes and the routes in the background. An idle client sends nothing.
+func (t *transport) refreshIfDue() {
+	if time.Since(t.createdAt) < time.Duration(t.refreshDue.Load()) || !t.isRefreshing.CompareAndSwap(false, true) {
+		return
+	}
+	go func() {
+		t.refresh()
+		t.refreshDue.Store(int64(time.Since(t.createdAt) + refreshInterval))
+		t.isRefreshing.Store(false)
+	}()
+}
+
+func (t *transport) refresh() {
+	lookup, cancel := context.WithTimeout(context.Background(), refreshInterval)
+	defer cancel()
+	endpoints := t.pool.resolve(lookup)
+	_, _, routes := t.pool.state()
+	if t.isRouting {
+		routes = t.fetchRoutes(endpoints, routes)
+	}
+	var members []*node
+	if routes != nil {
+		for _, member := range routes.members {
+			members = append(members, member)
+		}
+	}
+	t.pool.update(endpoints, members, routes)
+}
+
+// fetchRoutes returns the old routes if no node answers.
+func (t *transport) fetchRoutes(endpoints []*node, old *routes) *routes {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*refreshInterval)
+	defer cancel()
+	cluster := pb.NewClusterClient(t)
+	table, err := cluster.Members(ctx, &pb.MembersRequest{})
+	if err != nil {
+		return old
+	}
+	// Without the leaders, the members still serve for failover.
+	view, _ := cluster.Leaders(ctx, &pb.LeadersRequest{})
+
+	reached := make([]*node, len(table.Members))
+	var connecting sync.WaitGroup
+	for i, member := range table.Members {
+		id := member.Node.GetId()
+		to, err := parseTarget(member.ClientAddress, t.pool.endpoints[0].isTLS)
+		switch {
+		case err != nil || member.State != pb.Member_STATE_ALIVE:
+		case old != nil && old.members[id] != nil && old.members[id].target == to:
+			reached[i] = old.members[id]
+		default:
+			connecting.Add(1)
+			go func(i int, n *node) {
+				defer connecting.Done()
+				if t.hasID(n, id) {
+					reached[i] = n
+				} else if !contains(endpoints, n) {
+					n.remove()
+				}
+			}(i, t.pool.nodeAt(to, endpoints))
+		}
+	}
+	connecting.Wait()
+	members := map[string]*node{}
+	for i, n := range reached {
+		if n != nil {
+			members[table.Members[i].Node.GetId()] = n
+		}
+	}
+	return newRoutes(view, members)
+}
+
+// hasID verifies a member's address, which may lead elsewhere from the client's network.
+// It asks for the members, because most users may not read the status.
+func (t *transport) hasID(n *node, id string) bool {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*checkTimeout)
+	defer cancel()
+	e, failure := n.send(ctx, attempt{
+		method:         "/kvnode.v1.Cluster/Members",
+		request:        &pb.MembersRequest{},
+		token:          t.pool.identity.current(tokenFileAgeMax).token,
+		connectTimeout: 2 * checkTimeout,
+	})
+	table := &pb.MembersResponse{}
+	if failure != nil || e.receive(table) != nil {
+		return false
+	}
+	e.close()
+	for _, member := range table.Members {
+		if member.IsSelf {
+			return member.Node.GetId() == id
+		}
+	}
+	return false
+}

@@ -1,0 +1,279 @@
+package kvnode
+
+import (
+	"context"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+
+	pb "kvnode/v1"
+)
+
+const (
+	backoffMin = 10 * time.Millisecond
+	backoffMax = 500 * time.Millisecond
+)
+
+// effect is what a call changes, which decides whether it may be repeated.
+type effect int
+
+const (
+	// It must not be applied twice.
+	write effect = iota
+	// A write whose outcome any node can tell, so that it need not wait for a silent one.
+	commit
+	// It changes something, and is safe to repeat.
+	idempotent
+	// It changes nothing, or only creates something that expires.
+	read
+)
+
+// The methods that are not listed are writes.
+var effects = map[string]effect{
+	"Cluster/Leaders": read, "Cluster/Locate": read, "Cluster/Members": read, "Cluster/Status": read,
+
+	"Collections/DescribeCollection": read, "Collections/Grant": read, "Collections/Leases": read,
+	"Collections/List": read, "Collections/Range": read, "Collections/Renew": read,
+	"Collections/Revoke": idempotent, "Collections/Unlock": idempotent,
+
+	"Documents/Find": read, "Documents/History": read, "Documents/ListIndexes": read,
+	"Documents/AddIndex": idempotent, "Documents/RemoveIndex": idempotent,
+
+	"Kv/Describe": read, "Kv/Get": read, "Kv/ListKeys": read,
+
+	"Snapshots/Find": read, "Snapshots/Get": read, "Snapshots/ListCollections": read, "Snapshots/ListKeys": read,
+	"Snapshots/Open": read, "Snapshots/Release": idempotent,
+}
+
+// transport sends a call to one node after another, for as long as that is safe.
+//
+// Invariants:
+//  1. A write is sent again only if every earlier attempt was refused, or was not sent.
+//  2. A write is reported as not applied only if every attempt was.
+//  3. A read is never reported as possibly applied.
+type transport struct {
+	pool      *pool
+	timeout   time.Duration
+	isRouting bool
+
+	createdAt    time.Time
+	refreshDue   atomic.Int64
+	isRefreshing atomic.Bool
+}
+
+// call is a request, with the message that takes its first response.
+type call struct {
+	method            string
+	request, response proto.Message
+	effect            effect
+	isStream          bool
+	// If set, the exchange lasts until this ends, and the call's own context only limits the retries.
+	lifetime context.Context
+}
+
+// Invoke implements [grpc.ClientConnInterface].
+func (t *transport) Invoke(ctx context.Context, method string, request, response any, _ ...grpc.CallOption) error {
+	return t.unary(ctx, method, request.(proto.Message), response.(proto.Message),
+		effects[strings.TrimPrefix(method, "/kvnode.v1.")])
+}
+
+// NewStream implements [grpc.ClientConnInterface].
+func (t *transport) NewStream(context.Context, *grpc.StreamDesc, string, ...grpc.CallOption) (grpc.ClientStream, error) {
+	return nil, malformed("this connection has no streams", "use Watch")
+}
+
+func (t *transport) unary(ctx context.Context, method string, request, response proto.Message, effect effect) error {
+	ctx, cancel := withDefaultTimeout(ctx, t.timeout)
+	defer cancel()
+	_, err := t.run(ctx, call{method: method, request: request, response: response, effect: effect})
+	return err
+}
+
+// open makes a call that may wait for as long as ctx lasts. It gives up if no node has accepted it within the timeout.
+func (t *transport) open(ctx context.Context, c call) (*exchange, error) {
+	c.effect, c.lifetime = read, ctx
+	ctx, cancel := context.WithTimeout(ctx, t.timeout)
+	defer cancel()
+	return t.run(ctx, c)
+}
+
+func (t *transport) run(ctx context.Context, c call) (*exchange, error) {
+	t.refreshIfDue()
+	r := retries{call: c}
+	for ; ; r.round++ {
+		nodes, mayPass := []*node{t.pool.first(routingKey(c.request))}, false
+		for i := 0; i < len(nodes); i++ {
+			if isClosed(t.pool.closed) {
+				r.record(clientClosed())
+			}
+			if isClosed(t.pool.closed) || ended(ctx) != nil {
+				return nil, r.failure(ctx)
+			}
+			e, failure := t.try(ctx, nodes[i], &r)
+			if failure == nil {
+				return e, nil
+			}
+			r.record(failure)
+			mayPass = mayPass || failure.kind != ErrAccessDenied
+			if failure.isTransient && ctx.Err() != context.Canceled {
+				nodes[i].avoid()
+			}
+			if !failure.isTransient || failure.isUnknown && r.isWrite() {
+				return nil, r.failure(ctx)
+			}
+			if i == 0 {
+				nodes = append(nodes, t.pool.others(nodes[0])...)
+			}
+		}
+		// Waiting cannot fix a wrong certificate.
+		if !mayPass {
+			return nil, r.failure(ctx)
+		}
+		sleep(ctx, jittered(shorter(r.grown(backoffMin), backoffMax)))
+	}
+}
+
+// try makes one attempt, and another one if the token was refused and its file has a new one.
+func (t *transport) try(ctx context.Context, n *node, r *retries) (*exchange, *Error) {
+	began := time.Now()
+	deadline, _ := ctx.Deadline()
+	a := attempt{
+		method:         r.method,
+		request:        r.request,
+		isStream:       r.isStream,
+		token:          t.pool.identity.current(tokenFileAgeMax).token,
+		connectTimeout: r.grown(checkTimeout),
+		// After all nodes have failed, they may only be slow, or unready but with a quorum for this key.
+		needsConfirmation: r.isWrite() && r.round == 0,
+		mayLeave:          r.effect != write && r.round == 0 || r.lifetime != nil,
+		// Another refusal would come too late, and "not applied" would become "outcome unknown".
+		needsNewCheck: r.isWrite() && r.refusalTook > 0 && deadline.Sub(began) < 2*r.refusalTook+checkTimeout,
+	}
+	if r.lifetime != nil {
+		ctx = r.lifetime
+	}
+	e, failure := n.send(ctx, a)
+	if failure == nil {
+		failure = e.receive(r.response)
+	}
+	switch {
+	case failure == nil && !r.isStream:
+		e.close()
+	case failure == nil:
+	case failure.Code == codeNoQuorum:
+		r.refusalTook = time.Since(began)
+	case failure.Code == codeUnauthenticated && t.pool.identity.current(0).token != a.token:
+		return t.try(ctx, n, r)
+	}
+	return e, failure
+}
+
+// routingKey returns the key or the collection that decides a request's partition, or "" if it has several.
+func routingKey(request proto.Message) string {
+	switch r := request.(type) {
+	case *pb.PutForRequest:
+		return r.Put.GetKey()
+	case interface{ GetCollection() string }:
+		return r.GetCollection()
+	case interface{ GetKey() string }:
+		return r.GetKey()
+	}
+	return ""
+}
+
+// retries is the state of one call.
+type retries struct {
+	call
+	// How often every node has failed.
+	round int
+	// The most telling failure so far.
+	reported *Error
+	// How long a node took to answer that there is no quorum.
+	refusalTook time.Duration
+}
+
+func (r *retries) isWrite() bool { return r.effect == write || r.effect == commit }
+
+func (r *retries) grown(d time.Duration) time.Duration {
+	if r.round > 8 {
+		return d << 8
+	}
+	return d << r.round
+}
+
+func (r *retries) rank(e *Error) int {
+	switch {
+	case !e.isTransient && e.Code != codeCannotConnect:
+		// This is the ring's answer to the call.
+		return 5
+	case e.isUnknown && r.effect != read:
+		return 4
+	case !e.isTransient:
+		return 3
+	case e.isUnknown:
+		return 1
+	case e.Code == codeCannotConnect:
+		return 0
+	}
+	return 2
+}
+
+func (r *retries) record(e *Error) {
+	// A later attempt to connect may only have been cut short by the deadline.
+	if r.reported == nil || r.rank(e) > r.rank(r.reported) || r.rank(e) == r.rank(r.reported) && r.rank(e) > 0 {
+		r.reported = e
+	}
+}
+
+func (r *retries) failure(ctx context.Context) error {
+	if r.reported == nil {
+		r.reported = notApplied(ErrUnavailable, codeNoResponse, "the call was not sent", "its context has ended",
+			"retry with another context")
+	}
+	if r.effect == read {
+		r.reported = r.reported.ofRead()
+	}
+	r.reported.wrapped = ended(ctx)
+	return r.reported
+}
+
+// ended is like ctx.Err, but does not wait for the context's timer. A node's answer at the deadline may precede that.
+func ended(ctx context.Context) error {
+	if deadline, ok := ctx.Deadline(); ok && ctx.Err() == nil && !time.Now().Before(deadline) {
+		return context.DeadlineExceeded
+	}
+	return ctx.Err()
+}
+
+func withDefaultTimeout(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
+	if _, ok := ctx.Deadline(); ok {
+		return ctx, func() {}
+	}
+	return context.WithTimeout(ctx, timeout)
+}
+
+// sleep returns false if ctx ends first.
+func sleep(ctx context.Context, d time.Duration) bool {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-ctx.Done():
+	case <-timer.C:
+	}
+	return ended(ctx) == nil
+}
+
+// jittered lengthens a pause by up to half, so that clients do not retry in lockstep.
+func jittered(pause time.Duration) time.Duration {
+	return pause + time.Duration(randomBelow(int64(pause/2)+1))
+}
+
+func shorter(a, b time.Duration) time.Duration {
+	if a < b {
+		return a
+	}
+	return b
+}
