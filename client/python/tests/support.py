@@ -27,7 +27,7 @@ T = TypeVar("T")
 PACKAGE = Path(__file__).resolve().parent.parent
 TIMEOUT_S = 60
 # Advice that a Python program cannot follow.
-COMMAND_LINE_ONLY = r"KVNODE_(TOKEN|CA_FILE)|--(token|(ca|cert|secret)-file|stale|initial)|'kvnode (put|history)"
+COMMAND_LINE_ONLY = r"KVNODE_(TOKEN|CA_FILE)|--(token|(ca|cert|secret)-file|stale|max-age|initial)|'kvnode (put|history)"
 
 slow = unittest.skipIf(os.environ.get("WIRE_TEST_SHORT"), "slow")
 

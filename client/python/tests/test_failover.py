@@ -108,6 +108,11 @@ class Nodes(Case):
         with self.fails(kvnode.UnavailableError, "KV-OP-001"):
             kv.put("key", 2)
         self.assertRaises(kvnode.UnavailableError, list, kv.find())
+        self.assertEqual(kv.get_stale("key").value, 1)
+        self.assertGreater(kv.get_stale("missing").age, 3)
+        self.assertGreater(kv.collection("locks").get_stale(lock.key).age, 3)
+        with self.fails(kvnode.UnavailableError, "KV-OP-005"):
+            self.client(ring.endpoints[2]).get_stale("key", max_age=1)
         self.assertRaises(kvnode.UnavailableError, kv.mirror, "key")
 
     def test_a_recreated_ring_ends_watches_and_mirrors_list_again(self):

@@ -5,6 +5,7 @@ import time
 import warnings
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from unittest import mock
 
 import kvnode
 from support import TIMEOUT_S, Case, shared_ring, slow, take, until
@@ -67,6 +68,33 @@ class Verbs:
         self.assertTrue(self.keys.delete(self.p, if_version=second))
         self.assertFalse(self.keys.delete(self.p))
         self.assertEqual(self.keys.get(self.p, "default"), "default")
+
+    def test_cas_writes_only_over_the_expected_value(self):
+        with self.fails(kvnode.NotFoundError, "KV-KEY-001"):
+            self.keys.cas(self.p, None, 1)
+        self.keys.put(self.p, None, ttl=600)
+        version = self.keys.cas(self.p, None, {"a": 1, "b": b"x"})
+        for other in (None, {"a": 1.0, "b": b"x"}, {"a": 1, "b": "x"}):
+            with self.fails(kvnode.ConflictError, "KV-CON-003") as caught:
+                self.keys.cas(self.p, other, 2)
+            self.assertEqual(caught.exception.facts["version"], str(version))
+        version = self.keys.cas(self.p, {"b": b"x", "a": 1}, "text")
+        self.assertEqual(self.keys.entry(self.p), kvnode.Entry(self.p, "text", version))
+
+    def test_a_stale_read_says_how_old_it_is(self):
+        missing = self.keys.get_stale(self.p, "default", max_age=30)
+        self.assertEqual((missing.value, missing.version), ("default", 0))
+        self.assertLessEqual(missing.age, 30)
+        version = self.keys.put(self.p, [1])
+        self.assertEqual(self.keys.get_stale(self.p, max_age=0), kvnode.Stale([1], version, 0))
+        until(lambda: self.keys.get_stale(self.p).value == [1])
+        self.assertRaises(ValueError, self.keys.get_stale, self.p, max_age=-1)
+
+    def test_a_prefix_is_deleted_and_its_neighbours_stay(self):
+        self.fill({"a": 1, "b": 1} | {f"a/{n}": n for n in range(510)} | {f"a/{n}" + "k" * 40_000: n for n in range(3)})
+        self.assertRaises(TypeError, self.keys.delete_prefix, None)
+        self.assertEqual([self.keys.delete_prefix(self.p + "a/") for _ in range(2)], [513, 0])
+        self.assertEqual(list(self.keys.ls(self.p)), [self.p + "a", self.p + "b"])
 
     def test_patches_counters_and_lists_change_values_in_place(self):
         self.keys.patch(self.p, {"name": "Ann", "phone": "555", "tags": []})
@@ -293,6 +321,30 @@ class PlainKeys(Verbs, Case):
         self.keys.put(self.p, {"a": [1, b"\0"]})
         self.assertEqual(shared_ring().output("get", self.p).strip(), '{"a":[1,{"$bytes":"AA=="}]}')
 
+    def test_a_prefix_that_was_deleted_in_part_is_not_reported_as_untouched(self):
+        self.fill({f"{n}" + "k" * 40_000: n for n in range(3)})
+        refusal = kvnode.UnavailableError("KV-OP-001", "no quorum", "cause", "fix")
+        transport = self.kv._inner._transport
+        call = transport.call
+
+        async def refuse_the_second_batch(method, request, effect):
+            if method == "kv/batch" and len(request["operations"]) == 1:
+                raise refusal
+            return await call(method, request, effect)
+
+        with mock.patch.object(transport, "call", refuse_the_second_batch):
+            self.assertRaisesRegex(kvnode.OutcomeUnknownError, "2 keys were deleted", self.keys.delete_prefix, self.p)
+            self.assertRaises(kvnode.UnavailableError, self.keys.delete_prefix, self.p)
+        self.assertEqual(self.keys.delete_prefix(self.p), 1)
+
+    def test_a_commit_compares_and_swaps(self):
+        self.keys.put(self.p, 1)
+        operations = [kvnode.Operation.cas(self.p, 1, 2), kvnode.Operation.incr(self.p + "n")]
+        self.assertEqual(self.kv.commit(operations), [None, 1])
+        with self.fails(kvnode.ConflictError, "KV-CON-003"):
+            self.kv.commit(operations)
+        self.assertEqual(self.kv.get_many([self.p, self.p + "n"]), [2, 1])
+
     def test_a_transaction_may_write_more_keys_than_one_call(self):
         self.fill({str(n): n for n in range(1001)})
         self.assertEqual(len(list(self.keys.ls(self.p))), 1001)
@@ -316,6 +368,36 @@ class CollectionKeys(Verbs, Case):
         keys.put("key", 1)
         self.assertRaises(kvnode.ConflictError, keys.put, "key", 2, ttl=600, if_absent=True)
         self.assertEqual(shared_ring().leases(self.name), [])
+
+    def test_a_transaction_claims_a_job_for_as_long_as_its_lease_lasts(self):
+        def claim(tx):
+            if is_free := tx.get("claim") is None:
+                tx.put("claim", "mine", lease=lease)
+                tx.put("attempts", tx.get("attempts", 0) + 1)
+            return is_free
+
+        with self.keys.lease(600) as lease, ThreadPoolExecutor(4) as pool:
+            self.assertEqual(sum(pool.map(self.keys.transaction, [claim] * 4)), 1)
+            self.assertEqual(self.keys.entry("claim").lease, lease.id)
+            self.assertRaises(ValueError, self.kv.collection("other").transaction, claim)
+            self.assertRaises(ValueError, self.keys.transaction, lambda tx: tx.put("claim", 1, ttl=1, lease=lease))
+        with self.fails(kvnode.NotFoundError, "KV-COL-003"):
+            self.keys.transaction(claim)
+        self.assertEqual([(entry.key, entry.value) for entry in self.keys.find()], [("attempts", 1)])
+
+    def test_a_transaction_leaves_only_the_leases_of_its_last_puts_with_a_ttl(self):
+        def body(tx):
+            if tx.get("disturbed") is None:
+                self.keys.put("disturbed", True)
+            for key, ttl in (("expires", 600), ("stays", 700), ("deleted", 800)):
+                tx.put(key, 1, ttl=ttl)
+            tx.put("stays", 2)
+            tx.delete("deleted")
+
+        self.keys.transaction(body)
+        (lease,) = (int(each["lease"]) for each in shared_ring().leases(self.name))
+        leases = {entry.key: entry.lease for entry in self.keys.find()}
+        self.assertEqual(leases, {"disturbed": None, "expires": lease, "stays": None})
 
     def test_a_deleted_prefix_is_found_in_the_history_and_undone(self):
         first = self.keys.put("p/a", 1)

@@ -10,11 +10,11 @@ from ._blocking.collection import Collection
 from ._blocking.keys import KeySpace, Matches
 from ._blocking.locks import Lease, Lock
 from ._blocking.snapshot import Snapshot
-from ._blocking.transactions import PlainTransaction, Transaction
+from ._blocking.transactions import CollectionTransaction, PlainTransaction, Transaction
 from ._blocking.watches import Mirror, Watch
 from ._collection import Undo, UndoChange
 from ._feed import Event
-from ._keys import Entry, Index
+from ._keys import Entry, Index, Stale
 from ._operation import Operation
 from .errors import (
     AccessDeniedError,
@@ -37,6 +37,7 @@ __all__ = [
     "AccessDeniedError",
     "Client",
     "Collection",
+    "CollectionTransaction",
     "ConflictError",
     "Entry",
     "Error",
@@ -57,6 +58,7 @@ __all__ = [
     "PlainTransaction",
     "RejectedError",
     "Snapshot",
+    "Stale",
     "Transaction",
     "UnavailableError",
     "Undo",

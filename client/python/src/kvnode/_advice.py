@@ -13,7 +13,8 @@ BY_CODE = {
     "KV-TLS-008": "pass a valid client certificate from the ring's CA as cert_file and key_file",
 }
 PHRASES = {
-    ", and reads with --stale need no quorum": "",
+    "reads with --stale need": "get_stale needs",
+    "(--max-age)": "(max_age)",
     "'kvnode history KEY --collection NAME'": "history(key)",
     "'kvnode index list'": "indexes()",
     "'kvnode put KEY VALUE'": "put(key, value)",

@@ -16,7 +16,7 @@ from ._credentials import tls_error
 from ._http import Connection
 from ._nodes import CONNECTIONS_MAX, Node, Nodes
 from ._runtime import Work
-from ._socket import BYTES_PER_S_MIN
+from ._socket import BYTES_PER_S_MIN, raise_if_interruption
 from ._wire import Message
 from .errors import AccessDeniedError, Error, OutcomeUnknownError, UnavailableError
 
@@ -192,6 +192,7 @@ def _before_sending(node: Node) -> Iterator[None]:
     try:
         yield
     except OSError as error:
+        raise_if_interruption(error)
         node.disconnect()
         refusal = tls_error(str(node.target), error) if isinstance(error, ssl.SSLError) else None
         fix = "check the endpoints, and that the nodes run"
@@ -205,6 +206,7 @@ def _awaiting_response(node: Node) -> Iterator[None]:
     try:
         yield
     except OSError as error:
+        raise_if_interruption(error)
         node.disconnect()
         refusal = tls_error(str(node.target), error) if isinstance(error, ssl.SSLError) else None
         # With TLS 1.3, a client learns only now that the handshake has failed.

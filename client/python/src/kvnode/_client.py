@@ -4,10 +4,10 @@ import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from typing import Any, TypeVar
 
-from . import _one_call, _transaction
+from . import _one_call, _prefix, _transaction
 from ._collection import Collection
 from ._feed import Feed, PlainFeed
-from ._keys import Entry, KeySpace, entry_of, listed_keys
+from ._keys import Entry, KeySpace, age_of, entry_of, listed_keys
 from ._lock import Lock
 from ._log import Log
 from ._opening import Opening
@@ -42,6 +42,13 @@ class Client(KeySpace):
         except NotFoundError:
             return None
 
+    async def _read_stale(self, key: str, limit: Message) -> tuple[Entry | None, float | None]:
+        try:
+            found = await self._transport.call("kv/get", {"key": key, "stale": limit}, Effect.READ)
+        except NotFoundError as missing:
+            return None, age_of(missing.facts if "stale" in missing.facts else None)
+        return entry_of(key, found), age_of(found.get("stale"))
+
     async def put(
         self,
         key: str,
@@ -60,6 +67,13 @@ class Client(KeySpace):
         return bool(
             (await self._transport.call("kv/delete", {"key": key, **condition(if_version)}, Effect.WRITE))["existed"]
         )
+
+    async def delete_prefix(self, prefix: str) -> int:
+        return await _prefix.delete_all(self._transport, self.ls(prefix))
+
+    async def cas(self, key: str, old: object, new: object) -> int:
+        request = {"key": key, "old": Value(old), "new": Value(new)}
+        return int((await self._transport.call("kv/test_and_set", request, Effect.WRITE))["version"])
 
     async def _patch(self, key: str, patch: Message, if_version: int | None) -> int:
         request = {"key": key, **patch, **condition(if_version)}

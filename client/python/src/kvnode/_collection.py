@@ -1,6 +1,5 @@
 """The keys of a collection."""
 
-import contextlib
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass
@@ -8,21 +7,18 @@ from typing import Any, Literal, TypeVar
 
 from . import _transaction
 from ._feed import CollectionFeed, Event, Feed, event_of
-from ._keys import PAGE_KEYS, Entry, KeySpace, check_condition, entry_of
-from ._lease import Lease, grant, revoke
+from ._keys import PAGE_KEYS, Entry, KeySpace, age_of, check_condition, entry_of
+from ._lease import Lease, check_expiry, grant, revoke, revoke_unused
 from ._lock import Lock
 from ._opening import Opening
 from ._pages import Page, Pages
-from ._transaction import CollectionTransaction, Transaction
+from ._transaction import CollectionTransaction
 from ._transport import Effect, Transport
 from ._watch import Watch
-from ._wire import Message, Value, check_ttl, selection
-from .errors import ConflictError, Error, NotAppliedError, NotFoundError, RejectedError
+from ._wire import KEY_NOT_FOUND, Message, Value, check_ttl, selection
+from .errors import ConflictError, NotAppliedError, NotFoundError, RejectedError
 
 T = TypeVar("T")
-
-# The lease of a refused write also expires by itself, so revoking it must not delay the error for long.
-UNUSED_LEASE_TIMEOUT_S = 2.0
 
 
 @dataclass(frozen=True)
@@ -73,6 +69,11 @@ class Collection(KeySpace):
         )
         return entry_of(key, page["items"][0], "changed") if page["items"] else None
 
+    async def _read_stale(self, key: str, limit: Message) -> tuple[Entry | None, float | None]:
+        request = {"collection": self.name, "span": {"key": key}, "stale": limit}
+        page = await self._transport.call("collections/range", request, Effect.READ)
+        return entry_of(key, page["items"][0], "changed") if page["items"] else None, age_of(page.get("stale"))
+
     async def _edit(self, operation: Message, key: str = "", version: int | None = None) -> tuple[Message, int]:
         """Runs an operation if the key has that version, or is absent for 0. Returns its result and revision."""
         edit: Message = {"collection": self.name, "then": [operation]}
@@ -103,9 +104,8 @@ class Collection(KeySpace):
         """Like `KeySpace.put`. The key is deleted when `lease` ends. A `ttl` is rounded up to whole seconds."""
         check_condition(if_version, if_absent)
         put: Message = {"key": key, "value": Value(value)}
+        check_expiry(self.name, ttl, lease)
         if lease is not None:
-            if ttl is not None or lease.collection != self.name:
-                raise ValueError("pass either a ttl, or a lease of this collection")
             put["lease"] = lease.id
         version = 0 if if_absent else if_version
         if ttl is None:
@@ -123,8 +123,7 @@ class Collection(KeySpace):
             try:
                 return (await self._edit({"put": {**put, "lease": lease}}, put["key"], version))[1]
             except NotAppliedError:
-                with contextlib.suppress(Error):
-                    await revoke(transport, self.name, lease, UNUSED_LEASE_TIMEOUT_S)
+                await revoke_unused(transport, self.name, lease)
                 raise
 
         # A cancelled write must end by itself, because revoking its lease could delete the key.
@@ -137,6 +136,23 @@ class Collection(KeySpace):
     async def delete_prefix(self, prefix: str) -> int:
         """Deletes all keys with a prefix in one revision, and returns their number."""
         return int((await self._edit({"delete": {"span": {"prefix": prefix}}}))[0]["count"])
+
+    async def cas(self, key: str, old: object, new: object) -> int:
+        edit = {
+            "collection": self.name,
+            "conditions": [{"span": {"key": key}, "value": Value(old)}],
+            "then": [{"put": {"key": key, "value": Value(new)}}],
+            "otherwise": [{"range": {"span": {"key": key}, "shows": "SHOWS_KEYS"}}],
+        }
+        response = await self._transport.call("collections/edit", edit, Effect.WRITE)
+        if response["succeeded"]:
+            return int(response["revision"])
+        if not (items := response["results"][0]["range"]["items"]):
+            cause, fix = "it was never written or has been deleted", "check the spelling, or write it first"
+            raise NotFoundError(KEY_NOT_FOUND, f"key {key!r} not found", cause, fix, {"key": key, "version": "0"})
+        facts = {"key": key, "version": items[0]["changed"]}
+        cause = f"it has version {facts['version']}"
+        raise ConflictError("KV-CON-003", f"key {key!r} has a different value", cause, "read the key again", facts)
 
     async def _patch(self, key: str, patch: Message, if_version: int | None) -> int:
         check_condition(if_version, False)
@@ -196,7 +212,7 @@ class Collection(KeySpace):
         return Opening("watch", Watch._open(CollectionFeed(self._transport, request, start=max(revision, 1))))
 
     async def transaction(
-        self, body: Callable[[Transaction], Awaitable[T]], *, timeout: float = 30, holding: Lock | None = None
+        self, body: Callable[[CollectionTransaction], Awaitable[T]], *, timeout: float = 30, holding: Lock | None = None
     ) -> T:
         """Like `kvnode.Collection.transaction`."""
         if holding is not None and holding.lease.collection != self.name:

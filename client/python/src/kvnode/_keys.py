@@ -45,6 +45,29 @@ def entry_of(key: str, found: Message, version_field: str = "version") -> Entry:
 
 
 @dataclass(frozen=True)
+class Stale:
+    """The result of a stale read.
+
+    Attributes:
+        value: The key's value, or the default if it did not exist.
+        version: Its version, or 0 if it did not exist.
+        age: The value reflects every write that was acknowledged more than this many seconds before the call.
+            It is None if that is unknown, as at a node that has not reached a quorum since it restarted.
+    """
+
+    value: Any
+    version: int
+    age: float | None
+
+
+def age_of(staleness: Mapping[str, str] | None) -> float | None:
+    """A response without staleness comes from a linearizable read."""
+    if staleness is None:
+        return 0.0
+    return int(staleness["age_milliseconds"]) / 1000 if "age_milliseconds" in staleness else None
+
+
+@dataclass(frozen=True)
 class Index:
     """An index of one field of the documents with a prefix."""
 
@@ -98,6 +121,17 @@ class KeySpace(abc.ABC):
         entry = await self.entry(key)
         return default if entry is None else entry.value
 
+    async def get_stale(self, key: str, default: Any = None, *, max_age: float | None = None) -> Stale:
+        """Like `kvnode.KeySpace.get_stale`."""
+        if max_age is not None and not 0 <= max_age < math.inf:
+            raise ValueError("max_age must be a number of seconds, or None for any age")
+        limit = {} if max_age is None else {"max_age_milliseconds": math.floor(max_age * 1000)}
+        entry, age = await self._read_stale(key, limit)
+        return Stale(default, 0, age) if entry is None else Stale(entry.value, entry.version, age)
+
+    @abc.abstractmethod
+    async def _read_stale(self, key: str, limit: Message) -> tuple[Entry | None, float | None]: ...
+
     @abc.abstractmethod
     async def put(
         self,
@@ -113,6 +147,14 @@ class KeySpace(abc.ABC):
     @abc.abstractmethod
     async def delete(self, key: str, *, if_version: int | None = None) -> bool:
         """Deletes a key, and returns whether it existed."""
+
+    @abc.abstractmethod
+    async def delete_prefix(self, prefix: str) -> int:
+        """Like `kvnode.KeySpace.delete_prefix`."""
+
+    @abc.abstractmethod
+    async def cas(self, key: str, old: object, new: object) -> int:
+        """Like `kvnode.KeySpace.cas`."""
 
     async def patch(self, key: str, patch: Patch, *, if_version: int | None = None) -> int:
         """Like `kvnode.KeySpace.patch`."""

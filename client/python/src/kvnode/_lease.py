@@ -4,11 +4,11 @@ Invariants:
 1. The ring does not expire the lease while `remaining` is positive. That counts from when the last successful renewal
    was sent, and the leader counts from when it arrived.
 2. A lease that is lost stays lost.
+3. It is renewed only once the runtime would release it if the caller were interrupted.
 """
 
 import contextlib
 import math
-import os
 import threading
 import time
 
@@ -23,6 +23,8 @@ RENEWALS_PER_TTL = 5
 # A renewal moves on to the next node after a tenth of the TTL, or after this if that is shorter.
 ATTEMPT_MAX_S = 2.0
 PAUSE_S = 0.1
+# The lease of a refused write also expires by itself, so revoking it must not delay the error for long.
+UNUSED_LEASE_TIMEOUT_S = 2.0
 
 
 async def grant(transport: Transport, collection: str, ttl: float) -> tuple[int, int, float]:
@@ -44,6 +46,19 @@ async def revoke(transport: Transport, collection: str, lease: int, timeout_s: f
         )
 
 
+async def revoke_unused(transport: Transport, collection: str, lease: int) -> None:
+    with contextlib.suppress(Error):
+        await revoke(transport, collection, lease, UNUSED_LEASE_TIMEOUT_S)
+
+
+def check_expiry(collection: str, ttl: float | None, lease: "Lease | None") -> None:
+    """Checks the arguments of a put."""
+    if lease is not None and (ttl is not None or lease.collection != collection):
+        raise ValueError("pass either a ttl, or a lease of this collection")
+    if ttl is not None:
+        check_ttl(ttl)
+
+
 class Lease:
     """The asynchronous form of `kvnode.Lease`."""
 
@@ -57,9 +72,7 @@ class Lease:
         self._ended = Flag(transport.runtime)
         self._is_revoked = False
         self._use = SingleUse("lease")
-        self._pid = os.getpid()
         transport.dependents.add(self)
-        transport.runtime.spawn(self._keep_alive, "kvnode-lease")
 
     @staticmethod
     async def _open(transport: Transport, collection: str, ttl: float) -> "Lease":
@@ -67,11 +80,16 @@ class Lease:
             return Lease(transport, collection, await grant(transport, collection, ttl))
 
         transport.check_open()
-        return await transport.runtime.acquire(create(), Lease.close)
+        lease = await transport.runtime.acquire(create(), Lease.close)
+        transport.runtime.spawn(lease._keep_alive, "kvnode-lease")
+        return lease
 
     @property
     def remaining(self) -> float:
         """The seconds for which the lease lasts at least, unless someone revokes it; 0 if it is lost."""
+        if not self._use.is_this_process:
+            # A forked child cannot know whether its parent still has it.
+            return 0.0
         with self._expiry_lock:
             return 0.0 if self._ended.is_set() else max(self._expires_at - time.monotonic(), 0.0)
 
@@ -117,7 +135,8 @@ class Lease:
         await self._transport.runtime.finish(self._revoke())
 
     async def _revoke(self) -> None:
-        self._ended.set()
+        if self._use.is_this_process:
+            self._ended.set()
         if not self._is_revoked:
             await revoke(self._transport, self.collection, self.id)
             self._is_revoked = True
@@ -127,7 +146,7 @@ class Lease:
         await self._close_after(None)
 
     async def _close_after(self, error: BaseException | None) -> None:
-        if os.getpid() == self._pid:
+        if self._use.is_this_process:
             await self._transport.runtime.clean_up(self._revoke_or_log(), error)
 
     async def _revoke_or_log(self) -> None:

@@ -158,7 +158,7 @@ class Lock:
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, _: object) -> None:
-        was_lost = self.is_lost and not self._is_released
+        was_lost = self._use.is_this_process and self.is_lost and not self._is_released
         self._is_released = True
         self._cancel_guard()
         await self.lease._close_after(error)

@@ -1,7 +1,6 @@
 """A mirror. Its feed is read in the background, which stops when nothing refers to the mirror any more."""
 
 import functools
-import os
 import time
 import weakref
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
@@ -9,8 +8,8 @@ from typing import Any
 
 from ._advice import warn
 from ._feed import PAUSE_MAX_S, Batch, Feed
-from ._runtime import Flag
-from ._single_use import SingleUse
+from ._runtime import Condition, Flag
+from ._single_use import Owner, SingleUse
 from ._transport import jittered, log
 from .errors import HistoryGoneError
 
@@ -26,11 +25,14 @@ class _Copy:
         self.values: dict[str, Any] = {}
         self.is_listed = self.is_current = False
         self.error: Exception | None = None
-        self._pid = os.getpid()
+        self.owner = Owner("mirror")
         self._closed = Flag(transport.runtime)
         self._retries_first_listing_until = time.monotonic() + transport.timeout_s / 2
-        self._cancel = transport.runtime.spawn(self._run, "kvnode-mirror")
+        self._cancel: Callable[[], None] = lambda: None
         transport.dependents.add(self)
+
+    def start(self) -> None:
+        self._cancel = self.feed.transport.runtime.spawn(self._run, "kvnode-mirror")
 
     async def _follow(self) -> None:
         while not self._closed.is_set():
@@ -72,8 +74,7 @@ class _Copy:
             self.changed.notify_all()
 
     def stop(self) -> None:
-        # In a forked child, the lock may belong to a thread that does not exist there.
-        if os.getpid() == self._pid:
+        if self.owner.is_this_process:
             self._end()
             self._closed.set()
             self.feed.close()
@@ -89,6 +90,10 @@ class MirrorView(Mapping[str, Any]):
     def __init__(self, copy: _Copy) -> None:
         self._copy = copy
 
+    def _locked(self) -> Condition:
+        self._copy.owner.check()
+        return self._copy.changed
+
     def _values(self) -> dict[str, Any]:
         if self._copy.error is not None:
             raise self._copy.error.with_traceback(None)
@@ -97,19 +102,19 @@ class MirrorView(Mapping[str, Any]):
     @property
     def is_current(self) -> bool:
         """Whether changes are arriving. It is false while it lists again, and once an outage has been noticed."""
-        return self._copy.is_current
+        return self._copy.is_current and self._copy.owner.is_this_process
 
     def snapshot(self) -> dict[str, Any]:
         """Returns a copy that does not change."""
-        with self._copy.changed:
+        with self._locked():
             return dict(self._values())
 
     def __getitem__(self, key: str) -> Any:
-        with self._copy.changed:
+        with self._locked():
             return self._values()[key]
 
     def __len__(self) -> int:
-        with self._copy.changed:
+        with self._locked():
             return len(self._values())
 
     def __iter__(self) -> Iterator[str]:
@@ -138,6 +143,7 @@ class Mirror(MirrorView):
         copy = _Copy(new_feed)
         mirror = Mirror(copy)
         try:
+            copy.start()
             await mirror.wait_for(lambda _: copy.is_listed)
             warn(copy.feed.warnings)
         except BaseException:
@@ -152,7 +158,7 @@ class Mirror(MirrorView):
             self._values()
             return bool(condition(self))
 
-        with self._copy.changed:
+        with self._locked():
             return await self._copy.changed.wait_for(holds, timeout)
 
     async def close(self) -> None:

@@ -34,6 +34,11 @@ class Operation:
         return Operation("delete", key, {"key": key, **condition(if_version)})
 
     @staticmethod
+    def cas(key: str, old: object, new: object) -> "Operation":
+        """Writes a key if it has the value `old`."""
+        return Operation("test_and_set", key, {"key": key, "old": Value(old), "new": Value(new)})
+
+    @staticmethod
     def patch(key: str, patch: Patch, *, if_version: int | None = None) -> "Operation":
         """Changes a part of a document. It needs feature level 4."""
         return Operation("patch", key, {"key": key, **patch_field(patch), **condition(if_version)})

@@ -1,7 +1,6 @@
 """A read-only view of the plain keys at one instant."""
 
 import math
-import os
 from collections.abc import AsyncIterator, Iterable, Mapping
 from typing import Any
 
@@ -20,7 +19,6 @@ class Snapshot:
         self._transport = transport
         self._id = snapshot_id
         self._use = SingleUse("snapshot")
-        self._pid = os.getpid()
         self._is_closed = False
         transport.dependents.add(self)
 
@@ -87,7 +85,7 @@ class Snapshot:
         await self._transport.runtime.finish(self._release())
 
     async def _release(self) -> None:
-        if self._is_closed or os.getpid() != self._pid:
+        if self._is_closed or not self._use.is_this_process:
             return
         self._is_closed = True
         try:

@@ -8,6 +8,7 @@ import os
 import socket
 import ssl
 import time
+import traceback
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, TypeVar
@@ -49,6 +50,14 @@ def is_name(host: str) -> bool:
     return False
 
 
+def raise_if_interruption(error: OSError) -> None:
+    """Passes on a TimeoutError from the program's signal handler. It says nothing about the node, or about what was sent."""
+    if isinstance(error, TimeoutError) and error.errno is None:
+        *_, (frame, _line) = traceback.walk_tb(error.__traceback__)
+        if frame.f_globals.get("__package__") != __package__:
+            raise error
+
+
 class Socket:
     """One thread or task at a time may use it.
 
@@ -79,6 +88,7 @@ class Socket:
                     on_failure.pop_all()
                     return opened
             except OSError as error:
+                raise_if_interruption(error)
                 failure = error
         raise failure
 
@@ -142,6 +152,7 @@ class Socket:
         try:
             self._socket.recv(1)
         except OSError as error:
+            raise_if_interruption(error)
             return isinstance(error, (BlockingIOError, ssl.SSLWantReadError))
         return False
 

@@ -13,10 +13,11 @@ from collections.abc import Awaitable, Callable, Generator, Iterable
 from typing import Any, TypeVar, cast
 
 from . import _wire
+from ._lease import Lease, check_expiry, grant, revoke_unused
 from ._runtime import Runtime
 from ._transport import Effect, Transport, jittered
 from ._wire import Message, Value, key_list
-from .errors import ConflictError, Error, OutcomeUnknownError, UnavailableError
+from .errors import ConflictError, Error, NotAppliedError, OutcomeUnknownError, UnavailableError
 
 T = TypeVar("T")
 Attempt = TypeVar("Attempt", bound="Transaction")
@@ -163,6 +164,15 @@ class CollectionTransaction(Transaction):
         # The key and the token of a lock that must be held.
         self._fence = fence
         self._revision = 0
+        # The TTL and the lease of each key's last put.
+        self._expiries: dict[str, tuple[float | None, Lease | None]] = {}
+
+    def put(self, key: str, value: object, *, ttl: float | None = None, lease: Lease | None = None) -> Buffered:
+        """Like `kvnode.CollectionTransaction.put`."""
+        check_expiry(self._collection, ttl, lease)
+        super().put(key, value)
+        self._expiries[key] = ttl, lease
+        return Buffered()
 
     def _next_attempt(self) -> "CollectionTransaction":
         return CollectionTransaction(self._transport, self._collection, self._fence)
@@ -182,16 +192,33 @@ class CollectionTransaction(Transaction):
     async def _commit(self) -> None:
         if not self._writes and self._fence is None:
             return
+        # The keys with the same TTL share a new lease.
+        granted: dict[float, int] = {}
+        try:
+            await self._edit([await self._operation(key, value, granted) for key, value in self._writes.items()])
+        except NotAppliedError:
+            for lease in granted.values():
+                await revoke_unused(self._transport, self._collection, lease)
+            raise
+
+    async def _operation(self, key: str, value: Value | None, granted: dict[float, int]) -> Message:
+        if value is None:
+            return {"delete": {"span": {"key": key}}}
+        ttl, lease = self._expiries[key]
+        if ttl is None:
+            return {"put": {"key": key, "value": value, "lease": 0 if lease is None else lease.id}}
+        if ttl not in granted:
+            granted[ttl], _, _ = await grant(self._transport, self._collection, ttl)
+        return {"put": {"key": key, "value": value, "lease": granted[ttl]}}
+
+    async def _edit(self, operations: list[Message]) -> None:
         edit: Message = {
             "collection": self._collection,
             "conditions": [
                 {"span": {"key": key}, "changed": 0 if item is None else item["changed"]}
                 for key, item in self._reads.items()
             ],
-            "then": [
-                {"delete": {"span": {"key": key}}} if value is None else {"put": {"key": key, "value": value}}
-                for key, value in self._writes.items()
-            ],
+            "then": operations,
         }
         if self._fence is not None:
             key, token = self._fence

@@ -3,11 +3,11 @@
 import time
 import weakref
 from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 
 from ._advice import warn
 from ._feed import Batch, Event, Feed
-from ._single_use import SingleUse
+from ._single_use import Owner, SingleUse
 
 # Beyond these, events wait at the node.
 BATCHES_AHEAD_MAX = 2
@@ -24,7 +24,11 @@ class _Reader:
         # Whether the first batch was taken. It has the position at which the watch begins.
         self._is_open = False
         self.is_current = False
-        self._cancel = feed.transport.runtime.spawn(self._run, "kvnode-watch")
+        self.owner = Owner("watch")
+        self._cancel: Callable[[], None] = lambda: None
+
+    def start(self) -> None:
+        self._cancel = self.feed.transport.runtime.spawn(self._run, "kvnode-watch")
 
     async def _run(self) -> None:
         try:
@@ -64,10 +68,11 @@ class _Reader:
             return None
 
     def close(self) -> None:
-        self.feed.close()
-        self._cancel()
-        with self._changed:
-            self._changed.notify_all()
+        if self.owner.is_this_process:
+            self.feed.close()
+            self._cancel()
+            with self._changed:
+                self._changed.notify_all()
 
 
 class Watch(AsyncIterator[Event]):
@@ -85,6 +90,7 @@ class Watch(AsyncIterator[Event]):
     async def _open(feed: Feed) -> "Watch":
         watch = Watch(feed)
         try:
+            watch._reader.start()
             watch._start(await watch._reader.take(None) or Batch())
             warn(feed.warnings)
         except BaseException:
@@ -108,10 +114,11 @@ class Watch(AsyncIterator[Event]):
     @property
     def is_current(self) -> bool:
         """Whether changes are arriving. It is false during the listing, and once an outage has been noticed."""
-        return self._reader.is_current
+        return self._reader.is_current and self._reader.owner.is_this_process
 
     async def poll(self, timeout: float | None = None) -> Event | None:
         """Returns the next event, or None after `timeout` seconds or if the watch is closed."""
+        self._reader.owner.check()
         deadline = None if timeout is None else time.monotonic() + timeout
         while not self._events:
             batch = await self._reader.take(None if deadline is None else deadline - time.monotonic())

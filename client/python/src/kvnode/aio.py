@@ -21,13 +21,14 @@ from ._opening import Opening
 from ._plain_transaction import PlainTransaction
 from ._snapshot import Snapshot
 from ._tasks import Tasks
-from ._transaction import Transaction
+from ._transaction import CollectionTransaction, Transaction
 from ._transport import Transport
 from ._watch import Watch
 
 __all__ = [
     "Client",
     "Collection",
+    "CollectionTransaction",
     "KeySpace",
     "Lease",
     "Lock",

@@ -12,7 +12,7 @@ from .collection import Collection
 from .keys import KeySpace
 from .locks import Lock
 from .snapshot import Snapshot
-from .threads import Threads, run
+from .threads import Threads, run, run_opening
 from .transactions import PlainTransaction, call_body
 
 T = TypeVar("T")
@@ -22,7 +22,7 @@ class Client(KeySpace):
     """The plain keys of a ring, and the way to its collections. It connects at the first call.
 
     It fails over between the nodes, and never repeats a write whose outcome is unknown. Threads may share it.
-    A forked child may keep using it, but not the parent's watches, leases and locks.
+    A forked child may keep using it, but not the parent's watches, mirrors, leases and locks.
 
     Args:
         endpoints: A list of HOST[:PORT], or one string with commas. Each may start with http:// or https://.
@@ -57,14 +57,14 @@ class Client(KeySpace):
 
     def lock(self, name: str, *, ttl: float = 10, timeout: float | None = None, holder: str = "") -> Lock:
         """Like `Collection.lock` in the collection "locks", where it excludes `kvnode lock NAME`."""
-        return Lock(run(self._inner.lock(name, ttl=ttl, timeout=timeout, holder=holder)))
+        return run_opening(Lock, self._inner.lock(name, ttl=ttl, timeout=timeout, holder=holder))
 
     def snapshot(self, *, ttl: float = 60) -> Snapshot:
         """Returns a view of the plain keys that has every write acknowledged so far, and does not change.
 
         It lasts for `ttl`, which is at most 600. All nodes must run 0.6 or later.
         """
-        return Snapshot(run(self._inner.snapshot(ttl=ttl)))
+        return run_opening(Snapshot, self._inner.snapshot(ttl=ttl))
 
     def transaction(self, body: Callable[[PlainTransaction], T], *, timeout: float = 30) -> T:
         """Like `KeySpace.transaction`. If the response to the commit is lost, it asks any node for the outcome."""

@@ -8,8 +8,8 @@ from .._collection import Undo
 from .._feed import Event
 from .keys import KeySpace
 from .locks import Lease, Lock
-from .threads import iterate, run
-from .transactions import Transaction, call_body
+from .threads import iterate, run, run_opening
+from .transactions import CollectionTransaction, call_body
 from .watches import Watch
 
 T = TypeVar("T")
@@ -49,17 +49,21 @@ class Collection(KeySpace):
         """Like `watch`, but starts with the changes of a revision that is still in the history."""
         return Watch(run(self._inner.watch_from(revision, prefix, where, params)))
 
-    def transaction(self, body: Callable[[Transaction], T], *, timeout: float = 30, holding: Lock | None = None) -> T:
+    def transaction(
+        self, body: Callable[[CollectionTransaction], T], *, timeout: float = 30, holding: Lock | None = None
+    ) -> T:
         """Like `KeySpace.transaction`, for up to 1000 reads and writes. All reads see one revision.
 
         With `holding`, it raises `ConflictError` unless that lock of this collection is held at the commit.
         """
         lock = None if holding is None else holding._inner
-        return run(self._inner.transaction(lambda tx: call_body(body, Transaction(tx)), timeout=timeout, holding=lock))
+        return run(
+            self._inner.transaction(lambda tx: call_body(body, CollectionTransaction(tx)), timeout=timeout, holding=lock)
+        )
 
     def lease(self, ttl: float = 10) -> Lease:
         """Grants a lease, and renews it in the background. Its keys are deleted `ttl` after this process has ended."""
-        return Lease(run(self._inner.lease(ttl)))
+        return run_opening(Lease, self._inner.lease(ttl))
 
     def lock(self, name: str, *, ttl: float = 10, timeout: float | None = None, holder: str = "") -> Lock:
         """Waits for a lock, in the order of arrival, and acquires it. It is not reentrant.
@@ -70,7 +74,7 @@ class Collection(KeySpace):
         Raises:
             LockTimeoutError: Others held it until `timeout`. With 0, it does not wait for them.
         """
-        return Lock(run(self._inner.lock(name, ttl=ttl, timeout=timeout, holder=holder)))
+        return run_opening(Lock, self._inner.lock(name, ttl=ttl, timeout=timeout, holder=holder))
 
     def history(self, key: str) -> Iterator[Event]:
         """Returns the versions and deletions of a key that are not yet compacted, newest first."""

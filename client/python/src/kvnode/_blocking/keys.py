@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, TypeVar
 
 from .. import _keys
-from .._keys import Entry, Index, Patch
+from .._keys import Entry, Index, Patch, Stale
 from .threads import iterate, run, run_next
 from .transactions import Transaction, call_body
 from .watches import Mirror, Watch
@@ -54,6 +54,14 @@ class KeySpace:
         entry = self.entry(key)
         return default if entry is None else entry.value
 
+    def get_stale(self, key: str, default: Any = None, *, max_age: float | None = None) -> Stale:
+        """Reads a key from any reachable replica, without a quorum. The value may be older than that of an earlier read.
+
+        Raises:
+            UnavailableError: No replica is reachable, or none is known to be at most `max_age` old.
+        """
+        return run(self._inner.get_stale(key, default, max_age=max_age))
+
     def put(
         self,
         key: str,
@@ -73,6 +81,25 @@ class KeySpace:
     def delete(self, key: str, *, if_version: int | None = None) -> bool:
         """Deletes a key, and returns whether it existed."""
         return run(self._inner.delete(key, if_version=if_version))
+
+    def delete_prefix(self, prefix: str) -> int:
+        """Deletes all keys with a prefix, and returns their number.
+
+        A collection deletes them in one revision. Plain keys are deleted in batches, so a key that is written meanwhile
+        may stay. If that stops halfway, it raises `OutcomeUnknownError`, and you can call it again.
+        """
+        return run(self._inner.delete_prefix(prefix))
+
+    def cas(self, key: str, old: object, new: object) -> int:
+        """Compares and swaps: writes `new` without a TTL if the key has the value `old`, and returns its version.
+
+        The types must be the same too, so 1 differs from 1.0. Only a collection takes a str for its UTF-8 bytes.
+
+        Raises:
+            ConflictError: The key has another value.
+            NotFoundError: The key does not exist.
+        """
+        return run(self._inner.cas(key, old, new))
 
     def patch(self, key: str, patch: Patch, *, if_version: int | None = None) -> int:
         """Changes a part of a document, and returns its version.

@@ -1,7 +1,7 @@
 """Leases and locks."""
 
 from .. import _lease, _lock
-from .threads import run
+from .threads import abandons_if_interrupted, run
 
 
 class Lease:
@@ -31,20 +31,27 @@ class Lease:
         """Waits until it is lost. Returns false if `timeout` seconds pass first."""
         return run(self._inner.wait_lost(timeout))
 
+    @abandons_if_interrupted
     def revoke(self) -> None:
         """Ends the lease, which deletes its keys. If this fails, the lease expires after its TTL."""
         run(self._inner.revoke())
 
+    @abandons_if_interrupted
     def close(self) -> None:
         """Like `revoke`, but logs a failure instead of raising it, and does nothing in a forked child."""
         run(self._inner.close())
 
+    @abandons_if_interrupted
     def __enter__(self) -> "Lease":  # noqa: PYI034 - typing.Self needs Python 3.11
         run(self._inner.__aenter__())
         return self
 
+    @abandons_if_interrupted
     def __exit__(self, *_: object) -> None:
         self.close()
+
+    def _abandon(self) -> None:
+        run(self._inner.close())
 
 
 class Lock:
@@ -75,13 +82,19 @@ class Lock:
         """Waits until it is lost. Returns false if `timeout` seconds pass first."""
         return run(self._inner.wait_lost(timeout))
 
+    @abandons_if_interrupted
     def release(self) -> None:
         """Releases the lock. If this fails, it is released after its TTL."""
         run(self._inner.release())
 
+    @abandons_if_interrupted
     def __enter__(self) -> "Lock":  # noqa: PYI034 - typing.Self needs Python 3.11
         run(self._inner.__aenter__())
         return self
 
+    @abandons_if_interrupted
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         run(self._inner.__aexit__(kind, None, None))
+
+    def _abandon(self) -> None:
+        self.lease._abandon()

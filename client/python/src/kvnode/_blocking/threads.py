@@ -1,16 +1,29 @@
-"""The runtime of the blocking client, and the way to call its coroutines."""
+"""The runtime of the blocking client, and the way to call its coroutines.
 
+A signal handler or gevent can raise an exception at almost any point. That must not leave a lease that is still renewed,
+or a lock that a background thread needs.
+"""
+
+import contextvars
+import functools
+import operator
 import selectors
 import socket
 import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from typing import TypeVar, cast
+from typing import TYPE_CHECKING, Concatenate, ParamSpec, Protocol, TypeVar, cast
 
 from .._runtime import Work
+from .._single_use import Misuse
+from ..errors import Error
 
 T = TypeVar("T")
 A = TypeVar("A")
+P = ParamSpec("P")
+
+# Inside `run_opening`: how to release what it has acquired so far.
+_releases: contextvars.ContextVar[list[Callable[[], Work[None]]]] = contextvars.ContextVar("kvnode_releases")
 
 
 class _Stopped(Exception):
@@ -36,6 +49,42 @@ def run(work: Awaitable[T]) -> T:
     raise AssertionError("a coroutine of the blocking client has suspended")
 
 
+def run_opening(wrap: Callable[[A], T], opening: Awaitable[A]) -> T:
+    """Opens a lease, lock or snapshot. If the caller will not get it, it is released."""
+    releases: list[Callable[[], Work[None]]] = []
+    context = contextvars.copy_context()
+    context.run(_releases.set, releases)
+    try:
+        return wrap(context.run(run, opening))
+    except BaseException:
+        for release in releases:
+            run(release())
+        raise
+
+
+class _Resource(Protocol):
+    def _abandon(self) -> None: ...
+
+
+R = TypeVar("R", bound=_Resource)
+
+
+def abandons_if_interrupted(method: Callable[Concatenate[R, P], T]) -> Callable[Concatenate[R, P], T]:
+    """For the methods after whose failure the program would not end the resource any more."""
+
+    def guarded(self: R, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        try:
+            return method(self, *args, **kwargs)
+        except (Error, Misuse):
+            raise
+        except BaseException:
+            self._abandon()
+            raise
+
+    functools.update_wrapper(guarded, method)
+    return guarded
+
+
 def run_next(items: AsyncIterator[T]) -> T:
     try:
         return run(anext(items))
@@ -54,13 +103,19 @@ def iterate(items: AsyncIterator[T]) -> Iterator[T]:
 
 class _Condition:
     def __init__(self) -> None:
-        self._inner = threading.Condition()
+        self._lock = threading.RLock()
+        self._inner = threading.Condition(self._lock)
 
-    def __enter__(self) -> None:
-        self._inner.acquire()
+    if TYPE_CHECKING:
 
-    def __exit__(self, *_: object) -> None:
-        self._inner.release()
+        def __enter__(self) -> object: ...
+
+        def __exit__(self, *_: object) -> None: ...
+
+    else:
+        # A `with` block calls the lock directly. In a method written in Python, a signal could skip the release.
+        __enter__ = property(operator.attrgetter("_lock.__enter__"))
+        __exit__ = property(operator.attrgetter("_lock.__exit__"))
 
     def notify_all(self) -> None:
         self._inner.notify_all()
@@ -95,7 +150,7 @@ class _Unlimited:
 
 
 class Threads:
-    """Implements `Runtime` by blocking. A thread cannot be cancelled, so no work needs protection from that."""
+    """Implements `Runtime` by blocking."""
 
     def condition(self) -> _Condition:
         return _Condition()
@@ -129,7 +184,9 @@ class Threads:
         await work
 
     async def acquire(self, work: Work[T], release: Callable[[T], Work[None]]) -> T:
-        return await work
+        acquired = await work
+        _releases.get([]).append(lambda: release(acquired))
+        return acquired
 
     async def settle(self) -> None:
         pass

@@ -6,6 +6,7 @@ from typing import Any, TypeVar
 
 from .. import _plain_transaction, _transaction
 from .._keys import Patch
+from .locks import Lease
 from .threads import call_back, run
 
 T = TypeVar("T")
@@ -50,6 +51,19 @@ class PlainTransaction(Transaction):
     def patch(self, key: str, patch: Patch) -> None:
         """Like `KeySpace.patch`, at the commit. The transaction raises its error. It needs feature level 4."""
         self._inner.patch(key, patch)
+
+
+class CollectionTransaction(Transaction):
+    """One attempt of `Collection.transaction`."""
+
+    _inner: _transaction.CollectionTransaction
+
+    def put(self, key: str, value: object, *, ttl: float | None = None, lease: Lease | None = None) -> None:
+        """Writes a key at the commit. It is deleted after `ttl` or when `lease` ends, and is otherwise permanent.
+
+        The transaction raises `NotFoundError` if the lease has ended before the commit.
+        """
+        self._inner.put(key, value, ttl=ttl, lease=None if lease is None else lease._inner)
 
 
 async def call_body(body: Callable[[Attempt], T], transaction: Attempt) -> T:

@@ -52,7 +52,8 @@ class Mirror(_mirror.MirrorView):
     """A read-only dict that follows the ring, and lists again if it has missed changes; see `KeySpace.mirror`.
 
     During an outage it keeps the last values. After an error that will not pass, such as a lost permission, every read
-    raises that error. Threads may share it, but must not modify its values.
+    raises that error. Threads may share it, but must not modify its values. In a forked child, every read raises
+    `RuntimeError`, so open a mirror after the fork.
     """
 
     def __init__(self, inner: _mirror.Mirror) -> None:
