@@ -229,12 +229,7 @@ func TestASilentNodeIsLeftByEverythingButASentWrite(t *testing.T) {
 	equal(t, awaitEvent(w, "k2"), []string{"k1=1", "k2=2"})
 	ok(held.Unlock(ctx))
 	ok(<-acquired)
-	remaining := lease.Remaining()
-	until(t, "the lease is renewed", func() bool {
-		before := remaining
-		remaining = lease.Remaining()
-		return remaining > before
-	})
+	awaitRenewal(t, lease)
 
 	// The node now gets the abandoned commit, and the write whose client has waited.
 	ok(r.nodes[0].Process.Signal(syscall.SIGCONT))
@@ -244,6 +239,31 @@ func TestASilentNodeIsLeftByEverythingButASentWrite(t *testing.T) {
 	}
 	r.awaitComplete(t)
 	equal(t, valueOf(reader.KeySpace, "committed"), int64(1))
+}
+
+func TestEverythingWorksAtARoundTripOf600Milliseconds(t *testing.T) {
+	t.Parallel()
+	r := securedRing(t, 1)
+	endpoint := newSlowLink(t, r, 300*time.Millisecond)
+	kv := connect(t, Config{Endpoints: endpoint, TokenFile: r.path("app.credential"), DisableRouting: true})
+	must(kv.Put(ctx, "bank/a", 1))
+	keys := kv.Collection("bank/c")
+	lock := must(keys.Lock(ctx, "job", 15*time.Second))
+	w := must(keys.Watch(within(t, patience), Query{Prefix: "k"}))
+	ok(transfer(ctx, kv.KeySpace, "bank/a", "bank/b"))
+	must(keys.Put(ctx, "k", 1))
+	awaitEvent(w, "k=1")
+	awaitRenewal(t, lock.Lease())
+	ok(lock.Unlock(ctx))
+}
+
+func awaitRenewal(t *testing.T, lease *Lease) {
+	remaining := lease.Remaining()
+	until(t, "the lease is renewed", func() bool {
+		before := remaining
+		remaining = lease.Remaining()
+		return remaining > before
+	})
 }
 
 func TestARecreatedRingEndsWatchesAndLocks(t *testing.T) {

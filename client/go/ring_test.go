@@ -338,13 +338,15 @@ func (p *proxy) nextFault(method string) (next fault) {
 	return next
 }
 
-func (p *proxy) handle(_ any, stream grpc.ServerStream) (err error) {
+func (p *proxy) handle(_ any, stream grpc.ServerStream) error {
 	method, _ := grpc.MethodFromServerStream(stream)
 	// An empty message keeps all fields as unknown ones.
 	request, response := &emptypb.Empty{}, &emptypb.Empty{}
 	if err := stream.RecvMsg(request); err != nil {
 		return err
 	}
+	// A fault may forward the call after this function has returned.
+	var err error
 	forward := func() { err = p.upstream.Invoke(ctx, method, proto.Clone(request), response) }
 	if fault := p.nextFault(method); fault == nil {
 		forward()
@@ -360,4 +362,46 @@ func (p *proxy) handle(_ any, stream grpc.ServerStream) (err error) {
 		return err
 	}
 	return stream.SendMsg(response)
+}
+
+// newSlowLink forwards connections to a node with a delay in each direction, and returns its endpoint.
+func newSlowLink(t *testing.T, r *ring, delay time.Duration) string {
+	listener := must(net.Listen("tcp", "127.0.0.1:0"))
+	t.Cleanup(func() { listener.Close() })
+	go func() {
+		for {
+			client, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			if node, err := net.Dial("tcp", r.addresses[0]+":8000"); err == nil {
+				go copyLate(node, client, delay)
+				go copyLate(client, node, delay)
+			}
+		}
+	}()
+	return fmt.Sprint("localhost:", listener.Addr().(*net.TCPAddr).Port)
+}
+
+func copyLate(to, from net.Conn, delay time.Duration) {
+	steps := make(chan func(), 1024)
+	defer close(steps)
+	go func() {
+		defer to.Close()
+		for step := range steps {
+			step()
+		}
+	}()
+	for {
+		buffer := make([]byte, 32<<10)
+		n, err := from.Read(buffer)
+		if err != nil {
+			return
+		}
+		due := time.Now().Add(delay)
+		steps <- func() {
+			time.Sleep(time.Until(due))
+			_, _ = to.Write(buffer[:n])
+		}
+	}
 }
