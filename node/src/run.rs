@@ -14,6 +14,7 @@ mod gate;
 mod load;
 mod load_reports;
 mod repair;
+mod safeguards;
 mod stop;
 
 use crate::listen::{Sockets, better_address};
@@ -137,11 +138,18 @@ impl NodeProcess {
     async fn start(mut setup: Setup) -> Result<NodeProcess, RunError> {
         let settings = &mut setup.settings;
         let dir = settings.data_dir.as_deref().map(load::lock).transpose()?;
+        if let Some(dir) = &dir {
+            safeguards::check(dir, settings)?;
+        }
         let sockets = Sockets::open(settings).await?;
         extend_probation(settings, sockets.addr);
         setup.peers.secure = certificates::load(&setup, &sockets)?;
         let Loaded { core, node, clock, is_restored, wal, disk, repair } =
             load::load(dir.clone(), &setup, &sockets).await?;
+        // Earlier releases ignore the record only beside a log.
+        if let Some(dir) = dir.as_ref().filter(|_| wal.is_some()) {
+            safeguards::remember(dir, &setup.settings);
+        }
         if let Some(repair) = &repair {
             (setup.settings.join, setup.settings.create) = (repair.join_hosts(&setup.settings.join), false);
         }

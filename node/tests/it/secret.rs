@@ -3,6 +3,7 @@
 
 mod access;
 mod certificates;
+mod empty_settings;
 mod migration;
 mod rotation;
 mod site;

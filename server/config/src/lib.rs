@@ -18,6 +18,7 @@ pub mod log_filter;
 mod memory;
 mod parse;
 pub mod root_token;
+pub mod safeguard;
 mod scalaris_file;
 pub mod security;
 mod settings;
@@ -37,6 +38,7 @@ use core::fmt;
 use environment::image_default;
 use errors::Diagnostic;
 use errors::text::trimmed;
+use safeguard::{Safeguard, SafeguardState};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -575,6 +577,8 @@ pub(crate) type FileValues = BTreeMap<&'static str, (String, Origin)>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Layers {
     values: BTreeMap<&'static str, (String, Origin)>,
+    /// For each setting that has no value although it is mentioned, the flag, variable or line that is empty.
+    emptied: BTreeMap<&'static str, String>,
     /// Warnings about suspicious but valid settings.
     warnings: Vec<String>,
 }
@@ -592,7 +596,7 @@ impl Layers {
         let mut warnings = check_variables(env)?;
         let (file, ignored) = path.map(file::read).transpose()?.unwrap_or_default();
         warnings.extend(ignored);
-        let mut values = BTreeMap::new();
+        let (mut values, mut emptied) = (BTreeMap::new(), BTreeMap::new());
         for s in SETTINGS {
             let from_env = || {
                 let set =
@@ -605,19 +609,23 @@ impl Layers {
                 .or_else(from_file)
                 .or_else(|| image_default(s.name, env))
                 .unwrap_or_else(|| (s.default.to_owned(), Origin::Default));
+            let mentioned_by = (flags.contains_key(s.name).then(|| format!("--{}", s.name)))
+                .or_else(|| s.env.iter().find(|name| env.contains_key(**name)).map(|name| (*name).to_owned()))
+                .or_else(|| file.get(s.name).map(|(_, origin)| origin.to_string()));
+            if let Some(by) = mentioned_by.filter(|_| value.0.split(',').all(|part| trimmed(part).is_empty()))
+            {
+                emptied.insert(s.name, by);
+            }
             values.insert(s.name, value);
         }
-        let mut layers = Layers { values, warnings: Vec::new() };
+        let mut layers = Layers { values, emptied, warnings: Vec::new() };
         derived::fit_failure_detector(&mut layers);
-        let is_empty = |name: &str| layers.get(name).0.split(',').all(|part| trimmed(part).is_empty());
-        if is_empty("join") && boolean(layers.get("create").0) != Ok(true) {
-            let set_by = flags.contains_key("join").then(|| "--join".to_owned()).or_else(|| {
-                let variable = ["JOIN_IP", "KVNODE_JOIN"].into_iter().find(|n| env.contains_key(*n));
-                variable.map(str::to_owned).or_else(|| file.get("join").map(|(_, origin)| origin.to_string()))
-            });
-            warnings.extend(set_by.map(|by| {
-                format!("{by} is set but empty, so this node bootstraps its own ring; list nodes of the ring to join, or unset it")
-            }));
+        if let Some(by) = layers.emptied.get("join")
+            && boolean(layers.get("create").0) != Ok(true)
+        {
+            warnings.push(format!(
+                "{by} is set but empty, so this node bootstraps its own ring; list nodes of the ring to join, or unset it"
+            ));
         }
         if *layers.get("listen").1 == Origin::Default
             && let Some(name) = ["LISTEN_ADDRESS", "KVNODE_LISTEN"].into_iter().find(|n| env.contains_key(*n))
@@ -627,12 +635,8 @@ impl Layers {
                 "{name} is set but empty, so this node listens on {default} and is reachable only from this machine"
             ));
         }
-        if is_empty("secret")
-            && is_empty("secret-file")
-            && let Some(name) =
-                ["KVNODE_SECRET", "KVNODE_SECRET_FILE"].into_iter().find(|n| env.contains_key(*n))
-        {
-            warnings.push(format!("{name} is set but empty, so this node has no secret"));
+        if let SafeguardState::Empty(by) = Safeguard::Secret.state(&layers) {
+            warnings.push(format!("{by} is set but empty, so this node has no secret"));
         }
         Ok(Layers { warnings, ..layers })
     }

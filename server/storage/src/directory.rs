@@ -5,7 +5,7 @@ use crate::disk::{Access, Disk, DiskLock};
 use crate::error::{Damage, DamageKind, Error, IoContext};
 use crate::header::FileHeader;
 use crate::layout::Folder;
-use crate::names::{IDENTITY, IDENTITY_PENDING, LOCK, RECOVERED_PENDING, segment_name};
+use crate::names::{IDENTITY, IDENTITY_PENDING, LOCK, RECOVERED_PENDING, SAFEGUARD_PREFIX, segment_name};
 use crate::needed_streams::NeededStreams;
 use crate::recent;
 use crate::relocate;
@@ -92,6 +92,26 @@ impl DataDir {
     /// The space that is left on the file system.
     pub fn free_bytes(&self) -> Result<u64, Error> {
         self.folder.free_bytes()
+    }
+
+    /// Whether the directory remembers that its node had the protection with this name.
+    pub fn has_safeguard(&self, name: &str) -> Result<bool, Error> {
+        Ok(self.folder.list()?.has(&format!("{SAFEGUARD_PREFIX}{name}")))
+    }
+
+    /// Records durably whether the node has a protection, and returns whether it had it before.
+    pub fn set_safeguard(&self, name: &str, is_on: bool) -> Result<bool, Error> {
+        self.check_writable()?;
+        let (file, was_on) = (format!("{SAFEGUARD_PREFIX}{name}"), self.has_safeguard(name)?);
+        match (was_on, is_on) {
+            (false, false) => return Ok(false),
+            (false, true) => self.folder.open(&file, Access::Create)?.sync()?,
+            (true, false) => self.folder.remove(&file)?,
+            // The process that created it may have been killed before its sync.
+            (true, true) => {}
+        }
+        self.folder.sync()?;
+        Ok(was_on)
     }
 
     /// The node that owns the directory, or `None` if it has no log. Reads only the identity file.

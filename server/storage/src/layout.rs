@@ -5,7 +5,8 @@ use crate::error::{Error, IoContext};
 use crate::file::OpenFile;
 use crate::names::{
     IDENTITY_PENDING, LOCK, NEXT_SEGMENT, NFS_DELETED_PREFIX, RECOVERED_COMPLETE, RECOVERED_MOVING,
-    RECOVERED_PENDING, SET_ASIDE_PENDING, SET_ASIDE_PREFIX, SPARE_SEGMENT, SYSTEM_ENTRIES, segment_number,
+    RECOVERED_PENDING, SAFEGUARD_PREFIX, SET_ASIDE_PENDING, SET_ASIDE_PREFIX, SPARE_SEGMENT, SYSTEM_ENTRIES,
+    segment_number,
 };
 use std::ffi::OsString;
 use std::io::ErrorKind;
@@ -31,13 +32,15 @@ impl Listing {
         self.0.iter().filter(|name| name.to_string_lossy().starts_with(SET_ASIDE_PREFIX)).count()
     }
 
-    /// All entries except the system's, the lock, and the folders of set-aside and recovered logs.
+    /// All entries except the system's, the lock, the safeguards, and the folders of set-aside and recovered logs.
     pub(crate) fn contents(&self) -> impl Iterator<Item = &OsString> {
         let own = [LOCK, SET_ASIDE_PENDING, RECOVERED_PENDING, RECOVERED_COMPLETE, RECOVERED_MOVING];
         self.0.iter().filter(move |name| {
             let name = name.to_string_lossy();
             !own.iter().chain(&SYSTEM_ENTRIES).any(|known| name == *known)
-                && ![SET_ASIDE_PREFIX, NFS_DELETED_PREFIX].iter().any(|prefix| name.starts_with(prefix))
+                && ![SAFEGUARD_PREFIX, SET_ASIDE_PREFIX, NFS_DELETED_PREFIX]
+                    .iter()
+                    .any(|prefix| name.starts_with(prefix))
         })
     }
 

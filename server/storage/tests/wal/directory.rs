@@ -113,6 +113,26 @@ fn each_damaged_log_is_set_aside_in_a_folder_of_its_own() {
 }
 
 #[test]
+fn a_safeguard_outlasts_a_power_cut_and_every_replacement_of_the_log() {
+    let disk = disk_with(&BATCHES[..1], SEGMENT_BYTES);
+    assert!(!open(&disk).unwrap().set_safeguard("login", true).unwrap());
+    let operations: [fn(&DataDir) -> Result<(), Error>; 3] = [
+        |dir| dir.set_aside().map(drop),
+        |dir| dir.install(NODE, BATCHES[..1].to_vec(), SEGMENT_BYTES).map(drop),
+        DataDir::reset,
+    ];
+    for operation in operations {
+        disk.power_cut(Loss::Random);
+        operation(&open(&disk).unwrap()).unwrap();
+        let dir = open(&disk).unwrap();
+        assert!(dir.has_safeguard("login").unwrap() && !dir.has_safeguard("tls").unwrap());
+    }
+    check_is_usable_as_new(&disk);
+    let dir = open(&disk).unwrap();
+    assert!(dir.set_safeguard("login", false).unwrap() && !dir.has_safeguard("login").unwrap());
+}
+
+#[test]
 fn a_log_is_never_created_over_another() {
     let disk = disk_with(&BATCHES[..1], SEGMENT_BYTES);
     assert!(matches!(open(&disk).unwrap().create(NodeId(2), SEGMENT_BYTES), Err(Error::Io { .. })));
