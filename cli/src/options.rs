@@ -132,7 +132,7 @@ pub(super) fn read_token(path: &Path) -> Result<String, Diagnostic> {
 
 /// Parses a token or a credential.
 pub(super) fn parse_token(text: &str) -> Result<UserCredential, Diagnostic> {
-    UserCredential::parse(trimmed(text)).map_err(|cause| {
+    UserCredential::parse(text).map_err(|cause| {
         let fix = "pass the whole line that 'kvnode user add' or 'kvnode user token' has printed";
         Diagnostic::new(errors::SETTING_INVALID, "cannot use the token", cause, fix)
     })

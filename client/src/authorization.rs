@@ -39,7 +39,7 @@ impl fmt::Debug for Authorization {
 }
 
 fn parse(text: String) -> Result<Login, String> {
-    let UserCredential { token, authorities } = UserCredential::parse(text.trim())?;
+    let UserCredential { token, authorities } = UserCredential::parse(&text)?;
     let header =
         HeaderValue::try_from(format!("Bearer {token}")).map_err(|e| format!("it cannot be sent: {e}"))?;
     Ok(Login { header, authorities })

@@ -27,6 +27,15 @@ class Credential(Case):
                 kvnode.Client(proxy.endpoint, token=text)
             self.assertNotIn(text[30:50], str(caught.exception))
 
+    def test_text_around_a_credential_never_makes_it_a_plain_token(self) -> None:
+        line = self.credential.strip()
+        for count, quoted in enumerate([f'"{line}"', f" '{line}'\r\n"], start=1):
+            self.assertEqual(self.client(self.ring.endpoints, token=quoted).incr("shop/n"), count)
+        for text in [f'"{line}', f'{line}"', f"\"'{line}'\"", f"Bearer {line}", f"KVNODE_TOKEN={line}"]:
+            with self.assertRaises(ValueError) as caught:
+                kvnode.Client(self.ring.endpoints, token=text)
+            self.assertNotIn(line[30:50], str(caught.exception))
+
     def test_a_file_may_have_a_byte_order_mark(self) -> None:
         path = self.ring.folder / "shop.credential"
         for encoding in ("utf-8", "utf-16-le", "utf-16-be"):

@@ -31,6 +31,20 @@ fn the_released_formats_are_read_and_written_unchanged() {
 }
 
 #[test]
+fn text_around_a_credential_never_makes_it_a_plain_token() {
+    let (line, bare) = (CREDENTIAL.trim(), UserCredential::parse(CREDENTIAL).ok());
+    for quoted in [format!("\"{line}\""), format!(" '{line}'\r\n"), format!("\u{feff}“{line}”")] {
+        assert!(bare.is_some() && UserCredential::parse(&quoted).ok() == bare);
+    }
+    for (before, after) in
+        [("\"", ""), ("", "\""), ("\"'", "'\""), ("Bearer ", ""), ("KVNODE_TOKEN=", ""), ("<", ">")]
+    {
+        let error = UserCredential::parse(&format!("{before}{line}{after}")).err().expect(before);
+        assert!(!error.contains("kvnode_golden"), "{error}");
+    }
+}
+
+#[test]
 fn a_new_secret_has_a_key_on_the_fast_curve() {
     let key = rcgen::KeyPair::try_from(Secret::generate().unwrap().authority.key.as_slice()).unwrap();
     assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);

@@ -34,9 +34,14 @@ pub fn is_of_kind(text: &str, kind: &str) -> bool {
         .is_some_and(|(version, fields)| version.parse::<u8>().is_ok() && fields.len() >= FIELDS_CHARS_MIN)
 }
 
+/// Whether a line of this kind is anywhere in the text.
+pub(crate) fn contains(text: &str, kind: &str) -> bool {
+    text.match_indices(kind).any(|(start, _)| is_of_kind(&text[start..], kind))
+}
+
 /// Whether a ring's secret is anywhere in the text.
 pub fn contains_secret(text: &str) -> bool {
-    text.match_indices(SECRET).any(|(start, _)| is_of_kind(&text[start..], SECRET))
+    contains(text, SECRET)
 }
 
 fn checksum(body: &str) -> String {

@@ -1,6 +1,7 @@
 //! A credential: one line with a user's token and the CAs of its ring's secrets.
 
 use crate::line::{self, CREDENTIAL, LineError};
+use errors::text::trimmed;
 use rustls::pki_types::CertificateDer;
 
 /// All that a client needs to trust a ring and to log in. It does not implement `Debug`, so that it cannot be logged.
@@ -13,13 +14,18 @@ pub struct UserCredential {
 }
 
 impl UserCredential {
-    /// Reads a credential or a plain token. It refuses a ring's secret, which must never be sent.
+    /// Reads a credential or a plain token, which may have quotes around it. It refuses a ring's secret, which must never be sent.
+    /// Text that contains a credential is never taken for a plain token, because that would be sent without TLS.
     pub fn parse(text: &str) -> Result<UserCredential, String> {
+        let text = trimmed(text);
         if line::contains_secret(text) {
             return Err("it is the ring's secret, which belongs in --secret-file or KVNODE_SECRET".to_owned());
         }
-        if !line::is_of_kind(text, CREDENTIAL) {
+        if !line::contains(text, CREDENTIAL) {
             return Ok(UserCredential { token: text.to_owned(), authorities: Vec::new() });
+        }
+        if !line::is_of_kind(text, CREDENTIAL) {
+            return Err("there is other text before the credential".to_owned());
         }
         UserCredential::from_line(text).map_err(|e| format!("the credential {e}"))
     }

@@ -16,6 +16,8 @@ from .errors import AccessDeniedError
 FilePath = str | os.PathLike[str]
 
 TOKEN = re.compile(r"[!-~]+")
+# `docker --env-file` and similar tools leave the quotes around a value.
+QUOTED = re.compile(r"""(["'])((?:(?!\1).)*)\1""")
 # docs/design/secret-format.md describes both.
 CREDENTIAL = re.compile(r"kvnode-credential-\d+\..{40}")
 SECRET = re.compile(r"kvnode-secret-\d+\..{40}")
@@ -31,12 +33,17 @@ class Login(NamedTuple):
 def parse_login(text: str) -> Login:
     """Reads a token or a credential. No error repeats any part of it."""
     text = text.strip()
+    if quoted := QUOTED.fullmatch(text):
+        text = quoted[2].strip()
     if SECRET.search(text):
         raise ValueError("the token is the ring's secret; use the output of 'kvnode user add --credential'")
     if not TOKEN.fullmatch(text):
         raise ValueError("the token is empty, or is not one word of ASCII; use the output of 'kvnode user add'")
-    if not CREDENTIAL.match(text):
+    # A plain token is sent without TLS, so nothing that contains a credential may pass for one.
+    if not CREDENTIAL.search(text):
         return Login(text, b"")
+    if not CREDENTIAL.match(text):
+        raise ValueError("there is other text before the credential; pass only the credential")
     body, _, checksum = text.rpartition(".")
     if checksum != f"{zlib.crc32(body.encode()):08x}":
         raise ValueError("the credential is incomplete or was changed; pass the whole line")

@@ -39,6 +39,23 @@ fn the_secret_is_root_and_a_credential_is_its_user() {
 }
 
 #[test]
+fn a_quoted_credential_selects_tls_and_one_inside_other_text_is_not_sent() {
+    let site = Site::new();
+    let node = site.node("");
+    let credential = site.add_shop(&node);
+    let put = |token: String| {
+        let builder = client::Client::builder([node.endpoint()]).token(token);
+        block_on(async { builder.connect().await?.put("shop/a", client::Value::int(1)).await })
+    };
+    put(format!("\"{credential}\"")).unwrap();
+    let (unmatched, cause) = (format!("\"{credential}"), "other text before the credential");
+    assert!(format!("{:?}", put(unmatched.clone()).unwrap_err()).contains(cause));
+    for command in ["get shop/a", "agent"] {
+        site.0.run_as(&unmatched, &node, command).fails(2, cause);
+    }
+}
+
+#[test]
 fn the_secret_passes_mutual_tls_and_is_never_sent_in_plain_text() {
     let site = Site::new();
     let (mutual, optional) = (site.node("--tls mutual"), site.node("--tls optional"));
