@@ -162,7 +162,12 @@ impl Config {
 
     /// Whether a write of this size has to leave room for small ones.
     pub(crate) fn is_large(&self, bytes: usize) -> bool {
-        bytes >= self.undecided_bytes_max / LARGE_WRITES_UNDECIDED_MAX
+        bytes >= self.large_bytes_min()
+    }
+
+    /// The size of the smallest such write.
+    pub(crate) fn large_bytes_min(&self) -> usize {
+        self.undecided_bytes_max / LARGE_WRITES_UNDECIDED_MAX
     }
 
     /// The most work that finds do in one loop iteration.

@@ -206,11 +206,12 @@ impl Gateway {
         };
         let needs_seq = o.seq.is_none();
         let mut op = match &o.operation {
-            GatewayOp::TxnRead { key, .. } if ctx.ring_has(Capability::SharedLocks) => {
-                PartitionOp::TxnRead(key.clone())
+            GatewayOp::TxnRead { key, value_bytes_max, .. } if ctx.ring_has(Capability::SharedLocks) => {
+                PartitionOp::TxnReadUpTo(key.clone(), ring::to_u64(*value_bytes_max))
             }
             GatewayOp::Read(key) | GatewayOp::TxnRead { key, .. } => PartitionOp::Read(key.clone()),
             GatewayOp::TxnStatus(tx) => PartitionOp::TxnStatus(*tx),
+            GatewayOp::CommitStatus(id) => PartitionOp::CommitStatus(*id),
             GatewayOp::Query(collection, query) => PartitionOp::Query(collection.clone(), query.clone()),
             GatewayOp::Keys(query) => PartitionOp::Keys(query.clone()),
             GatewayOp::Find(query) => PartitionOp::Find(query.clone()),
@@ -251,6 +252,11 @@ impl Gateway {
         };
         let Some(target) = self.pick_target(ctx, op_id) else { return self.back_off(ctx, op_id) };
         let Some(o) = self.get(op_id) else { return };
+        if let PartitionOp::TxnReadUpTo(key, _) = &op
+            && !ctx.peer_has(target.id, Capability::TxnQueries)
+        {
+            op = PartitionOp::TxnRead(key.clone());
+        }
         if !o.replace_with_probe(ctx, target.id, &mut op) && ctx.is_link_overloaded(target.id, o.size) {
             o.is_overloaded = true;
             return self.back_off(ctx, op_id);
@@ -410,6 +416,7 @@ impl Gateway {
             }
             AttemptResult::Read { .. }
             | AttemptResult::TxnRead { .. }
+            | AttemptResult::ValueOmitted { .. }
             | AttemptResult::TxnStatus(_)
             | AttemptResult::Queried(_)
             | AttemptResult::Keys(_)
@@ -519,7 +526,16 @@ impl Gateway {
         }
     }
 
-    fn is_pending(&self, op_id: u64) -> bool {
+    /// Whether an operation awaits the reply of a live node, as opposed to the end of a backoff or an election.
+    pub(crate) fn is_under_way(&mut self, ctx: &Context, op_id: u64) -> bool {
+        self.get(op_id).is_some_and(|o| {
+            o.unanswered.contains(&o.attempt)
+                && o.target.is_some_and(|target| ctx.member(target.id).is_live())
+        })
+    }
+
+    /// Whether an operation has no result yet.
+    pub(crate) fn is_pending(&self, op_id: u64) -> bool {
         self.pending.get(Gateway::slot_of(op_id)).is_some_and(|o| o.as_ref().is_some_and(|o| o.id == op_id))
     }
 

@@ -60,7 +60,7 @@ use crate::txn::recovery::TxnRecovery;
 use crate::verify::Verifier;
 use core::time::Duration;
 use messages::api::backup::{BackupError, BackupRequest};
-use messages::api::{AddressReport, Effect, Failure, Phase, Reply, Request, RequestId};
+use messages::api::{AddressReport, Effect, Failure, Phase, Reply, Request, RequestId, TxRequest};
 use messages::collections::Query;
 use messages::compat::{Capability, Level, Protocol};
 use messages::cut::SnapshotRequest;
@@ -217,6 +217,7 @@ impl DhtNode {
                 + self.replicas.index_bytes()
                 + self.replicas.cut_bytes(),
             in_flight_bytes: self.gateway.bytes() + self.in_flight_bytes(),
+            transaction_bytes: self.ctx.memory.transaction_bytes,
         }
     }
 
@@ -247,6 +248,9 @@ impl DhtNode {
         self.ctx.running_time = self.ctx.running_time + credit;
         self.joining.on_stall(&self.ctx, passed.saturating_sub(credit));
         self.ctx.now = now.max(self.ctx.now);
+        if is_late {
+            self.tx.on_stall(&self.ctx, passed);
+        }
     }
 
     /// Records contact with a peer without a complete message, such as while a large one is arriving.
@@ -371,10 +375,7 @@ impl DhtNode {
             }
             Request::WatchKeys(watch) => self.begin_key_watch(id, *watch),
             Request::ReadStale { target, staleness } => self.begin_stale_read(id, *target, staleness),
-            Request::Transact(tx_request) => match self.not_ready() {
-                None => self.tx.begin(&mut self.ctx, &self.replicas, &mut self.gateway, id, *tx_request),
-                Some(failure) => self.ctx.reply(id, Reply::Failed(failure)),
-            },
+            Request::Transact(request) => self.begin_transaction(id, *request),
             Request::Status => {
                 let status = Box::new(self.status());
                 self.ctx.reply(id, Reply::Status(status));
@@ -558,6 +559,16 @@ impl DhtNode {
     fn not_ready(&self) -> Option<Failure> {
         let phase = if self.leaving.is_drained(&self.ctx) { Phase::Left } else { self.ctx.phase };
         (!matches!(phase, Phase::Member | Phase::Leaving)).then_some(Failure::NotReady { phase })
+    }
+
+    fn begin_transaction(&mut self, id: RequestId, request: TxRequest) {
+        match self.admission_failure() {
+            None => {
+                self.tx.set_core_usage(self.memory_usage());
+                self.tx.begin(&mut self.ctx, &self.replicas, &mut self.gateway, id, request);
+            }
+            Some(failure) => self.ctx.reply(id, Reply::Failed(failure)),
+        }
     }
 
     fn begin_edit(&mut self, id: RequestId, collection: Key, mut edit: CollectionEdit) {

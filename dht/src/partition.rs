@@ -352,11 +352,19 @@ impl Partition {
         ));
         match op {
             PartitionOp::Read(key) => {
-                self.handle_read(ctx, caller, ReadTarget::Key(KeyRead { key, wants_point: false }))
+                let read = KeyRead { key, wants_point: false, value_bytes_max: u64::MAX };
+                self.handle_read(ctx, caller, ReadTarget::Key(read))
             }
             PartitionOp::TxnRead(key) => {
-                self.handle_read(ctx, caller, ReadTarget::Key(KeyRead { key, wants_point: true }))
+                let read = KeyRead { key, wants_point: true, value_bytes_max: u64::MAX };
+                self.handle_read(ctx, caller, ReadTarget::Key(read))
             }
+            PartitionOp::TxnReadUpTo(key, value_bytes_max) => self.handle_read(
+                ctx,
+                caller,
+                ReadTarget::Key(KeyRead { key, wants_point: true, value_bytes_max }),
+            ),
+            PartitionOp::CommitStatus(id) => self.handle_read(ctx, caller, ReadTarget::CommitStatus(id)),
             PartitionOp::Keys(query) => self.handle_read(ctx, caller, ReadTarget::Keys(query)),
             PartitionOp::Find(query) => self.handle_read(ctx, caller, ReadTarget::Find(query)),
             PartitionOp::TxnStatus(tx) => self.handle_read(ctx, caller, ReadTarget::TxnStatus(tx)),

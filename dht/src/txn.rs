@@ -4,25 +4,34 @@
 //! Invariants:
 //! 1. Each call of a transaction gets exactly one reply.
 //! 2. All attempts of a call have the age of its first one, so that it eventually is the oldest.
+//! 3. A commit that has an id but no log does not commit after a long stall. Its client may have had the id fenced and
+//!    have sent another commit, and without a read point the fence is forgotten with the id.
 
 mod admission;
 mod clock;
 mod coordinator;
+mod inquiry;
+mod progress;
+mod quota;
 pub(crate) mod recovery;
+mod turns;
 
 use crate::context::Context;
-use crate::gateway::{Gateway, OperationResult, Waiter};
+use crate::context::memory::MemoryUsage;
+use crate::gateway::{Gateway, GatewayOp, OperationResult, Waiter};
 use crate::replication::Replicas;
 use clock::TxnClock;
 use coordinator::{Coordinator, CoordinatorOutput, TxCall, applied};
 use core::time::Duration;
-use messages::api::{Failure, Reply, RequestId, TxOutcome, TxRequest, TxResponse};
-use messages::message::Message;
+use inquiry::Inquiry;
+use messages::api::{Failure, Reply, RequestId, TxRequest};
+use messages::message::Rejection;
 use messages::trace::Trace;
-use messages::tx::TxLog;
 use messages::tx_report::{TxRecorder, TxReport};
-use ring::{NodeRef, Time};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use progress::Progress;
+use quota::{Charge, Quota};
+use ring::{PartitionId, Time};
+use std::collections::{BTreeMap, VecDeque};
 use store::{CommandResult, Key};
 
 /// The backoff after the first conflict. It grows with the number of conflicts.
@@ -32,15 +41,28 @@ const REPORTS_MAX: usize = 1024;
 /// A transaction checks its opening sessions at first this often, and later after a fraction of the time so far.
 const SESSION_POLL_INTERVAL: Duration = Duration::from_millis(1);
 const SESSION_POLL_FRACTION: u32 = 32;
-/// A slow coordinator reports its progress this many times within the age at which its locks would be aborted.
-const PROGRESS_REPORTS: u32 = 4;
+/// A stall is long from this fraction of the retention of commit ids on.
+const LONG_STALL_DIVISOR: u32 = 4;
+/// Calls that arrive within this fraction of it after a stall may have waited in their sockets all along.
+const AFTER_STALL_DIVISOR: u32 = 30;
 
 /// The client that waits for a call.
 #[derive(Debug)]
 struct TxClient {
     request: RequestId,
     began: Time,
+    /// How long the call had waited in the server's queues by then.
+    waited: Duration,
     recorder: Option<Box<TxRecorder>>,
+}
+
+/// An attempt that has not started yet.
+#[derive(Debug)]
+struct Attempt {
+    call: TxCall,
+    client: TxClient,
+    trace: Option<Trace>,
+    charge: Charge,
 }
 
 /// One attempt of a call.
@@ -49,8 +71,12 @@ struct TxJob {
     coordinator: Box<Coordinator>,
     /// `None` once it has been answered or passed on to the next attempt.
     client: Option<TxClient>,
-    /// When it got its first lock, or last reported progress.
-    reported_at: Option<Time>,
+    /// The reply that waits for a partition. The coordinator releases its locks meanwhile.
+    inquiry: Option<Box<Inquiry>>,
+    progress: Progress,
+    /// Its share of the quota is this charge, with large values of this size.
+    charge: Charge,
+    value_bytes: usize,
     /// The trace context of the job's operations.
     trace: Option<Trace>,
 }
@@ -58,9 +84,11 @@ struct TxJob {
 #[derive(Debug)]
 enum TxWakeup {
     /// Starts the next attempt of a call.
-    Attempt(Box<TxCall>, TxClient, Option<Trace>),
+    Attempt(Box<Attempt>),
     /// Checks the sessions of this job again.
     AllocateId(u64),
+    /// Checks the large operations of this job.
+    Progress(u64),
 }
 
 /// The transactions of this node's clients.
@@ -68,6 +96,11 @@ enum TxWakeup {
 pub(crate) struct Transactions {
     jobs: BTreeMap<u64, TxJob>,
     last_job: u64,
+    quota: Quota,
+    /// The large attempts that wait for room, by the time at which they are refused.
+    waiting: BTreeMap<(Time, RequestId), Attempt>,
+    /// A call that began before this time may have arrived before a long stall.
+    stalled_until: Option<Time>,
     wakes: BTreeMap<(Time, u64), TxWakeup>,
     last_wake: u64,
     clock: TxnClock,
@@ -77,7 +110,25 @@ pub(crate) struct Transactions {
 impl Transactions {
     /// Whether no transaction is in progress.
     pub(crate) fn is_idle(&self) -> bool {
-        self.jobs.is_empty() && self.wakes.is_empty()
+        self.jobs.is_empty() && self.waiting.is_empty() && self.wakes.is_empty()
+    }
+
+    /// The number of attempts in progress.
+    pub(crate) fn count(&self) -> usize {
+        self.jobs.len()
+    }
+
+    /// Takes the memory that the rest of the core uses.
+    pub(crate) fn set_core_usage(&mut self, usage: MemoryUsage) {
+        self.quota.core = usage;
+    }
+
+    /// Notes that this node has not run for this long.
+    pub(crate) fn on_stall(&mut self, ctx: &Context, stalled: Duration) {
+        let retention = ctx.config.commit_id_retention;
+        if stalled >= retention / LONG_STALL_DIVISOR {
+            self.stalled_until = Some(ctx.now + retention / AFTER_STALL_DIVISOR);
+        }
     }
 
     /// Returns the next report on a finished transaction.
@@ -94,8 +145,7 @@ impl Transactions {
         id: RequestId,
         request: TxRequest,
     ) {
-        let busy = (self.jobs.len() >= ctx.config.transactions_max).then_some(Failure::Busy);
-        if let Some(failure) = admission::check(ctx, &request).or(busy) {
+        if let Some(failure) = admission::check(ctx, &request) {
             return ctx.reply(id, Reply::Failed(failure));
         }
         let is_contended = admission::is_contended(ctx, replicas, &request);
@@ -109,22 +159,20 @@ impl Transactions {
             is_contended,
         };
         let recorder = ctx.config.reports_transactions.then(Box::default);
-        self.attempt(ctx, gateway, call, TxClient { request: id, began: ctx.now, recorder }, ctx.trace);
+        let client = TxClient { request: id, began: ctx.now, waited: ctx.waited, recorder };
+        let charge = Charge::of(&call.request);
+        self.admit(ctx, gateway, Attempt { call, client, trace: ctx.trace, charge });
     }
 
-    fn attempt(
-        &mut self,
-        ctx: &mut Context,
-        gateway: &mut Gateway,
-        call: TxCall,
-        client: TxClient,
-        trace: Option<Trace>,
-    ) {
+    /// Starts an attempt whose charge is in the quota.
+    fn start(&mut self, ctx: &mut Context, gateway: &mut Gateway, attempt: Attempt) {
+        let Attempt { call, client, trace, charge } = attempt;
         self.last_job += 1;
         let coordinator = Coordinator::begin(ctx, call);
         let sessions = coordinator.sessions();
-        self.jobs
-            .insert(self.last_job, TxJob { coordinator, client: Some(client), reported_at: None, trace });
+        let (client, progress) = (Some(client), Progress::default());
+        let job = TxJob { coordinator, client, inquiry: None, progress, charge, value_bytes: 0, trace };
+        self.jobs.insert(self.last_job, job);
         self.process_outputs(ctx, gateway, self.last_job);
         // Sessions open during the reads. They are requested second, because a read waits for earlier entries.
         gateway.open_sessions(ctx, sessions);
@@ -146,15 +194,33 @@ impl Transactions {
         let is_answered = matches!(result, OperationResult::Answered(_));
         job.coordinator.on_result(op_index, result);
         if is_answered {
-            job.report_progress(ctx, gateway);
+            job.progress.report(ctx, gateway, &job.coordinator);
         }
         self.process_outputs(ctx, gateway, id);
+        self.start_waiting(ctx, gateway);
+    }
+
+    /// Handles a partition's answer to a job's inquiry.
+    pub(crate) fn on_inquiry_result(
+        &mut self,
+        ctx: &mut Context,
+        gateway: &mut Gateway,
+        id: u64,
+        result: &OperationResult,
+    ) {
+        let Some(job) = self.jobs.get_mut(&id) else { return };
+        if let Some(inquiry) = job.inquiry.take_if(|inquiry| inquiry.on_result(result)) {
+            self.reply(ctx, id, inquiry.reply);
+            self.process_outputs(ctx, gateway, id);
+            self.start_waiting(ctx, gateway);
+        }
     }
 
     fn process_outputs(&mut self, ctx: &mut Context, gateway: &mut Gateway, id: u64) {
         while let Some(job) = self.jobs.get_mut(&id) {
             let Some(output) = job.coordinator.poll_output() else {
-                if job.coordinator.is_done() {
+                if job.coordinator.is_done() && job.inquiry.is_none() {
+                    self.quota.remove(ctx, job.charge.with_values(job.value_bytes));
                     self.jobs.remove(&id);
                 }
                 break;
@@ -165,16 +231,40 @@ impl Transactions {
             }
             match output {
                 CoordinatorOutput::Submit(op_index, partition, operation) => {
-                    gateway.begin(ctx, Waiter::Coordinator(id, op_index), partition, operation);
+                    self.submit(ctx, gateway, (id, op_index), partition, operation);
                 }
+                CoordinatorOutput::Reserve(value_bytes) => job.reserve(ctx, &mut self.quota, value_bytes),
+                CoordinatorOutput::Inquire(inquiry) => job.inquiry.insert(inquiry).begin(ctx, gateway, id),
                 CoordinatorOutput::AllocateId => self.allocate_id(ctx, gateway, id),
                 CoordinatorOutput::Reply(reply) => self.reply(ctx, id, reply),
                 CoordinatorOutput::Retry(keys) => self.retry(ctx, id, keys),
-                CoordinatorOutput::Restart => self.schedule_attempt(id, ctx.now, 0),
+                CoordinatorOutput::Restart => self.schedule_attempt(ctx, id, ctx.now, 0),
                 CoordinatorOutput::ReleaseId(tx) => gateway.release_decision(ctx, &tx),
             }
         }
         ctx.trace = None;
+    }
+
+    fn submit(
+        &mut self,
+        ctx: &mut Context,
+        gateway: &mut Gateway,
+        (id, op_index): (u64, usize),
+        partition: PartitionId,
+        operation: GatewayOp,
+    ) {
+        let Some(job) = self.jobs.get_mut(&id) else { return };
+        if self.stalled_until.is_some_and(|until| job.may_have_lost_its_fence(until)) {
+            return job.coordinator.on_result(op_index, OperationResult::Rejected(Rejection::Busy));
+        }
+        let is_transfer = progress::is_transfer(&operation) && job.coordinator.held_locks().is_some();
+        let op_id = gateway.begin(ctx, Waiter::Coordinator(id, op_index), partition, operation);
+        if is_transfer {
+            job.progress.transfers.push(op_id);
+            if job.progress.transfers.len() == 1 {
+                self.wake(ctx.now + progress::interval(ctx), TxWakeup::Progress(id));
+            }
+        }
     }
 
     /// Gives a job its id once all of its sessions are open, so that it takes no lock while a partition is unavailable.
@@ -202,7 +292,7 @@ impl Transactions {
 
     fn reply(&mut self, ctx: &mut Context, id: u64, reply: Reply) {
         let Some(TxJob { coordinator, client, .. }) = self.jobs.get_mut(&id) else { return };
-        let Some(TxClient { request, began, recorder }) = client.take() else { return };
+        let Some(TxClient { request, began, recorder, .. }) = client.take() else { return };
         if let Some(mut recorder) = recorder.filter(|_| self.reports.len() < REPORTS_MAX) {
             let conflicts = coordinator.call().request.conflicts;
             self.reports.extend(recorder.report(began, ctx.now, conflicts, coordinator.log(), &reply));
@@ -220,42 +310,51 @@ impl Transactions {
         {
             let factor = job.coordinator.call().request.conflicts.min(15) + 1;
             let pause = ctx.random_wait(CONFLICT_BACKOFF.max(ctx.distance() / 2) * factor);
-            self.schedule_attempt(id, ctx.now + pause, 1);
+            self.schedule_attempt(ctx, id, ctx.now + pause, 1);
         } else {
-            let response =
-                TxResponse { log: TxLog::default(), results: Vec::new(), outcome: TxOutcome::Conflict(keys) };
-            self.reply(ctx, id, Reply::Transacted(Box::new(response)));
+            job.coordinator.give_up(keys);
         }
     }
 
-    fn schedule_attempt(&mut self, id: u64, at: Time, new_conflicts: u32) {
+    /// Passes the call on to its next attempt, which needs no admission.
+    fn schedule_attempt(&mut self, ctx: &mut Context, id: u64, at: Time, new_conflicts: u32) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
         let Some(client) = job.client.take() else { return };
-        let (mut call, trace) = (Box::new(job.coordinator.call().clone()), job.trace);
+        let (mut call, trace, charge) = (job.coordinator.call().clone(), job.trace, job.charge);
         call.request.conflicts = call.request.conflicts.saturating_add(new_conflicts);
-        self.wake(at, TxWakeup::Attempt(call, client, trace));
+        self.quota.add(ctx, charge);
+        self.wake(at, TxWakeup::Attempt(Box::new(Attempt { call, client, trace, charge })));
     }
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, gateway: &mut Gateway) {
         while let Some(wake) = self.wakes.first_entry().filter(|wake| wake.key().0 <= ctx.now) {
             match wake.remove() {
-                TxWakeup::Attempt(call, client, trace) => self.attempt(ctx, gateway, *call, client, trace),
+                TxWakeup::Attempt(attempt) => self.start(ctx, gateway, *attempt),
+                TxWakeup::Progress(id) => {
+                    if let Some(job) = self.jobs.get_mut(&id)
+                        && job.progress.check_transfers(ctx, gateway, &job.coordinator)
+                    {
+                        self.wake(ctx.now + progress::interval(ctx), TxWakeup::Progress(id));
+                    }
+                }
                 TxWakeup::AllocateId(id) => {
                     self.allocate_id(ctx, gateway, id);
                     self.process_outputs(ctx, gateway, id);
                 }
             }
         }
+        self.start_waiting(ctx, gateway);
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Time> {
-        self.wakes.first_key_value().map(|((t, _), _)| *t)
+        let refusal = self.waiting.first_key_value().map(|((at, _), _)| *at);
+        self.wakes.first_key_value().map(|((at, _), _)| *at).into_iter().chain(refusal).min()
     }
 
     /// A summary of the transactions in progress, for debugging a failed simulator run.
     #[cfg(feature = "test-hooks")]
     pub(crate) fn describe(&self) -> String {
-        let jobs: BTreeSet<String> =
+        let jobs: std::collections::BTreeSet<String> =
             self.jobs.values().map(|j| format!("{:?}", j.coordinator.phase())).collect();
         format!("{} jobs {jobs:?}, {} to wake", self.jobs.len(), self.wakes.len())
     }
@@ -266,14 +365,26 @@ impl TxJob {
         self.client.as_mut()?.recorder.as_deref_mut()
     }
 
-    /// Tells the participants' leaders that a transaction which has held locks for a while is not stuck.
-    fn report_progress(&mut self, ctx: &mut Context, gateway: &Gateway) {
-        let Some((tx, partitions)) = self.coordinator.held_locks() else { return };
-        let reported_at = self.reported_at.get_or_insert(ctx.now);
-        if ctx.now.since(*reported_at) >= ctx.config.lock_age_max / PROGRESS_REPORTS {
-            *reported_at = ctx.now;
-            let leaders: BTreeSet<NodeRef> = partitions.filter_map(|id| gateway.cached_leader(id)).collect();
-            leaders.into_iter().for_each(|leader| ctx.send(leader, Message::TxnProgress(tx)));
+    /// Whether it is about to decide a commit in one call that began before this time.
+    fn may_have_lost_its_fence(&self, stalled_until: Time) -> bool {
+        let request = &self.coordinator.call().request;
+        self.coordinator.is_deciding()
+            && request.op.is_some()
+            && request.log.entries.is_empty()
+            && self.client.as_ref().is_some_and(|client| client.began <= stalled_until + client.waited)
+    }
+
+    /// Raises its charge to cover large values of this size. Those of an earlier round are replaced by them.
+    fn reserve(&mut self, ctx: &mut Context, quota: &mut Quota, value_bytes: usize) {
+        let mut result = Ok(());
+        if value_bytes > self.value_bytes {
+            quota.remove(ctx, self.charge.with_values(self.value_bytes));
+            result = quota.check(ctx, self.charge.with_values(value_bytes));
+            if result.is_ok() {
+                self.value_bytes = value_bytes;
+            }
+            quota.add(ctx, self.charge.with_values(self.value_bytes));
         }
+        self.coordinator.on_reserved(result);
     }
 }

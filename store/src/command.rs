@@ -170,7 +170,7 @@ pub enum Action {
         /// The transaction.
         tx: TxId,
     },
-    /// Resolves a retried commit that cannot proceed: either it committed earlier, or it never will.
+    /// Resolves a commit that cannot proceed: either it committed earlier, or it will not while the ID is kept.
     Resolve {
         /// The commit ID.
         op: CommitId,
@@ -205,7 +205,7 @@ pub enum Action {
     },
     /// Replaces `Commit` and `Decide` from feature level 4 on. It needs no earlier locks in this partition.
     Conclude(Box<Conclusion>),
-    /// Replaces `Resolve` from feature level 4 on. It does not mistake a forgotten ID for one that never committed.
+    /// `Resolve` for a declared repetition, from feature level 4 on. It does not mistake a forgotten ID for one that never committed.
     Fence {
         /// The commit ID.
         id: CommitId,

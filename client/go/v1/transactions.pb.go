@@ -32,15 +32,20 @@ type ExecuteRequest struct {
 	Operations []*Operation `protobuf:"bytes,2,rep,name=operations,proto3" json:"operations,omitempty"`
 	// Commits after the operations.
 	Commit bool `protobuf:"varint,3,opt,name=commit,proto3" json:"commit,omitempty"`
-	// 16 random bytes that make the commit idempotent; use the same for every
-	// retry. Without it, the outcome of a commit whose response was lost cannot be
-	// queried. Below feature level 4, the log must already contain the keys of
-	// all operations.
+	// 16 random bytes that make this request idempotent. If a proxy or a retry
+	// policy sends it again within a minute, to any node, it is applied at most
+	// once, and a response or ABORTED holds for all of its sendings. Other errors
+	// speak only for the sending that they answer. Choose new bytes when the
+	// transaction starts again. Without them, the outcome of a commit whose
+	// response was lost cannot be queried. Below feature level 4, the log must
+	// already contain the keys of all operations.
 	CommitId []byte `protobuf:"bytes,4,opt,name=commit_id,json=commitId,proto3" json:"commit_id,omitempty"`
 	// How often this transaction has been retried after ABORTED. If at least 1, its
 	// reads wait for transactions that are about to write their keys.
 	Conflicts uint32 `protobuf:"varint,5,opt,name=conflicts,proto3" json:"conflicts,omitempty"`
-	// Whether a call with this commit_id was sent before, to any node.
+	// Whether a call with this commit_id was sent before, to any node. With this
+	// flag a repetition is safe however late it is, and an error says that nothing
+	// was applied only if that holds for all sendings.
 	RepeatedCommit bool `protobuf:"varint,6,opt,name=repeated_commit,json=repeatedCommit,proto3" json:"repeated_commit,omitempty"`
 	// A hint that the transaction is read-only. Its first call then reads a
 	// consistent snapshot, and committing that always succeeds. If conflicts is at

@@ -304,7 +304,7 @@ pub struct TxRequest {
     /// An id that makes the commit idempotent: the same log with the same id is committed at most once.
     /// Below feature level 4, `steps` may then only name keys that are already in the log.
     pub op: Option<CommitId>,
-    /// Whether a commit with this id was sent before.
+    /// Whether the client says that it has sent this commit before. A proxy repeats a commit without saying so.
     pub is_retry: bool,
     /// How often the transaction was retried after a conflict.
     pub conflicts: u32,
@@ -383,6 +383,13 @@ pub enum Failure {
     TooMuchEdited {
         /// The limit on the edited bytes. A list's size counts once per edit.
         edited_bytes_max: usize,
+    },
+    /// Not applied: the values that the call reads do not fit into the memory that this node's data leaves free.
+    TooMuchRead {
+        /// The memory that the call needs.
+        size_bytes: usize,
+        /// The free memory.
+        limit_bytes: usize,
     },
     /// Not applied: the write removes too many list items at once.
     TooManyRemoved {

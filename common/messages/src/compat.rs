@@ -103,6 +103,9 @@ pub enum Capability {
     ExpiringCounters,
     /// Transactions share the locks of keys that they only read, and settle conflicts by age.
     SharedLocks,
+
+    /// A transaction's read can leave out a large value, and a commit id can be looked up without a log entry.
+    TxnQueries,
 }
 
 /// What a capability depends on.
@@ -135,6 +138,7 @@ impl Capability {
             Self::Sweeps | Self::Comparisons | Self::FrameChecksums | Self::FreshnessDigests => {
                 Need::Protocol(Protocol::V6)
             }
+            Self::TxnQueries => Need::Protocol(Protocol::V7),
 
             Self::DurableNodes | Self::BalancedPlacement | Self::Patches | Self::Backups => {
                 Need::Level(Level::L1)

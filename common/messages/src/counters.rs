@@ -62,6 +62,10 @@ pub struct Totals {
     pub snapshot_keys_sent: u64,
     /// Snapshots that this node installed.
     pub snapshots_installed: u64,
+    /// Aborts that this node requested as a leader, because a transaction kept an older one waiting.
+    pub wounds: u64,
+    /// The same, because a transaction held its locks without making progress.
+    pub stalled_aborts: u64,
     /// Stale reads of this node's clients.
     pub stale_reads: StaleReadCounts,
     /// The bytes that applying commands has processed, beyond the commands themselves.
@@ -74,6 +78,21 @@ pub struct Totals {
     pub partitions_verified: u64,
     /// Replicas that this node discarded because they differed from a majority.
     pub replicas_diverged: u64,
+}
+
+/// What transactions currently hold at a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TxnCounts {
+    /// The attempts that this node coordinates, including those that only have locks left to release.
+    pub coordinated: usize,
+    /// The exclusive locks in the partitions that this node leads.
+    pub exclusive_locks: usize,
+    /// The shared locks there, once for each holder.
+    pub shared_locks: usize,
+    /// The decisions there.
+    pub decisions: usize,
+    /// The commit ids there.
+    pub commit_ids: usize,
 }
 
 /// Stale reads, by the source of their answer.

@@ -40,7 +40,8 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use store::transaction::commit_id::ReadPoint;
 use store::{
-    Action, Command, CommandResult, Key, SessionSeq, SnapshotChunk, StoreError, TxId, TxnStatus, Value,
+    Action, Command, CommandResult, CommitId, Key, SessionSeq, SnapshotChunk, StoreError, TxId, TxnStatus,
+    Value,
 };
 
 /// Describes a ring to a node that may join it.
@@ -116,6 +117,10 @@ pub enum PartitionOp {
     Find(Box<FindQuery>),
     /// Read a key for a transaction. Needs protocol 6.
     TxnRead(Key),
+    /// Like `TxnRead`, but a value of more than this many bytes is omitted. Needs protocol 7.
+    TxnReadUpTo(Key, u64),
+    /// Read whether a commit with this id is recorded. If not, the status is pending. Needs protocol 7.
+    CommitStatus(CommitId),
 }
 
 /// Asks a leader about a write that it may have already.
@@ -156,7 +161,7 @@ pub enum AttemptResult {
         /// The value.
         value: Option<Value>,
     },
-    /// To [`PartitionOp::TxnStatus`].
+    /// To [`PartitionOp::TxnStatus`] and [`PartitionOp::CommitStatus`].
     TxnStatus(TxnStatus),
     /// To [`PartitionOp::Query`].
     Queried(Box<Result<QueryResult, StoreError>>),
@@ -174,12 +179,21 @@ pub enum AttemptResult {
     Keys(KeyPage),
     /// To [`PartitionOp::Find`].
     Found(Box<Result<FindPage, StoreError>>),
-    /// To [`PartitionOp::TxnRead`].
+    /// To [`PartitionOp::TxnRead`] and [`PartitionOp::TxnReadUpTo`].
     TxnRead {
         /// The version, as for a `Read`.
         version: Index,
         /// The value.
         value: Option<Value>,
+        /// Where in the partition's log the key was read.
+        point: ReadPoint,
+    },
+    /// To [`PartitionOp::TxnReadUpTo`]: the key exists, and its value is larger than the limit.
+    ValueOmitted {
+        /// The version.
+        version: Index,
+        /// The size of the value.
+        size_bytes: u64,
         /// Where in the partition's log the key was read.
         point: ReadPoint,
     },

@@ -31,6 +31,27 @@ pub struct TxLogEntry {
     pub write: Option<Option<Value>>,
 }
 
+/// What a read has found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyState {
+    /// The version, or the absence of the key.
+    pub seen: ObservedState,
+    /// As in [`TxLogEntry::value`].
+    pub value: Option<Option<Value>>,
+}
+
+impl KeyState {
+    /// The result of a read that has returned the value, if there is one.
+    pub fn of(version: u64, value: Option<Value>) -> KeyState {
+        KeyState { seen: ObservedState::of(version, value.is_some()), value: Some(value) }
+    }
+
+    /// The result of a read that has left out the value of an existing key.
+    pub fn without_value(version: u64) -> KeyState {
+        KeyState { seen: ObservedState::Version(version), value: None }
+    }
+}
+
 /// The log of a transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TxLog {
@@ -76,7 +97,13 @@ pub struct Step {
 }
 
 impl Step {
-    /// Whether the result depends on the key's current value.
+    /// Whether it is enough to know the key's version, or that it is absent.
+    pub fn needs_only_version(&self) -> bool {
+        !self.needs_value()
+            || matches!(self.change, Some(Change::Delete { condition: store::Condition::Always }))
+    }
+
+    /// Whether the result depends on the key's current value, or on its existence.
     pub fn needs_value(&self) -> bool {
         match &self.change {
             Some(Change::Put { condition, .. } | Change::PutFor { condition, .. }) => {
@@ -109,17 +136,16 @@ impl TxLog {
     }
 
     /// Records a read. Returns false if the key was read in a different state before.
-    pub fn record_read(&mut self, key: &Key, version: u64, value: Option<Value>) -> bool {
-        let seen = ObservedState::of(version, value.is_some());
+    pub fn record_read(&mut self, key: &Key, KeyState { seen, value }: KeyState) -> bool {
         match self.entries.get_mut(key) {
             Some(e) => {
                 if !e.seen.still_holds(seen) {
                     return false;
                 }
-                e.value = Some(value);
+                e.value = value.or(e.value.take());
             }
             None => {
-                self.entries.insert(key.clone(), TxLogEntry { seen, value: Some(value), write: None });
+                self.entries.insert(key.clone(), TxLogEntry { seen, value, write: None });
                 self.is_consistent_snapshot = false;
             }
         }
@@ -127,10 +153,11 @@ impl TxLog {
     }
 
     /// Replaces the recorded read of a key. Returns whether the previous read was still valid.
-    pub fn replace_read(&mut self, key: &Key, version: u64, value: Option<Value>) -> bool {
-        let seen = ObservedState::of(version, value.is_some());
-        let before = self.entries.insert(key.clone(), TxLogEntry { seen, value: Some(value), write: None });
-        before.is_some_and(|e| e.seen.still_holds(seen))
+    pub fn replace_read(&mut self, key: &Key, KeyState { seen, value }: KeyState) -> bool {
+        let valid = self.entries.get(key).filter(|entry| entry.seen.still_holds(seen));
+        let (is_valid, value) = (valid.is_some(), value.or_else(|| valid?.value.clone()));
+        self.entries.insert(key.clone(), TxLogEntry { seen, value, write: None });
+        is_valid
     }
 
     /// Adds a key that the coordinator locks before it reads, or overwrites without reading.

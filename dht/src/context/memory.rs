@@ -17,10 +17,12 @@ pub struct MemoryUsage {
     pub reclaimable_bytes: usize,
     /// Pending operations and incoming snapshots.
     pub in_flight_bytes: usize,
+    /// The keys and read values of transactions. Like the memory of other calls, they may use the reserve.
+    pub transaction_bytes: usize,
 }
 
 impl MemoryUsage {
-    /// The sum of the parts.
+    /// The sum of the parts that may not use the reserve.
     #[inline]
     pub fn total_bytes(&self) -> usize {
         self.live_bytes + self.reclaimable_bytes + self.in_flight_bytes
@@ -35,6 +37,8 @@ pub(crate) struct MemoryState {
     reserve_bytes: usize,
     /// What the process holds outside the core at the moment.
     granted_bytes: usize,
+    /// See [`MemoryUsage::transaction_bytes`].
+    pub(crate) transaction_bytes: usize,
     /// Whether any gateway has asked this node for changed keys.
     pub(crate) is_watched: bool,
     /// Refused writes per second of the node's clock, for at most [`WINDOW_S`] seconds.
@@ -59,9 +63,13 @@ impl MemoryState {
         (self.reserve_bytes, self.granted_bytes) = (reserve_bytes, granted_bytes);
     }
 
+    pub(crate) fn granted_bytes(&self) -> usize {
+        self.granted_bytes
+    }
+
     /// What clients, peers and the disk have borrowed from the memory for data. It makes a node busy, but never full.
     pub(crate) fn borrowed_bytes(&self) -> usize {
-        self.granted_bytes.saturating_sub(self.reserve_bytes)
+        (self.granted_bytes + self.transaction_bytes).saturating_sub(self.reserve_bytes)
     }
 
     /// Counts a write that was refused by this node as leader, or to this node as gateway.
@@ -88,6 +96,11 @@ impl Context {
         } else {
             CHANGE_LOG_BYTES_MIN
         })
+    }
+
+    /// The memory for clients' calls, if the core uses this much.
+    pub(crate) fn call_bytes_max(&self, used_bytes: usize) -> usize {
+        self.config.memory_bytes_max.saturating_sub(used_bytes).max(self.memory.reserve_bytes)
     }
 
     /// The part of this node's memory limit that is available for data.

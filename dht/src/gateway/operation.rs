@@ -8,7 +8,7 @@ use messages::find::FindQuery;
 use messages::keys::KeyQuery;
 use messages::message::{AttemptResult, Rejection};
 use ring::{NodeRef, PartitionId};
-use store::{Action, Key, SessionSeq, TxId};
+use store::{Action, CommitId, Key, SessionSeq, TxId};
 
 /// The recipient of an operation's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,6 +17,8 @@ pub(crate) enum Waiter {
     Client(messages::api::RequestId),
     /// A transaction coordinator on this node: the id of its job, and the index of the operation in it.
     Coordinator(u64, usize),
+    /// The job with this id, which asks whether another sending of its commit was applied.
+    Inquiry(u64),
     /// This gateway, to open a client session.
     Session(SessionKey),
     /// Transaction recovery, for a lock in a partition that this node leads.
@@ -43,8 +45,11 @@ pub(crate) enum GatewayOp {
     TxnRead {
         key: Key,
         waits_for_locks: bool,
+        /// A leader that can do so omits a larger value.
+        value_bytes_max: usize,
     },
     TxnStatus(TxId),
+    CommitStatus(CommitId),
     /// Query a collection at its leader.
     Query(Key, Query),
     /// Query plain keys at their leader.
@@ -74,6 +79,7 @@ impl GatewayOp {
             GatewayOp::Read(_)
             | GatewayOp::TxnRead { .. }
             | GatewayOp::TxnStatus(_)
+            | GatewayOp::CommitStatus(_)
             | GatewayOp::Query(..)
             | GatewayOp::Keys(_)
             | GatewayOp::Find(_)
@@ -85,7 +91,7 @@ impl GatewayOp {
     }
 
     /// Bytes of keys and values that the operation writes.
-    pub(super) fn size_bytes(&self) -> usize {
+    pub(crate) fn size_bytes(&self) -> usize {
         self.action().map_or(0, Action::size_bytes)
     }
 }

@@ -59,6 +59,7 @@ impl PendingOperation {
             GatewayOp::Read(_)
                 | GatewayOp::TxnRead { .. }
                 | GatewayOp::TxnStatus(_)
+                | GatewayOp::CommitStatus(_)
                 | GatewayOp::Query(..)
                 | GatewayOp::Keys(_)
                 | GatewayOp::Find(_)

@@ -292,6 +292,7 @@ impl DhtNode {
             Waiter::Coordinator(job, op_index) => {
                 self.tx.on_result(ctx, &mut self.gateway, job, op_index, result)
             }
+            Waiter::Inquiry(job) => self.tx.on_inquiry_result(ctx, &mut self.gateway, job, &result),
             Waiter::TxnRecovery(partition, tx) => {
                 self.tx_recovery.on_txn_status(ctx, &mut self.replicas, (partition, tx), &result);
             }

@@ -11,6 +11,7 @@ use messages::api::{
     ReplicaCounts, RequestId, ScannedKey,
 };
 use messages::collections::LocalCollections;
+use messages::counters::TxnCounts;
 use ring::members::{MemberCondition, MemberInfo, Vote};
 use ring::{NodeId, NodeRef, Offset, PartitionId, Position};
 use std::collections::BTreeMap;
@@ -224,6 +225,13 @@ impl DhtNode {
             partitions_led: led().count(),
             rounds: ctx.rounds,
             totals: ctx.totals,
+            transactions: TxnCounts {
+                coordinated: self.tx.count(),
+                exclusive_locks: led().map(|p| p.records.locks().count()).sum(),
+                shared_locks: led().map(|p| p.records.shared_locks().count()).sum(),
+                decisions: led().map(|p| p.records.decisions_len()).sum(),
+                commit_ids: led().map(|p| p.records.commit_ids_len()).sum(),
+            },
             operations_open: self.gateway.count(),
             operations_waiting: self.replicas.iter().map(Partition::waiting).sum(),
             log_entries: self

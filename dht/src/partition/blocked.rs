@@ -17,6 +17,8 @@ pub(super) struct KeyRead {
     pub(super) key: Key,
     /// Whether the reply says where in the log the key was read.
     pub(super) wants_point: bool,
+    /// Such a reply omits a value that is larger than this.
+    pub(super) value_bytes_max: u64,
 }
 
 /// A read whose leadership check has succeeded, and that waits for the status of a transaction.
@@ -52,10 +54,15 @@ impl Partition {
             (_, Some(record)) => (record.version, record.to_value()),
             (_, None) => (state.removed, None),
         };
-        if read.wants_point {
-            AttemptResult::TxnRead { version, value, point: self.records.read_point(self.log.chosen()) }
+        if !read.wants_point {
+            return AttemptResult::Read { version, value };
+        }
+        let point = self.records.read_point(self.log.chosen());
+        let size_bytes = value.as_ref().map_or(0, |value| ring::to_u64(value.as_bytes().len()));
+        if size_bytes > read.value_bytes_max {
+            AttemptResult::ValueOmitted { version, size_bytes, point }
         } else {
-            AttemptResult::Read { version, value }
+            AttemptResult::TxnRead { version, value, point }
         }
     }
 

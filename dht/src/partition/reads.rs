@@ -15,7 +15,7 @@ use paxos::Index;
 use ring::Time;
 use smallvec::SmallVec;
 use store::backup::PinId;
-use store::{Key, TxId};
+use store::{CommitId, Key, TxId, TxnStatus};
 
 /// A read that waits for a leadership check, or for entries to be applied.
 #[derive(Debug)]
@@ -44,6 +44,7 @@ pub(super) enum ReadTarget {
     Keys(Box<KeyQuery>),
     Find(Box<FindQuery>),
     TxnStatus(TxId),
+    CommitStatus(CommitId),
     Query(Key, Box<Query>),
     ReadIndex,
     Pin(PinId),
@@ -183,6 +184,11 @@ impl Partition {
             }
             ReadTarget::TxnStatus(tx) => {
                 return caller.respond(ctx, AttemptResult::TxnStatus(self.records.txn_status(&tx)));
+            }
+            ReadTarget::CommitStatus(id) => {
+                let status =
+                    if self.records.has_committed(&id) { TxnStatus::Committed } else { TxnStatus::Pending };
+                return caller.respond(ctx, AttemptResult::TxnStatus(status));
             }
             ReadTarget::ReadIndex => return caller.respond(ctx, AttemptResult::ReadIndex(self.log.chosen())),
             ReadTarget::Keys(query) => {

@@ -47,7 +47,7 @@ impl Replicas {
                 p.records.prefetch_for_write();
             } else if matches!(
                 message,
-                Message::Attempt { op: PartitionOp::Read(_) | PartitionOp::TxnRead(_), .. }
+                Message::Attempt { op: PartitionOp::Read(_) | PartitionOp::TxnReadUpTo(..), .. }
             ) {
                 p.records.prefetch_for_read();
             }

@@ -1,8 +1,8 @@
 //! The coordinator of one attempt at one call of a transaction.
 //!
 //! It works in rounds: it submits operations, and takes its next step when all of them have a result. It knows nothing
-//! of nodes or time. `reading` reads without locks, `plan` says what to ask of each partition, `locking` and `deciding`
-//! are the two phases of the commit, and `resolving` answers a repeated commit.
+//! of nodes or time. `fetching` runs a round of reads, `reading` reads without locks, `plan` says what to ask of each
+//! partition, `locking` and `deciding` are the two phases of the commit, and `resolving` deals with a commit's other sendings.
 //!
 //! Invariants:
 //! 1. *Committed* is reported only once the decision is in the log, and *not committed* only if it never can be.
@@ -12,23 +12,27 @@
 //! Source: `docs/design/transactions.md`.
 
 mod deciding;
+mod fetching;
 mod locking;
 mod plan;
 mod reading;
 mod resolving;
 
+use super::inquiry::Inquiry;
 use crate::context::Context;
 use crate::gateway::{GatewayOp, OperationResult};
 use core::time::Duration;
+use fetching::{Fetch, Fetched};
 use messages::api::{Failure, Reply, TxOutcome, TxRequest, TxResponse};
 use messages::compat::Capability;
 use messages::message::{AttemptResult, Rejection};
 use messages::tx::TxLog;
 use messages::tx_report::TxPhase;
 use plan::Participant;
+use resolving::OtherSendings;
 use ring::{PartitionId, Partitions, RingId};
 use std::collections::{BTreeMap, VecDeque};
-use store::{CommandResult, Key, TxId};
+use store::{CommandResult, Key, ObservedState, TxId};
 
 /// What a coordinator asks its driver to do next.
 #[derive(Debug)]
@@ -37,8 +41,12 @@ pub(super) enum CoordinatorOutput {
     Submit(usize, PartitionId, GatewayOp),
     /// Open the participants' sessions, and allocate a transaction id in the decision partition.
     AllocateId,
+    /// Reserve memory, so that the values of this round may have this size in total, and report the result.
+    Reserve(usize),
     /// Reply to the client.
     Reply(Reply),
+    /// Reply that the commit was not applied, unless another sending of it was.
+    Inquire(Box<Inquiry>),
     /// Make another attempt, or report a conflict on these keys if there is no time for one.
     Retry(Vec<Key>),
     /// Make another attempt at once. There was no conflict.
@@ -102,6 +110,8 @@ pub(super) struct Coordinator {
     value_bytes_max: usize,
     /// The size limit of the keys and values in one partition, which travel in one entry.
     participant_bytes_max: usize,
+    /// From this size on, sending a partition its keys and values may take long.
+    large_bytes_min: usize,
     stage: Stage,
     outputs: VecDeque<CoordinatorOutput>,
     round: Round,
@@ -109,8 +119,8 @@ pub(super) struct Coordinator {
     log: TxLog,
     /// The results of the steps, once they are executed.
     results: Option<Vec<Reply>>,
-    /// The keys of the current round of reads.
-    keys: Vec<Key>,
+    /// The current round, if it is one of reads.
+    fetch: Option<Fetch>,
     validation_rounds: u32,
     /// The keys to report if a repeated commit turns out not to be applied.
     conflict_keys: Vec<Key>,
@@ -133,12 +143,13 @@ impl Coordinator {
             is_legacy: !ctx.ring_has(Capability::SharedLocks),
             value_bytes_max: ctx.config.value_bytes_max,
             participant_bytes_max: ctx.config.payload_bytes_max(),
+            large_bytes_min: ctx.config.large_bytes_min(),
             stage: Stage::Reading,
             outputs: VecDeque::new(),
             round: Vec::new(),
             round_len: 0,
             results: None,
-            keys: Vec::new(),
+            fetch: None,
             validation_rounds: 0,
             conflict_keys: Vec::new(),
             participants: Vec::new(),
@@ -198,6 +209,11 @@ impl Coordinator {
         self.stage == Stage::Done
     }
 
+    /// Whether the operation in progress is the one that commits.
+    pub(super) fn is_deciding(&self) -> bool {
+        self.stage == Stage::Deciding
+    }
+
     /// The phase to report. `None` once the attempt has an outcome.
     pub(super) fn phase(&self) -> Option<TxPhase> {
         Some(match self.stage {
@@ -227,6 +243,9 @@ impl Coordinator {
 
     /// Handles the result of a submitted operation.
     pub(super) fn on_result(&mut self, op_index: usize, result: OperationResult) {
+        if self.fetch.is_some() {
+            return self.on_fetch_result(op_index, result);
+        }
         self.round.push((op_index, result));
         if self.round.len() == self.round_len {
             let round = core::mem::take(&mut self.round);
@@ -237,24 +256,35 @@ impl Coordinator {
     fn on_round(&mut self, round: Round) {
         let only = |mut round: Round| round.pop().expect("the round has one operation").1;
         let step = match self.stage {
-            Stage::Reading => self.on_read(round),
-            Stage::Validating => self.on_validated(round),
             Stage::Locking | Stage::WritingIntents => self.on_locked(round),
-            Stage::ReadingLocked => self.on_read_locked(round),
             Stage::Confirming => self.on_confirmed(&only(round)),
             Stage::Deciding => self.on_decided(only(round)),
             Stage::Resolving => self.on_resolved(&round),
-            Stage::Rereading => self.on_reread(round),
             Stage::Aborting => return self.on_aborted(&only(round)),
             Stage::Unlocking => return self.on_unlocked(&round),
+            Stage::Reading | Stage::Validating | Stage::ReadingLocked | Stage::Rereading => return,
             Stage::AllocatingId | Stage::Done => return,
         };
-        match step {
-            Ok(()) => {}
-            // A full ring refuses the writes before it looks for the id.
-            Err(Failure::Full) if self.is_repetition() => self.resolve(),
-            Err(failure) => self.fail(failure),
-        }
+        step.unwrap_or_else(|failure| self.fail(failure));
+    }
+
+    fn on_fetched(&mut self, reads: Result<Fetched, Failure>) {
+        let step = match self.stage {
+            Stage::Reading => reads.and_then(|reads| self.on_read(reads)),
+            Stage::Validating => reads.and_then(|reads| self.on_validated(reads)),
+            Stage::ReadingLocked => reads.and_then(|reads| self.on_read_locked(reads)),
+            Stage::Rereading => self.on_reread(reads),
+            Stage::AllocatingId
+            | Stage::Locking
+            | Stage::WritingIntents
+            | Stage::Confirming
+            | Stage::Deciding
+            | Stage::Aborting
+            | Stage::Resolving
+            | Stage::Unlocking
+            | Stage::Done => return,
+        };
+        step.unwrap_or_else(|failure| self.fail(failure));
     }
 
     /// Executes the steps, once the log has all values that they need.
@@ -267,6 +297,18 @@ impl Coordinator {
 
     /// Ends an attempt because keys have changed since they were read.
     fn on_changed(&mut self, keys: Vec<Key>) {
+        // A version never recurs, but a key that was created can be absent again.
+        let logged = &self.call.request.log.entries;
+        let has_version = |key| logged.get(key).is_some_and(|e| matches!(e.seen, ObservedState::Version(_)));
+        let sendings = match keys.iter().any(has_version) {
+            true if self.stage == Stage::Deciding => OtherSendings::NotApplied,
+            true => OtherSendings::MayHaveCommitted,
+            false => OtherSendings::MayStillCommit,
+        };
+        self.on_conflict(keys, sendings);
+    }
+
+    fn on_conflict(&mut self, keys: Vec<Key>, sendings: OtherSendings) {
         if self.is_repetition() {
             // The cause may be that the commit has succeeded before.
             self.conflict_keys = keys;
@@ -274,18 +316,28 @@ impl Coordinator {
         } else if self.is_legacy && self.call.request.log.entries.is_empty() {
             self.retry(keys);
         } else {
-            self.end(TxOutcome::Conflict(keys));
+            self.deny(conflict(keys), sendings);
+            self.unlock();
         }
     }
 
     /// Ends an attempt that was aborted, or that has waited too long for these keys.
     fn on_interrupted(&mut self, keys: Vec<Key>) {
-        if self.is_legacy || self.is_repetition() { self.on_changed(keys) } else { self.retry(keys) }
+        if self.is_legacy || self.is_repetition() {
+            self.on_conflict(keys, OtherSendings::MayStillCommit)
+        } else {
+            self.retry(keys)
+        }
     }
 
     fn retry(&mut self, keys: Vec<Key>) {
         self.outputs.push_back(CoordinatorOutput::Retry(keys));
         self.unlock();
+    }
+
+    /// Reports the conflict of an attempt for whose retry there is no time.
+    pub(super) fn give_up(&mut self, keys: Vec<Key>) {
+        self.deny(conflict(keys), OtherSendings::MayStillCommit);
     }
 
     /// Replies to a call that has executed its steps and has nothing to write.
@@ -307,16 +359,42 @@ impl Coordinator {
         }
         let results =
             self.results.take().filter(|_| !matches!(outcome, TxOutcome::Conflict(_))).unwrap_or_default();
-        let response = TxResponse { log, results, outcome };
-        self.outputs.push_back(CoordinatorOutput::Reply(Reply::Transacted(Box::new(response))));
+        // An operation on a key of the log fails in every sending, but the state of another key may have changed.
+        let may_differ = matches!(outcome, TxOutcome::Failed(_)) && self.call.request.has_new_keys();
+        let reply = Reply::Transacted(Box::new(TxResponse { log, results, outcome }));
+        if may_differ {
+            self.deny(reply, OtherSendings::MayStillCommit);
+        } else {
+            self.outputs.push_back(CoordinatorOutput::Reply(reply));
+        }
         self.unlock();
     }
 
     /// Ends an attempt that has proposed no decision, or whose decision was not applied.
     pub(super) fn fail(&mut self, failure: Failure) {
-        self.outputs.push_back(CoordinatorOutput::Reply(Reply::Failed(failure)));
+        // These may be the effect of another sending, and would not end by sending the commit again.
+        let is_lasting = matches!(
+            failure,
+            Failure::Full
+                | Failure::TooMuchEdited { .. }
+                | Failure::TooMuchRead { .. }
+                | Failure::ValueTooLong { .. }
+        );
+        if failure == Failure::Full && self.is_repetition() && self.stage != Stage::Resolving {
+            // A full ring refuses the writes before it looks for the id.
+            return self.resolve();
+        } else if is_lasting {
+            self.deny(Reply::Failed(failure), OtherSendings::MayStillCommit);
+        } else {
+            self.outputs.push_back(CoordinatorOutput::Reply(Reply::Failed(failure)));
+        }
         self.unlock();
     }
+}
+
+fn conflict(keys: Vec<Key>) -> Reply {
+    let outcome = TxOutcome::Conflict(keys);
+    Reply::Transacted(Box::new(TxResponse { log: TxLog::default(), results: Vec::new(), outcome }))
 }
 
 /// The result of an operation's log entry, if it has one.
@@ -325,7 +403,7 @@ pub(super) fn applied(result: &OperationResult) -> Option<&CommandResult> {
 }
 
 /// The failure of a transaction that is not applied, whatever has become of this operation.
-fn not_applied(result: &OperationResult) -> Failure {
+pub(super) fn not_applied(result: &OperationResult) -> Failure {
     match result {
         OperationResult::Unavailable(waited) | OperationResult::Unknown(waited) => {
             Failure::Unavailable { waited: *waited }

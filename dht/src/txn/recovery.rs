@@ -69,7 +69,7 @@ impl TrackedTxn {
     /// The abort or status check that is due, if any.
     fn poll(
         &mut self,
-        ctx: &Context,
+        ctx: &mut Context,
         tx: TxId,
         blocked: Option<Blocked>,
         lock_age_max: Duration,
@@ -89,6 +89,7 @@ impl TrackedTxn {
         let operation = if self.checked_at.is_some() {
             return None;
         } else if is_overdue || is_late && blocked == Some(Blocked::OlderTxn) {
+            *(if is_overdue { &mut ctx.totals.stalled_aborts } else { &mut ctx.totals.wounds }) += 1;
             GatewayOp::Execute(Action::Abort { tx })
         } else if self.next <= ctx.now && (is_late || blocked == Some(Blocked::Read)) {
             GatewayOp::TxnStatus(tx)

@@ -10153,17 +10153,22 @@ pub struct ExecuteRequest {
     /// Commits after the operations.
     #[prost(bool, tag = "3")]
     pub commit: bool,
-    /// 16 random bytes that make the commit idempotent; use the same for every
-    /// retry. Without it, the outcome of a commit whose response was lost cannot be
-    /// queried. Below feature level 4, the log must already contain the keys of
-    /// all operations.
+    /// 16 random bytes that make this request idempotent. If a proxy or a retry
+    /// policy sends it again within a minute, to any node, it is applied at most
+    /// once, and a response or ABORTED holds for all of its sendings. Other errors
+    /// speak only for the sending that they answer. Choose new bytes when the
+    /// transaction starts again. Without them, the outcome of a commit whose
+    /// response was lost cannot be queried. Below feature level 4, the log must
+    /// already contain the keys of all operations.
     #[prost(bytes = "bytes", tag = "4")]
     pub commit_id: ::prost::bytes::Bytes,
     /// How often this transaction has been retried after ABORTED. If at least 1, its
     /// reads wait for transactions that are about to write their keys.
     #[prost(uint32, tag = "5")]
     pub conflicts: u32,
-    /// Whether a call with this commit_id was sent before, to any node.
+    /// Whether a call with this commit_id was sent before, to any node. With this
+    /// flag a repetition is safe however late it is, and an error says that nothing
+    /// was applied only if that holds for all sendings.
     #[prost(bool, tag = "6")]
     pub repeated_commit: bool,
     /// A hint that the transaction is read-only. Its first call then reads a
@@ -10296,7 +10301,8 @@ pub mod transactions_client {
         /// outcome. Without a commit_id, it stays unknown. So it does after the error
         /// KV-TX-005, which a repetition gets if the ring may have forgotten the id.
         /// The repetition of a whole transaction applies nothing, and gets that error
-        /// unless it has committed.
+        /// unless it has committed. Within 50 s of the first request, the error then
+        /// means that it was not applied: start again with a new commit_id.
         pub async fn execute(
             &mut self,
             request: impl tonic::IntoRequest<super::ExecuteRequest>,
@@ -10350,7 +10356,8 @@ pub mod transactions_server {
         /// outcome. Without a commit_id, it stays unknown. So it does after the error
         /// KV-TX-005, which a repetition gets if the ring may have forgotten the id.
         /// The repetition of a whole transaction applies nothing, and gets that error
-        /// unless it has committed.
+        /// unless it has committed. Within 50 s of the first request, the error then
+        /// means that it was not applied: start again with a new commit_id.
         async fn execute(
             &self,
             request: tonic::Request<super::ExecuteRequest>,

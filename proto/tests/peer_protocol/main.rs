@@ -14,6 +14,7 @@ mod update;
 mod version_4;
 mod version_5;
 mod version_6;
+mod version_7;
 
 use bytes::{Bytes, BytesMut};
 use core::num::NonZeroU64;
@@ -35,6 +36,7 @@ fn golden(section: &str) -> BTreeMap<&'static str, Bytes> {
         include_str!("version-4.txt"),
         include_str!("version-5.txt"),
         include_str!("version-6.txt"),
+        include_str!("version-7.txt"),
     ];
     let lines = files.into_iter().flat_map(str::lines).filter_map(|line| {
         let (label, hex) = line.strip_prefix(section)?.strip_prefix('/')?.split_once(' ')?;
@@ -94,9 +96,12 @@ fn stale_reads_keep_their_bytes_and_need_version_3() {
 
 #[test]
 fn the_messages_of_later_versions_keep_their_bytes_and_need_their_version() {
-    for (version, samples) in
-        [(Protocol::V4, version_4::all()), (Protocol::V5, version_5::all()), (Protocol::V6, version_6::all())]
-    {
+    for (version, samples) in [
+        (Protocol::V4, version_4::all()),
+        (Protocol::V5, version_5::all()),
+        (Protocol::V6, version_6::all()),
+        (Protocol::V7, version_7::all()),
+    ] {
         assert_frames(&format!("message-{version}"), &samples);
         for (label, message) in samples {
             assert_eq!(message.protocol_min(), version, "{label}");

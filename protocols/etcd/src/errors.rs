@@ -84,6 +84,7 @@ fn failure_status(failure: &Failure) -> Status {
         | Failure::KeyNotInLog
         | Failure::UpgradeNotFinished
         | Failure::TooMuchEdited { .. }
+        | Failure::TooMuchRead { .. }
         | Failure::TooManyRemoved { .. }
         | Failure::TooManyKeys { .. } => Status::internal(format!("{failure:?}")),
     }

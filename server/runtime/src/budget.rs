@@ -174,7 +174,7 @@ impl Budget {
         let core = [
             ("data", core.live_bytes),
             ("history", core.reclaimable_bytes),
-            ("pending", core.in_flight_bytes),
+            ("pending", core.in_flight_bytes + core.transaction_bytes),
             ("connections", self.connection_bytes()),
         ];
         let granted = Class::ALL.map(|class| (class.row().name, self.held_by(class)));
@@ -188,8 +188,9 @@ impl Budget {
     /// What is left for grants. Connections are not refused for memory, so they take at most half.
     fn capacity(&self) -> usize {
         let limits = self.limits();
-        let bytes =
-            limits.memory_bytes.saturating_sub(self.core.lock().total_bytes()).max(limits.reserve_bytes());
+        let core = *self.core.lock();
+        let bytes = limits.memory_bytes.saturating_sub(core.total_bytes()).max(limits.reserve_bytes());
+        let bytes = bytes.saturating_sub(core.transaction_bytes);
         bytes - self.connection_bytes().saturating_sub(FREE_CONNECTIONS * CONNECTION_BYTES).min(bytes / 2)
     }
 

@@ -514,7 +514,7 @@ impl LoopState {
         request: Request,
         mut waiter: ReplyWaiter,
     ) {
-        waiter.place = Some(self.fair_queue.record_start(now, tenant));
+        waiter.place = Some(self.fair_queue.record_start(now, tenant, waiter::weight(&request)));
         self.core.set_trace(waiter.span.as_ref().map(|span| span.trace()));
         self.core.set_waited(now.since(waiter.began).min(self.wait_max));
         self.waiters.insert(id, waiter);

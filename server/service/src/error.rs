@@ -142,6 +142,14 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
             ),
             "add and remove all items of a list in one operation",
         ),
+        Failure::TooMuchRead { size_bytes, limit_bytes } => Diagnostic::new(
+            errors::TOO_MANY_OPERATIONS,
+            "the transaction reads more than this node has memory for; nothing was applied",
+            format!(
+                "its keys and values need {size_bytes} bytes, and the node's data leaves {limit_bytes} free"
+            ),
+            "read fewer keys in each call, or raise --max-memory (KVNODE_MAX_MEMORY)",
+        ),
         Failure::TooManyRemoved { items, items_max } => Diagnostic::new(
             errors::TOO_MANY_OPERATIONS,
             "too many items to remove from a list; nothing was applied",

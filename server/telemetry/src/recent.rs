@@ -101,6 +101,7 @@ fn outcome_of(r: &TxReport) -> (TransactionEnd, String) {
             Failure::KeyTooLong { .. }
             | Failure::ValueTooLong { .. }
             | Failure::TooMuchEdited { .. }
+            | Failure::TooMuchRead { .. }
             | Failure::TooManyRemoved { .. } => not_done("too large"),
             Failure::Unknown { .. } | Failure::CommitUnknown => {
                 (TransactionEnd::Unknown, "no node could confirm the outcome".to_owned())

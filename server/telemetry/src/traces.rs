@@ -225,6 +225,7 @@ impl Tracer {
             AttemptResult::Applied(_)
             | AttemptResult::Read { .. }
             | AttemptResult::TxnRead { .. }
+            | AttemptResult::ValueOmitted { .. }
             | AttemptResult::TxnStatus(_)
             | AttemptResult::Queried(_)
             | AttemptResult::Keys(_)

@@ -39,6 +39,21 @@ impl Records {
         keys.filter(|k| self.is_overwritten(&k.key, k.seen)).map(|k| k.key.clone()).collect()
     }
 
+    /// Whether a commit with this ID was applied, and is not forgotten yet.
+    pub fn has_committed(&self, id: &CommitId) -> bool {
+        self.commits.get(id).is_some_and(|(_, was_committed)| *was_committed)
+    }
+
+    /// The number of retained commit IDs.
+    pub fn commit_ids_len(&self) -> usize {
+        self.commits.len()
+    }
+
+    /// The number of retained decisions.
+    pub fn decisions_len(&self) -> usize {
+        self.decisions.len()
+    }
+
     pub(super) fn prepare(&mut self, index: Index, tx: TxId, accesses: &Accesses) -> CommandResult {
         let (evaluated, intents) = match self.evaluate(accesses) {
             Ok(evaluated) => evaluated,

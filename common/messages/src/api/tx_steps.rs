@@ -2,7 +2,7 @@
 
 use super::{Failure, Reply, TxRequest};
 use crate::tx::{Step, TxLog, WriteTtl};
-use store::{Change, ChangeOutcome, Key, Record, Value};
+use store::{Change, ChangeOutcome, Key, ObservedState, Record, Value};
 
 /// Bounds the bytes of lists and documents that one call may edit, counted once per edit, because edits block the event loop.
 const EDITED_BYTES_MAX: usize = 64 << 20;
@@ -17,6 +17,16 @@ impl TxRequest {
     /// Whether there is such a key.
     pub fn may_write(&self) -> bool {
         self.possible_writes().next().is_some()
+    }
+
+    /// The keys of its log and its steps, with repetitions.
+    pub fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.log.entries.keys().chain(self.steps.iter().map(|step| &step.key))
+    }
+
+    /// An upper bound of the number of its keys.
+    pub fn keys_len(&self) -> usize {
+        self.log.entries.len() + self.steps.len()
     }
 
     /// Whether a step names a key that is not in the log. Otherwise the request alone determines all results.
@@ -53,7 +63,10 @@ impl TxLog {
         let Some(entry) = self.entries.get_mut(&step.key) else {
             return Reply::Failed(Failure::Busy);
         };
-        let value = entry.write.clone().or_else(|| entry.value.clone()).flatten();
+        // Only a step that ignores the value runs without it, so any value can stand for an omitted one.
+        let stand_in = || matches!(entry.seen, ObservedState::Version(_)).then(|| Value::int(0));
+        let known = entry.write.clone().or_else(|| entry.value.clone());
+        let value = known.unwrap_or_else(|| step.needs_only_version().then(stand_in).flatten());
         // An uncommitted write has no version yet.
         let version = if entry.write.is_some() { 0 } else { entry.seen.number() };
         let Some(change) = &step.change else { return Reply::Value { value, version } };
@@ -88,8 +101,9 @@ impl TxLog {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tx::KeyState;
     use store::transaction::access::Access;
-    use store::{Condition, Data, Intent, ObservedState};
+    use store::{Condition, Data, Intent};
 
     fn key(name: &str) -> Key {
         Key::new(name.as_bytes())
@@ -107,7 +121,7 @@ mod tests {
         let mut log = TxLog::default();
         let steps = [get("a"), put("a", 2), get("a")];
         assert_eq!(log.keys_to_read(&steps), [key("a")]);
-        assert!(log.record_read(&key("a"), 7, Some(Value::int(1))));
+        assert!(log.record_read(&key("a"), KeyState::of(7, Some(Value::int(1)))));
         let replies = log.execute(&steps, 100).expect("no list is edited");
         assert_eq!(replies[0], Reply::Value { value: Some(Value::int(1)), version: 7 });
         assert_eq!(replies[2], Reply::Value { value: Some(Value::int(2)), version: 0 });
@@ -119,7 +133,7 @@ mod tests {
     fn the_values_of_earlier_calls_are_limited() {
         let mut log = TxLog::default();
         for n in 0..100 {
-            log.record_read(&key(&n.to_string()), 1, Some(Value::bytes(&[0; 500])));
+            log.record_read(&key(&n.to_string()), KeyState::of(1, Some(Value::bytes(&[0; 500]))));
         }
         log.omit_earlier_values(&[get("99")]);
         assert_eq!(log.entries.values().filter(|entry| entry.value.is_some()).count(), 9);
@@ -129,7 +143,7 @@ mod tests {
     #[test]
     fn a_failed_operation_aborts_the_transaction_but_a_missing_key_does_not() {
         let mut log = TxLog::default();
-        log.record_read(&key("a"), 3, None);
+        log.record_read(&key("a"), KeyState::of(3, None));
         let delete = Step { key: key("a"), change: Some(Change::Delete { condition: Condition::Always }) };
         log.execute(&[get("a"), delete], 100).expect("no list is edited");
         assert_eq!(log.failed, None);
@@ -139,10 +153,22 @@ mod tests {
     }
 
     #[test]
+    fn a_key_is_deleted_or_overwritten_without_its_value() {
+        let mut log = TxLog::default();
+        log.record_read(&key("a"), KeyState::without_value(3));
+        log.record_read(&key("b"), KeyState::without_value(4));
+        let delete = Step { key: key("a"), change: Some(Change::Delete { condition: Condition::Always }) };
+        let replies = log.execute(&[delete, put("b", 1)], 100).expect("no list is edited");
+        assert_eq!(replies, vec![Reply::Changed { version: 0, value: None }; 2]);
+        assert_eq!(log.access(&key("a")), Access::Write(Intent::Delete));
+        assert!(log.entries.values().all(|entry| entry.value.is_none()));
+    }
+
+    #[test]
     fn list_edits_per_call_are_bounded() {
         let list = |items: Vec<Data>| Value::encode(&Data::List(items));
         let mut log = TxLog::default();
-        log.record_read(&key("a"), 3, Some(list(vec![Data::Bytes(vec![0; 8 << 20])])));
+        log.record_read(&key("a"), KeyState::of(3, Some(list(vec![Data::Bytes(vec![0; 8 << 20])]))));
         let change = Change::AddDelOnList { add: list(vec![Data::Null]), remove: list(Vec::new()) };
         let edits = |n| vec![Step { key: key("a"), change: Some(change.clone()) }; n];
         assert!(log.clone().execute(&edits(7), usize::MAX).is_ok());
@@ -153,13 +179,13 @@ mod tests {
     #[test]
     fn an_omitted_value_is_read_again_and_must_be_unchanged() {
         let mut log = TxLog::default();
-        log.record_read(&key("a"), 7, Some(Value::int(1)));
+        log.record_read(&key("a"), KeyState::of(7, Some(Value::int(1))));
         if let Some(e) = log.entries.get_mut(&key("a")) {
             e.value = None;
         }
         assert_eq!(log.keys_to_read(&[get("a")]), [key("a")]);
         assert!(log.keys_to_read(&[put("a", 1)]).is_empty());
-        assert!(!log.record_read(&key("a"), 8, Some(Value::int(1))));
-        assert!(log.record_read(&key("a"), 7, Some(Value::int(1))));
+        assert!(!log.record_read(&key("a"), KeyState::of(8, Some(Value::int(1)))));
+        assert!(log.record_read(&key("a"), KeyState::of(7, Some(Value::int(1)))));
     }
 }

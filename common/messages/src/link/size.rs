@@ -38,11 +38,14 @@ pub fn size_estimate(message: &Message) -> usize {
             },
             Message::Attempt { op: work, .. } => match work {
                 PartitionOp::Execute(_, action) => action.size_bytes(),
-                PartitionOp::Read(key) | PartitionOp::TxnRead(key) => key.as_bytes().len(),
+                PartitionOp::Read(key) | PartitionOp::TxnRead(key) | PartitionOp::TxnReadUpTo(key, _) => {
+                    key.as_bytes().len()
+                }
                 PartitionOp::Query(collection, _) => collection.as_bytes().len(),
                 PartitionOp::Keys(query) => query.size_bytes(),
                 PartitionOp::Find(query) => query.size_bytes(),
                 PartitionOp::TxnStatus(_)
+                | PartitionOp::CommitStatus(_)
                 | PartitionOp::ReadIndex
                 | PartitionOp::Probe(_)
                 | PartitionOp::OpenSession(_)
@@ -70,6 +73,7 @@ pub fn size_estimate(message: &Message) -> usize {
                 AttemptResult::Found(found) => found.as_ref().as_ref().map_or(0, FindPage::size_bytes),
                 AttemptResult::Applied(_)
                 | AttemptResult::TxnStatus(_)
+                | AttemptResult::ValueOmitted { .. }
                 | AttemptResult::ReadIndex(_)
                 | AttemptResult::Rejected(_)
                 | AttemptResult::LeadershipLost => 0,

@@ -132,6 +132,7 @@ impl Wire for PartitionOp {
             Self::Backup(op) => op.needs(),
             Self::Keys(query) => query.needs(),
             Self::TxnRead(_) => Capability::SharedLocks.protocol(),
+            Self::TxnReadUpTo(..) | Self::CommitStatus(_) => Capability::TxnQueries.protocol(),
             Self::Probe(_) => Capability::FlowControl.protocol(),
             Self::Find(query) => query.scope.needs().and(query.span.level_min().protocol_min()),
         }
@@ -143,6 +144,7 @@ impl Wire for AttemptResult {
         match self {
             Self::Read { .. } | Self::ReadIndex(_) | Self::LeadershipLost => Protocol::OLDEST,
             Self::TxnRead { .. } => Capability::SharedLocks.protocol(),
+            Self::ValueOmitted { .. } => Capability::TxnQueries.protocol(),
             Self::TxnStatus(status) => status.needs(),
             Self::Queried(result) => result.needs(),
             Self::Applied(result) => result.needs(),

@@ -6,10 +6,11 @@
 //! Invariant: below feature level 4, a transaction that waits for locks takes them in ascending partition order.
 
 use super::plan::{Participant, legacy_keys};
-use super::{Coordinator, CoordinatorOutput, Round, Stage, applied, not_applied};
+use super::{Coordinator, CoordinatorOutput, Fetched, Round, Stage, applied, not_applied};
 use crate::gateway::{GatewayOp, OperationResult};
 use messages::api::Failure;
 use messages::message::{AttemptResult, Rejection};
+use messages::tx::KeyState;
 use ring::PartitionId;
 use store::transaction::access::{Access, Evaluation, KeyAccess};
 use store::{Action, CommandResult, Index, ObservedState, Record, TxId};
@@ -61,7 +62,11 @@ impl Coordinator {
         let takes_one =
             self.is_legacy && (self.results.is_none() || is_first && self.call.request.conflicts > 0);
         let unlocked = self.participants.iter().enumerate().filter(|(_, p)| self.needs_locks(p));
+        // Keys that were not read cannot conflict, so they stay free for others while large values are sent.
+        let is_large = |p: &Participant| !self.is_legacy && p.size_bytes() >= self.large_bytes_min;
+        let has_large = unlocked.clone().any(|(_, p)| is_large(p));
         let mut requests: Vec<_> = unlocked
+            .filter(|(_, p)| !has_large || is_large(p) || p.keys.iter().any(|k| k.seen != ObservedState::Any))
             .take(if takes_one { 1 } else { usize::MAX })
             .map(|(i, p)| (i, p.id, self.lock_request(p)))
             .collect();
@@ -99,7 +104,7 @@ impl Coordinator {
             .extend(keys.iter().filter(|k| k.access != Access::Read).map(|k| (k.key.clone(), version)));
         for (k, read) in keys.iter_mut().filter(|k| k.wants_value).zip(reads) {
             k.wants_value = false;
-            self.log.replace_read(&k.key, read.version, read.value.clone());
+            self.log.replace_read(&k.key, KeyState::of(read.version, read.value.clone()));
         }
     }
 
@@ -155,9 +160,9 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn on_read_locked(&mut self, round: Round) -> Result<(), Failure> {
-        for (key, Record { version, value }) in self.take_reads(round)? {
-            self.log.replace_read(&key, version, value);
+    pub(super) fn on_read_locked(&mut self, reads: Fetched) -> Result<(), Failure> {
+        for (key, state) in reads {
+            self.log.replace_read(&key, state);
         }
         self.execute()?;
         if self.log.failed.is_some() || !self.call.request.may_write() {

@@ -30,6 +30,13 @@ pub(super) struct Participant {
     pub(super) evaluation: Option<Evaluation>,
 }
 
+impl Participant {
+    /// An upper bound of the encoded keys and values.
+    pub(super) fn size_bytes(&self) -> usize {
+        self.keys.iter().map(KeyAccess::size_bytes).sum()
+    }
+}
+
 impl Coordinator {
     /// Groups the keys by partition.
     pub(super) fn plan(&mut self) -> Result<(), Failure> {
@@ -90,7 +97,7 @@ impl Coordinator {
     }
 
     pub(super) fn check_sizes(&self) -> Result<(), Failure> {
-        let sizes = self.participants.iter().map(|p| p.keys.iter().map(KeyAccess::size_bytes).sum());
+        let sizes = self.participants.iter().map(Participant::size_bytes);
         limits::check_action_size(sizes.max().unwrap_or(0), self.participant_bytes_max).map_or(Ok(()), Err)
     }
 
@@ -118,8 +125,7 @@ impl Coordinator {
             return Vec::new();
         }
         let Some(first) = request.possible_writes().min() else { return Vec::new() };
-        let keys = request.steps.iter().map(|step| &step.key).chain(request.log.entries.keys());
-        let partitions: BTreeSet<PartitionId> = keys.map(|key| self.partition(key)).collect();
+        let partitions: BTreeSet<PartitionId> = request.keys().map(|key| self.partition(key)).collect();
         let decider = (partitions.len() > 1).then(|| decisions(self.partition(first)));
         partitions.into_iter().map(ordinary).chain(decider).collect()
     }

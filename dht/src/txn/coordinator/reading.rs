@@ -2,12 +2,10 @@
 //!
 //! Invariant: if two consecutive rounds return the same versions, all keys had them at the instant between the rounds.
 
-use super::{Coordinator, Round, Stage, not_applied};
-use crate::gateway::{GatewayOp, OperationResult};
+use super::{Coordinator, Fetched, Stage};
 use messages::api::Failure;
-use messages::message::AttemptResult;
 use messages::tx::TxLog;
-use store::{Key, ObservedState, Record};
+use store::ObservedState;
 
 /// Below feature level 4 locks are slow and exclusive, so a reader validates this often before it takes them.
 const LEGACY_VALIDATION_ROUNDS: u32 = 4;
@@ -19,48 +17,16 @@ impl Coordinator {
         request.log.entries.is_empty() && (request.commit || request.is_read_only) && !request.may_write()
     }
 
-    pub(super) fn read(&mut self, stage: Stage, keys: Vec<Key>) {
-        // After a conflict, wait for pending writers: a value that is about to change would conflict again.
-        let waits_for_locks = stage == Stage::Reading && self.call.request.conflicts > 0;
-        let read = |(index, key): (usize, &Key)| {
-            (index, self.partition(key), GatewayOp::TxnRead { key: key.clone(), waits_for_locks })
-        };
-        let reads = keys.iter().enumerate().map(read).collect();
-        self.keys = keys;
-        self.submit(stage, reads);
-    }
-
-    /// The keys and states of a round of reads.
-    pub(super) fn take_reads(&mut self, round: Round) -> Result<Vec<(Key, Record)>, Failure> {
-        let mut reads = Vec::with_capacity(round.len());
-        for (index, result) in round {
-            let key = self.keys[index].clone();
-            if let OperationResult::Answered(AttemptResult::TxnRead { point, .. }) = result
-                && !self.call.request.commit
-            {
-                self.log.trailer.read_points.insert(self.partition(&key), point);
-            }
-            let OperationResult::Answered(
-                AttemptResult::Read { version, value } | AttemptResult::TxnRead { version, value, .. },
-            ) = result
-            else {
-                return Err(not_applied(&result));
-            };
-            reads.push((key, Record { version, value }));
-        }
-        Ok(reads)
-    }
-
-    pub(super) fn on_read(&mut self, round: Round) -> Result<(), Failure> {
-        let mut changed = Vec::new();
-        for (key, Record { version, value }) in self.take_reads(round)? {
-            if !self.log.record_read(&key, version, value) {
+    pub(super) fn on_read(&mut self, reads: Fetched) -> Result<(), Failure> {
+        let (mut changed, count) = (Vec::new(), reads.len());
+        for (key, state) in reads {
+            if !self.log.record_read(&key, state) {
                 changed.push(key);
             }
         }
         if !changed.is_empty() {
             self.on_changed(changed);
-        } else if self.reads_snapshot() && self.keys.len() > 1 {
+        } else if self.reads_snapshot() && count > 1 {
             self.validate();
         } else {
             self.log.is_consistent_snapshot |= self.reads_snapshot();
@@ -91,13 +57,13 @@ impl Coordinator {
         self.read(Stage::Validating, self.log.entries.keys().cloned().collect());
     }
 
-    pub(super) fn on_validated(&mut self, round: Round) -> Result<(), Failure> {
+    pub(super) fn on_validated(&mut self, reads: Fetched) -> Result<(), Failure> {
         let (mut changed, mut are_still_absent) = (Vec::new(), true);
-        for (key, Record { version, value }) in self.take_reads(round)? {
+        for (key, state) in reads {
             let was_absent =
                 self.log.entries.get(&key).is_some_and(|e| matches!(e.seen, ObservedState::Absent(_)));
-            let is_still_absent = was_absent && value.is_none();
-            if !self.log.replace_read(&key, version, value) {
+            let is_still_absent = was_absent && state.value == Some(None);
+            if !self.log.replace_read(&key, state) {
                 are_still_absent &= is_still_absent;
                 changed.push(key);
             }

@@ -1,20 +1,53 @@
-//! Answers a commit that its client has sent before.
+//! Answers a commit that its client has sent before, or that a proxy may have sent more than once.
 //!
-//! Invariants:
+//! Invariants for a commit that is declared as a repetition:
 //! 1. It runs again only if a second application is impossible, however late it comes.
 //! 2. It is reported as not applied only after its id is fenced, and with proof that the id was not forgotten: from
 //!    the log's read point, or without one from a key that the commit would have changed.
+//!
+//! Any other commit with an id is denied through an [`Inquiry`], which is right for as long as the id is kept.
 
-use super::{Coordinator, Round, Stage, applied};
+use super::{Coordinator, CoordinatorOutput, Fetched, Round, Stage, applied};
 use crate::gateway::GatewayOp;
+use crate::txn::inquiry::Inquiry;
 use core::time::Duration;
-use messages::api::{Failure, TxOutcome};
+use messages::api::{Failure, Reply, TxOutcome};
+use messages::tx::KeyState;
 use ring::PartitionId;
 use std::collections::BTreeSet;
 use store::transaction::commit_id::ReadPoint;
-use store::{Action, CommandResult, Key, ObservedState, Record};
+use store::{Action, CommandResult, Key, ObservedState};
+
+/// What the reason for which a commit has failed says about other sendings of the same request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OtherSendings {
+    /// None can commit any more, and the decision partition has just found no record of the id.
+    NotApplied,
+    /// None can commit any more.
+    MayHaveCommitted,
+    /// The reason may end, so one that is still on its way could commit.
+    MayStillCommit,
+}
 
 impl Coordinator {
+    /// Replies that the call has applied nothing, once that is certain for all of its sendings.
+    pub(super) fn deny(&mut self, denial: Reply, sendings: OtherSendings) {
+        let request = &self.call.request;
+        let can_commit = request.commit && request.log.failed.is_none() && request.may_write();
+        let is_open = can_commit && !request.is_retry && sendings != OtherSendings::NotApplied;
+        let deciders = request.op.filter(|_| is_open).map(|id| (id, self.possible_deciders()));
+        self.outputs.push_back(match deciders.filter(|(_, deciders)| !deciders.is_empty()) {
+            Some((id, deciders)) => CoordinatorOutput::Inquire(Box::new(Inquiry {
+                id,
+                deciders,
+                needs_fence: sendings == OtherSendings::MayStillCommit,
+                reply: denial,
+                results: self.results.take().filter(|_| !request.has_new_keys()).unwrap_or_default(),
+            })),
+            None => CoordinatorOutput::Reply(denial),
+        });
+    }
+
     /// Whether an earlier sending of this call may have written something.
     pub(super) fn is_repetition(&self) -> bool {
         let request = &self.call.request;
@@ -84,11 +117,10 @@ impl Coordinator {
         Ok(())
     }
 
-    pub(super) fn on_reread(&mut self, round: Round) -> Result<(), Failure> {
-        let reads = self.take_reads(round).map_err(|_| Failure::Unknown { waited: Duration::ZERO })?;
-        let is_unchanged = |(key, now): &(Key, Record)| {
-            let now = ObservedState::of(now.version, now.value.is_some());
-            self.log.entries.get(key).is_some_and(|entry| entry.seen.still_holds(now))
+    pub(super) fn on_reread(&mut self, reads: Result<Fetched, Failure>) -> Result<(), Failure> {
+        let reads = reads.map_err(|_| Failure::Unknown { waited: Duration::ZERO })?;
+        let is_unchanged = |(key, now): &(Key, KeyState)| {
+            self.log.entries.get(key).is_some_and(|entry| entry.seen.still_holds(now.seen))
         };
         if !reads.iter().any(is_unchanged) {
             return Err(Failure::CommitUnknown);

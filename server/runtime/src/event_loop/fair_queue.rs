@@ -57,6 +57,7 @@ impl<T> TenantState<T> {
 #[derive(Debug)]
 pub(super) struct InFlight {
     tenant: Option<Tenant>,
+    weight: usize,
     since: Time,
     period: usize,
 }
@@ -169,27 +170,27 @@ impl<T> FairQueue<T> {
         None
     }
 
-    /// Counts a request that is passed to the core.
+    /// Counts a request that is passed to the core, as `weight` operations.
     #[inline]
-    pub(super) fn record_start(&mut self, now: Time, tenant: Option<Tenant>) -> InFlight {
-        self.in_flight += 1;
+    pub(super) fn record_start(&mut self, now: Time, tenant: Option<Tenant>, weight: usize) -> InFlight {
+        self.in_flight += weight;
         if let Some(tenant) = tenant {
             let state = self.tenants.entry(tenant).or_default();
-            state.in_flight += 1;
-            state.recent[0] += 1;
+            state.in_flight += weight;
+            state.recent[0] += weight;
         }
-        InFlight { tenant, since: now, period: self.period }
+        InFlight { tenant, weight, since: now, period: self.period }
     }
 
     /// Frees the place of a request that the core has answered.
     #[inline]
-    pub(super) fn record_reply(&mut self, now: Time, InFlight { tenant, since, period }: InFlight) {
-        self.in_flight -= 1;
+    pub(super) fn record_reply(&mut self, now: Time, InFlight { tenant, weight, since, period }: InFlight) {
+        self.in_flight -= weight;
         let Some(tenant) = tenant else { return };
         let state = self.tenants.get_mut(&tenant).expect("a tenant with operations has a state");
-        state.in_flight -= 1;
+        state.in_flight -= weight;
         if let Some(recent) = state.recent.get_mut(self.period - period) {
-            *recent -= 1;
+            *recent -= weight;
         }
         if !state.waiting.is_empty() {
             state.window.record(now.since(since));
@@ -238,7 +239,7 @@ mod tests {
         }
 
         fn start(&mut self, id: RequestId, tenant: Tenant) {
-            self.core.push_back((id, tenant, self.queue.record_start(self.now, Some(tenant))));
+            self.core.push_back((id, tenant, self.queue.record_start(self.now, Some(tenant), 1)));
         }
 
         fn submit(&mut self, tenant: Tenant, count: usize) {
@@ -283,6 +284,17 @@ mod tests {
         node.submit(NOISY, 1000);
         assert_eq!(node.core.len(), 2000);
         assert!(node.core.iter().map(|(id, ..)| id.0).is_sorted());
+    }
+
+    #[test]
+    fn a_transaction_of_many_keys_fills_the_window_of_a_tenant_that_shares_the_node() {
+        let mut node = Node::new(65_536);
+        node.submit(QUIET, 1);
+        assert!(node.queue.arrive(node.now, NOISY));
+        let place = node.queue.record_start(node.now, Some(NOISY), 1000);
+        assert!(!node.queue.arrive(node.now, NOISY) && node.queue.arrive(node.now, QUIET));
+        node.queue.record_reply(node.now, place);
+        assert!(node.queue.arrive(node.now, NOISY));
     }
 
     #[test]

@@ -67,6 +67,16 @@ pub(super) fn takes_turns(request: &Request, kind: Option<OperationKind>) -> boo
         && !matches!(request, Request::Query { query: Query::Renew(_), .. })
 }
 
+/// The most that one request counts for. A transaction has about as many operations in flight, however many keys it has.
+const WEIGHT_MAX: usize = 2048;
+
+/// The number of operations that a request counts for in its tenant's window. A key that is read and written counts once.
+#[inline]
+pub(super) fn weight(request: &Request) -> usize {
+    let Request::Transact(transaction) = request else { return 1 };
+    transaction.log.entries.len().max(transaction.steps.len()).clamp(1, WEIGHT_MAX)
+}
+
 /// The approximate size of an operation's keys and values.
 #[expect(clippy::wildcard_enum_match_arm, reason = "other requests are small or never wait")]
 pub(super) fn request_bytes(request: &Request) -> usize {

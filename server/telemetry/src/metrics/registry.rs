@@ -253,6 +253,30 @@ pub const METRICS: &[Metric] = &[
     ),
     gauge("kvnode_operations_in_flight", "Client operations in flight on this node"),
     gauge("kvnode_operations_waiting", "Operations queued at the partitions that this node leads"),
+    gauge(
+        "kvnode_transactions_in_flight",
+        "Transactions that this node coordinates, including those that only have locks left to release",
+    ),
+    metric(
+        Gauge,
+        "kvnode_transaction_locks",
+        &["mode"],
+        "Locks of transactions in the partitions that this node leads, by mode: exclusive or shared",
+    ),
+    gauge(
+        "kvnode_transaction_decisions",
+        "Decisions of transactions in the partitions that this node leads. They are dropped within about ten seconds",
+    ),
+    gauge(
+        "kvnode_transaction_commit_ids",
+        "Commit ids in the partitions that this node leads. They are dropped within two minutes",
+    ),
+    metric(
+        Counter,
+        "kvnode_transaction_wounds_total",
+        &["reason"],
+        "Requests of this node to abort a holder of locks, by reason: an older transaction was waiting (older), or the holder made no progress (stalled)",
+    ),
     gauge("kvnode_log_entries", "Entries in the logs of this node's replicas"),
     gauge("kvnode_peer_messages_waiting", "Messages queued for sending to other nodes"),
     gauge("kvnode_snapshots_outgoing", "Outgoing snapshot transfers in progress"),

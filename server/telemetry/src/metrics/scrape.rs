@@ -201,6 +201,13 @@ fn node_stats(e: &mut Exposition, i: &NodeStats) {
     e.count("kvnode_partitions_led", &[], to_u64(i.partitions_led));
     e.count("kvnode_operations_in_flight", &[], to_u64(i.operations_open));
     e.count("kvnode_operations_waiting", &[], to_u64(i.operations_waiting));
+    e.count("kvnode_transactions_in_flight", &[], to_u64(i.transactions.coordinated));
+    e.count("kvnode_transaction_locks", &["exclusive"], to_u64(i.transactions.exclusive_locks));
+    e.count("kvnode_transaction_locks", &["shared"], to_u64(i.transactions.shared_locks));
+    e.count("kvnode_transaction_decisions", &[], to_u64(i.transactions.decisions));
+    e.count("kvnode_transaction_commit_ids", &[], to_u64(i.transactions.commit_ids));
+    e.count("kvnode_transaction_wounds_total", &["older"], i.totals.wounds);
+    e.count("kvnode_transaction_wounds_total", &["stalled"], i.totals.stalled_aborts);
     e.count("kvnode_log_entries", &[], to_u64(i.log_entries));
     e.count("kvnode_snapshots_outgoing", &[], to_u64(i.snapshots_outgoing));
     e.count("kvnode_snapshots_incoming", &[], to_u64(i.snapshots_incoming));

@@ -108,6 +108,7 @@ fn failure_reason(f: &Failure) -> &'static str {
         Failure::KeyTooLong { .. }
         | Failure::ValueTooLong { .. }
         | Failure::TooMuchEdited { .. }
+        | Failure::TooMuchRead { .. }
         | Failure::TooManyRemoved { .. } => "too_long",
         Failure::KeyReserved | Failure::KeyTwice | Failure::KeyNotInLog | Failure::TooManyKeys { .. } => {
             "wrong_keys"

@@ -1,0 +1,166 @@
+//! One round of reads, within the memory that the call was granted.
+//!
+//! The size of a value is not known before it is read. So the first read of each key has a small limit, and a leader
+//! reports only the size of a larger value. Those values are read again once the memory for all of them is reserved.
+//!
+//! Invariants:
+//! 1. At most [`READS_IN_FLIGHT_MAX`] reads are in flight, and none is begun after one has failed.
+//! 2. A value is kept only if a step needs it. One that a leader sends despite the limit is charged when it arrives.
+
+use super::{Coordinator, CoordinatorOutput, Stage, not_applied};
+use crate::gateway::{GatewayOp, OperationResult};
+use crate::txn::quota::{CALL_VALUE_BYTES, READS_IN_FLIGHT_MAX, STEP_VALUE_BYTES};
+use messages::api::Failure;
+use messages::message::AttemptResult;
+use messages::tx::KeyState;
+use std::collections::{BTreeMap, VecDeque};
+use store::Key;
+
+/// The keys of a round, and what was read.
+pub(super) type Fetched = Vec<(Key, KeyState)>;
+
+#[derive(Debug)]
+struct Read {
+    key: Key,
+    /// The largest value to send. It is zero if the version is enough.
+    value_bytes_max: usize,
+    was_omitted: bool,
+}
+
+/// A round in progress.
+#[derive(Debug, Default)]
+pub(super) struct Fetch {
+    reads: Vec<Read>,
+    /// The indexes of the reads that have yet to be submitted.
+    queued: VecDeque<usize>,
+    in_flight: usize,
+    /// The indexes of the reads whose values were too large.
+    omitted: Vec<usize>,
+    /// The size of the values that exceed the first limit, and how much of that is reserved.
+    large_bytes: usize,
+    reserved_bytes: usize,
+    fetched: Fetched,
+    failure: Option<Failure>,
+}
+
+impl Fetch {
+    fn record(&mut self, index: usize, result: OperationResult) {
+        let read = &mut self.reads[index];
+        let state = if let OperationResult::Answered(AttemptResult::ValueOmitted {
+            version,
+            size_bytes,
+            ..
+        }) = result
+        {
+            if read.value_bytes_max > 0 {
+                // A value that keeps growing must fit eventually.
+                let factor = if core::mem::replace(&mut read.was_omitted, true) { 2 } else { 1 };
+                read.value_bytes_max =
+                    usize::try_from(size_bytes).unwrap_or(usize::MAX).saturating_mul(factor);
+                return self.omitted.push(index);
+            }
+            KeyState::without_value(version)
+        } else if let OperationResult::Answered(
+            AttemptResult::Read { version, value } | AttemptResult::TxnRead { version, value, .. },
+        ) = result
+        {
+            let size_bytes = value.as_ref().map_or(0, |value| value.as_bytes().len());
+            if size_bytes <= read.value_bytes_max {
+                KeyState::of(version, value)
+            } else if read.value_bytes_max == 0 {
+                KeyState::without_value(version)
+            } else {
+                self.large_bytes = self.large_bytes.saturating_add(size_bytes);
+                KeyState::of(version, value)
+            }
+        } else {
+            return self.fail(not_applied(&result));
+        };
+        if self.failure.is_none() {
+            self.fetched.push((read.key.clone(), state));
+        }
+    }
+
+    fn fail(&mut self, failure: Failure) {
+        self.failure.get_or_insert(failure);
+        (self.queued, self.omitted, self.fetched) = Default::default();
+    }
+}
+
+impl Coordinator {
+    /// Starts a round of reads.
+    pub(super) fn read(&mut self, stage: Stage, keys: Vec<Key>) {
+        // A validation needs no values, unless it replaces the first round of a reader that will not take locks yet.
+        let needs_values = self.results.is_none()
+            && stage != Stage::Rereading
+            && (stage != Stage::Validating || self.is_legacy);
+        // Later steps on a key see what its first step has read or written.
+        let mut is_wanted = BTreeMap::new();
+        for step in self.call.request.steps.iter().filter(|_| needs_values) {
+            is_wanted.entry(&step.key).or_insert_with(|| !step.needs_only_version());
+        }
+        let limit_bytes = STEP_VALUE_BYTES + CALL_VALUE_BYTES / is_wanted.len().max(1);
+        let read = |key| {
+            let value_bytes_max = if is_wanted.get(&key) == Some(&true) { limit_bytes } else { 0 };
+            Read { key, value_bytes_max, was_omitted: false }
+        };
+        let (queued, fetched) = ((0..keys.len()).collect(), Vec::with_capacity(keys.len()));
+        let reads = keys.into_iter().map(read).collect();
+        (self.stage, self.fetch) = (stage, Some(Fetch { reads, queued, fetched, ..Fetch::default() }));
+        self.continue_fetch();
+    }
+
+    pub(super) fn on_fetch_result(&mut self, index: usize, result: OperationResult) {
+        let Some(fetch) = &mut self.fetch else { return };
+        if let OperationResult::Answered(
+            AttemptResult::TxnRead { point, .. } | AttemptResult::ValueOmitted { point, .. },
+        ) = result
+            && !self.call.request.commit
+        {
+            let partition = self.partitions.locate(fetch.reads[index].key.as_bytes()).0;
+            self.log.trailer.read_points.insert(partition, point);
+        }
+        fetch.in_flight -= 1;
+        fetch.record(index, result);
+        self.continue_fetch();
+    }
+
+    /// Handles the result of [`CoordinatorOutput::Reserve`].
+    pub(in crate::txn) fn on_reserved(&mut self, result: Result<(), Failure>) {
+        if let (Some(fetch), Err(failure)) = (&mut self.fetch, result) {
+            fetch.fail(failure);
+        }
+        self.continue_fetch();
+    }
+
+    fn continue_fetch(&mut self) {
+        let Some(fetch) = &mut self.fetch else { return };
+        if fetch.failure.is_none() {
+            // Calls that reserved one value at a time could all fail halfway.
+            if fetch.in_flight == 0 && fetch.queued.is_empty() {
+                let sizes = fetch.omitted.iter().map(|index| fetch.reads[*index].value_bytes_max);
+                fetch.large_bytes = sizes.fold(fetch.large_bytes, usize::saturating_add);
+                fetch.queued.extend(fetch.omitted.drain(..));
+            }
+            if fetch.large_bytes > fetch.reserved_bytes {
+                fetch.reserved_bytes = fetch.large_bytes;
+                return self.outputs.push_back(CoordinatorOutput::Reserve(fetch.large_bytes));
+            }
+        }
+        // After a conflict, wait for pending writers: a value that is about to change would conflict again.
+        let waits_for_locks = self.stage == Stage::Reading && self.call.request.conflicts > 0;
+        while fetch.in_flight < READS_IN_FLIGHT_MAX
+            && let Some(index) = fetch.queued.pop_front()
+        {
+            let Read { key, value_bytes_max, .. } = &fetch.reads[index];
+            let partition = self.partitions.locate(key.as_bytes()).0;
+            let read =
+                GatewayOp::TxnRead { key: key.clone(), waits_for_locks, value_bytes_max: *value_bytes_max };
+            self.outputs.push_back(CoordinatorOutput::Submit(index, partition, read));
+            fetch.in_flight += 1;
+        }
+        if let Some(Fetch { failure, fetched, .. }) = self.fetch.take_if(|fetch| fetch.in_flight == 0) {
+            self.on_fetched(failure.map_or(Ok(fetched), Err));
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Tells the leaders of a transaction's participants that it is not stuck, so that they do not abort it.
+//!
+//! A transaction makes progress when one of its operations is answered, and while a large one is under way to a live
+//! leader. The operation's deadline bounds that time.
+
+use super::coordinator::Coordinator;
+use crate::context::Context;
+use crate::gateway::{Gateway, GatewayOp};
+use core::time::Duration;
+use messages::message::Message;
+use ring::{NodeRef, Time};
+use std::collections::BTreeSet;
+
+/// A slow coordinator reports its progress this many times within the age at which its locks would be aborted.
+const REPORTS: u32 = 4;
+/// An operation that carries this much takes a good part of the time between two reports on the slowest supported link.
+const TRANSFER_BYTES_MIN: usize = 24 << 10;
+
+/// The time between two reports.
+pub(super) fn interval(ctx: &Context) -> Duration {
+    ctx.config.lock_age_max / REPORTS
+}
+
+/// Whether an operation may take long only because of its size, or that of its result.
+pub(super) fn is_transfer(operation: &GatewayOp) -> bool {
+    let result_bytes =
+        if let GatewayOp::TxnRead { value_bytes_max, .. } = operation { *value_bytes_max } else { 0 };
+    operation.size_bytes().max(result_bytes) >= TRANSFER_BYTES_MIN
+}
+
+/// The progress of one attempt.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    /// When it got its first lock, or last reported progress.
+    reported_at: Option<Time>,
+    /// The ids of its transfers. [`Progress::check_transfers`] is due while there are any.
+    pub(super) transfers: Vec<u64>,
+}
+
+impl Progress {
+    /// Reports progress, if the transaction has held locks for a while since the last report.
+    pub(super) fn report(&mut self, ctx: &mut Context, gateway: &Gateway, coordinator: &Coordinator) {
+        let Some((tx, partitions)) = coordinator.held_locks() else { return };
+        let reported_at = self.reported_at.get_or_insert(ctx.now);
+        if ctx.now.since(*reported_at) >= interval(ctx) {
+            *reported_at = ctx.now;
+            let leaders: BTreeSet<NodeRef> = partitions.filter_map(|id| gateway.cached_leader(id)).collect();
+            leaders.into_iter().for_each(|leader| ctx.send(leader, Message::TxnProgress(tx)));
+        }
+    }
+
+    /// Reports progress if a transfer is under way. Returns whether any has yet to end.
+    pub(super) fn check_transfers(
+        &mut self,
+        ctx: &mut Context,
+        gateway: &mut Gateway,
+        coordinator: &Coordinator,
+    ) -> bool {
+        self.transfers.retain(|op_id| gateway.is_pending(*op_id));
+        if self.transfers.iter().any(|op_id| gateway.is_under_way(ctx, *op_id)) {
+            self.report(ctx, gateway, coordinator);
+        }
+        !self.transfers.is_empty()
+    }
+}

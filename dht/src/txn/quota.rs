@@ -1,0 +1,108 @@
+//! The memory and the operations that this node's transactions may use together.
+//!
+//! A call is charged for its keys when it starts, and for large values before it reads them. The values that it writes
+//! are part of its request, for which the server has charged it.
+//!
+//! Invariants:
+//! 1. Transactions leave half of the free memory and of the gateway's operations to other calls, except that one large
+//!    transaction may use all of that memory.
+//! 2. Large transactions leave room for small ones.
+
+use crate::context::Context;
+use crate::context::memory::MemoryUsage;
+use messages::api::{Failure, TxRequest};
+
+/// The reads that one call has in flight. More would only wait in queues, until they seemed to have no quorum.
+pub(super) const READS_IN_FLIGHT_MAX: usize = 2048;
+/// Values of this size for each step, and of this size more in total, are read without asking for their size first.
+pub(super) const STEP_VALUE_BYTES: usize = 1 << 10;
+pub(super) const CALL_VALUE_BYTES: usize = 16 << 10;
+/// The memory for a key in the log, its copies and its operation, apart from the key's own bytes.
+const KEY_OVERHEAD_BYTES: usize = 1 << 10;
+/// A call that needs more than this is large.
+const SMALL_BYTES_MAX: usize = 256 << 10;
+/// This much is not counted, so that small calls are served even if data and other calls have taken all memory.
+const UNCOUNTED_BYTES: usize = 4 << 20;
+/// The large calls share this fraction of the gateway's operations.
+const LARGE_OPERATIONS_DIVISOR: usize = 8;
+
+/// What one attempt of a call uses, or several together.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Charge {
+    bytes: usize,
+    operations: usize,
+}
+
+impl Charge {
+    /// The charge of a call that has read no large value yet.
+    pub(super) fn of(request: &TxRequest) -> Charge {
+        let key_bytes: usize = request.keys().map(|key| KEY_OVERHEAD_BYTES + key.as_bytes().len()).sum();
+        Charge {
+            bytes: key_bytes + CALL_VALUE_BYTES + STEP_VALUE_BYTES * request.steps.len(),
+            operations: request.keys_len().min(READS_IN_FLIGHT_MAX),
+        }
+    }
+
+    /// This charge, with values of this size.
+    pub(super) fn with_values(self, value_bytes: usize) -> Charge {
+        Charge { bytes: self.bytes.saturating_add(value_bytes), ..self }
+    }
+
+    pub(super) fn is_large(self) -> bool {
+        self.bytes > SMALL_BYTES_MAX
+    }
+}
+
+/// The charges of all attempts in progress.
+#[derive(Debug, Default)]
+pub(super) struct Quota {
+    small: Charge,
+    large: Charge,
+    /// The memory that the rest of the core used when the latest call arrived.
+    pub(super) core: MemoryUsage,
+}
+
+impl Quota {
+    /// Whether there is room for a charge.
+    ///
+    /// # Errors
+    ///
+    /// [`Failure::Busy`] if other calls have taken the room, and [`Failure::TooMuchRead`] if data has.
+    pub(super) fn check(&self, ctx: &Context, charge: Charge) -> Result<(), Failure> {
+        let (Quota { small, large, .. }, operations_max) = (self, ctx.config.operations_max);
+        let free_bytes =
+            ctx.call_bytes_max(self.core.total_bytes()).saturating_sub(ctx.memory.granted_bytes());
+        let operations = small.operations + large.operations;
+        let fits = if !charge.is_large() {
+            small.bytes + charge.bytes <= (free_bytes / 2).saturating_sub(large.bytes) + UNCOUNTED_BYTES
+                && (operations == 0 || operations + charge.operations <= operations_max / 2)
+        } else if large.bytes == 0 {
+            charge.bytes <= free_bytes.saturating_add(UNCOUNTED_BYTES).saturating_sub(small.bytes)
+        } else {
+            charge.bytes <= (free_bytes / 2).saturating_sub(small.bytes + large.bytes)
+                && large.operations + charge.operations <= operations_max / LARGE_OPERATIONS_DIVISOR
+        };
+        let limit_bytes = ctx.call_bytes_max(self.core.live_bytes).saturating_add(UNCOUNTED_BYTES);
+        match fits {
+            true => Ok(()),
+            false if charge.bytes <= limit_bytes => Err(Failure::Busy),
+            false => Err(Failure::TooMuchRead { size_bytes: charge.bytes, limit_bytes }),
+        }
+    }
+
+    pub(super) fn add(&mut self, ctx: &mut Context, charge: Charge) {
+        let total = if charge.is_large() { &mut self.large } else { &mut self.small };
+        (total.bytes, total.operations) = (total.bytes + charge.bytes, total.operations + charge.operations);
+        self.publish(ctx);
+    }
+
+    pub(super) fn remove(&mut self, ctx: &mut Context, charge: Charge) {
+        let total = if charge.is_large() { &mut self.large } else { &mut self.small };
+        (total.bytes, total.operations) = (total.bytes - charge.bytes, total.operations - charge.operations);
+        self.publish(ctx);
+    }
+
+    fn publish(&self, ctx: &mut Context) {
+        ctx.memory.transaction_bytes = (self.small.bytes + self.large.bytes).saturating_sub(UNCOUNTED_BYTES);
+    }
+}

@@ -1,0 +1,45 @@
+//! Starts a transaction's call when the quota has room for it.
+//!
+//! A small call starts at once or is refused. Large calls wait in the order of their arrival, and are refused as overload
+//! after half of the operation's deadline. With less time left, a healthy ring would seem to have no quorum.
+
+use super::{Attempt, Transactions};
+use crate::context::Context;
+use crate::gateway::Gateway;
+use messages::api::{Failure, Reply};
+
+impl Transactions {
+    /// Starts, queues or refuses the first attempt of a call.
+    pub(super) fn admit(&mut self, ctx: &mut Context, gateway: &mut Gateway, attempt: Attempt) {
+        if self.jobs.len() + self.waiting.len() >= ctx.config.transactions_max {
+            ctx.reply(attempt.client.request, Reply::Failed(Failure::Busy));
+        } else if attempt.charge.is_large() {
+            let until = ctx.now + (ctx.config.operation_deadline / 2).saturating_sub(attempt.client.waited);
+            self.waiting.insert((until, attempt.client.request), attempt);
+            self.start_waiting(ctx, gateway);
+        } else if let Err(failure) = self.quota.check(ctx, attempt.charge) {
+            ctx.reply(attempt.client.request, Reply::Failed(failure));
+        } else {
+            self.quota.add(ctx, attempt.charge);
+            self.start(ctx, gateway, attempt);
+        }
+    }
+
+    /// Starts the waiting calls that have room now, and refuses those whose time is up.
+    pub(super) fn start_waiting(&mut self, ctx: &mut Context, gateway: &mut Gateway) {
+        while let Some(first) = self.waiting.first_entry() {
+            match self.quota.check(ctx, first.get().charge) {
+                Ok(()) => {
+                    let attempt = first.remove();
+                    let waited = attempt.client.waited + ctx.now.since(attempt.client.began);
+                    let of_caller = core::mem::replace(&mut ctx.waited, waited);
+                    self.quota.add(ctx, attempt.charge);
+                    self.start(ctx, gateway, attempt);
+                    ctx.waited = of_caller;
+                }
+                Err(Failure::Busy) if first.key().0 > ctx.now => return,
+                Err(failure) => ctx.reply(first.remove().client.request, Reply::Failed(failure)),
+            }
+        }
+    }
+}
