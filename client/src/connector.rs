@@ -22,6 +22,8 @@ use tower_service::Service;
 
 /// How long a step of connecting to a nearby node may take, before another node is tried.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(1);
+/// A commit that was given up must not reach its node after the ring has forgotten the fence of its id, which takes a minute.
+const RETRANSMIT_MAX: Duration = Duration::from_secs(20);
 /// The same while nothing is known of the path. It covers two lost packets at a round trip of 600 ms.
 pub(crate) const SLOW_STEP_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -148,6 +150,7 @@ impl Connector {
         let began = Instant::now();
         let socket = step("no connection", self.step_timeout(), net::connect_any(addresses)).await?;
         self.link.set_round_trip(began.elapsed().min(STEP_TIMEOUT));
+        net::limit_retransmissions(&socket, RETRANSMIT_MAX)?;
         Ok(socket)
     }
 

@@ -139,15 +139,14 @@ class Transactions(Case):
             self.kv.commit([Operation.incr(self.a), Operation.incr(self.b)])
         self.assertEqual(["commit_id" in request for request in sent], [True])
 
-    def test_a_lost_call_is_confirmed_or_stays_unknown(self):
+    def test_a_lost_call_is_confirmed_or_runs_again(self):
         proxy = self.closing(Proxy(shared_ring().endpoints[0]))
         kv, operations = self.client(proxy.endpoint), [Operation.incr(self.a), Operation.incr(self.b)]
         proxy.lose_response_to = b"commit_id"
         self.assertIsNone(kv.commit(operations))
         proxy.lose_request = b"commit_id"
-        with self.fails(kvnode.OutcomeUnknownError, "KV-TX-005"):
-            kv.commit(operations)
-        self.assertEqual((kv.get_many([self.a, self.b]), proxy.losses), ([1, 1], 2))
+        self.assertEqual(kv.commit(operations), [2, 2])
+        self.assertEqual((kv.get_many([self.a, self.b]), proxy.losses), ([2, 2], 2))
 
     def test_patches_are_seen_and_applied_once(self):
         self.kv.put(self.a, {"tags": []})

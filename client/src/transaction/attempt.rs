@@ -2,12 +2,11 @@
 //!
 //! Invariant: every read that the closure has seen is in the log before any write is, and before the commit.
 
-use super::log::{Answers, Log, OPERATIONS_PER_CALL_MAX, Reads};
+use super::log::{Answers, Log, OPERATIONS_PER_CALL_MAX, Reads, not_committed};
 use crate::batch::{Answer, Operation};
-use crate::error::{Detail, Error};
-use std::collections::{BTreeMap, BTreeSet};
+use crate::error::Error;
+use std::collections::BTreeSet;
 use tokio::time::Instant;
-use tonic::Code;
 
 /// A longer log is not sent with further reads, because their traffic would grow quadratically.
 const CARRIED_LOG_BYTES_MAX: usize = 2048;
@@ -162,14 +161,5 @@ fn check_same(seen: &Result<Answer, Error>, now: &Result<Answer, Error>) -> Resu
     if is_same {
         return Ok(());
     }
-    let detail = Box::new(Detail {
-        code: errors::TRANSACTION_CONFLICT.code.into(),
-        message: "the transaction was not committed".into(),
-        cause: "other clients changed the keys that it read".into(),
-        fix: "retry, or raise the deadline".into(),
-        metadata: BTreeMap::new(),
-        status: Code::Aborted,
-        endpoint: "the client".into(),
-    });
-    Err(Error::Conflict { detail, version: 0, value: None })
+    Err(not_committed("other clients changed the keys that it read"))
 }

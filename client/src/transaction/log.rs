@@ -141,9 +141,14 @@ impl Log {
                 return None;
             }
             let result = timeout_at(forgotten_at, self.call(&request, Effect::Write)).await.ok()?;
+            let is_remembered = Instant::now() < forgotten_at;
             let is_final = match &result {
                 Ok((response, _)) => response.committed,
-                Err(e) if e.has_code(errors::TRANSACTION_CONFLICT) => Instant::now() < forgotten_at,
+                Err(e) if e.has_code(errors::TRANSACTION_CONFLICT) => is_remembered,
+                // Without a log, the node cannot tell how long ago the commit was first sent. It has fenced the id.
+                Err(e) if e.has_code(errors::COMMIT_UNKNOWN) && request.log.is_empty() && is_remembered => {
+                    return Some(Err(not_committed("its request was lost, or its node was too slow")));
+                }
                 // Any other failure says nothing about the first attempt.
                 Err(e) => e.has_code(errors::COMMIT_UNKNOWN),
             };
@@ -164,6 +169,20 @@ pub(super) fn check_answers(
         Err(e) => Err(e.clone()),
         Ok(_) => Ok(()),
     })
+}
+
+/// A conflict that the client has found by itself. The transaction runs again.
+pub(super) fn not_committed(cause: &str) -> Error {
+    let detail = Box::new(Detail {
+        code: errors::TRANSACTION_CONFLICT.code.into(),
+        message: "the transaction was not committed".into(),
+        cause: cause.into(),
+        fix: "retry, or raise the deadline".into(),
+        metadata: BTreeMap::new(),
+        status: Code::Aborted,
+        endpoint: "the client".into(),
+    });
+    Error::Conflict { detail, version: 0, value: None }
 }
 
 fn operation_failed(key: String, endpoint: String) -> Error {

@@ -14,13 +14,14 @@ impl Client {
     /// level 4, the client may need more calls and retries itself.
     ///
     /// `Ok` means committed. Among the results, a get of a missing key is [`Error::NotFound`]. They are `None` if the response was
-    /// lost and a node has confirmed the commit, or if their values exceed 64 MiB. If no node confirms it, the error is [`Error::Unknown`].
+    /// lost and a node has confirmed the commit, or if their values exceed 64 MiB. If the request was lost, it runs again. The error is
+    /// [`Error::Unknown`] only if no node can tell the outcome within 50 s.
     pub async fn commit(&self, operations: &[Operation]) -> Result<Option<Answers>, Error> {
         self.commit_operations(operations, 0).await
     }
 
-    /// Like [`Client::commit`], but the first attempt runs the operations in one call and commits them in another. Its outcome and
-    /// its results then survive a lost request or response. Only after a conflict does the server take over the retries.
+    /// Like [`Client::commit`], but the first attempt runs the operations in one call and commits them in another. Its results
+    /// then survive a lost response. Only after a conflict does the server take over the retries.
     pub async fn prepare_and_commit(&self, operations: &[Operation]) -> Result<Option<Answers>, Error> {
         self.commit_operations(operations, 1).await
     }

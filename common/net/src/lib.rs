@@ -75,6 +75,16 @@ pub fn configure(stream: &TcpStream) -> io::Result<()> {
         .set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEP_ALIVE).with_interval(KEEP_ALIVE))
 }
 
+/// Ends a connection whose data stays unacknowledged for `timeout`, even after it is closed. Only Linux can do that.
+///
+/// The Rust client also runs where the crate `platform` does not compile.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "there is no such option"))]
+pub fn limit_retransmissions(stream: &TcpStream, timeout: Duration) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    SockRef::from(stream).set_tcp_user_timeout(Some(timeout))?;
+    Ok(())
+}
+
 /// Starts `attempts` in order: the next one after a failure, or after `delay`. Returns the first success, or else all errors.
 /// Unlike a short timeout, this succeeds when every attempt is slow.
 pub async fn first_success<T, E>(

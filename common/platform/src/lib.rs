@@ -4,7 +4,8 @@
 //! the root. `docs/reference/platforms.md` lists what the fallbacks cannot do.
 //!
 //! Invariants:
-//! 1. No other crate of the program has a platform condition, or makes a call that macOS lacks.
+//! 1. No other crate of the program has a platform condition, or makes a call that macOS lacks. The exception is
+//!    `net::limit_retransmissions`, which the Rust client needs.
 //! 2. The fallbacks also compile on Linux, where one suite of tests runs against both modules.
 //!
 //! Syncs need no fallback: on macOS, `File::sync_data` and `File::sync_all` use `F_FULLFSYNC`, which flushes the drive's cache.

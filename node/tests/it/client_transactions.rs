@@ -208,11 +208,14 @@ async fn a_commit_takes_one_call_and_writes_all_or_nothing() {
 }
 
 #[tokio::test]
-async fn a_commit_whose_request_was_lost_is_unknown_at_once() {
+async fn a_commit_whose_request_was_lost_is_fenced_and_runs_again() {
     let (node, kv) = start().await;
-    let calls = intercept(&node, |call| (!call.is_retry).then(unknown));
-    assert_eq!(code(&kv.commit(&transfer()).await.unwrap_err()), "KV-TX-005");
-    assert_eq!((kv.get("a").await.unwrap(), calls.lock().len()), (None, 2));
+    let mut replies = [unknown()].into_iter();
+    let calls = intercept(&node, move |_| replies.next());
+    assert!(kv.commit(&transfer()).await.unwrap().is_some());
+    let [lost, fence, again] = calls.lock().clone().try_into().unwrap();
+    assert!(fence.is_retry && fence.op == lost.op && !again.is_retry && again.op != lost.op);
+    assert_eq!(numbers(kv.get_many(["a", "b"]).await.unwrap()), [-1, 1]);
 }
 
 #[tokio::test]

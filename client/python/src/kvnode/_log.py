@@ -12,7 +12,7 @@ from . import _wire
 from ._operation import Operation
 from ._transport import Effect, Transport
 from ._wire import Message
-from .errors import Error, OutcomeUnknownError, RejectedError
+from .errors import ConflictError, Error, OutcomeUnknownError, RejectedError
 
 METHOD = "transactions/execute"
 OPERATIONS_PER_CALL_MAX = 1000
@@ -82,8 +82,7 @@ class Log:
         request = self._request(operations, commit=True, commit_id=base64.b64encode(os.urandom(16)).decode())
         forgotten_at = time.monotonic() + COMMIT_REMEMBERED_S
         try:
-            # Without a log, another node cannot tell that a commit was not applied.
-            response = await self._call(request, Effect.COMMIT if self.encoded else Effect.WRITE)
+            response = await self._call(request, Effect.COMMIT)
         except OutcomeUnknownError as unknown:
             response = await self._repeat(request, forgotten_at, unknown)
         results: list[Message] = response["results"]
@@ -103,10 +102,19 @@ class Log:
                 if response["committed"]:
                     return response
             except Error as error:
-                is_not_applied = error.code == _wire.TRANSACTION_CONFLICT and time.monotonic() < forgotten_at
-                if is_not_applied or error.code == _wire.COMMIT_UNKNOWN:
+                is_remembered = time.monotonic() < forgotten_at
+                if error.code == _wire.COMMIT_UNKNOWN and is_remembered and not self.encoded:
+                    # Without a log, the node cannot tell how long ago the commit was first sent. It has fenced the id.
+                    raise not_committed("its request was lost, or its node was too slow") from unknown
+                if error.code == _wire.COMMIT_UNKNOWN or (error.code == _wire.TRANSACTION_CONFLICT and is_remembered):
                     raise
         raise unknown
+
+
+def not_committed(cause: str) -> ConflictError:
+    """Returns a conflict that the client has found by itself. The transaction runs again."""
+    message = "the transaction was not committed"
+    return ConflictError(_wire.TRANSACTION_CONFLICT, message, cause, "retry, or raise its timeout")
 
 
 def error_code(result: Message) -> str | None:

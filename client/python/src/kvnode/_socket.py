@@ -21,6 +21,8 @@ T = TypeVar("T")
 ROUND_TRIP_MAX_S = 0.6
 # TCP keepalives at this interval preserve an idle connection's entry in a NAT.
 KEEP_ALIVE_S = 15
+# A commit that was given up must not reach its node after the ring has forgotten the fence of its id.
+RETRANSMIT_MAX_MS = 20_000
 # The slowest supported link has 2 Mbit/s.
 BYTES_PER_S_MIN = 250_000
 # More than a TLS record, so that no received bytes stay behind in the TLS layer.
@@ -107,6 +109,8 @@ class Socket:
         for option in ("TCP_KEEPIDLE", "TCP_KEEPALIVE", "TCP_KEEPINTVL"):
             if hasattr(socket, option):
                 self._socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), KEEP_ALIVE_S)
+        if hasattr(socket, "TCP_USER_TIMEOUT"):
+            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, RETRANSMIT_MAX_MS)
 
     async def start_tls(self, context: ssl.SSLContext, host: str) -> None:
         self._socket = secured = context.wrap_socket(self._socket, server_hostname=host, do_handshake_on_connect=False)

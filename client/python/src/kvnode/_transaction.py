@@ -14,6 +14,7 @@ from typing import Any, TypeVar, cast
 
 from . import _wire
 from ._lease import Lease, check_expiry, grant, revoke_unused
+from ._log import not_committed
 from ._runtime import Runtime
 from ._transport import Effect, Transport, jittered
 from ._wire import Message, Value, key_list
@@ -102,8 +103,7 @@ class Transaction(abc.ABC):
 
 
 def reads_have_changed() -> ConflictError:
-    message, cause = "the transaction was not committed", "other clients changed the keys that it read"
-    return ConflictError(_wire.TRANSACTION_CONFLICT, message, cause, "retry, or raise its timeout")
+    return not_committed("other clients changed the keys that it read")
 
 
 def _is_conflict(error: BaseException) -> bool:

@@ -87,7 +87,7 @@ class Client(KeySpace):
             None instead of the list means that it has committed, but that the results were lost or exceeded 64 MiB.
 
         Raises:
-            OutcomeUnknownError: The response was lost, and no node confirms the commit.
+            OutcomeUnknownError: The response was lost, and no node could tell the outcome in time.
         """
         return run(self._inner.commit(operations, timeout=timeout))
 
