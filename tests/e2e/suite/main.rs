@@ -52,6 +52,7 @@ mod production;
 mod reflection;
 mod rejoin;
 mod resolvers;
+mod retrying_proxy;
 mod runner;
 mod scalaris;
 mod scalaris_clients;
@@ -81,6 +82,8 @@ enum Need {
     Bucket(&'static Need),
     /// A private network.
     Network,
+    /// A private network, HAProxy and Python.
+    Haproxy,
     /// Private mounts, and loop devices with each file system.
     FileSystems,
     /// A network with faults.
@@ -168,6 +171,7 @@ impl Need {
         matches!(
             self,
             Need::Network
+                | Need::Haproxy
                 | Need::FileSystems
                 | Need::Faults
                 | Need::FaultsAndRelease(_)
@@ -339,6 +343,11 @@ const CASES: &[Case] = &[
         "dns::answers_continue_with_two_of_three_nodes_down",
         dns_outages::two_of_three,
         Need::Dns(&[]),
+    ),
+    case(
+        "retrying_proxy::transfers_keep_their_total_and_their_count",
+        retrying_proxy::transfers,
+        Need::Haproxy,
     ),
     case("dns::a_cut_off_node_without_a_replica_answers", dns_outages::one_of_seven, Need::Dns(&[])),
     concurrent(
@@ -597,6 +606,7 @@ fn unmet(need: Need) -> Option<String> {
         Need::S3 => backup::scheduled::missing(),
         Need::Bucket(need) => harness::s3::missing().or_else(|| unmet(*need)),
         Need::Network => machines::network_missing(),
+        Need::Haproxy => etcd::missing("haproxy", "-v").or_else(machines::network_missing),
         Need::FileSystems => file_systems::missing(),
         Need::Faults => network::missing(),
         Need::FaultsAndRelease(release) => network::missing().or_else(|| release::missing(release)),
