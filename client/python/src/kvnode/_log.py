@@ -12,7 +12,7 @@ from . import _wire
 from ._operation import Operation
 from ._transport import Effect, Transport
 from ._wire import Message
-from .errors import ConflictError, Error, OutcomeUnknownError, RejectedError
+from .errors import Error, OutcomeUnknownError, RejectedError
 
 METHOD = "transactions/execute"
 OPERATIONS_PER_CALL_MAX = 1000
@@ -105,16 +105,10 @@ class Log:
                 is_remembered = time.monotonic() < forgotten_at
                 if error.code == _wire.COMMIT_UNKNOWN and is_remembered and not self.encoded:
                     # Without a log, the node cannot tell how long ago the commit was first sent. It has fenced the id.
-                    raise not_committed("its request was lost, or its node was too slow") from unknown
+                    raise _wire.not_committed("its request was lost, or its node was too slow") from unknown
                 if error.code == _wire.COMMIT_UNKNOWN or (error.code == _wire.TRANSACTION_CONFLICT and is_remembered):
                     raise
         raise unknown
-
-
-def not_committed(cause: str) -> ConflictError:
-    """Returns a conflict that the client has found by itself. The transaction runs again."""
-    message = "the transaction was not committed"
-    return ConflictError(_wire.TRANSACTION_CONFLICT, message, cause, "retry, or raise its timeout")
 
 
 def error_code(result: Message) -> str | None:

@@ -14,7 +14,6 @@ from typing import Any, TypeVar, cast
 
 from . import _wire
 from ._lease import Lease, check_expiry, grant, revoke_unused
-from ._log import not_committed
 from ._runtime import Runtime
 from ._transport import Effect, Transport, jittered
 from ._wire import Message, Value, key_list
@@ -103,7 +102,7 @@ class Transaction(abc.ABC):
 
 
 def reads_have_changed() -> ConflictError:
-    return not_committed("other clients changed the keys that it read")
+    return _wire.not_committed("other clients changed the keys that it read")
 
 
 def _is_conflict(error: BaseException) -> bool:

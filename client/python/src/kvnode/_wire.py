@@ -131,6 +131,12 @@ def error_of(report: Message) -> errors.Error:
     return kind(code, report["message"], report["cause"], _advice.for_python(code, report["fix"]), report.get("facts"))
 
 
+def not_committed(cause: str) -> errors.ConflictError:
+    """Returns a conflict that the client has found by itself. The transaction runs again."""
+    message = "the transaction was not committed"
+    return errors.ConflictError(TRANSACTION_CONFLICT, message, cause, "retry, or raise its timeout")
+
+
 def error_of_operation(failure: Message) -> errors.Error:
     """Returns the exception for the error of one operation in a transaction."""
     facts = dict(failure["metadata"])
