@@ -7,6 +7,7 @@
 mod backup;
 mod log;
 mod patch;
+mod released;
 mod samples;
 mod stale;
 mod sweep;

@@ -28,14 +28,16 @@ pub const RELEASE_0_2: Release = Release { commit: "3b00043", feature_level: 0 }
 pub const RELEASE_0_3: Release = Release { commit: "1bafff40", feature_level: 1 };
 /// Release 0.4.
 pub const RELEASE_0_4: Release = Release { commit: "15e8c948", feature_level: 2 };
-/// Release 0.5, which is also the default of `tests/build-previous`.
+/// Release 0.5.
 pub const RELEASE_0_5: Release = Release { commit: "b71e8aa5", feature_level: 3 };
+/// Release 0.6, which is also the default of `tests/build-previous`.
+pub const RELEASE_0_6: Release = Release { commit: "42909a30", feature_level: 4 };
 
 impl Release {
     /// The release that the tests upgrade from: the last one, unless `WIRE_TEST_PREVIOUS_RELEASE` names another.
     pub fn previous() -> Res<Release> {
-        let Ok(commit) = std::env::var(RELEASE_VARIABLE) else { return Ok(RELEASE_0_5) };
-        let known = [RELEASE_0_5, RELEASE_0_4, RELEASE_0_3, RELEASE_0_2];
+        let Ok(commit) = std::env::var(RELEASE_VARIABLE) else { return Ok(RELEASE_0_6) };
+        let known = [RELEASE_0_6, RELEASE_0_5, RELEASE_0_4, RELEASE_0_3, RELEASE_0_2];
         known.into_iter().find(|release| release.commit == commit).ok_or_else(|| {
             format!("{RELEASE_VARIABLE} is {commit}, and not one of {:?}", known.map(|r| r.commit))
         })

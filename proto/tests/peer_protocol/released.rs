@@ -1,0 +1,221 @@
+//! Pins what has no bytes of its own: the capabilities of each release, and the effects of interleaved transactions.
+
+use crate::samples::key;
+use messages::compat::{Capability, Level, LevelMin, Protocol};
+use ring::{NodeId, PartitionId};
+use std::collections::HashSet;
+use store::transaction::access::{Access, Accesses, Conclusion, KeyAccess};
+use store::transaction::commit_id::{CommitTicket, ReadPoint};
+use store::{
+    Action, Change, Command, CommitId, CommitSessionId, Condition, Intent, ObservedState, Records,
+    SessionSeq, TxId, Value,
+};
+
+const KEYS: [&str; 4] = ["a", "b", "c", "d"];
+const ENTRIES: u64 = 1000;
+
+#[test]
+fn each_release_keeps_its_capabilities() {
+    use Capability::*;
+    let of_0_3 = [Greetings, Profiles, StaleReads];
+    let of_0_4 = [
+        HealthReports,
+        Relays,
+        KeyQueries,
+        CollectionSummaries,
+        OverloadRejections,
+        PartialPromises,
+        SyncAnnouncements,
+        TruncatedResults,
+        SnapshotNotices,
+        MetadataParts,
+    ];
+    let of_0_5 = [FlowControl, LeadershipReports, Documents, LeaseFilters, RegistryQuotaAtGateway];
+    let of_0_6 = [Sweeps, Comparisons, FrameChecksums, FreshnessDigests];
+    let releases: [(u32, u32, &[Capability], &[Capability]); 4] = [
+        (3, 1, &of_0_3, &[DurableNodes, BalancedPlacement, Patches, Backups]),
+        (
+            4,
+            2,
+            &of_0_4,
+            &[
+                LoggedTimes,
+                StoredMetadataParts,
+                HighVersions,
+                CollectionAdmin,
+                FirstRevisionKept,
+                BalanceBySize,
+            ],
+        ),
+        (5, 3, &of_0_5, &[RingCollection, CollectionUpdates, Agents]),
+        (6, 4, &of_0_6, &[LiveKeyLimits, OverheadInLoad, RangePermissions, ExpiringCounters, SharedLocks]),
+    ];
+    for (protocol, level, at_once, after_finish) in releases {
+        let protocol = Protocol::from_number(protocol);
+        assert_eq!(protocol.level_max().number(), level);
+        for (capabilities, needs_level) in [(at_once, false), (after_finish, true)] {
+            for capability in capabilities {
+                assert_eq!(
+                    (capability.protocol(), capability.needs_level()),
+                    (protocol, needs_level),
+                    "{capability:?}"
+                );
+            }
+        }
+    }
+}
+
+/// Makes commands that depend only on a seed and their index. A library's generator could change its sequence.
+struct Generator {
+    state: u64,
+    index: u64,
+}
+
+impl Generator {
+    fn below(&mut self, limit: u64) -> u64 {
+        self.state = self.state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (self.state >> 33) % limit
+    }
+
+    fn pick<T, const N: usize>(&mut self, choices: [T; N]) -> T {
+        let position = usize::try_from(self.below(ring::to_u64(N))).expect("it is small");
+        choices.into_iter().nth(position).expect("it is in range")
+    }
+
+    fn recent_index(&mut self) -> u64 {
+        self.index.saturating_sub(self.below(12))
+    }
+
+    /// A few transactions run at a time, so that their commands meet.
+    fn tx(&mut self) -> TxId {
+        TxId { partition: PartitionId(7), session: 9, seq: self.index / 40 * 3 + self.below(3) }
+    }
+
+    fn commit_id(&mut self) -> CommitId {
+        CommitId { session: CommitSessionId(5), seq: self.index / 20 + self.below(4) }
+    }
+
+    fn read_point(&mut self) -> Option<ReadPoint> {
+        let point = ReadPoint { lineage: self.pick([0, 0, 0, 1]), version: self.recent_index() };
+        self.pick([None, Some(point), Some(point)])
+    }
+
+    fn value(&mut self) -> Value {
+        let number = Value::int(self.pick([1, 2, 3]));
+        self.pick([number.clone(), number.clone(), number, Value::string(&"x".repeat(1100))])
+    }
+
+    fn seen(&mut self) -> ObservedState {
+        use ObservedState::{Absent, Any, Version};
+        let index = self.recent_index();
+        self.pick([Any, Any, Any, Any, Absent(index), Version(index)])
+    }
+
+    fn intent(&mut self) -> Intent {
+        let value = self.value();
+        self.pick([Intent::Keep, Intent::Delete, Intent::Put(value.clone()), Intent::PutFor(value, 9000)])
+    }
+
+    fn change(&mut self) -> Change {
+        let (value, condition) = (self.value(), self.pick([Condition::Always, Condition::Absent]));
+        self.pick([
+            Change::AddOnNumber { by: Value::int(1) },
+            Change::Delete { condition: Condition::Always },
+            Change::PutFor { value, condition, ttl_ms: 5000 },
+        ])
+    }
+
+    fn accesses(&mut self) -> Accesses {
+        let mut keys = Vec::new();
+        for name in KEYS {
+            let writes =
+                [Access::Write(self.intent()), Access::Rewrite(self.value()), Access::Update(self.change())];
+            let write = self.pick(writes);
+            let access = self.pick([Access::Read, Access::Read, Access::Reserve, write.clone(), write]);
+            let wants_value = matches!(access, Access::Update(_)) || self.below(2) == 0;
+            if self.below(3) == 0 {
+                keys.push(KeyAccess { key: key(name), seen: self.seen(), access, wants_value });
+            }
+        }
+        Accesses {
+            keys,
+            started_us: self.recent_index(),
+            clock_us: self.recent_index(),
+            value_bytes_max: 2000,
+        }
+    }
+
+    fn conclusion(&mut self) -> Conclusion {
+        let (id, read, is_repeated) = (self.commit_id(), self.read_point(), self.below(2) == 0);
+        let (tx, ticket) = (self.tx(), CommitTicket { id, read, is_repeated });
+        Conclusion {
+            tx: self.pick([None, Some(tx)]),
+            participants: vec![PartitionId(7), PartitionId(8)],
+            ticket: self.pick([None, Some(ticket), Some(ticket)]),
+            accesses: self.accesses(),
+        }
+    }
+
+    /// The commands of earlier levels are still in flight when a ring reaches level 4.
+    fn command(&mut self) -> Command {
+        let (name, tx, id) = (key(self.pick(KEYS)), self.tx(), self.commit_id());
+        let action = match self.below(20) {
+            0..=3 => return Command::FinishTxn { tx, commits: self.below(2) == 0 },
+            4 => {
+                return Command::FinishTxn {
+                    tx: TxId { seq: tx.seq.saturating_sub(3), ..tx },
+                    commits: false,
+                };
+            }
+            5 => return Command::ForgetDecision { tx },
+            6 => return Command::ForgetCommits { up_to: self.recent_index() },
+            7 => {
+                return Command::Expire {
+                    keys: (self.index.saturating_sub(12)..self.index)
+                        .map(|version| (name.clone(), version))
+                        .collect(),
+                };
+            }
+            8..=10 => Action::Prepare { tx, accesses: Box::new(self.accesses()) },
+            11..=13 => Action::Conclude(Box::new(self.conclusion())),
+            14 => Action::Fence { id, read: self.read_point() },
+            15 => Action::Resolve { op: id },
+            16 => Action::Abort { tx },
+            17 => Action::Change { key: name, change: self.change(), value_bytes_max: 2000 },
+            18 => Action::Lock { tx, keys: vec![(name, self.seen(), self.intent())] },
+            _ => Action::Commit { keys: vec![(name, self.seen(), self.intent())], op: Some(id) },
+        };
+        Command::Execute {
+            seq: SessionSeq { session: 1, seq: self.index, acked_up_to: self.index - 1 },
+            action,
+        }
+    }
+}
+
+/// FNV-1a.
+fn extend_hash(hash: u64, bytes: &[u8]) -> u64 {
+    bytes.iter().fold(hash, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
+}
+
+/// Each line has a seed, and the hash of every result and every state of its log, as release 0.6 computes them.
+#[test]
+fn interleaved_transactions_of_level_4_keep_their_effects() {
+    let (mut text, mut kinds_of_results) = (String::new(), HashSet::new());
+    for seed in 0..8 {
+        let (mut records, mut hash) = (Records::default(), 0xcbf2_9ce4_8422_2325);
+        let mut generator = Generator { state: seed, index: 1 };
+        records.apply(1, &Command::OpenSession { gateway: NodeId(2), nonce: 3 });
+        for index in 2..ENTRIES {
+            generator.index = index;
+            let command = generator.command();
+            assert!(Level::L4.includes(command.level_min()), "{command:?}");
+            let result = records.apply(index, &command);
+            let state = records.digest(None, usize::MAX).expect("there is no history").hash;
+            hash = extend_hash(hash, &postcard::to_allocvec(&(&result, state)).expect("it can be encoded"));
+            kinds_of_results.insert(core::mem::discriminant(&result));
+        }
+        text += &format!("{seed} {hash:016x}\n");
+    }
+    assert_eq!(kinds_of_results.len(), 8, "all but the results of collections and of closed sessions");
+    assert!(text == include_str!("level-4-effects.txt"), "these differ from their golden hashes:\n{text}");
+}
