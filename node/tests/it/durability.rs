@@ -7,6 +7,7 @@ mod divergence;
 mod identity;
 mod loading;
 mod process;
+mod released;
 mod rot;
 mod start_memory;
 
