@@ -1,7 +1,7 @@
 //! Reads of a plain key, which a transaction's write intent may block.
 //!
-//! Invariant: a read that meets a write intent returns the old value only if the transaction aborted, or was still
-//! undecided after the read arrived.
+//! Invariant: a read that meets a write intent returns the old value only if the transaction was still undecided after the
+//! read arrived, or once the log has dropped the intent.
 
 use super::{Caller, Partition};
 use crate::context::Context;
@@ -72,9 +72,17 @@ impl Partition {
     }
 
     /// Handles the result of a transaction status check, and answers the reads that arrived before the check.
+    ///
+    /// A commit that all participants have applied is forgotten, and then counts as aborted. A deposed leader may still have its
+    /// locks, so after an abort the reads wait until the release is decided.
     pub(crate) fn on_txn_status(&mut self, ctx: &mut Context, tx: TxId, status: TxnStatus, checked_at: Time) {
         let is_answerable = |b: &mut BlockedRead| {
-            b.tx == tx && b.since < checked_at && (status != TxnStatus::Pending || !b.caller.waits_for_locks)
+            let tells_value = match status {
+                TxnStatus::Committed => true,
+                TxnStatus::Pending => !b.caller.waits_for_locks,
+                TxnStatus::Aborted => false,
+            };
+            b.tx == tx && b.since < checked_at && tells_value
         };
         for BlockedRead { caller, read, .. } in
             self.pending.blocked.extract_if(.., is_answerable).collect::<Vec<_>>()
