@@ -7,7 +7,7 @@ use messages::collections::Query;
 use messages::find::FindQuery;
 use messages::keys::KeyQuery;
 use messages::message::{AttemptResult, Rejection};
-use ring::{NodeRef, PartitionId};
+use ring::{NodeRef, PartitionId, Time};
 use store::{Action, CommitId, Key, SessionSeq, TxId};
 
 /// The recipient of an operation's result.
@@ -21,8 +21,8 @@ pub(crate) enum Waiter {
     Inquiry(u64),
     /// This gateway, to open a client session.
     Session(SessionKey),
-    /// Transaction recovery, for a lock in a partition that this node leads.
-    TxnRecovery(PartitionId, TxId),
+    /// Transaction recovery, for a lock in a partition that this node leads, and the time at which it asked.
+    TxnRecovery(PartitionId, TxId, Time),
     /// Transaction recovery, to finish a committed transaction without a coordinator in this partition.
     Orphan(TxId, PartitionId),
     /// This node, which is short of memory, for a compaction in this partition.

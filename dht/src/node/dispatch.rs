@@ -293,8 +293,8 @@ impl DhtNode {
                 self.tx.on_result(ctx, &mut self.gateway, job, op_index, result)
             }
             Waiter::Inquiry(job) => self.tx.on_inquiry_result(ctx, &mut self.gateway, job, &result),
-            Waiter::TxnRecovery(partition, tx) => {
-                self.tx_recovery.on_txn_status(ctx, &mut self.replicas, (partition, tx), &result);
+            Waiter::TxnRecovery(partition, tx, checked_at) => {
+                self.tx_recovery.on_txn_status(ctx, &mut self.replicas, (partition, tx, checked_at), &result);
             }
             Waiter::Orphan(tx, participant) => {
                 self.tx_recovery.on_orphan_finished(

@@ -194,7 +194,7 @@ impl TxnRecovery {
             if !p.is_finishing(tx)
                 && let Some(operation) = holder.poll(ctx, tx, blocked, lock_age_max)
             {
-                gateway.begin(ctx, Waiter::TxnRecovery(id, tx), tx.partition, operation);
+                gateway.begin(ctx, Waiter::TxnRecovery(id, tx, ctx.now), tx.partition, operation);
             }
         }
         if p.has_unsent {
@@ -242,11 +242,14 @@ impl TxnRecovery {
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
-        (id, tx): (PartitionId, TxId),
+        (id, tx, checked_at): (PartitionId, TxId, Time),
         result: &OperationResult,
     ) {
         let Some(m) = self.tracked.get_mut(&id).and_then(|holders| holders.get_mut(&tx)) else { return };
-        let Some(checked_at) = m.checked_at.take() else { return };
+        // A check of an earlier term may end while another one is pending.
+        if m.checked_at.take_if(|pending| *pending == checked_at).is_none() {
+            return;
+        }
         m.next = ctx.now + m.backoff.next_delay();
         self.schedule(ctx.now + STATUS_CHECK_DELAY);
         let status = match result {
