@@ -50,7 +50,7 @@ use proposals::Proposals;
 pub(crate) use query::summary;
 pub(crate) use quota::SERVICE_REGISTRY;
 use reads::{PendingRead, ReadTarget};
-use ring::{NodeId, NodeRef, PartitionId};
+use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::VecDeque;
 use store::change_log::ChangeLog;
 use store::{Action, Command, CommandResult, Records, TxId};
@@ -203,6 +203,8 @@ pub struct Partition {
     pub(crate) hashing: Hashing,
     /// The expiry timers, which only the leader has.
     expiry: Expiry,
+    /// When this node's last term as the leader ended. During a term it is in the far future.
+    pub(crate) led_until: Option<Time>,
     /// Whether entries were proposed and not sent yet.
     pub(crate) has_unsent: bool,
     /// The trace context of the first traced operation among the unsent entries.
@@ -251,6 +253,7 @@ impl Partition {
             freshness: Freshness::default(),
             hashing: Hashing::default(),
             expiry: Expiry::default(),
+            led_until: None,
             has_unsent: false,
             trace: None,
             sent_since_tick: false,
@@ -540,6 +543,7 @@ impl Partition {
     /// On loss of leadership, rejects unproposed requests and tells the other callers to ask the next leader.
     pub(crate) fn fail_pending(&mut self, ctx: &mut Context) {
         self.expiry.reset(&mut ctx.garbage);
+        self.led_until = self.led_until.map(|end| end.min(ctx.now));
         (self.proposed_bytes, self.undecided) = (0, UndecidedWork::default());
         let pending = core::mem::take(&mut self.pending);
         pending.holds.reject(ctx);

@@ -517,6 +517,7 @@ impl Replicas {
         match event {
             ReplicaEvent::Elected => {
                 ctx.totals.elections_won += 1;
+                p.led_until = Some(Time(u64::MAX));
                 p.start_expiry(ctx);
                 self.usage.recount(p);
                 self.end_election(id);

@@ -1,4 +1,4 @@
-//! Lists the collections of a ring. Each member reports those in the partitions that it leads, and in its
+//! Lists the collections of a ring. Each member reports those in the partitions that it leads or has just led, and in its
 //! partitions that have no live leader.
 //!
 //! Invariants:
@@ -11,7 +11,7 @@ use crate::context::timing::Timing;
 use crate::partition::{Partition, summary};
 use crate::replication::Replicas;
 use messages::api::{Reply, RequestId};
-use messages::collections::{CollectionListing, LocalCollections};
+use messages::collections::{CollectionListing, CollectionSummary, LocalCollections};
 use messages::message::Message;
 use ring::{NodeId, NodeRef, Time};
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +40,8 @@ impl PendingListing {
         let mut listed = self.listed;
         listed.is_complete &= self.awaited.is_empty();
         // During a change of leader, two members may report the same collection.
-        listed.collections.sort_by(|a, b| a.name.cmp(&b.name).then(b.revision.cmp(&a.revision)));
+        let rank = |c: &CollectionSummary| (c.revision, c.leader.is_some());
+        listed.collections.sort_by(|a, b| a.name.cmp(&b.name).then(rank(b).cmp(&rank(a))));
         listed.collections.dedup_by(|a, b| a.name == b.name);
         for collection in &mut listed.collections {
             collection.operations_per_second = self.rates.get(&collection.name).copied().unwrap_or(0);
@@ -62,8 +63,12 @@ pub(crate) fn local_listing(ctx: &Context, replicas: &Replicas, rates: &Collecti
     // During an election there is no leader, and a listing that claimed to be complete would miss the partition's
     // collections.
     let is_leaderless = |p: &Partition| p.log.leader().is_none_or(|leader| !ctx.member(leader.id).is_live());
-    let here =
-        replicas.iter().filter(|p| p.log.is_leader() || p.log.is_member(&ctx.process) && is_leaderless(p));
+    // The successor may have replied to this listing before it was elected.
+    let has_led =
+        |p: &Partition| p.led_until.is_some_and(|end| ctx.now.since(end) <= ctx.timeout(Timing::AdminReply));
+    let here = replicas
+        .iter()
+        .filter(|p| p.log.is_leader() || has_led(p) || p.log.is_member(&ctx.process) && is_leaderless(p));
     for (p, (name, collection)) in
         here.flat_map(|p| p.records.collections().of_clients().map(move |named| (p, named)))
     {
