@@ -13,10 +13,12 @@ mod corruption;
 mod cpu;
 mod disks;
 mod faults;
+mod holds;
 mod inspect;
 mod residue;
 
 pub use faults::Outage;
+pub use holds::{Held, HoldId};
 pub use residue::Residue;
 
 use crate::coverage::Coverage;
@@ -38,6 +40,7 @@ use crate::transcript::Transcript;
 use crate::volume::{Exit, Volume, VolumeId};
 use bandwidth::Bandwidth;
 use core::time::Duration;
+use holds::LinkHolds;
 use messages::{Effect, Event, Message, Reply, Request, RequestId};
 use ring::{NodeId, NodeKind, NodeRef, Time};
 use std::collections::{BTreeMap, VecDeque};
@@ -52,6 +55,8 @@ pub enum SimTimer {
     StaleRead,
     /// The next request of a watcher of plain keys.
     Watcher(usize),
+    /// The proxy repeats a request.
+    Proxy,
     /// The next fault.
     Nemesis,
     /// The end of fault number n.
@@ -120,6 +125,7 @@ pub struct Cluster<M> {
     at_address: BTreeMap<SocketAddr, NodeId>,
     network: Network,
     bandwidth: Bandwidth,
+    holds: LinkHolds,
     invariants: InvariantChecker,
     levels: LevelChecker,
     coverage: Coverage,
@@ -178,6 +184,7 @@ impl<M: Machine> Cluster<M> {
             at_address: BTreeMap::new(),
             network: Network::new(settings.reliable_network(), SimRng::new(seed, RngStream::Network)),
             bandwidth: Bandwidth::default(),
+            holds: LinkHolds::default(),
             invariants: InvariantChecker::default(),
             levels: LevelChecker::default(),
             coverage: Coverage::default(),
@@ -398,7 +405,7 @@ impl<M: Machine> Cluster<M> {
                 Ok(None)
             }
             Queued::Input { to, input } => {
-                self.arrive(to, input)?;
+                self.arrive_unless_held(to, input)?;
                 Ok(None)
             }
         }

@@ -15,10 +15,16 @@ pub enum Fault {
     Partial,
     /// All traffic to and from one node is delayed.
     Clog,
+    /// The messages of one link, or those of one kind, are held back and then delivered.
+    Hold,
     /// One node takes a fixed time per input, so its inputs queue up.
     Slow,
     /// A process is paused.
     Pause,
+    /// A leader lags, and is paused until it is deposed. Its links then heal one by one.
+    StaggeredPause,
+    /// A proxy sends commits a second time, without marking them as repetitions.
+    Proxy,
     /// A clock jumps forward, or freezes while its node keeps running.
     ClockJump,
     /// A new node joins.

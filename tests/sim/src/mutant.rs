@@ -11,6 +11,7 @@
 mod announcements;
 mod availability;
 mod collections;
+mod cuts;
 mod durable;
 mod transactions;
 
@@ -24,6 +25,7 @@ use availability::{Hearing, node_settings};
 use collections::CollectionMutator;
 use core::mem;
 use core::time::Duration;
+use cuts::ForgedConfirmations;
 use dht::partition::Partition;
 use dht::{Core, DhtNode, MemoryUsage, Replay, RestoreError};
 use durable::EarlySync;
@@ -41,6 +43,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use store::{Action, Change, CommandResult, Condition, Key};
+use transactions::StatusChecks;
 
 /// Delay before an attempt is delivered a second time.
 const REPLAY_DELAY: core::time::Duration = core::time::Duration::from_secs(3);
@@ -74,6 +77,8 @@ pub struct MutantNode {
     hearing: Hearing,
     /// The repeated commits to deny if their outcome is unknown.
     to_deny: BTreeSet<RequestId>,
+    status_checks: StatusChecks,
+    confirmations: ForgedConfirmations,
 }
 
 impl MutantNode {
@@ -94,6 +99,8 @@ impl MutantNode {
             early_reads: EarlyReads::default(),
             hearing: Hearing::new(settings, now),
             to_deny: BTreeSet::new(),
+            status_checks: StatusChecks::default(),
+            confirmations: ForgedConfirmations::default(),
         }
     }
 
@@ -151,6 +158,8 @@ impl MutantNode {
     fn mutate_inbound(&mut self, from: NodeRef, mut message: Message) -> Message {
         self.collections.observe_inbound(from, &message);
         self.read_early_for_peer(from, &message);
+        self.confirmations.observe_inbound(from, &message);
+        self.status_checks.mutate_inbound(&mut message);
         match &mut message {
             Message::Log { partition, message } => self.mutate_inbound_paxos(from, *partition, message),
             Message::LeadershipCheckReply { check_id, promise_count } => {
@@ -283,6 +292,7 @@ impl MutantNode {
     /// Returns the message to send in place of `message`, or `None` to drop it.
     fn mutate_outbound(&mut self, to: NodeRef, mut message: Message) -> Option<Message> {
         self.collections.mutate_outbound(self.rule, to, &mut message);
+        self.forge_confirmation(to, &message);
         if !self.mutate_for_transactions(to, &mut message) {
             return None;
         }
@@ -454,6 +464,10 @@ impl Core for MutantNode {
                     return Some(Effect::Reply { id, reply: self.early_reads.replace_reply(id, reply) });
                 }
                 None if self.deliver_injected() => {}
+                None => {
+                    self.confirmations.on_drained();
+                    return None;
+                }
                 other => return other,
             }
         }

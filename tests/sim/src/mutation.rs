@@ -48,6 +48,11 @@ pub enum Rule {
     DecisionsAcked,
     RepetitionMarked,
     CutsResolved,
+    CutsConfirmed,
+    AbortApplied,
+    SendingsAsked,
+    RestoreChecked,
+    ExpiryWaits,
     RecoveryEpochGrows,
     EventsComplete,
     EventsOnce,
@@ -180,7 +185,7 @@ const fn resource_mutation(rule: Rule, name: &'static str, how: &'static str) ->
 }
 
 /// All mutations.
-pub const RULES: [Mutation; 85] = [
+pub const RULES: [Mutation; 90] = [
     under_harsh_faults(
         3,
         mutation(Rule::PromiseKept, "promise-kept", "a nacked proposal gets a vote", Profile::Crash),
@@ -409,6 +414,31 @@ pub const RULES: [Mutation; 85] = [
         Rule::CutsResolved,
         "cuts-resolved",
         "a client's snapshot ignores committed write intents",
+    ),
+    commit_mutation(Rule::CutsConfirmed, "cuts-confirmed", "a leader confirms its pins without a quorum"),
+    commit_mutation(Rule::RestoreChecked, "restore-checked", "a read point stays valid after a restore"),
+    commit_mutation(
+        Rule::ExpiryWaits,
+        "expiry-waits",
+        "a key expires although a transaction has validated it",
+    ),
+    in_scenario(
+        Scenario::Transactions,
+        mutation(
+            Rule::AbortApplied,
+            "abort-applied",
+            "a read passes a write intent whose decision may be forgotten",
+            Profile::Messages,
+        ),
+    ),
+    in_scenario(
+        Scenario::Transactions,
+        mutation(
+            Rule::SendingsAsked,
+            "sendings-asked",
+            "a conflict is reported without asking about other sendings",
+            Profile::Messages,
+        ),
     ),
     collection_mutation(Rule::EventsComplete, "events-complete", "a watch batch omits its first revision"),
     collection_mutation(Rule::EventsOnce, "events-once", "a watch delivers a revision twice"),

@@ -10,9 +10,10 @@
 //!
 //! Source: the fault lists of Jepsen and FoundationDB; TigerBeetle's budget of faults.
 
+mod delays;
 mod nodes;
 
-use crate::cluster::{Cluster, SimTimer};
+use crate::cluster::{Cluster, HoldId, SimTimer};
 use crate::fault::Fault;
 use crate::invariants::Violation;
 use crate::machine::Machine;
@@ -22,7 +23,7 @@ use crate::run_kind::{Profile, Scenario};
 use crate::settings::Settings;
 use crate::settings::swarm::Swarm;
 use core::time::Duration;
-use ring::{NodeId, Time};
+use ring::{NodeId, NodeRef, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
@@ -34,6 +35,9 @@ const HOSTS_MAX: u16 = 30;
 #[derive(Debug)]
 enum ActiveFault {
     Network(FaultId),
+    Hold(HoldId),
+    /// The first part of a staggered pause.
+    Lagging(NodeRef, HoldId),
     Paused(NodeId),
     Slow(NodeId),
     Down(u16),
@@ -51,6 +55,10 @@ pub struct Nemesis {
     /// Whether an operator starts and stops the nodes instead.
     has_operator: bool,
     is_lossless: bool,
+    has_transactions: bool,
+    /// Whether a staggered pause begins with the next commit.
+    awaits_commit: bool,
+    proxy_repeats_until: Time,
     quiet_until: Time,
     /// Until this time some node's clock is frozen, so its timers do not fire.
     clocks_frozen_until: Time,
@@ -76,6 +84,9 @@ impl Nemesis {
             has_operator: settings.plan.is_some(),
             // Rejoining depends on timing: a founder with a fast clock bootstraps a second ring.
             is_lossless: settings.network.loss_per_mille == 0 && settings.clock_drift_per_mille <= 80,
+            has_transactions: settings.scenario.uses_transactions(),
+            awaits_commit: false,
+            proxy_repeats_until: Time(0),
             quiet_until: Time(0),
             clocks_frozen_until: Time(0),
             draw,
@@ -119,17 +130,30 @@ impl Nemesis {
         !self.active.is_empty() || self.last_fault.is_some_and(|t| t + self.recovery >= now)
     }
 
+    /// Whether the proxy in front of the nodes repeats commits now.
+    pub fn is_proxy_repeating(&self, now: Time) -> bool {
+        now < self.proxy_repeats_until
+    }
+
     /// Picks the next fault and injects it, if that is allowed now.
     pub fn act<M: Machine>(&mut self, cluster: &mut Cluster<M>) -> Result<(), Violation> {
         if cluster.now() < self.quiet_until {
             return Ok(());
         }
-        let network =
-            [Fault::Isolate, Fault::Halves, Fault::OneWay, Fault::Partial, Fault::Clog, Fault::Pause];
+        let network = [
+            Fault::Isolate,
+            Fault::Halves,
+            Fault::OneWay,
+            Fault::Partial,
+            Fault::Clog,
+            Fault::Hold,
+            Fault::Pause,
+            Fault::StaggeredPause,
+        ];
         let mut faults: Vec<Fault> = match self.profile {
             Profile::Steady => return Ok(()),
             Profile::Messages => network.to_vec(),
-            Profile::Churn => vec![Fault::Clog, Fault::Pause, Fault::OneWay],
+            Profile::Churn => vec![Fault::Clog, Fault::Hold, Fault::Pause, Fault::OneWay],
             Profile::Crash | Profile::All => network.to_vec(),
             Profile::Swarm => self.swarm.as_ref().map(|s| s.faults.clone()).unwrap_or_default(),
         };
@@ -139,35 +163,42 @@ impl Nemesis {
         if self.profile == Profile::Crash && !self.is_scripted {
             faults.extend([Fault::Crash; 6]);
         }
+        if !self.has_transactions {
+            faults.retain(|fault| *fault != Fault::Proxy);
+        } else if self.profile != Profile::Swarm {
+            faults.extend([Fault::Proxy, Fault::Proxy, Fault::StaggeredPause]);
+        }
         if self.is_harsh {
             faults.extend([Fault::WrongSuspicion; 12]);
         }
         let Some(fault) = self.draw.pick(&faults) else { return Ok(()) };
         match fault {
-            Fault::Join => self.join(cluster),
-            Fault::Leave => self.leave(cluster),
-            Fault::Crash => self.crash(cluster),
-            Fault::WrongSuspicion => self.suspect_wrongly(cluster),
-            Fault::ClockJump => self.jump_clock(cluster),
-            Fault::Pause => {
-                self.pause(cluster);
-                Ok(())
-            }
-            Fault::Slow => {
-                self.slow_down(cluster);
-                Ok(())
+            Fault::Join => self.join(cluster)?,
+            Fault::Leave => self.leave(cluster)?,
+            Fault::Crash => self.crash(cluster)?,
+            Fault::WrongSuspicion => self.suspect_wrongly(cluster)?,
+            Fault::ClockJump => self.jump_clock(cluster)?,
+            Fault::Pause => self.pause(cluster),
+            Fault::StaggeredPause => self.stagger_pause(cluster),
+            Fault::Hold => self.hold(cluster),
+            Fault::Slow => self.slow_down(cluster),
+            Fault::Proxy => {
+                self.count(cluster, "repeating proxy");
+                self.proxy_repeats_until = cluster.now() + self.fault_duration(1000, 10_000);
             }
             Fault::Isolate | Fault::Halves | Fault::Split | Fault::OneWay | Fault::Partial | Fault::Clog => {
                 self.inject_network_fault(cluster, fault);
-                Ok(())
             }
         }
+        Ok(())
     }
 
     /// Ends a fault.
     pub fn end<M: Machine>(&mut self, cluster: &mut Cluster<M>, fault: u64) -> Result<(), Violation> {
         match self.active.remove(&fault) {
             Some(ActiveFault::Network(id)) => cluster.network().end(id),
+            Some(ActiveFault::Hold(id)) => cluster.release(id),
+            Some(ActiveFault::Lagging(node, id)) => self.pause_lagging(cluster, node, id),
             Some(ActiveFault::Paused(node)) => cluster.resume(node)?,
             Some(ActiveFault::Slow(node)) => cluster.slow_down(node, None)?,
             Some(ActiveFault::Down(host)) => {
@@ -191,6 +222,7 @@ impl Nemesis {
                 }
                 if is_alone {
                     self.count(cluster, "founder restarted with its own address");
+                    self.awaits_commit = false;
                     self.quiet_until = cluster.now() + self.recovery;
                     cluster.start(host, &[host], false)?;
                 } else {
@@ -209,7 +241,13 @@ impl Nemesis {
     /// Heals all faults except crashes, and injects none for `time`.
     pub fn suspend<M: Machine>(&mut self, cluster: &mut Cluster<M>, time: Duration) -> Result<(), Violation> {
         self.quiet_until = cluster.now() + time;
+        (self.awaits_commit, self.proxy_repeats_until) = (false, Time(0));
         cluster.network().heal();
+        for fault in self.active.values_mut() {
+            if let ActiveFault::Lagging(_, id) = *fault {
+                *fault = ActiveFault::Hold(id);
+            }
+        }
         let is_down = |u: &ActiveFault| matches!(u, ActiveFault::Down(_));
         let others: Vec<u64> = self.active.iter().filter(|u| !is_down(u.1)).map(|u| *u.0).collect();
         for fault in others {
@@ -325,7 +363,10 @@ impl Nemesis {
             Fault::Partial => ("partial cut", both(one, rest.get(..1).unwrap_or(rest))),
             Fault::Clog
             | Fault::Slow
+            | Fault::Hold
             | Fault::Pause
+            | Fault::StaggeredPause
+            | Fault::Proxy
             | Fault::ClockJump
             | Fault::Join
             | Fault::Leave

@@ -45,6 +45,8 @@ pub enum RngStream {
     KeySpaces,
     /// The watchers of plain keys.
     Watchers,
+    /// The proxy that repeats commits.
+    Proxy,
 }
 
 /// A seeded random number generator.
@@ -73,6 +75,7 @@ impl SimRng {
             RngStream::ConsulLocks => 15,
             RngStream::KeySpaces => 16,
             RngStream::Watchers => 17,
+            RngStream::Proxy => 18,
         });
         SimRng(rng)
     }

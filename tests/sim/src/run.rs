@@ -13,6 +13,7 @@ mod lasting;
 mod overload;
 mod probes;
 mod promises;
+mod proxy;
 mod repetitions;
 mod restore;
 mod scripts;
@@ -43,8 +44,9 @@ use core::time::Duration;
 use dht::DhtNode;
 use messages::api::RecoveryReport;
 use messages::{Reply, Request, RequestId};
+use proxy::Proxy;
 use repetitions::Repetitions;
-use ring::Time;
+use ring::{NodeId, Time};
 use stale_reader::StaleReader;
 use std::collections::{BTreeMap, BTreeSet};
 use store::Key;
@@ -133,7 +135,10 @@ struct Run<M> {
     open_txns: BTreeMap<RequestId, PendingTxn>,
     /// Follow-up calls of transactions that are yet to be sent.
     next_calls: Vec<(PendingTxn, Request)>,
+    /// Reads of keys whose commit was just acknowledged, that are yet to be sent to these nodes.
+    read_backs: Vec<(NodeId, Key)>,
     repetitions: Repetitions,
+    proxy: Proxy,
     collections: collections::CollectionClients,
     /// The open requests of clients of collections.
     open_collection_calls: BTreeMap<RequestId, collections::PendingCollectionCall>,
@@ -181,7 +186,9 @@ impl<M: Machine> Run<M> {
             ),
             open_txns: BTreeMap::new(),
             next_calls: Vec::new(),
-            repetitions: Repetitions::default(),
+            read_backs: Vec::new(),
+            repetitions: Repetitions::new(settings),
+            proxy: Proxy::new(seed),
             collections: collections::CollectionClients::new(SimRng::new(seed, RngStream::Collections)),
             open_collection_calls: BTreeMap::new(),
             locks: LockClients::new(settings),
@@ -422,6 +429,7 @@ impl<M: Machine> Run<M> {
                 return Ok(true);
             }
             Some(SimTimer::Client(client)) => self.issue_next(client)?,
+            Some(SimTimer::Proxy) => self.send_due_copies()?,
             Some(SimTimer::StaleRead) => self.issue_stale_read()?,
             Some(SimTimer::Watcher(number)) => self.continue_watcher(number)?,
             Some(SimTimer::Nemesis) if self.is_loading => {

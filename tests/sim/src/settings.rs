@@ -7,6 +7,7 @@ pub mod commits;
 pub mod plan;
 pub mod swarm;
 
+use crate::fault::Fault;
 use crate::key_spaces::TenantClients;
 use crate::layout::Layout;
 use crate::mutation;
@@ -22,6 +23,9 @@ use swarm::Swarm;
 
 /// The time within which a healthy quorum serves, with the default timeouts.
 pub const FAILOVER_TIME: Duration = Duration::from_secs(5);
+
+/// A retention of commit ids that outlasts every run.
+const LONG_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 /// All parameters of a run.
 #[derive(Clone, Debug)]
@@ -134,6 +138,9 @@ impl Settings {
         if scenario == Scenario::Commits {
             commits::apply(&mut s, &mut d);
         }
+        if scenario.uses_transactions() && profile != Profile::Steady && d.chance(300) {
+            s.config.commit_id_retention = LONG_RETENTION;
+        }
         if scenario == Scenario::KeySpaces {
             s.clients += TenantClients::COUNT;
         }
@@ -220,6 +227,21 @@ impl Settings {
     /// The longest jump of a clock that can shorten a lease. A node detects a jump only if it skips one of its timers.
     pub fn undetected_clock_jump(&self) -> Duration {
         self.config.ping_interval * 2 + Duration::from_millis(300)
+    }
+
+    /// Whether no commit id expires during the run, so that a proxy may repeat any commit that has one.
+    pub fn keeps_commit_ids(&self) -> bool {
+        self.config.commit_id_retention == LONG_RETENTION
+    }
+
+    /// The simulated time for which a commit id is certainly kept, whatever the nodes' clocks do.
+    pub fn commit_id_retention_min(&self) -> Duration {
+        let has_jumps = self.swarm.as_ref().is_some_and(|swarm| swarm.faults.contains(&Fault::ClockJump));
+        if has_jumps && !self.keeps_commit_ids() {
+            return Duration::ZERO;
+        }
+        self.config.commit_id_retention * 1000
+            / u32::try_from(1000 + self.clock_drift_per_mille).unwrap_or(u32::MAX)
     }
 
     /// How many replicas may be lost at once.

@@ -5,6 +5,7 @@ use crate::machine::Machine;
 use crate::process::ProcessKind;
 use paxos::BOOT_SHIFT;
 use ring::NodeKind;
+use store::Records;
 
 /// What the checkpoint of a replica may take beyond its data, with the padding of its batches.
 const REPLICA_OVERHEAD_BYTES: usize = 1024;
@@ -81,7 +82,11 @@ impl<M: Machine> Cluster<M> {
     pub fn transaction_residue(&self) -> Option<String> {
         self.unfinished().or_else(|| {
             let mut replicas = self.processes.values().flat_map(|p| p.machine.partitions());
-            let p = replicas.find(|p| p.log.is_leader() && !p.records.has_no_transaction_state())?;
+            let is_clean = match self.settings.keeps_commit_ids() {
+                true => Records::has_no_open_transactions,
+                false => Records::has_no_transaction_state,
+            };
+            let p = replicas.find(|p| p.log.is_leader() && !is_clean(&p.records))?;
             let what = if p.records.has_no_open_transactions() { "commit ids" } else { "decisions" };
             Some(format!("{} still has {what}", p.id))
         })

@@ -1,9 +1,11 @@
 //! Script verbs for the links between hosts.
 
 use super::Hosts;
+use crate::cluster::{Held, HoldId};
 use crate::machine::Machine;
 use crate::network::{FaultId, address};
 use core::time::Duration;
+use messages::Message;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
@@ -36,6 +38,11 @@ impl<M: Machine> Hosts<M> {
         self.cluster.network().mute_kind(links(from, to), &format!("message {kind}"))
     }
 
+    /// Keeps back the matching messages from the hosts in `from` to those in `to`, until [`Cluster::release`](crate::cluster::Cluster::release).
+    pub fn hold(&mut self, from: &[u16], to: &[u16], is_held: fn(&Message) -> bool) -> HoldId {
+        self.cluster.hold(links(from, to), Held::Matching(is_held))
+    }
+
     /// Delays all messages between these hosts.
     pub fn delay(&mut self, hosts: &[u16], delay: Duration) -> FaultId {
         self.cluster.network().clog(links(hosts, hosts), delay)
@@ -54,6 +61,7 @@ impl<M: Machine> Hosts<M> {
     /// Ends all network faults.
     pub fn heal(&mut self) {
         self.cluster.network().heal();
+        self.cluster.release_all();
         self.cluster.lift_rate_limits();
     }
 }

@@ -7,8 +7,38 @@ use messages::message::{AttemptResult, PartitionOp};
 use messages::tx::TxLog;
 use messages::{Failure, Message, Reply, RequestId};
 use ring::{NodeRef, PartitionId};
+use std::collections::BTreeSet;
 use store::transaction::access::{Access, Accesses, Evaluation};
-use store::{Action, CommandResult, Intent, ObservedState, SessionSeq, TxnStatus};
+use store::{Action, CommandResult, Intent, ObservedState, SessionSeq, TxId, TxnStatus};
+
+/// The status checks that a node makes for its blocked reads.
+#[derive(Debug, Default)]
+pub(super) struct StatusChecks {
+    /// The transactions that this node coordinates. Their checks keep their answers.
+    own: BTreeSet<TxId>,
+    operations: BTreeSet<u64>,
+}
+
+impl StatusChecks {
+    fn observe_outbound(&mut self, message: &Message) {
+        let Message::Attempt { operation, op, .. } = message else { return };
+        match op {
+            PartitionOp::Execute(_, action) => self.own.extend(action.lock_holder()),
+            PartitionOp::TxnStatus(tx) if !self.own.contains(tx) => _ = self.operations.insert(*operation),
+            _ => {}
+        }
+    }
+
+    /// Makes the reads return the old value at once, which is right unless the decision was forgotten.
+    pub(super) fn mutate_inbound(&mut self, message: &mut Message) {
+        if let Message::AttemptReply { operation, result: AttemptResult::TxnStatus(status), .. } = message
+            && self.operations.remove(operation)
+            && *status == TxnStatus::Aborted
+        {
+            *status = TxnStatus::Pending;
+        }
+    }
+}
 
 impl MutantNode {
     /// Mutates a client's call.
@@ -20,6 +50,12 @@ impl MutantNode {
                 for (id, point) in &mut call.log.trailer.read_points {
                     let current = self.partition(*id).map(|p| p.records.read_point(p.log.chosen()));
                     point.lineage = current.unwrap_or(*point).lineage;
+                }
+            }
+            Rule::RestoreChecked => {
+                for (id, point) in &mut call.log.trailer.read_points {
+                    let restored = self.partition(*id).filter(|p| p.records.version_at(0) > point.version);
+                    point.version = restored.map_or(point.version, |p| p.records.version_at(p.log.chosen()));
                 }
             }
             Rule::OneCallResolved if call.log.entries.is_empty() => call.is_retry = false,
@@ -39,7 +75,24 @@ impl MutantNode {
 
     /// Mutates a message of this node. Returns false to drop it.
     pub(super) fn mutate_for_transactions(&mut self, to: NodeRef, message: &mut Message) -> bool {
+        if self.rule == Rule::AbortApplied {
+            self.status_checks.observe_outbound(message);
+        }
         match message {
+            Message::Attempt {
+                partition,
+                op: PartitionOp::Execute(_, Action::Prepare { accesses, .. }),
+                ..
+            } if self.rule == Rule::ExpiryWaits => {
+                let Some(records) = self.partition(*partition).map(|p| &p.records) else { return true };
+                // The local replica validates these keys instead.
+                accesses.keys.retain(|k| {
+                    let is_valid = k.access == Access::Read
+                        && !k.wants_value
+                        && k.seen.matches(records.lookup(&k.key).record);
+                    !(is_valid && records.expiring().contains_key(&k.key))
+                });
+            }
             Message::Attempt {
                 operation,
                 attempt,
@@ -58,6 +111,11 @@ impl MutantNode {
                 if self.rule == Rule::CommitApplied =>
             {
                 *commits &= tx.partition == *partition
+            }
+            Message::Attempt { op: PartitionOp::CommitStatus(id), .. }
+                if self.rule == Rule::SendingsAsked =>
+            {
+                id.seq += 1
             }
             Message::Cut(cut) if self.rule == Rule::CutsResolved => {
                 if let CutMessage::Confirm(_, confirmation) = &mut **cut {
@@ -84,6 +142,7 @@ fn mutate_action(rule: Rule, partition: PartitionId, seq: &mut SessionSeq, actio
         (Rule::RepetitionMarked, Action::Conclude(conclusion)) => {
             conclusion.ticket.iter_mut().for_each(|ticket| ticket.is_repeated = false);
         }
+        (Rule::SendingsAsked, Action::Resolve { op }) => op.seq += 1,
         (Rule::IdsRecorded, Action::Conclude(conclusion)) => conclusion.ticket = None,
         (Rule::HorizonChecked | Rule::FencesOutlast, Action::Conclude(conclusion)) => {
             if let Some(ticket) = &mut conclusion.ticket

@@ -9,8 +9,11 @@ use crate::machine::Machine;
 use crate::operator::Operator;
 use crate::run_kind::Scenario;
 use crate::transactions::workload::PendingTxn;
-use messages::Request;
+use messages::api::TxOutcome;
+use messages::{Reply, Request};
 use store::Key;
+
+const READ_BACK_KEYS_MAX: usize = 8;
 
 impl<M: Machine> Run<M> {
     pub(super) fn schedule_client(&mut self, client: usize) {
@@ -111,7 +114,7 @@ impl<M: Machine> Run<M> {
     }
 
     pub(super) fn is_answered(&self) -> bool {
-        let has_no_txns = self.open_txns.is_empty() && self.next_calls.is_empty();
+        let has_no_txns = self.open_txns.is_empty() && self.next_calls.is_empty() && self.proxy.is_idle();
         self.open.is_empty()
             && has_no_txns
             && self.open_collection_calls.is_empty()
@@ -129,8 +132,11 @@ impl<M: Machine> Run<M> {
             self.complete_txn(open, None);
             return Ok(());
         }
+        let copy = self.copy_for_proxy(&request);
         let id = self.send_txn_call(node, request)?;
-        if self.is_loading && open.can_retry_commit() && self.workload.draw().chance(30) {
+        if let Some(call) = copy {
+            self.schedule_copy(open, id, call);
+        } else if self.is_loading && open.can_retry_commit() && self.workload.draw().chance(30) {
             // Simulate a lost connection: the client retries elsewhere while this node continues the commit.
             self.complete_txn(open, None);
         } else {
@@ -141,6 +147,11 @@ impl<M: Machine> Run<M> {
 
     /// Sends the follow-up calls of transactions, each to a random serving node.
     pub(super) fn issue_next_calls(&mut self) -> Result<(), Violation> {
+        for (node, key) in core::mem::take(&mut self.read_backs) {
+            let (open, request) =
+                self.clients.final_read(self.settings.clients, vec![key], self.cluster.timestamp().0);
+            self.issue_txn(open, request, node)?;
+        }
         for (open, request) in core::mem::take(&mut self.next_calls) {
             // Delay the retry of an in-doubt commit, so that other transactions can run in between.
             if open.is_in_doubt() && self.is_loading && self.workload.draw().chance(995) {
@@ -163,14 +174,28 @@ impl<M: Machine> Run<M> {
         Ok(())
     }
 
-    pub(super) fn complete_txn(&mut self, open: PendingTxn, reply: Option<messages::Reply>) {
+    pub(super) fn complete_txn(&mut self, open: PendingTxn, reply: Option<Reply>) {
         let at = self.cluster.timestamp().0;
         let client = open.client();
         let reply = self.reply_for_client(&open, reply);
+        if matches!(&reply, Some(Reply::Transacted(t)) if matches!(t.outcome, TxOutcome::Committed(_))) {
+            self.read_back(&open);
+        }
         match self.clients.on_reply(open, reply, at).and_then(|next| self.hold_or_return(next)) {
             Some(next) => self.next_calls.push(next),
             None if client < self.settings.clients && self.is_loading => self.schedule_client(client),
             None => {}
+        }
+    }
+
+    /// Reads the keys of an acknowledged commit where they are most likely to be outdated: at the nodes that lag.
+    fn read_back(&mut self, committed: &PendingTxn) {
+        if committed.written_keys().count() > 1 {
+            self.nemesis.on_commit(&mut self.cluster);
+        }
+        for node in self.nemesis.lagging_nodes() {
+            self.read_backs
+                .extend(committed.written_keys().take(READ_BACK_KEYS_MAX).map(|key| (node, key.clone())));
         }
     }
 
@@ -187,9 +212,11 @@ impl<M: Machine> Run<M> {
                 self.on_watcher_reply(done.id, done.reply);
                 continue;
             }
-            self.repetitions.ledger.on_reply(done.id, done.reply.as_ref(), self.cluster.coverage());
+            let now = self.cluster.now();
+            self.repetitions.ledger.on_reply(now, done.id, done.reply.as_ref(), self.cluster.coverage());
+            self.on_first_sending_ended(done.id);
             self.on_stale_reply(done.id, done.reply.as_ref());
-            if let Some(messages::Reply::Recovered(report)) = done.reply {
+            if let Some(Reply::Recovered(report)) = done.reply {
                 self.recovery_report = Some(*report);
                 continue;
             }

@@ -35,6 +35,7 @@ impl<M: Machine> Run<M> {
         self.until_idle()?;
         self.until_replicas_have_caught_up()?;
         if self.operator.is_none() {
+            self.repetitions.ledger.on_ids_lost();
             match self.workload.draw().below(5) {
                 0 | 1 => self.restore_into_new_ring()?,
                 2 => self.restore_into_same_ring()?,

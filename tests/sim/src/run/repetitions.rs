@@ -6,6 +6,8 @@ use crate::invariants::Violation;
 use crate::machine::Machine;
 use crate::operator::Operator;
 use crate::run_kind::Scenario;
+use crate::settings::Settings;
+use crate::settings::commits::RETENTION_MAX;
 use crate::transactions::ledger::CommitLedger;
 use crate::transactions::workload::PendingTxn;
 use messages::api::{TxOutcome, TxRequest};
@@ -23,12 +25,19 @@ enum HeldCall {
 }
 
 /// The calls that are held back, and the outcomes of all commits.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Repetitions {
     /// Each call with its time. One without a time waits for [`Run::release_held_calls`].
     held: Vec<(Option<Time>, HeldCall)>,
     has_contended: bool,
     pub(super) ledger: CommitLedger,
+}
+
+impl Repetitions {
+    pub(super) fn new(settings: &Settings) -> Repetitions {
+        let ledger = CommitLedger::new(settings.commit_id_retention_min(), settings.keeps_commit_ids());
+        Repetitions { held: Vec::new(), has_contended: false, ledger }
+    }
 }
 
 impl<M: Machine> Run<M> {
@@ -41,7 +50,8 @@ impl<M: Machine> Run<M> {
     /// An id is forgotten after one or two retention times, so about half of the calls come later than that.
     fn hold_call(&mut self, call: HeldCall) {
         let percent = u32::try_from(self.workload.draw().below(300)).unwrap_or(0);
-        let at = self.cluster.now() + self.settings.config.commit_id_retention * percent / 100;
+        let at =
+            self.cluster.now() + self.settings.config.commit_id_retention.min(RETENTION_MAX) * percent / 100;
         self.repetitions.held.push((self.workload.draw().chance(750).then_some(at), call));
     }
 
@@ -75,7 +85,16 @@ impl<M: Machine> Run<M> {
         if matches!(&reply, Some(Reply::Swept(swept)) if swept.page.next.is_none()) {
             self.cluster.coverage().count("snapshot read");
         }
-        let Some(Reply::Transacted(response)) = &reply else { return reply };
+        let ledger = &self.repetitions.ledger;
+        let is_copied = !open.is_in_doubt() && open.can_retry_commit() && ledger.is_copied(open.commit_id());
+        // A node that cannot serve a sending knows nothing of the other one.
+        let Some(Reply::Transacted(response)) = &reply else { return reply.filter(|_| !is_copied) };
+        if is_copied
+            && matches!(response.outcome, TxOutcome::Conflict(_) | TxOutcome::Failed(_))
+            && !ledger.covers_all_sendings(self.cluster.now(), open.commit_id())
+        {
+            return Some(Reply::Failed(Failure::CommitUnknown));
+        }
         let is_denial = open.is_in_doubt() && matches!(response.outcome, TxOutcome::Conflict(_));
         if !is_denial {
             reply.filter(|_| !(open.can_retry_commit() && self.disturbs_clients(200)))
@@ -95,9 +114,13 @@ impl<M: Machine> Run<M> {
         self.deliver_txn_call(node, call)
     }
 
-    fn deliver_txn_call(&mut self, node: NodeId, call: Box<TxRequest>) -> Result<RequestId, Violation> {
+    pub(super) fn deliver_txn_call(
+        &mut self,
+        node: NodeId,
+        call: Box<TxRequest>,
+    ) -> Result<RequestId, Violation> {
         let id = self.cluster.request(node, Request::Transact(call.clone()))?;
-        self.repetitions.ledger.on_arrived(id, *call);
+        self.repetitions.ledger.on_arrived(self.cluster.now(), id, *call);
         Ok(id)
     }
 

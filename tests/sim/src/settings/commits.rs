@@ -5,6 +5,10 @@ use crate::rng::SimRng;
 use crate::run_kind::Storage;
 use core::time::Duration;
 
+/// The longest time for which partitions keep commit ids, unless they keep them for the whole run.
+pub(crate) const RETENTION_MAX: Duration = Duration::from_millis(RETENTION_MS_MAX);
+const RETENTION_MS_MAX: u64 = 1500;
+
 /// The number of nodes, unless one is requested.
 pub fn nodes(seed: u64) -> u8 {
     3 + u8::try_from(seed % 3).unwrap_or(0)
@@ -28,7 +32,9 @@ pub(crate) fn load_time(settings: &Settings) -> Duration {
 
 /// Makes partitions forget commit ids several times during the load.
 pub(super) fn apply(settings: &mut Settings, draw: &mut SimRng) {
-    settings.config.commit_id_retention = draw.millis(200, 1500);
+    settings.config.commit_id_retention = draw.millis(200, RETENTION_MS_MAX);
     settings.think_time = draw.millis(5, 100);
     settings.records_check_interval = 128;
+    // A swarm's shortest queue would turn away the reads of a single large transaction, even in the calm period.
+    settings.config.waiting_per_partition_max = settings.config.waiting_per_partition_max.max(64);
 }

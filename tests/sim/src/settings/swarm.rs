@@ -31,7 +31,7 @@ enum Kind {
     Drift,
 }
 
-const KINDS: [Kind; 17] = [
+const KINDS: [Kind; 20] = [
     Kind::Loss,
     Kind::Duplication,
     Kind::Replay,
@@ -42,8 +42,11 @@ const KINDS: [Kind; 17] = [
     Kind::Of(Fault::OneWay),
     Kind::Of(Fault::Partial),
     Kind::Of(Fault::Clog),
+    Kind::Of(Fault::Hold),
     Kind::Of(Fault::Slow),
     Kind::Of(Fault::Pause),
+    Kind::Of(Fault::StaggeredPause),
+    Kind::Of(Fault::Proxy),
     Kind::Of(Fault::ClockJump),
     Kind::Of(Fault::Crash),
     Kind::Of(Fault::WrongSuspicion),

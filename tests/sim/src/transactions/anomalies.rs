@@ -57,6 +57,7 @@ pub fn check(txns: &[Txn]) -> Result<(), Anomaly> {
     observations.take_reads()?;
     observations.lists_keep_all()?;
     let order = observations.order()?;
+    observations.uncommitted_reads_are_current(&order)?;
     let graph = observations.dependencies(&order);
     report(txns, &graph)?;
     report(txns, &observations.with_real_time(graph))
@@ -164,6 +165,21 @@ impl Observations<'_> {
             }
         }
         Ok(out.into_iter().map(|(k, v)| (k, v.into_iter().collect())).collect())
+    }
+
+    /// The reads of a transaction that did not commit need not fit together, but each of them is linearizable.
+    fn uncommitted_reads_are_current(&self, order: &BTreeMap<Key, Vec<(u64, usize)>>) -> Result<(), Anomaly> {
+        for (_, t) in self.txns.iter().enumerate().filter(|(i, _)| !self.live.contains(i)) {
+            for r in &t.reads {
+                let seen = if r.write.is_some() { r.version } else { 0 };
+                let later = order.get(&r.key).into_iter().flatten().filter(|(version, _)| *version > seen);
+                let mut writers = later.filter_map(|(_, writer)| self.txns.get(*writer));
+                if let Some(writer) = writers.find(|w| w.completed.is_some_and(|end| end < t.invoked)) {
+                    return anomaly("stale read", format!("  {writer}\n=>{t}"));
+                }
+            }
+        }
+        Ok(())
     }
 
     fn dependencies(&self, order: &BTreeMap<Key, Vec<(u64, usize)>>) -> Graph {

@@ -4,14 +4,17 @@
 //! 1. At most one sending applies the commit, and none does if a repetition is answered with "not applied".
 //! 2. The repetition of a commit in one call applies nothing, and is never answered with "not applied".
 //! 3. No transaction commits with a failed condition.
+//! 4. While its id is kept, a conflict or a failed condition holds for all sendings, marked as repetitions or not.
 //!
 //! A log without read points is fenced only for `commit_id_retention`, which is very short in these runs. The denial of such a
 //! commit is therefore binding only if no other sending can still arrive.
 
 use crate::coverage::Coverage;
 use crate::invariants::{Violation, violated};
+use core::time::Duration;
 use messages::api::{TxOutcome, TxRequest};
 use messages::{Failure, Reply, RequestId};
+use ring::Time;
 use std::collections::BTreeMap;
 use store::{Change, CommitId, ObservedState};
 
@@ -20,19 +23,46 @@ use store::{Change, CommitId, ObservedState};
 struct Sendings {
     /// Those that are held back or unanswered, or that ended with an unknown outcome.
     unsettled: u32,
+    /// The id is certainly kept until then. It is unset until the first sending arrives.
+    kept_until: Option<Time>,
+    /// Whether the proxy has repeated one of them.
+    is_copied: bool,
+    /// Whether one has reported that it applied the commit, and whether one has reported that any did.
     is_applied: bool,
+    is_committed: bool,
+    /// Whether one was answered with "not applied", and whether that holds even after the id is forgotten.
+    is_refused: bool,
     is_denied: bool,
 }
 
+impl Sendings {
+    fn is_kept(&self, now: Time) -> bool {
+        self.kept_until.is_some_and(|until| now < until)
+    }
+}
+
 /// The commits of a run.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct CommitLedger {
+    retention: Duration,
+    outlasts_run: bool,
     open: BTreeMap<RequestId, TxRequest>,
     commits: BTreeMap<CommitId, Sendings>,
     violation: Option<Violation>,
 }
 
 impl CommitLedger {
+    /// A ledger for a ring that keeps ids for at least `retention`, which may outlast the run.
+    pub fn new(retention: Duration, outlasts_run: bool) -> CommitLedger {
+        CommitLedger {
+            retention,
+            outlasts_run,
+            open: BTreeMap::new(),
+            commits: BTreeMap::new(),
+            violation: None,
+        }
+    }
+
     /// Records that a call has left its client.
     pub fn on_sent(&mut self, call: &TxRequest) {
         if let Some(id) = call.op {
@@ -40,16 +70,30 @@ impl CommitLedger {
         }
     }
 
+    /// Records that the proxy will send a call again.
+    pub fn on_copied(&mut self, call: &TxRequest) {
+        self.on_sent(call);
+        self.sendings(call).into_iter().for_each(|sendings| sendings.is_copied = true);
+    }
+
     /// Records that a call has reached a node.
-    pub fn on_arrived(&mut self, id: RequestId, call: TxRequest) {
+    pub fn on_arrived(&mut self, now: Time, id: RequestId, call: TxRequest) {
+        let until = now + self.retention;
+        self.sendings(&call).into_iter().for_each(|sendings| _ = sendings.kept_until.get_or_insert(until));
         self.open.insert(id, call);
     }
 
+    /// Records that a restore or a forced recovery may lose the ids.
+    pub fn on_ids_lost(&mut self) {
+        let arrived = self.commits.values_mut().filter_map(|sendings| sendings.kept_until.as_mut());
+        arrived.for_each(|until| *until = Time(0));
+    }
+
     /// Records the end of any request.
-    pub fn on_reply(&mut self, id: RequestId, reply: Option<&Reply>, coverage: &mut Coverage) {
+    pub fn on_reply(&mut self, now: Time, id: RequestId, reply: Option<&Reply>, coverage: &mut Coverage) {
         let Some((call, reply)) = self.open.remove(&id).zip(reply) else { return };
         let result =
-            check_conditions(&call, reply, coverage).and_then(|()| self.settle(&call, reply, coverage));
+            check_conditions(&call, reply, coverage).and_then(|()| self.settle(now, &call, reply, coverage));
         self.violation = self.violation.take().or(result.err());
     }
 
@@ -58,19 +102,47 @@ impl CommitLedger {
         self.commits.get(&id).is_some_and(|sendings| sendings.is_denied)
     }
 
+    /// Whether the proxy repeats a sending of this commit.
+    pub fn is_copied(&self, id: CommitId) -> bool {
+        self.commits.get(&id).is_some_and(|sendings| sendings.is_copied)
+    }
+
+    /// Whether all sendings so far end while the id is kept, so that an outcome which is reported now holds for them.
+    pub fn covers_all_sendings(&self, now: Time, id: CommitId) -> bool {
+        self.commits.get(&id).is_some_and(|s| s.is_kept(now) && (self.outlasts_run || s.unsettled == 0))
+    }
+
     /// Returns the first violation.
     pub fn check(&self) -> Result<(), Violation> {
         self.violation.clone().map_or(Ok(()), Err)
     }
 
-    fn settle(&mut self, call: &TxRequest, reply: &Reply, coverage: &mut Coverage) -> Result<(), Violation> {
-        let Some(sendings) = call.op.and_then(|id| self.commits.get_mut(&id)) else { return Ok(()) };
+    fn sendings(&mut self, call: &TxRequest) -> Option<&mut Sendings> {
+        self.commits.get_mut(&call.op?)
+    }
+
+    fn settle(
+        &mut self,
+        now: Time,
+        call: &TxRequest,
+        reply: &Reply,
+        coverage: &mut Coverage,
+    ) -> Result<(), Violation> {
+        let Some(sendings) = self.sendings(call) else { return Ok(()) };
         sendings.unsettled -= u32::from(!matches!(reply, Reply::Failed(Failure::Unknown { .. })));
         if *reply == Reply::Failed(Failure::CommitUnknown) && sendings.is_applied {
             count_repetition(call, "forgotten", coverage);
         }
         let Reply::Transacted(response) = reply else { return Ok(()) };
         let broken = |what| violated("at most once", format!("{what}: {call:?} was answered {response:?}"));
+        let is_committed = matches!(response.outcome, TxOutcome::Committed(_));
+        if call.may_write() {
+            sendings.is_committed |= is_committed;
+            sendings.is_refused |= !is_committed;
+        }
+        if sendings.is_copied && !call.is_retry && sendings.is_kept(now) {
+            count_copy(call, &response.outcome, coverage);
+        }
         match &response.outcome {
             TxOutcome::Committed(versions) if versions.is_empty() => {
                 count_repetition(call, "committed earlier", coverage);
@@ -89,7 +161,7 @@ impl CommitLedger {
             }
             TxOutcome::Conflict(_) | TxOutcome::Failed(_) | TxOutcome::Open => {}
         }
-        if sendings.is_applied && sendings.is_denied {
+        if sendings.is_committed && (sendings.is_denied || sendings.is_refused && sendings.is_kept(now)) {
             broken("a commit was applied and denied")
         } else {
             Ok(())
@@ -114,6 +186,16 @@ fn check_conditions(call: &TxRequest, reply: &Reply, coverage: &mut Coverage) ->
         }
     }
     Ok(())
+}
+
+fn count_copy(call: &TxRequest, outcome: &TxOutcome, coverage: &mut Coverage) {
+    let answer = match outcome {
+        TxOutcome::Committed(versions) if versions.is_empty() => "committed earlier",
+        TxOutcome::Committed(_) | TxOutcome::Open => return,
+        TxOutcome::Conflict(_) | TxOutcome::Failed(_) => "not applied",
+    };
+    let form = if call.log.entries.is_empty() { "in one call" } else { "with a log" };
+    coverage.count(&format!("proxied commit {form}: {answer}"));
 }
 
 fn count_repetition(call: &TxRequest, answer: &str, coverage: &mut Coverage) {

@@ -72,6 +72,11 @@ impl PendingTxn {
         self.plan
     }
 
+    /// The keys that it gives a value.
+    pub fn written_keys(&self) -> impl Iterator<Item = &Key> {
+        self.txn.writes.iter().map(|write| &write.key)
+    }
+
     /// The id of its commit.
     pub fn commit_id(&self) -> CommitId {
         self.op

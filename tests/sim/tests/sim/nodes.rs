@@ -22,6 +22,7 @@ mod key_queries;
 mod key_spaces;
 mod key_watches;
 mod large_steps;
+mod late_answers;
 mod leases;
 mod leaving;
 mod links;

@@ -185,3 +185,12 @@ fn an_unknown_addition_is_in_all_of_its_lists_or_in_none() {
     assert_eq!(check(&[both.clone(), list(7, &[]), m(&[])]), Ok(()));
     assert_eq!(found(&[both, list(7, &[1]), m(&[])]), "a transaction took effect in part, or was lost");
 }
+
+#[test]
+fn a_transaction_that_does_not_commit_must_not_miss_an_acknowledged_write() {
+    let writes = [txn(1, 2, &[], &[("x", 1, 10)]), txn(3, 6, &[], &[("x", 2, 20)])];
+    let with_reader =
+        |from| [&writes[..], &[with(TxnOutcome::Aborted, txn(from, 9, &[("x", 1, 10)], &[]))]].concat();
+    assert_eq!(check(&with_reader(5)), Ok(()));
+    assert_eq!(found(&with_reader(7)), "stale read");
+}

@@ -33,7 +33,16 @@ fn faults_of_the_network_take_effect() {
     assert!(sum(|o| o.network.duplicated) > 50);
     assert!(sum(|o| o.network.replayed) > 10);
     assert!(sum(|o| o.ops[3]) > 10, "some outcomes are unknown");
-    for fault in ["isolated node", "halves", "one-way cut", "partial cut", "clogged links", "pause"] {
+    for fault in [
+        "isolated node",
+        "halves",
+        "one-way cut",
+        "partial cut",
+        "clogged links",
+        "held link",
+        "one kind of message held",
+        "pause",
+    ] {
         assert!(all.iter().any(|o| o.faults.contains_key(fault)), "{fault}");
     }
 }

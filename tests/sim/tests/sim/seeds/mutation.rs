@@ -11,8 +11,11 @@ const AGREEMENT: &[&str] = &["core invariant", "one state per index"];
 const HISTORY: &[&str] = &["I5"];
 /// The checks that a healed ring serves.
 const PROGRESS: &[&str] = &["I6"];
-/// Mutations that need rare interleavings. `nodes/rules.rs`, `commits.rs` or `storage_rules.rs` has a schedule for each.
-const RARE: [&str; 10] = [
+/// Mutations that need rare interleavings. `nodes/rules.rs`, `nodes/late_answers.rs`, `commits.rs` or `storage_rules.rs` has a schedule for each.
+const RARE: [&str; 13] = [
+    "cuts-confirmed",
+    "expiry-waits",
+    "restore-checked",
     "lineage-checked",
     "check-replies-fresh",
     "highest-ballot",
@@ -36,7 +39,8 @@ fn invariants_of(name: &str) -> &'static [&'static str] {
         "versions-compared" | "reads-locked" | "abort-written" | "commit-applied" => HISTORY,
         "repetition-marked" | "ids-recorded" | "forgotten-unknown" | "horizon-checked" | "fences-outlast"
         | "ring-checked" | "one-call-resolved" | "old-logs-resolved" | "denial-proved" => &["at most once"],
-        "cuts-resolved" | "locks-confirmed" | "wound-recorded" => HISTORY,
+        "abort-applied" | "cuts-resolved" | "locks-confirmed" | "wound-recorded" => HISTORY,
+        "sendings-asked" => &["at most once"],
         "refusal-heeded" => &["conditions"],
         "ttl-installed" | "ttl-restarted" => &["expiry"],
         "reads-shared" => &["real conflicts"],
@@ -85,7 +89,7 @@ fn assert_detected(mutations: &[(&str, u64)]) {
 #[cfg_attr(not(feature = "gate"), ignore = "slow")]
 fn broken_rules_of_paxos_violate_agreement() {
     assert_detected(&[
-        ("no-gaps", 13),
+        ("no-gaps", 21),
         ("promise-has-entries", 1),
         ("decided-by-quorum", 1),
         ("promise-kept", 33),
@@ -95,7 +99,7 @@ fn broken_rules_of_paxos_violate_agreement() {
 #[test]
 #[cfg_attr(not(feature = "gate"), ignore = "slow")]
 fn a_read_that_skips_announced_entries_violates_linearizability() {
-    assert_detected(&[("announced-awaited", 12)]);
+    assert_detected(&[("announced-awaited", 25)]);
 }
 
 #[test]
@@ -106,7 +110,7 @@ fn broken_watches_ranges_and_leases_are_detected() {
         ("events-once", 1),
         ("events-ordered", 1),
         ("ranges-atomic", 1),
-        ("lease-ttl-kept", 2),
+        ("lease-ttl-kept", 5),
     ]);
 }
 
