@@ -19,20 +19,20 @@ mod reading;
 mod resolving;
 
 use super::inquiry::Inquiry;
+use super::results::{applied, not_applied};
 use crate::context::Context;
 use crate::gateway::{GatewayOp, OperationResult};
 use core::time::Duration;
 use fetching::{Fetch, Fetched};
 use messages::api::{Failure, Reply, TxOutcome, TxRequest, TxResponse};
 use messages::compat::Capability;
-use messages::message::{AttemptResult, Rejection};
 use messages::tx::TxLog;
 use messages::tx_report::TxPhase;
 use plan::Participant;
 use resolving::OtherSendings;
 use ring::{PartitionId, Partitions, RingId};
 use std::collections::{BTreeMap, VecDeque};
-use store::{CommandResult, Key, ObservedState, TxId};
+use store::{Key, ObservedState, TxId};
 
 /// What a coordinator asks its driver to do next.
 #[derive(Debug)]
@@ -395,20 +395,4 @@ impl Coordinator {
 fn conflict(keys: Vec<Key>) -> Reply {
     let outcome = TxOutcome::Conflict(keys);
     Reply::Transacted(Box::new(TxResponse { log: TxLog::default(), results: Vec::new(), outcome }))
-}
-
-/// The result of an operation's log entry, if it has one.
-pub(super) fn applied(result: &OperationResult) -> Option<&CommandResult> {
-    if let OperationResult::Answered(AttemptResult::Applied(answer)) = result { Some(answer) } else { None }
-}
-
-/// The failure of a transaction that is not applied, whatever has become of this operation.
-pub(super) fn not_applied(result: &OperationResult) -> Failure {
-    match result {
-        OperationResult::Unavailable(waited) | OperationResult::Unknown(waited) => {
-            Failure::Unavailable { waited: *waited }
-        }
-        OperationResult::Rejected(Rejection::Full) => Failure::Full,
-        OperationResult::Rejected(_) | OperationResult::Answered(_) => Failure::Busy,
-    }
 }

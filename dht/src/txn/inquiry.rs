@@ -7,7 +7,7 @@
 //!
 //! Source: `docs/design/transactions.md`, "Retrying a commit".
 
-use super::coordinator::{applied, not_applied};
+use super::results::{applied, not_applied};
 use crate::context::Context;
 use crate::gateway::{Gateway, GatewayOp, OperationResult, Waiter};
 use messages::api::{Reply, TxOutcome, TxResponse};

@@ -1,0 +1,22 @@
+//! What the result of an operation means for its transaction.
+
+use crate::gateway::OperationResult;
+use messages::api::Failure;
+use messages::message::{AttemptResult, Rejection};
+use store::CommandResult;
+
+/// The result of an operation's log entry, if it has one.
+pub(super) fn applied(result: &OperationResult) -> Option<&CommandResult> {
+    if let OperationResult::Answered(AttemptResult::Applied(answer)) = result { Some(answer) } else { None }
+}
+
+/// The failure of a transaction that is not applied, whatever has become of this operation.
+pub(super) fn not_applied(result: &OperationResult) -> Failure {
+    match result {
+        OperationResult::Unavailable(waited) | OperationResult::Unknown(waited) => {
+            Failure::Unavailable { waited: *waited }
+        }
+        OperationResult::Rejected(Rejection::Full) => Failure::Full,
+        OperationResult::Rejected(_) | OperationResult::Answered(_) => Failure::Busy,
+    }
+}
