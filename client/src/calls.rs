@@ -253,6 +253,21 @@ impl Client {
         self.call_first_endpoint(async move |mut node: ClusterClient<_>| node.verify(request).await).await
     }
 
+    /// The reports on differing replicas that the node at the first endpoint has kept, the oldest first. Never fails over.
+    pub async fn differences(&self) -> Result<Vec<v1::DifferenceReport>, Error> {
+        let request = v1::DifferencesRequest {};
+        let call = async move |mut node: ClusterClient<_>| node.differences(request).await;
+        Ok(self.call_first_endpoint(call).await?.reports)
+    }
+
+    /// Ends the dispute in a partition: the replica of `member`, which is an id or an IP address, replaces those that differ
+    /// from it. [`Client::verify`] shows the result. Never fails over.
+    pub async fn keep_replica(&self, partition: u32, member: &str) -> Result<v1::KeepReplicaResponse, Error> {
+        let request = v1::KeepReplicaRequest { partition, node: member.to_owned() };
+        self.call_first_endpoint(async move |mut node: ClusterClient<_>| node.keep_replica(request).await)
+            .await
+    }
+
     /// Makes the node at the first endpoint hand over its replicas and leave the ring. Returns whether all of
     /// them found a new owner. Never fails over.
     pub async fn leave(&self) -> Result<bool, Error> {

@@ -61,6 +61,12 @@ pub trait Core {
     /// The batches up to this one are damaged, and have to become obsolete.
     fn rewrite_wal(&mut self, last_batch: u64);
 
+    /// Whether the whole WAL has to be checked now.
+    fn poll_scrub(&mut self) -> bool;
+
+    /// That check has ended.
+    fn handle_scrubbed(&mut self, has_damage: bool);
+
     /// How long the WAL can get with the current data.
     fn wal_peak_bytes(&self) -> u64;
 
@@ -158,6 +164,14 @@ impl Core for DhtNode {
 
     fn rewrite_wal(&mut self, last_batch: u64) {
         DhtNode::rewrite_wal(self, last_batch);
+    }
+
+    fn poll_scrub(&mut self) -> bool {
+        DhtNode::poll_scrub(self)
+    }
+
+    fn handle_scrubbed(&mut self, has_damage: bool) {
+        DhtNode::handle_scrubbed(self, has_damage);
     }
 
     fn wal_peak_bytes(&self) -> u64 {

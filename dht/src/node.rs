@@ -391,6 +391,8 @@ impl DhtNode {
             }
             Request::Inspect { key } => self.inspections.begin(ctx, &self.replicas, id, &key),
             Request::Verify { run } => self.begin_verification(id, run),
+            Request::Differences => ctx.reply(id, Reply::Differences(self.verifier.alarms.reports(ctx.now))),
+            Request::KeepReplica { partition, node } => Verifier::on_choice(ctx, id, partition, node),
             Request::Members => {
                 let members = self.member_views();
                 self.ctx.reply(id, Reply::Members(members));

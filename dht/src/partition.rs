@@ -45,6 +45,7 @@ use messages::compat::Capability;
 use messages::link::size::size_estimate;
 use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
 use messages::trace::Trace;
+use messages::verify::Provenance;
 use paxos::{Index, Outbox, Replica};
 use proposals::Proposals;
 pub(crate) use query::summary;
@@ -196,6 +197,8 @@ pub struct Partition {
     pub log: Replica<Command>,
     /// The state that results from applying the log.
     pub records: Records,
+    /// Where those records came from.
+    pub provenance: Provenance,
     pub(crate) indexes: Indexes,
     pending: PendingRequests,
     /// When this replica was last known to be current.
@@ -248,6 +251,7 @@ impl Partition {
             id,
             log,
             records,
+            provenance: Provenance::Unknown,
             indexes: Indexes::default(),
             pending: PendingRequests::default(),
             freshness: Freshness::default(),
@@ -270,8 +274,9 @@ impl Partition {
     }
 
     /// Takes the records of a snapshot that the log has just installed.
-    pub(crate) fn replace_records(&mut self, records: Records) {
+    pub(crate) fn replace_records(&mut self, records: Records, source: NodeId) {
         (self.records, self.indexes) = (records, Indexes::default());
+        self.provenance = Provenance::CopyOf(source);
         self.hashing = Hashing::default();
         self.records.change_log = ChangeLog::starting_at(self.log.chosen());
     }

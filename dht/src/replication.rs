@@ -35,6 +35,7 @@ use handover::Handovers;
 use messages::api::{Event, Phase};
 use messages::link::Lane;
 use messages::message::{AttemptResult, PartitionOp, Rejection};
+use messages::verify::Provenance;
 use paxos::{ElectionDelay, Index, LogSnapshot, Membership, Outbox, Replica, ReplicaEvent};
 use ring::members::Vote;
 use ring::{NodeId, NodeRef, PartitionId, PartitionMap, Placement, Time};
@@ -167,6 +168,7 @@ impl Replicas {
             }
             let is_alone = nodes.len() == 1;
             let mut p = Partition::new(id, Replica::bootstrap(nodes), Records::default());
+            p.provenance = Provenance::Independent;
             persistence::write_new_replica(ctx, &mut p);
             self.all.insert(id, p);
             if is_alone {
@@ -188,18 +190,22 @@ impl Replicas {
         *self = Replicas::default();
     }
 
-    /// Installs a complete snapshot. An existing replica keeps its promises and accepted entries. On a durable
+    /// Installs a complete snapshot from `source`. An existing replica keeps its promises and accepted entries. On a durable
     /// node, `stream` has the snapshot's chunks.
     pub(crate) fn install(
         &mut self,
         ctx: &mut Context,
         id: PartitionId,
-        snapshot: LogSnapshot,
-        records: Records,
+        (snapshot, records): (LogSnapshot, Records),
+        source: NodeId,
         stream: Option<Stream>,
     ) -> bool {
+        if self.all.get(id).is_some() || self.damaged.contains_key(&id) {
+            // The batch with the copy must also say that the replica is no longer independent.
+            ctx.store_node();
+        }
         if self.damaged.get(&id).is_some_and(|log| snapshot.index < log.chosen()) {
-            return self.repair_from_older(ctx, id, &snapshot, records);
+            return self.repair_from_older(ctx, id, &snapshot, records, source);
         } else if self.removed_at.get(&id).is_some_and(|min| snapshot.index < *min)
             || self.all.get(id).is_some_and(|p| p.is_stopped)
         {
@@ -211,7 +217,7 @@ impl Replicas {
                 let is_newer = p.log.install_snapshot(snapshot, out);
                 if is_newer {
                     p.discard_records(&mut ctx.garbage);
-                    p.replace_records(records);
+                    p.replace_records(records, source);
                 } else {
                     records.discard(&mut ctx.garbage);
                 }
@@ -227,7 +233,9 @@ impl Replicas {
                     None => Replica::from_snapshot(snapshot),
                 };
                 self.leader_hints.remove(&id);
-                self.all.insert(id, Partition::new(id, log, records));
+                let mut p = Partition::new(id, log, records);
+                p.provenance = Provenance::CopyOf(source);
+                self.all.insert(id, p);
                 self.schedule_election(ctx, id, ElectionDelay::Random);
                 true
             }

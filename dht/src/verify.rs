@@ -4,26 +4,34 @@
 //!
 //! Invariants:
 //! 1. Only hashes of the same slice at the same log index are compared.
-//! 2. A replica is discarded only if a majority of the members agrees in every slice, and is still alive.
-//! 3. Without such a majority, a difference is reported and nothing changes.
+//! 2. A replica is discarded only if a majority of the members agrees in every slice, is still alive, and has more
+//!    witnesses than any other group. A copy and its source are one witness.
+//! 3. Without such a majority, a difference is reported and nothing changes until an operator chooses a replica.
+//! 4. The items that differ are reported to all nodes before a replica is discarded.
 //!
 //! Source: `docs/design/protocol.md`, "Comparison of replicas".
 
 mod alarms;
 mod comparison;
+mod disk;
+mod examination;
+mod judge;
 mod leader;
 mod member;
+mod reports;
 mod survey;
+mod witnesses;
 
 use crate::context::Context;
 use crate::replication::Replicas;
 use alarms::Alarms;
+use disk::DiskChecks;
 use leader::Comparisons;
-use member::HashRequests;
-use messages::api::{Phase, RequestId};
+use member::SliceRequests;
+use messages::api::{Failure, Phase, Reply, RequestId};
 use messages::compat::Capability;
 use messages::verify::VerifyMessage;
-use ring::{NodeRef, Time};
+use ring::{NodeId, NodeRef, PartitionId, Time};
 use survey::VerifySurveys;
 
 /// This node's part in the comparison of replicas.
@@ -31,7 +39,8 @@ use survey::VerifySurveys;
 pub(crate) struct Verifier {
     pub(crate) alarms: Alarms,
     comparisons: Comparisons,
-    requests: HashRequests,
+    pub(crate) disk: DiskChecks,
+    requests: SliceRequests,
     surveys: VerifySurveys,
 }
 
@@ -46,6 +55,15 @@ impl Verifier {
         self.surveys.begin(ctx, id, run);
     }
 
+    /// Passes an operator's choice to the partition's leader, whichever node that is.
+    pub(crate) fn on_choice(ctx: &mut Context, id: RequestId, partition: PartitionId, node: NodeId) {
+        if !ctx.all_have(Capability::Witnesses) {
+            return ctx.reply(id, Reply::Failed(Failure::UpgradeNotFinished));
+        }
+        Alarms::announce(ctx, &VerifyMessage::Keep { partition, node });
+        ctx.reply(id, Reply::Ok);
+    }
+
     pub(crate) fn on_message(
         &mut self,
         ctx: &mut Context,
@@ -58,10 +76,27 @@ impl Verifier {
         }
         match message {
             VerifyMessage::Hash { round, bytes_max, slices } => {
-                self.requests.on_request(ctx, replicas, from, round, bytes_max, slices);
+                self.requests.on_hash(ctx, replicas, from, round, bytes_max, slices);
+            }
+            VerifyMessage::List { round, bytes_max, slice } => {
+                self.requests.on_list(ctx, replicas, from, round, bytes_max, slice);
             }
             VerifyMessage::Hashes { round, hashes } => {
-                self.comparisons.on_hashes(ctx, from.id, round, hashes)
+                self.comparisons.on_hashes(ctx, from.id, round, hashes, None)
+            }
+            VerifyMessage::WitnessedHashes { round, hashes, dependent } => {
+                self.comparisons.on_hashes(ctx, from.id, round, hashes, Some(&dependent))
+            }
+            VerifyMessage::Listed { round, listing } => {
+                self.comparisons.on_listed(ctx, from.id, round, listing)
+            }
+            VerifyMessage::Confirmed(rounds) => member::on_confirmed(ctx, replicas, from.id, &rounds),
+            VerifyMessage::Report(report) => self.alarms.on_report(ctx, report),
+            VerifyMessage::Verdict(verdict) => self.alarms.on_verdict(ctx, replicas, from.id, verdict),
+            VerifyMessage::Keep { partition, node } => {
+                if self.alarms.is_disputed(partition) {
+                    self.comparisons.on_choice(ctx, replicas, partition, node);
+                }
             }
             VerifyMessage::Diverged(divergence) => {
                 self.alarms.on_divergence(ctx, replicas, from.id, divergence)
@@ -70,8 +105,16 @@ impl Verifier {
                 self.alarms.on_disputes(ctx, replicas, from.id, &partitions)
             }
             VerifyMessage::Survey { survey, run } => {
-                let states = self.comparisons.demand(ctx, replicas, self.surveys.start_of(ctx.now, run));
+                let since = self.surveys.start_of(ctx.now, run);
+                if ctx.journal.is_some() && ctx.peer_has(from.id, Capability::DiskChecks) {
+                    let state = self.disk.demand(ctx, since);
+                    ctx.send(from, VerifyMessage::DiskProgress { survey, state }.into());
+                }
+                let states = self.comparisons.demand(ctx, replicas, since);
                 ctx.send(from, VerifyMessage::Progress { survey, states }.into());
+            }
+            VerifyMessage::DiskProgress { survey, state } => {
+                self.surveys.on_disk_progress(from.id, survey, state)
             }
             VerifyMessage::Progress { survey, states } => {
                 self.surveys.on_progress(ctx, from.id, survey, states)
@@ -84,7 +127,7 @@ impl Verifier {
         (self.alarms, self.comparisons, self.requests) = Default::default();
     }
 
-    pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &Replicas) {
+    pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         self.surveys.handle_timeout(ctx, &self.alarms);
         if is_active(ctx) {
             self.requests.handle_timeout(ctx, replicas);

@@ -14,13 +14,14 @@
 mod tests;
 
 use crate::collection::Collection;
-use crate::digest_writer::{DigestCursor, DigestWriter, SliceEnd};
+use crate::digest_writer::{DigestCursor, DigestWriter, ItemState, SliceEnd};
 use crate::key::Key;
 use crate::records::Records;
 use crate::restore::RestoreState;
 use crate::transaction::{CommitId, CommitSessionId, Decision, Intent, TxId};
 use core::ops::Bound;
 use ring::{PartitionId, to_u64};
+use serde::{Deserialize, Serialize};
 
 /// The hash of one slice.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +30,23 @@ pub struct Digest {
     pub hash: u32,
     /// Where the next slice begins, unless this one is the last.
     pub next: Option<Box<DigestCursor>>,
+}
+
+/// The items of one slice.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Listing {
+    /// The name and the contents of each.
+    pub items: Vec<(DigestCursor, ItemState)>,
+    /// Where the next slice begins, unless this one is the last.
+    pub next: Option<Box<DigestCursor>>,
+}
+
+impl Listing {
+    /// An upper bound of its encoded size.
+    pub fn size_bytes(&self) -> usize {
+        let items = self.items.iter().map(|(name, state)| name.size_bytes() + state.size_bytes());
+        items.chain(self.next.iter().map(|next| next.size_bytes())).sum()
+    }
 }
 
 type Written = Result<(), SliceEnd>;
@@ -52,22 +70,73 @@ const SECTIONS: [Section<Records>; 13] = [
     |records, from, to| collections(records, from, to, Collection::digest_versions),
 ];
 
+/// What the items of each section are, as reports name them.
+const KINDS: [&str; SECTIONS.len()] = [
+    "partition",
+    "session",
+    "lock",
+    "decision",
+    "commit",
+    "ttl",
+    "lock_holder",
+    "shared_lock",
+    "expired_key",
+    "key",
+    "collection",
+    "lease",
+    "collection_key",
+];
+
+impl DigestCursor {
+    /// The kind of the item that it names.
+    pub fn kind(&self) -> &'static str {
+        KINDS.get(usize::from(self.section)).unwrap_or(&"unknown")
+    }
+
+    /// The version of the plain key, or the revision of the collection's key, that it names.
+    pub fn version(&self, state: &ItemState) -> Option<u64> {
+        match self.kind() {
+            "key" => Some(state.first_field),
+            "collection_key" => Some(self.id[0]),
+            _ => None,
+        }
+    }
+}
+
 impl Records {
     /// Hashes about `bytes_max` of the state, from a cursor or from its start. Returns `None` if that would take too long,
     /// because much compacted history has yet to be purged.
     pub fn digest(&self, from: Option<&DigestCursor>, bytes_max: usize) -> Option<Digest> {
-        let (start, mut to) = (DigestCursor::default(), DigestWriter::new(bytes_max));
+        let mut to = DigestWriter::new(bytes_max);
+        let next = self.write_slice(from, &mut to)?;
+        Some(Digest { hash: to.finish(next.is_some()), next })
+    }
+
+    /// Lists the items that [`Records::digest`] hashes.
+    pub fn list(&self, from: Option<&DigestCursor>, bytes_max: usize) -> Option<Listing> {
+        let mut to = DigestWriter::new(bytes_max);
+        to.listed = Some(Vec::new());
+        let next = self.write_slice(from, &mut to)?;
+        Some(Listing { items: to.listed?, next })
+    }
+
+    /// Returns where the next slice begins, or `None` if this one was given up.
+    fn write_slice(
+        &self,
+        from: Option<&DigestCursor>,
+        to: &mut DigestWriter,
+    ) -> Option<Option<Box<DigestCursor>>> {
+        let start = DigestCursor::default();
         let from = from.unwrap_or(&start);
         let written = (0..).zip(SECTIONS).skip(from.section.into()).try_for_each(|(section, write)| {
             to.section = section;
-            write(self, if section == from.section { from } else { &start }, &mut to)
+            write(self, if section == from.section { from } else { &start }, to)
         });
-        let next = match written {
-            Ok(()) => None,
-            Err(SliceEnd::Full(next)) => Some(next),
-            Err(SliceEnd::GivenUp) => return None,
-        };
-        Some(Digest { hash: to.finish(next.is_some()), next })
+        match written {
+            Ok(()) => Some(None),
+            Err(SliceEnd::Full(next)) => Some(Some(next)),
+            Err(SliceEnd::GivenUp) => None,
+        }
     }
 }
 

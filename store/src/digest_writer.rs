@@ -1,6 +1,7 @@
 //! The encoding of the items that [`crate::digest`] hashes, and the end of a slice.
 
 use crate::key::Key;
+use crate::value::Value;
 use ring::to_u64;
 use serde::{Deserialize, Serialize};
 
@@ -8,9 +9,11 @@ use serde::{Deserialize, Serialize};
 const BUFFER_BYTES: usize = 4 << 10;
 /// A slice is given up after this many keys that only wait to be purged.
 const SKIPPED_MAX: usize = 500_000;
+/// A listing has only the size and the hash of a larger value.
+const LISTED_VALUE_BYTES_MAX: usize = 16 << 10;
 
 /// The name of an item of a partition's state. A slice begins at the first item that is not before it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DigestCursor {
     /// The kind of the item.
     pub section: u8,
@@ -35,6 +38,39 @@ impl DigestCursor {
     }
 }
 
+/// The contents of one item at one replica.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ItemState {
+    /// The CRC-32 of its numbers and its value.
+    pub hash: u32,
+    /// The first of those numbers.
+    pub first_field: u64,
+    /// The size of its encoded value, which is 0 if it has none.
+    pub value_bytes: usize,
+    /// Its value, unless that is large or no longer has a valid encoding.
+    pub value: Option<Value>,
+}
+
+impl ItemState {
+    fn new(fields: &[u64], value: &[u8]) -> ItemState {
+        let mut crc = crc32fast::Hasher::new();
+        fields.iter().for_each(|field| crc.update(&field.to_le_bytes()));
+        crc.update(value);
+        let is_listed = (1..=LISTED_VALUE_BYTES_MAX).contains(&value.len());
+        ItemState {
+            hash: crc.finalize(),
+            first_field: fields.first().copied().unwrap_or(0),
+            value_bytes: value.len(),
+            value: is_listed.then(|| Value::try_from_bytes(value).ok()).flatten(),
+        }
+    }
+
+    /// An upper bound of its encoded size.
+    pub fn size_bytes(&self) -> usize {
+        32 + self.value.as_ref().map_or(0, |value| value.as_bytes().len())
+    }
+}
+
 /// Why a slice ends before the state does.
 pub(crate) enum SliceEnd {
     /// It is full, and the next one begins here.
@@ -47,6 +83,8 @@ pub(crate) enum SliceEnd {
 pub(crate) struct DigestWriter {
     pub(crate) section: u8,
     pub(crate) collection: Key,
+    /// The items so far, if they are to be listed.
+    pub(crate) listed: Option<Vec<(DigestCursor, ItemState)>>,
     crc: crc32fast::Hasher,
     buffer: Vec<u8>,
     left_bytes: usize,
@@ -59,6 +97,7 @@ impl DigestWriter {
         DigestWriter {
             section: 0,
             collection: Key::new(b""),
+            listed: None,
             crc,
             buffer,
             left_bytes: bytes_max.max(1),
@@ -74,9 +113,13 @@ impl DigestWriter {
         fields: &[u64],
         value: &[u8],
     ) -> Result<(), SliceEnd> {
+        let (section, collection) = (self.section, &self.collection);
+        let cursor = || DigestCursor { section, collection: collection.clone(), key: Key::new(key), id };
         if self.left_bytes == 0 {
-            let (section, collection, key) = (self.section, self.collection.clone(), Key::new(key));
-            return Err(SliceEnd::Full(Box::new(DigestCursor { section, collection, key, id })));
+            return Err(SliceEnd::Full(Box::new(cursor())));
+        }
+        if let Some(listed) = &mut self.listed {
+            listed.push((cursor(), ItemState::new(fields, value)));
         }
         let (name, before) = (self.collection.as_bytes(), self.buffer.len());
         self.buffer.push(self.section);

@@ -38,7 +38,7 @@ pub use change::{Change, ChangeOutcome, ChangeRefusal, Condition, REMOVED_ITEMS_
 pub use collection::{Collection, CollectionEdit, EditResult, LeaseId, StoreError};
 pub use collections::Collections;
 pub use command::{Action, Command, CommandResult, SessionSeq};
-pub use digest_writer::DigestCursor;
+pub use digest_writer::{DigestCursor, ItemState};
 pub use key::Key;
 pub use record::{Index, Record, RecordRef};
 pub use records::{CutView, KeyView, PIN_BYTES, Records, TxnStatus};

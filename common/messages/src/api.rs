@@ -29,7 +29,7 @@ use crate::stale::{StaleData, StaleTarget, Staleness};
 use crate::sweep::{SweepQuery, Swept};
 use crate::trace::Trace;
 use crate::tx::{Step, TxLog};
-use crate::verify::VerifyReport;
+use crate::verify::{KeptReport, VerifyReport};
 use backup::{BackupError, BackupReply, BackupRequest};
 use core::time::Duration;
 use ring::members::Handicap;
@@ -118,6 +118,15 @@ pub enum Request {
     Verify {
         /// The run of the previous reply, or 0 to start one.
         run: u64,
+    },
+    /// The reports on differing replicas that this node has kept. They contain keys and values.
+    Differences,
+    /// Ends a dispute: one member's replica replaces those that differ from it. The reply does not wait for that.
+    KeepReplica {
+        /// The disputed partition.
+        partition: PartitionId,
+        /// The member.
+        node: NodeId,
     },
     /// Lists the collections of the ring.
     ListCollections,
@@ -234,6 +243,8 @@ pub enum Reply {
     Inspected(Vec<InspectedReplica>),
     /// To `Verify`.
     Verified(Box<VerifyReport>),
+    /// To `Differences`, the oldest first.
+    Differences(Vec<KeptReport>),
     /// To `ListCollections`.
     Collections(Box<CollectionListing>),
     /// To `LocalCollections`.
@@ -572,7 +583,7 @@ pub enum Event {
     ReplicaDamaged(PartitionId),
     /// The replica of this member differs from a majority, from which it is being repaired.
     ReplicaDiverged(PartitionId, NodeRef),
-    /// The replicas of a partition that this node leads differ, and no majority agrees.
+    /// The replicas of a partition differ, and no majority of independent ones agrees.
     PartitionDisputed(PartitionId),
     /// This empty node creates no ring before these join addresses have said that they have no data.
     AwaitingSeeds(Vec<SocketAddr>),

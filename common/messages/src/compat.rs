@@ -89,6 +89,10 @@ pub enum Capability {
     Sweeps,
     /// Replicas compare hashes of their states.
     Comparisons,
+    /// A comparison tells copies from independent replicas, and reports the items that differ.
+    Witnesses,
+    /// A verification also checks the files of durable nodes.
+    DiskChecks,
     /// Frames have a checksum where there is no TLS.
     FrameChecksums,
     /// The reply to a freshness check lists no partitions if the two nodes agree.
@@ -138,7 +142,7 @@ impl Capability {
             Self::Sweeps | Self::Comparisons | Self::FrameChecksums | Self::FreshnessDigests => {
                 Need::Protocol(Protocol::V6)
             }
-            Self::TxnQueries => Need::Protocol(Protocol::V7),
+            Self::TxnQueries | Self::Witnesses | Self::DiskChecks => Need::Protocol(Protocol::V7),
 
             Self::DurableNodes | Self::BalancedPlacement | Self::Patches | Self::Backups => {
                 Need::Level(Level::L1)

@@ -45,6 +45,9 @@ impl Lane {
             }
             // Later entries must not overtake a request for hashes. Only one with a single slice can be large.
             Message::Verify(message) => {
+                if let VerifyMessage::List { slice, .. } = &**message {
+                    return Lane::Log(slice.partition);
+                }
                 let VerifyMessage::Hash { slices, .. } = &**message else { return Lane::Other };
                 if let [slice] = &slices[..] { Lane::Log(slice.partition) } else { Lane::Control }
             }

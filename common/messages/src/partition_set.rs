@@ -8,6 +8,16 @@ use serde::{Deserialize, Serialize};
 pub struct PartitionSet(Vec<u8>);
 
 impl PartitionSet {
+    /// The set in which bit `n % 8` of byte `n / 8` stands for partition `n`.
+    pub fn from_bytes(bytes: Vec<u8>) -> PartitionSet {
+        PartitionSet(bytes)
+    }
+
+    /// The bytes for [`PartitionSet::from_bytes`].
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
     /// Adds a partition.
     #[inline]
     pub fn insert(&mut self, id: PartitionId) {

@@ -12,6 +12,7 @@
 use crate::compat::Level;
 use crate::greeting::BootMark;
 use crate::message::RingInfo;
+use crate::partition_set::PartitionSet;
 use paxos::{Index, LogSnapshot, LogUpdate};
 use ring::members::MemberInfo;
 use ring::{NodeId, NodeRef, PartitionId, Position, Profile, RingId};
@@ -110,6 +111,8 @@ pub struct RingRecord {
     pub peer_marks: Vec<(NodeId, BootMark)>,
     /// The index at which each former replica was removed.
     pub removed_at: Vec<(PartitionId, Index)>,
+    /// The replicas that are independent witnesses in a comparison. A release that does not know this list drops it.
+    pub independent: PartitionSet,
 }
 
 /// The space that is left for a WAL. The default sets no limit.

@@ -100,6 +100,8 @@ pub(crate) fn refusal(request: &Request, has_data: bool) -> Option<Reply> {
         | Request::Stats
         | Request::Inspect { .. }
         | Request::Verify { .. }
+        | Request::Differences
+        | Request::KeepReplica { .. }
         | Request::LocalCollections
         | Request::Members
         | Request::Ring

@@ -10,6 +10,7 @@ use crate::membership::greetings;
 use messages::api::Phase;
 use messages::compat::Capability;
 use messages::storage::{NodeRecord, RingRecord, WalSpace, WriteBatch};
+use messages::verify::Provenance;
 use rand_core::RngCore;
 use ring::members::{Member, MemberInfo, MemberState};
 use ring::{Load, NodeId, NodeRef, Partitions, Space, Time};
@@ -70,7 +71,7 @@ impl DhtNode {
     }
 
     fn rejoin(&mut self, ring: RingRecord, replay: Replay) -> Result<(), RestoreError> {
-        let RingRecord { info, position, founders, founder_profiles, members, peer_marks, removed_at } = ring;
+        let RingRecord { info, position, founders, founder_profiles, members, peer_marks, .. } = ring;
         let ctx = &mut self.ctx;
         ctx.partitions = Space::new(info.replication_factor)
             .and_then(|space| Partitions::new(space, info.partitions))
@@ -86,8 +87,11 @@ impl DhtNode {
         }
         self.joining.bootstrap.restore_ring(founders, founder_profiles, info.replaced);
         self.joining.become_member(ctx, false);
-        self.replicas.restore_removals(removed_at);
-        for r in replay.replicas.into_values() {
+        self.replicas.restore_removals(ring.removed_at);
+        for mut r in replay.replicas.into_values() {
+            if ring.independent.contains(r.partition.id) {
+                r.partition.provenance = Provenance::Independent;
+            }
             self.replicas.restore(ctx, r.partition, r.is_damaged);
         }
         addresses.into_iter().for_each(|addr| greetings::greet_address(ctx, addr));
@@ -137,6 +141,16 @@ impl DhtNode {
         self.wal.rewrite(last_batch);
     }
 
+    /// Whether the driver has to read the whole WAL now, for a verification. It then calls [`DhtNode::handle_scrubbed`].
+    pub fn poll_scrub(&mut self) -> bool {
+        self.verifier.disk.poll_scrub()
+    }
+
+    /// Reports the end of the pass that [`DhtNode::poll_scrub`] has asked for.
+    pub fn handle_scrubbed(&mut self, has_damage: bool) {
+        self.verifier.disk.on_scrubbed(has_damage);
+    }
+
     /// Sets the space that is left for the WAL. When it is exhausted, checkpoints pause, because they could use up the
     /// preallocated space before they free anything, and elections and deletes need it.
     pub fn set_wal_space(&mut self, space: WalSpace) {
@@ -184,6 +198,7 @@ impl DhtNode {
             members: ctx.members.iter().filter(is_stored).map(entry).collect(),
             peer_marks: ctx.peers.states.iter().filter_map(|(id, p)| Some((*id, p.mark?))).collect(),
             removed_at: self.replicas.removals(),
+            independent: self.replicas.independent(),
         });
         NodeRecord {
             id: ctx.me.id,

@@ -1,18 +1,18 @@
-//! Hashes a slice of the records at the moment when they are at the log index that the leader has named.
+//! Hashes or lists a slice of the records at the moment when they are at the log index that the leader has named.
 //!
-//! Invariant: a replica remembers only its latest slice, so a result that rests on an earlier one has no effect.
+//! Invariant: a replica remembers only the latest slice that it has hashed, so a result that rests on an earlier one has no effect.
 
 use super::Partition;
 use messages::verify::StateSlice;
 use paxos::Index;
 use ring::NodeId;
 use store::DigestCursor;
-use store::digest::Digest;
+use store::digest::{Digest, Listing};
 
 /// The latest slice that a leader has asked this replica for.
 #[derive(Debug, Default)]
 pub(crate) struct Hashing {
-    /// The index at which it is to be hashed. It is not in the box, because each applied entry reads it.
+    /// The index at which it is to be hashed or listed. It is not in the box, because each applied entry reads it.
     due: Option<Index>,
     slice: Option<Box<RequestedSlice>>,
 }
@@ -24,6 +24,17 @@ struct RequestedSlice {
     from: Option<Box<DigestCursor>>,
     bytes_max: usize,
     digest: Option<Digest>,
+    /// Whether these records have also been asked for a first slice. A snapshot may have replaced them since.
+    has_seen_first: bool,
+    /// What the same leader wants listed before it judges the hashes.
+    listing: Option<RequestedListing>,
+}
+
+#[derive(Debug)]
+struct RequestedListing {
+    from: Option<Box<DigestCursor>>,
+    bytes_max: usize,
+    result: Option<Listing>,
 }
 
 impl Hashing {
@@ -37,6 +48,18 @@ impl Hashing {
         self.slice.as_ref().filter(|slice| slice.leader == leader && slice.round == round)?.digest.as_ref()
     }
 
+    /// Whether all hashes of the comparison that ended in this round were of the present records.
+    pub(crate) fn was_compared_whole(&self, leader: NodeId, round: u64) -> bool {
+        self.digest(leader, round).is_some() && self.slice.as_ref().is_some_and(|slice| slice.has_seen_first)
+    }
+
+    /// Ends a leader's request for a listing, and returns that if it is ready.
+    pub(crate) fn take_listing(&mut self, leader: NodeId) -> Option<Listing> {
+        let requested = self.slice.as_mut().filter(|slice| slice.leader == leader)?.listing.take()?;
+        self.due = None;
+        requested.result
+    }
+
     /// Where an interrupted comparison would continue.
     pub(crate) fn next_cursor(&self) -> Option<Box<DigestCursor>> {
         let slice = self.slice.as_ref()?;
@@ -47,13 +70,36 @@ impl Hashing {
 impl Partition {
     /// Hashes a slice for this replica's leader, now or when its index is applied.
     pub(crate) fn request_hash(&mut self, leader: NodeId, round: u64, slice: StateSlice, bytes_max: usize) {
-        let is_repeated =
-            self.hashing.slice.as_ref().is_some_and(|last| last.leader == leader && last.round >= round);
+        let last = self.hashing.slice.as_ref().filter(|last| last.leader == leader);
+        let is_repeated = last.is_some_and(|last| last.round >= round);
         if is_repeated || self.is_stopped || self.log.leader().is_none_or(|known| known.id != leader) {
             return;
         }
-        let requested = RequestedSlice { leader, round, from: slice.from, bytes_max, digest: None };
+        let requested = RequestedSlice {
+            leader,
+            round,
+            has_seen_first: slice.from.is_none() || last.is_some_and(|last| last.has_seen_first),
+            from: slice.from,
+            bytes_max,
+            digest: None,
+            listing: None,
+        };
         self.hashing = Hashing { due: Some(slice.index), slice: Some(Box::new(requested)) };
+        self.hash_if_due(self.log.chosen());
+    }
+
+    /// Lists a slice for the leader that has last asked for a hash, now or when its index is applied.
+    pub(crate) fn request_listing(
+        &mut self,
+        leader: NodeId,
+        round: u64,
+        slice: StateSlice,
+        bytes_max: usize,
+    ) {
+        let last = self.hashing.slice.as_mut().filter(|last| last.leader == leader && last.round < round);
+        let Some(last) = last else { return };
+        last.listing = Some(RequestedListing { from: slice.from, bytes_max, result: None });
+        self.hashing.due = Some(slice.index);
         self.hash_if_due(self.log.chosen());
     }
 
@@ -63,7 +109,12 @@ impl Partition {
         if self.hashing.due.take_if(|due| *due <= applied) == Some(applied)
             && let Some(slice) = &mut self.hashing.slice
         {
-            slice.digest = self.records.digest(slice.from.as_deref(), slice.bytes_max);
+            match &mut slice.listing {
+                Some(listing) => {
+                    listing.result = self.records.list(listing.from.as_deref(), listing.bytes_max)
+                }
+                None => slice.digest = self.records.digest(slice.from.as_deref(), slice.bytes_max),
+            }
         }
     }
 }

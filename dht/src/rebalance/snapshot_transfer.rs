@@ -152,7 +152,7 @@ impl SnapshotTransfers {
         self.requested.remove(&id);
         self.refused.remove(&id);
         let index = snapshot.index;
-        if replicas.install(ctx, id, snapshot, records, stream) {
+        if replicas.install(ctx, id, (snapshot, records), from.id, stream) {
             ctx.totals.snapshots_installed += 1;
             self.completed.insert(id, (transfer, chunks, index));
             self.last_completed = ctx.now;

@@ -3,12 +3,15 @@
 //! Invariants:
 //! 1. A restarted replica is a follower. It campaigns only after a leader has had time to contact it.
 //! 2. A damaged replica keeps its votes and sends nothing, until it has a snapshot that its log continues.
+//! 3. The WAL never has a copy's records while it lists the replica as independent.
 
 use super::{PartitionNotice, Replicas};
 use crate::context::Context;
 use crate::context::journal::{Journal, Stream, StreamKind};
 use crate::partition::Partition;
+use messages::partition_set::PartitionSet;
 use messages::storage::WalRecord;
+use messages::verify::Provenance;
 use paxos::{ElectionDelay, Index, LogSnapshot, Outbox, SyncPoint};
 use rand_core::RngCore;
 use ring::{NodeId, NodeRef, PartitionId};
@@ -68,12 +71,14 @@ impl Replicas {
         id: PartitionId,
         snapshot: &LogSnapshot,
         records: Records,
+        source: NodeId,
     ) -> bool {
         if !self.damaged.get_mut(&id).is_some_and(|log| log.redeliver_after(snapshot)) {
             return false;
         }
         let Some(log) = self.damaged.remove(&id) else { return false };
         let mut p = Partition::new(id, log, records);
+        p.provenance = Provenance::CopyOf(source);
         p.replay_decided();
         write_new_replica(ctx, &mut p);
         self.restore(ctx, p, false);
@@ -90,7 +95,7 @@ impl Replicas {
         true
     }
 
-    /// Discards records that differ from those of a majority, also on disk, and asks `source` for a snapshot.
+    /// Discards records that a comparison has judged to be wrong, also on disk, and asks `source` for a snapshot.
     pub(crate) fn discard_diverged(&mut self, ctx: &mut Context, id: PartitionId, source: NodeRef) {
         self.keep_only_votes(ctx, id);
         if let (Some(journal), Some(log)) = (&mut ctx.journal, self.damaged.get_mut(&id)) {
@@ -115,6 +120,11 @@ impl Replicas {
     pub(crate) fn memory_only_members(&self) -> BTreeSet<NodeId> {
         let logs = self.iter().map(|p| &p.log).chain(self.damaged.values());
         logs.flat_map(|log| &log.members().nodes).map(|n| n.id).filter(|id| !id.is_durable()).collect()
+    }
+
+    /// The replicas that count as witnesses of their own in a comparison.
+    pub(crate) fn independent(&self) -> PartitionSet {
+        self.iter().filter(|p| p.provenance == Provenance::Independent).map(|p| p.id).collect()
     }
 
     /// The index at which each former replica was removed.

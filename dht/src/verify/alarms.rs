@@ -1,12 +1,15 @@
 //! The differences that comparisons have found anywhere in the ring, and what this node does about its own.
 
 use super::comparison::can_compare;
+use super::reports::Reports;
 use crate::context::Context;
 use crate::replication::Replicas;
 use core::time::Duration;
+use messages::Message;
 use messages::api::Event;
+use messages::compat::Capability;
 use messages::partition_set::PartitionSet;
-use messages::verify::{Divergence, VerifyMessage};
+use messages::verify::{DifferenceReport, Divergence, KeptReport, Verdict, VerifyMessage};
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
 
@@ -23,7 +26,10 @@ const DISPUTE_TTL: Duration = Duration::from_secs(45);
 pub(crate) struct Alarms {
     /// The latest divergence in each partition, and when this node learnt of it.
     divergences: BTreeMap<PartitionId, (Time, Divergence)>,
-    /// The leader that last reported each disputed partition, and when.
+    /// The replicas at which damage has begun, and when this node learnt of it.
+    blamed: BTreeMap<(PartitionId, NodeRef), Time>,
+    reports: Reports,
+    /// The leader that last reported each disputed partition, and when that report expires.
     disputes: BTreeMap<PartitionId, (NodeId, Time)>,
     /// This node's last report of disputes.
     announced: (PartitionSet, Time),
@@ -33,38 +39,97 @@ fn leads(replicas: &Replicas, id: PartitionId) -> bool {
     replicas.get(id).is_some_and(|p| p.log.is_leader())
 }
 
+fn comparing_nodes(ctx: &Context) -> Vec<NodeRef> {
+    ctx.members.in_ring().map(|m| m.node).filter(|n| can_compare(ctx, n.id)).collect()
+}
+
 impl Alarms {
     /// Sends a message to all nodes that understand it, including this one, and returns them.
     pub(super) fn announce(ctx: &mut Context, message: &VerifyMessage) -> Vec<NodeRef> {
-        let nodes: Vec<NodeRef> =
-            ctx.members.in_ring().map(|m| m.node).filter(|n| can_compare(ctx, n.id)).collect();
-        nodes.iter().for_each(|node| ctx.send(*node, message.clone().into()));
+        let message = Message::from(message.clone());
+        let mut nodes = comparing_nodes(ctx);
+        nodes.retain(|node| {
+            ctx.config.peer_protocol_max.common(ctx.peers.protocol(node.id)).carries(&message)
+        });
+        nodes.iter().for_each(|node| ctx.send(*node, message.clone()));
         nodes
     }
 
+    /// Sends a verdict to all nodes, in the form that each understands.
+    pub(super) fn announce_verdict(ctx: &mut Context, verdict: &Verdict) {
+        for node in comparing_nodes(ctx) {
+            let message = match ctx.peer_has(node.id, Capability::Witnesses) {
+                true => VerifyMessage::Verdict(verdict.clone()),
+                false => VerifyMessage::Diverged(verdict.divergence.clone()),
+            };
+            ctx.send(node, message.into());
+        }
+    }
+
+    /// Handles the verdict of a leader of release 0.6, whose majority may consist of a damaged replica and its copy.
+    /// Only the members of that release obey it. For the others, the partition is disputed.
     pub(super) fn on_divergence(
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
         leader: NodeId,
-        divergence: Divergence,
+        mut divergence: Divergence,
     ) {
-        let id = divergence.partition;
+        let (id, named) = (divergence.partition, divergence.minority.len());
+        divergence.minority.retain(|node| !ctx.peer_has(node.id, Capability::Witnesses));
+        if divergence.minority.len() < named && ctx.partitions.contains(id) {
+            // That leader repeats its verdict only with its next cycle.
+            self.add_dispute(ctx, id, leader, DISPUTE_TTL + 2 * ctx.config.comparison_interval);
+        }
+        if !divergence.minority.is_empty() {
+            let blamed = divergence.minority.clone();
+            self.on_verdict(ctx, replicas, leader, Verdict { divergence, blamed, is_chosen: false });
+        }
+    }
+
+    pub(super) fn on_verdict(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        leader: NodeId,
+        verdict: Verdict,
+    ) {
+        let id = verdict.divergence.partition;
         if !ctx.partitions.contains(id)
-            || self.divergences.get(&id).is_some_and(|known| known.1 == divergence)
+            || self.divergences.get(&id).is_some_and(|known| known.1 == verdict.divergence)
         {
             return;
         }
-        for node in &divergence.minority {
+        self.blamed.retain(|_, at| ctx.now.since(*at) <= REPORTED_FOR);
+        for node in &verdict.blamed {
             ctx.emit(Event::ReplicaDiverged(id, *node));
+            self.blamed.insert((id, *node), ctx.now);
+        }
+        for node in &verdict.divergence.minority {
             if node.id != ctx.me.id {
                 replicas.on_replica_stopped(ctx, id, node.id);
-            } else if let Some(source) = repair_source(ctx, replicas, leader, &divergence) {
+            } else if let Some(source) = repair_source(ctx, replicas, leader, &verdict) {
                 ctx.totals.replicas_diverged += 1;
                 replicas.discard_diverged(ctx, id, source);
             }
         }
-        self.divergences.insert(id, (ctx.now, divergence));
+        self.divergences.insert(id, (ctx.now, verdict.divergence));
+    }
+
+    pub(super) fn on_report(&mut self, ctx: &Context, report: DifferenceReport) {
+        if ctx.partitions.contains(report.partition) {
+            self.reports.add(ctx.now, report);
+        }
+    }
+
+    /// The reports that this node has kept, the oldest first.
+    pub(crate) fn reports(&self, now: Time) -> Vec<KeptReport> {
+        let kept = |(at, report): &(Time, DifferenceReport)| KeptReport {
+            report: report.clone(),
+            age: now.since(*at),
+            is_disputed: !report.has_discarded() && self.is_disputed(report.partition),
+        };
+        self.reports.iter().map(kept).collect()
     }
 
     /// Whether a snapshot may be requested from a node, which has perhaps diverged and does not know that yet.
@@ -78,8 +143,7 @@ impl Alarms {
 
     /// The replicas that have diverged within this time.
     pub(super) fn diverged_within(&self, now: Time, age_max: Duration) -> Vec<(PartitionId, NodeRef)> {
-        let recent = self.divergences.values().filter(|(at, _)| now.since(*at) <= age_max);
-        recent.flat_map(|(_, d)| d.minority.iter().map(|node| (d.partition, *node))).collect()
+        self.blamed.iter().filter(|(_, at)| now.since(**at) <= age_max).map(|(replica, _)| *replica).collect()
     }
 
     pub(crate) fn recently_diverged(&self, now: Time) -> Vec<(PartitionId, NodeRef)> {
@@ -96,9 +160,15 @@ impl Alarms {
 
     /// Records the result of a comparison that this node has led.
     pub(super) fn set_disputed(&mut self, ctx: &mut Context, id: PartitionId, is_disputed: bool) {
-        if !is_disputed {
+        if is_disputed {
+            self.add_dispute(ctx, id, ctx.me.id, DISPUTE_TTL);
+        } else {
             self.disputes.remove(&id);
-        } else if self.disputes.insert(id, (ctx.me.id, ctx.now)).is_none() {
+        }
+    }
+
+    fn add_dispute(&mut self, ctx: &mut Context, id: PartitionId, leader: NodeId, ttl: Duration) {
+        if self.disputes.insert(id, (leader, ctx.now + ttl)).is_none() {
             ctx.emit(Event::PartitionDisputed(id));
         }
     }
@@ -115,7 +185,7 @@ impl Alarms {
             self.disputes.retain(|id, (leader, _)| *leader != from || leads(replicas, *id));
             let reported =
                 ctx.partitions.all().filter(|id| partitions.contains(*id) && !leads(replicas, *id));
-            self.disputes.extend(reported.map(|id| (id, (from, ctx.now))));
+            self.disputes.extend(reported.map(|id| (id, (from, ctx.now + DISPUTE_TTL))));
         }
     }
 
@@ -124,10 +194,10 @@ impl Alarms {
         let mut own = PartitionSet::default();
         self.disputes.retain(|id, report| {
             if leads(replicas, *id) {
-                *report = (ctx.me.id, ctx.now);
+                *report = (ctx.me.id, ctx.now + DISPUTE_TTL);
                 own.insert(*id);
             }
-            ctx.now.since(report.1) < DISPUTE_TTL
+            ctx.now < report.1
         });
         if own != self.announced.0 || !own.is_empty() && ctx.now.since(self.announced.1) >= DISPUTE_INTERVAL {
             Alarms::announce(ctx, &VerifyMessage::Disputed(own.clone()));
@@ -142,12 +212,12 @@ fn repair_source(
     ctx: &Context,
     replicas: &Replicas,
     leader: NodeId,
-    divergence: &Divergence,
+    Verdict { divergence, is_chosen, .. }: &Verdict,
 ) -> Option<NodeRef> {
     let p = replicas.get(divergence.partition).filter(|p| !p.is_stopped)?;
     p.hashing.digest(leader, divergence.round)?;
     let is_intact = |n: &&NodeRef| divergence.majority.contains(&n.id) && ctx.member(n.id).is_live();
     let intact = p.log.members().nodes.iter().filter(is_intact);
     let source = intact.clone().max_by_key(|n| n.id == leader)?;
-    (intact.count() >= p.log.members().quorum()).then_some(*source)
+    (*is_chosen || intact.count() >= p.log.members().quorum()).then_some(*source)
 }

@@ -3,11 +3,16 @@
 //! It is judged only at its end. Two replicas may be damaged in different slices, and repairing one from the other would
 //! give the second damage a majority.
 
+use super::examination::Examination;
+use super::witnesses::Group;
 use crate::context::Context;
 use crate::partition::Partition;
+use core::cmp::Reverse;
 use messages::compat::Capability;
+use messages::verify::Provenance;
 use paxos::Index;
 use ring::{NodeId, NodeRef, Time};
+use std::collections::BTreeMap;
 use store::DigestCursor;
 
 /// A slice is repeated this often for a member that has not hashed it. The comparison then goes on without that member.
@@ -30,9 +35,19 @@ pub(super) struct Comparison {
     pub(super) is_resumed: bool,
     /// Whether a difference was seen, perhaps by the resumed comparison before this one.
     pub(super) is_suspect: bool,
-    /// The members that have hashed every slice so far, each with the combined hash.
-    hashes: Vec<(NodeRef, u64)>,
+    /// The round of the latest slice.
+    pub(super) round: u64,
+    pub(super) examination: Examination,
+    /// The members that have hashed every slice so far.
+    participants: Vec<Participant>,
     retries: u32,
+}
+
+#[derive(Debug)]
+struct Participant {
+    node: NodeRef,
+    combined_hash: u64,
+    provenance: Provenance,
 }
 
 impl Comparison {
@@ -44,11 +59,17 @@ impl Comparison {
             is_resumed: cursor.is_some(),
             cursor,
             is_suspect: false,
-            hashes: members
+            round: 0,
+            examination: Examination::default(),
+            participants: members
                 .nodes
                 .iter()
                 .filter(|n| can_compare(ctx, n.id))
-                .map(|n| (ctx.resolve(*n), 0))
+                .map(|n| Participant {
+                    node: ctx.resolve(*n),
+                    combined_hash: 0,
+                    provenance: Provenance::Unknown,
+                })
                 .collect(),
             retries: 0,
         }
@@ -60,31 +81,59 @@ impl Comparison {
     }
 
     pub(super) fn participants(&self) -> impl ExactSizeIterator<Item = NodeRef> {
-        self.hashes.iter().map(|(node, _)| *node)
+        self.participants.iter().map(|participant| participant.node)
     }
 
-    /// Adds the members' hashes of one slice. Returns false if the slice has to be repeated instead.
-    pub(super) fn add(&mut self, hash_of: impl Fn(NodeId) -> Option<u32>) -> bool {
-        if self.retries < RETRIES_MAX && self.participants().any(|node| hash_of(node.id).is_none()) {
+    /// Adds the members' hashes of the slice that ends before `next`. Returns false if the slice has to be repeated instead.
+    pub(super) fn add(
+        &mut self,
+        round: u64,
+        next: Option<Box<DigestCursor>>,
+        answer_of: impl Fn(NodeId) -> Option<(u32, Provenance)>,
+    ) -> bool {
+        if self.retries < RETRIES_MAX && self.participants().any(|node| answer_of(node.id).is_none()) {
             self.retries += 1;
             return false;
         }
-        self.retries = 0;
-        self.hashes.retain_mut(|(node, combined)| {
-            let Some(hash) = hash_of(node.id) else { return false };
-            *combined = combined.wrapping_mul(MULTIPLIER).wrapping_add(hash.into());
+        let (mut first_hash, mut differs) = (None, false);
+        self.participants.retain_mut(|participant| {
+            let Some((hash, provenance)) = answer_of(participant.node.id) else { return false };
+            differs |= *first_hash.get_or_insert(hash) != hash;
+            participant.provenance = provenance;
+            participant.combined_hash =
+                participant.combined_hash.wrapping_mul(MULTIPLIER).wrapping_add(hash.into());
             true
         });
-        self.is_suspect |= self.hashes.windows(2).any(|pair| pair[0].1 != pair[1].1);
+        let from = core::mem::replace(&mut self.cursor, next);
+        if differs {
+            self.is_suspect = true;
+            self.examination.include(from, self.cursor.clone());
+        }
+        (self.retries, self.round) = (0, round);
         true
     }
 
-    /// The largest group of participants that agree, and the others.
-    pub(super) fn groups(&self) -> (Vec<NodeId>, Vec<NodeRef>) {
-        let holders = |hash: u64| self.hashes.iter().filter(move |(_, own)| *own == hash);
-        let common = self.hashes.iter().map(|(_, hash)| *hash).max_by_key(|hash| holders(*hash).count());
-        let agreeing: Vec<NodeId> = common.into_iter().flat_map(holders).map(|(node, _)| node.id).collect();
-        let others = self.participants().filter(|node| !agreeing.contains(&node.id)).collect();
-        (agreeing, others)
+    /// The groups of participants that agree, the largest first.
+    pub(super) fn groups(&self) -> Vec<Group> {
+        let mut by_hash: BTreeMap<u64, Group> = BTreeMap::new();
+        for Participant { node, combined_hash, provenance } in &self.participants {
+            by_hash.entry(*combined_hash).or_default().push((*node, *provenance));
+        }
+        let mut groups: Vec<Group> = by_hash.into_values().collect();
+        groups.sort_by_key(|group| (Reverse(group.len()), group.first().map(|(node, _)| node.id)));
+        groups
+    }
+
+    /// Starts to look for the items that differ, if some do and each group has a member that can list them.
+    pub(super) fn begin_examination(&mut self, ctx: &Context) {
+        let lister = |group: &Group| {
+            let able =
+                group.iter().map(|(node, _)| *node).filter(|n| ctx.peer_has(n.id, Capability::Witnesses));
+            able.max_by_key(|node| node.id == ctx.me.id)
+        };
+        match self.groups().iter().map(lister).collect::<Option<Vec<_>>>() {
+            Some(listers) if listers.len() > 1 => self.examination.listers = listers,
+            Some(_) | None => self.examination.give_up(),
+        }
     }
 }

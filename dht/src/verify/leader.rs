@@ -1,19 +1,24 @@
 //! Schedules the comparisons of the partitions that this node leads.
 //!
 //! A *cycle* compares each of them once. It consists of *rounds*, each of which sends every member one request, for one
-//! slice of a large partition or for many small partitions.
+//! slice of a large partition or for many small partitions. If the hashes differ, further rounds list the items.
 
 use super::alarms::Alarms;
 use super::comparison::{Comparison, can_compare};
+use super::examination::LISTING_BYTES_MAX;
+use super::judge::Judge;
 use super::member::SLICES_MAX;
 use crate::context::Context;
 use crate::context::timing::Timing;
 use crate::partition::Partition;
 use crate::replication::Replicas;
 use core::time::Duration;
-use messages::verify::{ComparisonState, Divergence, StateSlice, VerifyMessage};
+use messages::compat::Capability;
+use messages::verify::{ComparisonState, Provenance, StateSlice, VerifyMessage};
+use paxos::Index;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
+use store::digest::Listing;
 
 /// The pause between rounds while an operator waits, or a replica that differs may still be serving.
 const URGENT_PAUSE: Duration = Duration::from_millis(2);
@@ -24,21 +29,31 @@ const IDLE_PAUSES: u32 = 10;
 /// The size limit of a request with several slices, which travels in the control lane.
 const REQUEST_BYTES_MAX: usize = 2 << 10;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct HashRound {
     id: u64,
     partitions: Vec<PartitionId>,
     /// The members that have not answered, each with the partitions of its request.
     awaited: BTreeMap<NodeId, Vec<PartitionId>>,
-    hashes: BTreeMap<(PartitionId, NodeId), u32>,
+    hashes: BTreeMap<(PartitionId, NodeId), (u32, Provenance)>,
+    listings: BTreeMap<NodeId, Listing>,
+}
+
+#[derive(Debug)]
+struct ComparisonResult {
+    began: Time,
+    membership: Index,
+    /// `Pending` means that a repair has to be confirmed.
+    state: ComparisonState,
 }
 
 /// The comparisons that this node leads.
 #[derive(Debug, Default)]
 pub(super) struct Comparisons {
     running: BTreeMap<PartitionId, Comparison>,
-    /// The start and the result of each partition's last comparison. `Pending` means that a repair has to be confirmed.
-    results: BTreeMap<PartitionId, (Time, ComparisonState)>,
+    /// The last comparison of each partition.
+    results: BTreeMap<PartitionId, ComparisonResult>,
+    judge: Judge,
     cycle_began: Time,
     /// The next round continues after this partition, so that a large one does not delay the others.
     last_asked: Option<PartitionId>,
@@ -49,11 +64,12 @@ pub(super) struct Comparisons {
 }
 
 impl Comparisons {
-    fn state_since(&self, id: PartitionId, since: Time) -> ComparisonState {
+    /// A new member is a copy that is no witness yet, so it need not wait for the next cycle.
+    fn state_since(&self, p: &Partition, since: Time) -> ComparisonState {
         self.results
-            .get(&id)
-            .filter(|(began, _)| *began >= since)
-            .map_or(ComparisonState::Pending, |result| result.1)
+            .get(&p.id)
+            .filter(|result| result.began >= since && result.membership == p.log.members().index)
+            .map_or(ComparisonState::Pending, |result| result.state)
     }
 
     /// Hurries to compare every partition whose last comparison began before `since`, and returns the progress.
@@ -67,20 +83,61 @@ impl Comparisons {
             self.due = Some(ctx.now);
         }
         (self.cycle_began, self.urgent_until) = (self.cycle_began.max(since), ctx.now + URGENT_FOR);
-        replicas
-            .iter()
-            .filter(|p| p.log.is_serving())
-            .map(|p| (p.id, self.state_since(p.id, since)))
-            .collect()
+        replicas.iter().filter(|p| p.log.is_serving()).map(|p| (p.id, self.state_since(p, since))).collect()
     }
 
-    pub(super) fn on_hashes(&mut self, ctx: &Context, from: NodeId, id: u64, hashes: Vec<Option<u32>>) {
-        let Some(round) = self.round.as_mut().filter(|round| round.id == id) else { return };
-        let asked = round.awaited.remove(&from).unwrap_or_default();
-        round.hashes.extend(asked.into_iter().zip(hashes).filter_map(|(id, hash)| Some(((id, from), hash?))));
+    /// Has a disputed partition compared again, to carry out an operator's choice. Every member notes the choice, because
+    /// leadership may move to a replica as soon as it is replaced.
+    pub(super) fn on_choice(&mut self, ctx: &Context, replicas: &Replicas, id: PartitionId, node: NodeId) {
+        if let Some(p) = replicas.get(id) {
+            self.judge.choose(ctx, p, node);
+            self.results.remove(&id);
+        }
+    }
+
+    /// Handles a member's hashes. A member of release 0.6 does not say which of its replicas are `dependent`.
+    pub(super) fn on_hashes(
+        &mut self,
+        ctx: &Context,
+        from: NodeId,
+        id: u64,
+        hashes: Vec<Option<u32>>,
+        dependent: Option<&[(PartitionId, Provenance)]>,
+    ) {
+        let provenance = |id| match dependent {
+            Some(listed) => {
+                listed.iter().find(|own| own.0 == id).map_or(Provenance::Independent, |own| own.1)
+            }
+            None if ctx.config.peer_protocol_max.has(Capability::Witnesses) => Provenance::Unknown,
+            None => Provenance::Independent,
+        };
+        if let Some((round, asked)) = self.on_answer(ctx, from, id) {
+            let answered = asked.into_iter().zip(hashes);
+            round
+                .hashes
+                .extend(answered.filter_map(|(id, hash)| Some(((id, from), (hash?, provenance(id))))));
+        }
+    }
+
+    pub(super) fn on_listed(&mut self, ctx: &Context, from: NodeId, id: u64, listing: Option<Listing>) {
+        if let Some((round, _)) = self.on_answer(ctx, from, id) {
+            round.listings.extend(listing.map(|listing| (from, listing)));
+        }
+    }
+
+    /// Returns the round and the partitions of a member's request, if its answer is awaited.
+    fn on_answer(
+        &mut self,
+        ctx: &Context,
+        from: NodeId,
+        id: u64,
+    ) -> Option<(&mut HashRound, Vec<PartitionId>)> {
+        let round = self.round.as_mut().filter(|round| round.id == id)?;
+        let asked = round.awaited.remove(&from)?;
         if round.awaited.is_empty() {
             self.due = Some(ctx.now);
         }
+        Some((round, asked))
     }
 
     pub(super) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &Replicas, alarms: &mut Alarms) {
@@ -106,6 +163,7 @@ impl Comparisons {
             pause * IDLE_PAUSES
         };
         self.due = Some(ctx.now + wait);
+        self.judge.maintain(ctx, |id| led(id).is_some() || alarms.is_disputed(*id));
         alarms.maintain(ctx, replicas);
     }
 
@@ -122,13 +180,22 @@ impl Comparisons {
         let mut requests: BTreeMap<NodeId, (NodeRef, Vec<StateSlice>)> = BTreeMap::new();
         let (mut partitions, mut state_bytes, mut request_bytes) = (Vec::new(), 0, 0);
         for p in in_turn {
-            if self.state_since(p.id, self.cycle_began) != ComparisonState::Pending {
+            if self.state_since(p, self.cycle_began) != ComparisonState::Pending {
                 continue;
             }
             let comparison = self.running.entry(p.id).or_insert_with(|| Comparison::new(ctx, p));
             if comparison.participants().len() < 2 {
-                self.conclude(ctx, alarms, p, 0);
+                self.conclude(ctx, alarms, p);
                 continue;
+            }
+            if let Some(from) = comparison.examination.next_cursor() {
+                if !partitions.is_empty() {
+                    break;
+                }
+                let slice = StateSlice { partition: p.id, index: p.log.last(), from: from.clone() };
+                self.round = Some(request_listings(ctx, &comparison.examination.listers, &slice));
+                self.last_asked = Some(p.id);
+                return true;
             }
             let slice = StateSlice { partition: p.id, index: p.log.last(), from: comparison.cursor.clone() };
             request_bytes += slice.size_bytes();
@@ -153,58 +220,61 @@ impl Comparisons {
             awaited.insert(node.id, slices.iter().map(|slice| slice.partition).collect());
             ctx.send(node, VerifyMessage::Hash { round: id, bytes_max, slices }.into());
         }
-        self.round = Some(HashRound { id, partitions, awaited, hashes: BTreeMap::new() });
+        self.round = Some(HashRound { id, partitions, awaited, ..HashRound::default() });
         true
     }
 
     /// Moves a comparison past the slice of this round. Returns false if the slice has to be repeated.
     fn advance(&mut self, ctx: &mut Context, alarms: &mut Alarms, p: &Partition, round: &HashRound) -> bool {
         let Some(comparison) = self.running.get_mut(&p.id) else { return true };
-        // Only the leader's own digest says where the next slice begins, so no hash counts without it.
-        let own = p.hashing.digest(ctx.me.id, round.id);
-        if !comparison.add(|node| own.and(round.hashes.get(&(p.id, node)).copied())) {
-            return false;
+        if comparison.examination.next_cursor().is_some() {
+            if !comparison.examination.add(&round.listings) && comparison.examination.next_cursor().is_some()
+            {
+                return false;
+            }
+        } else {
+            // Only the leader's own digest says where the next slice begins, so no hash counts without it.
+            let own = p.hashing.digest(ctx.me.id, round.id);
+            let next = own.and_then(|digest| digest.next.clone());
+            if !comparison.add(round.id, next, |node| own.and(round.hashes.get(&(p.id, node)).copied())) {
+                return false;
+            }
         }
         if comparison.is_suspect && !alarms.is_disputed(p.id) {
             self.urgent_until = ctx.now + URGENT_FOR;
         }
-        comparison.cursor = own.and_then(|digest| digest.next.clone());
-        if comparison.cursor.is_none() {
-            if comparison.is_resumed && own.is_some() {
-                comparison.restart(ctx, p);
-            } else {
-                self.conclude(ctx, alarms, p, round.id);
-            }
+        if comparison.cursor.is_some() {
+            return true;
+        }
+        if comparison.is_resumed && comparison.participants().len() > 0 {
+            comparison.restart(ctx, p);
+            return true;
+        }
+        if comparison.examination.listers.is_empty() {
+            comparison.begin_examination(ctx);
+        }
+        if comparison.examination.next_cursor().is_none() {
+            self.conclude(ctx, alarms, p);
         }
         true
     }
 
-    /// Judges a comparison that has reached its end in this round, or has too few participants to go on.
-    fn conclude(&mut self, ctx: &mut Context, alarms: &mut Alarms, p: &Partition, round: u64) {
+    /// Ends a comparison that is complete, or has too few participants to go on.
+    fn conclude(&mut self, ctx: &mut Context, alarms: &mut Alarms, p: &Partition) {
         let Some(comparison) = self.running.remove(&p.id) else { return };
-        let (members, (majority, minority)) = (p.log.members(), comparison.groups());
-        let has_majority = majority.len() >= members.quorum();
-        if has_majority || !minority.is_empty() {
-            alarms.set_disputed(ctx, p.id, !has_majority);
-        }
-        let state = if members.nodes.len() == 1 {
-            ComparisonState::Unreplicated
-        } else if majority.len() == members.nodes.len() {
-            ctx.totals.partitions_verified += 1;
-            ComparisonState::Equal
-        } else if minority.is_empty() {
-            ComparisonState::Incomplete
-        } else if has_majority {
-            Alarms::announce(
-                ctx,
-                &VerifyMessage::Diverged(Divergence { partition: p.id, round, majority, minority }),
-            );
-            // A replica that keeps diverging must not keep the cycle from ending.
-            let is_repeated = self.results.get(&p.id).is_some_and(|last| last.1 == ComparisonState::Pending);
-            if is_repeated { ComparisonState::Incomplete } else { ComparisonState::Pending }
-        } else {
-            ComparisonState::Disputed
-        };
-        self.results.insert(p.id, (comparison.began, state));
+        let (began, membership) = (comparison.began, comparison.membership);
+        let last = self.results.get(&p.id).map(|result| result.state);
+        let state = self.judge.conclude(ctx, alarms, p, comparison, last);
+        self.results.insert(p.id, ComparisonResult { began, membership, state });
     }
+}
+
+/// Begins a round that asks these members for the items of a slice.
+fn request_listings(ctx: &mut Context, listers: &[NodeRef], slice: &StateSlice) -> HashRound {
+    let (id, bytes_max) = (ctx.next_id(), ctx.config.comparison_slice_bytes.min(LISTING_BYTES_MAX));
+    for node in listers {
+        ctx.send(*node, VerifyMessage::List { round: id, bytes_max, slice: slice.clone() }.into());
+    }
+    let awaited = listers.iter().map(|node| (node.id, Vec::new())).collect();
+    HashRound { id, partitions: vec![slice.partition], awaited, ..HashRound::default() }
 }

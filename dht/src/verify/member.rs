@@ -1,10 +1,12 @@
-//! Answers the leaders' requests for hashes, once the replicas have reached the requested indexes.
+//! Answers the leaders' requests for hashes and listings, once the replicas have reached the requested indexes.
 
+use super::examination::LISTING_BYTES_MAX;
 use crate::context::Context;
 use crate::context::timing::Timing;
 use crate::replication::Replicas;
 use core::time::Duration;
-use messages::verify::{StateSlice, VerifyMessage};
+use messages::compat::Capability;
+use messages::verify::{Provenance, StateSlice, VerifyMessage};
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
 
@@ -16,35 +18,82 @@ const SLICE_BYTES_MAX: usize = 4 << 20;
 const POLL_DELAY_MIN: Duration = Duration::from_millis(2);
 
 #[derive(Debug)]
-struct HashRequest {
+struct SliceRequest {
     leader: NodeRef,
     round: u64,
     partitions: Vec<PartitionId>,
+    /// Whether it asks for the items of its one slice, and not for hashes.
+    is_listing: bool,
     arrived: Time,
     next_poll: Time,
 }
 
-impl HashRequest {
-    /// Sends the hashes if all are ready or the time is up, and returns whether it did.
-    fn answer(&mut self, ctx: &mut Context, replicas: &Replicas) -> bool {
-        let asked = || self.partitions.iter().map(|id| replicas.get(*id).map(|p| &p.hashing));
+impl SliceRequest {
+    fn new(now: Time, leader: NodeRef, round: u64, slices: &[StateSlice], is_listing: bool) -> SliceRequest {
+        let partitions = slices.iter().map(|slice| slice.partition).collect();
+        SliceRequest { leader, round, partitions, is_listing, arrived: now, next_poll: now }
+    }
+
+    /// Sends the answer if all replicas are ready or the time is up, and returns whether it did.
+    fn answer(&mut self, ctx: &mut Context, replicas: &mut Replicas) -> bool {
+        let is_waiting = |id: &PartitionId| replicas.get(*id).is_some_and(|p| p.hashing.is_waiting());
         let deadline = self.arrived + ctx.timeout(Timing::Reply);
-        if ctx.now < deadline && asked().flatten().any(|hashing| hashing.is_waiting()) {
+        if ctx.now < deadline && self.partitions.iter().any(is_waiting) {
             self.next_poll = deadline.min(ctx.now + POLL_DELAY_MIN.max(ctx.now.since(self.arrived)));
             return false;
         }
-        let hashes = asked().map(|hashing| Some(hashing?.digest(self.leader.id, self.round)?.hash)).collect();
-        ctx.send(self.leader, VerifyMessage::Hashes { round: self.round, hashes }.into());
+        let answer = if self.is_listing {
+            let p = self.partitions.first().and_then(|id| replicas.get_mut(*id));
+            let listing = p.and_then(|p| p.hashing.take_listing(self.leader.id));
+            VerifyMessage::Listed { round: self.round, listing }
+        } else {
+            self.hashes(ctx, replicas)
+        };
+        ctx.send(self.leader, answer.into());
         true
+    }
+
+    fn hashes(&self, ctx: &Context, replicas: &Replicas) -> VerifyMessage {
+        let (round, counts_witnesses) = (self.round, ctx.peer_has(self.leader.id, Capability::Witnesses));
+        // A leader of release 0.6 would take a copy for a second witness, and discard the replica that contradicts both.
+        let hides_copies = !counts_witnesses && ctx.config.peer_protocol_max.has(Capability::Witnesses);
+        let asked = self.partitions.iter().map(|id| replicas.get(*id));
+        let shown =
+            asked.map(|p| p.filter(|p| !(hides_copies && matches!(p.provenance, Provenance::CopyOf(_)))));
+        let hashes = shown.clone().map(|p| Some(p?.hashing.digest(self.leader.id, round)?.hash)).collect();
+        if !counts_witnesses {
+            return VerifyMessage::Hashes { round, hashes };
+        }
+        let dependent = shown.flatten().filter(|p| p.provenance != Provenance::Independent);
+        VerifyMessage::WitnessedHashes {
+            round,
+            hashes,
+            dependent: dependent.map(|p| (p.id, p.provenance)).collect(),
+        }
+    }
+}
+
+/// Makes the replicas that a leader has found to be right count as witnesses.
+pub(super) fn on_confirmed(
+    ctx: &mut Context,
+    replicas: &mut Replicas,
+    leader: NodeId,
+    rounds: &[(PartitionId, u64)],
+) {
+    for (id, round) in rounds {
+        if let Some(p) = replicas.get_mut(*id).filter(|p| p.hashing.was_compared_whole(leader, *round)) {
+            p.provenance = Provenance::Independent;
+            ctx.store_node();
+        }
     }
 }
 
 /// The unanswered request of each leader, which may be this node.
 #[derive(Debug, Default)]
-pub(super) struct HashRequests(BTreeMap<NodeId, HashRequest>);
+pub(super) struct SliceRequests(BTreeMap<NodeId, SliceRequest>);
 
-impl HashRequests {
-    pub(super) fn on_request(
+impl SliceRequests {
+    pub(super) fn on_hash(
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
@@ -53,23 +102,50 @@ impl HashRequests {
         bytes_max: usize,
         slices: Vec<StateSlice>,
     ) {
-        let is_repeated = self.0.get(&leader.id).is_some_and(|open| open.round >= round);
-        if is_repeated || slices.len() > SLICES_MAX || bytes_max > SLICE_BYTES_MAX {
+        if self.is_repeated(leader.id, round) || slices.len() > SLICES_MAX || bytes_max > SLICE_BYTES_MAX {
             return;
         }
-        let partitions = slices.iter().map(|slice| slice.partition).collect();
+        let request = SliceRequest::new(ctx.now, leader, round, &slices, false);
         for slice in slices {
             if let Some(p) = replicas.get_mut(slice.partition) {
                 p.request_hash(leader.id, round, slice, bytes_max);
             }
         }
-        let mut request = HashRequest { leader, round, partitions, arrived: ctx.now, next_poll: ctx.now };
+        self.begin(ctx, replicas, request);
+    }
+
+    pub(super) fn on_list(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        leader: NodeRef,
+        round: u64,
+        bytes_max: usize,
+        slice: StateSlice,
+    ) {
+        if self.is_repeated(leader.id, round) {
+            return;
+        }
+        let request = SliceRequest::new(ctx.now, leader, round, core::slice::from_ref(&slice), true);
+        if let Some(p) = replicas.get_mut(slice.partition) {
+            p.request_listing(leader.id, round, slice, bytes_max.min(LISTING_BYTES_MAX));
+        }
+        self.begin(ctx, replicas, request);
+    }
+
+    fn is_repeated(&self, leader: NodeId, round: u64) -> bool {
+        self.0.get(&leader).is_some_and(|open| open.round >= round)
+    }
+
+    /// The leader has ended its previous round, so an unanswered request is dropped.
+    fn begin(&mut self, ctx: &mut Context, replicas: &mut Replicas, mut request: SliceRequest) {
+        self.0.remove(&request.leader.id);
         if !request.answer(ctx, replicas) {
-            self.0.insert(leader.id, request);
+            self.0.insert(request.leader.id, request);
         }
     }
 
-    pub(super) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &Replicas) {
+    pub(super) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         self.0.retain(|_, request| ctx.now < request.next_poll || !request.answer(ctx, replicas));
     }
 

@@ -4,7 +4,8 @@ use super::alarms::Alarms;
 use crate::context::Context;
 use crate::context::timing::Timing;
 use messages::api::{Failure, Reply, RequestId};
-use messages::verify::{ComparisonState, VerifyMessage, VerifyReport};
+use messages::compat::Capability;
+use messages::verify::{ComparisonState, DiskCheck, VerifyMessage, VerifyReport};
 use rand_core::RngCore;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, VecDeque};
@@ -20,6 +21,7 @@ struct VerifySurvey {
     due: Time,
     awaited: Vec<NodeRef>,
     states: Vec<Option<ComparisonState>>,
+    disks: Vec<(NodeRef, DiskCheck)>,
 }
 
 #[derive(Debug, Default)]
@@ -47,7 +49,18 @@ impl VerifySurveys {
         let awaited = Alarms::announce(ctx, &VerifyMessage::Survey { survey, run });
         let (run_began, due) = (self.start_of(ctx.now, run), ctx.now + ctx.timeout(Timing::AdminReply));
         let states = ctx.partitions.all().map(|_| None).collect();
-        self.open.insert(survey, VerifySurvey { id, run, run_began, due, awaited, states });
+        let unanswered = |node: NodeRef| match ctx.peer_has(node.id, Capability::DiskChecks) {
+            true => (node, DiskCheck::Unchecked),
+            false => (node, DiskCheck::Unsupported),
+        };
+        let disks =
+            ctx.members.in_ring().map(|m| m.node).filter(|n| n.id.is_durable()).map(unanswered).collect();
+        self.open.insert(survey, VerifySurvey { id, run, run_began, due, awaited, states, disks });
+    }
+
+    pub(super) fn on_disk_progress(&mut self, from: NodeId, survey: u64, state: DiskCheck) {
+        let disks = self.open.get_mut(&survey).into_iter().flat_map(|survey| &mut survey.disks);
+        disks.filter(|(node, _)| node.id == from).for_each(|(_, known)| *known = state);
     }
 
     pub(super) fn on_progress(
@@ -74,11 +87,17 @@ impl VerifySurveys {
 
     pub(super) fn handle_timeout(&mut self, ctx: &mut Context, alarms: &Alarms) {
         let now = ctx.now;
-        for (_, VerifySurvey { id, run, run_began, states, .. }) in
+        for (_, VerifySurvey { id, run, run_began, mut states, disks, .. }) in
             self.open.extract_if(.., |_, s| s.due <= now)
         {
+            // A leader of release 0.6 takes a verdict that a member refuses for a repair that has not ended.
+            for id in alarms.disputed() {
+                if let Some(Some(state @ ComparisonState::Incomplete)) = states.get_mut(id.index()) {
+                    *state = ComparisonState::Disputed;
+                }
+            }
             let diverged = alarms.diverged_within(now, now.since(run_began));
-            ctx.reply(id, Reply::Verified(Box::new(VerifyReport { run, states, diverged })));
+            ctx.reply(id, Reply::Verified(Box::new(VerifyReport { run, states, diverged, disks })));
         }
     }
 

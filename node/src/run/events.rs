@@ -84,7 +84,7 @@ impl NodeProcess {
                 warn!(node = %node, fix = "upgrade that node", "refused a node whose release does not support the ring's feature level")
             }
             Event::ReplicaDiverged(partition, node) => {
-                tracing::error!(partition = %partition, node = %node, fix = "check the memory and the disk of that node", "a replica differs from its majority, which repairs it")
+                tracing::error!(partition = %partition, node = %node, fix = "check the memory and the disk of that node, and see 'kvnode verify --differences'", "a replica differs from its majority, which repairs it")
             }
             Event::PartitionDisputed(partition) => {
                 tracing::error!(partition = %partition, fix = "see 'kvnode status'", "the replicas of a partition differ, and no majority agrees")

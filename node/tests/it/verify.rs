@@ -33,9 +33,22 @@ fn a_verification_needs_the_administer_permission() {
         let (_, user) = run(&["user", "--users", &users, "add", name, permission]);
         format!("--token={}", user["token"].as_str().unwrap())
     });
+    let (_, reader) = run(&["user", "--users", &users, "add", "reader", "--administer", "--read", ""]);
+    let reader = format!("--token={}", reader["token"].as_str().unwrap());
     let node = launch::node_with(&["--users", &users]);
     let endpoint = format!("--endpoint={}", node.ip());
     assert_eq!(error_code(&["verify", &endpoint, &viewer]), "KV-ACC-003");
     let (exit, report) = run(&["verify", &endpoint, &admin]);
     assert!(exit == 0 && report["unreplicated"] == report["partitions"], "{report}");
+    // The differences can contain any key and value.
+    for token in [&viewer, &admin] {
+        assert_eq!(error_code(&["verify", "--differences", &endpoint, token]), "KV-ACC-003");
+    }
+    assert_eq!(
+        run(&["verify", "--differences", &endpoint, &reader]),
+        (0, serde_json::json!({"reports": []}))
+    );
+    let keep =
+        |token| error_code(&["verify", "--keep", "n-1", "--partition", "p1", "--yes", &endpoint, token]);
+    assert_eq!([keep(&viewer), keep(&admin)], ["KV-ACC-003", "KV-NODE-013"]);
 }

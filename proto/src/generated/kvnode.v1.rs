@@ -2125,6 +2125,98 @@ pub mod backups_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// A typed value.
+///
+/// Responses use one canonical form: an integer that fits in 64 bits is
+/// never a big_integer_value, and encoded_value appears only where a value is
+/// nested more than 30 levels deep. Requests may use any form.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Value {
+    /// The type and content. A Value without a kind is rejected.
+    #[prost(oneof = "value::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    pub kind: ::core::option::Option<value::Kind>,
+}
+/// Nested message and enum types in `Value`.
+pub mod value {
+    /// The type and content. A Value without a kind is rejected.
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Kind {
+        /// Text in UTF-8.
+        #[prost(string, tag = "1")]
+        StringValue(::prost::alloc::string::String),
+        /// Opaque bytes.
+        #[prost(bytes, tag = "2")]
+        BytesValue(::prost::bytes::Bytes),
+        /// An integer of at most 64 bits.
+        #[prost(sint64, tag = "3")]
+        IntegerValue(i64),
+        /// An integer of any size: two's complement, most significant byte first.
+        #[prost(bytes, tag = "4")]
+        BigIntegerValue(::prost::bytes::Bytes),
+        /// A floating-point number. All NaNs are stored as the same one.
+        #[prost(double, tag = "5")]
+        DoubleValue(f64),
+        /// A boolean.
+        #[prost(bool, tag = "6")]
+        BoolValue(bool),
+        /// JSON null.
+        #[prost(enumeration = "super::NullValue", tag = "7")]
+        NullValue(i32),
+        /// A list.
+        #[prost(message, tag = "8")]
+        ListValue(super::ListValue),
+        /// An object.
+        #[prost(message, tag = "9")]
+        ObjectValue(super::ObjectValue),
+        /// Any value in kvnode's canonical encoding (store/src/value.rs). Most
+        /// protobuf libraries reject more than 100 nested messages, so deeper values
+        /// need this form.
+        #[prost(bytes, tag = "10")]
+        EncodedValue(::prost::bytes::Bytes),
+    }
+}
+/// A list of values of any types.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListValue {
+    /// The elements in order.
+    #[prost(message, repeated, tag = "1")]
+    pub values: ::prost::alloc::vec::Vec<Value>,
+}
+/// An object. Member names are unique, and their order is not preserved.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ObjectValue {
+    /// The members.
+    #[prost(btree_map = "string, message", tag = "1")]
+    pub fields: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        Value,
+    >,
+}
+/// The only value of the type null.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum NullValue {
+    /// JSON null.
+    NullValue = 0,
+}
+impl NullValue {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::NullValue => "NULL_VALUE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "NULL_VALUE" => Some(Self::NullValue),
+            _ => None,
+        }
+    }
+}
 /// A node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Node {
@@ -2876,12 +2968,134 @@ pub struct VerifyResponse {
     /// Partitions for which no leader has answered.
     #[prost(uint32, tag = "7")]
     pub unreported: u32,
-    /// The partitions whose replicas differ while no majority agrees.
+    /// The partitions whose replicas differ while no majority of independent ones
+    /// agrees.
     #[prost(uint32, repeated, tag = "8")]
     pub disputed: ::prost::alloc::vec::Vec<u32>,
     /// The replicas that have differed from a majority during the verification.
     #[prost(message, repeated, tag = "9")]
     pub diverged: ::prost::alloc::vec::Vec<PartitionReplica>,
+    /// Durable members that are still checking their files.
+    #[prost(uint32, tag = "10")]
+    pub disks_pending: u32,
+    /// Durable members whose files are intact.
+    #[prost(uint32, tag = "11")]
+    pub disks_intact: u32,
+    /// The members that have found damage in their files. They repair it from memory.
+    #[prost(message, repeated, tag = "12")]
+    pub disks_damaged: ::prost::alloc::vec::Vec<Node>,
+    /// The durable members that have not answered, or whose disk is stalled or gone.
+    #[prost(message, repeated, tag = "13")]
+    pub disks_unchecked: ::prost::alloc::vec::Vec<Node>,
+    /// Durable members of a release that checks its files only in the background.
+    #[prost(uint32, tag = "14")]
+    pub disks_unsupported: u32,
+}
+/// The request for Differences.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DifferencesRequest {}
+/// The reports that the node has received since its start, up to 1 MiB.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DifferencesResponse {
+    /// The reports, the oldest first.
+    #[prost(message, repeated, tag = "1")]
+    pub reports: ::prost::alloc::vec::Vec<DifferenceReport>,
+}
+/// How the replicas of a partition differed in one comparison.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DifferenceReport {
+    /// The partition's number, from 0.
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    /// How long ago the comparison ended.
+    #[prost(uint64, tag = "2")]
+    pub age_milliseconds: u64,
+    /// Whether this is a dispute that has not ended.
+    #[prost(bool, tag = "3")]
+    pub disputed: bool,
+    /// The replicas that were compared.
+    #[prost(message, repeated, tag = "4")]
+    pub replicas: ::prost::alloc::vec::Vec<ComparedReplica>,
+    /// The items that differed.
+    #[prost(message, repeated, tag = "5")]
+    pub items: ::prost::alloc::vec::Vec<DifferingItem>,
+    /// Whether those are all.
+    #[prost(bool, tag = "6")]
+    pub complete: bool,
+}
+/// One replica in a comparison.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ComparedReplica {
+    /// Its member.
+    #[prost(message, optional, tag = "1")]
+    pub node: ::core::option::Option<Node>,
+    /// Replicas that agreed have the same group. Groups are numbered from 0.
+    #[prost(uint32, tag = "2")]
+    pub group: u32,
+    /// Whether it counted as a witness of its own. A recent copy does not.
+    #[prost(bool, tag = "3")]
+    pub independent: bool,
+    /// The ID of the node that it was recently copied from, if that is known.
+    #[prost(string, tag = "4")]
+    pub copy_of: ::prost::alloc::string::String,
+    /// Whether it was told to discard its records.
+    #[prost(bool, tag = "5")]
+    pub discarded: bool,
+}
+/// A key, or a part of the partition's bookkeeping, in which replicas differed.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DifferingItem {
+    /// "key" for a plain key, and "collection_key" for one revision of a key in a
+    /// collection. Other kinds are bookkeeping, such as "lease", "lock" or "ttl".
+    /// The ring's own records are "internal", and have no name and no value.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// Its collection, if it has one.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub collection: ::prost::bytes::Bytes,
+    /// Its key, if it has one.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub key: ::prost::bytes::Bytes,
+    /// Its contents in each group.
+    #[prost(message, repeated, tag = "4")]
+    pub contents: ::prost::alloc::vec::Vec<ItemContents>,
+}
+/// An item as one group of replicas had it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ItemContents {
+    /// False if the group lacked the item.
+    #[prost(bool, tag = "1")]
+    pub present: bool,
+    /// The version of a plain key, or the revision of a key in a collection.
+    #[prost(uint64, optional, tag = "2")]
+    pub version: ::core::option::Option<u64>,
+    /// The value. Unset if there is none, if it is larger than 16 KiB, or if the
+    /// damage has made it unreadable.
+    #[prost(message, optional, tag = "3")]
+    pub value: ::core::option::Option<Value>,
+    /// The size of the encoded value.
+    #[prost(uint64, tag = "4")]
+    pub value_bytes: u64,
+    /// A CRC-32 of the contents.
+    #[prost(uint32, tag = "5")]
+    pub checksum: u32,
+}
+/// The choice of the replica that is right.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeepReplicaRequest {
+    /// The disputed partition.
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    /// The member's ID, or its IP address with an optional overlay port.
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
+}
+/// The response to KeepReplica.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeepReplicaResponse {
+    /// The member whose replica is kept.
+    #[prost(message, optional, tag = "1")]
+    pub node: ::core::option::Option<Node>,
 }
 /// The request to dissolve the node's ring.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3674,8 +3888,8 @@ pub mod cluster_client {
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Makes the ring compare all replicas now, and repair those that differ from a
-        /// majority. Returns the progress at once: repeat it about every second until
-        /// nothing is pending.
+        /// majority. Durable nodes also check their files. Returns the progress at once:
+        /// repeat it about every second until nothing is pending.
         pub async fn verify(
             &mut self,
             request: impl tonic::IntoRequest<super::VerifyRequest>,
@@ -3692,6 +3906,59 @@ pub mod cluster_client {
             let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Cluster/Verify");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Cluster", "Verify"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// The items in which replicas have differed, with the values that repairs have
+        /// discarded. Needs the permissions to administer and to read all keys.
+        pub async fn differences(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DifferencesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DifferencesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Cluster/Differences",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Cluster", "Differences"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Ends a dispute: one member's replica replaces those that differ from it.
+        /// Returns at once, and Verify shows the result. FAILED_PRECONDITION if the
+        /// partition is not disputed, or the node is not one of its members.
+        pub async fn keep_replica(
+            &mut self,
+            request: impl tonic::IntoRequest<super::KeepReplicaRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KeepReplicaResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Cluster/KeepReplica",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Cluster", "KeepReplica"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// The node's statistics for the last hour. Keys that the caller may not read,
@@ -3823,12 +4090,31 @@ pub mod cluster_server {
             tonic::Status,
         >;
         /// Makes the ring compare all replicas now, and repair those that differ from a
-        /// majority. Returns the progress at once: repeat it about every second until
-        /// nothing is pending.
+        /// majority. Durable nodes also check their files. Returns the progress at once:
+        /// repeat it about every second until nothing is pending.
         async fn verify(
             &self,
             request: tonic::Request<super::VerifyRequest>,
         ) -> std::result::Result<tonic::Response<super::VerifyResponse>, tonic::Status>;
+        /// The items in which replicas have differed, with the values that repairs have
+        /// discarded. Needs the permissions to administer and to read all keys.
+        async fn differences(
+            &self,
+            request: tonic::Request<super::DifferencesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DifferencesResponse>,
+            tonic::Status,
+        >;
+        /// Ends a dispute: one member's replica replaces those that differ from it.
+        /// Returns at once, and Verify shows the result. FAILED_PRECONDITION if the
+        /// partition is not disputed, or the node is not one of its members.
+        async fn keep_replica(
+            &self,
+            request: tonic::Request<super::KeepReplicaRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KeepReplicaResponse>,
+            tonic::Status,
+        >;
         /// The node's statistics for the last hour. Keys that the caller may not read,
         /// and transactions that name one, are left out.
         async fn history(
@@ -4399,6 +4685,96 @@ pub mod cluster_server {
                     };
                     Box::pin(fut)
                 }
+                "/kvnode.v1.Cluster/Differences" => {
+                    #[allow(non_camel_case_types)]
+                    struct DifferencesSvc<T: Cluster>(pub Arc<T>);
+                    impl<
+                        T: Cluster,
+                    > tonic::server::UnaryService<super::DifferencesRequest>
+                    for DifferencesSvc<T> {
+                        type Response = super::DifferencesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DifferencesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cluster>::differences(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DifferencesSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Cluster/KeepReplica" => {
+                    #[allow(non_camel_case_types)]
+                    struct KeepReplicaSvc<T: Cluster>(pub Arc<T>);
+                    impl<
+                        T: Cluster,
+                    > tonic::server::UnaryService<super::KeepReplicaRequest>
+                    for KeepReplicaSvc<T> {
+                        type Response = super::KeepReplicaResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::KeepReplicaRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cluster>::keep_replica(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = KeepReplicaSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/kvnode.v1.Cluster/History" => {
                     #[allow(non_camel_case_types)]
                     struct HistorySvc<T: Cluster>(pub Arc<T>);
@@ -4523,98 +4899,6 @@ pub mod cluster_server {
     pub const SERVICE_NAME: &str = "kvnode.v1.Cluster";
     impl<T> tonic::server::NamedService for ClusterServer<T> {
         const NAME: &'static str = SERVICE_NAME;
-    }
-}
-/// A typed value.
-///
-/// Responses use one canonical form: an integer that fits in 64 bits is
-/// never a big_integer_value, and encoded_value appears only where a value is
-/// nested more than 30 levels deep. Requests may use any form.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Value {
-    /// The type and content. A Value without a kind is rejected.
-    #[prost(oneof = "value::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
-    pub kind: ::core::option::Option<value::Kind>,
-}
-/// Nested message and enum types in `Value`.
-pub mod value {
-    /// The type and content. A Value without a kind is rejected.
-    #[derive(Clone, PartialEq, ::prost::Oneof)]
-    pub enum Kind {
-        /// Text in UTF-8.
-        #[prost(string, tag = "1")]
-        StringValue(::prost::alloc::string::String),
-        /// Opaque bytes.
-        #[prost(bytes, tag = "2")]
-        BytesValue(::prost::bytes::Bytes),
-        /// An integer of at most 64 bits.
-        #[prost(sint64, tag = "3")]
-        IntegerValue(i64),
-        /// An integer of any size: two's complement, most significant byte first.
-        #[prost(bytes, tag = "4")]
-        BigIntegerValue(::prost::bytes::Bytes),
-        /// A floating-point number. All NaNs are stored as the same one.
-        #[prost(double, tag = "5")]
-        DoubleValue(f64),
-        /// A boolean.
-        #[prost(bool, tag = "6")]
-        BoolValue(bool),
-        /// JSON null.
-        #[prost(enumeration = "super::NullValue", tag = "7")]
-        NullValue(i32),
-        /// A list.
-        #[prost(message, tag = "8")]
-        ListValue(super::ListValue),
-        /// An object.
-        #[prost(message, tag = "9")]
-        ObjectValue(super::ObjectValue),
-        /// Any value in kvnode's canonical encoding (store/src/value.rs). Most
-        /// protobuf libraries reject more than 100 nested messages, so deeper values
-        /// need this form.
-        #[prost(bytes, tag = "10")]
-        EncodedValue(::prost::bytes::Bytes),
-    }
-}
-/// A list of values of any types.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListValue {
-    /// The elements in order.
-    #[prost(message, repeated, tag = "1")]
-    pub values: ::prost::alloc::vec::Vec<Value>,
-}
-/// An object. Member names are unique, and their order is not preserved.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ObjectValue {
-    /// The members.
-    #[prost(btree_map = "string, message", tag = "1")]
-    pub fields: ::prost::alloc::collections::BTreeMap<
-        ::prost::alloc::string::String,
-        Value,
-    >,
-}
-/// The only value of the type null.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum NullValue {
-    /// JSON null.
-    NullValue = 0,
-}
-impl NullValue {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::NullValue => "NULL_VALUE",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "NULL_VALUE" => Some(Self::NullValue),
-            _ => None,
-        }
     }
 }
 /// Selects documents by their fields. A document is an object, or a string or

@@ -16,6 +16,7 @@ mod version_4;
 mod version_5;
 mod version_6;
 mod version_7;
+mod witnesses;
 
 use bytes::{Bytes, BytesMut};
 use core::num::NonZeroU64;

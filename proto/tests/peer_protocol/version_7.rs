@@ -28,5 +28,6 @@ fn transactions() -> [(&'static str, Message); 3] {
 }
 
 pub(crate) fn all() -> Vec<(String, Message)> {
-    transactions().into_iter().map(|(label, message)| (label.to_owned(), message)).collect()
+    let samples = transactions().into_iter().chain(crate::witnesses::all());
+    samples.map(|(label, message)| (label.to_owned(), message)).collect()
 }

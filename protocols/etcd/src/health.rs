@@ -6,7 +6,7 @@ use super::Etcd;
 use super::errors::{NO_LEADER, to_status};
 use super::kv::SERIALIZABLE;
 use core::time::Duration;
-use messages::api::{NodeStatus, Phase};
+use messages::api::{Impairment, NodeStatus, Phase};
 use service::collections::Collections;
 use service::readiness::Readiness;
 use tokio::time::timeout;
@@ -41,6 +41,15 @@ impl Check {
 /// Whether a query has a parameter, such as `serializable=true`.
 fn has(query: &str, parameter: &str) -> bool {
     query.split('&').any(|p| p == parameter)
+}
+
+/// The check needs no login, so its text names no file.
+fn check_disk(is_damaged: bool, impairment: Option<Impairment>) -> Result<(), String> {
+    match impairment {
+        Some(Impairment::DiskGone) => Err("the data directory is gone".to_owned()),
+        _ if is_damaged => Err("the write-ahead log is damaged".to_owned()),
+        Some(Impairment::DiskFull | Impairment::DiskStalled) | None => Ok(()),
+    }
 }
 
 fn check_intact(status: &NodeStatus) -> Result<(), String> {
@@ -115,9 +124,23 @@ impl Etcd {
                 read = read(None) => read,
                 () = self.leadership.missing() => Err(NO_LEADER.to_owned()),
             },
-            Check::DataCorruption => check_intact(&status),
+            Check::DataCorruption => check_disk(readiness.is_disk_damaged(), status.impairment())
+                .and_then(|()| check_intact(&status)),
             Check::NonLearner if status.phase == Phase::Member => Ok(()),
             Check::NonLearner => Err("the node is not a member of a ring".to_owned()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_or_lost_log_is_corruption_and_a_full_or_stalled_disk_is_not() {
+        for impairment in [None, Some(Impairment::DiskFull), Some(Impairment::DiskStalled)] {
+            assert!(check_disk(false, impairment).is_ok() && check_disk(true, impairment).is_err());
+        }
+        assert!(check_disk(false, Some(Impairment::DiskGone)).is_err());
     }
 }

@@ -58,6 +58,14 @@ impl Cluster for GrpcApi {
         Ok(Response::new(self.0.verify(r.get_ref().run).await?))
     }
 
+    async fn differences(&self, _: Request<v1::DifferencesRequest>) -> RpcResult<v1::DifferencesResponse> {
+        Ok(Response::new(self.0.differences().await?))
+    }
+
+    async fn keep_replica(&self, r: Request<v1::KeepReplicaRequest>) -> RpcResult<v1::KeepReplicaResponse> {
+        Ok(Response::new(self.0.keep_replica(r.get_ref().partition, &r.get_ref().node).await?))
+    }
+
     async fn leave(&self, r: Request<v1::LeaveRequest>) -> RpcResult<v1::LeaveResponse> {
         Ok(Response::new(v1::LeaveResponse { clean: self.0.leave_ring(r.get_ref().force).await? }))
     }

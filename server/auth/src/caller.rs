@@ -324,7 +324,12 @@ impl Caller {
             Request::ForceRecovery { is_dry_run: false } => Permission::Administer("salvage"),
             Request::Dissolve { ring: Some(_) } => Permission::Administer("dissolve"),
             Request::Leave | Request::Stop => Permission::Administer("leave"),
-            Request::Verify { .. } => Permission::Administer("verify"),
+            Request::Verify { .. } | Request::KeepReplica { .. } => Permission::Administer("verify"),
+            // Like a backup, the reports can contain any key.
+            Request::Differences => {
+                self.authorize(Permission::Read(&[]))?;
+                Permission::Administer("verify")
+            }
             Request::Remove { .. } => Permission::Administer("remove"),
             Request::FinishUpgrade { is_dry_run: false } => Permission::Administer("upgrade"),
             Request::Start { .. } | Request::Seeds(_) | Request::SeedsUnresolved(_) => {

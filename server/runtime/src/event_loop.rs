@@ -239,6 +239,7 @@ impl EventLoop {
             WalInput::DiskFull(is_full) => core.set_disk_full(is_full),
             WalInput::Space(space) => core.set_wal_space(space),
             WalInput::Damaged(last_batch) => core.rewrite_wal(last_batch),
+            WalInput::Scrubbed { has_damage } => core.handle_scrubbed(has_damage),
             WalInput::DiskGone => core.set_disk_gone(),
         }
         self.schedule_iteration();
@@ -527,6 +528,9 @@ impl LoopState {
         if let Some(batch) = self.core.poll_write() {
             self.wal_grant.force(storage::codec::held_bytes(&batch.records));
             wal.send(batch);
+        }
+        if self.core.poll_scrub() {
+            wal.scrub();
         }
         wal.update_peak(self.core.memory_usage().total_bytes(), || self.core.wal_peak_bytes());
     }

@@ -97,6 +97,10 @@ fn sum_values(reply: &Reply, bytes: fn(&Value) -> usize) -> usize {
         Reply::Swept(swept) => swept.page.found.iter().flat_map(|f| &f.item.value).map(bytes).sum(),
         Reply::Edited(edited) => edited.as_ref().as_ref().map_or(0, EditResult::size_bytes),
         Reply::Queried(queried) => queried.as_ref().as_ref().map_or(0, QueryResult::size_bytes),
+        Reply::Differences(kept) => {
+            let states = kept.iter().flat_map(|kept| &kept.report.items).flat_map(|item| &item.states);
+            states.flatten().flat_map(|state| &state.value).map(bytes).sum()
+        }
         Reply::Ok
         | Reply::Failed(_)
         | Reply::KeyChanges(_)

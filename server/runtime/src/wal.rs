@@ -50,22 +50,32 @@ pub(crate) enum WalInput {
     Space(WalSpace),
     /// The batches up to this one have to become obsolete, so that a damaged segment can be deleted.
     Damaged(u64),
+    /// The pass that the event loop has asked for has ended, with or without finding damage.
+    Scrubbed { has_damage: bool },
     /// Files of the log have vanished. Nothing follows this.
     DiskGone,
+}
+
+/// What the event loop asks of the writer.
+#[derive(Debug)]
+enum WalJob {
+    Append(WriteBatch),
+    /// Have the scrubber check all files now.
+    Scrub,
 }
 
 /// The event loop's connection to the writer, which ends when this is dropped.
 #[derive(Debug)]
 pub struct WalPort {
     pub(crate) sender: BatchSender,
-    /// Bounded by the protocol: one batch is in flight, and a space check reports at most two changes.
+    /// Bounded by the protocol: one batch and one pass of the scrubber are in flight, and a space check reports at most two changes.
     pub(crate) inputs: mpsc::UnboundedReceiver<WalInput>,
 }
 
 /// The sending half of a [`WalPort`].
 #[derive(Debug)]
 pub(crate) struct BatchSender {
-    batches: Sender<WriteBatch>,
+    jobs: Sender<WalJob>,
     peak_bytes: Arc<AtomicU64>,
     /// The size of the data when `peak_bytes` was estimated.
     estimated_at: Option<usize>,
@@ -74,7 +84,12 @@ pub(crate) struct BatchSender {
 impl BatchSender {
     pub(crate) fn send(&self, batch: WriteBatch) {
         // If the writer has ended, it has reported why.
-        let _ = self.batches.send(batch);
+        let _ = self.jobs.send(WalJob::Append(batch));
+    }
+
+    /// Asks for a fast pass of the scrubber, which ends with [`WalInput::Scrubbed`].
+    pub(crate) fn scrub(&self) {
+        let _ = self.jobs.send(WalJob::Scrub);
     }
 
     /// Updates how large the WAL may get. Small changes of the data are ignored.
@@ -102,20 +117,20 @@ impl WalThreads {
 
 /// Starts the threads that append to `wal`.
 pub fn start(wal: Wal, sizes: WalSizes, stats: Arc<DiskStats>) -> io::Result<(WalPort, WalThreads)> {
-    let (batches, queue) = channel();
+    let (jobs, queue) = channel();
     let (to_loop, inputs) = mpsc::unbounded_channel();
     let (failed, failures) = mpsc::unbounded_channel();
     let (wake_maintenance, wakeups) = sync_channel(1);
     let (maintenance_failed, maintenance_failures) = channel();
     let (maintenance, peak_bytes) = (wal.maintenance(), Arc::new(AtomicU64::new(0)));
-    let (keep_scrubbing, writer_ended) = channel();
-    let (scrubber, scrub_stats) = (wal.scrubber(), Arc::clone(&stats));
+    let (demand_scrub, demands) = channel();
+    let (scrubber, scrub_stats, results) = (wal.scrubber(), Arc::clone(&stats), to_loop.clone());
     spawn("kvnode-scrub", failed.clone(), move || {
-        scrub::run(&scrubber, &scrub_stats, &writer_ended);
+        scrub::run(&scrubber, &scrub_stats, &demands, &results);
         Ok(())
     })?;
     let writer = Writer {
-        _keep_scrubbing: keep_scrubbing,
+        demand_scrub,
         last_damaged_batch: None,
         position: wal.end_position(),
         maintenance: maintenance.clone(),
@@ -135,7 +150,7 @@ pub fn start(wal: Wal, sizes: WalSizes, stats: Arc<DiskStats>) -> io::Result<(Wa
         // The writer decides whether an error is fatal, unless it has ended.
         maintain(&maintenance, &wakeups).or_else(|e| maintenance_failed.send(e).map_err(|unsent| unsent.0))
     })?;
-    let sender = BatchSender { batches, peak_bytes, estimated_at: None };
+    let sender = BatchSender { jobs, peak_bytes, estimated_at: None };
     Ok((WalPort { sender, inputs }, WalThreads { failures }))
 }
 
@@ -185,13 +200,13 @@ struct Writer {
     position: u64,
     space: WalSpace,
     /// The scrubber's thread ends when this is dropped.
-    _keep_scrubbing: Sender<()>,
+    demand_scrub: Sender<()>,
     /// What the event loop was last told about damage.
     last_damaged_batch: Option<u64>,
 }
 
 impl Writer {
-    fn run(mut self, queue: &Receiver<WriteBatch>) -> Result<(), Error> {
+    fn run(mut self, queue: &Receiver<WalJob>) -> Result<(), Error> {
         let vanished = match self.write_all(queue) {
             Ok(()) => return Ok(()),
             Err(WriterFailure::Vanished(vanished)) => vanished,
@@ -220,13 +235,14 @@ impl Writer {
             .unwrap_or(error)
     }
 
-    fn write_all(&mut self, queue: &Receiver<WriteBatch>) -> Result<(), WriterFailure> {
+    fn write_all(&mut self, queue: &Receiver<WalJob>) -> Result<(), WriterFailure> {
         self.check_files()?;
         self.check_space(false)?;
         let mut checked = (Instant::now(), self.position);
         loop {
             match queue.recv_timeout(SPACE_INTERVAL_IDLE) {
-                Ok(batch) => self.append(&batch)?,
+                Ok(WalJob::Append(batch)) => self.append(&batch)?,
+                Ok(WalJob::Scrub) => _ = self.demand_scrub.send(()),
                 Err(RecvTimeoutError::Timeout) => self.check_files()?,
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
@@ -385,7 +401,20 @@ mod tests {
                 match self.port.inputs.blocking_recv().expect("the writer reports something") {
                     WalInput::Synced(_) => return true,
                     WalInput::DiskGone => return false,
-                    WalInput::DiskFull(_) | WalInput::Space(_) | WalInput::Damaged(_) => {}
+                    WalInput::DiskFull(_)
+                    | WalInput::Space(_)
+                    | WalInput::Damaged(_)
+                    | WalInput::Scrubbed { .. } => {}
+                }
+            }
+        }
+
+        /// Whether a pass that starts now finds damage.
+        fn scrub(&mut self) -> bool {
+            self.port.sender.scrub();
+            loop {
+                if let WalInput::Scrubbed { has_damage } = self.port.inputs.blocking_recv().unwrap() {
+                    return has_damage;
                 }
             }
         }
@@ -425,6 +454,17 @@ mod tests {
             assert!(log.port.inputs.blocking_recv().is_none(), "{name}");
             log.finish();
         }
+    }
+
+    #[test]
+    fn a_demanded_pass_starts_at_once_and_reports_damage() {
+        use std::os::unix::fs::FileExt;
+        let mut log = Log::new("demanded");
+        assert!(!log.scrub());
+        let file = fs::File::options().write(true).open(segment(&log.dir, 2)).unwrap();
+        file.write_all_at(b"rotten", 520).unwrap();
+        assert!(log.scrub());
+        log.finish();
     }
 
     #[test]

@@ -10,6 +10,7 @@ pub mod backup;
 pub mod cluster;
 pub mod collections;
 mod convert;
+mod differences;
 pub mod discovery;
 pub mod documents;
 pub mod drain;

@@ -228,6 +228,11 @@ impl Readiness {
         Some(Check { name: "recovered", is_ok: status.is_recovered(), reason })
     }
 
+    /// Whether the data directory has damage that the node has found and not yet repaired. That makes no node unready.
+    pub fn is_disk_damaged(&self) -> bool {
+        self.info.disk.as_ref().is_some_and(|disk| disk.scrub().is_damaged)
+    }
+
     /// Waits until a probe has succeeded.
     pub async fn first_read(self) {
         let mut last = self.last.subscribe();

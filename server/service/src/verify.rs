@@ -6,7 +6,7 @@ use crate::convert::{node, to_u32};
 use crate::error::unexpected;
 use crate::finding_kind::{Finding, FindingKind};
 use messages::api::NodeStatus;
-use messages::verify::ComparisonState;
+use messages::verify::{ComparisonState, DiskCheck};
 use messages::{Reply, Request};
 use proto::error::ApiError;
 use proto::v1;
@@ -20,7 +20,13 @@ impl Api {
             |state| (0..).zip(&report.states).filter(move |(_, s)| **s == state).map(|(id, _)| id);
         let count = |state| to_u32(partitions(state).count());
         let diverged = report.diverged.iter();
+        let disks = |state| report.disks.iter().filter(move |disk| disk.1 == state).map(|disk| node(disk.0));
         Ok(v1::VerifyResponse {
+            disks_pending: to_u32(disks(DiskCheck::Pending).count()),
+            disks_intact: to_u32(disks(DiskCheck::Intact).count()),
+            disks_damaged: disks(DiskCheck::Damaged).collect(),
+            disks_unchecked: disks(DiskCheck::Unchecked).collect(),
+            disks_unsupported: to_u32(disks(DiskCheck::Unsupported).count()),
             run: report.run,
             partitions: to_u32(report.states.len()),
             pending: count(Some(ComparisonState::Pending)),
@@ -39,7 +45,7 @@ impl Api {
 pub(crate) fn findings(s: &NodeStatus) -> impl Iterator<Item = Finding> + use<> {
     let disputed = named(&s.availability.disputed, ToString::to_string).map(|named| {
         FindingKind::PartitionDisputed.with(format!(
-            "the replicas of {named} differ and no majority agrees, so reads may be wrong: {}",
+            "the replicas of {named} differ and no majority agrees (a recent copy and its source count once), so reads may be wrong: {}",
             formats::status::DISPUTE_FIX
         ))
     });

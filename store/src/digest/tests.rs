@@ -113,3 +113,15 @@ fn replicas_agree_while_they_purge_at_different_times() {
         assert_eq!(slices(&other, 100), slices(&log.records, 100));
     }
 }
+
+#[test]
+fn listings_have_each_item_once_and_in_the_order_of_their_names() {
+    let log = sample();
+    let whole = log.records.list(None, usize::MAX).unwrap();
+    assert!(whole.items.is_sorted_by(|a, b| a.0 < b.0));
+    let kinds: BTreeSet<&str> = whole.items.iter().map(|(name, _)| name.kind()).collect();
+    assert_eq!(kinds, KINDS.into());
+    let next = |last: &Listing| log.records.list(Some(last.next.as_ref()?), 1);
+    let single = core::iter::successors(log.records.list(None, 1), next).flat_map(|listing| listing.items);
+    assert_eq!(single.collect::<Vec<_>>(), whole.items);
+}

@@ -625,6 +625,7 @@ impl<M: Machine> Cluster<M> {
                 self.sync_rules.on_sent(me.id, addressee.id, own)?;
             }
             self.coverage.message(own);
+            self.note_copied_damage(me.id, addressee.id, own);
         }
         if matches!(message, Message::Relay { .. }) {
             self.coverage.message(&message);

@@ -77,6 +77,7 @@ impl ClientOutcome {
                 | Reply::Stats(_)
                 | Reply::Inspected(_)
                 | Reply::Verified(_)
+                | Reply::Differences(_)
                 | Reply::Collections(_)
                 | Reply::LocalCollections(_)
                 | Reply::Members(_)

@@ -59,6 +59,8 @@ pub struct InvariantChecker {
     states: BTreeMap<State, (u64, NodeId)>,
     /// The replicas that a test has corrupted on purpose.
     pub(crate) corrupted: BTreeSet<(PartitionId, NodeId)>,
+    /// The replicas that were sent a snapshot of a corrupted one, or of such a copy. They may differ, but are not to blame.
+    pub(crate) tainted: BTreeSet<(PartitionId, NodeId)>,
     spare: Vec<(PartitionId, ReplicaProgress)>,
 }
 
@@ -112,6 +114,10 @@ impl InvariantChecker {
         Ok(())
     }
 
+    pub(crate) fn may_differ(&self, id: PartitionId, node: NodeId) -> bool {
+        self.corrupted.contains(&(id, node)) || self.tainted.contains(&(id, node))
+    }
+
     /// Checks that all replicas have the same state at the same log index.
     pub fn check_records<'a>(
         &mut self,
@@ -122,7 +128,7 @@ impl InvariantChecker {
         let Some(ring) = ring else { return Ok(()) };
         for p in partitions {
             check_membership_agreement(&mut self.memberships, ring, p)?;
-            if self.corrupted.contains(&(p.id, node)) {
+            if self.may_differ(p.id, node) {
                 continue;
             }
             let number = state_hash(p);

@@ -115,6 +115,14 @@ impl Wire for VerifyMessage {
             | Self::Disputed(_)
             | Self::Survey { .. }
             | Self::Progress { .. } => Capability::Comparisons.protocol(),
+            Self::WitnessedHashes { .. }
+            | Self::Confirmed(_)
+            | Self::List { .. }
+            | Self::Listed { .. }
+            | Self::Report(_)
+            | Self::Verdict(_)
+            | Self::Keep { .. } => Capability::Witnesses.protocol(),
+            Self::DiskProgress { .. } => Capability::DiskChecks.protocol(),
         }
     }
 }

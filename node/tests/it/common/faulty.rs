@@ -189,6 +189,14 @@ impl Core for FaultyCore {
         self.node.set_disk_gone();
     }
 
+    fn poll_scrub(&mut self) -> bool {
+        self.node.poll_scrub()
+    }
+
+    fn handle_scrubbed(&mut self, has_damage: bool) {
+        self.node.handle_scrubbed(has_damage);
+    }
+
     fn rewrite_wal(&mut self, last_batch: u64) {
         self.node.rewrite_wal(last_batch);
     }

@@ -99,6 +99,10 @@ pub(super) fn describe(request: &Request, reply: Option<&Reply>, record: Record<
         Request::Dissolve { ring: Some(_) } => Entry::new("dissolve"),
         Request::Leave | Request::Stop => Entry::new("leave"),
         Request::Remove { node } => Entry { target: Target::Node(*node), ..Entry::new("remove") },
+        Request::Differences => Entry::new("verify differences"),
+        Request::KeepReplica { node, .. } => {
+            Entry { target: Target::Node(*node), ..Entry::new("verify keep") }
+        }
         // Only the node itself makes these.
         Request::Start { .. } | Request::Seeds(_) | Request::SeedsUnresolved(_) | Request::SetIndexes(_) => {
             return;

@@ -133,6 +133,8 @@ pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
         | Request::Stats
         | Request::Inspect { .. }
         | Request::Verify { .. }
+        | Request::Differences
+        | Request::KeepReplica { .. }
         | Request::ListCollections
         | Request::LocalCollections
         | Request::Members

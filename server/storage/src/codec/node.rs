@@ -5,6 +5,7 @@ use bytes::Buf;
 use messages::compat::Level;
 use messages::greeting::BootMark;
 use messages::message::RingInfo;
+use messages::partition_set::PartitionSet;
 use messages::storage::{NodeRecord, RingRecord};
 use ring::members::{MemberInfo, MemberState};
 use ring::{Load, NodeId, NodeRef, PartitionId, Position, Profile, RingId, Zone};
@@ -59,6 +60,7 @@ fn encode_ring(ring: &RingRecord) -> schema::Ring {
         members: ring.members.iter().map(encode_member).collect(),
         peer_marks: ring.peer_marks.iter().map(peer_mark).collect(),
         removed_at: ring.removed_at.iter().map(removal).collect(),
+        independent: ring.independent.as_bytes().to_vec(),
     }
 }
 
@@ -86,6 +88,7 @@ fn decode_ring(ring: schema::Ring) -> Result<RingRecord, DecodeError> {
             .iter()
             .map(|removal| (PartitionId(removal.partition), removal.index))
             .collect(),
+        independent: PartitionSet::from_bytes(ring.independent),
     })
 }
 

@@ -181,6 +181,9 @@ pub(super) struct Ring {
     pub peer_marks: Vec<PeerMark>,
     #[prost(message, repeated, tag = "10")]
     pub removed_at: Vec<Removal>,
+    /// A bit for each partition, starting with the lowest bit of the first byte.
+    #[prost(bytes = "vec", tag = "11")]
+    pub independent: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -8,7 +8,7 @@ use paxos::{Entry, EntryPayload, LogSnapshot, LogUpdate, Membership};
 use ring::PartitionId;
 use std::path::Path;
 use std::sync::Arc;
-use storage::{DataDir, OsDisk};
+use storage::{DataDir, OsDisk, codec};
 use store::{Command, Data, Key, Records, SessionSeq, Value};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/format-1");
@@ -71,4 +71,18 @@ fn this_release_writes_format_1_byte_for_byte() {
         let golden = Path::new(GOLDEN).join(path.file_name().unwrap());
         assert!(std::fs::read(&golden).ok() == bytes, "{} differs", golden.display());
     }
+}
+
+/// Release 0.7 adds this field to format 1. Earlier releases skip it.
+#[test]
+fn the_independent_replicas_keep_their_bytes() {
+    let mut node = node_record();
+    node.ring.as_mut().unwrap().independent = [1, 9, 10].map(PartitionId).into_iter().collect();
+    let records = vec![WalRecord::Node(Box::new(node))];
+    let golden = include_str!("../independent-replicas.txt").trim_end();
+    let byte = |at| u8::from_str_radix(&golden[at..at + 2], 16).unwrap();
+    let written: String = codec::encode(&records).records.iter().map(|b| format!("{b:02x}")).collect();
+    assert_eq!(written, golden);
+    let bytes: Vec<u8> = (0..golden.len()).step_by(2).map(byte).collect();
+    assert_eq!(codec::decode(bytes.into(), &[]).unwrap().records, records);
 }

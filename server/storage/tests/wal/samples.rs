@@ -82,6 +82,7 @@ pub(crate) fn node_record() -> NodeRecord {
             members: states.into_iter().zip(20..).map(member).collect(),
             peer_marks: vec![(NodeId(40), BootMark { boot: 41, token: 42, batch: 43 })],
             removed_at: vec![(PartitionId(2), 44)],
+            independent: messages::partition_set::PartitionSet::default(),
         }),
         bootstrapped: vec![RingId(7)],
         dead: vec![NodeId(8)],

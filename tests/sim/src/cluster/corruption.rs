@@ -6,7 +6,7 @@ use super::Cluster;
 use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
 use dht::DhtNode;
-use messages::Event;
+use messages::{Event, Message};
 use ring::{NodeId, PartitionId};
 use store::{IncomingSnapshot, Records};
 
@@ -49,7 +49,16 @@ impl<M: Machine> Cluster<M> {
     /// Checks that the corrupted replicas have the state of the others again. Any further alarm is a violation.
     pub fn check_repaired(&mut self) -> Result<(), Violation> {
         self.invariants.corrupted.clear();
+        self.invariants.tainted.clear();
         self.check_all_records()
+    }
+
+    pub(super) fn note_copied_damage(&mut self, from: NodeId, to: NodeId, message: &Message) {
+        if let Message::SnapshotChunk { partition, .. } = message
+            && self.invariants.may_differ(*partition, from)
+        {
+            self.invariants.tainted.insert((*partition, to));
+        }
     }
 
     pub(super) fn check_alarm(&self, event: &Event) -> Result<(), Violation> {

@@ -196,6 +196,10 @@ impl<M: Machine> Cluster<M> {
         if self.volume(id).in_flight.is_some() {
             return Ok(());
         }
+        if self.processes.get_mut(&node).is_some_and(|p| p.machine.poll_scrub()) {
+            let has_damage = self.scrub(id) > 0;
+            self.processes.get_mut(&node).into_iter().for_each(|p| p.machine.handle_scrubbed(has_damage));
+        }
         let damaged = self.volume(id).wal.as_mut().filter(|wal| wal.maintenance().is_damaged());
         let last_damaged = match damaged.map_or(Ok(None), storage::Wal::abandon_damaged) {
             Ok(last_batch) => last_batch,

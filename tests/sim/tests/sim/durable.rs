@@ -27,3 +27,4 @@ mod support;
 mod transfers;
 mod upgrades;
 mod votes;
+mod witnesses;

@@ -27,6 +27,10 @@ macro_rules! unused_core_methods {
         fn set_disk_full(&mut self, _: bool) {}
         fn set_wal_space(&mut self, _: messages::storage::WalSpace) {}
         fn set_disk_gone(&mut self) {}
+        fn poll_scrub(&mut self) -> bool {
+            false
+        }
+        fn handle_scrubbed(&mut self, _: bool) {}
         fn rewrite_wal(&mut self, _: u64) {}
         fn wal_peak_bytes(&self) -> u64 {
             0

@@ -1,9 +1,9 @@
 //! A replica that was corrupted in memory is repaired from a majority, or reported if there is none.
 
-use super::support::{ALL, back_up, config, put_item, ring, write_keys};
+use super::support::{ALL, back_up, config, put_item, ring, segments, write_keys};
 use core::time::Duration;
 use dht::Config;
-use messages::verify::{ComparisonState, VerifyMessage, VerifyReport};
+use messages::verify::{ComparisonState, DifferenceReport, DiskCheck, VerifyMessage, VerifyReport};
 use messages::{Message, Reply, Request};
 use ring::PartitionId;
 use sim::hosts::Hosts;
@@ -11,15 +11,16 @@ use sim::network::NetworkConditions;
 use sim::process::Release;
 use sim::rng::{RngStream, SimRng};
 use store::backup::BackupEntry;
+use store::{Change, Condition, Key, Value};
 
-const ONLY: PartitionId = PartitionId(0);
+pub(super) const ONLY: PartitionId = PartitionId(0);
 
-fn sliced() -> Config {
+pub(super) fn sliced() -> Config {
     Config { comparison_slice_bytes: 1000, ..config() }
 }
 
 /// A ring with one partition of several slices, whose first comparison has ended.
-fn filled() -> Hosts {
+pub(super) fn filled() -> Hosts {
     let mut h = ring(Hosts::with(1, sliced()), 3);
     write_keys(&mut h, 1, "key", 40);
     h.call(1, put_item("jobs", "job"));
@@ -27,15 +28,17 @@ fn filled() -> Hosts {
     h
 }
 
-fn corrupt(h: &mut Hosts, host: u16, text: &str) {
+pub(super) fn corrupt(h: &mut Hosts, host: u16, text: &str) {
     assert_eq!(h.cluster.corrupt(h.at(host), text), [ONLY]);
 }
 
-fn verify(h: &mut Hosts, host: u16) -> VerifyReport {
+pub(super) fn verify(h: &mut Hosts, host: u16) -> VerifyReport {
     let mut run = 0;
     for _ in 0..1000 {
         let Reply::Verified(report) = h.call(host, Request::Verify { run }) else { panic!("no report") };
-        if report.states.iter().all(|state| !matches!(state, None | Some(ComparisonState::Pending))) {
+        if report.states.iter().all(|state| !matches!(state, None | Some(ComparisonState::Pending)))
+            && report.disks.iter().all(|disk| disk.1 != DiskCheck::Pending)
+        {
             return *report;
         }
         run = report.run;
@@ -44,12 +47,103 @@ fn verify(h: &mut Hosts, host: u16) -> VerifyReport {
     panic!("the verification does not end");
 }
 
-fn assert_repaired(h: &mut Hosts, nodes: usize) {
+pub(super) fn assert_repaired(h: &mut Hosts, nodes: usize) {
     h.until("the replicas are back", |h| h.is_fully_replicated(nodes));
     h.advance_ms(2000);
     h.cluster.check_repaired().expect("all replicas are equal");
     let report = verify(h, 1);
     assert!(report.states.iter().all(|state| *state == Some(ComparisonState::Equal)), "{report:?}");
+}
+
+/// The reports that a host has kept.
+pub(super) fn reports(h: &mut Hosts, host: u16) -> Vec<DifferenceReport> {
+    let Reply::Differences(kept) = h.call(host, Request::Differences) else { panic!("no reports") };
+    kept.into_iter().map(|kept| kept.report).collect()
+}
+
+/// Each differing item's kind and key, and whether each group has it.
+fn outline(report: &DifferenceReport) -> Vec<(&str, &[u8], Vec<bool>)> {
+    let present = |states: &[Option<_>]| states.iter().map(Option::is_some).collect();
+    report
+        .items
+        .iter()
+        .map(|item| (item.name.kind(), item.name.key.as_bytes(), present(&item.states)))
+        .collect()
+}
+
+#[test]
+fn every_node_can_show_what_a_repair_has_discarded() {
+    let mut h = filled();
+    let [leader, victim, _] = h.roles();
+    corrupt(&mut h, victim, "item");
+    // The changed key is the last of its kind, so that the keys stay in order.
+    h.write(leader, "x last");
+    h.advance_ms(1000);
+    corrupt(&mut h, victim, "x last");
+    // Writes go on, and are no difference.
+    (0..20).for_each(|i| _ = h.put(leader, &format!("key {i:03}")));
+    verify(&mut h, leader);
+    for host in ALL {
+        let [report] = &reports(&mut h, host)[..] else { panic!("host {host} has not one report") };
+        let expected: [(_, &[u8], _); 3] = [
+            ("key", b"x last", vec![true, false]),
+            ("key", b"y last", vec![false, true]),
+            ("collection_key", b"job", vec![true, true]),
+        ];
+        assert_eq!((outline(report), report.is_complete), (expected.into(), true));
+        let values = report.items[2].states.iter().flatten().map(|state| state.value.clone());
+        assert_eq!(values.collect::<Vec<_>>(), ["item", "htem"].map(|text| Some(Value::string(text))));
+        let discarded = report.groups.iter().flatten().filter(|replica| replica.is_discarded);
+        assert_eq!(discarded.map(|replica| replica.node.id).collect::<Vec<_>>(), [h.at(victim)]);
+    }
+}
+
+#[test]
+fn a_report_of_much_damage_is_bounded_and_says_so() {
+    let mut h = ring(Hosts::with(1, config()), 3);
+    for (i, bytes) in [20_000].into_iter().chain([5000; 20]).enumerate() {
+        let value = Value::string(&format!("marker{}", "v".repeat(bytes)));
+        let change = Change::Put { value, condition: Condition::Always };
+        h.call(1, Request::Change { key: Key::new(format!("{i:02}").as_bytes()), change });
+    }
+    verify(&mut h, 1);
+    corrupt(&mut h, 2, "marker");
+    verify(&mut h, 1);
+    let [report] = &reports(&mut h, 3)[..] else { panic!("there is not one report") };
+    assert!(!report.is_complete && report.items.len() > 4 && report.size_bytes() < 65 << 10);
+    assert!(report.items[0].states.iter().flatten().all(|s| s.value.is_none() && s.value_bytes > 20_000));
+    assert_repaired(&mut h, 3);
+}
+
+#[test]
+fn a_replica_is_repaired_even_if_its_items_cannot_be_listed() {
+    let mut h = filled();
+    corrupt(&mut h, 2, "item");
+    h.cluster
+        .network()
+        .mute_matching(|m| matches!(m, Message::Verify(m) if matches!(**m, VerifyMessage::Listed { .. })));
+    assert_eq!(verify(&mut h, 1).states, [Some(ComparisonState::Equal)]);
+    assert!(matches!(&reports(&mut h, 1)[..], [report] if !report.is_complete && report.has_discarded()));
+}
+
+#[test]
+fn a_verification_finds_damage_in_a_wal_which_is_then_repaired() {
+    let mut h = filled();
+    let damaged = |h: &mut Hosts| {
+        let disks = verify(h, 1).disks;
+        assert_eq!(disks.len(), 3);
+        disks
+            .into_iter()
+            .filter(|disk| disk.1 != DiskCheck::Intact)
+            .map(|(n, s)| (n.id, s))
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(damaged(&mut h), []);
+    let newest = segments(&mut h, 2).pop().expect("a segment");
+    h.volume(2).disk().flip_bit(&newest, 12 * 8);
+    assert_eq!(damaged(&mut h), [(h.at(2), DiskCheck::Damaged)]);
+    h.advance_ms(2000);
+    assert_eq!(damaged(&mut h), []);
 }
 
 #[test]
@@ -135,7 +229,7 @@ fn a_lost_result_ends_the_verification_and_the_next_one_repairs() {
     corrupt(&mut h, victim, "key 020");
     h.cluster
         .network()
-        .mute_matching(|m| matches!(m, Message::Verify(m) if matches!(**m, VerifyMessage::Diverged(_))));
+        .mute_matching(|m| matches!(m, Message::Verify(m) if matches!(**m, VerifyMessage::Verdict(_))));
     assert_eq!(verify(&mut h, leader).states, [Some(ComparisonState::Incomplete)]);
     h.heal();
     verify(&mut h, leader);

@@ -1,0 +1,166 @@
+//! Draws the consequences of a comparison: confirms copies, orders repairs and carries out an operator's choice.
+//!
+//! Invariant: a choice replaces one replica at a time, and only while all live members have their records. The chosen
+//! replica may lag behind the others, which could not tell it what they have decided if they were silent together.
+
+use super::alarms::Alarms;
+use super::comparison::{Comparison, can_compare};
+use super::witnesses::{Group, contains, is_first_proven, origins_of_damage};
+use crate::context::Context;
+use crate::partition::Partition;
+use core::time::Duration;
+use messages::compat::Capability;
+use messages::verify::{
+    ComparedReplica, ComparisonState, DifferenceReport, Divergence, Provenance, Verdict, VerifyMessage,
+};
+use ring::{NodeId, NodeRef, PartitionId, Time};
+use std::collections::BTreeMap;
+
+/// How long a choice waits for each replica that it replaces.
+const CHOICE_STEP_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The replica that an operator has chosen in a dispute.
+#[derive(Debug)]
+struct Choice {
+    node: NodeId,
+    until: Time,
+    /// It ends even if a replica keeps differing.
+    steps_left: usize,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Judge {
+    choices: BTreeMap<PartitionId, Choice>,
+    /// The confirmations that have yet to be sent to each member.
+    confirmations: BTreeMap<NodeRef, Vec<(PartitionId, u64)>>,
+}
+
+impl Judge {
+    pub(super) fn choose(&mut self, ctx: &Context, p: &Partition, node: NodeId) {
+        let steps_left = 2 * p.log.members().nodes.len();
+        self.choices.insert(p.id, Choice { node, until: ctx.now + CHOICE_STEP_TIMEOUT, steps_left });
+    }
+
+    /// Sends the confirmations, and drops the choices that have expired or are no longer needed.
+    pub(super) fn maintain(&mut self, ctx: &mut Context, is_needed: impl Fn(&PartitionId) -> bool) {
+        self.choices.retain(|id, choice| is_needed(id) && ctx.now < choice.until);
+        for (node, rounds) in core::mem::take(&mut self.confirmations) {
+            ctx.send(node, VerifyMessage::Confirmed(rounds).into());
+        }
+    }
+
+    /// Judges a comparison. `Pending` means that another one has to confirm a repair. `last` is the result of the previous one.
+    pub(super) fn conclude(
+        &mut self,
+        ctx: &mut Context,
+        alarms: &mut Alarms,
+        p: &Partition,
+        comparison: Comparison,
+        last: Option<ComparisonState>,
+    ) -> ComparisonState {
+        let (members, groups, round) = (p.log.members(), comparison.groups(), comparison.round);
+        let is_proven = is_first_proven(&groups, members.nodes.len(), members.quorum());
+        let verdict = if is_proven {
+            self.choices.remove(&p.id);
+            self.confirm(ctx, p.id, round, &groups[0]);
+            majority_verdict(p.id, round, &groups)
+        } else {
+            self.chosen_verdict(ctx, p, round, &groups)
+        };
+        let replaced = verdict.as_ref().map_or(&[][..], |verdict| &verdict.divergence.minority);
+        if groups.len() > 1 {
+            Alarms::announce(ctx, &VerifyMessage::Report(report(p.id, comparison, &groups, replaced)));
+        }
+        if is_proven || groups.len() > 1 {
+            let remaining = groups.iter().filter(|group| group.iter().any(|(n, _)| !replaced.contains(n)));
+            alarms.set_disputed(ctx, p.id, remaining.count() > 1);
+        }
+        if let Some(verdict) = &verdict {
+            Alarms::announce_verdict(ctx, verdict);
+        }
+        if self.choices.contains_key(&p.id) {
+            ComparisonState::Pending
+        } else if members.nodes.len() == 1 {
+            ComparisonState::Unreplicated
+        } else if groups.len() > 1 && !is_proven {
+            ComparisonState::Disputed
+        } else if verdict.is_some() && last != Some(ComparisonState::Pending) {
+            // Only once: a replica that keeps diverging must not keep the cycle from ending.
+            ComparisonState::Pending
+        } else if groups.first().is_some_and(|group| group.len() == members.nodes.len()) {
+            ctx.totals.partitions_verified += 1;
+            ComparisonState::Equal
+        } else {
+            ComparisonState::Incomplete
+        }
+    }
+
+    /// Makes the copies in a group that is right count as witnesses from now on. A sole replica has not been compared.
+    fn confirm(&mut self, ctx: &Context, id: PartitionId, round: u64, group: &Group) {
+        for (node, provenance) in group.iter().filter(|_| group.len() > 1) {
+            if *provenance != Provenance::Independent && ctx.peer_has(node.id, Capability::Witnesses) {
+                self.confirmations.entry(*node).or_default().push((id, round));
+            }
+        }
+    }
+
+    /// The next step of an operator's choice. The choice ends unless there is one, or a replica is being replaced.
+    fn chosen_verdict(
+        &mut self,
+        ctx: &Context,
+        p: &Partition,
+        round: u64,
+        groups: &[Group],
+    ) -> Option<Verdict> {
+        let is_missing = |n: &NodeRef| can_compare(ctx, n.id) && !groups.iter().any(|g| contains(g, n.id));
+        if p.log.members().nodes.iter().any(is_missing) {
+            return None;
+        }
+        let choice = self.choices.remove(&p.id).filter(|choice| choice.steps_left > 0)?;
+        let kept = groups.iter().find(|group| contains(group, choice.node))?;
+        let others = groups.iter().filter(|group| !contains(group, choice.node)).flatten();
+        // The leader comes last, so that at most one election is needed.
+        let (node, provenance) = *others.min_by_key(|(node, _)| node.id == ctx.me.id)?;
+        let (until, steps_left) = (ctx.now + CHOICE_STEP_TIMEOUT, choice.steps_left - 1);
+        self.choices.insert(p.id, Choice { until, steps_left, ..choice });
+        Some(Verdict {
+            divergence: Divergence { partition: p.id, round, majority: ids(kept), minority: vec![node] },
+            blamed: Vec::from_iter((provenance == Provenance::Independent).then_some(node)),
+            is_chosen: true,
+        })
+    }
+}
+
+fn ids(group: &Group) -> Vec<NodeId> {
+    group.iter().map(|(node, _)| node.id).collect()
+}
+
+/// The order to replace all groups but the first, if there are others.
+fn majority_verdict(partition: PartitionId, round: u64, groups: &[Group]) -> Option<Verdict> {
+    let (kept, others) = groups.split_first().filter(|(_, others)| !others.is_empty())?;
+    let minority = others.iter().flatten().map(|(node, _)| *node).collect();
+    Some(Verdict {
+        divergence: Divergence { partition, round, majority: ids(kept), minority },
+        blamed: others.iter().flat_map(origins_of_damage).collect(),
+        is_chosen: false,
+    })
+}
+
+fn report(
+    partition: PartitionId,
+    comparison: Comparison,
+    groups: &[Group],
+    replaced: &[NodeRef],
+) -> DifferenceReport {
+    let compared = |&(node, provenance): &(NodeRef, Provenance)| ComparedReplica {
+        node,
+        provenance,
+        is_discarded: replaced.contains(&node),
+    };
+    DifferenceReport {
+        partition,
+        groups: groups.iter().map(|group| group.iter().map(compared).collect()).collect(),
+        is_complete: !comparison.examination.has_gaps,
+        items: comparison.examination.items,
+    }
+}

@@ -1,0 +1,48 @@
+//! Weighs the groups of replicas that agree with each other.
+//!
+//! Independent replicas do not suffer the same damage, so their agreement shows that they are right. A copy has whatever
+//! damage its source had.
+//!
+//! Invariant: a replica whose provenance is in doubt adds no witness. That can turn a repair into a dispute, but never the reverse.
+
+use messages::verify::Provenance;
+use ring::{NodeId, NodeRef};
+use std::collections::BTreeSet;
+
+/// Replicas that agree in every slice.
+pub(super) type Group = Vec<(NodeRef, Provenance)>;
+
+pub(super) fn contains(group: &Group, id: NodeId) -> bool {
+    group.iter().any(|(node, _)| node.id == id)
+}
+
+/// A copy stands for its source, if that is an independent replica in another group: the source has changed since.
+/// Any other source may itself be a copy of a replica in this group.
+fn witnesses(group: &Group, all: &[Group]) -> usize {
+    let is_independent =
+        |id| all.iter().flatten().any(|(node, from)| node.id == id && *from == Provenance::Independent);
+    let origins = group.iter().filter_map(|(node, provenance)| match *provenance {
+        Provenance::Independent => Some(node.id),
+        Provenance::CopyOf(source) => is_independent(source).then_some(source),
+        Provenance::Unknown => None,
+    });
+    origins.collect::<BTreeSet<_>>().len().max(1)
+}
+
+/// Whether the first and largest group is known to be right. If it has all members, no better evidence is left.
+pub(super) fn is_first_proven(groups: &[Group], members: usize, quorum: usize) -> bool {
+    let Some((first, others)) = groups.split_first() else { return false };
+    let against = others.iter().map(|group| witnesses(group, groups)).max().unwrap_or(1);
+    first.len() == members || first.len() >= quorum && witnesses(first, groups) > against
+}
+
+/// The members of a wrong group at which its damage may have begun.
+pub(super) fn origins_of_damage(group: &Group) -> impl Iterator<Item = NodeRef> {
+    let has_independent = group.iter().any(|(_, provenance)| *provenance == Provenance::Independent);
+    let is_origin = move |provenance| match provenance {
+        Provenance::Independent => true,
+        Provenance::CopyOf(source) => !has_independent && !contains(group, source),
+        Provenance::Unknown => !has_independent,
+    };
+    group.iter().filter(move |(_, provenance)| is_origin(*provenance)).map(|(node, _)| *node)
+}
