@@ -55,7 +55,8 @@ impl Healthcheck {
             Some(layers) => Settings::from_layers(&layers),
             None => Settings::from_layers(&ServerFlags::default().layers()?),
         };
-        let (endpoint, tls) = match target.endpoint.iter().find(|e| !e.is_empty()) {
+        let given = target.endpoint.iter().find(|e| !e.is_empty());
+        let (endpoint, tls) = match given {
             Some(e) => match e.split_once("://") {
                 Some(("https", address)) => (address.to_owned(), Some(ProbeTls::of_command(target))),
                 Some((_, address)) => (address.to_owned(), None),
@@ -73,7 +74,8 @@ impl Healthcheck {
         let record = self.or_awaiting_names.then(local_record).flatten();
         let has_passed = record.as_ref().is_some_and(Record::has_passed);
         let timeout = if has_passed { timeout.min(CONTAINER_TIMEOUT) } else { timeout };
-        let check = async |is_live| Answer::of(&endpoint, is_live, tls.clone(), timeout).await;
+        let check =
+            async |is_live| Answer::of(&endpoint, given.is_none(), is_live, tls.clone(), timeout).await;
         // The output always reports readiness, also when liveness decides the exit code.
         let (Answer { is_ok, has_answered, text }, is_live) =
             tokio::join!(check(self.live), async { has_passed && check(true).await.is_ok });
@@ -129,12 +131,27 @@ struct Answer {
 }
 
 impl Answer {
-    async fn of(endpoint: &str, is_liveness: bool, tls: Option<ProbeTls>, timeout: Duration) -> Answer {
+    async fn of(
+        endpoint: &str,
+        is_local: bool,
+        is_liveness: bool,
+        tls: Option<ProbeTls>,
+        timeout: Duration,
+    ) -> Answer {
         let path = if is_liveness { "/livez" } else { "/readyz?verbose" };
-        let (is_ok, text) = match tokio::time::timeout(timeout, probe(endpoint, path, tls)).await {
+        let answer = async {
+            match probe(endpoint, path, tls).await {
+                // A running node ignores a secret file that has none of its secrets, and reports that itself.
+                Err(e) if is_local && matches!(tls_error(&e), Some(tls::Error::OtherSecret { .. })) => {
+                    probe(endpoint, path, Some(ProbeTls::unverified())).await.map_err(|_| e)
+                }
+                answer => answer,
+            }
+        };
+        let (is_ok, text) = match tokio::time::timeout(timeout, answer).await {
             Ok(Ok((is_ok, text))) => return Answer { is_ok, has_answered: true, text },
             // A restart would not fix an expired certificate. It would stop every node and lose the ring's data.
-            Ok(Err(e)) if is_liveness && tls::explain(&e, || None, "its certificate").is_some() => {
+            Ok(Err(e)) if is_liveness && tls_error(&e).is_some() => {
                 (true, format!("{endpoint} is not checked further: {}\n", explain_tls_error(e)))
             }
             Ok(Err(e)) => (false, format!("cannot probe {endpoint}: {}\n", explain_tls_error(e))),
@@ -169,15 +186,29 @@ async fn awaits_peers(settings: &Settings) -> bool {
     for Host { host, .. } in settings.join.clone() {
         let tls = tls.clone();
         probes.spawn(async move {
-            let is_ready = |peer: SocketAddr| {
-                let tls = tls.clone();
-                async move { matches!(probe(&peer.to_string(), "/readyz", tls).await, Ok((true, _))) }
-            };
             let peers = net::resolve(&host, port).await.unwrap_or_default();
-            any_succeeds(peers.into_iter().map(is_ready).collect()).await
+            any_succeeds(peers.into_iter().map(|peer| may_be_ready(peer, tls.clone())).collect()).await
         });
     }
     !probes.is_empty() && !any_succeeds(probes).await
+}
+
+/// Asks a peer even if its TLS settings lock this node out. Such a node is not just waiting for names, and an update must stop at it.
+async fn may_be_ready(peer: SocketAddr, own: Option<ProbeTls>) -> bool {
+    let (peer, has_tls) = (peer.to_string(), own.is_some());
+    let other = match probe(&peer, "/readyz", own).await {
+        Ok((_, body)) if body.contains(errors::TLS_REQUIRED.code) => Some(ProbeTls::unverified()),
+        Ok((is_ok, _)) => return is_ok,
+        Err(e) if has_tls && tls::is_plain(&e) => None,
+        Err(e) if tls_error(&e).is_some() => Some(ProbeTls::unverified()),
+        Err(_) => return false,
+    };
+    // A peer that demands a client certificate does not tell.
+    probe(&peer, "/readyz", other).await.map_or_else(|e| tls_error(&e).is_some(), |(is_ok, _)| is_ok)
+}
+
+fn tls_error(e: &io::Error) -> Option<tls::Error> {
+    tls::explain(e, || None, "its certificate")
 }
 
 /// Whether one of the tasks returns true within [`CONTAINER_TIMEOUT`].

@@ -22,6 +22,11 @@ impl ProbeTls {
         ProbeTls(config(&target.files, target.secret_source.as_ref(), target.ring_authorities()))
     }
 
+    /// For a node that does not have the secret that the probe has read.
+    pub(super) fn unverified() -> ProbeTls {
+        ProbeTls(Credentials::danger_to_any_server(PROTOCOLS))
+    }
+
     /// `None` if the node has no TLS.
     pub(super) fn of_node(settings: &Settings) -> Option<ProbeTls> {
         Some(ProbeTls(config(&settings.security.as_ref()?.files, settings.secret.as_ref(), Vec::new())))
