@@ -165,6 +165,8 @@ pub(super) struct Invocation<'a> {
     pub(super) config: Option<PathBuf>,
     /// The commit that the program was built from, if it is known.
     pub(super) commit: Option<&'a str>,
+    /// Runs a node in this process.
+    pub(super) serve: crate::Serve,
     /// Builds the definition of the whole command line.
     pub(super) definition: fn() -> clap::Command,
 }
@@ -199,7 +201,7 @@ impl Command {
 
     /// Runs the command and prints its result.
     pub(super) fn run(self, invocation: Invocation<'_>) -> Result<Exit, Diagnostic> {
-        let Invocation { target, env, format, config, commit, definition } = invocation;
+        let Invocation { target, env, format, config, commit, serve, definition } = invocation;
         let output = match self {
             Command::Config(c) => c.run(config)?,
             Command::User(c) => c.run(target, env)?,
@@ -244,7 +246,7 @@ impl Command {
             Command::Verify(c) => block_on(false, c.run(target))??,
             Command::Upgrade(c) => block_on(false, c.run(target))??,
             Command::Backup(c) => return c.run(target, format),
-            Command::Restore(c) => block_on(true, c.run(target, format))??,
+            Command::Restore(c) => return block_on(true, c.run(target, format, serve))?,
             Command::Open(c) => block_on(false, c.run(target, format))??,
             Command::RaiseRevision(c) => block_on(false, c.run(target))??,
             Command::Data(c) => c.run()?,

@@ -121,6 +121,7 @@ fn run(
         format,
         config: options.server.config,
         commit,
+        serve,
         definition: Cli::command,
     };
     command.run(invocation).map_err(|report| {

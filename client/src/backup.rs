@@ -23,14 +23,18 @@ pub struct Backup {
 impl Backup {
     /// The next part of the file, or `None` after the last. After an error, start a new backup.
     pub async fn next(&mut self) -> Result<Option<v1::BackupChunk>, Error> {
-        let error = match tokio::time::timeout(SILENCE_MAX, self.chunks.message()).await {
-            Ok(Ok(chunk)) => return Ok(chunk),
-            Ok(Err(status)) => self.node.failed(&status, true).error,
-            Err(_) => Error::timed_out(&self.node.address, SILENCE_MAX),
-        };
-        self.node.start_cooldown();
-        Err(error)
+        next_message(&mut self.chunks, &self.node).await
     }
+}
+
+async fn next_message<T>(stream: &mut Streaming<T>, node: &Node) -> Result<Option<T>, Error> {
+    let error = match tokio::time::timeout(SILENCE_MAX, stream.message()).await {
+        Ok(Ok(message)) => return Ok(message),
+        Ok(Err(status)) => node.failed(&status, true).error,
+        Err(_) => Error::timed_out(&node.address, SILENCE_MAX),
+    };
+    node.start_cooldown();
+    Err(error)
 }
 
 impl Client {
@@ -49,6 +53,19 @@ impl Client {
         };
         let (response, node) = self.run(None, true, call).await?;
         Ok(Backup { chunks: response.into_inner(), node })
+    }
+
+    /// Has a node save the ring to its `--backup-to`, and waits until the file is verified. The deadline applies only to the start.
+    pub async fn save_backup(&self, request: v1::SaveBackupRequest) -> Result<v1::SaveBackupResponse, Error> {
+        let (response, node) =
+            self.run(None, true, |c| async move { BackupsClient::new(c).save(request).await }).await?;
+        let mut progress = response.into_inner();
+        while let Some(message) = next_message(&mut progress, &node).await? {
+            if !message.file.is_empty() {
+                return Ok(message);
+            }
+        }
+        Err(node.failed(&Status::unavailable("the stream ended before the backup"), true).error)
     }
 
     /// Tells a node that a backup is verified and stored, for its metric of the last successful backup.

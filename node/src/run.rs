@@ -159,7 +159,9 @@ impl NodeProcess {
         if let Some(repair) = &repair {
             repair.announce(start.has_peers().await)?;
         }
-        announce(&setup, mode, node, &sockets);
+        if !settings.is_rehearsal {
+            announce(&setup, mode, node, &sockets);
+        }
 
         let (handle, calls) = NodeHandle::channel(CALLS_WAITING_MAX);
         let (events_in, events) = mpsc::channel(EVENTS_WAITING_MAX);

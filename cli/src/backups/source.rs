@@ -4,12 +4,13 @@
 //! 1. Each pass downloads and decrypts the backup again, so no decrypted byte reaches a disk, and a container needs no
 //!    writable directory.
 //! 2. With a secret, an unencrypted backup is read only if the user named it. Otherwise, write access to the destination would be
-//!    enough to add an administrator to the restored ring.
+//!    enough to add an administrator to the restored ring. The same holds for a file that returns to a retired key.
 
 use super::stored::Found;
 use crate::options::ClientOptions;
 use backup::FileError;
 use destination::encryption::{self, BackupKeys};
+use destination::origin;
 use errors::Diagnostic;
 use std::fs::File;
 use std::io::{self, Cursor, Read, Seek, SeekFrom};
@@ -48,10 +49,17 @@ impl BackupSource {
     }
 
     fn new(medium: Medium, path: PathBuf, target: &ClientOptions) -> Result<BackupSource, Diagnostic> {
-        let keys = target.backup_keys();
-        let is_selected = matches!(&medium, Medium::Destination(found) if !found.is_named);
-        let must_be_encrypted = !keys.is_empty() && (is_selected || path.extension() == Some("age".as_ref()));
-        Ok(BackupSource { medium, keys: BackupKeys::parse(keys)?, must_be_encrypted, path })
+        let texts = target.backup_keys();
+        let (mut keys, mut is_selected) = (BackupKeys::parse(&texts)?, false);
+        if let Medium::Destination(found) = &medium
+            && let Some((chosen, earlier)) = found.history.split_last()
+        {
+            let trusted = target.secrets.as_ref().map_or(0, |secrets| secrets.current().secrets().count());
+            (keys, is_selected) = (origin::check(&*found.storage, &keys, trusted, chosen, earlier)?, true);
+        }
+        let must_be_encrypted =
+            !texts.is_empty() && (is_selected || path.extension() == Some("age".as_ref()));
+        Ok(BackupSource { medium, keys, must_be_encrypted, path })
     }
 
     /// Whether it is an unencrypted file or pipe that the user named.

@@ -72,8 +72,20 @@ pub(crate) struct Found {
     pub(crate) storage: Box<dyn Storage>,
     pub(crate) name: String,
     pub(crate) bytes: u64,
-    /// Whether the user named this file, and not just its destination.
-    pub(crate) is_named: bool,
+    /// The backups of its ring, up to and including this one. It is empty if the user named the file, and not just its destination.
+    pub(crate) history: Vec<StoredBackup>,
+}
+
+/// The replica of a bucket that only 0.6 has written lists none of its backups.
+fn with_unconfirmed(mut report: Diagnostic, listing: &Listing, location: &Location) -> Diagnostic {
+    let complete = listing.unfinished_files().rfind(|(_, is_complete)| *is_complete);
+    if let Some((name, _)) = complete.filter(|_| report.code == errors::BACKUP_NOT_FOUND) {
+        report.fix += &format!(
+            "; an upload that is not marked as verified can still be named, such as {}",
+            location.file(name)
+        );
+    }
+    report
 }
 
 impl BackupChoice {
@@ -93,13 +105,17 @@ impl BackupChoice {
             if let Some(&bytes) = storage.list(&name)?.get(&name) {
                 return self
                     .refuse_for_file(path)
-                    .map(|()| Some(Found { storage, name, bytes, is_named: true }));
+                    .map(|()| Some(Found { storage, name, bytes, history: Vec::new() }));
             }
         }
         let storage = open(&location)?;
-        let all = Listing::read(&*storage, None)?.restorable(&*storage)?;
-        let StoredBackup { name, bytes, .. } = self.select(&all, &location)?.clone();
-        Ok(Some(Found { storage, name, bytes, is_named: false }))
+        let listing = Listing::read(&*storage, None)?;
+        let all = listing.restorable(&*storage)?;
+        let chosen =
+            self.select(&all, &location).map_err(|report| with_unconfirmed(report, &listing, &location))?;
+        let of_ring = all.iter().filter(|backup| backup.ring == chosen.ring);
+        let history = of_ring.take_while(|backup| *backup != chosen).chain([chosen]).cloned().collect();
+        Ok(Some(Found { storage, name: chosen.name.clone(), bytes: chosen.bytes, history }))
     }
 
     fn refuse_for_file(&self, path: &Path) -> Result<(), Diagnostic> {
@@ -124,6 +140,12 @@ impl BackupChoice {
             rings.filter_map(|of_ring| of_ring.iter().rfind(|backup| self.admits(backup))).collect();
         last.sort_by_key(|backup| core::cmp::Reverse(backup.time_s));
         match last[..] {
+            [only] if only.is_forked => Err(Diagnostic::new(
+                errors::BACKUP_AMBIGUOUS,
+                format!("two copies of the ring {} have saved to {location}", only.ring),
+                format!("{} may be of either, as after a start from a disk snapshot", only.name),
+                "name one file of 'kvnode backup list'; 'kvnode restore FILE --rehearse --keep-running' shows its data",
+            )),
             [only] => self.check_clocks(only, all).map(|()| only),
             [] => Err(self.not_found(all, location)),
             _ => {

@@ -2,15 +2,16 @@
 //!
 //! Invariant: success is reported, to the user and to the ring's metric, only for a backup that was verified.
 
+mod download;
 mod list;
+mod now;
 mod output_file;
 mod retention;
 
 use crate::backups::retry::Retry;
 use crate::backups::signal::stop_signal;
-use crate::backups::stored::BackupChoice;
+use crate::backups::stored::{self, BackupChoice};
 use crate::backups::{file, report};
-use crate::client_error::diagnose_new_call;
 use crate::options::ClientOptions;
 use crate::outage;
 use crate::output::{Format, Output, print, print_stderr};
@@ -19,32 +20,50 @@ use backup::{Reader, Summary};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use client::Client;
+use config::backup::Location;
+use core::pin::pin;
+use destination::encryption::BackupKeys;
+use destination::listing::Listing;
+use download::{Download, interrupted};
 use errors::{Diagnostic, Exit};
-use indicatif::ProgressBar;
+use futures_util::future::{FusedFuture, FutureExt};
 use output_file::{OutputFile, usage};
-use std::io::{self, IsTerminal, Read, Write};
+use std::io::{self, IsTerminal, Write};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
-use tokio::runtime::Handle;
+use tokio::task::block_in_place;
 
-/// Save one consistent instant of the whole ring, or of one collection, to a file.
+/// Save one consistent instant of the whole ring, or of one collection.
 #[derive(Debug, Args)]
 #[command(
-    long_about = "Save one consistent instant of the whole ring, or of one collection, to a file.\n\nThe ring keeps serving. The file has all \
-    keys, collections, leases and quotas, and is compressed but not encrypted. It replaces an existing file only once it is \
-    complete, synced and verified. The user needs to administer the ring and to read all keys, or the whole collection.\n\n\
-    For regular, encrypted backups, start the nodes with --backup-to instead.",
-    after_help = "Examples:\n  kvnode backup ring.backup\n  kvnode backup /var/backups/kvnode --keep 14\n  \
-    kvnode backup jobs.backup --collection jobs\n  \
-    kvnode backup - | gpg --encrypt -r ops >ring.backup.gpg",
-    override_usage = "kvnode backup [OPTIONS] <FILE>\n       kvnode backup list [OPTIONS] <DESTINATION>\n       kvnode backup verify [OPTIONS] <FILE>",
+    long_about = "Save one consistent instant of the whole ring, or of one collection.\n\nWith --now, the ring saves to its \
+    --backup-to, and the command waits until that backup is verified. Otherwise the command writes the backup itself. A file \
+    is encrypted only with --encrypt, and replaces an existing one only once it is complete, synced and verified.\n\nThe ring \
+    keeps serving. A backup has all keys, collections, leases and quotas. The user needs to administer the ring and to read all \
+    keys, or the whole collection.",
+    after_help = "Examples:\n  kvnode backup --now\n  kvnode backup ring.backup\n  \
+    kvnode backup ring.backup.age --encrypt --secret-file ring.secret\n  kvnode backup s3://archive/ring --secret-file ring.secret\n  \
+    kvnode backup /var/backups/kvnode --keep 14\n  kvnode backup jobs.backup --collection jobs",
+    override_usage = "kvnode backup [OPTIONS] --now\n       kvnode backup [OPTIONS] <FILE>\n       kvnode backup list [OPTIONS] <DESTINATION>\n       kvnode backup verify [OPTIONS] <FILE>",
     subcommand_negates_reqs = true,
     disable_help_subcommand = true
 )]
 pub(crate) struct Backup {
-    /// The file, a directory for a file named by its time, or - for standard output
-    #[arg(required = true)]
+    /// The file, a directory or s3://BUCKET/PATH for a file named by its time, or -
+    /// for standard output
+    #[arg(required_unless_present = "now")]
     file: Option<PathBuf>,
+    /// Have the ring save to its --backup-to, and wait until that is verified
+    #[arg(long, conflicts_with_all = ["file", "collection", "keep", "encrypt"])]
+    now: bool,
+    /// With --now: go on with this ring's backups, after a copy of the ring has
+    /// saved to the same destination
+    #[arg(long, conflicts_with = "file")]
+    take_over: bool,
+    /// Encrypt the backup with the ring's secret. In S3, that is the default if a
+    /// secret is given
+    #[arg(long, conflicts_with = "keep")]
+    encrypt: bool,
     /// Save only this collection
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     collection: Option<String>,
@@ -95,7 +114,8 @@ impl Backup {
             && choice.is_empty()
         {
             let (collection, keep) = (collection.clone().or(self.collection.clone()), keep.or(self.keep));
-            *self = Backup { file: Some("list".into()), collection, keep, what: None };
+            (self.file, self.collection, self.keep, self.what) =
+                (Some("list".into()), collection, keep, None);
             if format != Format::Json {
                 print_stderr(
                     "note: this saves a backup as \"list\"; to list backups, run 'kvnode backup list DESTINATION'",
@@ -105,6 +125,11 @@ impl Backup {
     }
 
     pub(super) fn run(mut self, target: &ClientOptions, format: Format) -> Result<Exit, Diagnostic> {
+        if self.what.is_some() && (self.now || self.take_over || self.encrypt) {
+            return Err(usage("'list' and 'verify' take no backup", "omit --now, --take-over and --encrypt"));
+        } else if self.now {
+            return print(&block_on(false, now::run(target, self.take_over, format))??, format);
+        }
         self.take_bare_list_as_file(format);
         let collection = self.collection.as_deref();
         let path = match (self.file, self.what) {
@@ -130,28 +155,87 @@ impl Backup {
             }
             _ => return Err(usage("both a file and a subcommand were given", "see 'kvnode backup --help'")),
         };
-        if path.to_string_lossy().starts_with("s3://") {
+        let is_s3 = path.to_string_lossy().starts_with("s3://");
+        let keys = if self.encrypt || is_s3 { target.backup_keys() } else { Vec::new() };
+        if self.encrypt && keys.is_empty() {
             return Err(usage(
-                "this command writes only local files",
-                "start the nodes with --backup-to s3://BUCKET/PATH",
+                "--encrypt needs the ring's secret",
+                "pass --secret-file FILE (KVNODE_SECRET_FILE)",
             ));
-        }
-        if self.keep.is_some() && !path.is_dir() {
+        } else if self.keep.is_some() && !path.is_dir() {
             return Err(usage("--keep needs an existing directory", "create it, or omit --keep"));
         }
+        let keys = &BackupKeys::parse(keys)?;
         if file::is_standard(&path) {
-            block_on(true, to_stdout(target, collection, format))??.print_to_stderr(format);
+            block_on(true, to_stdout(target, collection, keys, format))??.print_to_stderr(format);
             return Ok(Exit::Done);
+        } else if (is_s3 || self.encrypt)
+            && let Some(location) = stored::location(&path)?
+        {
+            if collection.is_some() {
+                return Err(usage(
+                    "a destination holds only backups of whole rings",
+                    "name a local file, or omit --collection",
+                ));
+            }
+            return print(&block_on(true, to_destination(target, &location, keys, format))??, format);
         }
         let destination = OutputFile::new(&path, collection)?;
-        print(&block_on(true, to_file(target, collection, &destination, self.keep, format))??, format)
+        let mut output = block_on(true, to_file(target, collection, &destination, keys, self.keep, format))??;
+        if collection.is_none() && has_encrypted_backups(&path) {
+            let fix = "delete it, and use --now or --encrypt";
+            output.warnings.push(format!(
+                "this file is not encrypted, so a restore of its directory with the secret is refused: {fix}"
+            ));
+        }
+        print(&output, format)
     }
+}
+
+/// Whether a path is a directory into which a ring with a secret saves.
+fn has_encrypted_backups(path: &Path) -> bool {
+    let listing = stored::open(&Location::Directory(path.to_owned()))
+        .and_then(|storage| Listing::read(&*storage, None));
+    listing.is_ok_and(|listing| listing.published().any(|(name, _)| name.is_encrypted))
+}
+
+/// Stores the backup as a ring would, with this process's access to the destination.
+async fn to_destination(
+    target: &ClientOptions,
+    location: &Location,
+    keys: &BackupKeys,
+    format: Format,
+) -> Result<Output, Diagnostic> {
+    let (storage, client) = (stored::open(location)?, target.connect().await?);
+    let (mut retry, mut stop) = (Retry::new(format), pin!(stop_signal().fuse()));
+    let (name, summary) = loop {
+        let saved = Download::start(&client, None, format).await.and_then(|download| {
+            let mut no_copy = io::sink();
+            let mut content = download.into_reader(&mut no_copy, stop.as_mut());
+            block_in_place(|| destination::manual::save(&*storage, keys, &mut content))
+        });
+        match saved {
+            Ok(saved) => break saved,
+            Err(report) if stop.is_terminated() || outage::is_cause_of(&report, target).await => {
+                return Err(report);
+            }
+            Err(report) => retry.after(report).await?,
+        }
+    };
+    let path = location.file(&name);
+    let mut output = finish(&client, Path::new(&path), &summary, &format!("saved {path}")).await;
+    output.notes.extend(
+        (!name.ends_with(".age"))
+            .then(|| "the backup is not encrypted, because no secret was given".to_owned()),
+    );
+    Ok(output)
 }
 
 async fn to_file(
     target: &ClientOptions,
     collection: Option<&str>,
     destination: &OutputFile,
+    keys: &BackupKeys,
     keep: Option<NonZeroUsize>,
     format: Format,
 ) -> Result<Output, Diagnostic> {
@@ -160,7 +244,7 @@ async fn to_file(
     let attempts = async {
         let mut retry = Retry::new(format);
         loop {
-            match save(&client, collection, destination, format).await {
+            match save(&client, collection, destination, keys, format).await {
                 Ok(saved) => return Ok(saved),
                 // The client has already retried until its deadline.
                 Err(report) if outage::is_cause_of(&report, target).await => return Err(report),
@@ -170,10 +254,7 @@ async fn to_file(
     };
     let (path, summary) = tokio::select! {
         biased;
-        () = stop_signal() => {
-            let (message, fix) = ("the backup was interrupted; no file was changed", "start it again");
-            return Err(Diagnostic::new(errors::BACKUP_INTERRUPTED, message, "the command got a signal", fix));
-        }
+        () = stop_signal() => return Err(interrupted()),
         saved = attempts => saved?,
     };
     let mut output = finish(&client, &path, &summary, &format!("saved {}", path.display())).await;
@@ -199,35 +280,42 @@ async fn save(
     client: &Client,
     collection: Option<&str>,
     destination: &OutputFile,
+    keys: &BackupKeys,
     format: Format,
 ) -> Result<(PathBuf, Summary), Diagnostic> {
-    let mut temporary = destination.create()?;
+    let unwritable = |e: io::Error| destination.error(&e);
+    let mut temporary = keys.encrypt(destination.create()?).map_err(unwritable)?;
     let mut download = Download::start(client, collection, format).await?;
     while let Some(chunk) = download.next().await? {
-        temporary.write_all(&chunk.data).map_err(|e| destination.error(&e))?;
+        temporary.write_all(&chunk.data).map_err(unwritable)?;
     }
     drop(download);
-    destination.commit(temporary, format)
+    destination.commit(temporary.finish().map_err(unwritable)?, keys, format)
 }
 
 /// What was written cannot be taken back, so this makes one attempt.
 async fn to_stdout(
     target: &ClientOptions,
     collection: Option<&str>,
+    keys: &BackupKeys,
     format: Format,
 ) -> Result<Output, Diagnostic> {
     if io::stdout().is_terminal() {
         return Err(usage("standard output is a terminal", "redirect it, or name a file"));
     }
     let client = target.connect().await?;
-    let mut tee =
-        Tee { download: Download::start(&client, collection, format).await?, unread: io::Cursor::default() };
-    let verified = tokio::task::block_in_place(|| backup::verify(Reader::open(&mut tee, "")?));
-    drop(tee);
+    let unwritable = |e: io::Error| output_file::write_error("standard output", &e);
+    let download = Download::start(&client, collection, format).await?;
+    let (mut output, never) =
+        (keys.encrypt(io::stdout()).map_err(unwritable)?, pin!(core::future::pending::<()>()));
+    let mut content = download.into_reader(&mut output, never);
+    let verified = block_in_place(|| backup::verify(Reader::open(&mut content, "")?));
+    drop(content);
     let summary = verified.map_err(|error| {
         let backup::FileError::Io(e) = error else { return error.diagnose("the backup") };
-        e.downcast::<Diagnostic>().unwrap_or_else(|e| output_file::write_error("standard output", &e))
+        e.downcast::<Diagnostic>().unwrap_or_else(unwritable)
     })?;
+    output.finish().and_then(|mut stdout| stdout.flush()).map_err(unwritable)?;
     Ok(finish(&client, Path::new("-"), &summary, "wrote the backup to standard output").await)
 }
 
@@ -239,61 +327,4 @@ async fn finish(client: &Client, path: &Path, summary: &Summary, headline: &str)
         output.notes.push(format!("the backup is good, but the ring's metric does not show it: {e}"));
     }
     output
-}
-
-/// A backup's chunks, with a progress bar.
-struct Download {
-    backup: client::Backup,
-    bar: ProgressBar,
-}
-
-impl Download {
-    async fn start(
-        client: &Client,
-        collection: Option<&str>,
-        format: Format,
-    ) -> Result<Download, Diagnostic> {
-        let backup = match collection {
-            Some(name) => client.backup_collection(name).await,
-            None => client.backup().await,
-        };
-        let backup = backup.map_err(diagnose_new_call)?;
-        Ok(Download { backup, bar: report::bar("saving", 0, format) })
-    }
-
-    async fn next(&mut self) -> Result<Option<client::v1::BackupChunk>, Diagnostic> {
-        let chunk = self.backup.next().await.map_err(|e| match diagnose_new_call(e) {
-            lost if [errors::CONNECTION_LOST, errors::OUTCOME_UNKNOWN].contains(&lost.code) => {
-                let fix = "start it again; pass several nodes with --endpoint";
-                Diagnostic::new(errors::BACKUP_INTERRUPTED, "the backup was interrupted", lost.cause, fix)
-            }
-            other => other,
-        })?;
-        if let Some(chunk) = &chunk {
-            self.bar.set_length(chunk.entries_estimate.max(chunk.entries));
-            self.bar.set_position(chunk.entries);
-        }
-        Ok(chunk)
-    }
-}
-
-/// Copies a download to standard output as it is read.
-struct Tee {
-    download: Download,
-    unread: io::Cursor<Vec<u8>>,
-}
-
-impl Read for Tee {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        loop {
-            let read = self.unread.read(buffer)?;
-            if read > 0 || buffer.is_empty() {
-                return Ok(read);
-            }
-            let chunk = Handle::current().block_on(self.download.next()).map_err(io::Error::other)?;
-            let Some(chunk) = chunk else { return io::stdout().flush().map(|()| 0) };
-            io::stdout().write_all(&chunk.data)?;
-            self.unread = io::Cursor::new(chunk.data.into());
-        }
-    }
 }

@@ -8,9 +8,11 @@ mod collection;
 mod load;
 pub(super) mod open;
 mod pace;
+mod rehearsal;
 mod ring;
 mod ring_records;
 
+use crate::Serve;
 use crate::backups::source::BackupSource;
 use crate::backups::stored::BackupChoice;
 use crate::backups::{file, report};
@@ -18,15 +20,17 @@ use crate::client_error::diagnose_new_call;
 use crate::confirm::{confirm, has_terminal};
 use crate::input::usage;
 use crate::options::ClientOptions;
-use crate::output::{Format, Output, rows};
+use crate::output::{Format, Output, print, rows};
 use crate::ring_name::ring_name;
 use backup::{FileError, Summary};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use client::Client;
-use errors::{Diagnostic, key_text};
+use errors::{Diagnostic, Exit, key_text};
+use rehearsal::Rehearsal;
 use serde_json::json;
 use std::path::PathBuf;
+use std::time::Instant;
 
 /// Load a backup into an empty ring, or one collection into a serving ring.
 #[derive(Debug, Args)]
@@ -39,6 +43,7 @@ use std::path::PathBuf;
     replaced at one instant and gets a new revision, so its watchers list again.",
     after_help = "Examples:\n  kvnode restore ring.backup --endpoint 10.2.1.3,10.2.1.4\n  \
     kvnode restore s3://backups/ring --at 2026-12-26T03:00Z --secret-file ring.secret\n  \
+    kvnode restore s3://backups/ring --rehearse --secret-file ring.secret\n  \
     kvnode restore ring.backup --collection jobs --as jobs-yesterday\n  kvnode restore jobs.backup --overwrite\n  \
     kvnode restore snapshot.db --collection etcd\n  gpg --decrypt ring.backup.gpg | kvnode restore -"
 )]
@@ -76,6 +81,13 @@ pub(crate) struct Restore {
     /// With --overwrite or --only-users: do not ask on a terminal
     #[arg(long)]
     yes: bool,
+    /// Restore into a private node on this machine, and show the backup's age and
+    /// the time taken. No ring is contacted, and nothing is written
+    #[arg(long, conflicts_with_all = ["only_users", "overwrite", "above"])]
+    rehearse: bool,
+    /// With --rehearse: keep that node running until Ctrl-C, to look at the data
+    #[arg(long, requires = "rehearse")]
+    keep_running: bool,
 }
 
 /// A verified file, and the ring to restore it into.
@@ -90,7 +102,48 @@ struct Job<'a> {
 }
 
 impl Restore {
-    pub(super) async fn run(mut self, target: &ClientOptions, format: Format) -> Result<Output, Diagnostic> {
+    pub(super) async fn run(
+        mut self,
+        target: &ClientOptions,
+        format: Format,
+        serve: Serve,
+    ) -> Result<Exit, Diagnostic> {
+        let began = Instant::now();
+        let (file, summary, selected) = self.verify(target, format)?;
+        if !self.rehearse {
+            let job = Job { flags: &self, file, summary, client: target.connect().await?, target, format };
+            return print(&job.restore(selected.as_deref()).await?, format);
+        }
+        let (node, mut end) = Rehearsal::start(serve, target, &summary)?;
+        let rehearse = async {
+            let job = Job {
+                flags: &self,
+                file,
+                summary,
+                client: node.connect().await?,
+                target: &node.target,
+                format,
+            };
+            job.restore(selected.as_deref()).await?;
+            Ok::<_, Diagnostic>(node.output(&self.file, &job.summary, began.elapsed(), self.keep_running))
+        };
+        let output = tokio::select! {
+            output = rehearse => output?,
+            ended = end.wait() => return ended.and(Err(interrupted_rehearsal())),
+        };
+        let exit = print(&output, format)?;
+        if self.keep_running {
+            end.wait().await?;
+        }
+        Ok(exit)
+    }
+
+    /// Returns the backup, the summary of what is to be restored, and the collection if that is only one.
+    fn verify(
+        &mut self,
+        target: &ClientOptions,
+        format: Format,
+    ) -> Result<(BackupSource, Summary, Option<String>), Diagnostic> {
         let source = file::source(&self.file, &self.choice, target, true)?;
         self.file.clone_from(&source.path);
         let header = file::header(&source).map_err(|e| self.unreadable(&e))?;
@@ -116,16 +169,9 @@ impl Restore {
             return Err(self.not_in_backup(name, only));
         }
         let has_users = selected.is_none() && summary.ring_records(auth::ring_users::PREFIX.as_bytes()) > 0;
-        self.with_users |= has_users && !source.is_plain_file() && !self.without_users;
-        let job =
-            Job { flags: &self, file: source, summary, client: target.connect().await?, target, format };
-        job.check_users().await?;
-        match selected {
-            _ if self.only_users => job.restore_only_users().await,
-            Some(name) => job.restore_from_backup(name).await,
-            None if header.is_none() => job.restore_snapshot().await,
-            None => job.restore_ring().await,
-        }
+        let selected = selected.map(str::to_owned);
+        self.with_users |= has_users && (self.rehearse || !source.is_plain_file()) && !self.without_users;
+        Ok((source, summary, selected))
     }
 
     fn etcd_collection(&self) -> &str {
@@ -159,7 +205,26 @@ fn needs_upgrade(report: &Diagnostic) -> bool {
     [errors::UPGRADE_UNFINISHED, errors::NOT_IMPLEMENTED].contains(&report.code)
 }
 
+fn interrupted_rehearsal() -> Diagnostic {
+    Diagnostic::new(
+        errors::BACKUP_INTERRUPTED,
+        "the rehearsal was interrupted",
+        "the command got a signal",
+        "start it again",
+    )
+}
+
 impl Job<'_> {
+    async fn restore(&self, collection: Option<&str>) -> Result<Output, Diagnostic> {
+        self.check_users().await?;
+        match collection {
+            _ if self.flags.only_users => self.restore_only_users().await,
+            Some(name) => self.restore_from_backup(name).await,
+            None if self.summary.header.is_none() => self.restore_snapshot().await,
+            None => self.restore_ring().await,
+        }
+    }
+
     async fn restore_from_backup(&self, name: &str) -> Result<Output, Diagnostic> {
         let new_name = self.flags.new_name.as_deref().unwrap_or(name);
         let is_whole_file = self.summary.header.as_ref().is_some_and(|header| header.collection.is_some());

@@ -125,7 +125,8 @@ impl SecretArgs {
                 Ok(changed(text("id", secret.id()), &[DISTRIBUTE, &next]))
             }
             SecretCommand::Promote { id } => {
-                let next = "then take a backup, and remove the former secret with 'kvnode secret retire ID'";
+                let next = "also replace the copy that you keep elsewhere, because it cannot read new backups; then take a backup, and remove \
+                            the former secret with 'kvnode secret retire ID'";
                 Ok(changed(list(&edit(target, |file| file.promote(&id))?), &[DISTRIBUTE, next]))
             }
             SecretCommand::Retire { id } => {

@@ -48,9 +48,16 @@ type ClusterClient interface {
 	// does a dry run. After that, no node can be rolled back. Idempotent.
 	FinishUpgrade(ctx context.Context, in *FinishUpgradeRequest, opts ...grpc.CallOption) (*FinishUpgradeResponse, error)
 	// Makes the ring compare all replicas now, and repair those that differ from a
-	// majority. Returns the progress at once: repeat it about every second until
-	// nothing is pending.
+	// majority. Durable nodes also check their files. Returns the progress at once:
+	// repeat it about every second until nothing is pending.
 	Verify(ctx context.Context, in *VerifyRequest, opts ...grpc.CallOption) (*VerifyResponse, error)
+	// The items in which replicas have differed, with the values that repairs have
+	// discarded. Needs the permissions to administer and to read all keys.
+	Differences(ctx context.Context, in *DifferencesRequest, opts ...grpc.CallOption) (*DifferencesResponse, error)
+	// Ends a dispute: one member's replica replaces those that differ from it.
+	// Returns at once, and Verify shows the result. FAILED_PRECONDITION if the
+	// partition is not disputed, or the node is not one of its members.
+	KeepReplica(ctx context.Context, in *KeepReplicaRequest, opts ...grpc.CallOption) (*KeepReplicaResponse, error)
 	// The node's statistics for the last hour. Keys that the caller may not read,
 	// and transactions that name one, are left out.
 	History(ctx context.Context, in *HistoryRequest, opts ...grpc.CallOption) (*HistoryResponse, error)
@@ -167,6 +174,24 @@ func (c *clusterClient) Verify(ctx context.Context, in *VerifyRequest, opts ...g
 	return out, nil
 }
 
+func (c *clusterClient) Differences(ctx context.Context, in *DifferencesRequest, opts ...grpc.CallOption) (*DifferencesResponse, error) {
+	out := new(DifferencesResponse)
+	err := c.cc.Invoke(ctx, "/kvnode.v1.Cluster/Differences", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterClient) KeepReplica(ctx context.Context, in *KeepReplicaRequest, opts ...grpc.CallOption) (*KeepReplicaResponse, error) {
+	out := new(KeepReplicaResponse)
+	err := c.cc.Invoke(ctx, "/kvnode.v1.Cluster/KeepReplica", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *clusterClient) History(ctx context.Context, in *HistoryRequest, opts ...grpc.CallOption) (*HistoryResponse, error) {
 	out := new(HistoryResponse)
 	err := c.cc.Invoke(ctx, "/kvnode.v1.Cluster/History", in, out, opts...)
@@ -220,9 +245,16 @@ type ClusterServer interface {
 	// does a dry run. After that, no node can be rolled back. Idempotent.
 	FinishUpgrade(context.Context, *FinishUpgradeRequest) (*FinishUpgradeResponse, error)
 	// Makes the ring compare all replicas now, and repair those that differ from a
-	// majority. Returns the progress at once: repeat it about every second until
-	// nothing is pending.
+	// majority. Durable nodes also check their files. Returns the progress at once:
+	// repeat it about every second until nothing is pending.
 	Verify(context.Context, *VerifyRequest) (*VerifyResponse, error)
+	// The items in which replicas have differed, with the values that repairs have
+	// discarded. Needs the permissions to administer and to read all keys.
+	Differences(context.Context, *DifferencesRequest) (*DifferencesResponse, error)
+	// Ends a dispute: one member's replica replaces those that differ from it.
+	// Returns at once, and Verify shows the result. FAILED_PRECONDITION if the
+	// partition is not disputed, or the node is not one of its members.
+	KeepReplica(context.Context, *KeepReplicaRequest) (*KeepReplicaResponse, error)
 	// The node's statistics for the last hour. Keys that the caller may not read,
 	// and transactions that name one, are left out.
 	History(context.Context, *HistoryRequest) (*HistoryResponse, error)
@@ -269,6 +301,12 @@ func (UnimplementedClusterServer) FinishUpgrade(context.Context, *FinishUpgradeR
 }
 func (UnimplementedClusterServer) Verify(context.Context, *VerifyRequest) (*VerifyResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method Verify not implemented")
+}
+func (UnimplementedClusterServer) Differences(context.Context, *DifferencesRequest) (*DifferencesResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method Differences not implemented")
+}
+func (UnimplementedClusterServer) KeepReplica(context.Context, *KeepReplicaRequest) (*KeepReplicaResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method KeepReplica not implemented")
 }
 func (UnimplementedClusterServer) History(context.Context, *HistoryRequest) (*HistoryResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method History not implemented")
@@ -487,6 +525,42 @@ func _Cluster_Verify_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Cluster_Differences_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DifferencesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServer).Differences(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/kvnode.v1.Cluster/Differences",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServer).Differences(ctx, req.(*DifferencesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Cluster_KeepReplica_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KeepReplicaRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServer).KeepReplica(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/kvnode.v1.Cluster/KeepReplica",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServer).KeepReplica(ctx, req.(*KeepReplicaRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Cluster_History_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(HistoryRequest)
 	if err := dec(in); err != nil {
@@ -570,6 +644,14 @@ var _Cluster_serviceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Verify",
 			Handler:    _Cluster_Verify_Handler,
+		},
+		{
+			MethodName: "Differences",
+			Handler:    _Cluster_Differences_Handler,
+		},
+		{
+			MethodName: "KeepReplica",
+			Handler:    _Cluster_KeepReplica_Handler,
 		},
 		{
 			MethodName: "History",

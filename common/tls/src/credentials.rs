@@ -26,6 +26,8 @@ pub struct Credentials {
     roots: Arc<RootCertStore>,
     /// Those of `roots` that belong to a ring's secrets. They issue server certificates only to that ring's nodes.
     secret_roots: Option<Arc<RootCertStore>>,
+    /// The certificates in the CA file.
+    named: Arc<[CertificateDer<'static>]>,
     /// The subjects of `roots`, for error messages.
     trusted: Arc<[String]>,
     /// The certificate from the files.
@@ -103,6 +105,7 @@ impl Credentials {
             secret_roots: None,
             trusted: subjects(&authorities).collect(),
             expiry: Expiry::of(own.as_ref(), &authorities),
+            named: authorities.into(),
             own,
             of_secret: None,
             public: None,
@@ -227,6 +230,14 @@ impl Credentials {
         let verifier = verifier.build().map_err(other)?;
         let of_secret = self.secret_roots.as_ref().map(|roots| NodeVerifier::new(roots, provider()));
         self.client_config(ServerPolicy::Host(verifier, of_secret), protocols)
+    }
+
+    /// A client configuration for other software than kvnode. It verifies the host name, and like OpenSSL also accepts a server that
+    /// presents one of the CA file's own certificates.
+    pub fn to_server_or_self_signed(&self, protocols: &[&str]) -> Result<Arc<ClientConfig>, Error> {
+        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::clone(&self.roots), provider());
+        let policy = ServerPolicy::HostOrNamed(verifier.build().map_err(other)?, Arc::clone(&self.named));
+        self.client_config(policy, protocols)
     }
 
     /// A client configuration that accepts any node's certificate, without verifying the host name.

@@ -8,10 +8,12 @@ use crate::explain::from_rustls;
 use crate::node::NodeVerifier;
 use crate::{Certificate, Error};
 use core::cell::Cell;
-use rustls::client::WebPkiServerVerifier;
+use core::time::Duration;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use std::io;
@@ -80,11 +82,31 @@ pub(crate) fn diagnose(
     error
 }
 
+/// Checks the dates and the names of a certificate that is trusted as it is.
+fn verify_named(
+    certificate: &CertificateDer<'_>,
+    server_name: &ServerName<'_>,
+    time: UnixTime,
+) -> Result<ServerCertVerified, rustls::Error> {
+    let parsed = Certificate::read(certificate).map_err(|_| CertificateError::BadEncoding)?;
+    let [not_before, not_after] = [parsed.not_before, parsed.not_after]
+        .map(|time_s| UnixTime::since_unix_epoch(Duration::from_secs(u64::try_from(time_s).unwrap_or(0))));
+    if time < not_before {
+        return Err(CertificateError::NotValidYetContext { time, not_before }.into());
+    } else if time > not_after {
+        return Err(CertificateError::ExpiredContext { time, not_after }.into());
+    }
+    verify_server_name(&ParsedCertificate::try_from(certificate)?, server_name)
+        .map(|()| ServerCertVerified::assertion())
+}
+
 /// The servers that a client accepts.
 #[derive(Debug)]
 pub(crate) enum ServerPolicy {
     /// The server with the host name, or any node that the second verifier accepts.
     Host(Arc<WebPkiServerVerifier>, Option<NodeVerifier>),
+    /// The server with the host name, which may also present one of these certificates although it is a CA's.
+    HostOrNamed(Arc<WebPkiServerVerifier>, Arc<[CertificateDer<'static>]>),
     Node(NodeVerifier),
     /// Any server, for health checks whose owner has asked for that. A signature by an unverified key proves nothing, so that is
     /// not checked either.
@@ -133,7 +155,11 @@ impl ServerCertVerifier for Diagnosing<ServerPolicy> {
             ServerPolicy::Host(_, Some(node)) if node.check(end_entity, intermediates, now).is_ok() => {
                 Ok(ServerCertVerified::assertion())
             }
-            ServerPolicy::Host(host, _) => {
+            // The diagnosis would blame CA:TRUE.
+            ServerPolicy::HostOrNamed(_, named) if named.iter().any(|one| one[..] == end_entity[..]) => {
+                return verify_named(end_entity, server_name, now);
+            }
+            ServerPolicy::Host(host, _) | ServerPolicy::HostOrNamed(host, _) => {
                 host.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
             }
             ServerPolicy::Node(node) => {

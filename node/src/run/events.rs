@@ -5,10 +5,11 @@ use super::{NodeProcess, host_names, load};
 use crate::run_error::RunError;
 use crate::seeds::StartMode;
 use crate::{notify, welcome};
-use messages::Event;
 use messages::api::Degradation;
 use messages::message::JoinRefusal;
+use messages::{Event, Reply, Request};
 use ring::{NodeRef, RingId};
+use runtime::handle::NodeHandle;
 use runtime::peer::PACKETS_FIX;
 use std::net::SocketAddr;
 use telemetry::logging::SERVING_TARGET;
@@ -126,6 +127,11 @@ impl NodeProcess {
         if self.mode == StartMode::JoinOnly {
             return info!(ring = %ring, "joined the ring as a gateway");
         }
+        if self.setup.settings.is_rehearsal {
+            return;
+        } else if self.setup.settings.core.awaits_restore && !is_creator && self.mode != StartMode::Restored {
+            self.tasks.spawn(warn_if_ring_is_open(self.handle.clone(), ring, self.client_addr));
+        }
         let role = if is_creator { "creator" } else { "member" };
         let client = self.client_addr;
         let next = format!("kvnode --endpoint {client} status");
@@ -220,6 +226,18 @@ impl NodeProcess {
                 Err(conflict(cause, &fix))
             }
         }
+    }
+}
+
+/// The operator may think that this node is in a new ring, and can simply be deleted.
+async fn warn_if_ring_is_open(handle: NodeHandle, ring: RingId, client: SocketAddr) {
+    if let Ok(Reply::Status(status)) = handle.request(Request::Status).await
+        && !status.availability.awaits_restore
+    {
+        let fix = format!(
+            "if it was meant for another ring, run 'kvnode leave --endpoint {client}' before you delete it, and correct --join"
+        );
+        warn!(ring = %ring, fix, "--await-restore has no effect: this node has joined a running ring, and takes over some of its replicas");
     }
 }
 

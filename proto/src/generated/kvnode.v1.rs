@@ -936,6 +936,30 @@ pub struct LoadRingRecordsResponse {
     #[prost(message, optional, tag = "1")]
     pub applied: ::core::option::Option<ApplyUsersResponse>,
 }
+/// The request of Save.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SaveBackupRequest {
+    /// If two copies of the ring have saved to the destination, this one goes on.
+    /// Its backups are then selected for a restore, and thinned out, again.
+    #[prost(bool, tag = "1")]
+    pub take_over: bool,
+}
+/// A response of Save.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SaveBackupResponse {
+    /// The path or URL of the backup. Empty while the node is still working.
+    #[prost(string, tag = "1")]
+    pub file: ::prost::alloc::string::String,
+    /// Its size.
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    /// The file existed before, because the ring has not changed since.
+    #[prost(bool, tag = "3")]
+    pub is_unchanged: bool,
+    /// What is wrong with the other backups in the destination.
+    #[prost(string, repeated, tag = "4")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 /// Generated client implementations.
 pub mod backups_client {
     #![allow(
@@ -1327,6 +1351,30 @@ pub mod backups_client {
                 .insert(GrpcMethod::new("kvnode.v1.Backups", "LoadRingRecords"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// Has this node save the ring to its --backup-to now. The stream has an empty
+        /// message every few seconds, and ends with one that names the verified file.
+        /// That file has every write that was acknowledged before the call.
+        pub async fn save(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SaveBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::SaveBackupResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Backups/Save");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Backups", "Save"));
+            self.inner.server_streaming(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1458,6 +1506,19 @@ pub mod backups_server {
             tonic::Response<super::LoadRingRecordsResponse>,
             tonic::Status,
         >;
+        /// Server streaming response type for the Save method.
+        type SaveStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::SaveBackupResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Has this node save the ring to its --backup-to now. The stream has an empty
+        /// message every few seconds, and ends with one that names the verified file.
+        /// That file has every write that was acknowledged before the call.
+        async fn save(
+            &self,
+            request: tonic::Request<super::SaveBackupRequest>,
+        ) -> std::result::Result<tonic::Response<Self::SaveStream>, tonic::Status>;
     }
     /// Backup and restore of a whole ring, or of one collection. Every call needs
     /// the administer permission, and access to all keys of the ring or of that
@@ -2081,6 +2142,52 @@ pub mod backups_server {
                                 max_encoding_message_size,
                             );
                         let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Backups/Save" => {
+                    #[allow(non_camel_case_types)]
+                    struct SaveSvc<T: Backups>(pub Arc<T>);
+                    impl<
+                        T: Backups,
+                    > tonic::server::ServerStreamingService<super::SaveBackupRequest>
+                    for SaveSvc<T> {
+                        type Response = super::SaveBackupResponse;
+                        type ResponseStream = T::SaveStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SaveBackupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::save(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SaveSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve_stream(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -3180,6 +3287,12 @@ pub struct HistoryResponse {
     /// What is wrong with its certificate files.
     #[prost(string, repeated, tag = "9")]
     pub certificate_problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Its findings about the ring's scheduled backups, if it has --backup-to.
+    #[prost(string, repeated, tag = "10")]
+    pub backup_findings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Why it cannot use that destination. Empty if it can.
+    #[prost(string, tag = "11")]
+    pub backup_problem: ::prost::alloc::string::String,
 }
 /// A transaction that a node coordinated.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -75,7 +75,10 @@ struct Shared {
 
 /// Consul's API on a node's client port.
 pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
-    task::spawn(crate::registrar::runner::run(setup.api.clone()));
+    // The checks in a backup name the services of production.
+    if !setup.api.info().settings.is_rehearsal {
+        task::spawn(crate::registrar::runner::run(setup.api.clone()));
+    }
     let shared = Shared {
         upgrade: Upgrade::default(),
         indexes: RangeIndexes::new(&setup.api),

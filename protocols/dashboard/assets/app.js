@@ -86,6 +86,7 @@ async function userChecked() {
   live.isRefused = Boolean(error?.code?.startsWith("KV-ACC"));
   document.body.classList.toggle("locked", said.isLockedOut);
   document.getElementById("backup").hidden = !said.may_back_up;
+  document.getElementById("backup").classList.toggle("no-destination", !said.has_destination);
   if (said.ring_name) text(ringName, said.ring_name);
   if (said.isLockedOut) {
     shown?.close();

@@ -1,6 +1,6 @@
-// Downloading a backup, and the button for that of the whole ring. A file is saved only once all of it has arrived.
+// Downloading a backup, and the buttons for that of the whole ring. A file is saved only once all of it has arrived.
 
-import { bytes, during, errorBox, h } from "./dom.js";
+import { ask, bytes, during, errorBox, h } from "./dom.js";
 
 /** How long the browser gets to start saving the file. */
 const SAVE_MS = 60000;
@@ -33,7 +33,15 @@ export async function downloadBackup(out, collection) {
   return name;
 }
 
+/** Has the ring save to its destination, and reports in `out`. */
+async function saveBackup(out) {
+  const saved = await ask("backup/save", {});
+  if (saved.error) return out.replaceChildren(errorBox(saved.error));
+  const words = saved.unchanged ? `Nothing has changed since ${saved.file}, which was verified again.` : `Saved and verified ${saved.file}, ${bytes(saved.bytes)}.`;
+  out.replaceChildren(h("p", { class: "soft" }, words), ...saved.warnings.map((warning) => h("p", {}, `Warning: ${warning}`)));
+}
+
 const box = document.getElementById("backup");
 const status = h("div", { role: "status" });
-const onclick = () => during(box, status, "Taking a backup…", () => downloadBackup(status));
-box.append(h("button", { type: "button", onclick }, "Download a backup"), status);
+const button = (label, work, more) => h("button", { type: "button", onclick: () => during(box, status, "Taking a backup…", () => work(status)), ...more }, label);
+box.append(h("div", { class: "row" }, button("Back up now", saveBackup, { id: "backup-now" }), button("Download a backup", downloadBackup)), status);

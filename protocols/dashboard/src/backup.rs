@@ -1,8 +1,9 @@
-//! The download of a backup, of the ring or of one collection.
+//! A backup to the ring's destination, and the download of a backup of the ring or of one collection.
 //!
-//! It needs a POST, like every route that returns keys. A browser sends no `Origin` with a GET, so the CSRF check could not
+//! A download needs a POST, like every route that returns keys. A browser sends no `Origin` with a GET, so the CSRF check could not
 //! tell the node's own page from one that uses DNS rebinding.
 
+use crate::response::{Answer, api_error_json};
 use crate::{Dashboard, malformed_request, set_headers};
 use futures_util::{TryStreamExt, stream};
 use http::Response;
@@ -11,6 +12,8 @@ use http_body_util::StreamBody;
 use hyper::body::Frame;
 use percent_encoding::percent_decode_str;
 use proto::error::ApiError;
+use proto::v1;
+use serde_json::json;
 use service::Api;
 use service::backup::BackupStream;
 use store::Key;
@@ -20,6 +23,15 @@ use tonic::body::Body;
 pub(super) const PATH: &str = "/ui/api/backup";
 /// Its query is `collection=NAME`.
 pub(super) const COLLECTION_PATH: &str = "/ui/api/collections/backup";
+
+/// Answers when the ring's destination has a verified backup.
+pub(super) async fn save(api: &Api) -> Answer {
+    let progress = api.save_backup(v1::SaveBackupRequest::default()).await.map_err(|e| api_error_json(&e))?;
+    let last = progress.try_fold(v1::SaveBackupResponse::default(), |_, message| async { Ok(message) }).await;
+    let v1::SaveBackupResponse { file, bytes, is_unchanged, warnings } =
+        last.map_err(|e| api_error_json(&e))?;
+    Ok(json!({ "file": file, "bytes": bytes, "unchanged": is_unchanged, "warnings": warnings }))
+}
 
 pub(super) async fn download(api: &Api) -> Response<Body> {
     respond(api.take_backup().await, Some(api.clone()))

@@ -213,6 +213,7 @@ impl Dashboard {
         let user = json!({
             "user": caller.token().map(|_| caller.name()), "ring_name": self.api.info().settings.ring_name,
             "may_back_up": caller.may(Permission::Administer("")) && caller.may(Permission::Read(&[])),
+            "has_destination": self.api.info().settings.backup.is_some(),
         });
         if let Err(report) = caller.authorize(Permission::Monitor) {
             // Such a user may still work with keys, and needs its name beside the button to log out.
@@ -282,6 +283,7 @@ impl Dashboard {
         match verb {
             "bench/start" | "bench/stop" if let Err(report) = may_bench() => error_json(&report),
             "locate" => into_response(self.locate(field(&body, "key")).await),
+            "backup/save" => into_response(backup::save(&self.api).await),
             "leave" => into_response(self.leave().await),
             "transact" => into_response(transact::handle(&self.api, &body).await),
             "browse" => into_response(browse::page(&self.api, &body).await),

@@ -22,6 +22,13 @@ impl Backups for GrpcApi {
         Ok(Response::new(chunks(self.0.take_backup().await?)))
     }
 
+    type SaveStream = tonic::codegen::BoxStream<v1::SaveBackupResponse>;
+
+    async fn save(&self, r: Request<v1::SaveBackupRequest>) -> RpcResult<Self::SaveStream> {
+        let progress = self.0.save_backup(r.into_inner()).await?;
+        Ok(Response::new(Box::pin(progress.map(|message| message.map_err(Status::from)))))
+    }
+
     async fn acknowledge(
         &self,
         _: Request<v1::AcknowledgeBackupRequest>,

@@ -1,7 +1,7 @@
 //! The settings of scheduled backups.
 
 use crate::validation::checked;
-use crate::{Layers, parse};
+use crate::{Layers, Origin, parse};
 use core::fmt;
 use core::time::Duration;
 use errors::Diagnostic;
@@ -88,6 +88,13 @@ impl BackupSettings {
         let location = |text: &str| (!text.is_empty()).then(|| Location::parse(text)).transpose();
         Ok(checked(layers, "backup-to", location)?.map(|location| BackupSettings { location, interval }))
     }
+
+    pub(crate) fn warning(layers: &Layers) -> Option<String> {
+        let (_, origin) = layers.get("backup-every");
+        (*origin != Origin::Default && layers.get("backup-to").0.is_empty()).then(|| {
+            format!("backup-every is set (from {origin}), but this node takes no backups: also set --backup-to (KVNODE_BACKUP_TO)")
+        })
+    }
 }
 
 #[cfg(test)]
@@ -101,6 +108,13 @@ mod tests {
         {
             assert_eq!(Location::parse(text).unwrap().file("f"), file);
         }
+    }
+
+    #[test]
+    fn an_interval_without_a_destination_is_a_warning() {
+        let warnings = |flags: &[_]| crate::Settings::from_flags(flags).unwrap().log.warnings.len();
+        let (every, to) = (("backup-every", "1h"), ("backup-to", "s3://b"));
+        assert_eq!([warnings(&[]), warnings(&[every]), warnings(&[every, to])], [0, 1, 0]);
     }
 
     #[test]

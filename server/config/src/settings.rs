@@ -35,6 +35,8 @@ pub struct Settings {
     pub data_dir: Option<PathBuf>,
     /// The scheduled backups, if enabled.
     pub backup: Option<BackupSettings>,
+    /// Whether the node only holds a backup for `kvnode restore --rehearse`. It then runs no health checks. No flag sets this.
+    pub is_rehearsal: bool,
     /// The client address to bind. `None` means the peer address with port 8000.
     pub http_listen: Option<SocketAddr>,
     /// The client address to advertise instead. Port 0 means the bound port.
@@ -150,6 +152,7 @@ impl Settings {
                  before it rejects writes; lower the setting or unset it"
             ));
         }
+        warnings.extend(BackupSettings::warning(layers));
         let s = Settings {
             listen: checked(layers, "listen", |t| parse::listen(t, PEER_PORT))?,
             advertise: checked(layers, "advertise", advertised)?,
@@ -157,6 +160,7 @@ impl Settings {
             ring_name: checked(layers, "ring-name", parse::ring_name)?,
             data_dir: path("data-dir"),
             backup: BackupSettings::from_layers(layers)?,
+            is_rehearsal: false,
             http_listen: checked(layers, "http-listen", client(CLIENT_PORT))?,
             http_advertise: checked(layers, "http-advertise", advertised)?,
             dns_listen: checked(layers, "dns-listen", client(DNS_PORT))?,

@@ -1,4 +1,4 @@
-//! A directory as a destination. A file is written as `NAME.partial`, and published by renaming it.
+//! A directory as a destination. A file is written as `NAME.partial`, and published by renaming it, so it needs no receipt.
 //!
 //! The directory is never created, because a missing one usually means that a file system is not mounted.
 
@@ -20,6 +20,8 @@ impl Directory {
     fn error(&self, action: &str, error: &io::Error) -> Diagnostic {
         let fix = if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
             "free some space there, or enlarge the file system"
+        } else if error.kind() == ErrorKind::ReadOnlyFilesystem {
+            "mount it writable; under systemd, add it to ReadWritePaths= with 'systemctl edit kvnode'"
         } else {
             "check that the directory exists, is mounted, and belongs to the user that runs kvnode"
         };
@@ -59,11 +61,8 @@ impl Storage for Directory {
         Ok(Box::new(File::open(self.0.join(name)).map_err(|e| self.error(&format!("read {name} in"), &e))?))
     }
 
-    fn touch(&self, name: &str) -> Result<(), Diagnostic> {
-        match self.create_private(name).and_then(|_| self.sync()) {
-            Err(e) if e.kind() != ErrorKind::AlreadyExists => Err(self.error("write to", &e)),
-            Ok(()) | Err(_) => Ok(()),
-        }
+    fn write_empty(&self, name: &str) -> Result<(), Diagnostic> {
+        self.create_private(name).and_then(|_| self.sync()).map_err(|e| self.error("write to", &e))
     }
 
     fn delete(&self, name: &str) -> Result<(), Diagnostic> {
@@ -79,6 +78,10 @@ impl Storage for Directory {
     }
 
     fn abort(&self, _: &str) -> Result<(), Diagnostic> {
+        Ok(())
+    }
+
+    fn confirm(&self, _: &str) -> Result<(), Diagnostic> {
         Ok(())
     }
 

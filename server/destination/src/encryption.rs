@@ -4,7 +4,9 @@ use age::stream::StreamWriter;
 use age::x25519::Identity;
 use age::{DecryptError, Decryptor, Encryptor};
 use backup::FileError;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use errors::Diagnostic;
+use sha2::{Digest, Sha256};
 use std::io::{self, BufReader, Cursor, ErrorKind, Read, Write};
 
 const MAGIC: &[u8] = b"age-encryption.org/";
@@ -36,19 +38,33 @@ impl BackupKeys {
         self.0.first().map(|key| key.to_public().to_string())
     }
 
-    /// Passes `fill` a writer that encrypts into `output`, or without a key `output` itself.
-    pub(crate) fn encrypt<T>(
-        &self,
-        output: &mut dyn Write,
-        fill: impl FnOnce(&mut dyn Write) -> Result<T, FileError>,
-    ) -> Result<T, FileError> {
-        let Some(key) = self.0.first() else { return fill(output) };
+    /// Identifies all keys together, and reveals none. It is empty if there are none.
+    pub(crate) fn digest(&self) -> String {
+        let public: String = self.0.iter().map(|key| key.to_public().to_string()).collect();
+        if public.is_empty() { public } else { BASE64_STANDARD.encode(Sha256::digest(public)) }
+    }
+
+    /// The first `count` keys.
+    pub(crate) fn first(&self, count: usize) -> BackupKeys {
+        BackupKeys(self.0.iter().take(count).cloned().collect())
+    }
+
+    /// Which of the keys decrypts a file, if it is encrypted for any.
+    pub(crate) fn position_for(&self, file: &mut dyn Read) -> Result<Option<usize>, FileError> {
+        let mut start = Vec::new();
+        file.take(HEADER_BYTES_MAX).read_to_end(&mut start)?;
+        Ok(self.0.iter().position(|key| {
+            let key: &dyn age::Identity = key;
+            Decryptor::new_buffered(&start[..]).and_then(|header| header.decrypt([key].into_iter())).is_ok()
+        }))
+    }
+
+    /// A writer that encrypts into `output`. Without a key, it passes the bytes on.
+    pub fn encrypt<W: Write>(&self, output: W) -> io::Result<Encrypting<W>> {
+        let Some(key) = self.0.first() else { return Ok(Encrypting::Plain(output)) };
         let recipient: &dyn age::Recipient = &key.to_public();
         let encryptor = Encryptor::with_recipients([recipient].into_iter()).map_err(io::Error::other)?;
-        let mut writer: StreamWriter<_> = encryptor.wrap_output(output)?;
-        let filled = fill(&mut writer)?;
-        writer.finish()?;
-        Ok(filled)
+        Ok(Encrypting::Age(encryptor.wrap_output(output)?))
     }
 
     /// The content of a file, whether it is encrypted or not.
@@ -70,6 +86,41 @@ impl BackupKeys {
             Err(DecryptError::NoMatchingKeys) => Err(FileError::OtherKey),
             Err(_) => Err(damaged()),
         }
+    }
+}
+
+/// The writer of [`BackupKeys::encrypt`].
+pub enum Encrypting<W: Write> {
+    /// There is no key.
+    Plain(W),
+    /// There is one.
+    Age(StreamWriter<W>),
+}
+
+impl<W: Write> Encrypting<W> {
+    /// Writes the end, without which the file cannot be decrypted.
+    pub fn finish(self) -> io::Result<W> {
+        match self {
+            Encrypting::Plain(output) => Ok(output),
+            Encrypting::Age(writer) => writer.finish(),
+        }
+    }
+
+    fn writer(&mut self) -> &mut dyn Write {
+        match self {
+            Encrypting::Plain(output) => output,
+            Encrypting::Age(writer) => writer,
+        }
+    }
+}
+
+impl<W: Write> Write for Encrypting<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.writer().write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.writer().flush()
     }
 }
 

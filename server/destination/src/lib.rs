@@ -7,13 +7,16 @@
 //! 2. The backups of a ring are ordered by their sequence numbers, never by a clock.
 //! 3. A ring deletes only its own files.
 //! 4. Only retention deletes a file that verifies.
+//! 5. A backup is listed even if the destination refuses, forgets or undoes every deletion, and no object is overwritten.
 //!
 //! Source: `docs/design/backup-format.md`.
 
 mod directory;
 pub mod encryption;
 pub mod listing;
+pub mod manual;
 pub mod name;
+pub mod origin;
 pub mod pace;
 mod retention;
 mod s3;
@@ -21,7 +24,8 @@ pub mod save;
 pub mod storage;
 #[cfg(test)]
 mod test_bucket;
-mod unfinished;
+mod tidy;
+pub mod transfer;
 
 use config::backup::Location;
 use errors::Diagnostic;

@@ -1,7 +1,7 @@
 //! The backups in a destination.
 
-use crate::name::{BackupName, PREFIX, marker, ring_prefix};
-use crate::storage::{PARTIAL_SUFFIX, Storage, partial};
+use crate::name::{BackupName, ForkMark, ManualName, PREFIX, marker, ring_prefix};
+use crate::storage::{PARTIAL_SUFFIX, RECEIPT_SUFFIX, Storage, partial, receipt};
 use backup::Reader;
 use errors::Diagnostic;
 use ring::RingId;
@@ -9,7 +9,10 @@ use std::collections::BTreeMap;
 
 /// The sizes of a destination's files, by name.
 #[derive(Debug)]
-pub struct Listing(BTreeMap<String, u64>);
+pub struct Listing {
+    files: BTreeMap<String, u64>,
+    fork_marks: Vec<(RingId, ForkMark)>,
+}
 
 /// A backup of a whole ring that can be restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,51 +25,93 @@ pub struct StoredBackup {
     pub time_s: u64,
     /// The size of its file.
     pub bytes: u64,
+    /// Whether two copies of the ring were saving here when it was written.
+    pub is_forked: bool,
 }
 
 impl Listing {
     /// Lists the files of one ring, or of all.
     pub fn read(storage: &dyn Storage, ring: Option<RingId>) -> Result<Listing, Diagnostic> {
-        storage.list(&ring.map_or_else(|| PREFIX.to_owned(), ring_prefix)).map(Listing)
+        let files = storage.list(&ring.map_or_else(|| PREFIX.to_owned(), ring_prefix))?;
+        Ok(Listing { fork_marks: files.keys().filter_map(|name| ForkMark::parse(name)).collect(), files })
+    }
+
+    pub(crate) fn contains(&self, name: &str) -> bool {
+        self.files.contains_key(name)
     }
 
     /// Whether it has a ring's [`marker`].
     pub fn has_marker(&self, ring: RingId) -> bool {
-        self.0.contains_key(&marker(ring))
+        self.contains(&marker(ring))
+    }
+
+    /// A directory and the buckets of 0.6 have no receipts.
+    fn is_published(&self, name: &str) -> bool {
+        self.contains(name) && (self.contains(&receipt(name)) || !self.contains(&partial(name)))
     }
 
     /// The scheduled backups that were verified, with their sizes, by ring and sequence number.
     pub fn published(&self) -> impl DoubleEndedIterator<Item = (BackupName, u64)> {
-        let complete = self.0.iter().filter(|(name, _)| !self.0.contains_key(&partial(name)));
-        complete.filter_map(|(name, bytes)| Some((BackupName::parse(name)?, *bytes)))
+        let named = self.files.iter().filter(|(name, _)| self.is_published(name));
+        named.filter_map(|(name, bytes)| Some((BackupName::parse(name)?, *bytes)))
     }
 
-    /// The backups that are being written, or were interrupted.
-    pub fn unfinished(&self) -> impl Iterator<Item = BackupName> {
-        self.0.keys().filter_map(|name| BackupName::parse(name.strip_suffix(PARTIAL_SUFFIX)?))
+    /// The names of the backups that are being written or were interrupted, and whether a file of that name exists.
+    pub fn unfinished_files(&self) -> impl DoubleEndedIterator<Item = (&str, bool)> {
+        let begun = self.files.keys().filter_map(|name| name.strip_suffix(PARTIAL_SUFFIX));
+        let own = begun.filter(|name| BackupName::parse(name).is_some() || ManualName::parse(name).is_some());
+        own.filter(|name| !self.is_published(name)).map(|name| (name, self.contains(name)))
     }
 
-    /// The published backups and those of `kvnode backup DIRECTORY`, by ring and with the oldest first.
+    /// Those among them that a ring has begun.
+    pub(crate) fn unfinished(&self) -> impl DoubleEndedIterator<Item = BackupName> {
+        self.unfinished_files().filter_map(|(name, _)| BackupName::parse(name))
+    }
+
+    /// The backups of which only the receipt is left.
+    pub(crate) fn orphaned_receipts(&self) -> impl Iterator<Item = BackupName> {
+        let confirmed = self.files.keys().filter_map(|name| name.strip_suffix(RECEIPT_SUFFIX));
+        confirmed.filter(|name| !self.contains(name)).filter_map(BackupName::parse)
+    }
+
+    /// The last start or end of a fork up to a sequence number.
+    pub(crate) fn last_fork_mark(&self, ring: RingId, sequence: u64) -> Option<ForkMark> {
+        let marks = self.fork_marks.iter().filter(|(of, mark)| *of == ring && mark.sequence <= sequence);
+        marks.map(|(_, mark)| *mark).max()
+    }
+
+    /// The published backups and those of `kvnode backup`, by ring and with the oldest first.
     pub fn restorable(&self, storage: &dyn Storage) -> Result<Vec<StoredBackup>, Diagnostic> {
         let stored = |(name, bytes): (BackupName, u64)| StoredBackup {
             name: name.to_string(),
             ring: name.ring,
             time_s: name.time_s,
             bytes,
+            is_forked: self.last_fork_mark(name.ring, name.sequence).is_some_and(|mark| mark.is_start),
         };
         let mut all: Vec<StoredBackup> = self.published().map(stored).collect();
-        let is_manual = |name: &str| name.ends_with(".backup") && BackupName::parse(name).is_none();
-        for (name, bytes) in self.0.iter().filter(|(name, _)| is_manual(name)) {
-            let header =
-                Reader::open(&mut storage.read(name)?, "").ok().and_then(|file| file.header().cloned());
-            let Some(header) = header.filter(|header| header.collection.is_none()) else { continue };
-            let (ring, time_s) = (RingId(header.ring), header.time_ms / 1000);
+        for (name, bytes) in self.files.iter().filter(|(name, _)| self.is_published(name)) {
+            let Some((ring, time_s)) = manual_origin(storage, name)? else { continue };
             let earlier = all.iter().rposition(|other| (other.ring, other.time_s) <= (ring, time_s));
+            let is_forked = earlier.is_some_and(|index| all[index].ring == ring && all[index].is_forked);
             all.insert(
                 earlier.map_or(0, |index| index + 1),
-                StoredBackup { name: name.clone(), ring, time_s, bytes: *bytes },
+                StoredBackup { name: name.clone(), ring, time_s, bytes: *bytes, is_forked },
             );
         }
         Ok(all)
     }
+}
+
+/// The ring and the time of a file, if it is a manual backup of a whole ring.
+fn manual_origin(storage: &dyn Storage, name: &str) -> Result<Option<(RingId, u64)>, Diagnostic> {
+    if let Some(name) = ManualName::parse(name) {
+        return Ok(Some((name.ring, name.time_s)));
+    } else if !name.ends_with(".backup") || BackupName::parse(name).is_some() {
+        return Ok(None);
+    }
+    let header = Reader::open(&mut storage.read(name)?, "").ok().and_then(|file| file.header().cloned());
+    Ok(header
+        .filter(|header| header.collection.is_none())
+        .map(|header| (RingId(header.ring), header.time_ms / 1000)))
 }

@@ -17,9 +17,15 @@ const STEP_BYTES_MAX: usize = 64 << 10;
 pub struct Supervision {
     has_advanced: AtomicBool,
     is_cancelled: AtomicBool,
+    skips_rests: bool,
 }
 
 impl Supervision {
+    /// For a command, which shares its process with no client.
+    pub(crate) fn without_rests() -> Supervision {
+        Supervision { skips_rests: true, ..Supervision::default() }
+    }
+
     /// Makes the backup fail at its next step.
     pub fn cancel(&self) {
         self.is_cancelled.store(true, Ordering::Relaxed);
@@ -48,7 +54,7 @@ impl Read for Paced<'_> {
         }
         self.supervision.has_advanced.store(true, Ordering::Relaxed);
         let worked = self.working_since.elapsed();
-        if worked >= WORK_MIN {
+        if worked >= WORK_MIN && !self.supervision.skips_rests {
             std::thread::sleep((worked * REST_FACTOR).min(REST_MAX));
             self.working_since = Instant::now();
         }

@@ -1,7 +1,6 @@
 //! A path in an S3 bucket as a destination.
 //!
-//! S3 cannot rename, so a file is uploaded under its final name, beside an empty object `NAME.partial` that publishing deletes.
-//! That object also names the key of an interrupted upload, which MinIO lists only by its exact key.
+//! The object `NAME.partial` also names the key of an interrupted upload, which MinIO lists only by its exact key.
 //!
 //! Source: Amazon S3 API Reference, and "Amazon S3 multipart upload limits" in the User Guide.
 
@@ -9,6 +8,9 @@ mod account;
 mod client;
 mod download;
 mod failure;
+mod proxy;
+mod server;
+mod temporary_key;
 #[cfg(test)]
 mod tests;
 mod upload;
@@ -73,7 +75,7 @@ impl Storage for S3 {
         download::start(&self.client, self.key(name))
     }
 
-    fn touch(&self, name: &str) -> Result<(), Diagnostic> {
+    fn write_empty(&self, name: &str) -> Result<(), Diagnostic> {
         self.client.change(&Call::new(Method::Put, &self.key(name), &[])).map(drop)
     }
 
@@ -82,8 +84,9 @@ impl Storage for S3 {
     }
 
     fn create(&self, name: &str, bytes_estimate: u64) -> Result<Box<dyn Upload + '_>, Diagnostic> {
-        self.touch(&partial(name))?;
-        Ok(Box::new(upload::ObjectUpload::new(&self.client, self.key(name), bytes_estimate)))
+        let marker = partial(name);
+        let announce = Box::new(move || self.touch(&marker));
+        Ok(Box::new(upload::ObjectUpload::new(&self.client, self.key(name), bytes_estimate, announce)))
     }
 
     fn abort(&self, name: &str) -> Result<(), Diagnostic> {

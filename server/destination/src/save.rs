@@ -1,31 +1,33 @@
-//! One scheduled backup: it removes what earlier attempts left, stores and verifies the file, and thins out the older ones.
+//! One attempt of a ring to save itself: it settles what earlier attempts left, stores the file, and thins out the older ones.
+//!
+//! A ring that was started from a copy of its disks has the id of the original, and neither can tell which of the two it is. The
+//! one that finds a backup which it has not written records a *fork* in the destination.
 //!
 //! Invariants:
-//! 1. A published backup is deleted only after a newer one was verified, and only if it can be decrypted and holds this ring.
-//! 2. An attempt discards no upload with a higher sequence number, so a superseded node cannot harm its successor.
-//! 3. An unencrypted backup never follows an encrypted one of the same ring.
+//! 1. An attempt touches no upload with a higher sequence number, so a superseded node cannot harm its successor.
+//! 2. An unencrypted backup never follows an encrypted one of the same ring.
+//! 3. During a fork, backups go on, and none is deleted.
 
+#[cfg(test)]
+mod faults;
 #[cfg(test)]
 mod tests;
 
-use crate::encryption::BackupKeys;
 use crate::listing::Listing;
-use crate::name::BackupName;
-use crate::pace::Supervision;
-use crate::storage::{Storage, unusable};
-use crate::{retention, unfinished};
-use backup::{FileError, Reader};
-use base64::prelude::{BASE64_STANDARD, Engine};
+use crate::name::{BackupName, ForkMark};
+use crate::storage::unusable;
+use crate::tidy;
+use crate::transfer::{Transfer, Unsettled};
+use backup::FileError;
 use config::backup::Location;
 use errors::Diagnostic;
 use ring::RingId;
-use sha2::{Digest, Sha256};
-use std::io::{self, Read, Write};
+use std::io::Read;
 
 /// The pages that the ring has read ahead, and a block in its stages. A larger value is held a few times on top of this.
 const STREAM_BYTES: usize = 8 << 20;
-/// With a key that may write but not delete, each further attempt would leave another file.
-const UNFINISHED_MAX: usize = 3;
+/// With a key that may write but not read, each further attempt would leave another file.
+const UNREADABLE_UPLOADS_MAX: usize = 3;
 /// An idle ring reads its newest backup again once in so many attempts, which is daily by default. Providers bill downloads.
 const ATTEMPTS_PER_CHECK: u64 = 96;
 
@@ -48,158 +50,216 @@ pub struct Saved {
     pub digest: String,
     /// Whether the last attempt wrote no file, because nothing had changed.
     pub is_unchanged: bool,
+    /// Whether the keys open the ring's other backups.
+    pub key_check: KeyCheck,
 }
 
-/// Starts a backup of the ring. Returns the Unix time of its instant, and its bytes.
-pub type TakeBackup<'a> = &'a dyn Fn() -> Result<(u64, Box<dyn Read>), Diagnostic>;
+/// The result of trying a set of keys on all backups of a ring.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeyCheck {
+    /// A digest of the public keys. It is empty if there were none, or if the check is still to be made.
+    pub keys: String,
+    /// How many backups none of them decrypts.
+    pub undecryptable: u64,
+}
+
+/// The result of an attempt that succeeded.
+#[derive(Debug)]
+pub struct AttemptEnd {
+    /// The newest backup.
+    pub saved: Saved,
+    /// Why old files were not deleted.
+    pub untidy: Option<Diagnostic>,
+}
+
+/// Why an attempt is made.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Occasion {
+    /// The interval has passed.
+    #[default]
+    Schedule,
+    /// Somebody waits for a backup that has just been verified.
+    Request,
+    /// The same, and this ring is the one that goes on after a fork.
+    TakeOver,
+}
+
+/// What an attempt asks of its ring.
+pub trait SavedRing {
+    /// Starts a backup. Returns the Unix time of its instant, and its bytes.
+    fn take(&self) -> Result<(u64, Box<dyn Read>), Diagnostic>;
+    /// Fails if a later attempt has begun.
+    fn confirm_claim(&self) -> Result<(), Diagnostic>;
+}
 
 /// An attempt to save a ring.
 pub struct SaveJob<'a> {
     /// The destination.
-    pub storage: &'a dyn Storage,
-    /// The ring's files in the destination before the attempt.
-    pub listing: &'a Listing,
-    /// The node's keys.
-    pub keys: &'a BackupKeys,
-    /// The ring.
+    pub transfer: Transfer<'a>,
+    /// The ring's id.
     pub ring: RingId,
     /// The number that the ring gave this attempt.
     pub sequence: u64,
+    /// How many attempts have failed or were interrupted directly before it.
+    pub failures: u32,
+    /// The ring's last success, if that was in this destination.
+    pub previous: Option<&'a Saved>,
+    /// Why it is made.
+    pub occasion: Occasion,
     /// About the size of the backup, or more.
     pub bytes_estimate: u64,
-    /// Paces and cancels the attempt.
-    pub supervision: &'a Supervision,
 }
 
 impl SaveJob<'_> {
-    /// Stores a backup, unless `previous` has the same content and is still the newest intact one in the destination.
-    pub fn save(&self, take: TakeBackup<'_>, previous: Option<&Saved>) -> Result<Saved, Diagnostic> {
-        let (newest, is_encrypted) = (self.listing.published().next_back(), self.keys.recipient().is_some());
-        if !is_encrypted && newest.is_some_and(|(name, _)| name.is_encrypted) {
+    /// Stores a backup, unless the previous one has the same content and is still the newest intact one in the destination.
+    pub fn run(&self, source: &dyn SavedRing) -> Result<AttemptEnd, Diagnostic> {
+        let (storage, listing) = (self.transfer.storage, self.list()?);
+        let newest = listing.published().next_back();
+        if self.transfer.keys.recipient().is_none() && newest.is_some_and(|(name, _)| name.is_encrypted) {
             let cause = "the ring's backups there are encrypted, and this node has no secret";
             let fix = "start it with --secret-file, or set another --backup-to for unencrypted backups";
-            return Err(unusable("write to", &self.storage.location(), cause, fix));
+            return Err(unusable("write to", &storage.location(), cause, fix));
         }
-        // `tidy` reports a failure. It ends the attempt only if the attempts before have left nothing but unfinished uploads.
-        let settled = self.settle_unfinished(self.listing);
-        let in_vain = self.listing.unfinished().filter(|name| newest.is_none_or(|(last, _)| last < *name));
-        if in_vain.count() >= UNFINISHED_MAX {
-            settled?;
+        let fork = self.find_fork(&listing, source)?;
+        let unsettled = self.settle_unfinished(&listing, fork.is_some())?;
+        let listing = if listing.unfinished().next().is_some() { self.list()? } else { listing };
+        let ends_fork = fork.is_some() && self.occasion == Occasion::TakeOver;
+        let saved = self.save(&listing, source, ends_fork)?;
+        if ends_fork {
+            storage.touch(&ForkMark { sequence: saved.name.sequence, is_start: false }.name(self.ring))?;
         }
+        let tidied = match fork.filter(|_| !ends_fork) {
+            Some(sequence) => Err(self.fork_error(sequence)),
+            None => tidy::thin_out(self.transfer, saved.name),
+        };
+        let saved = Saved { key_check: self.check_keys().unwrap_or_default(), ..saved };
+        Ok(AttemptEnd { saved, untidy: tidied.and(unsettled).err() })
+    }
+
+    fn list(&self) -> Result<Listing, Diagnostic> {
+        Listing::read(self.transfer.storage, Some(self.ring))
+    }
+
+    fn is_of_failed_attempt(&self, name: BackupName) -> bool {
+        (self.sequence.saturating_sub(self.failures.into())..self.sequence).contains(&name.sequence)
+    }
+
+    /// The sequence number at which the present fork began. It records one that it is the first to find.
+    fn find_fork(&self, listing: &Listing, source: &dyn SavedRing) -> Result<Option<u64>, Diagnostic> {
+        let is_foreign = |name: &BackupName| {
+            let is_unrecorded = self.previous.is_some_and(|previous| *name > previous.name);
+            name.sequence >= self.sequence || is_unrecorded && !self.is_of_failed_attempt(*name)
+        };
+        let foreign = listing.published().map(|(name, _)| name).find(is_foreign);
+        if foreign.is_some() {
+            // It may be the backup of this attempt's successor.
+            source.confirm_claim()?;
+        }
+        match (listing.last_fork_mark(self.ring, u64::MAX), foreign) {
+            (Some(mark), _) if mark.is_start => Ok(Some(mark.sequence)),
+            (_, None) => Ok(None),
+            (end, Some(foreign)) => {
+                let sequence = foreign.sequence.max(end.map_or(0, |end| end.sequence.saturating_add(1)));
+                self.transfer.storage.touch(&ForkMark { sequence, is_start: true }.name(self.ring))?;
+                Ok(Some(sequence))
+            }
+        }
+    }
+
+    fn fork_error(&self, sequence: u64) -> Diagnostic {
+        let cause = format!(
+            "its backups from number {sequence} on are of two copies of this ring, as after a start from a disk snapshot or a salvage"
+        );
+        let fix = "stop the other copy or change its --backup-to, and then run 'kvnode backup --now --take-over' at the ring that stays";
+        unusable("thin out", &self.transfer.storage.location(), cause, fix)
+    }
+
+    /// The outer error ends the attempt, and the inner one does not.
+    fn settle_unfinished(
+        &self,
+        listing: &Listing,
+        is_forked: bool,
+    ) -> Result<Result<(), Diagnostic>, Diagnostic> {
+        let is_due = |name: &BackupName| {
+            if is_forked { self.is_of_failed_attempt(*name) } else { name.sequence <= self.sequence }
+        };
+        let (newest, mut unreadable) = (listing.published().next_back().map(|(name, _)| name), Vec::new());
+        let settled = tidy::try_each(listing.unfinished().rev().filter(is_due), |name| {
+            self.transfer.settle(&name.to_string(), Some(name) < newest).map_err(
+                |unsettled| match unsettled {
+                    Unsettled::Unreadable(error) => {
+                        unreadable.extend(self.is_of_failed_attempt(name).then(|| error.clone()));
+                        error
+                    }
+                    Unsettled::Unchangeable(error) => error,
+                },
+            )
+        });
+        if unreadable.len() >= UNREADABLE_UPLOADS_MAX { Err(unreadable.swap_remove(0)) } else { Ok(settled) }
+    }
+
+    fn save(&self, listing: &Listing, source: &dyn SavedRing, needs_file: bool) -> Result<Saved, Diagnostic> {
+        let (transfer, newest) = (self.transfer, listing.published().next_back());
+        // An interrupted attempt may still publish its file, which would then look foreign unless a later one is recorded.
+        let previous = self.previous.filter(|_| self.failures == 0 && !needs_file);
         let previous = previous.filter(|saved| newest == Some((saved.name, saved.bytes)));
         // An idle ring relies on one file for a long time, in which that file can rot.
-        let is_check_due = self.sequence.is_multiple_of(ATTEMPTS_PER_CHECK);
-        let previous =
-            previous.filter(|saved| !(saved.is_unchanged && is_check_due) || self.is_intact(saved));
+        let is_check_due = |saved: &Saved| {
+            self.occasion != Occasion::Schedule
+                || saved.is_unchanged && self.sequence.is_multiple_of(ATTEMPTS_PER_CHECK)
+        };
+        let previous = previous.filter(|saved| !is_check_due(saved) || self.is_intact(saved));
         // A ring that was idle probably still is, so it is compared before anything is uploaded.
         if let Some(idle) = previous.filter(|saved| saved.is_unchanged)
-            && self.copy(take()?.1, &mut io::sink()).map_err(|e| e.diagnose("the backup"))?.0 == idle.digest
+            && transfer.digest(&mut source.take()?.1).map_err(|e| e.diagnose("the backup"))? == idle.digest
         {
             return Ok(idle.clone());
         }
-        let (time_s, source) = take()?;
-        // The ring's counter goes back if a forced recovery loses writes.
+        let (time_s, mut content) = source.take()?;
         let sequence = self.sequence.max(newest.map_or(0, |(name, _)| name.sequence.saturating_add(1)));
-        let name = BackupName { ring: self.ring, sequence, time_s, is_encrypted };
-        let stored = self.store(name, source, previous);
-        if stored.as_ref().is_ok_and(|saved| !saved.is_unchanged) {
-            self.storage.publish(&name.to_string())?;
-        } else {
-            // If this fails, the next attempt finds the upload.
-            _ = match &stored {
-                Ok(_) => self.storage.discard(&name.to_string()),
-                Err(_) => unfinished::settle(self.storage, self.keys, self.supervision, &name.to_string()),
-            };
+        if sequence > self.sequence {
+            // A superseded attempt must not be numbered after its successor.
+            source.confirm_claim()?;
         }
-        stored
-    }
-
-    fn store(
-        &self,
-        name: BackupName,
-        source: Box<dyn Read>,
-        previous: Option<&Saved>,
-    ) -> Result<Saved, Diagnostic> {
-        let failed = |e: FileError| Diagnostic {
-            fix: e.carried().map_or("check the destination's storage", |d| &d.fix).to_owned(),
-            ..e.diagnose("the new backup")
+        let name = BackupName {
+            ring: self.ring,
+            sequence,
+            time_s,
+            is_encrypted: transfer.keys.recipient().is_some(),
         };
-        let mut upload = self.storage.create(&name.to_string(), self.bytes_estimate)?;
-        let (digest, sha256) =
-            self.keys.encrypt(&mut upload, |output| self.copy(source, output)).map_err(failed)?;
-        if let Some(same) = previous.filter(|saved| saved.digest == digest) {
-            return Ok(Saved { is_unchanged: true, ..same.clone() });
-        }
-        let (bytes, stored) = upload.finish()?;
-        let mut content = self.supervision.pace(self.keys.decrypt(stored).map_err(failed)?);
-        if Some(Reader::open(&mut content, "").and_then(backup::verify).map_err(failed)?.sha256) != sha256 {
-            return Err(failed(FileError::Damaged {
-                offset: 0,
-                what: "it is not the file that was written",
-            }));
-        }
-        Ok(Saved { name, bytes, digest, is_unchanged: false })
-    }
-
-    fn is_intact(&self, saved: &Saved) -> bool {
-        let Ok(file) = self.storage.read(&saved.name.to_string()) else { return false };
-        let copied = self.keys.decrypt(file).and_then(|content| self.copy(content, &mut io::sink()));
-        copied.is_ok_and(|(digest, _)| digest == saved.digest)
-    }
-
-    /// Copies a backup. Returns its [`Saved::digest`], and the SHA-256 of all its bytes.
-    fn copy(
-        &self,
-        source: Box<dyn Read>,
-        output: &mut dyn Write,
-    ) -> Result<(String, Option<[u8; 32]>), FileError> {
-        let mut tee = Tee { source: self.supervision.pace(source), output };
-        let mut reader = Reader::open(&mut tee, "")?;
-        let mut digest = Sha256::new_with_prefix(self.keys.recipient().unwrap_or_default());
-        reader.header().into_iter().for_each(|header| digest.update(&header.ring_records));
-        while let Some(block) = reader.next_block()? {
-            digest.update(block.bytes());
-        }
-        Ok((BASE64_STANDARD.encode(digest.finalize()), reader.sha256()))
-    }
-
-    fn settle_unfinished(&self, listing: &Listing) -> Result<(), Diagnostic> {
-        let mut earlier = listing.unfinished().filter(|name| name.sequence <= self.sequence);
-        earlier.try_for_each(|name| {
-            unfinished::settle(self.storage, self.keys, self.supervision, &name.to_string())
+        let unwanted = previous.map(|saved| saved.digest.as_str());
+        Ok(match transfer.store(&name.to_string(), &mut content, self.bytes_estimate, unwanted)? {
+            Some(new) => Saved {
+                name,
+                bytes: new.bytes,
+                digest: new.digest,
+                is_unchanged: false,
+                key_check: KeyCheck::default(),
+            },
+            None => Saved { is_unchanged: true, ..previous.expect("its digest was unwanted").clone() },
         })
     }
 
-    /// Settles the unfinished uploads, and deletes the backups before `saved` that are no longer needed.
-    pub fn tidy(&self, saved: &Saved) -> Result<(), Diagnostic> {
-        let listing = Listing::read(self.storage, Some(self.ring))?;
-        let names: Vec<_> =
-            listing.published().map(|(name, _)| name).filter(|name| *name <= saved.name).collect();
-        // One file that cannot be deleted must not keep the others.
-        let mut result = self.settle_unfinished(&listing);
-        for name in retention::surplus(&names) {
-            result = result.and(self.delete_if_own(&name.to_string()));
+    fn is_intact(&self, saved: &Saved) -> bool {
+        let Ok(file) = self.transfer.storage.read(&saved.name.to_string()) else { return false };
+        let digest =
+            self.transfer.keys.decrypt(file).and_then(|mut content| self.transfer.digest(&mut content));
+        digest.is_ok_and(|digest| digest == saved.digest)
+    }
+
+    /// Reads the start of every encrypted backup, unless the same keys have opened them all before.
+    fn check_keys(&self) -> Result<KeyCheck, Diagnostic> {
+        let mut check = KeyCheck { keys: self.transfer.keys.digest(), undecryptable: 0 };
+        if self.previous.is_none_or(|previous| previous.key_check != check) {
+            for (name, _) in self.list()?.published().filter(|(name, _)| name.is_encrypted) {
+                match self.transfer.header(&name.to_string()) {
+                    Ok(Err(FileError::OtherKey | FileError::Encrypted)) => check.undecryptable += 1,
+                    Ok(_) => {}
+                    // The next attempt checks again.
+                    Err(_) => check.keys.clear(),
+                }
+            }
         }
-        result
-    }
-
-    fn delete_if_own(&self, name: &str) -> Result<(), Diagnostic> {
-        let content = self.keys.decrypt(self.supervision.pace(self.storage.read(name)?));
-        let ring =
-            content.and_then(|mut content| Ok(Reader::open(&mut content, "")?.header().map(|h| h.ring)));
-        if ring.is_ok_and(|ring| ring == Some(self.ring.0)) { self.storage.delete(name) } else { Ok(()) }
-    }
-}
-
-/// Writes what is read.
-struct Tee<'a> {
-    source: Box<dyn Read + 'a>,
-    output: &'a mut dyn Write,
-}
-
-impl Read for Tee<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.source.read(buffer)?;
-        self.output.write_all(&buffer[..read]).map(|()| read)
+        Ok(check)
     }
 }

@@ -1,5 +1,7 @@
 //! What a bucket and a directory have in common.
 //!
+//! A bucket cannot rename, so a file is uploaded under its final name. The empty object `NAME.verified`, its *receipt*, publishes it.
+//!
 //! Invariant: from its first stored byte until it is published or discarded, a file `NAME` has an entry `NAME.partial`.
 
 use config::backup::Location;
@@ -8,8 +10,11 @@ use std::collections::BTreeMap;
 use std::io::{Read, Write};
 
 pub(crate) const PARTIAL_SUFFIX: &str = ".partial";
-/// The most files in a listing. A ring keeps about 60.
-pub(crate) const FILES_MAX: usize = 50_000;
+pub(crate) const RECEIPT_SUFFIX: &str = ".verified";
+/// The most files in a listing. A ring keeps about 60 backups, but in a write-once bucket each stays, and has three files.
+pub(crate) const FILES_MAX: usize = 150_000;
+/// The detail of an error that a write-once bucket has given for an object that is still locked.
+pub(crate) const LOCKED: &str = "locked";
 
 /// A flat set of files. The errors of its readers and writers contain a [`Diagnostic`].
 pub trait Storage {
@@ -20,7 +25,7 @@ pub trait Storage {
     /// Opens a file.
     fn read(&self, name: &str) -> Result<Box<dyn Read>, Diagnostic>;
     /// Writes an empty file.
-    fn touch(&self, name: &str) -> Result<(), Diagnostic>;
+    fn write_empty(&self, name: &str) -> Result<(), Diagnostic>;
     /// Deletes a file, if it exists.
     fn delete(&self, name: &str) -> Result<(), Diagnostic>;
     /// Starts a file of about this size, or less.
@@ -33,9 +38,23 @@ pub trait Storage {
         name.to_owned()
     }
 
+    /// Makes sure that an empty file exists.
+    fn touch(&self, name: &str) -> Result<(), Diagnostic> {
+        // A write-once bucket also refuses the repetition of a request whose response was lost.
+        let exists = || self.list(name).is_ok_and(|found| found.contains_key(name));
+        self.write_empty(name).or_else(|refusal| if exists() { Ok(()) } else { Err(refusal) })
+    }
+
     /// Makes a finished upload count.
     fn publish(&self, name: &str) -> Result<(), Diagnostic> {
-        self.delete(&partial(name))
+        // This comes first, because a node of 0.6 would delete a backup that has this object.
+        _ = self.delete(&partial(name));
+        self.confirm(name)
+    }
+
+    /// Writes the receipt of a backup that was verified.
+    fn confirm(&self, name: &str) -> Result<(), Diagnostic> {
+        self.touch(&receipt(name))
     }
 
     /// Removes what an upload has left, but never a file with the final name.
@@ -53,6 +72,14 @@ pub trait Upload: Write {
 
 pub(crate) fn partial(name: &str) -> String {
     format!("{name}{PARTIAL_SUFFIX}")
+}
+
+pub(crate) fn receipt(name: &str) -> String {
+    format!("{name}{RECEIPT_SUFFIX}")
+}
+
+pub(crate) fn is_locked(error: &Diagnostic) -> bool {
+    error.details.contains_key(LOCKED)
 }
 
 /// The error of a destination. `action` is a verb such as "write to".

@@ -1,39 +1,92 @@
-//! A bucket in memory, for tests.
+//! A bucket in memory, for tests. Each request can be made to fail, or to wait for another writer.
 
 use crate::storage::{Storage, Upload, partial, unusable};
 use config::backup::Location;
-use core::cell::RefCell;
+use core::cell::{Cell, RefCell};
 use errors::Diagnostic;
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, Read, Write};
 
 #[derive(Default)]
-pub(crate) struct TestBucket(RefCell<BTreeMap<String, Vec<u8>>>);
+pub(crate) struct Objects {
+    pub(crate) current: RefCell<BTreeMap<String, Vec<u8>>>,
+    /// All that was ever written, as in a replica that gets no deletions.
+    pub(crate) replica: RefCell<BTreeMap<String, Vec<u8>>>,
+    /// Whether it refuses to delete and to overwrite.
+    pub(crate) is_write_once: Cell<bool>,
+}
 
-impl Storage for TestBucket {
+/// What becomes of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fate {
+    Served,
+    Refused,
+    /// It takes effect, but its response is lost.
+    Unanswered,
+    /// An upload loses its last byte.
+    Garbled,
+}
+
+/// One process's access to the objects.
+pub(crate) struct TestBucket<'a> {
+    pub(crate) objects: &'a Objects,
+    /// It is called before each request, with the request's method.
+    pub(crate) fate: &'a dyn Fn(&str) -> Fate,
+}
+
+impl<'a> TestBucket<'a> {
+    pub(crate) fn reliable(objects: &'a Objects) -> TestBucket<'a> {
+        TestBucket { objects, fate: &|_| Fate::Served }
+    }
+
+    fn request<T>(&self, method: &str, serve: impl FnOnce(Fate) -> Option<T>) -> Result<T, Diagnostic> {
+        let fate = (self.fate)(method);
+        let response = if fate == Fate::Refused { None } else { serve(fate) };
+        response
+            .filter(|_| fate != Fate::Unanswered)
+            .ok_or_else(|| unusable(method, &self.location(), "", ""))
+    }
+
+    fn is_locked(&self, name: &str) -> bool {
+        self.objects.is_write_once.get() && self.objects.current.borrow().contains_key(name)
+    }
+
+    fn put(&self, name: &str, mut bytes: Vec<u8>) -> Result<(), Diagnostic> {
+        self.request("put", |fate| {
+            (!self.is_locked(name)).then(|| {
+                bytes.truncate(bytes.len().saturating_sub(usize::from(fate == Fate::Garbled)));
+                self.objects.replica.borrow_mut().insert(name.to_owned(), bytes.clone());
+                self.objects.current.borrow_mut().insert(name.to_owned(), bytes);
+            })
+        })
+    }
+}
+
+impl Storage for TestBucket<'_> {
     fn location(&self) -> Location {
         Location::S3 { bucket: "test".to_owned(), prefix: String::new() }
     }
 
     fn list(&self, prefix: &str) -> Result<BTreeMap<String, u64>, Diagnostic> {
-        let objects = self.0.borrow();
-        let found = objects.iter().filter(|(name, _)| name.starts_with(prefix));
-        Ok(found.map(|(name, bytes)| (name.clone(), ring::to_u64(bytes.len()))).collect())
+        self.request("list", |_| {
+            let objects = self.objects.current.borrow();
+            let found = objects.iter().filter(|(name, _)| name.starts_with(prefix));
+            Some(found.map(|(name, bytes)| (name.clone(), ring::to_u64(bytes.len()))).collect())
+        })
     }
 
     fn read(&self, name: &str) -> Result<Box<dyn Read>, Diagnostic> {
-        let bytes = self.0.borrow().get(name).cloned();
-        Ok(Box::new(Cursor::new(bytes.ok_or_else(|| unusable("read", &self.location(), name, ""))?)))
+        Ok(Box::new(Cursor::new(self.request("get", |_| self.objects.current.borrow().get(name).cloned())?)))
     }
 
-    fn touch(&self, name: &str) -> Result<(), Diagnostic> {
-        self.0.borrow_mut().insert(name.to_owned(), Vec::new());
-        Ok(())
+    fn write_empty(&self, name: &str) -> Result<(), Diagnostic> {
+        self.put(name, Vec::new())
     }
 
     fn delete(&self, name: &str) -> Result<(), Diagnostic> {
-        self.0.borrow_mut().remove(name);
-        Ok(())
+        self.request("delete", |_| {
+            (!self.is_locked(name)).then(|| _ = self.objects.current.borrow_mut().remove(name))
+        })
     }
 
     fn create(&self, name: &str, _: u64) -> Result<Box<dyn Upload + '_>, Diagnostic> {
@@ -42,12 +95,12 @@ impl Storage for TestBucket {
     }
 
     fn abort(&self, _: &str) -> Result<(), Diagnostic> {
-        Ok(())
+        self.request("abort", |_| Some(()))
     }
 }
 
 struct TestUpload<'a> {
-    bucket: &'a TestBucket,
+    bucket: &'a TestBucket<'a>,
     name: String,
     bytes: Vec<u8>,
 }
@@ -65,7 +118,7 @@ impl Write for TestUpload<'_> {
 impl Upload for TestUpload<'_> {
     fn finish(self: Box<Self>) -> Result<(u64, Box<dyn Read>), Diagnostic> {
         let length = ring::to_u64(self.bytes.len());
-        self.bucket.0.borrow_mut().insert(self.name.clone(), self.bytes);
+        self.bucket.put(&self.name, self.bytes)?;
         Ok((length, self.bucket.read(&self.name)?))
     }
 }

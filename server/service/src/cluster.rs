@@ -323,7 +323,7 @@ impl Api {
         let may_see = |key: &[u8]| self.handle.caller().may_see_key(key);
         let (transactions, hot_keys) = (recent.after(after_ms, &may_see), recent.hot_keys(&may_see));
         let (logins, certificates) = (Some(self.info.access.local_logins()), own_certificates(&self.info));
-        let audit_problem = own_audit_problem(&self.info);
+        let (audit_problem, backups) = (own_audit_problem(&self.info), self.own_backup_findings());
         Ok(HistoryResponse {
             node: Some(me),
             samples,
@@ -334,6 +334,8 @@ impl Api {
             audit_problem,
             secret_ids: own_secret_ids(&self.info),
             certificate_problems: own_certificate_problems(&self.info),
+            backup_findings: backups.of_ring,
+            backup_problem: backups.own,
         })
     }
 

@@ -1,4 +1,4 @@
-//! The findings about the users files, root tokens, secrets, audit logs and certificates of this node and of the others, which the sampler polls.
+//! The findings about the users files, root tokens, secrets, audit logs, certificates and backups of this node and of the others, which the sampler polls.
 
 use crate::availability::named;
 use crate::finding_kind::{Finding, FindingKind};
@@ -14,6 +14,15 @@ const PROBLEM_CHARS_MAX: usize = 500;
 /// As for the warning in the log, and for the alert.
 const RENEW_BEFORE_S: i64 = 14 * 86_400;
 
+/// What a node with `--backup-to` reports about backups.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct BackupFindings {
+    /// Those that follow from the ring's record of the schedule.
+    pub(crate) of_ring: Vec<String>,
+    /// Why that node cannot use the destination. Empty if it can.
+    pub(crate) own: String,
+}
+
 /// What a member has answered.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MemberReport {
@@ -24,6 +33,7 @@ pub(crate) struct MemberReport {
     pub(crate) audit_problem: String,
     pub(crate) secret_ids: Vec<String>,
     pub(crate) certificate_problems: Vec<String>,
+    pub(crate) backups: BackupFindings,
     /// Whether it has refused this node's credentials.
     pub(crate) has_refused: bool,
 }
@@ -91,6 +101,11 @@ impl MemberReports {
             false => all.get(address).map_or(0, |seen| seen.other_secrets_polls).saturating_add(1),
         };
         all.insert(address.to_owned(), Seen { report, own_digest, differing_polls, other_secrets_polls });
+    }
+
+    /// The findings about backups, with the address of each member.
+    pub(crate) fn backups(&self) -> Vec<(String, BackupFindings)> {
+        self.0.lock().iter().map(|(address, seen)| (address.clone(), seen.report.backups.clone())).collect()
     }
 
     pub(crate) fn retain(&self, is_kept: impl Fn(&str) -> bool) {

@@ -4,7 +4,7 @@
 
 use crate::Api;
 use crate::info::ServerInfo;
-use crate::member_reports::MemberReport;
+use crate::member_reports::{BackupFindings, MemberReport};
 use crate::resources::ResourceMeter;
 use messages::api::NodeStatus;
 use messages::{Reply, Request};
@@ -115,6 +115,10 @@ impl SamplePoller {
                         audit_problem: answer.audit_problem,
                         secret_ids: answer.secret_ids,
                         certificate_problems: answer.certificate_problems,
+                        backups: BackupFindings {
+                            of_ring: answer.backup_findings,
+                            own: answer.backup_problem,
+                        },
                         has_refused: false,
                     };
                     reports.record(info, &m.client_address, report);

@@ -10,6 +10,7 @@ use crate::backups::{file, report};
 use crate::output::Format;
 use backup::Summary;
 use core::time::Duration;
+use destination::encryption::BackupKeys;
 use errors::Diagnostic;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Seek};
@@ -141,12 +142,15 @@ impl OutputFile {
     pub(super) fn commit(
         &self,
         temporary: NamedTempFile,
+        keys: &BackupKeys,
         format: Format,
     ) -> Result<(PathBuf, Summary), Diagnostic> {
         let mut written = temporary.as_file();
         let synced = written.sync_all().and_then(|()| written.rewind()).and_then(|()| written.metadata());
         let bytes = synced.map_err(|e| self.error(&e))?.len();
-        let summary = file::verify_content(&mut written, bytes, "", format)
+        let summary = keys
+            .decrypt(Box::new(written))
+            .and_then(|mut content| file::verify_content(&mut content, bytes, "", format))
             .map_err(|e| e.diagnose("the new backup"))?;
         let persisted = match &self.file {
             Some(path) => temporary.persist(path).map(|_| path.clone()).map_err(|e| e.error),

@@ -1,31 +1,70 @@
-//! The endpoint, region, access key and CAs that AWS's variables select. No metadata service is ever asked.
+//! The endpoint, region, access key and CAs that AWS's variables select.
 
 use config::env_value;
+use http::Uri;
 use rusty_s3::{Bucket, Credentials, UrlStyle};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
+use std::net::IpAddr;
 
-type Env = BTreeMap<String, String>;
+pub(super) type Env = BTreeMap<String, String>;
 
 const CREDENTIALS_BYTES_MAX: u64 = 1 << 20;
 
-pub(super) fn bucket(name: &str, env: &Env) -> Result<Bucket, String> {
-    let either = |first, second| env_value(env, first).or_else(|| env_value(env, second));
-    let region = either("AWS_REGION", "AWS_DEFAULT_REGION").unwrap_or("us-east-1");
+fn region(env: &Env) -> Result<&str, String> {
+    let region =
+        env_value(env, "AWS_REGION").or_else(|| env_value(env, "AWS_DEFAULT_REGION")).unwrap_or("us-east-1");
     if !region.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)) {
         return Err("AWS_REGION is not the name of a region, such as eu-west-1".to_owned());
     }
-    let given = either("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL");
-    let of_aws =
-        format!("https://s3.{region}.amazonaws.com{}", if region.starts_with("cn-") { ".cn" } else { "" });
+    Ok(region)
+}
+
+fn given_endpoint<'a>(service: &str, env: &'a Env) -> Option<&'a str> {
+    env_value(env, &format!("AWS_ENDPOINT_URL_{}", service.to_uppercase()))
+        .or_else(|| env_value(env, "AWS_ENDPOINT_URL"))
+}
+
+/// The URL of a service, such as `s3`.
+pub(super) fn endpoint(service: &str, env: &Env) -> Result<String, String> {
+    let region = region(env)?;
+    let domain = match region.split('-').next() {
+        Some("cn") => "amazonaws.com.cn",
+        Some("eusc") => "amazonaws.eu",
+        _ => "amazonaws.com",
+    };
+    Ok(given_endpoint(service, env)
+        .map_or_else(|| format!("https://{service}.{region}.{domain}"), str::to_owned))
+}
+
+pub(super) fn bucket(name: &str, env: &Env) -> Result<Bucket, String> {
     // Amazon's certificate does not cover a name with a dot, and other servers seldom have a host name for each bucket.
     let is_label = name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
-    let style = if given.is_none() && is_label { UrlStyle::VirtualHost } else { UrlStyle::Path };
-    let endpoint = given.unwrap_or(&of_aws).parse().ok();
-    endpoint
-        .and_then(|url| Bucket::new(url, style, name.to_owned(), region.to_owned()).ok())
-        .ok_or_else(|| "AWS_ENDPOINT_URL is not a URL such as https://HOST:PORT".to_owned())
+    let style = match env_value(env, "AWS_S3_ADDRESSING_STYLE").unwrap_or("auto") {
+        "auto" if is_label && given_endpoint("s3", env).is_none() => UrlStyle::VirtualHost,
+        "virtual" => UrlStyle::VirtualHost,
+        "auto" | "path" => UrlStyle::Path,
+        _ => return Err("AWS_S3_ADDRESSING_STYLE is not one of auto, path and virtual".to_owned()),
+    };
+    let (url, region) = (endpoint("s3", env)?, region(env)?);
+    let host = url.parse::<Uri>().ok().and_then(|url| url.host().map(str::to_owned)).unwrap_or_default();
+    if matches!(style, UrlStyle::VirtualHost) && net::bare_host(&host).parse::<IpAddr>().is_ok() {
+        return Err("AWS_S3_ADDRESSING_STYLE=virtual needs a host name in AWS_ENDPOINT_URL, not an address"
+            .to_owned());
+    }
+    let bucket =
+        url.parse().ok().and_then(|url| Bucket::new(url, style, name.to_owned(), region.to_owned()).ok());
+    bucket.ok_or_else(|| "AWS_ENDPOINT_URL is not a URL such as https://HOST:PORT".to_owned())
+}
+
+/// Reads a small text file, such as one with a token.
+pub(super) fn read_text(path: &str) -> Result<String, String> {
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(CREDENTIALS_BYTES_MAX).read_to_end(&mut bytes));
+    let text =
+        read.map_err(|e| e.to_string()).and_then(|_| errors::text::decode(&bytes).map_err(|e| e.to_string()));
+    text.map_err(|cause| format!("{path} cannot be read: {cause}"))
 }
 
 pub(super) fn access_key(env: &Env) -> Result<Credentials, String> {
@@ -35,11 +74,7 @@ pub(super) fn access_key(env: &Env) -> Result<Credentials, String> {
     let missing = "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY are not both set";
     let at_home = env_value(env, "HOME").map(|home| format!("{home}/.aws/credentials"));
     let path = env_value(env, "AWS_SHARED_CREDENTIALS_FILE").or(at_home.as_deref()).ok_or(missing)?;
-    let unreadable = |cause: String| format!("{missing}, and {path} cannot be read: {cause}");
-    let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(CREDENTIALS_BYTES_MAX).read_to_end(&mut bytes));
-    read.map_err(|e| unreadable(e.to_string()))?;
-    let text = errors::text::decode(&bytes).map_err(|e| unreadable(e.to_string()))?;
+    let text = read_text(path).map_err(|cause| format!("{missing}, and {cause}"))?;
     let profile = env_value(env, "AWS_PROFILE").unwrap_or("default");
     key_from(|name| profile_value(&text, profile, name))
         .ok_or_else(|| format!("{missing}, and {path} has no access key under [{profile}]"))

@@ -7,23 +7,24 @@
 
 use super::account;
 use super::failure::S3Failure;
+use super::server::Server;
+use super::temporary_key::{CONTAINER_ORIGIN, Issuer};
 use super::xml::XmlDocument;
-use crate::storage::unusable;
+use crate::storage::{LOCKED, unusable};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use config::backup::Location;
-use core::cell::Cell;
+use core::cell::{Cell, RefCell};
 use core::time::Duration;
 use errors::{Diagnostic, duration_text};
 use http::{Request, StatusCode, Uri};
 use jiff::Timestamp;
-use probe::http_client::{self, Response};
+use probe::http_client::Response;
 use ring::backoff::Backoff;
 use rusty_s3::{Bucket, Credentials, Method};
 use std::collections::BTreeMap;
 use std::io;
 use std::time::Instant;
-use tls::MaybeTlsStream;
 use tokio::runtime::{Builder, Runtime};
 
 /// As in AWS's SDK for Python.
@@ -83,12 +84,17 @@ impl<'a> Call<'a> {
     }
 }
 
+enum AccessKey {
+    Fixed(Credentials),
+    /// The last key of the issuer, and when to replace it.
+    Temporary(Box<Issuer>, RefCell<Option<(Credentials, Instant)>>),
+}
+
 pub(super) struct S3Client {
     pub(super) location: Location,
     bucket: Bucket,
-    access_key: Credentials,
-    /// `None` for plain HTTP.
-    trust: Option<tls::Credentials>,
+    server: Server,
+    access_key: AccessKey,
     /// How far the server's clock is ahead.
     skew_s: Cell<i64>,
     /// Drives the connections on the calling thread. Only dropping takes it.
@@ -108,15 +114,18 @@ impl S3Client {
         let invalid =
             |cause: String| unusable("use", &location, cause, "correct the AWS variables of this process");
         let bucket = account::bucket(bucket, env).map_err(invalid)?;
-        let access_key = account::access_key(env).map_err(invalid)?;
-        let trust = (bucket.base_url().scheme() == "https")
-            .then(|| account::trust(env))
-            .transpose()
-            .map_err(invalid)?;
+        let server = Server::new(bucket.base_url().as_str(), env).map_err(invalid)?;
+        let access_key = match account::access_key(env) {
+            Ok(key) => AccessKey::Fixed(key),
+            Err(missing) => {
+                let issuer = Issuer::of(env, CONTAINER_ORIGIN).and_then(|issuer| issuer.ok_or(missing));
+                AccessKey::Temporary(Box::new(issuer.map_err(invalid)?), RefCell::default())
+            }
+        };
         let runtime = Builder::new_current_thread().enable_all().build();
         let runtime = runtime
             .map_err(|e| unusable("use", &location, e.to_string(), "raise the limit on open files"))?;
-        Ok(S3Client { location, bucket, access_key, trust, skew_s: Cell::new(0), runtime: Some(runtime) })
+        Ok(S3Client { location, bucket, server, access_key, skew_s: Cell::new(0), runtime: Some(runtime) })
     }
 
     /// Blocks until `work` ends or times out.
@@ -178,7 +187,13 @@ impl S3Client {
             Method::Delete => "delete from",
         };
         let cause = format!("{}: {}", self.bucket.base_url().authority(), failure.cause);
-        unusable(action, &self.location, cause, failure.fix)
+        let fix = match failure.code.as_str() {
+            // The server has taken the bucket's name for a key.
+            "NoSuchKey" if call.key.is_empty() => "remove the bucket's name from AWS_ENDPOINT_URL",
+            _ => &failure.fix,
+        };
+        let error = unusable(action, &self.location, cause, fix);
+        if failure.is_lock() { error.with(LOCKED, "true") } else { error }
     }
 
     pub(super) fn retried<T>(&self, attempt: impl Fn() -> Result<T, S3Failure>) -> Result<T, S3Failure> {
@@ -196,10 +211,8 @@ impl S3Client {
 
     /// Makes one attempt, and returns a response that reports success.
     pub(super) fn send(&self, call: &Call<'_>) -> Result<Response, S3Failure> {
-        let (request, host) =
-            (self.sign(call).map_err(io::Error::other)?, self.bucket.base_url().authority());
-        let stream = self.wait(CONNECT_TIMEOUT, self.connect())?;
-        let response = self.wait(call.timeout(), http_client::send(stream, host, request))?;
+        let request = self.sign(call, &self.current_key()?).map_err(io::Error::other)?;
+        let response = self.exchange(&self.server, request, call.timeout())?;
         let (status, was_skewed) = (response.status, self.adopt_time(&response).is_some());
         if status.is_success() {
             return Ok(response);
@@ -210,7 +223,34 @@ impl S3Client {
         let region = region.as_deref().or(body.first("Region"));
         let region = region.filter(|region| *region != self.bucket.region() && status.as_u16() <= 400);
         let failure = S3Failure::refused(status, &body, region);
-        Err(S3Failure { is_transient: failure.is_transient || was_skewed, ..failure })
+        let is_renewable = match &self.access_key {
+            AccessKey::Temporary(_, last) if failure.code == "ExpiredToken" => last.take().is_some(),
+            AccessKey::Temporary(..) | AccessKey::Fixed(_) => false,
+        };
+        Err(S3Failure { is_transient: failure.is_transient || was_skewed || is_renewable, ..failure })
+    }
+
+    fn exchange(&self, server: &Server, request: Request<Bytes>, limit: Duration) -> io::Result<Response> {
+        let stream = self.wait(CONNECT_TIMEOUT, server.connect())?;
+        self.wait(limit, server.send(stream, request))
+    }
+
+    /// A temporary key is replaced after half of its lifetime, so an upload can outlast it.
+    fn current_key(&self) -> Result<Credentials, S3Failure> {
+        let (issuer, last) = match &self.access_key {
+            AccessKey::Fixed(key) => return Ok(key.clone()),
+            AccessKey::Temporary(issuer, last) => (issuer, last),
+        };
+        if let Some((key, _)) = last.borrow().as_ref().filter(|(_, until)| Instant::now() < *until) {
+            return Ok(key.clone());
+        }
+        let answer = self.exchange(&issuer.server, issuer.request()?, SILENCE_MAX).and_then(|response| {
+            Ok((response.status, self.wait(SILENCE_MAX, response.body(DOCUMENT_BYTES_MAX))?))
+        });
+        let (key, expiry_s) = issuer.parse(answer)?;
+        let lifetime_s = u64::try_from(expiry_s - tls::now() - self.skew_s.get()).unwrap_or(0);
+        last.replace(Some((key.clone(), Instant::now() + Duration::from_secs(lifetime_s / 2))));
+        Ok(key)
     }
 
     /// Returns `None` if the clock needed no correction.
@@ -220,15 +260,7 @@ impl S3Client {
         (skew_s.abs_diff(self.skew_s.get()) >= SKEW_MIN_S).then(|| self.skew_s.set(skew_s))
     }
 
-    async fn connect(&self) -> io::Result<MaybeTlsStream> {
-        let url = self.bucket.base_url();
-        let host = net::bare_host(url.host_str().unwrap_or_default());
-        let socket = net::connect(host, url.port_or_known_default().unwrap_or_default()).await?;
-        let Some(trust) = &self.trust else { return Ok(MaybeTlsStream::Plain(socket)) };
-        tls::connect(trust.to_server(&["http/1.1"]).map_err(io::Error::other)?, host, socket).await
-    }
-
-    fn sign(&self, call: &Call<'_>) -> http::Result<Request<Bytes>> {
+    fn sign(&self, call: &Call<'_>, key: &Credentials) -> http::Result<Request<Bytes>> {
         // Some servers refuse a signature that is even a second ahead.
         let time_s = (tls::now() + self.skew_s.get()).saturating_sub_unsigned(2 * SKEW_MIN_S);
         let headers = call.headers.iter().map(|(name, value)| (*name, value.as_str()));
@@ -236,9 +268,9 @@ impl S3Client {
             &Timestamp::from_second(time_s).unwrap_or_default(),
             call.method,
             self.bucket.object_url(call.key),
-            self.access_key.key(),
-            self.access_key.secret(),
-            self.access_key.token(),
+            key.key(),
+            key.secret(),
+            key.token(),
             self.bucket.region(),
             SIGNATURE_VALID_S,
             call.query.iter().map(|(name, value)| (*name, *value)),

@@ -16,6 +16,11 @@ pub(super) struct S3Failure {
 }
 
 impl S3Failure {
+    /// Whether a write-once bucket has refused to change an object, as Cloudflare R2 and Google Cloud Storage report it.
+    pub(super) fn is_lock(&self) -> bool {
+        ["ObjectLocked", "RetentionPolicy"].iter().any(|start| self.code.starts_with(start))
+    }
+
     /// Only the code and the message of a response are quoted. Its other fields can repeat the session token.
     pub(super) fn refused(status: StatusCode, body: &XmlDocument, other_region: Option<&str>) -> S3Failure {
         let text =
@@ -31,6 +36,9 @@ impl S3Failure {
             }
             ("ExpiredToken" | "InvalidToken", _) => {
                 "renew AWS_SESSION_TOKEN, or use a key that does not expire"
+            }
+            ("SecondLevelDomainForbidden" | "VirtualHostDomainRequired" | "PathStyleDomainForbidden", _) => {
+                "set AWS_S3_ADDRESSING_STYLE to virtual"
             }
             ("InvalidObjectState", _) => "restore the object from its archive, and do not archive this path",
             (_, 401 | 403) => {

@@ -1,12 +1,11 @@
 //! What S3's documentation allows a server to answer, and a real one seldom does.
 
+use super::temporary_key::Issuer;
 use super::*;
-use crate::listing::Listing;
-use crate::name::BackupName;
-use crate::save::SaveJob;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::sync::mpsc::{self, Receiver};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 fn env(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
     pairs.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect()
@@ -24,27 +23,38 @@ fn error(status: u16, headers: &str, code: &str) -> String {
     )
 }
 
-/// A server that gives these responses in order, and the heads of the requests that it gets.
-fn scripted(responses: Vec<String>) -> (S3, Receiver<String>) {
-    let (listener, (heads, received)) = (TcpListener::bind("127.0.0.1:0").unwrap(), mpsc::channel());
+/// Reads a request, and returns its head and the start of its body.
+fn read_request(stream: &mut BufReader<impl Read>) -> String {
+    let (mut head, mut body) = (String::new(), Vec::new());
+    while stream.read_line(&mut head).unwrap() > 2 {}
+    let length = head.lines().find_map(|line| line.strip_prefix("Content-Length: ")?.parse().ok());
+    stream.by_ref().take(length.unwrap_or(0)).read_to_end(&mut body).unwrap();
+    head + &String::from_utf8_lossy(&body[..body.len().min(1000)])
+}
+
+/// The URL of a server that gives these responses in order, and the requests that it gets.
+fn server(responses: Vec<String>) -> (String, Receiver<String>) {
+    let (listener, (requests, received)) = (TcpListener::bind("127.0.0.1:0").unwrap(), mpsc::channel());
     let url = format!("http://{}", listener.local_addr().unwrap());
     std::thread::spawn(move || {
         for response in responses {
-            let (mut stream, mut head) = (BufReader::new(listener.accept().unwrap().0), String::new());
-            while stream.read_line(&mut head).unwrap() > 2 {}
-            let length = head.lines().find_map(|line| line.strip_prefix("Content-Length: ")?.parse().ok());
-            io::copy(&mut stream.by_ref().take(length.unwrap_or(0)), &mut io::sink()).unwrap();
-            _ = heads.send(head);
+            let mut stream = BufReader::new(listener.accept().unwrap().0);
+            _ = requests.send(read_request(&mut stream));
             stream.get_mut().write_all(response.as_bytes()).unwrap();
         }
     });
-    let env = env(&[
-        ("AWS_ENDPOINT_URL", &url),
-        ("AWS_ACCESS_KEY_ID", "id"),
-        ("AWS_SECRET_ACCESS_KEY", "hunter2"),
-        ("AWS_SESSION_TOKEN", "hunter2"),
-    ]);
-    (S3::new("b", "a&b/", &env).unwrap(), received)
+    (url, received)
+}
+
+fn with_key(variables: &[(&str, &str)]) -> S3 {
+    let key =
+        [("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "hunter2"), ("AWS_SESSION_TOKEN", "hunter2")];
+    S3::new("b", "a&b/", &env(&[&key[..], variables].concat())).unwrap()
+}
+
+fn scripted(responses: Vec<String>) -> (S3, Receiver<String>) {
+    let (url, requests) = server(responses);
+    (with_key(&[("AWS_ENDPOINT_URL", &url)]), requests)
 }
 
 #[test]
@@ -108,7 +118,7 @@ fn a_wrong_clock_is_corrected_by_the_date_of_the_refusal() {
         error(403, "Date: Mon, 01 Jan 2001 12:30:00 GMT\r\n", "AccessDenied"),
         response(200, "", ""),
     ]);
-    s3.touch("k").unwrap();
+    s3.write_empty("k").unwrap();
     assert!(heads.try_iter().last().unwrap().contains("X-Amz-Date=20010101T12"));
 }
 
@@ -122,33 +132,202 @@ fn a_lasting_refusal_is_not_repeated_and_names_its_fix_but_no_secret() {
         (error(507, "", "XMinioStorageFull"), "free some space"),
         (response(404, "", &"<html>".repeat(1000)), "AWS_ENDPOINT_URL and"),
     ] {
-        let refused = scripted(vec![refusal]).0.touch("k").unwrap_err();
+        let refused = scripted(vec![refusal]).0.write_empty("k").unwrap_err();
         assert!(refused.fix.contains(fix) && !refused.to_string().contains("hunter2"), "{refused}");
     }
 }
 
 #[test]
-fn uploads_that_cannot_be_removed_do_not_pile_up() {
-    let ring = ring::RingId(1);
-    let left = [1, 2, 3].map(|sequence| BackupName { ring, sequence, time_s: 0, is_encrypted: false });
-    let left = left
-        .map(|name| format!("<Contents><Key>a&amp;b/{name}.partial</Key><Size>0</Size></Contents>"))
-        .concat();
-    let (storage, _) = &scripted(vec![
-        response(200, "", &format!("<ListBucketResult>{left}</ListBucketResult>")),
-        response(200, "", "<ListBucketResult/>"),
-        response(200, "", "<ListMultipartUploadsResult/>"),
-        error(403, "", "AccessDenied"),
+fn a_locked_object_and_a_bucket_in_the_endpoint_are_recognised() {
+    let codes = ["ObjectLockedByBucketPolicy", "RetentionPolicyNotMet", "AccessDenied"];
+    let is_locked =
+        |code| crate::storage::is_locked(&scripted(vec![error(403, "", code)]).0.delete("k").unwrap_err());
+    assert_eq!(codes.map(is_locked), [true, true, false]);
+    let refused = scripted(vec![error(404, "", "NoSuchKey")]).0.list("").unwrap_err();
+    assert!(refused.fix.contains("remove the bucket's name"), "{refused}");
+}
+
+#[test]
+fn a_plain_request_goes_through_the_proxy_with_the_bucket_in_its_host_name() {
+    let (proxy, requests) = server(vec![response(200, "", "")]);
+    let s3 = with_key(&[
+        ("AWS_ENDPOINT_URL", "http://localhost:9000"),
+        ("AWS_S3_ADDRESSING_STYLE", "virtual"),
+        ("http_proxy", &proxy.replace("//", "//ann:p%40ss@")),
     ]);
-    let (listing, keys, supervision) =
-        (&Listing::read(storage, Some(ring)).unwrap(), &Default::default(), &Default::default());
-    let job = SaveJob { storage, listing, keys, ring, sequence: 4, bytes_estimate: 0, supervision };
-    assert!(
-        job.save(&|| panic!("it starts a fourth upload"), None)
-            .unwrap_err()
-            .message
-            .starts_with("cannot delete")
+    s3.write_empty("k").unwrap();
+    let request = requests.recv().unwrap();
+    for part in [
+        "PUT http://b.localhost:9000/a",
+        "Host: b.localhost:9000\r",
+        "Proxy-Authorization: Basic YW5uOnBAc3M=\r",
+    ] {
+        assert!(request.contains(part), "{part}: {request}");
+    }
+}
+
+#[test]
+fn the_variables_select_the_proxy() {
+    let is_proxied = |host, exempt| {
+        let env = env(&[("HTTPS_PROXY", "localhost:3128"), ("no_proxy", exempt)]);
+        assert!(proxy::Proxy::select(host, 80, false, &env).unwrap().is_none());
+        proxy::Proxy::select(host, 443, true, &env).unwrap().is_some()
+    };
+    for exempt in ["*", "s3.test", "a, .TEST", "*.test", "test:443"] {
+        assert!(!is_proxied("s3.test", exempt), "{exempt}");
+    }
+    for exempt in ["", ",", "3.test", "test:9000", "10.0.0.0/8"] {
+        assert!(is_proxied("s3.test", exempt), "{exempt}");
+    }
+    let hosts = ["10.2.1.9", "10.3.1.9", "fd00::9", "127.0.0.9", "localhost"];
+    assert_eq!(
+        hosts.map(|host| is_proxied(host, "10.2.0.0/16,fd00::/8")),
+        [false, true, false, false, false]
     );
+    let unsupported =
+        proxy::Proxy::select("s3.test", 443, true, &env(&[("https_proxy", "socks5://a:hunter2@localhost")]));
+    assert!(unsupported.is_err_and(|cause| !cause.contains("hunter2")));
+}
+
+/// Writes a file through a proxy that serves the tunnel itself. `AWS_CA_BUNDLE` names a self-signed certificate with CA:TRUE.
+fn write_through_tunnel(name: &str, last_year: i32, is_named: bool) -> Result<(), Diagnostic> {
+    let folder = tempfile::tempdir().unwrap();
+    let [certificate, key, other] = ["own.pem", "key.pem", "other.pem"].map(|file| folder.path().join(file));
+    let mut params = rcgen::CertificateParams::new([name.to_owned()]).unwrap();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    params.not_after = rcgen::date_time_ymd(last_year, 1, 1);
+    for path in [&other, &certificate] {
+        let pair = rcgen::KeyPair::generate().unwrap();
+        std::fs::write(path, params.self_signed(&pair).unwrap().pem()).unwrap();
+        std::fs::write(&key, pair.serialize_pem()).unwrap();
+    }
+    let files = tls::Files { ca: None, certificate: Some(certificate.clone()), key: Some(key) };
+    let own = files.identity_from(&files.contents().unwrap()).unwrap();
+    let roots = tls::Files { ca: Some(other.clone()), ..Default::default() }.load().unwrap();
+    let identity = tls::SecretCertificates { authorities: Vec::new(), own };
+    let config = roots.with_secret(&identity).unwrap().for_clients(false).unwrap();
+
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let proxy = listener.local_addr().unwrap().to_string();
+    let tunnel = std::thread::spawn(move || {
+        let mut socket = BufReader::new(listener.accept().unwrap().0);
+        let request = read_request(&mut socket);
+        socket.get_mut().write_all(b"HTTP/1.1 200 OK\r\n\r\n").unwrap();
+        socket.get_ref().set_nonblocking(true).unwrap();
+        let serve = async {
+            let mut stream =
+                tls::accept(config, tokio::net::TcpStream::from_std(socket.into_inner())?).await?;
+            stream.write_all(response(200, "", "").as_bytes()).await?;
+            stream.flush().await?;
+            stream.read_to_end(&mut Vec::new()).await
+        };
+        _ = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(serve);
+        request
+    });
+    let bundle = if is_named { certificate } else { other };
+    let variables = [
+        ("AWS_ENDPOINT_URL", "https://s3.localhost"),
+        ("HTTPS_PROXY", &proxy),
+        ("AWS_CA_BUNDLE", bundle.to_str().unwrap()),
+    ];
+    let written = with_key(&variables).write_empty("k");
+    assert!(tunnel.join().unwrap().starts_with("CONNECT s3.localhost:443 HTTP/1.1\r\n"));
+    written
+}
+
+#[test]
+fn a_self_signed_certificate_is_accepted_only_if_it_is_named_current_and_for_the_host() {
+    write_through_tunnel("s3.localhost", 4000, true).unwrap();
+    for (name, last_year, is_named, cause) in [
+        ("s3.localhost", 4000, false, "CA"),
+        ("s3.localhost", 2001, true, "expired"),
+        ("other.localhost", 4000, true, "host name mismatch"),
+    ] {
+        let refused = write_through_tunnel(name, last_year, is_named).unwrap_err();
+        assert!(refused.cause.contains(cause), "{refused}");
+    }
+}
+
+#[test]
+fn a_web_identity_token_is_exchanged_again_when_the_key_has_expired() {
+    let key = |id: &str| {
+        let fields = format!(
+            "<AccessKeyId>{id}</AccessKeyId><SecretAccessKey>s</SecretAccessKey><SessionToken>of-{id}</SessionToken>\
+             <Expiration>2999-01-01T00:00:00Z</Expiration>"
+        );
+        let result = format!(
+            "<AssumeRoleWithWebIdentityResult><Credentials>{fields}</Credentials></AssumeRoleWithWebIdentityResult>"
+        );
+        response(
+            200,
+            "",
+            &format!("<AssumeRoleWithWebIdentityResponse>{result}</AssumeRoleWithWebIdentityResponse>"),
+        )
+    };
+    let denial = "<ErrorResponse><Error><Code>InvalidIdentityToken</Code><Message>hunter2</Message></Error></ErrorResponse>";
+    let (sts, exchanges) = server(vec![key("first"), key("second"), response(400, "", denial)]);
+    let (done, expired) = (response(200, "", ""), error(400, "", "ExpiredToken"));
+    let (url, requests) = server(vec![done.clone(), expired.clone(), done, expired]);
+    let token = tempfile::NamedTempFile::new().unwrap();
+    let variables = [
+        ("AWS_ENDPOINT_URL", &*url),
+        ("AWS_ENDPOINT_URL_STS", &sts),
+        ("AWS_WEB_IDENTITY_TOKEN_FILE", token.path().to_str().unwrap()),
+        ("AWS_ROLE_ARN", "arn:role/ring"),
+    ];
+    let s3 = S3::new("b", "", &env(&variables)).unwrap();
+    for text in ["early", "late"] {
+        std::fs::write(&token, format!("{text}\n")).unwrap();
+        s3.write_empty("k").unwrap();
+        let form = exchanges.try_recv().unwrap();
+        assert!(
+            form.contains("&RoleArn=arn%3Arole%2Fring&")
+                && form.ends_with(&format!("&WebIdentityToken={text}")),
+            "{form}"
+        );
+    }
+    let with_first: Vec<bool> =
+        requests.try_iter().map(|request| request.contains("Security-Token=of-first")).collect();
+    assert_eq!(with_first, [true, true, false]);
+    let refused = s3.write_empty("k").unwrap_err().to_string();
+    assert!(refused.contains("400 InvalidIdentityToken") && !refused.contains("hunter2"), "{refused}");
+}
+
+#[test]
+fn the_key_of_a_container_is_replaced_before_it_expires() {
+    let key = |id: &str, year: u32| {
+        let fields = format!(
+            r#""AccessKeyId": "{id}", "SecretAccessKey": "s", "Token": "t", "Expiration": "{year}-01-01T00:00:00Z""#
+        );
+        response(200, "", &format!("{{{fields}}}"))
+    };
+    let (agent, asked) = server(vec![key("brief", 2001), key("lasting", 2999)]);
+    let (url, requests) = server(vec![response(200, "", ""); 3]);
+    let variables = [
+        ("AWS_ENDPOINT_URL", &*url),
+        ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &format!("{agent}/v1/credentials?a=b")),
+        ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "proof"),
+    ];
+    let s3 = S3::new("b", "", &env(&variables)).unwrap();
+    for id in ["brief", "lasting", "lasting"] {
+        s3.write_empty("k").unwrap();
+        assert!(requests.recv().unwrap().contains(&format!("X-Amz-Credential={id}")));
+    }
+    let request = asked.recv().unwrap();
+    assert!(
+        request.starts_with("GET /v1/credentials?a=b ") && request.contains("Authorization: proof\r"),
+        "{request}"
+    );
+
+    let url_for = |variables: &[(&str, &str)]| {
+        Issuer::of(&env(variables), &agent).map(|issuer| issuer.map(|issuer| issuer.server.url.to_string()))
+    };
+    assert_eq!(url_for(&[]), Ok(None));
+    assert_eq!(
+        url_for(&[("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "/v2/x")]),
+        Ok(Some(format!("{agent}/v2/x")))
+    );
+    assert!(url_for(&[("AWS_CONTAINER_CREDENTIALS_FULL_URI", "http://elsewhere.invalid/")]).is_err());
 }
 
 #[test]
@@ -158,6 +337,10 @@ fn the_variables_select_the_url_and_the_key() {
     assert_eq!(url("b"), "https://b.s3.eu-west-1.amazonaws.com/");
     assert_eq!(url("b.c"), "https://s3.eu-west-1.amazonaws.com/b.c/");
     assert!(account::bucket("b", &env(&[("AWS_ENDPOINT_URL", "minio:9000")])).is_err());
+    let at_address = [("AWS_ENDPOINT_URL", "http://127.0.0.1:9000"), ("AWS_S3_ADDRESSING_STYLE", "virtual")];
+    assert!(account::bucket("b", &env(&at_address)).unwrap_err().contains("needs a host name"));
+    let sovereign = account::endpoint("s3", &env(&[("AWS_REGION", "eusc-de-east-1")]));
+    assert_eq!(sovereign.unwrap(), "https://s3.eusc-de-east-1.amazonaws.eu");
 
     let file = tempfile::NamedTempFile::new().unwrap();
     let text = "\u{feff}[default]\r\naws_access_key_id=a\r\n[ring]\r\naws_access_key_id = b # ours\r\naws_secret_access_key = c=\r\n";

@@ -31,9 +31,13 @@ pub(super) fn abort_all(client: &S3Client, key: &str) -> Result<(), Diagnostic> 
     Ok(())
 }
 
+type Announce<'a> = Box<dyn Fn() -> Result<(), Diagnostic> + 'a>;
+
 pub(super) struct ObjectUpload<'a> {
     client: &'a Rc<S3Client>,
     key: String,
+    /// It is called before the first byte is sent, so an upload that is dropped earlier leaves nothing.
+    announce: Announce<'a>,
     part: BytesMut,
     part_bytes: usize,
     /// Empty until the first part is sent.
@@ -42,9 +46,22 @@ pub(super) struct ObjectUpload<'a> {
 }
 
 impl<'a> ObjectUpload<'a> {
-    pub(super) fn new(client: &'a Rc<S3Client>, key: String, bytes_estimate: u64) -> ObjectUpload<'a> {
+    pub(super) fn new(
+        client: &'a Rc<S3Client>,
+        key: String,
+        bytes_estimate: u64,
+        announce: Announce<'a>,
+    ) -> ObjectUpload<'a> {
         let part_bytes = part_bytes(bytes_estimate);
-        ObjectUpload { client, key, part: BytesMut::new(), part_bytes, id: String::new(), etags: Vec::new() }
+        ObjectUpload {
+            client,
+            key,
+            announce,
+            part: BytesMut::new(),
+            part_bytes,
+            id: String::new(),
+            etags: Vec::new(),
+        }
     }
 
     fn begin(&self) -> Result<String, Diagnostic> {
@@ -61,6 +78,7 @@ impl<'a> ObjectUpload<'a> {
 
     fn send_part(&mut self) -> Result<(), Diagnostic> {
         if self.etags.is_empty() {
+            (self.announce)()?;
             self.id = self.begin()?;
         } else if self.etags.len() == PARTS_MAX {
             let cause =
@@ -112,6 +130,7 @@ impl Upload for ObjectUpload<'_> {
     fn finish(mut self: Box<Self>) -> Result<(u64, Box<dyn Read>), Diagnostic> {
         let bytes = to_u64(self.etags.len() * self.part_bytes + self.part.len());
         if self.etags.is_empty() {
+            (self.announce)()?;
             self.client.change(&Call::new(Method::Put, &self.key, &[]).body(self.part.split().freeze()))?;
         } else {
             self.send_part()?;

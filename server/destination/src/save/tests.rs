@@ -1,10 +1,14 @@
 use super::*;
 use crate::directory::Directory;
-use crate::storage::partial;
-use crate::test_bucket::TestBucket;
+use crate::encryption::BackupKeys;
+use crate::pace::Supervision;
+use crate::storage::{Storage, partial, receipt};
+use crate::test_bucket::{Fate, Objects, TestBucket};
+use crate::{manual, origin};
 use age::secrecy::ExposeSecret;
-use backup::{Header, Writer};
+use backup::{Header, Reader, Writer};
 use std::fs;
+use std::io::{Cursor, Write};
 use store::backup::BackupEntry;
 use store::{Key, Value};
 use tempfile::TempDir;
@@ -13,7 +17,7 @@ fn new_key() -> String {
     age::x25519::Identity::generate().to_string().expose_secret().to_owned()
 }
 
-fn file(ring: u64, version: u64) -> Vec<u8> {
+pub(super) fn file(ring: u64, version: u64) -> Vec<u8> {
     let mut writer = Writer::new(&Header { ring, ..Header::default() }, 1);
     writer
         .write(&[BackupEntry::Key { key: Key::new(b"k"), value: Value::int(1), version, ttl_ms: None }])
@@ -21,34 +25,73 @@ fn file(ring: u64, version: u64) -> Vec<u8> {
     writer.finish().concat()
 }
 
-struct Fixture {
-    folder: TempDir,
+impl SavedRing for &[u8] {
+    fn take(&self) -> Result<(u64, Box<dyn Read>), Diagnostic> {
+        Ok((0, Box::new(Cursor::new(self.to_vec()))))
+    }
+
+    fn confirm_claim(&self) -> Result<(), Diagnostic> {
+        Ok(())
+    }
+}
+
+/// What a ring remembers between its attempts.
+#[derive(Clone, Default)]
+struct Schedule {
     keys: BackupKeys,
     sequence: u64,
+    failures: u32,
     last: Option<Saved>,
+    occasion: Occasion,
+}
+
+impl Schedule {
+    fn attempt(&mut self, storage: &dyn Storage, ring: u64, bytes: &[u8]) -> Result<AttemptEnd, Diagnostic> {
+        self.sequence += 1;
+        let job = SaveJob {
+            transfer: Transfer { storage, keys: &self.keys, supervision: &Supervision::without_rests() },
+            ring: RingId(ring),
+            sequence: self.sequence,
+            failures: self.failures,
+            previous: self.last.as_ref().filter(|last| last.name.ring.0 == ring),
+            occasion: core::mem::take(&mut self.occasion),
+            bytes_estimate: 0,
+        };
+        let end = job.run(&bytes).inspect_err(|_| self.failures += 1)?;
+        (self.sequence, self.failures) = (self.sequence.max(end.saved.name.sequence), 0);
+        self.last = Some(end.saved.clone());
+        Ok(end)
+    }
+
+    /// Saves versions of ring 1, and returns the complaint of the last attempt.
+    fn save_all(&mut self, storage: &dyn Storage, versions: impl Iterator<Item = u64>) -> Option<Diagnostic> {
+        versions.fold(None, |_, version| self.attempt(storage, 1, &file(1, version)).unwrap().untidy)
+    }
+}
+
+fn listed(storage: &dyn Storage) -> Vec<u64> {
+    Listing::read(storage, None).unwrap().published().map(|(name, _)| name.sequence).collect()
+}
+
+fn upload(storage: &dyn Storage, name: BackupName, keys: &BackupKeys, bytes: &[u8]) {
+    let mut output = keys.encrypt(storage.create(&name.to_string(), 0).unwrap()).unwrap();
+    output.write_all(bytes).unwrap();
+    output.finish().unwrap().finish().unwrap();
+}
+
+struct Fixture {
+    folder: TempDir,
+    schedule: Schedule,
 }
 
 impl Fixture {
     fn new() -> Fixture {
-        Fixture { folder: tempfile::tempdir().unwrap(), keys: BackupKeys::default(), sequence: 0, last: None }
+        Fixture { folder: tempfile::tempdir().unwrap(), schedule: Schedule::default() }
     }
 
     fn save(&mut self, ring: u64, bytes: &[u8]) -> Result<Saved, Diagnostic> {
-        let (storage, ring) = (&Directory(self.folder.path().into()), RingId(ring));
-        let (listing, supervision) = (&Listing::read(storage, Some(ring))?, &Supervision::default());
-        self.sequence += 1;
-        let job = SaveJob {
-            storage,
-            listing,
-            keys: &self.keys,
-            ring,
-            sequence: self.sequence,
-            bytes_estimate: 0,
-            supervision,
-        };
-        let saved = job.save(&|| Ok((0, Box::new(io::Cursor::new(bytes.to_vec())))), self.last.as_ref())?;
-        job.tidy(&saved)?;
-        Ok(self.last.insert(saved).clone())
+        let end = self.schedule.attempt(&Directory(self.folder.path().into()), ring, bytes)?;
+        end.untidy.map_or(Ok(end.saved), Err)
     }
 
     /// The sequence numbers of all files, finished or not.
@@ -65,12 +108,12 @@ fn the_same_content_is_stored_again_only_for_a_new_key_or_a_lost_file() {
         [1, 1, 1, 2].map(|version| f.save(1, &file(1, version)).unwrap().is_unchanged),
         [false, true, true, false]
     );
-    f.keys = BackupKeys::parse([new_key()]).unwrap();
+    f.schedule.keys = BackupKeys::parse([new_key()]).unwrap();
     let encrypted = f.save(1, &file(1, 2)).unwrap();
     assert_eq!(f.sequences(), [1, 4, 5]);
     fs::remove_file(f.folder.path().join(encrypted.name.to_string())).unwrap();
     f.save(1, &file(1, 2)).unwrap();
-    f.keys = BackupKeys::default();
+    f.schedule.keys = BackupKeys::default();
     assert!(f.save(1, &file(1, 3)).unwrap_err().cause.contains("no secret"));
     assert_eq!(f.sequences(), [1, 4, 6]);
 }
@@ -91,6 +134,19 @@ fn an_idle_ring_replaces_a_backup_that_has_rotted() {
 }
 
 #[test]
+fn a_requested_backup_relies_on_no_file_that_it_has_not_read() {
+    let mut f = Fixture::new();
+    let path = f.folder.path().to_owned().join(f.save(1, &file(1, 1)).unwrap().name.to_string());
+    let mut is_unchanged = || {
+        f.schedule.occasion = Occasion::Request;
+        f.save(1, &file(1, 1)).unwrap().is_unchanged
+    };
+    assert!(is_unchanged());
+    fs::write(path, vec![0; file(1, 1).len()]).unwrap();
+    assert!(!is_unchanged());
+}
+
+#[test]
 fn thinning_spares_other_rings_and_what_it_cannot_decrypt() {
     let (mut f, [lost, retired, current]) = (Fixture::new(), [(); 3].map(|()| new_key()));
     for sequence in 1..=18 {
@@ -101,10 +157,13 @@ fn thinning_spares_other_rings_and_what_it_cannot_decrypt() {
             _ => vec![&current, &retired],
         };
         let ring = if sequence <= 2 { 1 } else { 2 };
-        f.keys = BackupKeys::parse(keys).unwrap();
+        f.schedule.keys = BackupKeys::parse(keys).unwrap();
         f.save(ring, &file(ring, sequence)).unwrap();
     }
     assert_eq!(f.sequences(), [1, 2, 3, 5].into_iter().chain(7..=18).collect::<Vec<_>>());
+    assert_eq!(f.save(2, &file(2, 18)).unwrap().key_check.undecryptable, 1);
+    f.schedule.keys = BackupKeys::parse([&current, &lost]).unwrap();
+    assert_eq!(f.save(2, &file(2, 18)).unwrap().key_check.undecryptable, 0);
 }
 
 #[test]
@@ -121,24 +180,17 @@ fn a_failed_attempt_leaves_nothing_and_spares_the_upload_of_its_successor() {
 
 #[test]
 fn an_upload_that_looks_unfinished_is_discarded_only_if_it_is_damaged() {
-    let folder = tempfile::tempdir().unwrap();
-    let (keys, lost) = (&BackupKeys::parse([new_key()]).unwrap(), &BackupKeys::parse([new_key()]).unwrap());
-    let (ring, whole, supervision) = (RingId(1), file(1, 1), &Supervision::default());
-    let name = |sequence| BackupName { ring, sequence, time_s: 0, is_encrypted: true };
-    let storages: [&dyn Storage; 2] = [&TestBucket::default(), &Directory(folder.path().into())];
+    let (folder, objects) = (tempfile::tempdir().unwrap(), Objects::default());
+    let [keys, lost] = [(); 2].map(|()| BackupKeys::parse([new_key()]).unwrap());
+    let name = |sequence| BackupName { ring: RingId(1), sequence, time_s: 0, is_encrypted: true };
+    let storages: [&dyn Storage; 2] = [&TestBucket::reliable(&objects), &Directory(folder.path().into())];
     for storage in storages {
-        for (sequence, keys, bytes) in [(1, keys, &whole[..]), (2, keys, &whole[..60]), (3, lost, &whole[..])]
-        {
-            let mut upload = storage.create(&name(sequence).to_string(), 0).unwrap();
-            keys.encrypt(&mut upload, |output| Ok(output.write_all(bytes)?)).unwrap();
-            upload.finish().unwrap();
-        }
-        let listing = &Listing::read(storage, Some(ring)).unwrap();
-        let job = SaveJob { storage, listing, keys, ring, sequence: 4, bytes_estimate: 0, supervision };
-        job.tidy(&job.save(&|| Ok((0, Box::new(io::Cursor::new(file(1, 2))))), None).unwrap()).unwrap();
-
-        let listing = Listing::read(storage, Some(ring)).unwrap();
-        assert_eq!(listing.published().map(|(name, _)| name.sequence).collect::<Vec<_>>(), [1, 4]);
+        upload(storage, name(1), &keys, &file(1, 1));
+        upload(storage, name(2), &keys, &file(1, 1)[..60]);
+        upload(storage, name(3), &lost, &file(1, 1));
+        let mut schedule = Schedule { keys: keys.clone(), sequence: 3, ..Schedule::default() };
+        assert_eq!(schedule.save_all(storage, 2..3), None);
+        assert_eq!(listed(storage), [1, 4]);
         assert!(storage.list(&name(2).to_string()).unwrap().is_empty());
         let undecided = storage.list(&name(3).to_string()).unwrap();
         assert!(
@@ -149,11 +201,115 @@ fn an_upload_that_looks_unfinished_is_discarded_only_if_it_is_damaged() {
 }
 
 #[test]
+fn a_bucket_is_shared_with_release_0_6() {
+    let (objects, mut schedule) = (Objects::default(), Schedule { sequence: 1, ..Schedule::default() });
+    let (bucket, old) = (
+        TestBucket::reliable(&objects),
+        BackupName { ring: RingId(1), sequence: 1, time_s: 0, is_encrypted: false },
+    );
+    upload(&bucket, old, &BackupKeys::default(), &file(1, 1));
+    bucket.delete(&partial(&old.to_string())).unwrap();
+    assert_eq!(listed(&bucket), [1]);
+    schedule.save_all(&bucket, 2..3);
+    let names =
+        [old, BackupName { sequence: 2, ..old }].map(|name| [name.to_string(), receipt(&name.to_string())]);
+    assert_eq!(
+        Vec::from_iter(bucket.list("").unwrap().into_keys()),
+        names.concat(),
+        "0.6 finds nothing unfinished"
+    );
+    objects.current.swap(&objects.replica);
+    assert_eq!(listed(&bucket), [1, 2]);
+}
+
+#[test]
+fn uploads_that_cannot_be_read_back_do_not_pile_up() {
+    let (objects, mut schedule) = (Objects::default(), Schedule::default());
+    let blind = TestBucket {
+        objects: &objects,
+        fate: &|method| if method == "get" { Fate::Refused } else { Fate::Served },
+    };
+    (1..=6).for_each(|version| _ = schedule.attempt(&blind, 1, &file(1, version)).unwrap_err());
+    assert_eq!(objects.current.borrow().len(), 2 * UNREADABLE_UPLOADS_MAX);
+    schedule.save_all(&TestBucket::reliable(&objects), 7..8);
+    assert_eq!(listed(&blind), [1, 2, 3, 7]);
+}
+
+#[test]
+fn a_copy_of_the_ring_deletes_nothing_until_one_of_them_takes_over() {
+    for is_copy_first in [false, true] {
+        let (objects, mut original) = (Objects::default(), Schedule::default());
+        let bucket = &TestBucket::reliable(&objects);
+        let forked = || {
+            Vec::from_iter(
+                Listing::read(bucket, None).unwrap().restorable(bucket).unwrap().iter().map(|b| b.is_forked),
+            )
+        };
+        original.save_all(bucket, 1..3);
+        let mut copy = original.clone();
+        let (first, second) =
+            if is_copy_first { (&mut copy, &mut original) } else { (&mut original, &mut copy) };
+        assert_eq!(first.save_all(bucket, 3..6), None);
+        // An idle ring counts its attempts too, so its number may be the higher one.
+        second.sequence += 9 * u64::from(is_copy_first);
+        for ring in [second, first] {
+            assert!(
+                ring.save_all(bucket, 10..24).unwrap().cause.contains("from number 3 on are of two copies")
+            );
+        }
+        assert_eq!(forked(), [vec![false; 2], vec![true; 31]].concat());
+
+        original.occasion = Occasion::TakeOver;
+        assert_eq!(original.save_all(bucket, 23..25), None);
+        assert_eq!(forked(), [vec![false], vec![true; 10], vec![false; 2]].concat());
+        assert!(
+            copy.save_all(bucket, 30..31).is_some() && forked().ends_with(&[true, true]),
+            "the copy still runs"
+        );
+    }
+}
+
+#[test]
 fn a_counter_that_went_back_does_not_hide_the_newest_backup() {
-    let mut f = Fixture { sequence: 40, ..Fixture::new() };
-    f.save(1, &file(1, 1)).unwrap();
-    f.sequence = 0;
-    assert_eq!(f.save(1, &file(1, 2)).unwrap().name.sequence, 42);
+    let objects = Objects::default();
+    let bucket = &TestBucket::reliable(&objects);
+    Schedule { sequence: 40, ..Schedule::default() }.save_all(bucket, 1..2);
+    assert!(Schedule::default().save_all(bucket, 2..3).is_some());
+    assert_eq!(listed(bucket), [41, 42]);
+}
+
+#[test]
+fn manual_backups_replace_nothing_and_outlast_the_retention() {
+    let (objects, mut schedule) = (Objects::default(), Schedule::default());
+    let (bucket, keys) = (&TestBucket::reliable(&objects), &BackupKeys::parse([new_key()]).unwrap());
+    let names = [(); 2].map(|()| manual::save(bucket, keys, &mut &file(1, 1)[..]).unwrap().0);
+    manual::save(bucket, keys, &mut &file(1, 1)[..60]).unwrap_err();
+    assert_eq!(schedule.save_all(bucket, 1..20), None);
+    let listing = Listing::read(bucket, None).unwrap();
+    let all: Vec<_> = listing.restorable(bucket).unwrap().into_iter().map(|backup| backup.name).collect();
+    assert!(
+        all.len() == 15 && all.ends_with(&names) && listing.unfinished_files().next().is_none(),
+        "{all:?}"
+    );
+}
+
+#[test]
+fn a_backup_is_not_selected_if_it_returns_to_a_retired_key_or_holds_another_ring() {
+    let (objects, [current, retired]) = (Objects::default(), [(); 2].map(|()| new_key()));
+    let bucket = &TestBucket::reliable(&objects);
+    for (sequence, (key, ring)) in
+        (1..).zip([(&retired, 1), (&current, 1), (&retired, 1), (&current, 2), (&current, 1)])
+    {
+        let name = BackupName { ring: RingId(1), sequence, time_s: 0, is_encrypted: true };
+        upload(bucket, name, &BackupKeys::parse([key]).unwrap(), &file(ring, 1));
+        bucket.publish(&name.to_string()).unwrap();
+    }
+    let all = Listing::read(bucket, None).unwrap().restorable(bucket).unwrap();
+    let keys = BackupKeys::parse([&current, &retired]).unwrap();
+    let check = |trusted, index: usize| origin::check(bucket, &keys, trusted, &all[index], &all[..index]);
+    assert_eq!([0, 1, 2, 3, 4].map(|index| check(1, index).is_ok()), [true, true, false, false, true]);
+    assert!(check(2, 2).is_ok(), "during a rotation, nodes use either key");
+    assert!(check(1, 4).unwrap().decrypt(bucket.read(&all[2].name).unwrap()).is_err());
 }
 
 /// The program `age` 1.1 wrote the file. Never regenerate it.

@@ -29,6 +29,13 @@ fn listed(noun: &str, names: impl Iterator<Item = String>) -> Option<String> {
     (!names.is_empty()).then(|| format!("the {noun}{plural} {}{more}", names.join(", ")))
 }
 
+/// The advice of a node that has `--await-restore`, and is in a ring with data anyway.
+fn joined_by_mistake() -> String {
+    "this node's --await-restore applies only to a new ring; if --join has led spare nodes into a running one, they hold its replicas, \
+     so do not delete them before 'kvnode leave --endpoint HOST' has succeeded for each in turn; to try a backup, add --rehearse"
+        .to_owned()
+}
+
 impl Api {
     /// Puts what the ring holds into the cause of its refusal. A caller who may restore has access to all keys.
     pub(super) async fn with_contents(&self, refusal: Diagnostic) -> Diagnostic {
@@ -36,10 +43,14 @@ impl Api {
         let all = async { tokio::join!(node.some_plain_keys(), node.some_collections(), node.some_hosts()) };
         let (keys, collections, hosts) = timeout(TIMEOUT, all).await.unwrap_or_default();
         let parts: Vec<String> = [keys, collections, hosts].into_iter().flatten().collect();
-        if parts.is_empty() {
-            return refusal;
-        }
-        Diagnostic { cause: format!("it has {}", parts.join("; ")), ..refusal }
+        let cause = if parts.is_empty() { refusal.cause } else { format!("it has {}", parts.join("; ")) };
+        let fix = if self.info.settings.core.awaits_restore { joined_by_mistake() } else { refusal.fix };
+        Diagnostic { cause, fix, ..refusal }
+    }
+
+    /// Whether the ring has a key or a lease. The members' counts may not show a recent write yet.
+    pub(super) async fn has_contents(&self) -> bool {
+        self.some_plain_keys().await.is_some() || self.some_collections().await.is_some()
     }
 
     async fn some_plain_keys(&self) -> Option<String> {

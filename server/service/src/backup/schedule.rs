@@ -9,6 +9,7 @@
 
 mod record;
 pub(crate) mod report;
+mod request;
 mod worker;
 
 use super::ring_records::last_backup_write;
@@ -17,17 +18,19 @@ use crate::ring_collection::{RecordWrite, RingCollection, RingRecords};
 use config::backup::BackupSettings;
 use core::time::Duration;
 use destination::pace::Supervision;
+use destination::save::{AttemptEnd, Occasion};
 use errors::Diagnostic;
 use messages::api::{NodeStatus, Phase};
 use messages::compat::Capability;
 use proto::error::ApiError;
+use proto::v1::SaveBackupResponse;
 use record::{RECORD_KEY, ScheduleRecord, sentence};
 use ring::RingId;
 use std::sync::Arc;
 use store::Key;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
-use worker::{AttemptEnd, Task, Worker};
+use worker::{Task, Worker, superseded};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const RENEW_INTERVAL: Duration = Duration::from_secs(3);
@@ -89,14 +92,16 @@ impl Schedule<'_> {
         let (mut worker, view) = (Worker::default(), &self.api.administration.backups);
         loop {
             let (status, ring, records) = self.next_poll().await;
+            let is_requested = view.requests.is_any_waiting();
             if !status.durability.feature_level.has(Capability::RingCollection)
                 || status.availability.awaits_restore
-                || !self.api.has_held_data(&records).await.unwrap_or(false)
+                || !(is_requested || self.api.has_held_data(&records).await.unwrap_or(false))
             {
                 continue;
             }
             let (node, seen) = (status.node.addr.to_string(), view.observe(&records));
-            if seen.record_age() < seen.record.wait(&node, self.settings, view.has_problem()) {
+            let is_due = seen.record_age() >= seen.record.wait(&node, self.settings, view.has_problem());
+            if !is_due && (!is_requested || seen.record.is_running) {
                 continue;
             }
             // After a restart, the status does not show an unfinished restore at once. A listing fails until its end.
@@ -105,29 +110,52 @@ impl Schedule<'_> {
             }
             let claim = seen.record.claimed(node, auth::now_s());
             match self.write(&records, vec![claim.to_write()]).await {
-                Ok(true) => self.attempt(&mut worker, ring, claim).await,
+                Ok(true) => {
+                    // The backup's instant comes after these requests. Later ones wait for the next attempt.
+                    let requests = view.requests.take();
+                    let result = self.attempt(&mut worker, ring, claim, requests.occasion()).await;
+                    requests.answer(&result);
+                }
                 Ok(false) => {}
                 Err(error) => debug!(?error, "cannot claim the next backup"),
             }
         }
     }
 
-    async fn attempt(&self, worker: &mut Worker, ring: RingId, claim: ScheduleRecord) {
+    async fn attempt(
+        &self,
+        worker: &mut Worker,
+        ring: RingId,
+        claim: ScheduleRecord,
+        occasion: Occasion,
+    ) -> Result<SaveBackupResponse, Diagnostic> {
         let (began, runtime) = (Instant::now(), tokio::runtime::Handle::current());
         let bytes_estimate = self.ring_bytes().await.unwrap_or(0);
-        let save =
-            move |task: Task, supervision: &Supervision| task.save(&runtime, bytes_estimate, supervision);
+        let save = move |task: Task, supervision: &Supervision| {
+            task.save(&runtime, occasion, bytes_estimate, supervision)
+        };
         let result = tokio::select! {
             result = worker.run(self.task(ring, claim.clone()), save) => result,
-            () = self.renew(&claim) => return warn!("another node has taken over the backup"),
+            () = self.renew(&claim) => {
+                warn!("another node has taken over the backup");
+                return Err(superseded());
+            }
         };
-        let writes = self.conclude(claim.clone(), result, began.elapsed());
+        let (saved, mut record) =
+            (result.as_ref().map(|end| end.saved.clone()).map_err(Clone::clone), claim.clone());
+        let writes = self.conclude(&mut record, result, began.elapsed());
         for _ in 0..RECORD_ATTEMPTS_MAX {
             match self.write_as_holder(&claim, writes.clone()).await {
-                Ok(()) | Err(NotWritten::Superseded) => return,
+                Ok(()) | Err(NotWritten::Superseded) => break,
                 Err(NotWritten::Failed) => sleep(POLL_INTERVAL).await,
             }
         }
+        saved.map(|saved| SaveBackupResponse {
+            file: self.settings.location.file(&saved.name.to_string()),
+            bytes: saved.bytes,
+            is_unchanged: saved.is_unchanged,
+            warnings: record.warnings(),
+        })
     }
 
     /// The memory that one replica of all data takes.
@@ -140,7 +168,7 @@ impl Schedule<'_> {
     /// Logs the result of an attempt, and returns the writes that record it.
     fn conclude(
         &self,
-        mut record: ScheduleRecord,
+        record: &mut ScheduleRecord,
         result: Result<AttemptEnd, Diagnostic>,
         duration: Duration,
     ) -> Vec<RecordWrite> {

@@ -72,7 +72,8 @@ fn wait_no_parts(s3: &S3) -> Res<()> {
     eventually("no parts are left", || {
         let (objects, uploads) = (s3.objects()?, s3.open_uploads()?);
         let files = objects.iter().filter(|key| key.contains(".backup")).count();
-        ensure(uploads.is_empty() && files == backups(&s3.env())?.len(), || {
+        // Each backup has its receipt.
+        ensure(uploads.is_empty() && files == 2 * backups(&s3.env())?.len(), || {
             format!("{objects:?}, {uploads:?}")
         })
     })

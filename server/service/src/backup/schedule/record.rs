@@ -1,11 +1,12 @@
-//! The state of the schedule, as the ring stores it. `record.json` pins its form.
+//! The state of the schedule, as the ring stores it. `record.json` pins its form, and `record-keys.json` the fields that 0.6 drops.
 
 use crate::ring_collection::{RecordWrite, RingRecords};
 use config::backup::{BackupSettings, Location};
+use core::num::NonZeroU64;
 use core::time::Duration;
 use destination::name::BackupName;
-use destination::save::Saved;
-use errors::Diagnostic;
+use destination::save::{KeyCheck, Saved};
+use errors::{Diagnostic, count_text};
 use ring::backoff::Backoff;
 use serde::{Deserialize, Serialize};
 use store::Key;
@@ -50,7 +51,12 @@ pub(super) struct LastSuccess {
     digest: String,
     is_unchanged: bool,
     /// Why old files could not be deleted.
-    pub(super) untidy: Option<String>,
+    untidy: Option<String>,
+    /// The two fields of a [`KeyCheck`].
+    #[serde(skip_serializing_if = "String::is_empty")]
+    keys: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    undecryptable: Option<NonZeroU64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,7 +121,7 @@ impl ScheduleRecord {
         duration: Duration,
         untidy: Option<String>,
     ) {
-        let Saved { name, bytes, digest, is_unchanged } = saved;
+        let Saved { name, bytes, digest, is_unchanged, key_check } = saved;
         (self.sequence, self.failures) = (self.sequence.max(name.sequence), 0);
         self.success = Some(LastSuccess {
             time_s: self.time_s,
@@ -126,14 +132,35 @@ impl ScheduleRecord {
             digest,
             is_unchanged,
             untidy,
+            keys: key_check.keys,
+            undecryptable: NonZeroU64::new(key_check.undecryptable),
         });
+    }
+
+    /// What the last success has found wrong with the older backups.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let Some(last) = &self.success else { return Vec::new() };
+        let untidy = last
+            .untidy
+            .as_ref()
+            .map(|error| format!("old backups or unfinished uploads were not deleted: {error}"));
+        let undecryptable = last.undecryptable.map(|count| {
+            format!(
+                "the secret cannot decrypt {} in {}: append the output of 'kvnode secret backup-keys' for the former secret to the \
+                 secret file, or move those backups away",
+                count_text(count.get(), "backup"),
+                last.location
+            )
+        });
+        untidy.into_iter().chain(undecryptable).collect()
     }
 
     /// The last backup, if it went to this location.
     pub(super) fn saved_at(&self, location: &Location) -> Option<Saved> {
-        let LastSuccess { name, bytes, digest, is_unchanged, .. } =
+        let LastSuccess { name, bytes, digest, is_unchanged, keys, undecryptable, .. } =
             self.success.clone().filter(|last| last.location == location.to_string())?;
-        Some(Saved { name: BackupName::parse(&name)?, bytes, digest, is_unchanged })
+        let key_check = KeyCheck { keys, undecryptable: undecryptable.map_or(0, NonZeroU64::get) };
+        Some(Saved { name: BackupName::parse(&name)?, bytes, digest, is_unchanged, key_check })
     }
 }
 
@@ -146,8 +173,10 @@ mod tests {
 
     #[test]
     fn the_stored_form_does_not_change() {
-        let record: ScheduleRecord = serde_json::from_str(GOLDEN).unwrap();
-        assert_eq!(record.to_write().bytes.unwrap(), GOLDEN.trim_end().as_bytes());
+        for golden in [GOLDEN, include_str!("record-keys.json")] {
+            let record: ScheduleRecord = serde_json::from_str(golden).unwrap();
+            assert_eq!(record.to_write().bytes.unwrap(), golden.trim_end().as_bytes());
+        }
     }
 
     #[test]

@@ -3,14 +3,18 @@
 //! A node measures the age of a write that it has seen arrive. Only after its start does it rely on the writer's clock.
 
 use super::record::{RECORD_KEY, ScheduleRecord};
+use super::request::Requests;
 use crate::Api;
+use crate::availability::named;
 use crate::finding_kind::{Finding, FindingKind};
+use crate::member_reports::BackupFindings;
 use crate::ring_collection::RingRecords;
 use core::time::Duration;
 use formats::health::age_text;
 use messages::api::{NodeStatus, Phase};
 use messages::compat::Capability;
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use telemetry::metrics::Exposition;
 use telemetry::moment::Moment;
 
@@ -40,9 +44,6 @@ impl Observed {
         let (record, waited) = (&self.record, age(self.succeeded_at));
         let failed = record.failure.as_ref().filter(|_| record.failures > 0);
         let failed = failed.map(|last| format!("the last backup failed at {}: {}", last.node, last.error));
-        let untidy = record.success.as_ref().and_then(|last| last.untidy.as_ref());
-        let untidy =
-            untidy.map(|error| format!("old backups or unfinished uploads were not deleted: {error}"));
         let usual = Duration::from_millis(record.success.as_ref().map_or(0, |last| last.duration_ms));
         let overdue = (waited > interval + interval.max(LATE_MIN) + usual * 2).then(|| {
             let fix = match (&failed, record.is_running) {
@@ -54,7 +55,7 @@ impl Observed {
             };
             format!("the backup is overdue, as none has succeeded for {}: {fix}", age_text(waited.as_secs()))
         });
-        [failed, overdue, untidy].into_iter().flatten().collect()
+        failed.into_iter().chain(overdue).chain(record.warnings()).collect()
     }
 }
 
@@ -64,6 +65,7 @@ pub(crate) struct ScheduleView {
     observed: Mutex<Option<Observed>>,
     /// Why this node cannot use the destination.
     problem: Mutex<Option<String>>,
+    pub(super) requests: Requests,
 }
 
 impl ScheduleView {
@@ -104,20 +106,46 @@ impl ScheduleView {
 }
 
 impl Api {
-    /// Only a node with `--backup-to` has these findings, so they end when the setting is removed.
-    pub(crate) fn backup_findings(&self, status: &NodeStatus) -> Vec<Finding> {
-        let Some(settings) = &self.info.settings.backup else { return Vec::new() };
+    /// Only a node with `--backup-to` has these findings, so they end when the setting is removed from all nodes.
+    pub(crate) fn own_backup_findings(&self) -> BackupFindings {
+        let Some(settings) = &self.info.settings.backup else { return BackupFindings::default() };
         let view = &self.administration.backups;
         let observed = match self.ring_collection.copy().filter(|records| records.get(RECORD_KEY).is_some()) {
             Some(records) => Some(view.observe(&records)),
             None => view.observed.lock().clone(),
         };
-        let mut texts = observed.map(|observed| observed.findings(settings.interval)).unwrap_or_default();
-        let own =
-            view.problem.lock().clone().filter(|problem| !texts.iter().any(|text| text.ends_with(problem)));
-        texts
-            .extend(own.map(|problem| format!("this node cannot use the destination of backups: {problem}")));
-        if status.phase == Phase::Member && !status.durability.feature_level.has(Capability::RingCollection) {
+        BackupFindings {
+            of_ring: observed.map(|observed| observed.findings(settings.interval)).unwrap_or_default(),
+            own: view.problem.lock().clone().unwrap_or_default(),
+        }
+    }
+
+    /// The findings of this node and of the other members.
+    pub(crate) fn backup_findings(&self, status: &NodeStatus) -> Vec<Finding> {
+        let (own, others) = (self.own_backup_findings(), self.administration.member_reports.backups());
+        let has_destination = self.info.settings.backup.is_some();
+        let relayed = others
+            .iter()
+            .map(|(_, other)| &other.of_ring)
+            .find(|texts| !has_destination && !texts.is_empty());
+        let mut texts = relayed.cloned().unwrap_or(own.of_ring);
+        let mut problems = BTreeMap::<&str, Vec<&str>>::new();
+        let of_others = others.iter().map(|(address, other)| (address.as_str(), other.own.as_str()));
+        for (node, problem) in [("this node", own.own.as_str())].into_iter().chain(of_others) {
+            if !problem.is_empty() && !texts.iter().any(|text| text.ends_with(problem)) {
+                problems.entry(problem).or_default().push(node);
+            }
+        }
+        texts.extend(problems.iter().filter_map(|(problem, nodes)| {
+            Some(format!(
+                "{} cannot use the destination of backups: {problem}",
+                named(nodes, |node| (*node).to_owned())?
+            ))
+        }));
+        if has_destination
+            && status.phase == Phase::Member
+            && !status.durability.feature_level.has(Capability::RingCollection)
+        {
             texts.push(
                 "--backup-to takes no backups at the ring's feature level: see 'kvnode upgrade status'"
                     .to_owned(),

@@ -9,11 +9,11 @@ use bytes::{Buf, Bytes};
 use config::backup::Location;
 use core::time::Duration;
 use destination::encryption::BackupKeys;
-use destination::listing::Listing;
 use destination::name::marker;
 use destination::pace::Supervision;
-use destination::save::{SaveJob, Saved, memory_bytes};
+use destination::save::{AttemptEnd, Occasion, SaveJob, SavedRing, memory_bytes};
 use destination::storage::{Storage, unusable};
+use destination::transfer::Transfer;
 use errors::Diagnostic;
 use futures_util::StreamExt;
 use ring::RingId;
@@ -89,22 +89,18 @@ pub(super) struct Task {
     pub(super) record: ScheduleRecord,
 }
 
-/// The result of an attempt that succeeded.
-pub(super) struct AttemptEnd {
-    pub(super) saved: Saved,
-    /// Why old files could not be deleted.
-    pub(super) untidy: Option<Diagnostic>,
-}
-
 impl Task {
     /// Reads AWS's credentials file again, which may have been renewed.
-    fn open(&self) -> Result<(Box<dyn Storage>, Listing), Diagnostic> {
-        let storage = destination::open(&self.location, &config::environment()?)?;
-        Listing::read(&*storage, Some(self.ring)).map(|listing| (storage, listing))
+    fn open(&self) -> Result<Box<dyn Storage>, Diagnostic> {
+        destination::open(&self.location, &config::environment()?)
+    }
+
+    fn has_marker(&self, storage: &dyn Storage) -> Result<bool, Diagnostic> {
+        Ok(storage.list(&marker(self.ring))?.contains_key(&marker(self.ring)))
     }
 
     pub(super) fn check(&self) -> Result<(), Diagnostic> {
-        if self.open()?.1.has_marker(self.ring) || self.record.saved_at(&self.location).is_none() {
+        if self.has_marker(&*self.open()?)? || self.record.saved_at(&self.location).is_none() {
             return Ok(());
         }
         let cause = format!("it lacks {}, which the ring has written", marker(self.ring));
@@ -115,34 +111,62 @@ impl Task {
     pub(super) fn save(
         &self,
         runtime: &Handle,
+        occasion: Occasion,
         bytes_estimate: u64,
         supervision: &Supervision,
     ) -> Result<AttemptEnd, Diagnostic> {
         let _memory =
             self.api.account().force(Class::Responses, memory_bytes(&self.location, bytes_estimate));
-        let ((storage, listing), keys) = (self.open()?, BackupKeys::parse(self.api.info.backup_keys())?);
-        let (ring, sequence, previous) =
-            (self.ring, self.record.sequence, self.record.saved_at(&self.location));
+        let (storage, keys) = (self.open()?, BackupKeys::parse(self.api.info.backup_keys())?);
+        let previous = self.record.saved_at(&self.location);
         let job = SaveJob {
-            storage: &*storage,
-            listing: &listing,
-            keys: &keys,
-            ring,
-            sequence,
+            transfer: Transfer { storage: &*storage, keys: &keys, supervision },
+            ring: self.ring,
+            sequence: self.record.sequence,
+            failures: self.record.failures,
+            previous: previous.as_ref(),
+            occasion,
             bytes_estimate,
-            supervision,
         };
-        let saved = job.save(&|| self.take(runtime), previous.as_ref())?;
-        // A second marker would hide that a directory is not shared or not mounted. In a bucket, it keeps the first from expiring.
-        if previous.is_none() || matches!(self.location, Location::S3 { .. }) {
-            storage.touch(&marker(ring))?;
+        let end = job.run(&Source { task: self, runtime })?;
+        // A second marker would hide that a directory is not shared or not mounted. In a bucket, the first may have expired.
+        if (previous.is_none() || matches!(self.location, Location::S3 { .. }))
+            && !self.has_marker(&*storage)?
+        {
+            storage.touch(&marker(self.ring))?;
         }
-        Ok(AttemptEnd { untidy: job.tidy(&saved).err(), saved })
+        Ok(end)
+    }
+}
+
+/// The error of an attempt that has lost its claim.
+pub(super) fn superseded() -> Diagnostic {
+    let cause = "another node has taken it over, because this one was cut off or paused";
+    Diagnostic::new(errors::BACKUP_INTERRUPTED, "the backup was interrupted", cause, "start it again")
+}
+
+/// The ring, as the thread of an attempt reaches it.
+struct Source<'a> {
+    task: &'a Task,
+    runtime: &'a Handle,
+}
+
+impl SavedRing for Source<'_> {
+    fn take(&self) -> Result<(u64, Box<dyn Read>), Diagnostic> {
+        let chunks =
+            self.runtime.block_on(self.task.api.take_backup()).map_err(|e| e.diagnostic().clone())?;
+        Ok((
+            auth::now_s(),
+            Box::new(ChunkReader { chunks, unread: Bytes::new(), runtime: self.runtime.clone() }),
+        ))
     }
 
-    fn take(&self, runtime: &Handle) -> Result<(u64, Box<dyn Read>), Diagnostic> {
-        let chunks = runtime.block_on(self.api.take_backup()).map_err(|e| e.diagnostic().clone())?;
-        Ok((auth::now_s(), Box::new(ChunkReader { chunks, unread: Bytes::new(), runtime: runtime.clone() })))
+    fn confirm_claim(&self) -> Result<(), Diagnostic> {
+        // A timer that is polled on this thread would panic if the runtime shut down meanwhile.
+        let collection = Arc::clone(&self.task.api.ring_collection);
+        let read = self.runtime.block_on(self.runtime.spawn(async move { collection.sync().await }));
+        let records = read.map_err(|_| superseded())?.map_err(|e| e.diagnostic().clone())?;
+        (ScheduleRecord::read(&records) == self.task.record).then_some(()).ok_or_else(superseded)
     }
 }
 

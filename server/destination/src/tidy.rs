@@ -1,0 +1,53 @@
+//! Deletes what a ring no longer needs in its destination.
+//!
+//! Invariant: a published backup is deleted only after a newer one was verified, and only if it can be decrypted and holds this ring.
+
+use crate::listing::Listing;
+use crate::name::BackupName;
+use crate::retention;
+use crate::storage::{is_locked, partial, receipt};
+use crate::transfer::Transfer;
+use errors::Diagnostic;
+
+/// One file that cannot be deleted must not keep the others, but a write-once bucket may hold thousands.
+const FAILURES_MAX: usize = 16;
+
+/// Goes on after a few failures, and returns the first that is not due to a lock, which ends by itself.
+pub(crate) fn try_each<T>(
+    items: impl Iterator<Item = T>,
+    step: impl FnMut(T) -> Result<(), Diagnostic>,
+) -> Result<(), Diagnostic> {
+    let failures: Vec<Diagnostic> = items.map(step).filter_map(Result::err).take(FAILURES_MAX).collect();
+    failures.into_iter().find(|failure| !is_locked(failure)).map_or(Ok(()), Err)
+}
+
+/// Applies the retention to the backups up to `newest`.
+pub(crate) fn thin_out(transfer: Transfer<'_>, newest: BackupName) -> Result<(), Diagnostic> {
+    let storage = transfer.storage;
+    let listing = Listing::read(storage, Some(newest.ring))?;
+    let all: Vec<_> = listing.published().filter(|(name, _)| *name <= newest).collect();
+    let surplus = retention::surplus(&all);
+    let kept = || {
+        all.iter().filter(|(name, _)| surplus.binary_search(name).is_err()).map(|(name, _)| name.to_string())
+    };
+    // A backup of 0.6 has no receipt, and a replica of the bucket would not list it.
+    let confirmed =
+        try_each(kept().filter(|name| !listing.contains(&receipt(name))), |name| storage.confirm(&name));
+    let deleted = try_each(surplus.iter(), |name| delete_if_own(transfer, &listing, *name));
+    // These are empty, and mislead only readers of 0.6. So a bucket that keeps them has no fault.
+    let stale = kept().map(|name| partial(&name)).filter(|marker| listing.contains(marker));
+    let orphans =
+        listing.orphaned_receipts().filter(|name| *name < newest).map(|name| receipt(&name.to_string()));
+    _ = stale.chain(orphans).try_for_each(|name| storage.delete(&name));
+    deleted.and(confirmed)
+}
+
+fn delete_if_own(transfer: Transfer<'_>, listing: &Listing, backup: BackupName) -> Result<(), Diagnostic> {
+    let name = backup.to_string();
+    if !transfer.header(&name)?.is_ok_and(|header| header.is_some_and(|header| header.ring == backup.ring.0))
+    {
+        return Ok(());
+    }
+    let files = [name.clone(), partial(&name), receipt(&name)];
+    files.iter().filter(|file| listing.contains(file)).try_for_each(|file| transfer.storage.delete(file))
+}
