@@ -53,7 +53,7 @@ struct Operator {
 impl Operator {
     fn backup_env(&self, awaits_restore: bool) -> Vec<(&str, &str)> {
         let mut env = self.s3.env().to_vec();
-        env.extend([("KVNODE_BACKUP_TO", DESTINATION), ("KVNODE_BACKUP_EVERY", "3s")]);
+        env.push(("KVNODE_BACKUP_TO", DESTINATION));
         env.extend(awaits_restore.then_some(("KVNODE_AWAIT_RESTORE", "true")));
         env
     }
@@ -100,15 +100,14 @@ impl Operator {
         ensure(status == "401", || format!("a client without a token gets {status}"))
     }
 
-    /// Adds a user who writes the greeting, and waits for a backup of it. Returns that user's client.
+    /// Adds a user who writes the greeting, and asks for a backup of it. Returns that user's client.
     fn fill(&self) -> Res<Target> {
         let credential = self.run(&["user", "add", "app", "--write", "", "--credential"])?;
         let application = Target::with(&self.endpoint, &["--token", &credential]);
         until("the user writes", SETTLES_WITHIN, || application.succeeds(&["put", "greeting", "hello"]))?;
-        until("a backup has the key", SETTLES_WITHIN, || {
-            let summary = self.run(&["backup", "verify", DESTINATION])?;
-            ensure(summary.contains("1 plain key"), || summary.clone())
-        })?;
+        self.run(&["backup", "--now"])?;
+        let summary = self.run(&["backup", "verify", DESTINATION])?;
+        ensure(summary.contains("1 plain key"), || summary.clone())?;
         Ok(application)
     }
 

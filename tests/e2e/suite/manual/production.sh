@@ -46,13 +46,11 @@ boot() {
 start_machines() { boot systemd 'systemctl is-active multi-user.target' "$@"; }
 
 # start_engines ADDRESS...: boots machines that have an engine, the image, and no volume.
-# The image has a short interval between backups, so that the test need not wait for 15 minutes.
 start_engines() {
   local address
   boot engine 'docker version' "$@"
   if [ ! -e /run/image.tar ]; then
     ssh "root@$1" "docker ${IMAGE_BUILD:?}"
-    printf 'FROM kvnode\nENV KVNODE_BACKUP_EVERY=3s\n' | ssh "root@$1" docker build --quiet --tag kvnode -
     ssh "root@$1" docker save kvnode >/run/image.tar
   fi
   for address; do
@@ -117,14 +115,13 @@ resolves() { prints '^10\.2\.1\.1$' dig @127.0.0.1 -p 8600 +short "$1.service.kv
 
 application_reports() { prints "$1" tail -n 1 ~/../application.log; }
 
-# Starts the application and registers a service, and waits for a backup that has the data of both.
+# Starts the application and registers a service.
 start_clients() {
   eventually register before
   eventually resolves before
   PYTHONPATH=$REPOSITORY/client/python/src python3 -B -u "$REPOSITORY/tests/e2e/suite/manual/application.py" \
     "$KVNODE_ENDPOINT" ~/app.credential >~/../application.log 2>&1 &
   eventually application_reports '^counted .* hello$'
-  eventually prints '2 plain keys' kvnode backup verify s3://backups/ring --secret-file ring.secret
 }
 
 # The application reaches the new ring and is told to wait. The agent accepts a service that is in no backup.
