@@ -130,13 +130,14 @@ func (l *txLog) repeat(ctx context.Context, request *pb.ExecuteRequest, forgotte
 	defer cancel()
 	request.RepeatedCommit = true
 	response, err := l.execute(asking, request, idempotent)
-	isRemembered := time.Now().Before(forgottenAt)
+	// Round drops the monotonic clock, which stops while the machine is suspended.
+	isRemembered := time.Now().Before(forgottenAt) && time.Now().Before(forgottenAt.Round(0))
 	switch {
 	case err == nil && response.Committed:
 		return response, nil
 	case hasCode(err, codeTransactionConflict) && isRemembered:
 		return nil, err
-	case hasCode(err, codeCommitUnknown) && isRemembered && len(l.encoded) == 0:
+	case hasCode(err, codeCommitUnknown) && isRemembered && err.(*Error).Facts["fenced"] != "":
 		// The ring had no record of the ID, and now keeps the first sending from committing.
 		return nil, transactionConflict("its request was lost: " + lost.Cause)
 	case hasCode(err, codeCommitUnknown):

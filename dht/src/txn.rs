@@ -128,7 +128,9 @@ impl Transactions {
     /// Notes that this node has not run for this long.
     pub(crate) fn on_stall(&mut self, ctx: &Context, stalled: Duration) {
         let retention = ctx.config.commit_id_retention;
-        if stalled >= retention / LONG_STALL_DIVISOR {
+        // A node that stalls again at once may not have read its sockets yet.
+        let is_continued = self.stalled_until.is_some_and(|until| ctx.now <= until + stalled);
+        if is_continued || stalled >= retention / LONG_STALL_DIVISOR {
             self.stalled_until = Some(ctx.now + retention / AFTER_STALL_DIVISOR);
         }
     }
@@ -381,7 +383,7 @@ impl TxJob {
         let mut result = Ok(());
         if value_bytes > self.value_bytes {
             quota.remove(ctx, self.charge.with_values(self.value_bytes));
-            result = quota.check(ctx, self.charge.with_values(value_bytes));
+            result = quota.check_memory(ctx, self.charge.with_values(value_bytes));
             if result.is_ok() {
                 self.value_bytes = value_bytes;
             }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use proto::v1;
 use proto::v1::transactions_client::TransactionsClient;
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Code;
 
@@ -112,10 +112,10 @@ impl Log {
     ) -> Result<Option<Answers>, Error> {
         let commit_id = rand::random::<[u8; 16]>().to_vec().into();
         let request = v1::ExecuteRequest { commit: true, commit_id, ..self.request(operations) };
-        let forgotten_at = Instant::now() + COMMIT_REMEMBERED;
+        let (forgotten_at, sent_at) = (Instant::now() + COMMIT_REMEMBERED, SystemTime::now());
         let (response, endpoint) = match self.call(&request, Effect::Write).await {
             Err(lost @ Error::Unknown(_)) => {
-                self.repeat(request, deadline, forgotten_at).await.ok_or(lost)??
+                self.repeat(request, deadline, forgotten_at, sent_at).await.ok_or(lost)??
             }
             result => result?,
         };
@@ -133,6 +133,7 @@ impl Log {
         request: v1::ExecuteRequest,
         deadline: Instant,
         forgotten_at: Instant,
+        sent_at: SystemTime,
     ) -> Option<Result<Response, Error>> {
         let request = v1::ExecuteRequest { repeated_commit: true, ..request };
         loop {
@@ -141,12 +142,14 @@ impl Log {
                 return None;
             }
             let result = timeout_at(forgotten_at, self.call(&request, Effect::Write)).await.ok()?;
-            let is_remembered = Instant::now() < forgotten_at;
+            // The monotonic clock stops while the machine is suspended.
+            let is_remembered =
+                Instant::now() < forgotten_at && sent_at.elapsed().is_ok_and(|age| age < COMMIT_REMEMBERED);
             let is_final = match &result {
                 Ok((response, _)) => response.committed,
                 Err(e) if e.has_code(errors::TRANSACTION_CONFLICT) => is_remembered,
-                // Without a log, the node cannot tell how long ago the commit was first sent. It has fenced the id.
-                Err(e) if e.has_code(errors::COMMIT_UNKNOWN) && request.log.is_empty() && is_remembered => {
+                // Without a log, the node cannot tell how long ago the commit was first sent.
+                Err(e) if is_remembered && e.detail().is_some_and(|d| d.metadata.contains_key("fenced")) => {
                     return Some(Err(not_committed("its request was lost, or its node was too slow")));
                 }
                 // Any other failure says nothing about the first attempt.

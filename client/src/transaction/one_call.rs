@@ -15,7 +15,7 @@ impl Client {
     ///
     /// `Ok` means committed. Among the results, a get of a missing key is [`Error::NotFound`]. They are `None` if the response was
     /// lost and a node has confirmed the commit, or if their values exceed 64 MiB. If the request was lost, it runs again. The error is
-    /// [`Error::Unknown`] only if no node can tell the outcome within 50 s.
+    /// [`Error::Unknown`] only if no node can tell the outcome in time.
     pub async fn commit(&self, operations: &[Operation]) -> Result<Option<Answers>, Error> {
         self.commit_operations(operations, 0).await
     }

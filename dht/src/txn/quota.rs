@@ -63,24 +63,32 @@ pub(super) struct Quota {
 }
 
 impl Quota {
-    /// Whether there is room for a charge.
+    /// Whether there is room for a new call.
     ///
     /// # Errors
     ///
     /// [`Failure::Busy`] if other calls have taken the room, and [`Failure::TooMuchRead`] if data has.
     pub(super) fn check(&self, ctx: &Context, charge: Charge) -> Result<(), Failure> {
-        let (Quota { small, large, .. }, operations_max) = (self, ctx.config.operations_max);
+        self.check_memory(ctx, charge)?;
+        let (others, divisor) = match charge.is_large() {
+            true => (self.large.operations, LARGE_OPERATIONS_DIVISOR),
+            false => (self.small.operations + self.large.operations, 2),
+        };
+        let fits = others == 0 || others + charge.operations <= ctx.config.operations_max / divisor;
+        if fits { Ok(()) } else { Err(Failure::Busy) }
+    }
+
+    /// The same for a call that has started, and so already has its operations.
+    pub(super) fn check_memory(&self, ctx: &Context, charge: Charge) -> Result<(), Failure> {
+        let Quota { small, large, .. } = self;
         let free_bytes =
             ctx.call_bytes_max(self.core.total_bytes()).saturating_sub(ctx.memory.granted_bytes());
-        let operations = small.operations + large.operations;
         let fits = if !charge.is_large() {
             small.bytes + charge.bytes <= (free_bytes / 2).saturating_sub(large.bytes) + UNCOUNTED_BYTES
-                && (operations == 0 || operations + charge.operations <= operations_max / 2)
         } else if large.bytes == 0 {
             charge.bytes <= free_bytes.saturating_add(UNCOUNTED_BYTES).saturating_sub(small.bytes)
         } else {
             charge.bytes <= (free_bytes / 2).saturating_sub(small.bytes + large.bytes)
-                && large.operations + charge.operations <= operations_max / LARGE_OPERATIONS_DIVISOR
         };
         let limit_bytes = ctx.call_bytes_max(self.core.live_bytes).saturating_add(UNCOUNTED_BYTES);
         match fits {

@@ -219,6 +219,19 @@ async fn a_commit_whose_request_was_lost_is_fenced_and_runs_again() {
 }
 
 #[tokio::test]
+async fn a_commit_does_not_run_again_unless_its_node_reports_a_fence() {
+    let (node, kv) = start().await;
+    let mut is_first = true;
+    // Without a status, the node cannot tell that no member runs an earlier release.
+    node.inject(move |request| {
+        let is_lost = matches!(request, Request::Transact(_)) && std::mem::take(&mut is_first);
+        (is_lost || matches!(request, Request::Status)).then(|| Fault::Reply(unknown()))
+    });
+    assert_eq!(code(&kv.commit(&transfer()).await.unwrap_err()), "KV-TX-005");
+    assert_eq!(kv.get("a").await.unwrap(), None);
+}
+
+#[tokio::test]
 async fn the_refusal_of_an_old_node_leads_to_two_calls_unless_the_commit_was_repeated() {
     let (node, kv) = start().await;
     let refusal = || Reply::Failed(Failure::KeyNotInLog);

@@ -339,7 +339,7 @@ pub fn transaction_conflict(keys: &[Key]) -> ApiError {
         .map(|k| String::from_utf8_lossy(k.as_bytes()).into_owned())
         .collect();
     let cause = match names.as_slice() {
-        [] => "its coordinator was presumed dead while it ran".to_owned(),
+        [] => "its coordinator was presumed dead while it ran, or a request with the same commit_id has failed before".to_owned(),
         [one] => format!("key \"{}\" was changed or locked by another transaction", key_text(one)),
         [one, ..] => {
             format!("{} keys were changed or locked by others, including \"{}\"", keys.len(), key_text(one))
@@ -349,7 +349,7 @@ pub fn transaction_conflict(keys: &[Key]) -> ApiError {
         errors::TRANSACTION_CONFLICT,
         "the transaction was not committed",
         cause,
-        "retry it from the start, with the number of conflicts so far in the field 'conflicts'",
+        "retry it from the start, with a new commit_id and the number of conflicts so far in the field 'conflicts'",
     );
     let of = |key: String| v1::Conflict { key, version: 0, value: None, exists: false };
     let is_short = |n: &String| n.len() <= CONFLICT_VALUE_BYTES_MAX;

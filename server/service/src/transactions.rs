@@ -5,6 +5,7 @@
 use crate::Api;
 use crate::error::{closed, explain, failure};
 use messages::api::{TxRequest, TxResponse};
+use messages::compat::Capability;
 use messages::{Failure, Reply, Request};
 use proto::error::ApiError;
 use telemetry::traces::TraceParent;
@@ -25,10 +26,14 @@ impl Api {
             // Without an ID, a retry could apply it twice.
             return Err(unknown());
         }
+        let is_one_call = txn.log.entries.is_empty();
         let request = Request::Transact(Box::new(txn));
         let reply = async { self.handle.submit_in(parent, request).await?.answer().await };
         match reply.await {
             Ok(Reply::Transacted(done)) => Ok(*done),
+            Ok(Reply::Failed(f @ Failure::CommitUnknown)) if is_one_call && self.keeps_fences().await => {
+                Err(failure(&f, &key).diagnostic().clone().with("fenced", true).into())
+            }
             // These hold for the first attempt too.
             Ok(Reply::Failed(f @ (Failure::KeyReserved | Failure::CommitUnknown))) => Err(failure(&f, &key)),
             // A retry that fails on this node's limits or state says nothing about the first attempt.
@@ -36,5 +41,12 @@ impl Api {
             Ok(reply) => Err(explain(&key, &reply)),
             Err(e) => Err(closed(e)),
         }
+    }
+
+    /// Whether no member, not even one that is down, would apply a fenced commit after a long stall. Those of 0.6 do.
+    async fn keeps_fences(&self) -> bool {
+        self.node_status()
+            .await
+            .is_ok_and(|status| status.durability.feature_level.has(Capability::TxnQueries))
     }
 }

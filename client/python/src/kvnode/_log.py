@@ -80,11 +80,11 @@ class Log:
     async def commit(self, operations: Sequence[Operation] = ()) -> list[Message]:
         """Runs operations and commits, at most once. After a lost response, their results may be missing."""
         request = self._request(operations, commit=True, commit_id=base64.b64encode(os.urandom(16)).decode())
-        forgotten_at = time.monotonic() + COMMIT_REMEMBERED_S
+        sent_at = time.monotonic(), time.time()
         try:
             response = await self._call(request, Effect.COMMIT)
         except OutcomeUnknownError as unknown:
-            response = await self._repeat(request, forgotten_at, unknown)
+            response = await self._repeat(request, sent_at, unknown)
         results: list[Message] = response["results"]
         if response["committed"]:
             return results
@@ -92,9 +92,9 @@ class Log:
         message = f"the transaction was not committed: its operation on key {response.get('failed_key')!r} failed"
         raise RejectedError("KV-TX-004", message, "its function ignored the error", "let that error propagate")
 
-    async def _repeat(self, request: Message, forgotten_at: float, unknown: OutcomeUnknownError) -> Message:
+    async def _repeat(self, request: Message, sent_at: tuple[float, float], unknown: OutcomeUnknownError) -> Message:
         """Asks any node for the outcome of a commit. Only three answers say something about the first attempt."""
-        timeout_s = min(2 * self._transport.timeout_s, forgotten_at - time.monotonic())
+        timeout_s = min(2 * self._transport.timeout_s, _remembered_s(sent_at))
         if timeout_s > 0:
             try:
                 repeated = {**request, "repeated_commit": True}
@@ -102,13 +102,18 @@ class Log:
                 if response["committed"]:
                     return response
             except Error as error:
-                is_remembered = time.monotonic() < forgotten_at
-                if error.code == _wire.COMMIT_UNKNOWN and is_remembered and not self.encoded:
-                    # Without a log, the node cannot tell how long ago the commit was first sent. It has fenced the id.
+                is_remembered = _remembered_s(sent_at) > 0
+                if is_remembered and "fenced" in error.facts:
+                    # Without a log, the node cannot tell how long ago the commit was first sent.
                     raise _wire.not_committed("its request was lost, or its node was too slow") from unknown
                 if error.code == _wire.COMMIT_UNKNOWN or (error.code == _wire.TRANSACTION_CONFLICT and is_remembered):
                     raise
         raise unknown
+
+
+def _remembered_s(sent_at: tuple[float, float]) -> float:
+    """Returns how much longer the ring keeps a commit's ID. The monotonic clock stops while the machine is suspended."""
+    return COMMIT_REMEMBERED_S - max(time.monotonic() - sent_at[0], time.time() - sent_at[1])
 
 
 def error_code(result: Message) -> str | None:

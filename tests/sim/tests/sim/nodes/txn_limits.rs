@@ -99,9 +99,10 @@ fn one_transaction_may_use_all_free_memory_but_no_more() {
 #[test]
 fn transactions_of_many_keys_take_turns_and_leave_room_for_other_clients() {
     let mut h = hosts(Config { operations_max: 4096, ..Config::default() }).formed(3);
-    let ids: Vec<_> = (0..16).map(|_| submit(&mut h, 3, one_call(steps(300, get)))).collect();
+    commit(&mut h, 3, one_call(vec![put("large", Value::bytes(&vec![7; MIB]))]));
+    let ids: Vec<_> = (0..16).map(|_| submit(&mut h, 3, one_call(steps(256, get)))).collect();
     assert!(h.stats(3).operations_open <= 4096 / 8);
-    let others = [submit(&mut h, 3, one_call(vec![add("a", 1), add("b", 1)])), h.put(3, "c")];
+    let others = [submit(&mut h, 3, one_call(vec![get("large"), get("b")])), h.put(3, "c")];
     assert!(others.into_iter().all(|id| !matches!(h.reply(id), Some(Reply::Failed(_)))));
     assert!(ids.into_iter().all(|id| h.reply(id).as_ref().is_some_and(is_committed)));
 }
