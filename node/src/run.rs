@@ -134,25 +134,31 @@ fn announce(setup: &Setup, mode: StartMode, node: NodeRef, sockets: &Sockets) {
     }
 }
 
+/// Locks and reads the data directory, binds the ports, and completes the settings with what they show.
+async fn open(setup: &mut Setup) -> Result<(Option<DataDir>, Sockets, Loaded), RunError> {
+    let settings = &mut setup.settings;
+    let dir = settings.data_dir.as_deref().map(load::lock).transpose()?;
+    if let Some(dir) = &dir {
+        safeguards::check(dir, settings)?;
+    }
+    let sockets = Sockets::open(settings).await?;
+    extend_probation(settings, sockets.addr);
+    setup.peers.secure = certificates::load(setup, &sockets)?;
+    let loaded = load::load(dir.clone(), setup, &sockets).await?;
+    // Earlier releases ignore the record only beside a log.
+    if let Some(dir) = dir.as_ref().filter(|_| loaded.wal.is_some()) {
+        safeguards::remember(dir, &setup.settings);
+    }
+    if let Some(repair) = &loaded.repair {
+        (setup.settings.join, setup.settings.create) = (repair.join_hosts(&setup.settings.join), false);
+    }
+    Ok((dir, sockets, loaded))
+}
+
 impl NodeProcess {
     async fn start(mut setup: Setup) -> Result<NodeProcess, RunError> {
-        let settings = &mut setup.settings;
-        let dir = settings.data_dir.as_deref().map(load::lock).transpose()?;
-        if let Some(dir) = &dir {
-            safeguards::check(dir, settings)?;
-        }
-        let sockets = Sockets::open(settings).await?;
-        extend_probation(settings, sockets.addr);
-        setup.peers.secure = certificates::load(&setup, &sockets)?;
-        let Loaded { core, node, clock, is_restored, wal, disk, repair } =
-            load::load(dir.clone(), &setup, &sockets).await?;
-        // Earlier releases ignore the record only beside a log.
-        if let Some(dir) = dir.as_ref().filter(|_| wal.is_some()) {
-            safeguards::remember(dir, &setup.settings);
-        }
-        if let Some(repair) = &repair {
-            (setup.settings.join, setup.settings.create) = (repair.join_hosts(&setup.settings.join), false);
-        }
+        let (dir, sockets, loaded) = open(&mut setup).await?;
+        let Loaded { core, node, clock, is_restored, wal, disk, repair } = loaded;
         let settings = &setup.settings;
         let start = start_request(settings, &sockets, is_restored, repair.is_some());
         let mode = start.mode;

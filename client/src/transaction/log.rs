@@ -112,6 +112,7 @@ impl Log {
     ) -> Result<Option<Answers>, Error> {
         let commit_id = rand::random::<[u8; 16]>().to_vec().into();
         let request = v1::ExecuteRequest { commit: true, commit_id, ..self.request(operations) };
+        #[allow(clippy::disallowed_methods, reason = "a wrong wall clock only leaves an outcome unknown")]
         let (forgotten_at, sent_at) = (Instant::now() + COMMIT_REMEMBERED, SystemTime::now());
         let (response, endpoint) = match self.call(&request, Effect::Write).await {
             Err(lost @ Error::Unknown(_)) => {
