@@ -114,9 +114,10 @@ fn each_damaged_log_is_set_aside_in_a_folder_of_its_own() {
 
 #[test]
 fn a_safeguard_outlasts_a_power_cut_and_every_replacement_of_the_log() {
+    type Replacement = fn(&DataDir) -> Result<(), Error>;
     let disk = disk_with(&BATCHES[..1], SEGMENT_BYTES);
     assert!(!open(&disk).unwrap().set_safeguard("login", true).unwrap());
-    let operations: [fn(&DataDir) -> Result<(), Error>; 3] = [
+    let operations: [Replacement; 3] = [
         |dir| dir.set_aside().map(drop),
         |dir| dir.install(NODE, BATCHES[..1].to_vec(), SEGMENT_BYTES).map(drop),
         DataDir::reset,
