@@ -7,7 +7,7 @@
 //! 4. While its id is kept, a conflict or a failed condition holds for all sendings, marked as repetitions or not.
 //!
 //! A log without read points is fenced only for `commit_id_retention`, which is very short in these runs. The denial of such a
-//! commit is therefore binding only if no other sending can still arrive.
+//! commit is therefore binding only if every other sending had ended when the repetition arrived.
 
 use crate::coverage::Coverage;
 use crate::invariants::{Violation, violated};
@@ -23,6 +23,8 @@ use store::{Change, CommitId, ObservedState};
 struct Sendings {
     /// Those that are held back or unanswered, or that ended with an unknown outcome.
     unsettled: u32,
+    /// Those that have been answered.
+    answered: u32,
     /// The id is certainly kept until then. It is unset until the first sending arrives.
     kept_until: Option<Time>,
     /// Whether the proxy has repeated one of them.
@@ -46,7 +48,8 @@ impl Sendings {
 pub struct CommitLedger {
     retention: Duration,
     outlasts_run: bool,
-    open: BTreeMap<RequestId, TxRequest>,
+    /// Each call, with the number of its commit's sendings that had been answered when it arrived.
+    open: BTreeMap<RequestId, (TxRequest, u32)>,
     commits: BTreeMap<CommitId, Sendings>,
     violation: Option<Violation>,
 }
@@ -80,7 +83,8 @@ impl CommitLedger {
     pub fn on_arrived(&mut self, now: Time, id: RequestId, call: TxRequest) {
         let until = now + self.retention;
         self.sendings(&call).into_iter().for_each(|sendings| _ = sendings.kept_until.get_or_insert(until));
-        self.open.insert(id, call);
+        let answered = self.sendings(&call).map_or(0, |sendings| sendings.answered);
+        self.open.insert(id, (call, answered));
     }
 
     /// Records that a restore or a forced recovery may lose the ids.
@@ -91,9 +95,9 @@ impl CommitLedger {
 
     /// Records the end of any request.
     pub fn on_reply(&mut self, now: Time, id: RequestId, reply: Option<&Reply>, coverage: &mut Coverage) {
-        let Some((call, reply)) = self.open.remove(&id).zip(reply) else { return };
-        let result =
-            check_conditions(&call, reply, coverage).and_then(|()| self.settle(now, &call, reply, coverage));
+        let Some(((call, answered), reply)) = self.open.remove(&id).zip(reply) else { return };
+        let result = check_conditions(&call, reply, coverage)
+            .and_then(|()| self.settle(now, &call, answered, reply, coverage));
         self.violation = self.violation.take().or(result.err());
     }
 
@@ -125,11 +129,14 @@ impl CommitLedger {
         &mut self,
         now: Time,
         call: &TxRequest,
+        answered_before: u32,
         reply: &Reply,
         coverage: &mut Coverage,
     ) -> Result<(), Violation> {
         let Some(sendings) = self.sendings(call) else { return Ok(()) };
         sendings.unsettled -= u32::from(!matches!(reply, Reply::Failed(Failure::Unknown { .. })));
+        let was_alone = sendings.unsettled == 0 && sendings.answered == answered_before;
+        sendings.answered += 1;
         if *reply == Reply::Failed(Failure::CommitUnknown) && sendings.is_applied {
             count_repetition(call, "forgotten", coverage);
         }
@@ -157,7 +164,7 @@ impl CommitLedger {
             }
             TxOutcome::Conflict(_) | TxOutcome::Failed(_) if call.is_retry => {
                 count_repetition(call, "not applied", coverage);
-                sendings.is_denied |= sendings.unsettled == 0 || !call.log.trailer.read_points.is_empty();
+                sendings.is_denied |= was_alone || !call.log.trailer.read_points.is_empty();
             }
             TxOutcome::Conflict(_) | TxOutcome::Failed(_) | TxOutcome::Open => {}
         }
