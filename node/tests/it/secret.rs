@@ -2,8 +2,10 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod access;
+mod backups;
 mod certificates;
 mod empty_settings;
 mod migration;
+mod probes;
 mod rotation;
 mod site;
