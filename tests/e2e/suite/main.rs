@@ -78,6 +78,8 @@ enum Need {
     Clocks,
     /// SeaweedFS, `curl`, `age` and libfaketime.
     S3,
+    /// MinIO, and its client `mc`.
+    Minio,
     /// SeaweedFS, `curl`, and something else.
     Bucket(&'static Need),
     /// A private network.
@@ -407,6 +409,12 @@ const CASES: &[Case] = &[
         backup::scheduled::total_loss,
         Need::S3,
     ),
+    concurrent(
+        "backup::a_replicated_or_undeleted_bucket_keeps_its_backups",
+        backup::protected::replicated,
+        Need::Minio,
+    ),
+    concurrent("backup::a_locked_bucket_gets_every_backup", backup::protected::locked, Need::Minio),
     concurrent("backup::s3_refuses_a_wrong_key_or_bucket", backup::scheduled::wrong_settings, Need::S3),
     concurrent("backup::s3_faults_are_reported_and_leave_no_parts", backup::scheduled::faults, Need::S3),
     concurrent("backup::s3_keeps_the_order_despite_wrong_clocks", backup::scheduled::wrong_clocks, Need::S3),
@@ -604,6 +612,7 @@ fn unmet(need: Need) -> Option<String> {
         Need::Nothing => None,
         Need::Clocks => clocks::missing(),
         Need::S3 => backup::scheduled::missing(),
+        Need::Minio => backup::protected::missing(),
         Need::Bucket(need) => harness::s3::missing().or_else(|| unmet(*need)),
         Need::Network => machines::network_missing(),
         Need::Haproxy => etcd::missing("haproxy", "-v").or_else(machines::network_missing),

@@ -28,11 +28,11 @@ pub(crate) fn missing() -> Option<String> {
 }
 
 /// Polls rarely, because each check starts a process.
-fn eventually<T>(what: &str, mut check: impl FnMut() -> Res<T>) -> Res<T> {
+pub(super) fn eventually<T>(what: &str, mut check: impl FnMut() -> Res<T>) -> Res<T> {
     until(what, TIMEOUT, || check().inspect_err(|_| std::thread::sleep(Duration::from_millis(500))))
 }
 
-fn kvnode(env: Env<'_>, args: &[&str]) -> Res<Json> {
+pub(super) fn kvnode(env: Env<'_>, args: &[&str]) -> Res<Json> {
     let out = cli::run_with(&[args, &["-o", "json", "--timeout=30s"]].concat(), env)?;
     ensure(matches!(out.code, Some(0 | 8)), || format!("{args:?}: {out:?}"))?;
     serde_json::from_str(&out.stdout).map_err(text)
