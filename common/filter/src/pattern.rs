@@ -16,6 +16,7 @@ const FOLD_STEPS: usize = 16;
 const NFA_STATE_STEPS: usize = 256;
 const CODE_POINTS: usize = 0x11_0000;
 const TOO_COMPLEX: &str = "the regular expression is too complex; use fewer or smaller counts and classes";
+const UNICODE_CLASS: &str = r"Unicode classes such as \p{Greek} are not supported; use a range such as [α-ω]";
 
 /// What compiling regular expressions takes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -95,6 +96,26 @@ impl ast::Visitor for Folding {
     }
 }
 
+/// Rejects `\p{…}`. The translator does so only without its Unicode tables, which other crates enable in some builds.
+struct NoUnicodeClasses;
+
+impl ast::Visitor for NoUnicodeClasses {
+    type Output = ();
+    type Err = &'static str;
+
+    fn visit_pre(&mut self, node: &Ast) -> Result<(), Self::Err> {
+        if let Ast::ClassUnicode(_) = node { Err(UNICODE_CLASS) } else { Ok(()) }
+    }
+
+    fn visit_class_set_item_pre(&mut self, item: &ClassSetItem) -> Result<(), Self::Err> {
+        if let ClassSetItem::Unicode(_) = item { Err(UNICODE_CLASS) } else { Ok(()) }
+    }
+
+    fn finish(self) -> Result<(), Self::Err> {
+        Ok(())
+    }
+}
+
 /// A compiled regular expression.
 #[derive(Debug)]
 pub(crate) struct Pattern(Box<dense::DFA<Vec<u32>>>);
@@ -111,6 +132,7 @@ impl Pattern {
         cost.add_steps(folded.saturating_mul(FOLD_STEPS)).map_err(
             |_| "with (?i), a class may not span most of Unicode; negate it as a whole, as in [^a-z]",
         )?;
+        ast::visit(&tree, NoUnicodeClasses)?;
         let translated =
             Translator::new().translate(&pattern, &tree).map_err(|error| malformed(error.kind()))?;
 

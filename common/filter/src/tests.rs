@@ -121,6 +121,8 @@ fn an_error_points_at_the_mistake() {
         ("a matches ", r#""\d""#, "backticks"),
         ("a matches ", "`(`", "unclosed group"),
         ("a matches ", "`a.{40}b`", "too complex"),
+        ("a matches ", r"`\p{Greek}`", "not supported"),
+        ("a matches ", r"`[a[^\PN]]`", "not supported"),
         ("a matches ", r"`(?i)\p{Any}{0}x`", "most of Unicode"),
         ("a matches ", r"`(?i:[\x00-\x{10FFFF}])`", "most of Unicode"),
         ("a matches ", r"`(?i)[\W_]`", "most of Unicode"),
