@@ -42,6 +42,7 @@ mod plain_keys;
 mod pool;
 mod provider;
 mod raw;
+mod retries;
 mod route;
 mod snapshot;
 mod stale;
@@ -70,17 +71,17 @@ pub use store::{Condition, Data, Value};
 pub use tls::Files;
 pub use transaction::Transaction;
 
-use attempts::{Attempts, Effect, Next};
+use attempts::Effect;
 use authorization::{Authorization, TokenProvider};
 use connector::{ClientTlsOptions, Scheme};
 use endpoints::Endpoints;
-use error::FailedAttempt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use link::timeout_moving;
 use parking_lot::RwLock;
 use pool::Node;
 use proto::v1::cluster_client::ClusterClient;
 use provider::Provider;
+use retries::Retries;
 use route::Routes;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -430,7 +431,7 @@ impl Client {
     /// Like [`Client::run`], but abandons an attempt after `attempt_max`. That doubles when every endpoint has been too slow.
     pub(crate) async fn run_within<T, F, A>(
         &self,
-        mut attempt_max: Duration,
+        attempt_max: Duration,
         key: Option<&str>,
         effect: Effect,
         call: F,
@@ -440,80 +441,16 @@ impl Client {
         A: Future<Output = Result<T, Status>>,
     {
         self.refresh_in_background();
-        let begin = Instant::now();
-        let deadline = begin + self.0.config.deadline;
-        let (mut attempt, mut timeouts) = (0, 0);
-        let is_repeatable = effect != Effect::Write;
-        let mut attempts = Attempts::new(effect, self.0.authorization.as_ref());
-        // How long a node took to answer that there is no quorum.
-        let mut refusal_took: Option<Duration> = None;
-        // How long the last attempt took, if its node answered that it is not ready.
-        let mut not_ready_took: Option<Duration> = None;
+        let (mut retries, mut failed) = (Retries::new(self, attempt_max, key, effect), None);
         loop {
-            let Some(node) = self.pick(key, attempt) else {
-                return Err(Error::CannotConnect { tried: Vec::new() });
+            let (sending, channel);
+            (retries, sending, channel) = retries.next(failed).await?;
+            let status = match timeout_moving(|| retries.deadline_of(&sending), call(channel)).await {
+                Ok(Ok(answer)) => return Ok((answer, sending.node)),
+                Ok(Err(status)) => Some(status),
+                Err(_) => None,
             };
-            let configured = self.0.endpoints.nodes();
-            let channel = match node.channel().await {
-                // Another refusal would come too late, and "not applied" would become "outcome unknown".
-                Ok(channel)
-                    if effect != Effect::Read
-                        && refusal_took.is_some_and(|took| Instant::now() + took >= deadline) =>
-                {
-                    node.confirm_again(channel).await
-                }
-                Ok(channel) if !is_repeatable && configured.len() > 1 => {
-                    node.confirm(channel, attempt + 1 >= configured.len()).await
-                }
-                channel => channel,
-            };
-            let (sent, sent_token) = (Instant::now(), attempts.token());
-            // The deadline would cut off the next such answer, and leave the outcome unknown.
-            if effect != Effect::Read && not_ready_took.is_some_and(|took| sent + 2 * took >= deadline) {
-                return Err(attempts.into_error());
-            }
-            let failed = match channel {
-                Err(error) => FailedAttempt { error, is_safe_to_retry: true, is_connection: true },
-                Ok(channel) => {
-                    let until = deadline.min(sent + attempt_max);
-                    match timeout_moving(|| self.deadline_at(&node, sent, until), call(channel)).await {
-                        Ok(Ok(answer)) => return Ok((answer, node)),
-                        Ok(Err(status)) => node.failed(&status, is_repeatable),
-                        Err(_) => {
-                            timeouts += 1;
-                            if timeouts % configured.len() == 0 {
-                                attempt_max *= 2;
-                            }
-                            FailedAttempt {
-                                error: Error::timed_out(&node.address, begin.elapsed()),
-                                is_safe_to_retry: is_repeatable,
-                                is_connection: true,
-                            }
-                        }
-                    }
-                }
-            };
-            if failed.error.is_no_quorum() {
-                refusal_took = Some(sent.elapsed());
-            }
-            not_ready_took = failed.error.is_not_ready().then(|| sent.elapsed());
-            let has_untried = failed.is_connection && attempt < configured.len();
-            let pause = match attempts.fail(&node, failed, sent_token.as_ref()) {
-                Next::Repeat => continue,
-                Next::Retry | Next::TryOthers if has_untried => Some(Duration::ZERO),
-                Next::Retry => Some(attempts.next_pause()),
-                Next::TryOthers | Next::GiveUp => None,
-            };
-            let is_routed = attempt == 0 && !configured.iter().any(|g| Arc::ptr_eq(g, &node));
-            if !is_routed {
-                self.0.cursor.fetch_add(1, Ordering::Relaxed);
-            }
-            attempt += 1;
-            match pause.filter(|pause| Instant::now() + *pause < deadline) {
-                None => return Err(attempts.into_error()),
-                Some(Duration::ZERO) => {}
-                Some(pause) => tokio::time::sleep(pause).await,
-            }
+            failed = Some((sending, status));
         }
     }
 

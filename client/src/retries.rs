@@ -1,0 +1,161 @@
+//! Chooses the node and the timeout for each attempt of a unary call, and decides whether another attempt follows.
+//!
+//! Nothing here depends on the call's types, so it is compiled once for all calls.
+
+use crate::Client;
+use crate::attempts::{Attempts, Effect, Next};
+use crate::channel::Channel;
+use crate::error::{Error, FailedAttempt};
+use crate::pool::Node;
+use http::HeaderValue;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::Instant;
+use tonic::Status;
+
+/// One attempt of a call.
+pub(crate) struct Sending {
+    pub(crate) node: Arc<Node>,
+    sent: Instant,
+    token: Option<HeaderValue>,
+}
+
+/// The state of a call between its attempts.
+pub(crate) struct Retries<'a> {
+    client: &'a Client,
+    key: Option<&'a str>,
+    effect: Effect,
+    begin: Instant,
+    deadline: Instant,
+    /// The timeout of an attempt. It doubles when every endpoint has been too slow.
+    attempt_max: Duration,
+    attempt: usize,
+    timeouts: usize,
+    /// The number of configured endpoints when the latest attempt began, and whether it went to one of them.
+    endpoints: usize,
+    is_at_endpoint: bool,
+    attempts: Attempts<'a>,
+    /// How long a node took to answer that there is no quorum.
+    refusal_took: Option<Duration>,
+    /// How long the last attempt took, if its node answered that it is not ready.
+    not_ready_took: Option<Duration>,
+}
+
+impl<'a> Retries<'a> {
+    pub(crate) fn new(
+        client: &'a Client,
+        attempt_max: Duration,
+        key: Option<&'a str>,
+        effect: Effect,
+    ) -> Self {
+        let begin = Instant::now();
+        Retries {
+            client,
+            key,
+            effect,
+            begin,
+            deadline: begin + client.0.config.deadline,
+            attempt_max,
+            attempt: 0,
+            timeouts: 0,
+            endpoints: 0,
+            is_at_endpoint: false,
+            attempts: Attempts::new(effect, client.0.authorization.as_ref()),
+            refusal_took: None,
+            not_ready_took: None,
+        }
+    }
+
+    /// Connects for the next attempt. `failed` is the previous one, with its status, or with none if it has timed out.
+    pub(crate) async fn next(
+        mut self,
+        failed: Option<(Sending, Option<Status>)>,
+    ) -> Result<(Retries<'a>, Sending, Channel), Error> {
+        let mut failed = failed.map(|(sending, status)| (self.classify(&sending.node, status), sending));
+        loop {
+            if let Some((failure, sending)) = failed {
+                match self.pause_after(&sending, failure) {
+                    None => return Err(self.attempts.into_error()),
+                    Some(Duration::ZERO) => {}
+                    Some(pause) => tokio::time::sleep(pause).await,
+                }
+            }
+            let Some(node) = self.client.pick(self.key, self.attempt) else {
+                return Err(Error::CannotConnect { tried: Vec::new() });
+            };
+            let channel = self.connect(&node).await;
+            let sending = Sending { node, sent: Instant::now(), token: self.attempts.token() };
+            // The deadline would cut off the next such answer, and leave the outcome unknown.
+            let is_late = self.not_ready_took.is_some_and(|took| sending.sent + 2 * took >= self.deadline);
+            if self.effect != Effect::Read && is_late {
+                return Err(self.attempts.into_error());
+            }
+            failed = match channel {
+                Ok(channel) => return Ok((self, sending, channel)),
+                Err(error) => {
+                    Some((FailedAttempt { error, is_safe_to_retry: true, is_connection: true }, sending))
+                }
+            };
+        }
+    }
+
+    /// When an attempt is abandoned.
+    pub(crate) fn deadline_of(&self, sending: &Sending) -> Instant {
+        self.client.deadline_at(
+            &sending.node,
+            sending.sent,
+            self.deadline.min(sending.sent + self.attempt_max),
+        )
+    }
+
+    async fn connect(&mut self, node: &Arc<Node>) -> Result<Channel, Error> {
+        let configured = self.client.0.endpoints.nodes();
+        self.endpoints = configured.len();
+        self.is_at_endpoint = configured.iter().any(|endpoint| Arc::ptr_eq(endpoint, node));
+        let channel = node.channel().await?;
+        // Another refusal would come too late, and "not applied" would become "outcome unknown".
+        let is_late = self.refusal_took.is_some_and(|took| Instant::now() + took >= self.deadline);
+        if self.effect != Effect::Read && is_late {
+            node.confirm_again(channel).await
+        } else if self.effect == Effect::Write && self.endpoints > 1 {
+            node.confirm(channel, self.attempt + 1 >= self.endpoints).await
+        } else {
+            Ok(channel)
+        }
+    }
+
+    fn classify(&mut self, node: &Node, status: Option<Status>) -> FailedAttempt {
+        let is_repeatable = self.effect != Effect::Write;
+        if let Some(status) = status {
+            return node.failed(&status, is_repeatable);
+        }
+        self.timeouts += 1;
+        if self.timeouts.is_multiple_of(self.endpoints) {
+            self.attempt_max *= 2;
+        }
+        let error = Error::timed_out(&node.address, self.begin.elapsed());
+        FailedAttempt { error, is_safe_to_retry: is_repeatable, is_connection: true }
+    }
+
+    /// Records a failure, and returns the pause before the next attempt, if there is one.
+    fn pause_after(&mut self, sending: &Sending, failed: FailedAttempt) -> Option<Duration> {
+        if failed.error.is_no_quorum() {
+            self.refusal_took = Some(sending.sent.elapsed());
+        }
+        self.not_ready_took = failed.error.is_not_ready().then(|| sending.sent.elapsed());
+        let has_untried = failed.is_connection && self.attempt < self.endpoints;
+        let pause = match self.attempts.fail(&sending.node, failed, sending.token.as_ref()) {
+            Next::Repeat => return Some(Duration::ZERO),
+            Next::Retry | Next::TryOthers if has_untried => Some(Duration::ZERO),
+            Next::Retry => Some(self.attempts.next_pause()),
+            Next::TryOthers | Next::GiveUp => None,
+        };
+        let is_routed = self.attempt == 0 && !self.is_at_endpoint;
+        if !is_routed {
+            self.client.0.cursor.fetch_add(1, Ordering::Relaxed);
+        }
+        self.attempt += 1;
+        pause.filter(|pause| Instant::now() + *pause < self.deadline)
+    }
+}
