@@ -12,7 +12,7 @@
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use prost_types::field_descriptor_proto::{Label, Type};
-use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
+use prost_types::{DescriptorProto, FieldDescriptorProto, ServiceDescriptorProto};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
@@ -111,10 +111,27 @@ pub struct Schema {
     requests: BTreeMap<String, usize>,
 }
 
-fn descriptors() -> impl Iterator<Item = prost_types::FileDescriptorProto> {
+/// A `FileDescriptorSet` without the comments and source positions, which are most of its bytes.
+#[derive(Message)]
+struct Files {
+    #[prost(message, repeated, tag = "1")]
+    file: Vec<File>,
+}
+
+#[derive(Message)]
+struct File {
+    #[prost(string, optional, tag = "2")]
+    package: Option<String>,
+    #[prost(message, repeated, tag = "4")]
+    message_type: Vec<DescriptorProto>,
+    #[prost(message, repeated, tag = "6")]
+    service: Vec<ServiceDescriptorProto>,
+}
+
+fn descriptors() -> impl Iterator<Item = File> {
     [crate::v1::FILE_DESCRIPTOR_SET, crate::etcd::FILE_DESCRIPTOR_SET]
         .into_iter()
-        .flat_map(|set| FileDescriptorSet::decode(set).expect("the descriptors are generated").file)
+        .flat_map(|set| Files::decode(set).expect("the descriptors are generated").file)
 }
 
 fn collect_types(prefix: &str, types: Vec<DescriptorProto>, all: &mut BTreeMap<String, DescriptorProto>) {

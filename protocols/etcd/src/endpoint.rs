@@ -23,7 +23,6 @@ use proto::etcd::v3lockpb::lock_server::LockServer;
 use runtime::budget::Account;
 use service::Api;
 use service::readiness::Readiness;
-use std::io;
 use tonic::body::Body;
 use tonic::{Code, Status};
 use tower_service::Service;
@@ -54,8 +53,8 @@ fn is_service(path: &str) -> bool {
 }
 
 impl EtcdEndpoint {
-    pub(crate) fn new(api: &Api, readiness: Readiness) -> io::Result<EtcdEndpoint> {
-        Ok(EtcdEndpoint { node: EtcdNode::new(api), gateway: JsonGateway::new(readiness)? })
+    pub(crate) fn new(api: &Api, readiness: Readiness) -> EtcdEndpoint {
+        EtcdEndpoint { node: EtcdNode::new(api), gateway: JsonGateway::new(readiness) }
     }
 
     /// Whether a path belongs to this API.

@@ -23,6 +23,7 @@ use serde_json::{Value as Json, json};
 use service::readiness::Readiness;
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::LazyLock;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
@@ -73,16 +74,15 @@ pub fn transcoder() -> io::Result<Transcoder> {
     )
 }
 
-/// The gateway in front of the services.
-pub(super) struct JsonGateway {
+/// The methods of the gateway.
+struct Methods {
     transcoder: Transcoder,
-    methods: BTreeMap<String, MethodDescriptor>,
-    readiness: Readiness,
+    by_path: BTreeMap<String, MethodDescriptor>,
 }
 
-impl JsonGateway {
-    pub(super) fn new(readiness: Readiness) -> io::Result<JsonGateway> {
-        let transcoder = transcoder()?;
+impl Methods {
+    fn new() -> Methods {
+        let transcoder = transcoder().expect("the descriptors are generated");
         let mut methods = BTreeMap::new();
         for service in transcoder.descriptors().services() {
             for method in service.methods() {
@@ -94,7 +94,20 @@ impl JsonGateway {
                 methods.insert(path, method);
             }
         }
-        Ok(JsonGateway { transcoder, methods, readiness })
+        Methods { transcoder, by_path: methods }
+    }
+}
+
+/// The gateway in front of the services.
+pub(super) struct JsonGateway {
+    /// Indexing the descriptors would be a large part of a node's start.
+    methods: LazyLock<Methods>,
+    readiness: Readiness,
+}
+
+impl JsonGateway {
+    pub(super) fn new(readiness: Readiness) -> JsonGateway {
+        JsonGateway { methods: LazyLock::new(Methods::new), readiness }
     }
 
     /// Whether the path is one of the gateway's.
@@ -128,7 +141,7 @@ impl JsonGateway {
             _ => {}
         }
         let named = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"));
-        let Some(method) = named.and_then(|n| self.methods.get(n)) else {
+        let Some(method) = named.and_then(|n| self.methods.by_path.get(n)) else {
             return with_body(StatusCode::NOT_FOUND, TEXT, "404 page not found\n");
         };
         if request.method() != Method::POST {
@@ -145,7 +158,7 @@ impl JsonGateway {
                 BodyError::TooLong(_) | BodyError::Broken(_) => Status::invalid_argument(error.to_string()),
                 BodyError::OverBudget(_) => error.into(),
             });
-            let messages = encode(etcd.api.account(), &self.transcoder, &body?, &method.input())?;
+            let messages = encode(etcd.api.account(), &self.methods.transcoder, &body?, &method.input())?;
             self.call(etcd, method, messages).await
         };
         let is_stream = method.is_server_streaming();
@@ -170,10 +183,10 @@ impl JsonGateway {
             return Ok(with_body(
                 StatusCode::OK,
                 JSON,
-                self.transcoder.unary(&method.output(), answer, "", &account).await?,
+                self.methods.transcoder.unary(&method.output(), answer, "", &account).await?,
             ));
         }
-        let lines = self.transcoder.stream(method.output(), answer, STREAM_FORMAT, account).await?;
+        let lines = self.methods.transcoder.stream(method.output(), answer, STREAM_FORMAT, account).await?;
         Ok(with_body(StatusCode::OK, JSON, "").map(|_| lines))
     }
 

@@ -24,7 +24,7 @@ struct EtcdProtocol(Arc<EtcdEndpoint>);
 /// The etcd API on a node's client port.
 pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
     let api = setup.api.on_behalf_of(Caller::UNAUTHENTICATED);
-    Ok(Box::new(EtcdProtocol(Arc::new(EtcdEndpoint::new(&api, setup.readiness.clone())?))))
+    Ok(Box::new(EtcdProtocol(Arc::new(EtcdEndpoint::new(&api, setup.readiness.clone())))))
 }
 
 impl Protocol for EtcdProtocol {

@@ -83,7 +83,7 @@ impl GrpcService {
 struct GrpcEndpoint {
     api: GrpcApi,
     services: Vec<GrpcService>,
-    json: JsonMethods,
+    json: LazyLock<JsonMethods>,
 }
 
 /// The native API on a node's client port.
@@ -97,6 +97,7 @@ pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
     // Indexing the descriptors would be a large part of a node's start.
     let v1 = LazyLock::new(move || reflection().build_v1().expect("the descriptors are generated"));
     let v1alpha = LazyLock::new(move || reflection().build_v1alpha().expect("the descriptors are generated"));
+    let json: LazyLock<_> = LazyLock::new(|| JsonMethods::new().expect("the descriptors are generated"));
     let reporter = HealthReporter::new();
     task::spawn(publish_health(setup.readiness.health(), reporter.clone()));
     let health = HealthServer::new(HealthService::from_health_reporter(reporter));
@@ -139,7 +140,7 @@ pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
     // Built now, so that no call waits for it.
     Schema::get();
     let api = GrpcApi(setup.api.on_behalf_of(Caller::UNAUTHENTICATED));
-    Ok(Box::new(GrpcEndpoint { api, services, json: JsonMethods::new()? }))
+    Ok(Box::new(GrpcEndpoint { api, services, json }))
 }
 
 impl GrpcEndpoint {
