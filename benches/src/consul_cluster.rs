@@ -18,25 +18,23 @@ pub struct ConsulCluster {
 }
 
 impl ConsulCluster {
-    /// Starts a cluster whose data is in a new directory under `parent`. Each server gets its further settings, a JSON object.
-    pub fn start(parent: &Path, settings: [&str; 3]) -> Res<ConsulCluster> {
+    /// Starts a cluster whose data is in a new directory under `parent`.
+    pub fn start(parent: &Path) -> Res<ConsulCluster> {
         let data = parent.join(format!("kvnode-benches-consul-{}", std::process::id()));
         std::fs::create_dir_all(&data).map_err(|e| format!("{}: {e}", data.display()))?;
         let mut cluster = ConsulCluster { servers: Vec::new(), data };
         let peers = cluster.ips().map(|ip| ip.to_string());
-        for (index, (ip, own)) in peers.iter().zip(settings).enumerate() {
-            let common = format!(
+        for (index, ip) in peers.iter().enumerate() {
+            let config = format!(
                 r#"{{"server": true, "bootstrap_expect": 3, "node_name": "n{index}", "bind_addr": "{ip}", "client_addr": "{ip}",
                 "retry_join": {peers:?}, "retry_interval": "1s", "disable_update_check": true, "disable_anonymous_signature": true,
                 "log_level": "warn"}}"#
             );
             let mut command = Command::new("consul");
             command.args(["agent", "-data-dir"]).arg(cluster.data.join(ip));
-            for (name, config) in [("common", common.as_str()), ("own", own)] {
-                let file = cluster.data.join(format!("{name}-{index}.json"));
-                std::fs::write(&file, config).map_err(|e| format!("{}: {e}", file.display()))?;
-                command.arg("-config-file").arg(file);
-            }
+            let file = cluster.data.join(format!("{index}.json"));
+            std::fs::write(&file, config).map_err(|e| format!("{}: {e}", file.display()))?;
+            command.arg("-config-file").arg(file);
             let server = Daemon::start("consul", &mut command);
             cluster.servers.push(server.map_err(|e| format!("{e}; conda-forge's package is consul"))?);
         }
@@ -58,14 +56,8 @@ impl ConsulCluster {
         Daemon::start("consul-client", command.arg(self.data.join("client")))
     }
 
-    /// The servers' addresses.
-    pub fn ips(&self) -> [Ipv4Addr; 3] {
+    fn ips(&self) -> [Ipv4Addr; 3] {
         SERVERS.map(loopback)
-    }
-
-    /// The servers' process ids.
-    pub fn pids(&self) -> Vec<u32> {
-        self.servers.iter().map(Daemon::pid).collect()
     }
 }
 

@@ -8,21 +8,17 @@ use crate::ycsb::Ycsb;
 use harness::Res;
 use proto::etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcd::etcdserverpb::kv_client::KvClient;
-use proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use proto::etcd::etcdserverpb::request_op::Request;
 use proto::etcd::etcdserverpb::watch_client::WatchClient;
 use proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use proto::etcd::etcdserverpb::{
-    Compare, LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-    WatchCreateRequest, WatchRequest,
+    Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
 };
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
-use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 /// A workload.
@@ -32,8 +28,6 @@ pub enum EtcdWorkload {
     Put,
     /// Reads a key, linearizably.
     RangeOne,
-    /// Reads a hundred adjacent keys.
-    RangeHundred,
     /// Writes a key if it exists.
     Txn,
     /// The same with a value of 2 KiB, and a read as the other branch, as kube-apiserver updates an object.
@@ -44,8 +38,6 @@ pub enum EtcdWorkload {
     BatchRange,
     /// Reads and writes Zipfian keys.
     Ycsb(Ycsb),
-    /// Renews a lease.
-    Renew,
 }
 
 /// Waits until all servers answer, connects to them, and writes every key once.
@@ -70,9 +62,6 @@ pub async fn run(work: EtcdWorkload, shape: LoadShape, servers: &Servers, time: 
             EtcdWorkload::RangeOne => {
                 clients.spawn(repeat(until, move || read(channel.clone(), keys.draw())))
             }
-            EtcdWorkload::RangeHundred => {
-                clients.spawn(repeat(until, move || found(channel.clone(), hundred(keys.draw()), 100)))
-            }
             EtcdWorkload::Txn => {
                 clients.spawn(repeat(until, move || commit(channel.clone(), swap(keys.draw()))))
             }
@@ -96,7 +85,6 @@ pub async fn run(work: EtcdWorkload, shape: LoadShape, servers: &Servers, time: 
                     mix.draw(&zipfian, &mut keys).run(channel.clone(), read, write)
                 }))
             }
-            EtcdWorkload::Renew => clients.spawn(renew_until(channel, until)),
         };
     }
     gather(clients, started).await
@@ -113,19 +101,13 @@ pub async fn write(channel: Channel, key: String) -> Res<()> {
 
 /// Reads a key that must exist.
 pub async fn read(channel: Channel, key: String) -> Res<()> {
-    found(channel, one(key), 1).await
+    let found = KvClient::new(channel).range(one(key)).await.map_err(text)?.into_inner().kvs.len();
+    if found == 1 { Ok(()) } else { Err(format!("{found} keys and not 1")) }
 }
 
 async fn commit(channel: Channel, request: TxnRequest) -> Res<()> {
     let has_succeeded = KvClient::new(channel).txn(request).await.map_err(text)?.into_inner().succeeded;
     if has_succeeded { Ok(()) } else { Err("the key does not exist".to_owned()) }
-}
-
-async fn renew_until(channel: Channel, until: Instant) -> LoadResult {
-    match renewals(&channel).await.map(Mutex::new) {
-        Ok(stream) => repeat(until, || async { stream.lock().await.renew().await }).await,
-        Err(reason) => LoadResult::failed_to_start(reason),
-    }
 }
 
 fn one(key: String) -> RangeRequest {
@@ -185,42 +167,4 @@ pub async fn watch_resources(servers: &Servers, keys: impl Iterator<Item = Strin
         });
     }
     Ok(watching)
-}
-
-async fn found(channel: Channel, request: RangeRequest, keys: usize) -> Res<()> {
-    let answer = KvClient::new(channel).range(request).await.map_err(text)?.into_inner();
-    if answer.kvs.len() == keys { Ok(()) } else { Err(format!("{} keys and not {keys}", answer.kvs.len())) }
-}
-
-/// A lease and the stream on which it is renewed.
-struct Renewals {
-    id: i64,
-    requests: mpsc::Sender<LeaseKeepAliveRequest>,
-    answers: tonic::Streaming<proto::etcd::etcdserverpb::LeaseKeepAliveResponse>,
-}
-
-async fn renewals(channel: &Channel) -> Res<Renewals> {
-    let mut leases = LeaseClient::new(channel.clone());
-    let granted = leases.lease_grant(LeaseGrantRequest { ttl: 60, id: 0 }).await.map_err(text)?;
-    let (id, (requests, request_rx)) = (granted.into_inner().id, mpsc::channel(1));
-    // etcd sends the response headers only with its first message.
-    requests.send(LeaseKeepAliveRequest { id }).await.map_err(text)?;
-    let answers = leases.lease_keep_alive(ReceiverStream::new(request_rx)).await.map_err(text)?.into_inner();
-    let mut renewals = Renewals { id, requests, answers };
-    renewals.receive().await?;
-    Ok(renewals)
-}
-
-impl Renewals {
-    async fn renew(&mut self) -> Res<()> {
-        self.requests.send(LeaseKeepAliveRequest { id: self.id }).await.map_err(text)?;
-        self.receive().await
-    }
-
-    async fn receive(&mut self) -> Res<()> {
-        match self.answers.message().await.map_err(text)? {
-            Some(answer) if answer.ttl > 0 => Ok(()),
-            other => Err(format!("the lease was not renewed: {other:?}")),
-        }
-    }
 }

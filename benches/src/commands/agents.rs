@@ -3,10 +3,10 @@
 //! A simulated agent is the real one in this process, without DNS: it has its own port and connections, sends heartbeats, follows the members and runs
 //! its checks, which call a port of this program. DNS and memory are measured at one more agent, which is a process.
 
-use super::dns::{PORT, connect, count_records};
 use agent::scripts::Scripts;
 use agent::{Host, HostSettings, Ports};
 use benches::consul_cluster::ConsulCluster;
+use benches::dns_query::{PORT, connect, count_records};
 use benches::http1::Connection;
 use benches::usage::{CpuClock, resident_bytes};
 use benches::{durable_ring, runtime};
@@ -238,7 +238,7 @@ pub(crate) fn run(settings: &Settings) -> Res<()> {
     let (target, _) = runtime.block_on(open_port())?;
     let own_bytes = runtime.block_on(measure(*settings, &mut durable_ring(&folder, &[])?, ip, target))?;
     // Consul's agent knows only the three servers. A thousand members would add to its memory.
-    let consul = ConsulCluster::start(&folder, ["{}"; 3])?;
+    let consul = ConsulCluster::start(&folder)?;
     let agent = consul.start_client(ip)?;
     until("Consul's agent listens", TIMEOUT, || http::get((ip, HTTP_PORT).into(), "/v1/agent/self"))?;
     runtime.block_on(load_agent(ip, *settings, target))?;

@@ -10,7 +10,7 @@ mod native;
 mod others;
 mod samples;
 
-use super::dns;
+use benches::dns_query;
 use benches::erlang_rpc::COOKIE;
 use clients::Clients;
 use harness::binary::scratch;
@@ -30,7 +30,7 @@ const RECOVERS_WITHIN: Duration = Duration::from_secs(180);
 /// History is limited so that it stops growing within the first minutes.
 const FLAGS: [&str; 6] = ["--max-memory", "1GiB", "--history-retention", "2m", "--history-bytes-max", "4MiB"];
 /// A partition keeps some memory from its first session, TTL or collection on. With all 1024, that would grow throughout the run.
-/// Only the debug build reads this variable.
+/// Only a build with the feature `test-hooks` reads this variable.
 const FEWER_PARTITIONS: (&str, &str) = ("WIRE_TEST_PARTITIONS", "64");
 
 #[derive(Debug, clap::Args)]
@@ -45,7 +45,7 @@ pub(super) fn ring_of_all_protocols() -> Builder {
     Ring::processes(NODES)
         .flags(&FLAGS)
         .flags(&["--operation-deadline", &format!("{}s", gateway::DEADLINE.as_secs())])
-        .env(&[("KVNODE_DNS_LISTEN", &format!("{{ip}}:{}", dns::PORT)), ("KVNODE_DNS_ZONE", "consul")])
+        .env(&[("KVNODE_DNS_LISTEN", &format!("{{ip}}:{}", dns_query::PORT)), ("KVNODE_DNS_ZONE", "consul")])
         .env(&[
             ("KVNODE_ERLANG_LISTEN", "{ip}"),
             ("KVNODE_ERLANG_COOKIE", COOKIE),

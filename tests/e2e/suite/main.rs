@@ -537,6 +537,7 @@ const CASES: &[Case] = &[
         Need::FaultsAndRelease(RELEASE_0_3),
     ),
     case("overload::expensive_patches_delay_no_other_key", overload::patches, Need::Nothing),
+    case("overload::a_node_with_too_many_clients_is_not_suspected", overload::clients, Need::Nothing),
     case("overload::replacing_a_node_exceeds_no_memory_limit", overload::replacement, Need::Faults),
     concurrent("leases::time_without_a_quorum_does_not_count", leases::lost_quorum, Need::Faults),
     concurrent("leases::they_expire_while_a_node_keeps_crashing", leases::crash_loop, Need::Faults),

@@ -1,11 +1,12 @@
 //! Work and data that are within every limit, but more than a node can take at once.
 
-use client::{Client, Data, Patch, Value};
+use client::{Client, Condition, Data, Operation, Patch, Value};
 use harness::grpc::Grpc;
 use harness::poll::{ensure, until};
 use harness::process::Node;
 use harness::ring::faults::Fault;
 use harness::{Res, Ring, http};
+use serde_json::json;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
@@ -63,10 +64,86 @@ pub(crate) fn patches() -> Res<()> {
         .map(drop)
 }
 
-fn data_bytes(node: &Node) -> Res<u64> {
+/// The value of a series of `/metrics`, if the node has it.
+fn metric(node: &Node, series: &str) -> Res<Option<u64>> {
     let (_, metrics) = http::get(node.client_addr(), "/metrics")?;
-    let value = metrics.lines().find_map(|line| line.strip_prefix("kvnode_memory_bytes "));
-    value.and_then(|v| v.split('.').next()?.parse().ok()).ok_or_else(|| "no kvnode_memory_bytes".to_owned())
+    let value = metrics.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
+    Ok(value.and_then(|value| value.split('.').next()?.parse().ok()))
+}
+
+fn data_bytes(node: &Node) -> Res<u64> {
+    metric(node, "kvnode_memory_bytes")?.ok_or_else(|| "no kvnode_memory_bytes".to_owned())
+}
+
+/// How often any of the nodes has suspected another.
+fn suspicions(nodes: &[Node]) -> Res<u64> {
+    let events = |node, event| metric(node, &format!("kvnode_member_events_total{{event=\"{event}\"}}"));
+    let at_node = |node| {
+        events(node, "up")?.ok_or("the metrics have no member events")?;
+        Ok(events(node, "suspected")?.unwrap_or(0))
+    };
+    nodes.iter().map(at_node).sum()
+}
+
+/// Repeats `call` in so many tasks at once for some seconds, and fails unless some calls succeed.
+async fn flood<A>(what: &str, clients: usize, call: impl Fn(String) -> A + Clone + Send + 'static) -> Res<()>
+where
+    A: Future<Output = bool> + Send,
+{
+    let (end, mut tasks) = (Instant::now() + Duration::from_secs(4), JoinSet::new());
+    for number in 0..clients {
+        let call = call.clone();
+        tasks.spawn(async move {
+            let mut succeeded = 0;
+            while Instant::now() < end {
+                succeeded += u64::from(call(format!("key-{number}")).await);
+            }
+            succeeded
+        });
+    }
+    let succeeded: u64 = tasks.join_all().await.into_iter().sum();
+    println!("{what}: {succeeded} calls of {clients} clients have succeeded");
+    ensure(succeeded > 0, || format!("{what}: no call has succeeded"))
+}
+
+async fn flood_with_each_call(node: &Node) -> Res<()> {
+    /// About 64 clients saturate the CPUs.
+    const CLIENTS: usize = 6400;
+    /// Each of these needs a connection, and the usual limit is 1024 open files.
+    const HTTP_CLIENTS: usize = 640;
+    let builder = Client::builder([node.endpoint()]).connections(64).route_to_leader(false);
+    let kv = builder.connect().await.map_err(text)?;
+    let (reader, batcher, addr) = (kv.clone(), kv.clone(), node.client_addr());
+
+    let put = async |kv: Client, key: String| kv.put(&key, Value::int(1)).await.is_ok();
+    flood("puts", CLIENTS, move |key| put(kv.clone(), key)).await?;
+
+    let get = async |kv: Client, key: String| kv.get(&key).await.is_ok();
+    flood("gets", CLIENTS, move |key| get(reader.clone(), key)).await?;
+
+    let write_by_json_rpc = move |key: String| async move {
+        let body = json!({"method": "write", "params": [key, {"type": "as_is", "value": 1}], "id": 0});
+        let response = http::request(addr, "POST", "/api/tx.yaws", &[], &body.to_string()).await;
+        response.is_ok_and(|response| response.body.contains(r#""status":"ok""#))
+    };
+    flood("writes by JSON-RPC", HTTP_CLIENTS, write_by_json_rpc).await?;
+
+    let batch = async |kv: Client, key: String| {
+        let put = |index| Operation::put(&format!("{key}-{index}"), &Value::int(1), Condition::Always);
+        let puts: Vec<Operation> = (0..100).map(put).collect();
+        kv.batch(&puts).await.is_ok_and(|results| results.iter().any(Result::is_ok))
+    };
+    flood("batches", CLIENTS, move |key| batch(batcher.clone(), key)).await
+}
+
+/// Far more clients than it can serve use one node of three. It still answers its peers in time.
+pub(crate) fn clients() -> Res<()> {
+    let nodes = Ring::processes(3).start_nodes()?;
+    nodes.iter().try_for_each(Node::wait_fully_replicated)?;
+    let before = suspicions(&nodes)?;
+    Runtime::new().map_err(text)?.block_on(flood_with_each_call(&nodes[0]))?;
+    let added = until("the metrics", TIMEOUT, || suspicions(&nodes))? - before;
+    ensure(added == 0, || format!("a node was suspected {added} times for being busy"))
 }
 
 /// Six nodes in three zones are two thirds full when one dies. No other takes more replicas than fit, so some partitions

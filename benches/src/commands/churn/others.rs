@@ -1,7 +1,7 @@
 //! The rounds that use Consul's API, DNS, Scalaris' protocols and the dashboard. Each opens new connections.
 
 use super::gateway::{Gateway, Step};
-use crate::commands::dns;
+use benches::dns_query;
 use benches::erlang_rpc::ErlangConnection;
 use benches::http1::Connection;
 use benches::{json_rpc, key_text};
@@ -43,8 +43,8 @@ pub(super) async fn service(at: Gateway, round: u32) -> Step<u32> {
         format!(r#"{{"Name": "s{number}", "Address": "{}", "Port": 80, "Check": {check}}}"#, at.addr.ip());
     call(&at, "PUT", "/v1/agent/service/register", &service).await?;
     call(&at, "PUT", &format!("/v1/agent/check/pass/service:s{number}"), "").await?;
-    let socket = dns::connect((at.addr.ip(), dns::PORT).into()).await?;
-    while dns::count_records(&socket, number, number, A_RECORD).await? != (0, 1) {
+    let socket = dns_query::connect((at.addr.ip(), dns_query::PORT).into()).await?;
+    while dns_query::count_records(&socket, number, number, A_RECORD).await? != (0, 1) {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     call(&at, "GET", &format!("/v1/health/service/s{number}"), "").await?;
