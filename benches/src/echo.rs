@@ -1,4 +1,4 @@
-//! The baseline: a unary gRPC echo server on tonic with its defaults.
+//! The baseline: a unary gRPC echo server on tonic with its defaults. It has one service, so it needs no router.
 
 use crate::secure::Accepted;
 use std::error::Error;
@@ -31,8 +31,8 @@ impl Echo for Plain {
 
 /// Serves until the process exits, over TLS if `files` is given.
 pub async fn serve(at: SocketAddr, files: Option<&Files>) -> Result<(), Box<dyn Error>> {
-    let server = tonic::transport::Server::builder().add_service(EchoServer::new(Plain));
-    let Some(files) = files else { return Ok(server.serve(at).await?) };
+    let (server, service) = (tonic::transport::Server::builder(), EchoServer::new(Plain));
+    let Some(files) = files else { return Ok(server.serve(at, service).await?) };
     let config = files.load()?.for_clients(false)?;
     let listener = TcpListener::bind(at).await?;
     let (accepted, incoming) = mpsc::channel(64);
@@ -49,33 +49,5 @@ pub async fn serve(at: SocketAddr, files: Option<&Files>) -> Result<(), Box<dyn 
             });
         }
     });
-    Ok(server.serve_with_incoming(ReceiverStream::new(incoming)).await?)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::fs;
-    use std::path::Path;
-
-    /// `UPDATE_EXPECT=1 cargo test --workspace --lib echo` regenerates the code, so that builds need no generator.
-    #[test]
-    fn the_generated_service_matches_the_proto_file() {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let files = protox::compile([root.join("proto/echo.proto")], [root.join("proto")]).expect("valid");
-        let out = std::env::temp_dir().join(format!("kvnode-echo-{}", std::process::id()));
-        fs::create_dir_all(&out).expect("a folder");
-        let generator = tonic_prost_build::configure().bytes(".").build_transport(false);
-        generator.emit_rerun_if_changed(false).out_dir(&out).compile_fds(files).expect("generated");
-        let generated = fs::read_to_string(out.join("kvnode.benches.rs")).expect("made");
-        fs::remove_dir_all(&out).expect("removed");
-        let checked_in = root.join("src/generated/kvnode.benches.rs");
-        if std::env::var_os("UPDATE_EXPECT").is_some() {
-            fs::write(&checked_in, &generated).expect("written");
-        }
-        assert!(
-            fs::read_to_string(&checked_in).expect("kept") == generated,
-            "{} is out of date",
-            checked_in.display()
-        );
-    }
+    Ok(server.serve_with_incoming(service, ReceiverStream::new(incoming)).await?)
 }

@@ -94,6 +94,7 @@ pub fn serve(settings: Settings) -> Result<(), Diagnostic> {
             let fix = "raise the limits on processes and threads ('ulimit -u', TasksMax= in a systemd unit)";
             Diagnostic::new(INTERNAL, "cannot start the async runtime", e.to_string(), fix)
         })?;
+        test_hooks::spawn_panic(&runtime);
         let ended = runtime.block_on(run::run(setup));
         audit_log.iter().for_each(|log| log.flush(LOG_TIMEOUT));
         match ended {

@@ -1,7 +1,7 @@
-//! Variables with which tests make a node process start sooner. A release build ignores them.
+//! Variables with which tests change how a node process starts. Without the feature `test-hooks`, the program ignores them.
 
 fn variable(name: &str) -> Option<String> {
-    if cfg!(debug_assertions) { std::env::var(name).ok() } else { None }
+    if cfg!(feature = "test-hooks") { std::env::var(name).ok() } else { None }
 }
 
 /// The number of partitions of a ring that this node creates.
@@ -12,4 +12,11 @@ pub(crate) fn partitions() -> Option<u32> {
 /// Whether a node with no other join address creates its ring without waiting for a former ring to reclaim it.
 pub(crate) fn skips_probation() -> bool {
     variable("WIRE_TEST_SKIP_PROBATION").is_some()
+}
+
+/// Panics in a task if a test asks for that. By itself, the runtime would catch the panic and go on.
+pub(crate) fn spawn_panic(runtime: &tokio::runtime::Runtime) {
+    if variable("WIRE_TEST_PANIC").is_some() {
+        runtime.spawn(async { panic!("WIRE_TEST_PANIC is set") });
+    }
 }

@@ -83,7 +83,7 @@ fn screen(f: &WelcomeInfo) -> String {
     };
     let data = if f.data_dir.is_some() { " --data-dir DIR" } else { "" };
     let build = if cfg!(debug_assertions) {
-        "This is a debug build. For real load, use 'cargo run --release'.\n"
+        "This is a debug build. For real load, build it with cargo's release profile.\n"
     } else {
         ""
     };

@@ -110,7 +110,7 @@ pub fn put_traced_message(frame: &mut BytesMut, message: &Message, trace: Option
         frame.put_u64_le(t.span.get());
     }
     let written = postcard::serialize_with_flavor(message, BufferSink(frame));
-    debug_assert!(written.is_ok(), "the buffer grows as needed, and every message has an encoding");
+    assert!(written.is_ok(), "the buffer grows as needed, and every message has an encoding");
     let size = u32::try_from(frame.len() - begin - HEADER_BYTES).unwrap_or(u32::MAX);
     if let Some(head) = frame.get_mut(begin..begin + 4) {
         head.copy_from_slice(&size.to_le_bytes());

@@ -136,7 +136,7 @@ impl Space {
 
     /// The position of `offset` in `slot`.
     pub fn position(&self, slot: Slot, offset: Offset) -> Position {
-        debug_assert!(slot < self.r && offset <= self.last_offset, "a position inside the space");
+        assert!(slot < self.r && offset <= self.last_offset, "a position inside the space");
         self.step().map_or(offset, |s| u128::from(slot) * s + offset)
     }
 

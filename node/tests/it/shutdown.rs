@@ -2,8 +2,11 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::common::launch;
+use harness::address::address;
+use rustix::process::Signal;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
+use std::os::unix::process::ExitStatusExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -49,4 +52,13 @@ fn every_connection_accepted_during_shutdown_gets_a_response() {
             assert!(answered > 0 && in_doubt.is_empty(), "{answered} answered, in doubt: {in_doubt:?}");
         }
     }
+}
+
+#[test]
+fn a_panic_in_one_task_aborts_the_process() {
+    let plan = launch::nodes_at(&[address()]).command(|| launch::kvnode_after("ulimit -c 0"));
+    let mut node = plan.env(&[("WIRE_TEST_PANIC", "1")]).spawn_node(0).unwrap();
+    let (status, _) = node.wait_exit(launch::TIMEOUT).unwrap();
+    assert_eq!(status.signal(), Some(Signal::ABORT.as_raw()), "{}", node.log());
+    node.wait_log("WIRE_TEST_PANIC is set", launch::TIMEOUT).unwrap();
 }

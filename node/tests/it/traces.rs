@@ -56,8 +56,8 @@ async fn collector() -> (SocketAddr, Spans) {
     let addr = listener.local_addr().unwrap();
     let collector = Collector::default();
     let spans = Arc::clone(&collector.0);
-    let server = Server::builder().add_service(TraceServiceServer::new(collector));
-    tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
+    let service = TraceServiceServer::new(collector);
+    tokio::spawn(Server::builder().serve_with_incoming(service, TcpListenerStream::new(listener)));
     (addr, spans)
 }
 

@@ -206,7 +206,7 @@ async fn abuse(ring: &Ring, [noisy, quiet]: [User; 2], rows: &[Row]) -> Outcome<
 
 fn run() -> Outcome<()> {
     let rows = rows::all();
-    for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../protocols"))? {
+    for entry in std::fs::read_dir(harness::binary::workspace().join("protocols"))? {
         let name = entry?.file_name();
         ensure(rows.iter().any(|row| name == row.folder), || {
             format!("protocols/{} has no row", name.display())

@@ -44,7 +44,7 @@ fn run(program: &str, args: &[&str], erl_flags: &str) -> Res<String> {
 
 /// Runs a scenario of `scenarios.escript`. The distribution starts with the runtime, which must not read a cookie file.
 fn scenario(name: &str, erl_flags: &str, cookie: &str, args: &[&str]) -> Res<()> {
-    let script = source("suite/erlang/scenarios.escript");
+    let script = source("erlang/scenarios.escript");
     run("escript", &[&[&script, name, cookie], args].concat(), &format!("{erl_flags} -setcookie unused"))
         .map(drop)
 }
@@ -61,7 +61,8 @@ pub(crate) fn functions() -> Res<()> {
     ensure(object["value"] == serde_json::json!({ "a": [1, "two"], "b": null }), || {
         format!("gRPC reads {object}")
     })?;
-    let printed = run("escript", &[&source("../../examples/erlang_transaction.escript"), &name(&node)], "")?;
+    let printed =
+        run("escript", &[&source("../../../examples/erlang_transaction.escript"), &name(&node)], "")?;
     ensure(printed.contains("alice has 70, bob has 30"), || format!("the example prints {printed}"))?;
     scenario("stop", CLIENT_ONLY, DEFAULT_COOKIE, &[&name(&node)])?;
     let (status, _) = node.wait_exit(READY_WITHIN)?;
@@ -117,7 +118,7 @@ pub(crate) fn epmd_and_java() -> Res<()> {
             .and_then(|names| ensure(names.contains("name node1 at port 14194"), || names))
     };
     is_listed()?;
-    run("java", &["-cp", JINTERFACE, &source("suite/erlang/Calls.java")], "")?;
+    run("java", &["-cp", JINTERFACE, &source("erlang/Calls.java")], "")?;
     drop(epmd);
     until("the node answers in epmd's place", READY_WITHIN, is_listed)?;
     // This runtime registers with the node.

@@ -2,16 +2,16 @@
 
 use harness::Res;
 use harness::poll::ensure;
-use regex::Regex;
+use regex_lite::Regex;
 use serde_json::Value;
 use std::process::Output;
 use std::sync::LazyLock;
 
 /// What differs between any two rings, and its replacement. A unit after a number stays.
 const MASKS: [(&str, &str); 4] = [
-    (r"(?-u)\b[0-9a-f]{64}\b", "DIGEST"),
-    (r"(?-u)\b[0-9a-f]{32}\b", "POSITION"),
-    (r"(?-u)\b([nr]-[0-9a-f]+|[0-9a-f]{13,16})\b", "0"),
+    (r"\b[0-9a-f]{64}\b", "DIGEST"),
+    (r"\b[0-9a-f]{32}\b", "POSITION"),
+    (r"\b([nr]-[0-9a-f]+|[0-9a-f]{13,16})\b", "0"),
     (r"[0-9]+", "0"),
 ];
 /// JSON fields that are never compared exactly.

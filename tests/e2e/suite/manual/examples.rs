@@ -20,7 +20,7 @@ use super::shell::{Shell, quote};
 use harness::poll::{ensure, until};
 use harness::s3::S3;
 use harness::{Res, docker, machines};
-use regex::bytes::Regex;
+use regex_lite::Regex;
 use std::path::Path;
 use std::process::Command;
 use std::sync::LazyLock;
@@ -45,7 +45,7 @@ static VARIABLE: LazyLock<Regex> = LazyLock::new(|| {
         r"\b\d{4}-\d\d-\d\dT[\d:]+Z",
         r"@\[[\d.]+\]",
     ];
-    Regex::new(&format!("(?-u){}", patterns.join("|"))).expect("the patterns are valid")
+    Regex::new(&patterns.join("|")).expect("the patterns are valid")
 });
 
 enum Step<'a> {
@@ -100,7 +100,7 @@ fn steps(page: &Page) -> Res<Vec<(usize, Step<'_>)>> {
 }
 
 fn agrees(shown: &[&str], printed: &[&str]) -> bool {
-    let constant = |line: &str| VARIABLE.replace_all(line.as_bytes(), b"*").into_owned();
+    let constant = |line: &str| VARIABLE.replace_all(line, "*").into_owned();
     match (shown, printed) {
         ([], rest) => rest.is_empty(),
         (["...", shown @ ..], _) => (0..=printed.len()).any(|skipped| agrees(shown, &printed[skipped..])),

@@ -1,5 +1,6 @@
-//! `src/generated` is generated from the `.proto` files and checked in, so that a build needs no generator.
-//! After changing them, regenerate it: `UPDATE_EXPECT=1 cargo test -p kvnode-proto --test generated`
+//! The code of the `.proto` files is checked in, so that a build needs no generator. After changing them, regenerate it:
+//!
+//!     UPDATE_EXPECT=1 cargo test -p kvnode-generated --features generators
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use prost::Message;
@@ -19,8 +20,7 @@ fn find(folder: &Path, files: &mut Vec<PathBuf>) {
     }
 }
 
-fn generate(out: &Path) {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+fn generate_protocols(root: &Path, out: &Path) {
     let compile = |folder: &str| {
         let mut files = Vec::new();
         find(&root.join(folder), &mut files);
@@ -42,6 +42,12 @@ fn generate(out: &Path) {
     fs::write(out.join("etcd.bin"), etcd.encode_to_vec()).unwrap();
     builder().codec_path("crate::codec::Codec").build_transport(false).compile_fds(etcd).unwrap();
     share_calls(out);
+}
+
+fn generate_echo(root: &Path, out: &Path) {
+    let files = protox::compile([root.join("proto/echo.proto")], [root.join("proto")]).unwrap();
+    let builder = tonic_prost_build::configure().bytes(".").build_transport(false);
+    builder.emit_rerun_if_changed(false).out_dir(out).compile_fds(files).unwrap();
 }
 
 /// Rewrites the generated unary calls to use the type-erased ones in `proto::unary`, which also checks the request of a stream.
@@ -66,15 +72,16 @@ fn contents(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     paths.map(|p| (p.file_name().unwrap().into(), fs::read(&p).unwrap())).collect()
 }
 
-#[test]
-fn generated_code_is_up_to_date() {
-    let checked_in = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/generated");
+/// Compares `src/generated` in the folder `package` with what `generate` writes for that folder.
+fn check(package: &str, generate: fn(&Path, &Path)) {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap().join(package);
+    let checked_in = root.join("src/generated");
     if std::env::var_os("UPDATE_EXPECT").is_some() {
-        return generate(&checked_in);
+        return generate(&root, &checked_in);
     }
-    let out = std::env::temp_dir().join(format!("kvnode-generated-{}", std::process::id()));
+    let out = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{package}-{}", std::process::id()));
     fs::create_dir_all(&out).unwrap();
-    generate(&out);
+    generate(&root, &out);
     let fresh = contents(&out);
     fs::remove_dir_all(&out).unwrap();
     let checked_in = contents(&checked_in);
@@ -86,4 +93,14 @@ fn generated_code_is_up_to_date() {
             name.display()
         );
     }
+}
+
+#[test]
+fn the_code_of_the_protocols_is_up_to_date() {
+    check("proto", generate_protocols);
+}
+
+#[test]
+fn the_code_of_the_echo_service_is_up_to_date() {
+    check("benches", generate_echo);
 }
