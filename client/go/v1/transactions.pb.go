@@ -35,10 +35,11 @@ type ExecuteRequest struct {
 	// 16 random bytes that make this request idempotent. If a proxy or a retry
 	// policy sends it again within a minute, to any node, it is applied at most
 	// once, and a response or ABORTED holds for all of its sendings. Other errors
-	// speak only for the sending that they answer. Choose new bytes when the
-	// transaction starts again. Without them, the outcome of a commit whose
-	// response was lost cannot be queried. Below feature level 4, the log must
-	// already contain the keys of all operations.
+	// speak only for the sending that they answer, and so does every answer of a
+	// node before release 0.7. Choose new bytes when the transaction starts again.
+	// Without them, the outcome of a commit whose response was lost cannot be
+	// queried. Below feature level 4, the log must already contain the keys of all
+	// operations.
 	CommitId []byte `protobuf:"bytes,4,opt,name=commit_id,json=commitId,proto3" json:"commit_id,omitempty"`
 	// How often this transaction has been retried after ABORTED. If at least 1, its
 	// reads wait for transactions that are about to write their keys.

@@ -30,8 +30,9 @@ type TransactionsClient interface {
 	// outcome. Without a commit_id, it stays unknown. So it does after the error
 	// KV-TX-005, which a repetition gets if the ring may have forgotten the id.
 	// The repetition of a whole transaction applies nothing, and gets that error
-	// unless it has committed. Within 50 s of the first request, the error then
-	// means that it was not applied: start again with a new commit_id.
+	// unless it has committed. If the error has the metadata "fenced" and comes
+	// within 50 s of the first request, it was not applied: start again with a new
+	// commit_id.
 	Execute(ctx context.Context, in *ExecuteRequest, opts ...grpc.CallOption) (*ExecuteResponse, error)
 }
 
@@ -69,8 +70,9 @@ type TransactionsServer interface {
 	// outcome. Without a commit_id, it stays unknown. So it does after the error
 	// KV-TX-005, which a repetition gets if the ring may have forgotten the id.
 	// The repetition of a whole transaction applies nothing, and gets that error
-	// unless it has committed. Within 50 s of the first request, the error then
-	// means that it was not applied: start again with a new commit_id.
+	// unless it has committed. If the error has the metadata "fenced" and comes
+	// within 50 s of the first request, it was not applied: start again with a new
+	// commit_id.
 	Execute(context.Context, *ExecuteRequest) (*ExecuteResponse, error)
 	mustEmbedUnimplementedTransactionsServer()
 }

@@ -10553,10 +10553,11 @@ pub struct ExecuteRequest {
     /// 16 random bytes that make this request idempotent. If a proxy or a retry
     /// policy sends it again within a minute, to any node, it is applied at most
     /// once, and a response or ABORTED holds for all of its sendings. Other errors
-    /// speak only for the sending that they answer. Choose new bytes when the
-    /// transaction starts again. Without them, the outcome of a commit whose
-    /// response was lost cannot be queried. Below feature level 4, the log must
-    /// already contain the keys of all operations.
+    /// speak only for the sending that they answer, and so does every answer of a
+    /// node before release 0.7. Choose new bytes when the transaction starts again.
+    /// Without them, the outcome of a commit whose response was lost cannot be
+    /// queried. Below feature level 4, the log must already contain the keys of all
+    /// operations.
     #[prost(bytes = "bytes", tag = "4")]
     pub commit_id: ::prost::bytes::Bytes,
     /// How often this transaction has been retried after ABORTED. If at least 1, its
@@ -10698,8 +10699,9 @@ pub mod transactions_client {
         /// outcome. Without a commit_id, it stays unknown. So it does after the error
         /// KV-TX-005, which a repetition gets if the ring may have forgotten the id.
         /// The repetition of a whole transaction applies nothing, and gets that error
-        /// unless it has committed. Within 50 s of the first request, the error then
-        /// means that it was not applied: start again with a new commit_id.
+        /// unless it has committed. If the error has the metadata "fenced" and comes
+        /// within 50 s of the first request, it was not applied: start again with a new
+        /// commit_id.
         pub async fn execute(
             &mut self,
             request: impl tonic::IntoRequest<super::ExecuteRequest>,
@@ -10753,8 +10755,9 @@ pub mod transactions_server {
         /// outcome. Without a commit_id, it stays unknown. So it does after the error
         /// KV-TX-005, which a repetition gets if the ring may have forgotten the id.
         /// The repetition of a whole transaction applies nothing, and gets that error
-        /// unless it has committed. Within 50 s of the first request, the error then
-        /// means that it was not applied: start again with a new commit_id.
+        /// unless it has committed. If the error has the metadata "fenced" and comes
+        /// within 50 s of the first request, it was not applied: start again with a new
+        /// commit_id.
         async fn execute(
             &self,
             request: tonic::Request<super::ExecuteRequest>,
