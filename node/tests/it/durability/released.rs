@@ -4,7 +4,7 @@ use super::process::Process;
 use crate::common::folder::Folder;
 use crate::common::launch::{Requests, wait_for};
 use harness::address::addresses;
-use harness::release::{FEATURE_LEVEL, RELEASE_0_6, Release};
+use harness::release::{FEATURE_LEVEL, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, Release};
 use messages::storage::WalRecord;
 use paxos::{EntryPayload, Index};
 use ring::PartitionId;
@@ -147,4 +147,21 @@ fn serve_and_upgrade(version: &str, release: Release) {
 #[test]
 fn a_killed_ring_of_0_6_serves_without_one_member_and_finishes_its_upgrade() {
     serve_and_upgrade("0.6", RELEASE_0_6);
+}
+
+#[test]
+fn a_killed_ring_of_0_5_serves_without_one_member_and_finishes_its_upgrade() {
+    serve_and_upgrade("0.5", RELEASE_0_5);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_killed_ring_of_0_4_serves_without_one_member_and_finishes_its_upgrade() {
+    serve_and_upgrade("0.4", RELEASE_0_4);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_killed_ring_of_0_3_serves_without_one_member_and_finishes_its_upgrade() {
+    serve_and_upgrade("0.3", RELEASE_0_3);
 }
