@@ -7,7 +7,6 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
-import kvnode
 from support import PACKAGE, Case, Proxy
 
 
@@ -36,7 +35,8 @@ class Guide(Case):
         kv = self.client(proxy.endpoint)
 
         proxy.lose_request = b"commit_id"
-        self.assertRaises(kvnode.OutcomeUnknownError, guide.deposit, kv, "r1", "account/a", 100)
+        guide.deposit(kv, "r1", "account/a", 100)
+        self.assertEqual(proxy.losses, 1)
         self.assertEqual(successes(lambda _: guide.deposit(kv, "r1", "account/a", 100) is None), 4)
         self.assertEqual(successes(lambda _: guide.transfer(kv, "account/a", "account/b", 30)), 3)
         self.assertEqual((kv.get("account/b"), guide.total(kv)), (90, 100))

@@ -3,9 +3,8 @@
 use harness::binary::{scratch, workspace};
 use harness::daemon::Daemon;
 use harness::poll::{ensure, until};
-use harness::ring::builder::Builder;
 use harness::ring::faults::Fault;
-use harness::{Res, http};
+use harness::{Res, Ring, http};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::process::Command;
 use std::thread::sleep;
@@ -35,7 +34,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(crate) fn transfers() -> Res<()> {
     let folder = scratch("proxy")?;
-    let mut ring = Builder::processes(3).start_durable(&folder)?;
+    let mut ring = Ring::processes(3).start_durable(&folder)?;
     let servers = (0..3).map(|index| format!("  server node{index} {}\n", ring.endpoint(index)));
     let (config, stop) = (folder.join("haproxy.cfg"), folder.join("stop"));
     std::fs::write(&config, HAPROXY.to_owned() + &servers.collect::<String>()).map_err(|e| e.to_string())?;

@@ -32,7 +32,7 @@ fn offline(site: &Site, line: &str) -> Json {
 fn a_requested_backup_has_the_last_write() {
     let site = site();
     let node = site.node(TO_DIRECTORY);
-    site.root(&node, "backup --now").fails(3, "never held any data");
+    site.root(&node, "backup --now").fails(9, "never held any data");
     site.add_shop(&node);
     site.at(&node, "backup --now --token-file shop.credential").fails(7, "KV-ACC-003");
     let saved = ["a", "b", ""].map(|key| {
