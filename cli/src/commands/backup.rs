@@ -68,7 +68,8 @@ pub(crate) struct Backup {
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     collection: Option<String>,
     /// With a directory: delete all but this many of the newest backups of the ring,
-    /// or of the collection. Other backups stay, and empty ones replace none with data
+    /// or of the collection. Other backups stay, and a backup with data is never deleted
+    /// to make room for an empty one
     #[arg(long, value_name = "COUNT")]
     keep: Option<NonZeroUsize>,
     #[command(subcommand)]

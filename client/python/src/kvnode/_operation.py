@@ -24,7 +24,7 @@ class Operation:
     def put(
         key: str, value: object, *, ttl: float | None = None, if_version: int | None = None, if_absent: bool = False
     ) -> "Operation":
-        """Writes a key. A `ttl` needs feature level 4."""
+        """Writes a key."""
         put = {"key": key, "value": Value(value), **condition(if_version, if_absent)}
         return Operation("put", key, put) if ttl is None else Operation("put_for", key, with_ttl(put, ttl))
 
@@ -40,7 +40,7 @@ class Operation:
 
     @staticmethod
     def patch(key: str, patch: Patch, *, if_version: int | None = None) -> "Operation":
-        """Changes a part of a document. It needs feature level 4."""
+        """Changes a part of a document."""
         return Operation("patch", key, {"key": key, **patch_field(patch), **condition(if_version)})
 
     @staticmethod

@@ -40,7 +40,7 @@ class PlainTransaction(Transaction):
         self._has_failed = False
 
     def put(self, key: str, value: object, *, ttl: float | None = None) -> Buffered:
-        """Writes a key at the commit. It expires `ttl` after that, which needs feature level 4."""
+        """Writes a key at the commit. It expires `ttl` after that."""
         operation = Operation.put(key, value, ttl=ttl)
         super().put(key, value)
         self._overwrite(key, operation)
@@ -52,7 +52,7 @@ class PlainTransaction(Transaction):
         return Buffered()
 
     def patch(self, key: str, patch: Patch) -> Buffered:
-        """Like `KeySpace.patch`, at the commit. The transaction raises its error. It needs feature level 4."""
+        """Like `KeySpace.patch`, at the commit. The transaction raises its error."""
         self._check_open()
         operation = Operation.patch(key, patch)
         self._writes.pop(key, None)

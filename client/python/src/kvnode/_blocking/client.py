@@ -62,7 +62,7 @@ class Client(KeySpace):
     def snapshot(self, *, ttl: float = 60) -> Snapshot:
         """Returns a view of the plain keys that has every write acknowledged so far, and does not change.
 
-        It lasts for `ttl`, which is at most 600. All nodes must run 0.6 or later.
+        It lasts for `ttl`, which is at most 600.
         """
         return run_opening(Snapshot, self._inner.snapshot(ttl=ttl))
 

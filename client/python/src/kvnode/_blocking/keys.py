@@ -112,8 +112,8 @@ class KeySpace:
     def incr(self, key: str, by: float = 1, *, ttl: float | None = None) -> Any:
         """Adds to a number, and returns the sum. A missing key counts as zero.
 
-        With `ttl`, the counter expires: it keeps a TTL that is running, and otherwise gets this one. For a plain key,
-        that needs feature level 4. Without `ttl`, a plain key loses its TTL, and a collection's key keeps it.
+        With `ttl`, the counter expires: it keeps a TTL that is running, and otherwise gets this one.
+        Without `ttl`, a plain key loses its TTL, and a collection's key keeps it.
 
         For a plain key it returns None in the rare case that the ring has applied the addition, but lost the sum.
         """

@@ -45,11 +45,11 @@ class PlainTransaction(Transaction):
     _inner: _plain_transaction.PlainTransaction
 
     def put(self, key: str, value: object, *, ttl: float | None = None) -> None:
-        """Writes a key at the commit. It expires `ttl` after that, which needs feature level 4."""
+        """Writes a key at the commit. It expires `ttl` after that."""
         self._inner.put(key, value, ttl=ttl)
 
     def patch(self, key: str, patch: Patch) -> None:
-        """Like `KeySpace.patch`, at the commit. The transaction raises its error. It needs feature level 4."""
+        """Like `KeySpace.patch`, at the commit. The transaction raises its error."""
         self._inner.patch(key, patch)
 
 
