@@ -119,16 +119,17 @@ class Ring:
 
     def start(self, node_args: Sequence[object] = (), client_args: Sequence[object] = ()) -> None:
         """Starts a new ring, and waits until it can lose a node."""
-        self._nodes = []
-        for each in self.addresses:
-            with open(self.folder / f"{each}.log", "ab") as log:
-                args = command("--listen", each, "--join", self.addresses[0], *node_args)
-                node = subprocess.Popen(args, cwd=self.folder, env=environment(), stdout=log, stderr=log)
-            self._cleanup.callback(node.wait)
-            self._cleanup.callback(node.kill)
-            self._nodes.append(node)
+        self._nodes = [self.spawn(each, "--join", self.addresses[0], *node_args) for each in self.addresses]
         for endpoint in self.endpoints:
             until(functools.partial(self._is_complete, endpoint, client_args))
+
+    def spawn(self, listen: str, *args: object) -> subprocess.Popen[bytes]:
+        with open(self.folder / f"{listen}.log", "ab") as log:
+            arguments = command("--listen", listen, *args)
+            node = subprocess.Popen(arguments, cwd=self.folder, env=environment(), stdout=log, stderr=log)
+        self._cleanup.callback(node.wait)
+        self._cleanup.callback(node.kill)
+        return node
 
     def _is_complete(self, endpoint: str, client_args: Sequence[object]) -> bool:
         status = self.run("status", "--endpoint", endpoint, "--timeout", "2s", *client_args)

@@ -4,6 +4,7 @@ import test_credential
 import test_failover
 import test_keys
 import test_locks
+import test_routing
 import test_security
 import test_snapshots
 import test_transactions
@@ -16,6 +17,10 @@ class AsyncNodes(test_failover.Nodes):
 
 @slow
 class AsyncNetwork(test_failover.Network):
+    is_async = True
+
+
+class AsyncRouting(test_routing.Routing):
     is_async = True
 
 

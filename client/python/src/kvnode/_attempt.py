@@ -3,6 +3,8 @@
 Invariants:
 1. A failure is an `OutcomeUnknownError` if the node may have the whole request, and has not refused it.
 2. However an attempt ends, its connection is closed, is idle again, or belongs to a stream.
+3. A call reaches a discovered address only after the member has named itself on that connection, since the address may
+   have passed to a node of another ring.
 """
 
 import contextlib
@@ -46,9 +48,11 @@ class Attempt:
         self._has_slot = self._has_connection = False
 
     def __enter__(self) -> "Attempt":  # noqa: PYI034 - typing.Self needs Python 3.11
+        self.node.attempts.add(self)
         return self
 
     def __exit__(self, *_: object) -> None:
+        self.node.attempts.discard(self)
         if self._has_connection:
             self.connection.close()
         if self._has_slot:
@@ -65,6 +69,31 @@ class Attempt:
         with _before_sending(self.node):
             self.connection: Connection = await self.node.take(timeout_s)
         self._has_connection = True
+        await self._identify_if_discovered()
+
+    async def _identify_if_discovered(self) -> None:
+        if self.node.expected_id is not None:
+            await self.identify(self.node.expected_id)
+
+    async def identify(self, member: str) -> None:
+        """Fails unless the connection leads to this member. Most users may list the members, but not read the status."""
+        connection = self.connection
+        with _before_sending(self.node):
+            if connection.node_id is None:
+                await connection.request("POST", "/kvnode/v1/cluster/members", self._headers(), b"{}")
+                if (status := await connection.read_status()) != 200:
+                    raise ConnectionError(f"it refuses to list the members, with the status {status}")
+                with contextlib.suppress(ValueError, LookupError, TypeError):
+                    connection.node_id = _wire.own_id(_wire.loads(await connection.read_body())["members"])
+            if connection.node_id != member or not connection.is_reusable():
+                raise ConnectionError(f"it does not answer as the member {member}")
+
+    async def is_ready(self) -> bool:
+        with _before_sending(self.node):
+            return await _health.is_ready(self.connection)
+
+    def _headers(self) -> dict[str, str]:
+        return {"Content-Type": "application/json", **self.nodes.credentials.headers()}
 
     async def confirm(self, needs_ready: bool, always: bool) -> None:
         """Checks the node's health before a write, unless the connection has just been used.
@@ -79,11 +108,12 @@ class Attempt:
                 if not self.connection.is_reusable():
                     self.connection.close()
                     self.connection = await self.node.connect(self.connection.socket.timeout_s)
+                    await self._identify_if_discovered()
 
     async def exchange(self, method: str, body: bytes, timeout_s: float, receive: Callable[["Attempt"], Work[T]]) -> T:
         """Sends a request. The timeout starts again whenever a part of the response arrives."""
         node, connection = self.node, self.connection
-        headers = {"Content-Type": "application/json", **self.nodes.credentials.headers()}
+        headers = self._headers()
         connection.socket.timeout_s = timeout_s + len(body) / BYTES_PER_S_MIN
         connection.socket.on_silence = self._on_silence
         self._sent_at = time.monotonic()
@@ -97,7 +127,7 @@ class Attempt:
             if (status := await connection.read_status()) == 200:
                 return await receive(self)
             answer = await connection.read_body()
-        node.put_back(self.detach())
+        self.put_back()
         raise _refusal(node, status, answer)
 
     def _on_silence(self, since: float) -> None:
@@ -116,10 +146,14 @@ class Attempt:
         self._has_connection = False
         return self.connection
 
+    def put_back(self) -> None:
+        self.node.put_back(self.detach())
+
     async def finish(self) -> tuple[Message, float]:
         """Returns the response, and when the request was sent."""
         message = _parse(self.node, await self.connection.read_body())
-        self.node.put_back(self.detach())
+        self.node.link.note_answer(time.monotonic() - self._sent_at)
+        self.put_back()
         return message, self._sent_at
 
 
@@ -129,6 +163,7 @@ class Stream:
     def __init__(self, attempt: Attempt, first: Message) -> None:
         self.node = attempt.node
         self.first = first
+        self.on_message: Callable[[], None] = lambda: None
         self._nodes = attempt.nodes
         self._opened_at = time.monotonic()
         self._connection = attempt.detach()
@@ -149,9 +184,11 @@ class Stream:
         """Waits for the next message."""
         try:
             with _awaiting_response(self.node):
-                return _parse(self.node, await self._connection.read_line())
+                message = _parse(self.node, await self._connection.read_line())
         except OutcomeUnknownError as error:
             raise of_read(error) from error
+        self.on_message()
+        return message
 
     def interrupt(self) -> None:
         self._connection.socket.interrupt()

@@ -53,6 +53,8 @@ class Connection:
     def __init__(self, socket: Socket, authority: str) -> None:
         self.socket = socket
         self.answered_at = -math.inf
+        # The ID of the node at its other end, if that was asked.
+        self.node_id: str | None = None
         self._authority = authority
         self._received, self._body = _Buffer(), _Buffer()
         self._stays_open = True

@@ -1,10 +1,12 @@
-"""The nodes behind a client's endpoints, and the connections to them."""
+"""The nodes that a client knows, the connections to them, and the order in which a call tries them."""
 
 import contextlib
 import math
+import random
 import socket
 import threading
 import time
+import weakref
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
@@ -12,6 +14,7 @@ from urllib.parse import urlsplit
 
 from ._credentials import Credentials
 from ._http import Connection
+from ._routes import Leaders
 from ._runtime import Runtime
 from ._socket import Link, Socket, is_name
 
@@ -22,6 +25,10 @@ IDLE_MAX_S = 300
 CONNECTIONS_MAX = 64
 LOOKUP_INTERVAL_S = 10
 NODES_PER_NAME_MAX = 64
+# The members share this many connections for routed calls. Further calls go to the preferred node, which forwards them.
+ROUTED_CONNECTIONS = 128
+# A node counts as near if it takes at most so much longer to answer than the nearest one, plus half of that one's time.
+NEAR_S = 0.005
 
 
 @dataclass(frozen=True)
@@ -58,8 +65,18 @@ class Target:
 class Node:
     """A node with its idle connections. A deque needs no lock, which a fork could leave locked."""
 
-    def __init__(self, target: Target, runtime: Runtime, credentials: Credentials) -> None:
+    def __init__(
+        self, target: Target, runtime: Runtime, credentials: Credentials, expected_id: str | None = None
+    ) -> None:
         self.target = target
+        # It is set if the address was discovered, and not given.
+        self.expected_id = expected_id
+        # The address that it advertises, once it is known to be a member.
+        self.advertised: Target | None = None
+        # It then gets no routed calls, until it passes a check in the background.
+        self.has_failed = False
+        # Those in progress. The set is weak, because a signal handler's exception can skip a removal.
+        self.attempts: weakref.WeakSet[object] = weakref.WeakSet()
         self.link = Link()
         self.slots = runtime.slots(CONNECTIONS_MAX)
         # The state of its health checks.
@@ -68,7 +85,7 @@ class Node:
         self._runtime = runtime
         self._credentials = credentials
         self._idle: deque[Connection] = deque()
-        self._is_closed = False
+        self.is_open = True
 
     async def take(self, timeout_s: float) -> Connection:
         """Returns an idle connection, or opens one."""
@@ -103,24 +120,27 @@ class Node:
     def put_back(self, connection: Connection) -> None:
         connection.answered_at = time.monotonic()
         connection.socket.on_silence = None
-        if len(self._idle) < CONNECTIONS_MAX and not self._is_closed:
+        if len(self._idle) < CONNECTIONS_MAX and self.is_open:
             self._idle.append(connection)
         else:
             connection.close()
 
-    def disconnect(self) -> None:
+    def disconnect(self, keep: int = 0) -> None:
         with contextlib.suppress(IndexError):
-            while True:
-                self._idle.pop().close()
+            while len(self._idle) > keep:
+                self._idle.popleft().close()
 
     def close(self) -> None:
-        self._is_closed = True
+        self.is_open = False
         self.slots.dismiss_waiters()
         self.disconnect()
 
 
 class Nodes:
-    """The nodes of all endpoints, of which one is preferred. A name with several addresses is several nodes."""
+    """The nodes of all endpoints and the discovered members, of which one is preferred.
+
+    A name with several addresses is several nodes. Other threads replace the collections, and never change them.
+    """
 
     def __init__(self, endpoints: str | Iterable[str], runtime: Runtime, credentials: Credentials) -> None:
         self.runtime = runtime
@@ -133,13 +153,38 @@ class Nodes:
         self._names = [target for target in self._by_endpoint if is_name(target.host)]
         self._lookup: threading.Thread | None = None
         self._lookup_due = 0.0
-        self.preferred = self._all()[0]
+        self.members: dict[str, Node] = {}
+        self._leaders: Leaders | None = None
+        self._near: set[Node] = set()
+        self.is_closed = False
+        self.preferred = self.given()[0]
 
-    def _all(self) -> list[Node]:
+    def given(self) -> list[Node]:
         return [node for nodes in self._by_endpoint.values() for node in nodes]
 
-    def in_order(self) -> list[Node]:
-        """Returns the nodes, starting with the preferred one."""
+    def _all(self) -> list[Node]:
+        return list(dict.fromkeys([*self.given(), *self.members.values()]))
+
+    def _share(self) -> int:
+        return max(ROUTED_CONNECTIONS // max(len(self.members), 1), 2)
+
+    def set_members(self, members: dict[str, Node], leaders: Leaders | None) -> None:
+        """Each client prefers a random one of the nearest members, and draws again when those change."""
+        before, self.members, self._leaders = self._all(), members, leaders
+        usable = [node for node in members.values() if not node.has_failed]
+        near_s = 1.5 * min((node.link.fastest_s for node in usable), default=0) + NEAR_S
+        near = [node for node in usable if node.link.fastest_s <= near_s]
+        if near and (set(near) != self._near or self.preferred not in near):
+            self.preferred = random.SystemRandom().choice(near)
+        self._near, current = set(near), self._all()
+        for node in {*before, *current}:
+            if self.is_closed or node not in current:
+                node.close()
+            elif members and node is not self.preferred:
+                node.disconnect(keep=self._share())
+
+    def in_order(self, key: str | None = None) -> list[Node]:
+        """Returns the nodes, starting with the leader of a key or else with the preferred one."""
         if self._names and time.monotonic() >= self._lookup_due and not (self._lookup and self._lookup.is_alive()):
             # In the background, because a lookup has no timeout.
             self._lookup_due = time.monotonic() + LOOKUP_INTERVAL_S
@@ -147,15 +192,21 @@ class Nodes:
             self._lookup.start()
         nodes, preferred = self._all(), self.preferred
         start = nodes.index(preferred) if preferred in nodes else 0
-        return nodes[start:] + nodes[:start]
+        nodes, members, leaders = nodes[start:] + nodes[:start], self.members, self._leaders
+        if members and leaders is not None:
+            leader = None if key is None else members.get(leaders.leader_of(key))
+            first = leader if leader is not None and len(leader.attempts) < self._share() else preferred
+            nodes.sort(key=lambda node: (node.has_failed, node is not first, node not in self._near))
+        return nodes
 
     def avoid(self, node: Node) -> None:
         """Prefers the next node, unless another call has already moved on."""
-        nodes = self.in_order()
+        nodes, node.has_failed = self.in_order(), True
         if nodes[0] is node:
             self.preferred = nodes[1 % len(nodes)]
 
     def close(self) -> None:
+        self.is_closed = True
         for node in self._all():
             node.close()
 

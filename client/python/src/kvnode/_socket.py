@@ -37,8 +37,13 @@ class Link:
     """What all connections to a node have measured, so that timeouts tell slow from silent."""
 
     round_trip_s: float = ROUND_TRIP_MAX_S
+    # The shortest time in which the node has answered anything. Unlike a single sample, it ignores load.
+    fastest_s: float = math.inf
     # When bytes last arrived, or until when an upload may delay them.
     active_until: float = -math.inf
+
+    def note_answer(self, after_s: float) -> None:
+        self.fastest_s = min(self.fastest_s, after_s)
 
     def note_activity(self, lasting_s: float = 0) -> None:
         self.active_until = max(self.active_until, time.monotonic() + lasting_s)
@@ -102,6 +107,7 @@ class Socket:
         await self._wait(to_write=True)
         if number := self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
             raise OSError(number, os.strerror(number))
+        self._link.note_answer(time.monotonic() - began)
         self._link.round_trip_s = min(time.monotonic() - began, ROUND_TRIP_MAX_S)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)

@@ -17,7 +17,9 @@ from typing import Protocol, TypeVar
 
 from . import _wire
 from ._attempt import CANNOT_CONNECT, CONFIRMED_FOR_S, Attempt, Stream, of_read
+from ._discovery import Discovery
 from ._nodes import Node, Nodes
+from ._routes import routing_key
 from ._runtime import Work
 from ._wire import Message
 from .errors import AccessDeniedError, Error, OutcomeUnknownError, UnavailableError
@@ -52,12 +54,13 @@ class Closeable(Protocol):
 class Transport:
     """The calls of one client."""
 
-    def __init__(self, nodes: Nodes, timeout_s: float) -> None:
+    def __init__(self, nodes: Nodes, timeout_s: float, route_to_leader: bool) -> None:
         if not 0 < timeout_s < math.inf:
             raise ValueError("timeout must be a positive number of seconds")
         self.nodes = nodes
         self.runtime = nodes.runtime
         self.timeout_s = timeout_s
+        self._discovery = Discovery(nodes) if route_to_leader else None
         # The watches, leases and locks that end with the client.
         self.dependents: weakref.WeakSet[Closeable] = weakref.WeakSet()
         self._is_closing = self._is_closed = False
@@ -97,16 +100,25 @@ class Transport:
         `attempt_s` is for renewals. It limits every attempt, and the call does not wait behind the client's others.
         An urgent call leaves its first node sooner if that is silent.
         """
-        return await self._run(method, request, effect, timeout_s, attempt_s, is_urgent, Attempt.finish)
+        key = routing_key(request) if self.nodes.members else None
+        return await self._run(method, request, key, effect, timeout_s, attempt_s, is_urgent, Attempt.finish)
 
     async def stream(self, method: str, request: Message) -> Stream:
-        """Opens a stream, and waits for its first message."""
-        return await self._run(method, request, Effect.READ, self.timeout_s, None, True, Stream.open)
+        """Opens a stream, and waits for its first message. It is not routed, because a node's watchers share one poll."""
+        stream = await self._run(method, request, None, Effect.READ, self.timeout_s, None, True, Stream.open)
+        # A client that only watches must learn about new members too.
+        stream.on_message = self._note_use
+        return stream
+
+    def _note_use(self) -> None:
+        if self._discovery is not None and not self._is_closing:
+            self._discovery.note_use()
 
     async def _run(
         self,
         method: str,
         request: Message,
+        key: str | None,
         effect: Effect,
         timeout_s: float,
         attempt_s: float | None,
@@ -115,12 +127,13 @@ class Transport:
     ) -> T:
         is_write = effect in (Effect.WRITE, Effect.COMMIT)
         body = _wire.dumps(request)
+        self._note_use()
         deadline = time.monotonic() + timeout_s
         failures: dict[Node, Error] = {}
         refusal_took_s = 0.0
         rounds = 0
         while True:
-            nodes = self.nodes.in_order()
+            nodes = self.nodes.in_order(key)
             for node in nodes:
                 if self._is_closed:
                     raise RuntimeError("the client is closed")
@@ -166,6 +179,7 @@ class Transport:
                 else:
                     if failures:
                         self.nodes.preferred = node
+                    node.has_failed = False
                     return result
             pause_s = jittered(min(BACKOFF_MIN_S * 2 ** min(rounds, 8), BACKOFF_MAX_S))
             is_hopeless = all(isinstance(error, AccessDeniedError) for error in failures.values())

@@ -145,6 +145,11 @@ def error_of_operation(failure: Message) -> errors.Error:
     return error_of({**report, "message": message, "facts": facts})
 
 
+def own_id(members: list[Message]) -> str:
+    """Returns the ID of the node that has sent this list of members."""
+    return next((member["node"]["id"] for member in members if member["is_self"]), "")
+
+
 def selection(where: str | None, params: Mapping[str, object] | None) -> Message:
     """Returns the field `filter` of a request. Parameters travel beside the expression, and are never parsed."""
     if where is None:

@@ -59,9 +59,10 @@ class Client(_client.Client):
         ca_file: FilePath | None = None,
         cert_file: FilePath | None = None,
         key_file: FilePath | None = None,
+        route_to_leader: bool = True,
     ) -> None:
         credentials = Credentials(token, token_file, ca_file, cert_file, key_file)
-        super().__init__(Transport(Nodes(endpoints, Tasks(), credentials), timeout))
+        super().__init__(Transport(Nodes(endpoints, Tasks(), credentials), timeout, route_to_leader))
 
     async def __aenter__(self) -> "Client":  # noqa: PYI034 - typing.Self needs Python 3.11
         return self

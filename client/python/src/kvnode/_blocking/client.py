@@ -33,6 +33,8 @@ class Client(KeySpace):
         ca_file: The certificate of the ring's CA. Endpoints without a scheme then use TLS.
         cert_file: A client certificate. The TLS files are read for each connection.
         key_file: Its private key.
+        route_to_leader: Whether to learn the ring's other members, and send each call to the leader of its key.
+            Behind a proxy or NAT, the client uses only its endpoints anyway.
     """
 
     _inner: _client.Client
@@ -47,9 +49,10 @@ class Client(KeySpace):
         ca_file: FilePath | None = None,
         cert_file: FilePath | None = None,
         key_file: FilePath | None = None,
+        route_to_leader: bool = True,
     ) -> None:
         credentials = Credentials(token, token_file, ca_file, cert_file, key_file)
-        super().__init__(_client.Client(Transport(Nodes(endpoints, Threads(), credentials), timeout)))
+        super().__init__(_client.Client(Transport(Nodes(endpoints, Threads(), credentials), timeout, route_to_leader)))
 
     def collection(self, name: str) -> Collection:
         """Returns a collection. Its first write creates it."""

@@ -1,0 +1,45 @@
+"""Maps a request to the leader of its partition. An outdated route only costs a hop, since any node serves any key."""
+
+import hashlib
+
+from ._wire import Message
+
+HASHES = 1 << 128
+
+
+class Leaders:
+    """One node's recent view of the leaders, from a response of `Cluster.Leaders`."""
+
+    def __init__(self, view: Message) -> None:
+        ids = dict(enumerate(view["nodes"]))
+        self._ids: list[str] = [ids.get(index, "") for index in view["leaders"]]
+        # As in ring/src/partition.rs. The factor is the one that the ring hashes with, and not its number of copies.
+        self._slot_length: int = HASHES // view["replication_factor"]
+        self._partition_length = (self._slot_length - 1) // len(self._ids) + 1
+
+    def partition_of(self, key: str) -> int:
+        position = int.from_bytes(hashlib.sha256(key.encode()).digest()[:16], "big")
+        return position % self._slot_length // self._partition_length
+
+    def leader_of(self, key: str) -> str:
+        """Returns the leader's ID, which is empty if it is unknown."""
+        return self._ids[self.partition_of(key)]
+
+
+def routing_key(request: Message) -> str | None:
+    """Returns the key or the collection whose leader should get a request, or None if any node does as well."""
+    if "stale" in request:
+        # A near replica is better than a far leader.
+        return None
+    if "operations" in request:
+        # A transaction is decided in the partition of its first write.
+        writes = (operation for operation in request["operations"] if "get" not in operation)
+        return _key_in(next(writes, None) or next(iter(request["operations"]), {}))
+    return request.get("collection") or _key_in(request)
+
+
+def _key_in(message: Message) -> str | None:
+    """An operation, or a write with a TTL, wraps the message that has the key."""
+    if isinstance(key := message.get("key"), str):
+        return key
+    return next((_key_in(inner) for inner in message.values() if isinstance(inner, dict)), None)
