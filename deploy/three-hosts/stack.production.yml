@@ -8,8 +8,8 @@ services:
     env_file: ["${SECRETS:?the directory with ring.secret and backup.env}/backup.env"]
     environment:
       KVNODE_SECRET_FILE: /run/secrets/ring.secret
-      # A container does not know the address at which its host publishes it.
-      KVNODE_TLS_NAMES: ${HOSTS:?the addresses or names of all hosts, separated by commas}
+      # A container does not know the address at which its host publishes it, or the names of its service in the stack `kvnode`.
+      KVNODE_TLS_NAMES: "node,tasks.node,kvnode_node,tasks.kvnode_node,${HOSTS:?the addresses or names of all hosts, separated by commas}"
     secrets:
       - { source: ring, target: ring.secret, uid: "65532", mode: 0400 }
 

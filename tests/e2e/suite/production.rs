@@ -144,7 +144,7 @@ pub(crate) fn compose() -> Res<()> {
     operator.write_backup_env(&folder, false)?;
     ring.run(&UP)?;
     operator.root().wait_fully_replicated()?;
-    operator.check_login_at("localhost")?;
+    ["localhost", "kvnode", "node1"].into_iter().try_for_each(|name| operator.check_login_at(name))?;
     let application = operator.fill()?;
 
     ring.run(&["rm", "--stop", "--force"])?;
@@ -176,7 +176,8 @@ pub(crate) fn hosts_and_stack() -> Res<()> {
     site.deploy(&[&file("stack.yml"), &file("stack.production.yml")], &[&secrets, &hosts])?;
     operator.root().wait_fully_replicated()?;
     operator.restore(&application)?;
-    operator.check_login_at(&operator.endpoint)?;
+    let names = [operator.endpoint.as_str(), "node", "tasks.node", "kvnode_node"];
+    names.into_iter().try_for_each(|name| operator.check_login_at(name))?;
     operator.root().wait_durable_with_greeting()
 }
 
