@@ -19,6 +19,7 @@ mod history;
 mod import;
 mod index;
 mod kv;
+mod layout;
 mod lease;
 mod leave;
 mod locate;
@@ -115,6 +116,10 @@ pub(super) enum Command {
     Leave(leave::Leave),
     #[command(about = "Retire a node that is down for good")]
     Remove(remove::Remove),
+    #[command(about = "Show or change the number of copies of each key")]
+    Replicas(layout::Replicas),
+    #[command(about = "Show or change the rule that chooses the nodes of each key")]
+    Placement(layout::Placement),
     /// Show or finish a rolling upgrade
     Upgrade(upgrade::Upgrade),
     #[command(about = "Save one instant of the ring or a collection, or list or verify backups")]
@@ -244,6 +249,8 @@ impl Command {
             Command::Leave(c) => block_on(false, c.run(target))??,
             Command::Remove(c) => block_on(false, c.run(target))??,
             Command::Verify(c) => block_on(false, c.run(target))??,
+            Command::Replicas(c) => block_on(false, c.run(target))??,
+            Command::Placement(c) => block_on(false, c.run(target))??,
             Command::Upgrade(c) => block_on(false, c.run(target))??,
             Command::Backup(c) => return c.run(target, format),
             Command::Restore(c) => return block_on(true, c.run(target, format, serve))?,

@@ -32,6 +32,7 @@ Operating a ring:
   status, healthcheck          Check the ring, or the node on this machine
   members, ring, locate        Show the nodes, their shares, or a key's replicas
   leave, remove                Retire a running node, or one that is down
+  replicas, placement          Change the number of copies, or where they are
   upgrade                      Show or finish a rolling upgrade
   secret, user, certs          Manage the ring's secret, users and certificates
   config, bench                Show the settings, or benchmark a ring

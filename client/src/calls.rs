@@ -246,6 +246,16 @@ impl Client {
             .await
     }
 
+    /// Changes the number of replicas or their placement, through the node at the first endpoint. The default request only
+    /// reports the progress. Never fails over.
+    pub async fn change_layout(
+        &self,
+        request: v1::ChangeLayoutRequest,
+    ) -> Result<v1::ChangeLayoutResponse, Error> {
+        self.call_first_endpoint(async move |mut node: ClusterClient<_>| node.change_layout(request).await)
+            .await
+    }
+
     /// Makes the ring compare all replicas, and returns the progress. Start with a `run` of 0, and repeat the call with that of
     /// the response until nothing is pending. Never fails over.
     pub async fn verify(&self, run: u64) -> Result<v1::VerifyResponse, Error> {

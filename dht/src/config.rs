@@ -27,8 +27,7 @@ pub struct Config {
     pub replication_factor: u8,
     /// The number of partitions of a ring that this node bootstraps.
     pub partitions: u32,
-    /// A ring with more members than this uses Chord lookups to find partitions. At feature level 0, a memory-only ring of
-    /// that size also derives its placement from them.
+    /// At feature level 0, a memory-only ring with more members than this derives its placement from Chord lookups.
     pub table_members_max: usize,
     /// The length of Chord's successor list, at least twice the replication factor.
     pub successors: usize,

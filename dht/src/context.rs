@@ -5,6 +5,7 @@ mod capabilities;
 mod conditions;
 pub(crate) mod disk;
 pub(crate) mod journal;
+mod layout;
 mod links;
 pub(crate) mod memory;
 mod overrides;
@@ -31,6 +32,7 @@ use placement::PlacementView;
 use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;
 use restore_wait::RestoreWait;
+use ring::layout::{Layout, PlacementRule};
 use ring::members::{GONE_AFTER, Members};
 use ring::{NodeId, NodeRef, PartitionId, Partitions, RingId, Time};
 use std::collections::VecDeque;
@@ -59,6 +61,8 @@ pub(crate) struct Context {
     pub(crate) ring: Option<RingId>,
     pub(crate) restore_wait: RestoreWait,
     pub(crate) members: Members,
+    /// The layout with which the ring was created.
+    pub(crate) founding_layout: Layout,
     pub(crate) placement: PlacementView,
     ranking: Ranking,
     pub(crate) process: ProcessState,
@@ -98,6 +102,7 @@ impl Context {
         rng: ChaCha8Rng,
         now: Time,
     ) -> Context {
+        let founding_layout = Layout::founding(partitions.space(), PlacementRule::Scattered);
         Context {
             me,
             config,
@@ -108,7 +113,8 @@ impl Context {
             ring: None,
             restore_wait: RestoreWait::Open,
             members,
-            placement: PlacementView::new(me, partitions, now),
+            founding_layout,
+            placement: PlacementView::new(me, partitions, founding_layout, now),
             ranking: Ranking::default(),
             process: ProcessState::new(me),
             peers: Peers::new(),

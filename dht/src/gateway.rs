@@ -303,8 +303,7 @@ impl Gateway {
                 return cached;
             }
         }
-        let mut live = ctx.nodes_to_ask(partition, last.is_some());
-        live.retain(|n| ctx.member(n.id).has_joined());
+        let mut live = ctx.nodes_to_ask(partition, last.is_some() && !is_early);
         if last.is_none() {
             // An outranked leader has probably handed over, and would be slow to say so.
             let best = ctx.best_leader(partition, &live);

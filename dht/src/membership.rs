@@ -5,6 +5,7 @@ pub(crate) mod death_proof;
 pub(crate) mod greetings;
 pub(crate) mod joining;
 pub(crate) mod leaving;
+mod positions;
 pub(crate) mod relay;
 pub(crate) mod routing;
 pub(crate) mod stopping;

@@ -12,6 +12,8 @@ mod dispatch;
 mod durable;
 mod filling;
 mod health;
+mod layout;
+mod locations;
 mod monitor;
 mod stalls;
 mod status;
@@ -75,6 +77,7 @@ use messages::trace::Trace;
 use messages::tx_report::TxReport;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
+use ring::layout::Layout;
 use ring::members::{DetectorConfig, MemberInfo, Members};
 use ring::{NodeRef, PartitionId, Partitions, RingId, Space, Time};
 use std::net::SocketAddr;
@@ -405,6 +408,7 @@ impl DhtNode {
                 let location = Box::new(self.locate(&key));
                 self.ctx.reply(id, Reply::Located(location));
             }
+            Request::LookUp(partition) => self.routing.trace(ctx, id, partition),
             Request::Scan { from, to, after } => {
                 let (held, has_more) = self.scan(from, to, after.as_ref());
                 self.ctx.reply(id, Reply::Scanned { keys: held, has_more });
@@ -424,6 +428,10 @@ impl DhtNode {
                 ctx.reply(id, Reply::Removed(outcome));
             }
             Request::FinishUpgrade { is_dry_run } => self.upgrade.begin(ctx, id, is_dry_run),
+            Request::ChangeLayout { change, is_dry_run } => {
+                let reply = self.change_layout(change, is_dry_run);
+                self.ctx.reply(id, reply);
+            }
             Request::Backup(request) => self.begin_backup_step(id, *request),
         }
     }
@@ -544,6 +552,11 @@ impl DhtNode {
     /// The ring's feature level, as far as this node has learnt it.
     pub fn feature_level(&self) -> Level {
         self.ctx.peers.feature_level
+    }
+
+    /// The ring's layout, as far as this node has learnt it.
+    pub fn layout(&self) -> Layout {
+        self.ctx.layout()
     }
 
     /// Whether this node is neither coordinating nor recovering a transaction.

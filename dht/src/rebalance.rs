@@ -13,6 +13,7 @@
 //!
 //! Source: Glendenning et al. 2011 (Scatter); `docs/design/protocol.md`, "Reconfiguration".
 
+mod blocked;
 mod history;
 mod leadership;
 pub(crate) mod load;
@@ -21,13 +22,16 @@ pub(crate) mod room;
 mod rules;
 pub(crate) mod snapshot_sender;
 pub(crate) mod snapshot_transfer;
+mod throttle;
 
 use crate::context::Context;
 use crate::rebalance::history::HistoryShortages;
 use crate::rebalance::leadership::LeaderBalancer;
 use crate::rebalance::room::{has_room, is_last_copy};
 use crate::rebalance::snapshot_sender::SnapshotSender;
+use crate::rebalance::throttle::Throttle;
 use crate::replication::Replicas;
+use core::cmp::Reverse;
 use core::time::Duration;
 use messages::compat::Capability;
 use messages::counters::RoundKind;
@@ -57,6 +61,7 @@ pub(crate) struct Rebalancer {
     /// The latest placement version for which all partitions were queued.
     checked_version: u64,
     leadership: LeaderBalancer,
+    throttle: Throttle,
     next_hint: Time,
     /// The pending partitions with target members that have no room for them.
     unplaced: BTreeMap<PartitionId, Vec<NodeRef>>,
@@ -135,11 +140,15 @@ impl Rebalancer {
         }
         if self.next_sweep <= ctx.now && self.unswept.is_empty() {
             self.next_sweep = ctx.now + ctx.config.rebalance_interval;
-            self.unswept.extend(self.pending.iter().rev());
+            self.unswept.extend(&self.pending);
+            self.unswept.sort_unstable_by_key(|id| Reverse(turn(*id)));
         }
         let slice = self.unswept.drain(self.unswept.len().saturating_sub(SWEEP_SLICE_PARTITIONS)..);
         self.changed.extend(slice.filter(|id| self.pending.contains(id)));
-        for id in core::mem::take(&mut self.changed) {
+        self.throttle.begin_check(ctx, transfers);
+        let mut changed = Vec::from_iter(core::mem::take(&mut self.changed));
+        changed.sort_unstable_by_key(|id| turn(*id));
+        for id in changed {
             self.unplaced.remove(&id);
             if self.rebalance(ctx, replicas, transfers, id) == RebalanceProgress::Done {
                 self.pending.remove(&id);
@@ -148,7 +157,9 @@ impl Rebalancer {
         if core::mem::take(&mut self.has_new_override) {
             overrides::announce(ctx, replicas);
         }
-        if !self.pending.is_empty() {
+        if self.pending.is_empty() {
+            self.throttle.on_settled(ctx);
+        } else {
             self.send_leader_hints(ctx, replicas);
             self.schedule(if self.unswept.is_empty() {
                 self.next_sweep.max(ctx.now)
@@ -198,13 +209,14 @@ impl Rebalancer {
         }
         self.has_new_override |= overrides::refresh(ctx, p);
         let present = p.log.members().nodes.clone();
-        let targets = targets_with_absent(ctx, id, &present);
+        let mut targets = targets_with_absent(ctx, id, &present);
+        blocked::substitute(ctx, p, transfers, &mut targets);
         let is_in = |list: &[NodeRef], n: &NodeRef| list.iter().any(|m| m.id == n.id);
         let has_dead = present.iter().any(|n| ctx.process.is_dead(n.id));
         let can_wait = || {
             let holds = |n: &NodeRef| ctx.placement.computed().holder(n.id).is_some();
             !has_dead
-                && present.len() == targets.len()
+                && (present.len() == targets.len() || ctx.is_disputed_size(present.len()))
                 && present.iter().all(holds)
                 && !ctx.member(ctx.me.id).avoids_leading
         };
@@ -232,7 +244,10 @@ impl Rebalancer {
                 && is_heard_since_deaths(ctx, &present, n)
                 && !transfers.is_sending(id, n)
         };
-        let is_proposed = match zone_preserving_steps(ctx, &present, &targets).filter(|_| !has_dead) {
+        let shrunk =
+            || self.unplaced.get(&id).and_then(|_| blocked::without_surplus(ctx, &present, &targets));
+        let steps = zone_preserving_steps(ctx, &present, &targets).or_else(|| Some(vec![shrunk()?]));
+        let is_proposed = match steps.filter(|_| !has_dead) {
             Some(steps) => {
                 steps.into_iter().any(|next| p.log.propose_members(&ctx.process, next, is_healthy).is_ok())
             }
@@ -266,7 +281,9 @@ impl Rebalancer {
             let load = ctx.member_info(to.id).map(|m| m.load).unwrap_or_default();
             let is_healthy = ctx.member(to.id).takes_replicas();
             if is_healthy && (has_room(load, p.records.bytes()) || is_last_copy(ctx, p)) {
-                transfers.request(ctx, id, *to, true);
+                if self.throttle.admits(ctx, &p.log.members().nodes) {
+                    transfers.request(ctx, id, *to, true);
+                }
             } else if !is_healthy || !self.shortages.record(ctx.now, to.id, load, p) {
                 self.unplaced.entry(id).or_default().push(*to);
             }
@@ -276,6 +293,12 @@ impl Rebalancer {
     pub(crate) fn next_timeout(&self) -> Option<Time> {
         self.next_check.into_iter().chain(self.next_stray_check).min()
     }
+}
+
+/// The order in which partitions move. Adjacent partitions have the same members, so their own order would fill one node before
+/// it has given anything away.
+fn turn(id: PartitionId) -> u32 {
+    id.0.reverse_bits()
 }
 
 /// Whether a member has been in contact since this node declared others of the partition dead. A leader that cannot
@@ -290,9 +313,7 @@ fn is_heard_since_deaths(ctx: &Context, present: &[NodeRef], id: NodeId) -> bool
 fn targets_with_absent(ctx: &Context, id: PartitionId, present: &[NodeRef]) -> Vec<NodeRef> {
     let mut targets = ctx.target_members(id);
     for node in present.iter().filter(|n| ctx.members.get(n.id).is_some_and(Member::is_absent)) {
-        if targets.len() < usize::from(ctx.partitions.space().replicas())
-            && targets.iter().all(|t| t.id != node.id)
-        {
+        if targets.len() < ctx.copies() && targets.iter().all(|t| t.id != node.id) {
             targets.push(*node);
         }
     }

@@ -326,7 +326,8 @@ impl Replicas {
         let rejection =
             if let PartitionOp::Execute(seq, action) = &op { self.admit(ctx, id, seq, action) } else { None };
         let Some(p) = self.all.get_mut(id) else {
-            let hint = self.hinted_leader(ctx, id).or_else(|| ctx.best_leader(id, &ctx.target_members(id)));
+            let hint = self.hinted_leader(ctx, id).or_else(|| ctx.claimant(id));
+            let hint = hint.or_else(|| ctx.best_leader(id, &ctx.target_members(id)));
             return caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(hint)));
         };
         if !p.log.is_leader() {

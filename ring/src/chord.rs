@@ -199,7 +199,7 @@ impl Chord {
         if !self.is_member() || self.lookups.count() >= self.config.lookups_max {
             self.outputs.push_back(ChordOutput::Failed { lookup });
         } else if let Some(PositionNeighbours { successors, .. }) = self.neighbours.around(position) {
-            self.outputs.push_back(ChordOutput::Found { lookup, position, successors, hops: 0 });
+            self.outputs.push_back(ChordOutput::Found { lookup, position, successors, path: Vec::new() });
         } else {
             self.start_lookup(now, lookup, position, LookupPurpose::Caller, None);
         }
@@ -235,7 +235,7 @@ impl Chord {
                 self.on_find_successor(from, lookup, position)
             }
             ChordMessage::Found { lookup, predecessor, successors } => {
-                self.on_found(now, lookup, predecessor, successors);
+                self.on_found(now, from, lookup, predecessor, successors);
             }
             ChordMessage::Closer { lookup, peers } => {
                 if self.lookups.on_closer(from, lookup, &peers) {

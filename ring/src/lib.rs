@@ -7,6 +7,7 @@ pub mod backoff;
 pub mod chord;
 pub mod hold_down;
 pub mod ident;
+pub mod layout;
 pub mod lookup_cache;
 pub mod members;
 pub mod partition;
@@ -20,7 +21,9 @@ pub use chord::{Chord, ChordConfig, ChordMessage, ChordOutput, Peer};
 pub use ident::{NodeId, NodeKind, NodeRef, RingId};
 pub use partition::{PartitionId, Partitions};
 pub use partition_map::PartitionMap;
-pub use placement::{HashRing, Placement, choose_position, compute_placement, pick_preferred_leader};
+pub use placement::{
+    HashRing, Placement, choose_balanced_position, choose_position, compute_placement, pick_preferred_leader,
+};
 pub use profile::{Load, Profile, Zone};
 pub use space::{Extent, Offset, Position, Slot, Space};
 pub use time::Time;

@@ -1,4 +1,4 @@
-//! A cache of Chord lookup results, used for placement in rings too large to rely on the member table.
+//! A cache of Chord lookup results, by which a gateway finds a partition when its member table is stale.
 
 use crate::{NodeId, NodeRef, PartitionId, Slot, Time};
 use core::time::Duration;
@@ -6,8 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A client request does not trigger a new lookup for a partition that was found less than this long ago.
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(500);
+/// An older result may name nodes that have gone since.
+const RECENT: Duration = Duration::from_secs(5);
 
-/// The successors of a partition's position in each slot.
+/// The successors of a partition's own position, or at feature level 0 of its position in each slot.
 #[derive(Debug, Default)]
 struct CachedPlacement {
     updated_at: Time,
@@ -37,6 +39,12 @@ impl LookupCache {
             out.extend(free);
         }
         Some(out)
+    }
+
+    /// The nodes that a recent lookup of a partition has found, clockwise.
+    pub fn successors(&self, id: PartitionId, now: Time) -> &[NodeRef] {
+        let recent = self.placements.get(&id).filter(|p| now.since(p.updated_at) < RECENT);
+        recent.and_then(|p| p.slots.get(&0)).map_or(&[], Vec::as_slice)
     }
 
     /// Queues a lookup for a partition, unless its cached result is recent.

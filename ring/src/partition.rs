@@ -1,6 +1,6 @@
 //! The partitions of the key space: P equal ranges of offsets, fixed when the ring is created.
 //!
-//! A key hashes to an offset, and the offset falls into one partition. A partition has R replicas, one in
+//! A key hashes to an offset, and the offset falls into one partition. At feature level 0, a partition has one replica in
 //! each slot of the ring (symmetric replication).
 //!
 //! Invariants:
@@ -93,9 +93,9 @@ impl Partitions {
         self.space.position(slot, self.first_offset(partition))
     }
 
-    /// The slot of the preferred leader, provided that there are at least R nodes.
-    pub fn preferred_slot(&self, partition: PartitionId) -> Slot {
-        u8::try_from(partition.0 % u32::from(self.space.replicas())).unwrap_or(0)
+    /// The partition's own position on the Chord ring: partition p of P is at p/P of the circle.
+    pub fn chord_position(&self, partition: PartitionId) -> Position {
+        u128::from(partition.0).unbounded_shl(128 - self.count.trailing_zeros())
     }
 
     fn first_offset(&self, partition: PartitionId) -> Offset {
@@ -171,7 +171,8 @@ mod tests {
             for slot in p.space().slots() {
                 prop_assert_eq!(p.space().split(p.position(partition, slot)), (slot, p.extent(partition).lo));
             }
-            prop_assert!(p.space().slots().contains(&p.preferred_slot(partition)));
+            let (slot, offset) = p.space().split(p.chord_position(partition));
+            prop_assert_eq!(p.space().position(slot, offset), p.chord_position(partition));
         }
     }
 }

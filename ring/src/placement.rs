@@ -1,5 +1,5 @@
-//! Replica placement. [`Placement`] has the rule of feature level 1, which knows zones and memory limits. This file has
-//! the hash ring, the choice of a joining node's position on it, and the rule of level 0.
+//! Replica placement. [`Placement`] has the rules that know zones and memory limits. This file has the hash ring, and
+//! the rule of feature level 0.
 //!
 //! At level 0, replica i of a partition belongs on the first live node clockwise from the partition's position in slot i
 //! that holds no other replica of the partition. A node's load is therefore the arc from its predecessor to
@@ -10,15 +10,15 @@
 //! 1. A partition is placed on min(R, N) distinct nodes.
 //! 2. While no arc is longer than a slot, a joining node takes replicas only from its successor, and a
 //!    leaving node hands them only to its successor.
-//! 3. A joining node gets a position that no other node has.
 //!
-//! Source: Stoica et al. 2001, Chord, section 4 (successors); Ghodsi 2006, symmetric replication; de Bruijn
-//! and Erdős 1949, Sequences of points on a circle (where to split so that arcs stay even for every N).
+//! Source: Stoica et al. 2001, Chord, section 4 (successors); Ghodsi 2006, symmetric replication.
 
 mod assignment;
 mod domains;
+mod positions;
 mod targets;
 
+pub use positions::{choose_balanced_position, choose_position};
 pub use targets::Placement;
 
 use crate::ident::{NodeId, NodeRef};
@@ -81,6 +81,14 @@ impl HashRing {
         let (before, from) = self.nodes.split_at(self.count_before(position, NodeId(0)));
         from.iter().chain(before).copied()
     }
+
+    /// The first position from `position` on that no node has.
+    pub fn free_position(&self, space: &Space, mut position: Position) -> Position {
+        while self.successors(position).next().is_some_and(|(taken, _)| taken == position) {
+            position = space.add(position, 1);
+        }
+        position
+    }
 }
 
 impl FromIterator<(Position, NodeRef)> for HashRing {
@@ -94,7 +102,7 @@ impl FromIterator<(Position, NodeRef)> for HashRing {
 
 /// The target members of a partition, in slot order. With fewer than R nodes, all nodes are included.
 pub fn compute_placement(partitions: &Partitions, partition: PartitionId, nodes: &HashRing) -> Vec<NodeRef> {
-    let mut out: Vec<NodeRef> = Vec::with_capacity(usize::from(partitions.space().replicas()));
+    let mut out: Vec<NodeRef> = Vec::with_capacity(usize::from(partitions.space().factor()));
     for slot in partitions.space().slots() {
         let position = partitions.position(partition, slot);
         let free = nodes.successors(position).map(|(_, node)| node).find(|node| !out.contains(node));
@@ -125,35 +133,6 @@ pub fn pick_preferred_leader(partition: PartitionId, target: &[NodeRef]) -> Opti
     target.get(nth).copied()
 }
 
-/// Chooses the position of the joining node `new`. It roughly halves one of the longest arcs, so that the
-/// node takes replicas from only one other node.
-///
-/// `jitter` picks among arcs of about equal length and shifts the position slightly, so that two nodes that
-/// join concurrently never choose the same position. They may choose the same arc, in which case one gets
-/// little of it. Load is more even if one host chooses for all nodes that join through it, and includes
-/// those that are still joining in the ring.
-pub fn choose_position(hash_ring: &HashRing, partitions: &Partitions, new: NodeId, jitter: u64) -> Position {
-    let space = partitions.space();
-    let random = mix(new.0 ^ mix(jitter));
-    let mut arcs = arcs(space, hash_ring);
-    let Some(longest) = arcs.iter().map(|a| a.1).max() else {
-        return random_position(space, random);
-    };
-    arcs.retain(|a| a.1 >= longest - longest / 16);
-    let nth = usize::try_from(random >> 32).unwrap_or(0) % arcs.len();
-    let (from, length) = arcs.get(nth).copied().unwrap_or_default();
-    // Slightly unequal halves keep the longest arc below 1.45 times the mean for every number of nodes.
-    // With equal halves it would grow to twice the mean just before each power of two.
-    let n = u128::try_from(hash_ring.len()).unwrap_or(u128::MAX >> 8);
-    let near = length / (4 * n + 3) * (2 * n + 1);
-    let shift = (length >> 38).saturating_mul(u128::from(random & 0xffff_ffff));
-    let mut position = space.add(from, near + shift);
-    while hash_ring.successors(position).next().is_some_and(|(taken, _)| taken == position) {
-        position = space.add(position, 1);
-    }
-    position
-}
-
 /// The start and length of each arc between adjacent nodes.
 fn arcs(space: &Space, hash_ring: &HashRing) -> Vec<(Position, u128)> {
     let Some((mut before, _)) = hash_ring.iter().next_back() else { return Vec::new() };
@@ -163,11 +142,6 @@ fn arcs(space: &Space, hash_ring: &HashRing) -> Vec<(Position, u128)> {
         (core::mem::replace(&mut before, position), length)
     };
     hash_ring.iter().map(arc).collect()
-}
-
-fn random_position(space: &Space, random: u64) -> Position {
-    let (slot, offset) = space.split(u128::from(random) << 64 | u128::from(mix(random)));
-    space.position(slot, offset)
 }
 
 /// Mixes the bits of a number (the finalizer of SplitMix64).
@@ -180,6 +154,7 @@ fn mix(x: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use super::positions::random_position;
     use super::*;
     use proptest::prelude::*;
     use std::collections::BTreeSet;
@@ -296,7 +271,7 @@ mod tests {
             let got = compute_placement(&p, PartitionId(number % p.count()), &hash_ring);
             let distinct: BTreeSet<NodeRef> = got.iter().copied().collect();
             prop_assert_eq!(got.len(), distinct.len());
-            prop_assert_eq!(got.len(), hash_ring.len().min(usize::from(p.space().replicas())));
+            prop_assert_eq!(got.len(), hash_ring.len().min(usize::from(p.space().factor())));
         }
 
         #[test]

@@ -85,8 +85,8 @@ impl Space {
         Some(Space { r, last_offset })
     }
 
-    /// The replication factor R.
-    pub fn replicas(&self) -> u8 {
+    /// The replication factor R with which the ring was created. The number of copies is in its [`crate::layout::Layout`].
+    pub fn factor(&self) -> u8 {
         self.r
     }
 
@@ -95,7 +95,7 @@ impl Space {
         0..self.r
     }
 
-    /// The quorum Q = R/2 + 1.
+    /// A majority of the slots.
     pub fn quorum(&self) -> usize {
         usize::from(self.r / 2) + 1
     }
@@ -204,7 +204,7 @@ mod tests {
         fn a_position_splits_into_the_slot_and_offset_it_was_made_of(r in 0usize..5, h: u128, i: u8) {
             let s = Space::new(RS[r]).expect("a valid factor");
             let (_, o) = s.locate_hash(h);
-            let slot = i % s.replicas();
+            let slot = i % s.factor();
             prop_assert_eq!(s.split(s.position(slot, o)), (slot, o));
         }
 

@@ -176,7 +176,7 @@ impl Ring {
         };
         let table = rows(
             &["SLOT", "FIRST", "LAST", "NODE", "OVERLAY", "STATE"],
-            ring.pieces.iter().map(row).collect(),
+            status::copies(&ring).iter().map(row).collect(),
         );
         let plain = if is_piped() {
             columns(&table)

@@ -13,7 +13,7 @@ use serde_json::json;
 /// Show the partition and the replicas of a key.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The replica marked 'home' is the preferred leader. All keys of a collection are in one partition.\n\n\
+    after_help = "The replica marked 'home' is the preferred leader. A terminal also gets the partition's position and the path of a lookup. All keys of a collection are in one partition.\n\n\
     Examples:\n  kvnode locate greeting\n  kvnode locate --collection jobs -o json"
 )]
 pub(crate) struct Locate {
@@ -50,7 +50,10 @@ impl Locate {
         if let Some(collection) = &self.collection {
             (json["key"], json["collection"]) = (json!(self.key), json!(collection));
         }
-        let mut output = Output::new(columns(&table), json, table);
+        // In a pipe, each line is a replica.
+        let words = formats::location::explanation(&location).into_iter().filter(|_| !is_piped());
+        let plain = [columns(&table)].into_iter().chain(words).collect::<Vec<_>>().join("\n");
+        let mut output = Output::new(plain, json, table);
         output.warnings.extend(outage::warning(&client).await);
         Ok(output)
     }

@@ -249,6 +249,8 @@ catalogue! {
     SALVAGE_BLOCKED = "KV-NODE-012", FailedPrecondition, 409, Condition, NotDone;
     /// No replica was chosen: the partition is not disputed, or the node has none of its compared replicas.
     CHOICE_REFUSED = "KV-NODE-013", FailedPrecondition, 409, Condition, NotDone;
+    /// The number of replicas or their placement was not changed: the result would not fit, or partitions have no quorum.
+    LAYOUT_REFUSED = "KV-NODE-020", FailedPrecondition, 409, Condition, NotDone;
     /// The request is malformed.
     REQUEST_MALFORMED = "KV-REQ-001", InvalidArgument, 400, Usage, NotDone;
     /// The batch has too many operations, or reads more data than fits in one response.

@@ -205,7 +205,34 @@ pub fn notes(s: &v1::StatusResponse) -> Vec<String> {
     });
     let backup =
         s.last_backup_age_seconds.map(|age_s| format!("the last backup was {} ago", age_text(age_s)));
-    [zones, replaced, upgrade, unzoned, dead, failing, backup].into_iter().flatten().collect()
+    [zones, replaced, upgrade, unzoned, dead, failing, backup]
+        .into_iter()
+        .chain(layout_notes(s))
+        .flatten()
+        .collect()
+}
+
+/// From this many nodes on, two of them fail together too often for three replicas.
+const OUTGROWN_NODES_MIN: u32 = 10;
+
+/// Advice on the number of replicas and on their placement.
+fn layout_notes(s: &v1::StatusResponse) -> [Option<String>; 2] {
+    let has_zones = s.zones.as_ref().is_some_and(|z| z.count >= 3 && z.members_without_zone == 0);
+    let outgrown = (s.holders >= OUTGROWN_NODES_MIN && s.replication_factor < 5 && !has_zones).then(|| {
+        format!(
+            "among {} nodes, a few failures at once can stop keys that have {}: set --zone on every node, with at least three zones, or run 'kvnode replicas 5'",
+            s.holders,
+            count_text(s.replication_factor, "replica")
+        )
+    });
+    let is_upgraded = s.durability.as_ref().is_some_and(|d| d.feature_level >= d.feature_level_max);
+    let scattered = (s.placement() == v1::Placement::Scattered
+        && is_upgraded
+        && s.holders > s.replication_factor)
+        .then(|| {
+            "replicas are scattered, so nearly all nodes share data; see 'kvnode placement --help'".to_owned()
+        });
+    [outgrown, scattered]
 }
 
 /// The first of `count` names, in parentheses. Clients choose them, and must not control the terminal.

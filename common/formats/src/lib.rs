@@ -3,5 +3,6 @@
 pub mod discovery;
 pub mod health;
 pub mod json;
+pub mod location;
 pub mod locks;
 pub mod status;

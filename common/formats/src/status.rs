@@ -147,7 +147,7 @@ fn outage(o: &Outage) -> Json {
 pub fn status(s: &v1::StatusResponse) -> Json {
     let line = |line: Line| json!({ "severity": line.severity.name(), "text": line.text });
     let report: Json = health::report(s).into_iter().map(line).collect();
-    json!({
+    let mut json = json!({
         "sentence": health_summary(s), "severity": health::severity(s).name(), "report": report,
         "outage": health::outage(s).as_ref().map(outage),
         "node": id_of(s.node.as_ref()), "address": address_of(s.node.as_ref()), "phase": phase_name(s.phase),
@@ -164,7 +164,9 @@ pub fn status(s: &v1::StatusResponse) -> Json {
         "last_backup_age_seconds": s.last_backup_age_seconds,
         "dead_hosts": s.dead_hosts.as_ref().map(|dead| json!({ "count": dead.count, "names": dead.names })),
         "failing_services": s.failing_services.as_ref().map(|f| json!({ "services": f.services, "instances": f.instances, "names": f.names })),
-    })
+    });
+    (json["placement"], json["holders"]) = (placement_name(s.placement()).into(), s.holders.into());
+    json
 }
 
 fn memory(m: &v1::Memory) -> Json {
@@ -210,8 +212,25 @@ pub fn ring(ring: &v1::RingResponse) -> Json {
             "node": id_of(p.owner.as_ref()), "overlay_address": address_of(p.owner.as_ref()), "live": p.live,
         })
     };
-    let pieces: Vec<Json> = ring.pieces.iter().map(one).collect();
-    json!({ "replication_factor": ring.replication_factor, "pieces": pieces })
+    let [pieces, copies] = [&ring.pieces[..], copies(ring)].map(|all| all.iter().map(one).collect::<Json>());
+    let mut json = json!({ "replication_factor": ring.replication_factor, "pieces": pieces });
+    if !ring.copies.is_empty() {
+        json["copies"] = copies;
+    }
+    json
+}
+
+/// The ranges of partitions with a slot for each replica that the ring has now.
+pub fn copies(ring: &v1::RingResponse) -> &[v1::Piece] {
+    if ring.copies.is_empty() { &ring.pieces } else { &ring.copies }
+}
+
+/// The name of a placement rule. Nodes that are too old to say have only one.
+pub fn placement_name(placement: v1::Placement) -> &'static str {
+    match placement {
+        v1::Placement::Unspecified | v1::Placement::Scattered => "scattered",
+        v1::Placement::Successors => "successors",
+    }
 }
 
 /// The replicas of a key.
@@ -219,9 +238,12 @@ pub fn location(key: &str, l: &v1::LocateResponse) -> Json {
     let one = |r: &v1::Replica| {
         json!({
             "slot": r.slot, "position": r.position, "node": id_of(r.owner.as_ref()),
-            "overlay_address": address_of(r.owner.as_ref()), "home": r.slot == l.home_slot,
+            "overlay_address": address_of(r.owner.as_ref()), "home": r.slot == l.home_slot, "node_position": r.owner_position,
         })
     };
     let replicas: Vec<Json> = l.replicas.iter().map(one).collect();
-    json!({ "key": key, "partition": l.partition, "home_slot": l.home_slot, "replicas": replicas })
+    json!({
+        "key": key, "partition": l.partition, "home_slot": l.home_slot, "replicas": replicas, "position": l.position,
+        "placement": placement_name(l.placement()), "lookup_path": nodes(&l.lookup_path), "explanation": crate::location::explanation(l),
+    })
 }

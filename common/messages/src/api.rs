@@ -3,6 +3,7 @@
 mod address;
 mod availability;
 pub mod backup;
+pub mod layout;
 mod links;
 mod readiness;
 mod status;
@@ -32,6 +33,8 @@ use crate::tx::{Step, TxLog};
 use crate::verify::{KeptReport, VerifyReport};
 use backup::{BackupError, BackupReply, BackupRequest};
 use core::time::Duration;
+use layout::{LayoutChange, LayoutReport};
+use ring::layout::Layout;
 use ring::members::Handicap;
 use ring::{NodeId, NodeRef, PartitionId, Position, RingId};
 use std::net::SocketAddr;
@@ -141,6 +144,8 @@ pub enum Request {
         /// The key.
         key: Key,
     },
+    /// Looks up the position of a partition through Chord, to show the path.
+    LookUp(PartitionId),
     /// Lists the plain keys in this node's own replicas, without consulting a quorum.
     Scan {
         /// The first position.
@@ -174,6 +179,13 @@ pub enum Request {
     /// Raises the ring to the newest feature level (`kvnode upgrade finish`).
     FinishUpgrade {
         /// Only report what stands in the way.
+        is_dry_run: bool,
+    },
+    /// Changes the number of copies or the placement rule, and reports how far the ring is from that layout.
+    ChangeLayout {
+        /// What to change.
+        change: LayoutChange,
+        /// Only report what the change requires.
         is_dry_run: bool,
     },
     /// A step of a backup or a restore, or another operation on a whole collection.
@@ -255,6 +267,8 @@ pub enum Reply {
     Ring(Vec<PartitionView>),
     /// To `Locate`.
     Located(Box<KeyLocation>),
+    /// To `LookUp`: the nodes that have answered, and last the position's successor. Empty if the lookup has failed.
+    LookedUp(Vec<NodeRef>),
     /// To `Scan`: one page, ordered by position and key.
     Scanned {
         /// The keys that have a value.
@@ -280,6 +294,8 @@ pub enum Reply {
     Removed(RemoveOutcome),
     /// To `FinishUpgrade`.
     Upgrade(Box<UpgradeReport>),
+    /// To `ChangeLayout`.
+    Layout(Box<LayoutReport>),
     /// To `Backup`.
     Backup(Box<Result<BackupReply, BackupError>>),
 }
@@ -577,6 +593,8 @@ pub enum Event {
         /// The new level.
         level: Level,
     },
+    /// This node follows a new layout.
+    LayoutChanged(Layout),
     /// A node of an older release was not admitted, because it does not support the ring's feature level.
     OldNodeRefused(NodeRef),
     /// The stored snapshot of this partition is damaged. The replica is silent until it has a new one.

@@ -110,6 +110,8 @@ pub enum Capability {
 
     /// A transaction's read can leave out a large value, and a commit id can be looked up without a log entry.
     TxnQueries,
+    /// The number of copies and the placement rule can change, and new rings place partitions on their successors.
+    Layouts,
 }
 
 /// What a capability depends on.
@@ -159,6 +161,7 @@ impl Capability {
             | Self::RangePermissions
             | Self::ExpiringCounters
             | Self::SharedLocks => Need::Level(Level::L4),
+            Self::Layouts => Need::Level(Level::L5),
         }
     }
 

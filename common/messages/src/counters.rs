@@ -165,6 +165,7 @@ impl MessageKind {
             Message::Join { .. }
             | Message::JoinAccepted(_)
             | Message::JoinAcceptedAtLevel(..)
+            | Message::JoinAcceptedWithLayout(..)
             | Message::JoinDenied(_)
             | Message::RejoinProbe { .. }
             | Message::RejoinDenied(_)

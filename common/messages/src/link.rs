@@ -69,6 +69,7 @@ impl Lane {
             Message::Join { .. }
             | Message::JoinAccepted(_)
             | Message::JoinAcceptedAtLevel(..)
+            | Message::JoinAcceptedWithLayout(..)
             | Message::JoinDenied(_)
             | Message::RejoinProbe { .. }
             | Message::RejoinDenied(_)

@@ -2,7 +2,7 @@
 //!
 //! | purpose | messages |
 //! |---|---|
-//! | joining a ring | `Join`, `JoinAccepted`, `JoinAcceptedAtLevel`, `JoinDenied`, `RejoinProbe`, `RejoinDenied`, `Dissolve` |
+//! | joining a ring | `Join`, `JoinAccepted`, `JoinAcceptedAtLevel`, `JoinAcceptedWithLayout`, `JoinDenied`, `RejoinProbe`, `RejoinDenied`, `Dissolve` |
 //! | membership | `Gossip`, `Greeting`, `Chord`, `IdentityProbe`, `IdentityReply` |
 //! | consensus | `Log` (wraps a [`PaxosBody`]), `LeadershipCheck`, `LeadershipCheckReply` |
 //! | forwarding to a leader | `Attempt`, `AttemptReply` |
@@ -34,6 +34,7 @@ use crate::sweep::{SweepReply, SweepRequest};
 use crate::verify::VerifyMessage;
 use core::time::Duration;
 use paxos::{Ballot, Index, Membership, PaxosBody, PaxosMessage};
+use ring::layout::Layout;
 use ring::members::{Gossip, MemberInfo};
 use ring::{ChordMessage, NodeId, NodeRef, PartitionId, Position, Profile, RingId};
 use serde::{Deserialize, Serialize};
@@ -51,7 +52,7 @@ pub struct RingInfo {
     pub ring: RingId,
     /// Empty rings that this one replaced when it was bootstrapped.
     pub replaced: Vec<RingId>,
-    /// The number of replicas per partition.
+    /// The replication factor with which it was created, which determines the partition of a key.
     pub replication_factor: u8,
     /// The number of partitions.
     pub partitions: u32,
@@ -498,6 +499,8 @@ pub enum Message {
         /// The id of the check.
         check_id: u64,
     },
+    /// Like `JoinAcceptedAtLevel`, with the ring's founding layout. Needs feature level 5.
+    JoinAcceptedWithLayout(Box<JoinGrant>, Level, Vec<(NodeId, Profile)>, Layout),
 }
 
 impl From<VerifyMessage> for Message {
@@ -566,6 +569,7 @@ impl Message {
             Message::Join { .. }
                 | Message::JoinAccepted(_)
                 | Message::JoinAcceptedAtLevel(..)
+                | Message::JoinAcceptedWithLayout(..)
                 | Message::JoinDenied(_)
                 | Message::RejoinProbe { .. }
                 | Message::RejoinDenied(_)

@@ -14,6 +14,7 @@ use crate::greeting::BootMark;
 use crate::message::RingInfo;
 use crate::partition_set::PartitionSet;
 use paxos::{Index, LogSnapshot, LogUpdate};
+use ring::layout::Layout;
 use ring::members::MemberInfo;
 use ring::{NodeId, NodeRef, PartitionId, Position, Profile, RingId};
 use store::{Command, SnapshotChunk};
@@ -113,6 +114,8 @@ pub struct RingRecord {
     pub removed_at: Vec<(PartitionId, Index)>,
     /// The replicas that are independent witnesses in a comparison. A release that does not know this list drops it.
     pub independent: PartitionSet,
+    /// The founding layout and the present one, from feature level 5.
+    pub layouts: Option<(Layout, Layout)>,
 }
 
 /// The space that is left for a WAL. The default sets no limit.

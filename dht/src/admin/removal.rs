@@ -60,7 +60,7 @@ fn may_be_outvoted(ctx: &Context, replicas: &Replicas) -> bool {
     let holders: Vec<NodeId> = holders.filter(|id| id.kind() != NodeKind::Gateway).collect();
     let unreachable = holders.iter().filter(|id| is_unreachable(**id)).count();
     let is_minority = unreachable >= holders.iter().filter(|id| ctx.member(**id).is_live()).count()
-        && unreachable > usize::from(ctx.partitions.space().replicas()) / 2;
+        && unreachable > ctx.copies() / 2;
     ctx.partitions.all().any(|id| match replicas.get(id) {
         Some(p) => is_quorum(&p.log.members().nodes),
         None => is_minority || is_quorum(&ctx.table_placement(id)),

@@ -53,7 +53,13 @@ impl Upgrade {
         let (old, silent) = if is_due { obstacles(ctx) } else { Default::default() };
         if is_due && old.is_empty() && silent.is_empty() && !u.is_dry_run && ctx.phase == Phase::Member {
             u.deadline = ctx.now + ctx.timeout(Timing::AdminRound);
-            return greetings::raise_feature_level(ctx, ctx.config.feature_level_max());
+            greetings::raise_feature_level(ctx, ctx.config.feature_level_max());
+            // While every node holds every partition, the new rule moves nothing.
+            if ctx.hash_ring().len() <= ctx.copies() {
+                ctx.raise_layout(ctx.layout().with(ctx.layout().copies, ctx.default_layout().rule));
+                ctx.refresh_placement();
+            }
+            return;
         }
         let (level_before, level, level_max) =
             (u.level_before, ctx.peers.feature_level, ctx.config.feature_level_max());

@@ -2,9 +2,11 @@
 
 use super::Context;
 use super::overrides::Overrides;
+use core::ops::RangeInclusive;
 use messages::compat::{Capability, Level};
+use ring::layout::Layout;
 use ring::lookup_cache::LookupCache;
-use ring::members::{MemberInfo, MemberState};
+use ring::members::{Life, MemberInfo, MemberState};
 use ring::profile::Overlap;
 use ring::{HashRing, NodeId, NodeKind, NodeRef, PartitionId, Partitions, Placement, Time};
 use std::collections::BTreeMap;
@@ -14,6 +16,8 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub(crate) struct PlacementView {
     computed: Placement,
+    /// The numbers of copies that live holders aim at, while they follow different layouts.
+    disagreement: Option<RangeInclusive<usize>>,
     overrides: Overrides,
     lookup_cache: LookupCache,
     changed_at: Time,
@@ -22,9 +26,10 @@ pub(crate) struct PlacementView {
 }
 
 impl PlacementView {
-    pub(super) fn new(me: NodeRef, partitions: Partitions, now: Time) -> PlacementView {
+    pub(super) fn new(me: NodeRef, partitions: Partitions, layout: Layout, now: Time) -> PlacementView {
         PlacementView {
-            computed: Placement::new(partitions, HashRing::new(), BTreeMap::new()),
+            computed: Placement::new(partitions, layout, HashRing::new(), BTreeMap::new()),
+            disagreement: None,
             overrides: Overrides::default(),
             lookup_cache: LookupCache::default(),
             changed_at: now,
@@ -46,7 +51,7 @@ impl PlacementView {
         &mut self.overrides
     }
 
-    /// Results of Chord lookups, which are made only in large rings.
+    /// Results of Chord lookups.
     pub(crate) fn lookups_mut(&mut self) -> &mut LookupCache {
         &mut self.lookup_cache
     }
@@ -92,12 +97,16 @@ impl Context {
         self.members.me().profile.is_some()
     }
 
-    /// Whether the placement lacks some node's profile. That node may still follow the rule of level 0, and would
-    /// move partitions back.
+    /// Whether some holder would move partitions back. It follows another layout or, if it has no profile, perhaps the
+    /// rule of level 0.
     pub(crate) fn is_placement_provisional(&self) -> bool {
-        self.is_balanced()
-            && !self.placement.computed.has_all_profiles()
-            && self.hash_ring().len() > usize::from(self.partitions.space().replicas())
+        let lacks_profile = self.is_balanced() && !self.placement.computed.has_all_profiles();
+        self.placement.disagreement.is_some() || lacks_profile && self.hash_ring().len() > self.copies()
+    }
+
+    /// Whether a partition with this many members lies between what the layouts of the live holders ask for.
+    pub(crate) fn is_disputed_size(&self, members: usize) -> bool {
+        self.placement.disagreement.as_ref().is_some_and(|copies| copies.contains(&members))
     }
 
     /// Whether the ring is so large that the member table may lag behind Chord. A durable ring never counts as such,
@@ -114,10 +123,7 @@ impl Context {
     /// A partition's placement according to the member table and any override. Good enough for display at any ring
     /// size.
     pub(crate) fn table_placement(&self, partition: PartitionId) -> Vec<NodeRef> {
-        match self.placement.overrides.members(partition) {
-            [] => self.placement.computed.members(partition),
-            wanted => self.placement.computed.overridden(partition, wanted),
-        }
+        self.placement.computed.overridden(partition, self.placement.overrides.members(partition))
     }
 
     /// The presumed members of a partition of which this node has no replica. There are none if the placement names
@@ -135,10 +141,9 @@ impl Context {
         if self.uses_member_table() {
             return self.table_placement(partition);
         }
-        let replicas = usize::from(self.partitions.space().replicas());
         match self.looked_up(partition) {
             // A lookup can miss a new node or return a leaving one. That must not reduce the replica count.
-            Some(stay) if stay.len() < replicas.min(self.hash_ring().len()) => {
+            Some(stay) if stay.len() < self.copies().min(self.hash_ring().len()) => {
                 self.table_placement(partition)
             }
             found => found.unwrap_or_default(),
@@ -148,26 +153,33 @@ impl Context {
     /// The nodes that Chord has found at a partition's positions.
     fn looked_up(&self, partition: PartitionId) -> Option<Vec<NodeRef>> {
         let stays = |id| self.member_info(id).is_none_or(|m| m.state == MemberState::Alive);
-        self.placement.lookup_cache.target_members(
-            partition,
-            self.partitions.space().replicas().into(),
-            stays,
-        )
+        self.placement.lookup_cache.target_members(partition, self.copies(), stays)
     }
 
-    /// The nodes that a gateway asks for a partition's leader. In a large ring, a retry also asks the nodes that
-    /// Chord finds at the partition's positions, which redirect by their own member tables.
-    pub(crate) fn nodes_to_ask(&mut self, partition: PartitionId, is_retry: bool) -> Vec<NodeRef> {
+    /// The live nodes that a gateway asks for a partition's leader: its target members. If none is live, or if `is_in_doubt`,
+    /// Chord looks up the partition, and the node that it finds follows them. That node has a replica, or knows who has.
+    pub(crate) fn nodes_to_ask(&mut self, partition: PartitionId, is_in_doubt: bool) -> Vec<NodeRef> {
         let mut nodes = self.target_members(partition);
-        if !self.uses_member_table() {
+        nodes.retain(|n| self.member(n.id).has_joined());
+        let needs_lookup = is_in_doubt || nodes.is_empty();
+        if needs_lookup || !self.uses_member_table() {
             self.placement.lookup_cache.request_lookup(partition, self.now);
-        } else if is_retry && self.is_large() {
-            self.placement.lookup_cache.request_lookup(partition, self.now);
-            let mut found = self.looked_up(partition).unwrap_or_default();
-            found.retain(|n| !nodes.contains(n));
-            nodes.extend(found);
+        }
+        if needs_lookup && self.uses_member_table() {
+            // The member table may lack a node that Chord knows.
+            let is_usable =
+                |n: &&NodeRef| self.member(n.id).has_joined() || self.member(n.id).life == Life::Unknown;
+            let found = self.placement.lookup_cache.successors(partition, self.now).iter().filter(is_usable);
+            let new = found.take(self.copies()).find(|n| nodes.iter().all(|known| known.id != n.id));
+            nodes.extend(new.map(|n| self.resolve(*n)));
         }
         nodes
+    }
+
+    /// Another live member that claims to lead a partition.
+    pub(crate) fn claimant(&self, partition: PartitionId) -> Option<NodeRef> {
+        let claims = |m: &&MemberInfo| m.leadership.as_ref().is_some_and(|l| l.claims.contains(partition));
+        self.live_members().filter(|m| m.node.id != self.me.id).find(claims).map(|m| m.node)
     }
 
     /// How far these members share failure domains. Unlike the placement, this knows the nodes that are leaving.
@@ -177,22 +189,27 @@ impl Context {
 
     /// Updates the placement, the list of degraded members and the ranking from the member table.
     pub(crate) fn refresh_placement(&mut self) {
-        let mut has_changed = self.refresh_faults();
+        self.adopt_layout();
+        let (layout, mut has_changed) = (self.layout(), self.refresh_faults());
         self.placement.has_durable =
             self.placement.has_durable || self.members.iter().any(|m| m.info.node.id.is_durable());
-        let replicas = usize::from(self.partitions.space().replicas());
-        if let Some(holders) = self.members.poll_hash_ring(self.now, replicas, self.config.replace_after) {
+        let holders = self.members.poll_hash_ring(self.now, layout.copies.count(), self.config.replace_after);
+        let is_outdated = self.placement.computed.layout() != layout;
+        if let Some(holders) = holders.or_else(|| is_outdated.then(|| self.hash_ring().clone())) {
             let profile = |(_, n): (_, NodeRef)| Some((n.id, self.member_info(n.id)?.profile.clone()?));
             let profiles = if self.is_balanced() {
                 holders.iter().filter_map(profile).collect()
             } else {
                 BTreeMap::new()
             };
-            if !self.placement.computed.is_of(self.partitions, &holders, &profiles) {
+            if !self.placement.computed.is_of(self.partitions, layout, &holders, &profiles) {
                 (self.placement.computed, has_changed) =
-                    (Placement::new(self.partitions, holders, profiles), true);
+                    (Placement::new(self.partitions, layout, holders, profiles), true);
             }
         }
+        let disagreement = self.find_disagreement();
+        has_changed |=
+            core::mem::replace(&mut self.placement.disagreement, disagreement.clone()) != disagreement;
         if self.refresh_ranking() || has_changed {
             self.recheck_placement();
         }

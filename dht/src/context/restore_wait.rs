@@ -106,6 +106,8 @@ pub(crate) fn refusal(request: &Request, has_data: bool) -> Option<Reply> {
         | Request::Members
         | Request::Ring
         | Request::Locate { .. }
+        | Request::LookUp(_)
+        | Request::ChangeLayout { .. }
         | Request::ForceRecovery { .. }
         | Request::Dissolve { .. }
         | Request::Leave

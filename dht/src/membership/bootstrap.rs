@@ -19,17 +19,16 @@
 use crate::context::Context;
 use crate::context::restore_wait;
 use crate::context::timing::Timing;
+use crate::membership::positions;
 use crate::partition::Partition;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::Phase;
-use messages::compat::Level;
+use messages::compat::{Capability, Level};
 use messages::message::{JoinGrant, Message, RingInfo};
 use rand_core::RngCore;
 use ring::members::{MemberInfo, MemberState};
-use ring::{
-    HashRing, NodeId, NodeKind, NodeRef, Placement, Position, Profile, RingId, Time, choose_position,
-};
+use ring::{HashRing, NodeId, NodeKind, NodeRef, Placement, Position, Profile, RingId, Time};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -124,6 +123,8 @@ impl Bootstrap {
         let awaits_restore = ctx.config.awaits_restore || before.is_some_and(restore_wait::is_marked);
         let ring = restore_wait::ring_id(ctx.rng.next_u64(), awaits_restore);
         ctx.enter_ring(ring, false);
+        // An operator may have changed the layout of the empty ring.
+        ctx.enter_layout(ctx.layout(), ctx.layout());
         self.add_replaced(before.as_slice());
         let former: Vec<NodeId> = ctx.members.iter().map(|m| m.info.node.id).collect();
         former.into_iter().for_each(|id| ctx.members.remove(id));
@@ -131,7 +132,7 @@ impl Bootstrap {
         let mut founders = Vec::new();
         for node in core::iter::once(ctx.me).chain(others.iter().map(|o| o.node)) {
             let jitter = ctx.rng.next_u64();
-            let position = choose_position(&hash_ring, &ctx.partitions, node.id, jitter);
+            let position = positions::choose(ctx, &hash_ring, &others, node, jitter);
             hash_ring.insert(position, node);
             founders.push((position, node));
         }
@@ -145,6 +146,7 @@ impl Bootstrap {
             state: MemberState::Alive,
             replicas: 0,
             profile: o.profile.filter(|_| is_balanced),
+            layout: None,
             ..o
         };
         ctx.members.merge(now, others.into_iter().map(new).collect());
@@ -231,13 +233,15 @@ impl Bootstrap {
         members.retain(|m| m.node.id != to.id);
         let founders = self.founders.clone();
         let grant = JoinGrant { info, position, members, founders };
-        match ctx.peers.feature_level {
-            Level::L0 => ctx.send(to, Message::JoinAccepted(grant)),
-            level => ctx.send(
-                to,
-                Message::JoinAcceptedAtLevel(Box::new(grant), level, self.founder_profiles.clone()),
-            ),
-        }
+        let profiles = self.founder_profiles.clone();
+        let message = match ctx.peers.feature_level {
+            Level::L0 => Message::JoinAccepted(grant),
+            level if level.has(Capability::Layouts) => {
+                Message::JoinAcceptedWithLayout(Box::new(grant), level, profiles, ctx.founding_layout)
+            }
+            level => Message::JoinAcceptedAtLevel(Box::new(grant), level, profiles),
+        };
+        ctx.send(to, message);
     }
 
     /// The description of this node's ring for other nodes.
@@ -245,7 +249,7 @@ impl Bootstrap {
         Some(RingInfo {
             ring: ctx.ring?,
             replaced: self.replaced.clone(),
-            replication_factor: ctx.partitions.space().replicas(),
+            replication_factor: ctx.partitions.space().factor(),
             partitions: ctx.partitions.count(),
             has_data: ctx.members.has_data(),
         })
@@ -311,12 +315,12 @@ fn initial_placement(
     let durable = founders.iter().filter(|f| f.1.id.is_durable()).count();
     let holds = |id: NodeId| match id.kind() {
         NodeKind::Durable => true,
-        NodeKind::Memory => durable < usize::from(ctx.partitions.space().replicas()),
+        NodeKind::Memory => durable < ctx.founding_layout.copies.count(),
         NodeKind::Gateway => false,
     };
     let holders = founders.iter().copied().filter(|f| holds(f.1.id)).collect();
     let profiles = profiles.iter().filter(|(id, _)| holds(*id)).map(|(id, p)| (*id, Arc::new(p.clone())));
-    Placement::new(ctx.partitions, holders, profiles.collect())
+    Placement::new(ctx.partitions, ctx.founding_layout, holders, profiles.collect())
 }
 
 /// Whether the partition cannot elect a leader while its missing members stay away.

@@ -27,6 +27,7 @@ use messages::api::{Event, Phase};
 use messages::compat::Level;
 use messages::message::{JoinGrant, JoinRefusal, Message};
 use other_rings::Sightings;
+use ring::layout::{Layout, PlacementRule};
 use ring::members::{MemberInfo, MemberState};
 use ring::{NodeId, NodeRef, Partitions, Profile, RingId, Space, Time};
 use seeds::SeedStates;
@@ -42,6 +43,14 @@ pub(crate) struct ForeignRing {
     /// The member of that ring that was in contact last.
     pub(crate) by: NodeRef,
     pub(crate) last_contact: Time,
+}
+
+/// What later protocols add to a [`JoinGrant`].
+#[derive(Debug, Default)]
+pub(crate) struct JoinTerms {
+    pub(crate) feature_level: Level,
+    pub(crate) founder_profiles: Vec<(NodeId, Profile)>,
+    pub(crate) founding_layout: Option<Layout>,
 }
 
 /// The state of joining a ring and of sending rejoin probes.
@@ -111,6 +120,7 @@ impl Joining {
         self.set_seeds(ctx, seeds);
         self.replication_factor = replication_factor;
         ctx.set_feature_level(ctx.config.feature_level_max());
+        ctx.enter_layout(ctx.default_layout(), ctx.default_layout());
         if skip_probation {
             self.bootstrap.create_ring(ctx, replicas, Vec::new());
             self.become_member(ctx, true);
@@ -234,9 +244,9 @@ impl Joining {
         replicas: &mut Replicas,
         by: SocketAddr,
         grant: JoinGrant,
-        feature_level: Level,
-        founder_profiles: Vec<(NodeId, Profile)>,
+        terms: JoinTerms,
     ) -> bool {
+        let JoinTerms { feature_level, founder_profiles, founding_layout } = terms;
         let JoinGrant { info, position, members, founders } = grant;
         if self.bootstrap.is_obsolete(&info) {
             return false;
@@ -275,6 +285,9 @@ impl Joining {
         }
         ctx.set_feature_level(feature_level);
         ctx.partitions = partitions;
+        let founding =
+            founding_layout.unwrap_or(Layout::founding(partitions.space(), PlacementRule::Scattered));
+        ctx.enter_layout(founding, members.iter().filter_map(|m| m.layout).fold(founding, Layout::max));
         ctx.enter_ring(info.ring, info.has_data);
         let now = ctx.now;
         ctx.members.update_me(now, |m| {

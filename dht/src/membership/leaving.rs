@@ -156,7 +156,7 @@ pub(crate) fn on_dissolve_request(
     other: Option<ForeignRing>,
     keys: u64,
 ) -> bool {
-    let replicas = u64::from(ctx.partitions.space().replicas());
+    let replicas = ring::to_u64(ctx.copies());
     let report = DissolveReport {
         ring: ctx.ring.filter(|_| ctx.phase == Phase::Member),
         members: ctx.members.in_ring().count(),

@@ -1,9 +1,8 @@
-//! Drives Chord, which finds the nodes at a partition's positions in large rings, and whose neighbours are the
-//! relays for a broken link in every ring.
+//! Drives Chord, which finds the nodes at a partition's position, and whose neighbours are the relays for a broken link.
 //!
-//! In a ring of ordinary size a node knows all members and needs no lookups. In a larger ring, a gateway looks up
-//! a partition whose target members did not answer. At feature level 0, lookups are also the source of the placement
-//! there: a node makes them periodically for the partitions that it has or should have.
+//! A node usually knows all members, and needs no lookups. A gateway looks up a partition whose target members are down
+//! or do not serve it. In a large ring at feature level 0, lookups are also the source of the
+//! placement: a node makes them periodically for the partitions that it has or should have.
 //!
 //! Invariants:
 //! 1. A lookup result is only a proposal. A partition's actual membership is recorded in its log.
@@ -14,7 +13,7 @@ use crate::context::Context;
 use crate::context::timing::Timing;
 use crate::replication::Replicas;
 use core::time::Duration;
-use messages::api::{ChordNeighbours, Phase};
+use messages::api::{ChordNeighbours, Phase, Reply, RequestId};
 use messages::message::Message;
 use rand_core::RngCore;
 use ring::chord::{Chord, ChordConfig, ChordMessage, ChordOutput, Peer};
@@ -32,6 +31,15 @@ const TRIES_MAX: u32 = 12;
 /// The most members through which a node tries to join.
 const HOSTS_MAX: usize = 8;
 
+/// What a pending lookup is for.
+#[derive(Clone, Copy, Debug)]
+enum Purpose {
+    /// Its result is cached for this partition and slot.
+    Cache(PartitionId, Slot),
+    /// An operator wants to see its path.
+    Report(RequestId),
+}
+
 /// This node's Chord state.
 #[derive(Debug, Default)]
 pub(crate) struct Routing {
@@ -39,8 +47,7 @@ pub(crate) struct Routing {
     /// The ring and position for which `chord` was started.
     joined_as: Option<(RingId, Position)>,
     began: Time,
-    /// The partition and slot of each pending lookup.
-    lookups: BTreeMap<u64, (PartitionId, Slot)>,
+    lookups: BTreeMap<u64, Purpose>,
     next_refresh: Time,
 }
 
@@ -53,6 +60,7 @@ impl Routing {
                 chord.leave();
                 self.process_outputs(ctx, &mut chord);
             }
+            core::mem::take(&mut self.lookups).into_values().for_each(|purpose| fail(ctx, purpose));
             *self = Routing { joined_as, ..Routing::default() };
             *ctx.placement.lookups_mut() = LookupCache::default();
             if let Some((_, position)) = joined_as {
@@ -66,6 +74,7 @@ impl Routing {
 
     /// Starts Chord by joining through known members, or alone if there are none or none has responded.
     fn begin(&mut self, ctx: &mut Context, position: Position, joins: bool) {
+        core::mem::take(&mut self.lookups).into_values().for_each(|purpose| fail(ctx, purpose));
         // The failure detector reports deaths. Under heavy packet loss Chord alone would drop live nodes.
         let (successors, tries_max) = (ctx.config.successors, TRIES_MAX);
         let config = ChordConfig { successors, tries_max, ..ChordConfig::default() };
@@ -101,13 +110,18 @@ impl Routing {
         while let Some(output) = chord.poll_output() {
             match output {
                 ChordOutput::Send(to, message) => ctx.send(to, Message::Chord(message)),
-                ChordOutput::Found { lookup, successors, .. } => {
-                    if let Some((id, slot)) = self.lookups.remove(&lookup) {
-                        record_lookup(ctx, id, slot, &successors);
+                ChordOutput::Found { lookup, successors, mut path, .. } => match self.lookups.remove(&lookup)
+                {
+                    Some(Purpose::Cache(id, slot)) => record_lookup(ctx, id, slot, &successors),
+                    Some(Purpose::Report(request)) => {
+                        path.extend(successors.first().map(|peer| peer.node));
+                        path.dedup();
+                        ctx.reply(request, Reply::LookedUp(path));
                     }
-                }
+                    None => {}
+                },
                 ChordOutput::Failed { lookup } => {
-                    self.lookups.remove(&lookup);
+                    self.lookups.remove(&lookup).into_iter().for_each(|purpose| fail(ctx, purpose));
                 }
                 ChordOutput::NeighboursChanged => self.next_refresh = ctx.now,
             }
@@ -164,16 +178,27 @@ impl Routing {
 
     fn look_up(&mut self, ctx: &mut Context, ids: BTreeSet<PartitionId>) {
         for id in ids {
+            if ctx.uses_member_table() {
+                self.start_lookup(ctx, ctx.partitions.chord_position(id), Purpose::Cache(id, 0));
+                continue;
+            }
             for slot in ctx.partitions.space().slots() {
-                let place = ctx.partitions.position(id, slot);
-                let Some(mut chord) = self.chord.take() else { return };
-                // A lookup that can be answered locally completes at once.
-                let lookup = chord.lookup(ctx.now, place);
-                self.lookups.insert(lookup, (id, slot));
-                self.process_outputs(ctx, &mut chord);
-                self.chord = Some(chord);
+                self.start_lookup(ctx, ctx.partitions.position(id, slot), Purpose::Cache(id, slot));
             }
         }
+    }
+
+    /// Looks up a partition, and replies with the path.
+    pub(crate) fn trace(&mut self, ctx: &mut Context, request: RequestId, id: PartitionId) {
+        self.start_lookup(ctx, ctx.partitions.chord_position(id), Purpose::Report(request));
+    }
+
+    fn start_lookup(&mut self, ctx: &mut Context, position: Position, purpose: Purpose) {
+        let Some(mut chord) = self.chord.take() else { return fail(ctx, purpose) };
+        // A lookup that can be answered locally completes at once.
+        self.lookups.insert(chord.lookup(ctx.now, position), purpose);
+        self.process_outputs(ctx, &mut chord);
+        self.chord = Some(chord);
     }
 
     /// The successors and fingers, to which this node has connections anyway.
@@ -208,6 +233,12 @@ impl Routing {
     }
 }
 
+fn fail(ctx: &mut Context, purpose: Purpose) {
+    if let Purpose::Report(request) = purpose {
+        ctx.reply(request, Reply::LookedUp(Vec::new()));
+    }
+}
+
 fn peer(info: &MemberInfo) -> Peer {
     Peer { node: info.node, position: info.position }
 }
@@ -215,7 +246,7 @@ fn peer(info: &MemberInfo) -> Peer {
 /// Caches the successors of a partition's position in one slot.
 fn record_lookup(ctx: &mut Context, id: PartitionId, slot: Slot, successors: &[Peer]) {
     if ctx.placement.lookups_mut().record(ctx.now, id, slot, successors.iter().map(|p| p.node).collect())
-        && !ctx.is_balanced()
+        && !ctx.uses_member_table()
     {
         ctx.recheck_placement();
     }

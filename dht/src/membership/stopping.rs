@@ -86,5 +86,5 @@ fn must_drain(ctx: &Context, replicas: &Replicas) -> bool {
             && ctx.has_quorum(&p.log, Vote::Eventually)
     };
     let staying = durable.filter(|m| ctx.member(m.node.id).votes(Vote::Reliably));
-    staying.count() >= usize::from(ctx.partitions.space().replicas()) && replicas.iter().any(is_needed)
+    staying.count() >= ctx.copies() && replicas.iter().any(is_needed)
 }

@@ -7,6 +7,7 @@ use crate::admin::removal;
 use crate::gateway::{OperationResult, Waiter};
 use crate::membership::death_proof::DeathVerdict;
 use crate::membership::greetings;
+use crate::membership::joining::JoinTerms;
 use crate::membership::leaving;
 use crate::membership::relay;
 use crate::partition::Caller;
@@ -17,12 +18,12 @@ use crate::stale::{self, Components, freshness};
 use crate::sweep::scan;
 use core::time::Duration;
 use messages::api::{Event, Failure, Phase, Reply};
-use messages::compat::{Capability, Level};
+use messages::compat::Capability;
 use messages::greeting::Greeting;
 use messages::message::{AttemptResult, JoinGrant, Message, PartitionOp, Rejection};
 use messages::sweep::SweepReply;
 use ring::members::{GONE_AFTER, Member, MemberEvent, MembersOutput};
-use ring::{Load, NodeId, NodeRef, Profile};
+use ring::{Load, NodeId, NodeRef};
 use store::CommandResult;
 
 /// The most queued items handled in one call. A single node runs whole transactions through these queues,
@@ -47,9 +48,15 @@ impl DhtNode {
                     self.joining.on_join(ctx, &self.replicas, info, replication_factor, has_ring, admits);
                 }
             }
-            Message::JoinAccepted(grant) => self.on_join_accepted(from, grant, Level::L0, Vec::new()),
-            Message::JoinAcceptedAtLevel(grant, level, profiles) => {
-                self.on_join_accepted(from, *grant, level, profiles)
+            Message::JoinAccepted(grant) => self.on_join_accepted(from, grant, JoinTerms::default()),
+            Message::JoinAcceptedAtLevel(grant, feature_level, founder_profiles) => self.on_join_accepted(
+                from,
+                *grant,
+                JoinTerms { feature_level, founder_profiles, founding_layout: None },
+            ),
+            Message::JoinAcceptedWithLayout(grant, feature_level, founder_profiles, layout) => {
+                let terms = JoinTerms { feature_level, founder_profiles, founding_layout: Some(layout) };
+                self.on_join_accepted(from, *grant, terms)
             }
             Message::Balance(message) => {
                 self.balancer.on_message(ctx, &mut self.replicas, &mut self.rebalancer, from, *message);
@@ -205,15 +212,8 @@ impl DhtNode {
         }
     }
 
-    fn on_join_accepted(
-        &mut self,
-        from: NodeRef,
-        grant: JoinGrant,
-        level: Level,
-        profiles: Vec<(NodeId, Profile)>,
-    ) {
-        if self.joining.on_join_accepted(&mut self.ctx, &mut self.replicas, from.addr, grant, level, profiles)
-        {
+    fn on_join_accepted(&mut self, from: NodeRef, grant: JoinGrant, terms: JoinTerms) {
+        if self.joining.on_join_accepted(&mut self.ctx, &mut self.replicas, from.addr, grant, terms) {
             self.forget_ring();
         }
     }

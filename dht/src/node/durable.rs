@@ -12,6 +12,7 @@ use messages::compat::Capability;
 use messages::storage::{NodeRecord, RingRecord, WalSpace, WriteBatch};
 use messages::verify::Provenance;
 use rand_core::RngCore;
+use ring::layout::{Layout, PlacementRule};
 use ring::members::{Member, MemberInfo, MemberState};
 use ring::{Load, NodeId, NodeRef, Partitions, Space, Time};
 use std::net::SocketAddr;
@@ -78,6 +79,9 @@ impl DhtNode {
             .filter(|partitions| replay.replicas.keys().all(|id| partitions.contains(*id)))
             .ok_or(RestoreError::Inconsistent)?;
         ctx.enter_ring(info.ring, info.has_data);
+        let older = Layout::founding(ctx.partitions.space(), PlacementRule::Scattered);
+        let (founding, layout) = ring.layouts.unwrap_or((older, older));
+        ctx.enter_layout(founding, layout);
         let replicas = u32::try_from(replay.replicas.len()).unwrap_or(u32::MAX);
         ctx.members.update_me(ctx.now, |m| (m.position, m.replicas) = (position, replicas));
         let addresses: Vec<SocketAddr> = members.iter().map(|m| m.node.addr).collect();
@@ -179,6 +183,7 @@ impl DhtNode {
                 load: Load::default(),
                 health: None,
                 leadership: None,
+                layout: None,
                 ..m.info.clone()
             }
         };
@@ -199,6 +204,7 @@ impl DhtNode {
             peer_marks: ctx.peers.states.iter().filter_map(|(id, p)| Some((*id, p.mark?))).collect(),
             removed_at: self.replicas.removals(),
             independent: self.replicas.independent(),
+            layouts: ctx.ring_has(Capability::Layouts).then(|| (ctx.founding_layout, ctx.layout())),
         });
         NodeRecord {
             id: ctx.me.id,

@@ -37,8 +37,7 @@ fn has_started_empty(ctx: &Context) -> bool {
 }
 
 fn is_short(ctx: &Context, c: &Configuration, is_up: fn(MemberCondition) -> bool) -> bool {
-    c.members.iter().filter(|id| is_up(ctx.member(**id))).count()
-        < usize::from(ctx.partitions.space().replicas()).min(ctx.hash_ring().len())
+    c.members.iter().filter(|id| is_up(ctx.member(**id))).count() < ctx.copies().min(ctx.hash_ring().len())
 }
 
 impl DhtNode {
@@ -71,7 +70,7 @@ impl DhtNode {
     fn endangered(&self, targets: &BTreeSet<PartitionId>) -> (BTreeSet<PartitionId>, bool) {
         let ctx = &self.ctx;
         // Leaders of older releases report only how many of their partitions lack a member, and up to a second late.
-        let is_any_short = ctx.hash_ring().len() <= usize::from(ctx.partitions.space().replicas())
+        let is_any_short = ctx.hash_ring().len() <= ctx.copies()
             || health::reports(ctx).any(|(_, report)| report.partitions_short > 0);
         let is_quiet = |id| !ctx.member(id).is_responsive();
         let expects_news = do_all_claim(ctx)

@@ -1,35 +1,20 @@
-//! Builds a node's reports: status, statistics, its view of the ring, key locations and local scans.
+//! Builds a node's reports: status, statistics and its view of the members.
 
 use crate::admin::{listing, removal};
 use crate::context::Context;
-use crate::node::configurations::{Configuration, claimants, do_all_claim, local_members};
+use crate::node::configurations::{Configuration, do_all_claim, local_members};
 use crate::node::{DhtNode, health};
 use crate::partition::{Partition, recovery_epoch};
 use core::time::Duration;
 use messages::api::{
-    AvailabilityStatus, DurabilityStatus, KeyLocation, MemberView, NodeStats, NodeStatus, PartitionView,
-    ReplicaCounts, RequestId, ScannedKey,
+    AvailabilityStatus, DurabilityStatus, MemberView, NodeStats, NodeStatus, ReplicaCounts, RequestId,
 };
 use messages::collections::LocalCollections;
 use messages::counters::TxnCounts;
 use ring::members::{MemberCondition, MemberInfo, Vote};
-use ring::{NodeId, NodeRef, Offset, PartitionId, Position};
+use ring::{NodeId, PartitionId};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use store::{Key, RecordRef};
-
-/// A record that a scan has found, with its position and key.
-type HeldRecord<'a> = ((Position, &'a Key), &'a Partition, RecordRef<'a>);
-
-/// Drops all but the first [`SCAN_MAX`] records, which it leaves in any order. Returns whether there were more.
-fn keep_first_page(held: &mut Vec<HeldRecord<'_>>) -> bool {
-    let has_more = held.len() > SCAN_MAX;
-    if has_more {
-        held.select_nth_unstable_by_key(SCAN_MAX, |(sort_key, ..)| *sort_key);
-        held.truncate(SCAN_MAX);
-    }
-    has_more
-}
 
 /// The fault tolerance of a set of partitions, as one node sees it.
 #[derive(Clone, Copy, Debug, Default)]
@@ -45,7 +30,7 @@ struct FaultTolerance {
 impl FaultTolerance {
     /// The fault tolerance of one partition with these members.
     fn of(ctx: &Context, members: &[NodeId]) -> FaultTolerance {
-        let full = usize::from(ctx.partitions.space().replicas()).min(ctx.hash_ring().len());
+        let full = ctx.copies().min(ctx.hash_ring().len());
         let is_missed = |id: &NodeId| id.is_durable() && !ctx.member(*id).votes(Vote::Now);
         let count =
             |is: fn(MemberCondition) -> bool| members.iter().filter(|id| is(ctx.member(**id))).count();
@@ -129,8 +114,12 @@ impl DhtNode {
         s
     }
 
+    pub(super) fn has_all_quorums(&self, configurations: &[Configuration]) -> bool {
+        self.ring_fault_tolerance(configurations).without_quorum == 0
+    }
+
     pub(super) fn list_collections(&mut self, id: RequestId) {
-        let has_quorums = self.ring_fault_tolerance(&self.configurations()).without_quorum == 0;
+        let has_quorums = self.has_all_quorums(&self.configurations());
         let local = self.local_collections();
         self.listings.begin(&mut self.ctx, local, id, has_quorums);
     }
@@ -152,7 +141,10 @@ impl DhtNode {
             node: ctx.me,
             phase: ctx.phase,
             ring: ctx.ring,
-            replication_factor: ctx.partitions.space().replicas(),
+            replication_factor: ctx.layout().copies.get(),
+            space: *ctx.partitions.space(),
+            placement_rule: ctx.layout().rule,
+            holders: ctx.hash_ring().len(),
             members_alive: alive.len(),
             members_lost: lost + suspected,
             members_suspected: suspected,
@@ -276,100 +268,6 @@ impl DhtNode {
         all
     }
 
-    /// A partition's members, arranged by the slots of the target placement and repeated if there are too
-    /// few.
-    fn members_by_slot(&self, id: PartitionId) -> Vec<NodeRef> {
-        let targets = self.ctx.table_placement(id);
-        let members = match self.replicas.get(id) {
-            Some(p) => p.log.members().nodes.iter().map(|n| self.ctx.resolve(*n)).collect(),
-            None => self.claim_history.members_in_outage(&self.ctx, id).unwrap_or_else(|| targets.clone()),
-        };
-        let is_member = |n: &NodeRef| members.contains(n);
-        let mut others = members.iter().filter(|n| !targets.contains(n));
-        let mut slots: Vec<NodeRef> = targets
-            .iter()
-            .filter_map(|n| Some(*n).filter(is_member).or_else(|| others.next().copied()))
-            .collect();
-        slots.extend(others);
-        let count = usize::from(self.ctx.partitions.space().replicas());
-        slots.iter().cycle().take(if slots.is_empty() { 0 } else { count }).copied().collect()
-    }
-
-    pub(crate) fn partition_views(&self) -> Vec<PartitionView> {
-        let with_state = |n: NodeRef| (n, self.ctx.member(n.id).is_live());
-        let view = |(id, claimant)| PartitionView {
-            partition: id,
-            extent: self.ctx.partitions.extent(id),
-            members: self.members_by_slot(id).into_iter().map(with_state).collect(),
-            leader: self.replicas.get(id).map_or(claimant, |p| p.log.leader()).map(|n| self.ctx.resolve(n)),
-        };
-        self.ctx.partitions.all().zip(claimants(&self.ctx)).map(view).collect()
-    }
-
-    pub(crate) fn locate(&self, key: &Key) -> KeyLocation {
-        let (partition, _, offset) = self.ctx.partitions.locate(key.as_bytes());
-        let space = self.ctx.partitions.space();
-        let members = self.members_by_slot(partition);
-        let member_in = |slot| members.get(usize::from(slot)).copied();
-        let replicas = space.slots().map(|slot| (space.position(slot, offset), member_in(slot))).collect();
-        let preferred_slot = self.ctx.partitions.preferred_slot(partition);
-        let round_trip = members.iter().map(|n| self.ctx.round_trip(n.id)).max().unwrap_or_default();
-        KeyLocation { partition, preferred_slot, replicas, round_trip }
-    }
-
-    /// One page of the local keys between two positions, ordered by position and key, starting after `after`.
-    pub(crate) fn scan(
-        &self,
-        from: Position,
-        to: Position,
-        after: Option<&(Position, Key)>,
-    ) -> (Vec<ScannedKey>, bool) {
-        let space = self.ctx.partitions.space();
-        let mut held: Vec<HeldRecord<'_>> = Vec::new();
-        let mut has_more = false;
-        for slot in space.slots() {
-            for p in self.replicas.iter() {
-                let extent = self.ctx.partitions.extent(p.id);
-                let (lo, hi) = (space.position(slot, extent.lo), space.position(slot, extent.hi));
-                let is_local = || self.members_by_slot(p.id).get(usize::from(slot)) == Some(&self.ctx.me);
-                if hi < from || lo > to || after.is_some_and(|(a, _)| hi < *a) || !is_local() {
-                    continue;
-                } else if held.len() >= SCAN_MAX {
-                    // Partitions are visited in the order of their positions.
-                    has_more = true;
-                    break;
-                }
-                for (key, record) in p.records.iter() {
-                    let offset: Offset = self.ctx.partitions.locate(key.as_bytes()).2;
-                    let sort_key = (space.position(slot, offset), key);
-                    if sort_key.0 < from || sort_key.0 > to || after.is_some_and(|a| sort_key <= (a.0, &a.1))
-                    {
-                        continue;
-                    }
-                    held.push((sort_key, p, record));
-                    if held.len() >= 4 * SCAN_MAX {
-                        has_more |= keep_first_page(&mut held);
-                    }
-                }
-            }
-        }
-        has_more |= keep_first_page(&mut held);
-        held.sort_unstable_by_key(|(sort_key, ..)| *sort_key);
-        let view = |((position, key), p, r): HeldRecord<'_>| {
-            let ttl = p.ttl(&self.ctx, key);
-            Some(ScannedKey { position, key: key.clone(), value: r.to_value()?, version: r.version, ttl })
-        };
-        let (mut page, mut bytes) = (Vec::new(), 0);
-        for scanned in held.into_iter().filter_map(view) {
-            bytes += scanned.key.as_bytes().len() + scanned.value.as_bytes().len();
-            if bytes > SCAN_BYTES_MAX && !page.is_empty() {
-                return (page, true);
-            }
-            page.push(scanned);
-        }
-        (page, has_more)
-    }
-
     /// This node's replicas, for the simulator's checkers.
     pub fn partitions(&self) -> impl Iterator<Item = &Partition> + Clone {
         self.replicas.iter()
@@ -408,10 +306,6 @@ impl DhtNode {
     }
 }
 
-/// The most keys in one page of a scan.
-const SCAN_MAX: usize = 1000;
-/// The most bytes in such a page, unless it has only one key. A full node has little memory for responses.
-const SCAN_BYTES_MAX: usize = 1 << 20;
 /// The most partitions that `describe` lists.
 #[cfg(feature = "test-hooks")]
 const DESCRIBED_MAX: usize = 64;

@@ -24,6 +24,7 @@ use core::time::Duration;
 use messages::api::{Event, OverrideReason, Phase};
 use messages::balance::BalanceMessage;
 use messages::message::Message;
+use ring::layout::Copies;
 use ring::members::{LeaderRank, MemberInfo};
 use ring::{Load, NodeId, NodeRef, PartitionId, Time, to_u64};
 use std::collections::BTreeMap;
@@ -309,8 +310,9 @@ impl LoadBalancer {
     ) {
         match message {
             BalanceMessage::Overrides(mut all) => {
-                let replicas = usize::from(ctx.partitions.space().replicas());
-                all.retain(|o| ctx.partitions.contains(o.partition) && o.members.len() <= replicas);
+                all.retain(|o| {
+                    ctx.partitions.contains(o.partition) && o.members.len() <= Copies::MAX.count()
+                });
                 all.into_iter()
                     .for_each(|announced| ctx.placement.overrides_mut().on_announced(ctx.now, announced));
             }

@@ -147,7 +147,7 @@ impl Replicas {
                 add_peers(&mut peers, followers(ctx, p));
             }
         }
-        if !is_retry && peers.len() >= usize::from(ctx.partitions.space().replicas()) {
+        if !is_retry && peers.len() >= ctx.copies() {
             peers.clear();
             for p in checked.iter().filter_map(|id| self.all.get(*id)) {
                 add_peers(&mut peers, nearest_quorum(ctx, p));

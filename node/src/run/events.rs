@@ -81,6 +81,9 @@ impl NodeProcess {
                     "the ring's feature level was raised: its nodes can no longer be rolled back"
                 )
             }
+            Event::LayoutChanged(layout) => {
+                info!(replicas = layout.copies.get(), placement = %layout.rule, "the ring's layout has changed")
+            }
             Event::OldNodeRefused(node) => {
                 warn!(node = %node, fix = "upgrade that node", "refused a node whose release does not support the ring's feature level")
             }
@@ -221,7 +224,7 @@ impl NodeProcess {
                     "the ring of {by} has replication factor {ring}, but this node is configured with {ours}"
                 );
                 let fix = format!(
-                    "start with --replication-factor {ring} or without it; a ring's factor is set by its creator"
+                    "start with --replication-factor {ring} or without it; 'kvnode replicas' changes a ring's factor"
                 );
                 Err(conflict(cause, &fix))
             }

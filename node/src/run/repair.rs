@@ -17,7 +17,7 @@ use futures_util::{StreamExt, stream};
 use messages::api::{NodeStatus, Phase, RemoveOutcome};
 use messages::storage::{NodeRecord, WalRecord};
 use messages::{Reply, Request};
-use ring::{NodeId, Partitions, RingId, Space};
+use ring::{NodeId, Partitions, RingId};
 use runtime::handle::NodeHandle;
 use runtime::wal::diagnose;
 use std::collections::BTreeMap;
@@ -191,8 +191,7 @@ fn offline_fix(dir: &DataDir) -> String {
 
 /// One key in each partition.
 fn probe_keys(status: &NodeStatus) -> Option<Vec<Key>> {
-    let space = Space::new(status.replication_factor)?;
-    let partitions = Partitions::new(space, u32::try_from(status.partitions).ok()?)?;
+    let partitions = Partitions::new(status.space, u32::try_from(status.partitions).ok()?)?;
     let mut keys = BTreeMap::new();
     for name in (0u64..).map(|n| format!("kvnode/self-probe/{n}")) {
         keys.entry(partitions.locate(name.as_bytes()).0).or_insert_with(|| Key::new(name.as_bytes()));

@@ -43,6 +43,7 @@ mod identity;
 mod io_threads;
 mod json_api;
 mod key_commands;
+mod layout;
 mod leave;
 mod lock_calls;
 mod locks;

@@ -2442,6 +2442,12 @@ pub struct StatusResponse {
     /// The name that this node was given with --ring-name; empty if it has none.
     #[prost(string, tag = "50")]
     pub ring_name: ::prost::alloc::string::String,
+    /// The rule that chooses the nodes of each key.
+    #[prost(enumeration = "Placement", tag = "60")]
+    pub placement: i32,
+    /// The number of members that hold replicas; 0 if the node is too old to say.
+    #[prost(uint32, tag = "61")]
+    pub holders: u32,
 }
 /// When a node's certificates expire, in seconds since 1970.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2860,12 +2866,18 @@ pub struct RingRequest {}
 /// The ring.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RingResponse {
-    /// The number of replica slots.
+    /// The number of replica slots, which is the replication factor with which the
+    /// ring was created.
     #[prost(uint32, tag = "1")]
     pub replication_factor: u32,
-    /// All known ranges, sorted by slot and offset.
+    /// All known ranges, sorted by slot and offset. If the ring now has another
+    /// number of replicas, they are chosen so that most slots are live exactly
+    /// where most replicas are.
     #[prost(message, repeated, tag = "2")]
     pub pieces: ::prost::alloc::vec::Vec<Piece>,
+    /// The same with a slot for each replica. Empty if `pieces` has that already.
+    #[prost(message, repeated, tag = "3")]
+    pub copies: ::prost::alloc::vec::Vec<Piece>,
 }
 /// A range of adjacent partitions whose replica in one slot is on the same node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2898,7 +2910,8 @@ pub struct LeadersRequest {}
 /// The leaders. They are hints: any node serves any key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeadersResponse {
-    /// With the number of partitions, it determines the partition of a key.
+    /// The replication factor with which the ring was created. With the number of
+    /// partitions, it determines the partition of a key.
     #[prost(uint32, tag = "1")]
     pub replication_factor: u32,
     /// The IDs of the nodes that lead partitions. An empty ID stands for unknown.
@@ -2927,6 +2940,16 @@ pub struct LocateResponse {
     /// Its partition. Nodes before release 0.4 leave it unset.
     #[prost(uint32, optional, tag = "3")]
     pub partition: ::core::option::Option<u32>,
+    /// The partition's position on the ring. Empty if the node is too old to say.
+    #[prost(string, tag = "4")]
+    pub position: ::prost::alloc::string::String,
+    /// The rule that has chosen the replicas.
+    #[prost(enumeration = "Placement", tag = "5")]
+    pub placement: i32,
+    /// The nodes that a Chord lookup of that position has passed: first the
+    /// responding node, and last the successor. Empty if the lookup has failed.
+    #[prost(message, repeated, tag = "6")]
+    pub lookup_path: ::prost::alloc::vec::Vec<Node>,
 }
 /// A replica of a key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2934,12 +2957,15 @@ pub struct Replica {
     /// Its slot.
     #[prost(uint32, tag = "1")]
     pub slot: u32,
-    /// Its position.
+    /// The position under which Held lists it.
     #[prost(string, tag = "2")]
     pub position: ::prost::alloc::string::String,
     /// The node that holds the replica, if known.
     #[prost(message, optional, tag = "3")]
     pub owner: ::core::option::Option<Node>,
+    /// That node's position on the ring. Empty if it is unknown.
+    #[prost(string, tag = "4")]
+    pub owner_position: ::prost::alloc::string::String,
 }
 /// The request for a forced recovery.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3041,6 +3067,60 @@ pub struct FinishUpgradeResponse {
     /// Members that did not say what they support.
     #[prost(message, repeated, tag = "5")]
     pub silent: ::prost::alloc::vec::Vec<Node>,
+}
+/// The request to change the number of replicas or their placement.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeLayoutRequest {
+    /// The new number of replicas of each key: 1, 3, 4, 5 or 7.
+    #[prost(uint32, optional, tag = "1")]
+    pub replicas: ::core::option::Option<u32>,
+    /// The new rule.
+    #[prost(enumeration = "Placement", tag = "2")]
+    pub placement: i32,
+    /// Whether to make the change. If false, this is a dry run.
+    #[prost(bool, tag = "3")]
+    pub execute: bool,
+}
+/// The requested layout, and how far the ring is from it. It is reached when no
+/// partition is pending and no member is outdated.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeLayoutResponse {
+    /// Whether this call has changed the layout.
+    #[prost(bool, tag = "1")]
+    pub executed: bool,
+    /// The requested number of replicas.
+    #[prost(uint32, tag = "2")]
+    pub replicas: u32,
+    /// The requested rule.
+    #[prost(enumeration = "Placement", tag = "3")]
+    pub placement: i32,
+    /// The number before this call.
+    #[prost(uint32, tag = "4")]
+    pub replicas_before: u32,
+    /// The rule before this call.
+    #[prost(enumeration = "Placement", tag = "5")]
+    pub placement_before: i32,
+    /// The number of members that hold replicas.
+    #[prost(uint32, tag = "6")]
+    pub holders: u32,
+    /// The partitions of the ring.
+    #[prost(uint32, tag = "7")]
+    pub partitions: u32,
+    /// The partitions that do not have their nodes yet.
+    #[prost(uint32, tag = "8")]
+    pub partitions_pending: u32,
+    /// The replicas of partitions that have to be copied.
+    #[prost(uint32, tag = "9")]
+    pub replicas_to_copy: u32,
+    /// Their estimated size.
+    #[prost(uint64, tag = "10")]
+    pub bytes_to_copy: u64,
+    /// The live members that have not learnt of the last change.
+    #[prost(message, repeated, tag = "11")]
+    pub outdated: ::prost::alloc::vec::Vec<Node>,
+    /// The members that have no room for replicas that they should hold.
+    #[prost(message, repeated, tag = "12")]
+    pub without_room: ::prost::alloc::vec::Vec<Node>,
 }
 /// The request to compare all replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3572,6 +3652,39 @@ impl NodeKind {
         }
     }
 }
+/// The rule that chooses the nodes of each partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Placement {
+    /// In a request, the rule stays. In a response, the node is too old to say.
+    Unspecified = 0,
+    /// Any nodes, so that nearly all nodes share data.
+    Scattered = 1,
+    /// The first nodes with room that follow the partition's position on the ring.
+    Successors = 2,
+}
+impl Placement {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "PLACEMENT_UNSPECIFIED",
+            Self::Scattered => "PLACEMENT_SCATTERED",
+            Self::Successors => "PLACEMENT_SUCCESSORS",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "PLACEMENT_UNSPECIFIED" => Some(Self::Unspecified),
+            "PLACEMENT_SCATTERED" => Some(Self::Scattered),
+            "PLACEMENT_SUCCESSORS" => Some(Self::Successors),
+            _ => None,
+        }
+    }
+}
 /// How urgently a finding needs attention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -4000,6 +4113,34 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("kvnode.v1.Cluster", "FinishUpgrade"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// Changes the number of replicas or their placement, or does a dry run. Returns
+        /// at once, and the ring moves the replicas while it serves. A request without
+        /// a change reports the progress. FAILED_PRECONDITION if the result would not
+        /// fit, or if partitions have no quorum. Idempotent.
+        pub async fn change_layout(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangeLayoutRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeLayoutResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Cluster/ChangeLayout",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Cluster", "ChangeLayout"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
         /// Makes the ring compare all replicas now, and repair those that differ from a
         /// majority. Durable nodes also check their files. Returns the progress at once:
         /// repeat it about every second until nothing is pending.
@@ -4200,6 +4341,17 @@ pub mod cluster_server {
             request: tonic::Request<super::FinishUpgradeRequest>,
         ) -> std::result::Result<
             tonic::Response<super::FinishUpgradeResponse>,
+            tonic::Status,
+        >;
+        /// Changes the number of replicas or their placement, or does a dry run. Returns
+        /// at once, and the ring moves the replicas while it serves. A request without
+        /// a change reports the progress. FAILED_PRECONDITION if the result would not
+        /// fit, or if partitions have no quorum. Idempotent.
+        async fn change_layout(
+            &self,
+            request: tonic::Request<super::ChangeLayoutRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeLayoutResponse>,
             tonic::Status,
         >;
         /// Makes the ring compare all replicas now, and repair those that differ from a
@@ -4740,6 +4892,51 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FinishUpgradeSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Cluster/ChangeLayout" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangeLayoutSvc<T: Cluster>(pub Arc<T>);
+                    impl<
+                        T: Cluster,
+                    > tonic::server::UnaryService<super::ChangeLayoutRequest>
+                    for ChangeLayoutSvc<T> {
+                        type Response = super::ChangeLayoutResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChangeLayoutRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cluster>::change_layout(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangeLayoutSvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

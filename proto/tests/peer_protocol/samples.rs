@@ -110,6 +110,7 @@ pub(crate) fn member(state: MemberState) -> MemberInfo {
         load: Load::default(),
         health: None,
         leadership: None,
+        layout: None,
     }
 }
 

@@ -28,6 +28,6 @@ fn transactions() -> [(&'static str, Message); 3] {
 }
 
 pub(crate) fn all() -> Vec<(String, Message)> {
-    let samples = transactions().into_iter().chain(crate::witnesses::all());
+    let samples = transactions().into_iter().chain(crate::witnesses::all()).chain(crate::layouts::all());
     samples.map(|(label, message)| (label.to_owned(), message)).collect()
 }

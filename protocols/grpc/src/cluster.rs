@@ -47,6 +47,13 @@ impl Cluster for GrpcApi {
         Ok(Response::new(self.0.remove_member(&r.get_ref().node, !r.get_ref().execute).await?))
     }
 
+    async fn change_layout(
+        &self,
+        r: Request<v1::ChangeLayoutRequest>,
+    ) -> RpcResult<v1::ChangeLayoutResponse> {
+        Ok(Response::new(self.0.change_layout(r.get_ref()).await?))
+    }
+
     async fn finish_upgrade(
         &self,
         r: Request<v1::FinishUpgradeRequest>,

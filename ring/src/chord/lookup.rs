@@ -30,7 +30,8 @@ pub(super) enum LookupPurpose {
 pub(super) struct Lookup {
     pub(super) position: Position,
     pub(super) purpose: LookupPurpose,
-    pub(super) hops: u32,
+    /// The nodes that have referred it to closer ones.
+    pub(super) path: Vec<NodeRef>,
     queries: u32,
     /// The node to query first, regardless of its position.
     via: Option<NodeRef>,
@@ -72,7 +73,7 @@ impl Lookups {
         let lookup = Lookup {
             position,
             purpose,
-            hops: 0,
+            path: Vec::new(),
             queries: 0,
             first: NodeId::ANY,
             via,
@@ -114,7 +115,7 @@ impl Lookups {
         // A late reply still provides candidates, but the next query has already been sent.
         let is_open = lookup.in_flight.is_some_and(|(node, _)| node.addr == from.addr);
         if is_open {
-            lookup.hops += 1;
+            lookup.path.push(from);
             lookup.in_flight = None;
         }
         is_open

@@ -72,8 +72,8 @@ pub enum ChordOutput {
         position: Position,
         /// The position's successors, clockwise: at least half a successor list, or all nodes.
         successors: Vec<Peer>,
-        /// How many nodes were queried and replied.
-        hops: u32,
+        /// The nodes that were queried and have replied, in order. Empty if this node knew the successors.
+        path: Vec<NodeRef>,
     },
     /// A lookup has failed: no reachable node knew more, this node is not a member, or a limit was hit.
     Failed {

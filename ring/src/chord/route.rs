@@ -59,12 +59,19 @@ impl Chord {
         }
     }
 
-    pub(super) fn on_found(&mut self, now: Time, id: u64, predecessor: Option<Peer>, successors: Vec<Peer>) {
+    pub(super) fn on_found(
+        &mut self,
+        now: Time,
+        from: NodeRef,
+        id: u64,
+        predecessor: Option<Peer>,
+        successors: Vec<Peer>,
+    ) {
         let Some(lookup) = self.lookups.finish(id) else { return };
         match lookup.purpose {
             LookupPurpose::Caller => {
-                let (position, hops) = (lookup.position, lookup.hops + 1);
-                self.outputs.push_back(ChordOutput::Found { lookup: id, position, successors, hops });
+                let (position, path) = (lookup.position, [lookup.path, vec![from]].concat());
+                self.outputs.push_back(ChordOutput::Found { lookup: id, position, successors, path });
             }
             LookupPurpose::Finger(finger) => {
                 if let Some(first) = successors.first().copied()

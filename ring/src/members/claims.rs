@@ -37,6 +37,11 @@ impl Claims {
             Some((members, set.below(partitions)))
         })
     }
+
+    /// Whether this partition is claimed.
+    pub fn contains(&self, id: PartitionId) -> bool {
+        self.groups.iter().any(|(_, set)| set.contains(id))
+    }
 }
 
 /// A set of partitions, in the shorter of two encodings.
@@ -63,6 +68,21 @@ impl PartitionSet {
             bitmap[id.index() / 8] |= 1 << (id.0 % 8);
         }
         PartitionSet::Bitmap(bitmap)
+    }
+
+    fn contains(&self, id: PartitionId) -> bool {
+        match self {
+            PartitionSet::Gaps(gaps) => {
+                let mut sum = 0_u64;
+                gaps.iter().any(|gap| {
+                    sum += u64::from(*gap);
+                    sum == u64::from(id.0)
+                })
+            }
+            PartitionSet::Bitmap(bitmap) => {
+                bitmap.get(id.index() / 8).is_some_and(|byte| byte & (1 << (id.0 % 8)) != 0)
+            }
+        }
     }
 
     fn below(&self, end: u32) -> Vec<PartitionId> {
@@ -95,6 +115,11 @@ mod tests {
         let claims = Claims::new(led.clone(), false);
         assert!(matches!(claims.groups[..], [(_, PartitionSet::Bitmap(_)), (_, PartitionSet::Gaps(_))]));
         assert_eq!(claims.groups(1024).collect::<BTreeMap<_, _>>(), led);
+        assert!(
+            (0..1030)
+                .map(PartitionId)
+                .all(|id| claims.contains(id) == led.values().any(|ids| ids.contains(&id)))
+        );
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use super::health::{Health, Impairment};
 use super::leadership::{Fitness, Leadership};
 use crate::ident::NodeRef;
+use crate::layout::Layout;
 use crate::profile::{Load, Profile};
 use crate::space::Position;
 use serde::{Deserialize, Serialize};
@@ -56,6 +57,8 @@ pub struct MemberInfo {
     pub health: Option<Arc<Health>>,
     /// What it leads, and how well it would lead. Every node of peer protocol 5 reports this, and no node stores it.
     pub leadership: Option<Arc<Leadership>>,
+    /// The layout that it follows, unless that is the ring's founding layout. It needs peer protocol 7.
+    pub layout: Option<Layout>,
 }
 
 impl MemberInfo {
@@ -77,6 +80,7 @@ impl MemberInfo {
             load: Load::default(),
             health: None,
             leadership: None,
+            layout: None,
         }
     }
 
@@ -98,7 +102,8 @@ impl MemberInfo {
     /// Whether two entries of a node differ at most in figures that change all the time, and on which the placement
     /// does not depend.
     pub(super) fn differs_only_in_load(&self, other: &MemberInfo) -> bool {
-        let placed = |m: &MemberInfo| (m.node, m.state, m.position, m.impairment(), m.wants_replacement());
+        let placed =
+            |m: &MemberInfo| (m.node, m.state, m.position, m.layout, m.impairment(), m.wants_replacement());
         let standing = |m: &MemberInfo| m.fitness().map(|f| f.standing).unwrap_or_default();
         placed(self) == placed(other) && standing(self) == standing(other) && self.profile == other.profile
     }
@@ -128,17 +133,30 @@ enum Optional {
     WithProfile(Option<SocketAddr>, Arc<Profile>, Load),
     WithHealth(Option<SocketAddr>, Option<Arc<Profile>>, Load, Arc<Health>),
     WithLeadership(Option<SocketAddr>, Option<Arc<Profile>>, Load, Option<Arc<Health>>, Arc<Leadership>),
+    WithLayout(
+        Option<SocketAddr>,
+        Option<Arc<Profile>>,
+        Load,
+        Option<Arc<Health>>,
+        Option<Arc<Leadership>>,
+        Layout,
+    ),
 }
 
 impl From<MemberInfo> for Encoded {
     fn from(m: MemberInfo) -> Encoded {
-        let optional = match (m.profile, m.health, m.leadership) {
-            (profile, health, Some(leadership)) => {
+        let optional = match (m.profile, m.health, m.leadership, m.layout) {
+            (profile, health, leadership, Some(layout)) => {
+                Optional::WithLayout(m.client_addr, profile, m.load, health, leadership, layout)
+            }
+            (profile, health, Some(leadership), None) => {
                 Optional::WithLeadership(m.client_addr, profile, m.load, health, leadership)
             }
-            (profile, Some(health), None) => Optional::WithHealth(m.client_addr, profile, m.load, health),
-            (Some(profile), None, None) => Optional::WithProfile(m.client_addr, profile, m.load),
-            (None, None, None) => m.client_addr.map_or(Optional::None, Optional::ClientAddr),
+            (profile, Some(health), None, None) => {
+                Optional::WithHealth(m.client_addr, profile, m.load, health)
+            }
+            (Some(profile), None, None, None) => Optional::WithProfile(m.client_addr, profile, m.load),
+            (None, None, None, None) => m.client_addr.map_or(Optional::None, Optional::ClientAddr),
         };
         Encoded {
             node: m.node,
@@ -158,6 +176,7 @@ impl From<MemberInfo> for Encoded {
 
 impl From<Encoded> for MemberInfo {
     fn from(m: Encoded) -> MemberInfo {
+        let layout = if let Optional::WithLayout(.., layout) = m.optional { Some(layout) } else { None };
         let (client_addr, profile, load, health, leadership) = match m.optional {
             Optional::None => (None, None, Load::default(), None, None),
             Optional::ClientAddr(addr) => (Some(addr), None, Load::default(), None, None),
@@ -165,6 +184,9 @@ impl From<Encoded> for MemberInfo {
             Optional::WithHealth(addr, profile, load, health) => (addr, profile, load, Some(health), None),
             Optional::WithLeadership(addr, profile, load, health, leadership) => {
                 (addr, profile, load, health, Some(leadership))
+            }
+            Optional::WithLayout(addr, profile, load, health, leadership, _) => {
+                (addr, profile, load, health, leadership)
             }
         };
         MemberInfo {
@@ -183,6 +205,7 @@ impl From<Encoded> for MemberInfo {
             load,
             health,
             leadership,
+            layout,
         }
     }
 }

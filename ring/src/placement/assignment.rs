@@ -1,26 +1,33 @@
-//! Assigns replicas and leaders to nodes: consistent hashing with bounded loads.
+//! Assigns replicas and leaders to nodes: consistent hashing with bounded loads. There are two rules.
 //!
-//! Each node has a pseudo-random permutation of the partitions, derived from its id. The nodes take turns, at rates
+//! *Successors.* The partitions take turns. Each walks clockwise from its position, and takes the first nodes that are below
+//! their bounds and that the failure domains admit. A node therefore shares partitions only with the few nodes around it.
+//!
+//! *Scattered.* Each node has a pseudo-random permutation of the partitions, derived from its id. The nodes take turns, at rates
 //! proportional to their shares. In its turn, a node takes a replica of the next partition in its permutation, if
 //! that partition lacks one and the failure domains admit the node. A node stops when it has reached its bound.
 //! The other nodes' turns are the same whether or not one node is present, so a join or leave changes little.
-//! The cost is about P log P turns, whatever the number of nodes.
 //!
-//! Nodes of one ring must compute the same result, so any change to it needs a new feature level.
+//! Nodes of one ring must compute the same result, so a released rule never changes.
 //!
-//! Source: Eisenbud et al. 2016, Maglev (turns and permutations); Mirrokni, Thorup and Zadimoghaddam 2018,
-//! Consistent hashing with bounded loads.
+//! Source: Stoica et al. 2003, Chord (replicas on the successor list); Eisenbud et al. 2016, Maglev (turns and
+//! permutations); Mirrokni, Thorup and Zadimoghaddam 2018, Consistent hashing with bounded loads.
 
 use super::domains::{Domains, ONE_REPLICA};
 use super::mix;
 use crate::ident::NodeId;
+use crate::layout::PlacementRule;
+use crate::partition::{PartitionId, Partitions};
 use crate::profile::Profile;
+use crate::space::Position;
 use core::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 
 /// A node's bound, relative to its share. A tighter one moves more replicas when the members change.
 const BOUND_PERCENT: u64 = 105;
+/// The same under the rule of successors, where a tighter one also gives each node more neighbours.
+const SUCCESSORS_BOUND_PERCENT: u64 = 110;
 /// The time between two turns of a node is this divided by its share.
 const TURN_TIME: u64 = 1 << 44;
 
@@ -55,23 +62,35 @@ struct Assignment {
     held: Vec<u64>,
 }
 
-/// The R members of each partition as indexes into `nodes`, of which there are at least R. The preferred leader of
+/// The R members of each partition as indexes into `nodes`, which are ordered by id and number at least R. The preferred leader of
 /// partition p is the member at place p mod R.
 pub(super) fn assign(
-    nodes: &[NodeId],
+    rule: PlacementRule,
+    nodes: &[(NodeId, Position)],
     profiles: &[&Profile],
-    partitions: u32,
+    partitions: &Partitions,
     replicas: usize,
 ) -> Vec<usize> {
-    let count = usize::try_from(partitions).unwrap_or(0);
+    let count = partitions.all().len();
     let domains = Domains::new(profiles, replicas);
-    let shares = domains.shares(profiles, partitions, replicas);
+    let shares = domains.shares(profiles, partitions.count(), replicas);
     let (members, filled, held) = (vec![0; count * replicas], vec![0; count], vec![0; nodes.len()]);
     let mut assignment = Assignment { replicas, members, filled, held };
-    assignment.take_turns(nodes, &domains, &shares, partitions);
+    match rule {
+        PlacementRule::Scattered => assignment.take_turns(nodes, &domains, &shares, partitions.count()),
+        PlacementRule::Successors => assignment.take_successors(nodes, &domains, &shares, partitions),
+    }
     assignment.fill_remaining(&domains, &shares);
     assignment.choose_leaders();
     assignment.members
+}
+
+/// The most replicas that each node takes.
+fn bounds(shares: &[u64], percent: u64) -> Vec<u64> {
+    shares
+        .iter()
+        .map(|share| (share * percent / 100 / ONE_REPLICA).max(share.div_ceil(ONE_REPLICA)))
+        .collect()
 }
 
 impl Assignment {
@@ -85,11 +104,42 @@ impl Assignment {
         self.held[node] += 1;
     }
 
-    fn take_turns(&mut self, nodes: &[NodeId], domains: &Domains, shares: &[u64], partitions: u32) {
+    fn take_successors(
+        &mut self,
+        nodes: &[(NodeId, Position)],
+        domains: &Domains,
+        shares: &[u64],
+        partitions: &Partitions,
+    ) {
+        let bounds = bounds(shares, SUCCESSORS_BOUND_PERCENT);
+        let mut clockwise: Vec<usize> = (0..nodes.len()).collect();
+        clockwise.sort_by_key(|node| nodes[*node].1);
+        for turn in 0..partitions.count() {
+            // With reversed bits, the turns go round the circle evenly, so all nodes fill up at the same pace.
+            let id = PartitionId(turn.reverse_bits().unbounded_shr(32 - partitions.count().trailing_zeros()));
+            let first = clockwise.partition_point(|node| nodes[*node].1 < partitions.chord_position(id));
+            for node in clockwise[first..].iter().chain(&clockwise[..first]) {
+                if self.filled[id.index()] == self.replicas {
+                    break;
+                } else if self.held[*node] < bounds[*node]
+                    && domains.admits(self.members_of(id.index()), *node)
+                {
+                    self.add(id.index(), *node);
+                }
+            }
+        }
+    }
+
+    fn take_turns(
+        &mut self,
+        nodes: &[(NodeId, Position)],
+        domains: &Domains,
+        shares: &[u64],
+        partitions: u32,
+    ) {
+        let nodes: Vec<NodeId> = nodes.iter().map(|(id, _)| *id).collect();
         let orders: Vec<Permutation> = nodes.iter().map(|id| Permutation::new(*id, partitions)).collect();
-        let bound =
-            |share: &u64| (share * BOUND_PERCENT / 100 / ONE_REPLICA).max(share.div_ceil(ONE_REPLICA));
-        let bounds: Vec<u64> = shares.iter().map(bound).collect();
+        let bounds = bounds(shares, BOUND_PERCENT);
         let intervals: Vec<u64> = shares.iter().map(|share| TURN_TIME / share).collect();
         let first_turn = |node: usize| Reverse(((intervals[node] * (mix(nodes[node].0) >> 48)) >> 16, node));
         let mut turns: BinaryHeap<_> = (0..nodes.len()).map(first_turn).collect();

@@ -1,15 +1,17 @@
 //! The target placement of all partitions, as a function of the nodes that hold replicas.
 //!
 //! Invariants:
-//! 1. It depends only on the current nodes and their profiles, so nodes with the same member table agree on it.
+//! 1. It depends only on the layout, the current nodes, their positions and their profiles, so nodes with the same member table agree on it.
 //! 2. Without profiles, which nodes publish from feature level 1, it is that of [`compute_placement`].
 //! 3. An override never makes a partition's members share more failure domains than the computed ones do.
 
 use super::assignment::assign;
 use super::{HashRing, compute_placement, partitions_placed_on};
 use crate::ident::{NodeId, NodeRef};
+use crate::layout::{Copies, Layout};
 use crate::partition::{PartitionId, Partitions};
 use crate::profile::{Overlap, Profile};
+use crate::space::Position;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -17,12 +19,13 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub struct Placement {
     partitions: Partitions,
+    layout: Layout,
     hash_ring: HashRing,
     profiles: BTreeMap<NodeId, Arc<Profile>>,
     /// The nodes of `hash_ring`, ordered by id.
     nodes: Vec<NodeRef>,
-    /// R indexes into `nodes` for each partition. Empty if `hash_ring` decides, which it also does for up to R nodes:
-    /// each of them then holds every partition.
+    /// Each partition's members, as indexes into `nodes`. Empty if `hash_ring` decides, which it also does for a few nodes
+    /// that all hold every partition.
     table: Vec<usize>,
 }
 
@@ -31,32 +34,47 @@ impl Placement {
     /// being in no zone and as large as the largest.
     pub fn new(
         partitions: Partitions,
+        layout: Layout,
         hash_ring: HashRing,
         profiles: BTreeMap<NodeId, Arc<Profile>>,
     ) -> Placement {
-        let replicas = usize::from(partitions.space().replicas());
-        let mut nodes: Vec<NodeRef> = hash_ring.iter().map(|(_, node)| node).collect();
+        let mut nodes: Vec<(NodeRef, Position)> = hash_ring.iter().map(|(at, node)| (node, at)).collect();
         nodes.sort_unstable();
-        let largest = profiles.values().map(|p| p.memory_bytes_max).max();
-        let table = largest.filter(|_| nodes.len() > replicas).map_or(Vec::new(), |memory_bytes_max| {
-            let ids: Vec<NodeId> = nodes.iter().map(|n| n.id).collect();
+        let (copies, founding) = (layout.copies, Copies::founding(partitions.space()));
+        let mut table = Vec::new();
+        if nodes.len() > copies.min(founding).count() && (!profiles.is_empty() || copies != founding) {
+            let memory_bytes_max = profiles.values().map(|p| p.memory_bytes_max).max().unwrap_or(1);
+            let ids: Vec<(NodeId, Position)> = nodes.iter().map(|(n, at)| (n.id, *at)).collect();
             let assumed: Vec<Profile> =
-                ids.iter().map(|id| Profile { zone: None, process: *id, memory_bytes_max }).collect();
+                ids.iter().map(|(id, _)| Profile { zone: None, process: *id, memory_bytes_max }).collect();
             let all: Vec<&Profile> =
                 assumed.iter().map(|p| profiles.get(&p.process).map_or(p, |p| p)).collect();
-            assign(&ids, &all, partitions.count(), replicas)
-        });
-        Placement { partitions, hash_ring, profiles, nodes, table }
+            table = assign(layout.rule, &ids, &all, &partitions, copies.count().min(nodes.len()));
+        }
+        let nodes = nodes.into_iter().map(|(node, _)| node).collect();
+        Placement { partitions, layout, hash_ring, profiles, nodes, table }
+    }
+
+    /// The placement on the same nodes with another layout.
+    pub fn with_layout(&self, layout: Layout) -> Placement {
+        Placement::new(self.partitions, layout, self.hash_ring.clone(), self.profiles.clone())
     }
 
     /// Whether [`Placement::new`] would return this placement again.
     pub fn is_of(
         &self,
         partitions: Partitions,
+        layout: Layout,
         hash_ring: &HashRing,
         profiles: &BTreeMap<NodeId, Arc<Profile>>,
     ) -> bool {
-        self.partitions == partitions && self.hash_ring == *hash_ring && self.profiles == *profiles
+        (self.partitions, self.layout, &self.hash_ring, &self.profiles)
+            == (partitions, layout, hash_ring, profiles)
+    }
+
+    /// The layout that it follows.
+    pub fn layout(&self) -> Layout {
+        self.layout
     }
 
     /// The nodes that hold replicas.
@@ -83,7 +101,7 @@ impl Placement {
     }
 
     fn rows(&self) -> core::slice::ChunksExact<'_, usize> {
-        self.table.chunks_exact(usize::from(self.partitions.space().replicas()))
+        self.table.chunks_exact(self.layout.copies.count().min(self.nodes.len()).max(1))
     }
 
     /// The partitions whose computed members include `node`.
@@ -99,6 +117,9 @@ impl Placement {
     /// no longer hold replicas. If the result would survive less than the computed members, these are returned.
     pub fn overridden(&self, partition: PartitionId, wanted: &[NodeId]) -> Vec<NodeRef> {
         let computed = self.members(partition);
+        if wanted.is_empty() {
+            return computed;
+        }
         let mut places: Vec<Option<NodeRef>> = vec![None; computed.len()];
         for (slot, id) in wanted.iter().enumerate().take(places.len()) {
             places[slot] = self.holder(*id).filter(|node| !places.contains(&Some(*node)));

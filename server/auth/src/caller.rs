@@ -318,6 +318,8 @@ impl Caller {
             | Request::Members
             | Request::Ring
             | Request::Locate { .. }
+            | Request::LookUp(_)
+            | Request::ChangeLayout { is_dry_run: true, .. }
             | Request::ForceRecovery { is_dry_run: true }
             | Request::FinishUpgrade { is_dry_run: true }
             | Request::Dissolve { ring: None } => Permission::Monitor,
@@ -330,6 +332,7 @@ impl Caller {
                 self.authorize(Permission::Read(&[]))?;
                 Permission::Administer("verify")
             }
+            Request::ChangeLayout { is_dry_run: false, .. } => Permission::Administer("layout"),
             Request::Remove { .. } => Permission::Administer("remove"),
             Request::FinishUpgrade { is_dry_run: false } => Permission::Administer("upgrade"),
             Request::Start { .. } | Request::Seeds(_) | Request::SeedsUnresolved(_) => {

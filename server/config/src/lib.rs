@@ -385,7 +385,7 @@ pub const SETTINGS: &[Setting] = &[
         &["KVNODE_REPLICATION_FACTOR"],
         "N",
         "3",
-        "Replicas per key: 1, 3, 4, 5 or 7; the node that bootstraps the ring sets it for all nodes",
+        "Replicas per key: 1, 3, 4, 5 or 7; the node that bootstraps the ring sets it for all nodes, and 'kvnode replicas' changes it",
     ),
     setting(
         "max-memory",

@@ -115,6 +115,8 @@ fn sum_values(reply: &Reply, bytes: fn(&Value) -> usize) -> usize {
         | Reply::Members(_)
         | Reply::Ring(_)
         | Reply::Located(_)
+        | Reply::LookedUp(_)
+        | Reply::Layout(_)
         | Reply::Recovered(_)
         | Reply::Dissolved(_)
         | Reply::Left { .. }

@@ -7,7 +7,6 @@ use crate::convert::{kind, node, to_u32};
 use crate::discovery::failures;
 use crate::finding_kind::Finding;
 use crate::member_reports::{own_audit_problem, own_certificate_problems, own_certificates, own_secret_ids};
-use crate::slot_ranges::{self, SlotRange};
 use crate::{durability, findings};
 use auth::Caller;
 use core::time::Duration;
@@ -20,7 +19,7 @@ use proto::error::ApiError;
 use proto::v1::member::State;
 use proto::v1::{self, HistoryResponse};
 use ring::members::MemberState;
-use ring::{NodeRef, Position, RingId, Zone};
+use ring::{NodeRef, RingId, Zone};
 use store::Key;
 use store::key::RING_COLLECTION;
 
@@ -155,18 +154,6 @@ fn zones(z: &ZoneStatus) -> v1::Zones {
     }
 }
 
-fn piece(p: &SlotRange) -> v1::Piece {
-    v1::Piece {
-        slot: u32::from(p.slot),
-        first_offset: format!("{:032x}", p.extent.lo),
-        last_offset: format!("{:032x}", p.extent.hi),
-        owner: p.owner.map(node),
-        live: p.is_live,
-        first_partition: Some(p.partitions.start().0),
-        last_partition: Some(p.partitions.end().0),
-    }
-}
-
 impl Api {
     pub(crate) async fn call_core(&self, core_request: Request) -> Result<Reply, ApiError> {
         let reply = self.handle.request(core_request).await.map_err(closed)?;
@@ -232,6 +219,8 @@ impl Api {
             ring: s.ring.map(|r| r.to_string()).unwrap_or_default(),
             ring_name: self.info.settings.ring_name.clone().unwrap_or_default(),
             replication_factor: u32::from(s.replication_factor),
+            placement: crate::layout::placement(s.placement_rule).into(),
+            holders: to_u32(s.holders),
             members_alive: to_u32(s.members_alive),
             members_lost: to_u32(s.members_lost),
             tolerated_failures: to_u32(s.tolerated_failures),
@@ -285,34 +274,6 @@ impl Api {
             }
         }
         Ok(members)
-    }
-
-    /// The ranges of the ring and their owners.
-    pub async fn ring(&self) -> Result<v1::RingResponse, ApiError> {
-        let api = self.for_placement();
-        let replication_factor = u32::from(api.node_status().await?.replication_factor);
-        let reply = api.call_core(Request::Ring).await?;
-        let Reply::Ring(partitions) = reply else { return Err(unexpected(&reply)) };
-        let pieces = slot_ranges::merge(&partitions).iter().map(piece).collect();
-        Ok(v1::RingResponse { replication_factor, pieces })
-    }
-
-    /// The nodes that hold the replicas of a key.
-    pub async fn locate(&self, key: &str) -> Result<v1::LocateResponse, ApiError> {
-        let key = Key::new(key.as_bytes());
-        let reply = self.call_core(Request::Locate { key }).await?;
-        let Reply::Located(l) = reply else { return Err(unexpected(&reply)) };
-        let replica = |(slot, (position, owner)): (u32, &(Position, Option<NodeRef>))| v1::Replica {
-            slot,
-            position: format!("{position:032x}"),
-            owner: owner.map(node),
-        };
-        let replicas = (0..).zip(&l.replicas).map(replica).collect();
-        Ok(v1::LocateResponse {
-            home_slot: u32::from(l.preferred_slot),
-            replicas,
-            partition: Some(l.partition.0),
-        })
     }
 
     /// This node's samples and transactions after a timestamp of its clock.

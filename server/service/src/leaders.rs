@@ -15,7 +15,7 @@ impl Api {
         let api = self.for_placement();
         let reply = api.call_core(Request::Ring).await?;
         let Reply::Ring(partitions) = reply else { return Err(unexpected(&reply)) };
-        let replication_factor = u32::from(api.node_status().await?.replication_factor);
+        let replication_factor = u32::from(api.node_status().await?.space.factor());
         let (mut nodes, mut indexes) = (Vec::new(), BTreeMap::new());
         let index_of = |leader: Option<NodeId>| {
             *indexes.entry(leader).or_insert_with(|| {

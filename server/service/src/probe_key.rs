@@ -1,7 +1,7 @@
 //! Chooses the keys that the readiness probe reads if its usual key gets no answer.
 
 use messages::api::{Impairment, NodeStatus, PartitionView};
-use ring::{NodeId, Partitions, Space};
+use ring::{NodeId, Partitions};
 use runtime::event_loop::PROBE_KEY;
 use std::collections::{BTreeMap, BTreeSet};
 use store::Key;
@@ -29,8 +29,7 @@ pub(crate) fn with_quorum(status: &NodeStatus, views: &[PartitionView]) -> Vec<K
         .filter(|view| view.leader.is_some() == has_leader)
         .map(|view| (view.partition, view.leader))
         .collect();
-    let partitions = Space::new(status.replication_factor)
-        .and_then(|space| Partitions::new(space, u32::try_from(views.len()).ok()?));
+    let partitions = u32::try_from(views.len()).ok().and_then(|count| Partitions::new(status.space, count));
     let Some(partitions) = partitions else { return Vec::new() };
     let mut leaders: BTreeSet<_> = served.values().flatten().collect();
     let count = KEYS_MAX.min(if has_leader { leaders.len() } else { served.len() });

@@ -4,6 +4,7 @@
 use core::ops::RangeInclusive;
 use messages::api::PartitionView;
 use ring::{Extent, NodeRef, PartitionId, Slot};
+use std::collections::BTreeSet;
 
 /// A range of partitions in one replica slot, and the node that holds their replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,6 +19,18 @@ pub struct SlotRange {
     pub owner: Option<NodeRef>,
     /// Whether the owner responds.
     pub is_live: bool,
+}
+
+/// Fills `slots` with a partition's members, each given with whether it is live. A client that counts the live slots then
+/// finds a majority exactly if the partition has one.
+pub fn fit(members: &mut Vec<(NodeRef, bool)>, slots: usize) {
+    let distinct: BTreeSet<&(NodeRef, bool)> = members.iter().collect();
+    let has_quorum = 2 * distinct.iter().filter(|(_, is_live)| *is_live).count() > distinct.len();
+    let (typical, others): (Vec<_>, Vec<_>) =
+        members.iter().copied().partition(|(_, is_live)| *is_live == has_quorum);
+    let shown_others = others.len().min(slots.saturating_sub(typical.len())).min((slots - 1) / 2);
+    let typical = typical.into_iter().cycle().take(slots - shown_others);
+    *members = typical.chain(others.into_iter().take(shown_others)).collect();
 }
 
 /// Merges `partitions`, which must be in order, into ranges sorted by slot and extent.
@@ -54,6 +67,22 @@ pub fn merge(partitions: &[PartitionView]) -> Vec<SlotRange> {
 mod tests {
     use super::*;
     use ring::{NodeId, PartitionId};
+
+    #[test]
+    fn any_number_of_slots_shows_whether_the_members_have_a_quorum() {
+        for (copies, slots) in
+            [1_u8, 3, 4, 5, 7].into_iter().flat_map(|n| [1, 3, 4, 5, 7].map(|slots| (n, slots)))
+        {
+            for down in 0..=copies {
+                let member =
+                    |n: u8| (NodeRef { id: NodeId(n.into()), addr: ([127, 0, 0, n], 1).into() }, n >= down);
+                let mut members = (0..copies).map(member).collect();
+                fit(&mut members, slots);
+                let live = members.iter().filter(|(_, is_live)| *is_live).count();
+                assert_eq!((members.len(), live > slots / 2), (slots, copies - down > copies / 2));
+            }
+        }
+    }
 
     #[test]
     fn adjacent_partitions_with_one_owner_are_merged() {

@@ -94,6 +94,14 @@ impl Journal {
             Event::FeatureLevelRaised { level } => {
                 ("note", format!("the ring is now at feature level {level}"))
             }
+            Event::LayoutChanged(layout) => (
+                "note",
+                format!(
+                    "the replication factor is now {}, and the placement is '{}'",
+                    layout.copies.get(),
+                    layout.rule
+                ),
+            ),
             Event::OldNodeRefused(node) => {
                 ("note", format!("{} was not admitted: its release is too old", node.addr))
             }

@@ -81,6 +81,7 @@ fn join_response(new_node: NodeId) -> Res<(NodeRef, Message)> {
             load: ring::Load::default(),
             health: None,
             leadership: None,
+            layout: None,
         }
     };
     let from = hash_ring.iter().next().ok_or("the large ring has no members")?.1;

@@ -35,6 +35,7 @@ mod kube_apiserver;
 mod kubernetes;
 mod languages;
 mod lasting_faults;
+mod layout;
 mod leases;
 mod life_cycle;
 mod malformed;
@@ -211,6 +212,13 @@ const CASES: &[Case] = &[
     case("processes::a_graceful_leave_fails_no_call", processes::leave_one, Need::Nothing),
     case("processes::a_ready_node_holds_its_replicas", processes::ready_with_data, Need::Nothing),
     concurrent("processes::the_first_node_rejoins_after_a_crash", processes::first_rejoins, Need::Nothing),
+    case("layout::five_copies_survive_two_kills", layout::five_copies, Need::DurablePrevious),
+    case(
+        "layout::an_upgraded_ring_switches_under_load",
+        layout::switch_after_an_upgrade,
+        Need::DurablePrevious,
+    ),
+    case("layout::a_full_ring_is_refused", layout::too_full, Need::Nothing),
     case("placement::joins_and_leaves_keep_the_ring_balanced", placement::joins_and_leaves, Need::Nothing),
     case("placement::large_collections_fill_unequal_nodes", placement::large_collections, Need::Nothing),
     case("memory::values_that_do_not_fit_are_refused_in_time", memory::small_containers, Need::Nothing),

@@ -146,6 +146,8 @@ pub struct Cluster<M> {
     serial_last: u64,
     /// The release on each host that does not simply have the current one.
     releases: BTreeMap<SocketAddr, Release>,
+    /// The `--replication-factor` of the processes that start from now on.
+    required_factor: Option<u8>,
     /// The events emitted at each address, if a script has asked for them.
     emitted_events: Option<BTreeMap<SocketAddr, Vec<Event>>>,
 }
@@ -203,6 +205,7 @@ impl<M: Machine> Cluster<M> {
             resources: settings.has_resources.then(|| ResourceChecker::new(&settings.config)),
             serial_last: 0,
             releases: BTreeMap::new(),
+            required_factor: None,
             emitted_events: None,
             settings: settings.clone(),
         }
@@ -232,6 +235,11 @@ impl<M: Machine> Cluster<M> {
     /// The settings of processes that are started from now on.
     pub fn config_mut(&mut self) -> &mut dht::Config {
         &mut self.settings.config
+    }
+
+    /// Sets the replication factor that processes which are started from now on require of their ring.
+    pub fn require_replication_factor(&mut self, factor: Option<u8>) {
+        self.required_factor = factor;
     }
 
     /// Sets the zones and memory limits of processes that are started from now on.
@@ -349,7 +357,10 @@ impl<M: Machine> Cluster<M> {
                 handled: 0,
             },
         );
-        self.request(me.id, Request::Start { seeds, skip_probation, replication_factor: None })?;
+        self.request(
+            me.id,
+            Request::Start { seeds, skip_probation, replication_factor: self.required_factor },
+        )?;
         Ok(())
     }
 

@@ -84,6 +84,8 @@ impl ClientOutcome {
                 | Reply::Ring(_)
                 | Reply::Transacted(_)
                 | Reply::Located(_)
+                | Reply::LookedUp(_)
+                | Reply::Layout(_)
                 | Reply::Recovered(_)
                 | Reply::Dissolved(_)
                 | Reply::Scanned { .. }

@@ -1,7 +1,7 @@
 //! Each node's place on the Chord ring, and its share of the replicas.
 
 use crate::output::rows;
-use formats::status::{address_of, id_of, state_name, zone_text};
+use formats::status::{address_of, copies, id_of, state_name, zone_text};
 use proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ const POSITION_DIGITS: usize = 8;
 pub(super) fn partitions_held(ring: &v1::RingResponse) -> Option<BTreeMap<String, usize>> {
     // In a small ring, a node fills several slots of a partition.
     let mut held: BTreeMap<String, BTreeSet<u32>> = BTreeMap::new();
-    for p in &ring.pieces {
+    for p in copies(ring) {
         held.entry(id_of(p.owner.as_ref())).or_default().extend(p.first_partition?..=p.last_partition?);
     }
     Some(held.into_iter().map(|(id, partitions)| (id, partitions.len())).collect())
@@ -37,7 +37,7 @@ pub(super) fn share_rows(members: &[v1::Member], ring: &v1::RingResponse) -> Vec
         [own.to_string(), format!("{}.{}%", permille / 10, permille % 10)]
     };
     let mut others: BTreeMap<&str, &v1::Node> =
-        ring.pieces.iter().filter_map(|p| p.owner.as_ref()).map(|node| (node.id.as_str(), node)).collect();
+        copies(ring).iter().filter_map(|p| p.owner.as_ref()).map(|node| (node.id.as_str(), node)).collect();
     let mut members: Vec<&v1::Member> = members.iter().filter(|m| !has_left(m)).collect();
     members.sort_by_key(|m| &m.end);
     let mut table = Vec::new();
@@ -83,7 +83,8 @@ mod tests {
             [member("a", "f", State::Alive), member("b", "0", State::Dead), member("c", "7", State::Left)];
         // The node `a` fills two slots of the same partitions.
         let pieces = vec![piece("a", 3), piece("a", 3), piece("b", 0), piece("x", 0)];
-        let table = share_rows(&members, &v1::RingResponse { replication_factor: 3, pieces });
+        let table =
+            share_rows(&members, &v1::RingResponse { replication_factor: 3, pieces, copies: Vec::new() });
         let lines: Vec<String> = table[1..].iter().map(|row| row.join(" ")).collect();
         assert_eq!(
             lines,

@@ -5,8 +5,9 @@ use crate::compat::Level;
 use crate::counters::{Rounds, Totals, TxnCounts};
 use crate::message::ReplicaKeyState;
 use core::time::Duration;
+use ring::layout::PlacementRule;
 use ring::members::{Degradation, MemberCondition, MemberInfo};
-use ring::{Extent, NodeId, NodeRef, PartitionId, Position, RingId, Slot, Zone};
+use ring::{Extent, NodeId, NodeRef, PartitionId, Position, RingId, Slot, Space, Zone};
 use std::net::SocketAddr;
 use store::{Key, Value};
 
@@ -134,8 +135,14 @@ pub struct NodeStatus {
     pub phase: Phase,
     /// Its ring, once it is in one.
     pub ring: Option<RingId>,
-    /// The replication factor.
+    /// The number of replicas that each partition should have now.
     pub replication_factor: u8,
+    /// The key space, which keeps the replication factor with which the ring was created.
+    pub space: Space,
+    /// The placement rule.
+    pub placement_rule: PlacementRule,
+    /// The nodes that hold replicas.
+    pub holders: usize,
     /// Live members.
     pub members_alive: usize,
     /// Members that are suspected, or dead and still in the member table.
@@ -307,9 +314,11 @@ pub struct ScannedKey {
 pub struct KeyLocation {
     /// The key's partition.
     pub partition: PartitionId,
+    /// The partition's position on the Chord ring.
+    pub position: Position,
     /// The slot of the partition's preferred leader.
     pub preferred_slot: Slot,
-    /// The key's position in each slot, with the node that holds that replica as far as this node knows.
+    /// For each copy, the position under which a scan finds the key, and the node that holds it as far as this node knows.
     pub replicas: Vec<(Position, Option<NodeRef>)>,
     /// The longest usual round trip from this node to one of them.
     pub round_trip: Duration,

@@ -11,6 +11,7 @@ impl Message {
     pub fn adapt_to(&mut self, protocol: Protocol) -> bool {
         let lacks = |capability| !protocol.has(capability);
         for member in self.members_mut() {
+            member.layout.take_if(|_| lacks(Capability::Layouts));
             member.leadership.take_if(|_| lacks(Capability::LeadershipReports));
             member.health.take_if(|_| lacks(Capability::HealthReports));
         }
@@ -46,7 +47,9 @@ impl Message {
         match self {
             Message::Join { info, .. } => core::slice::from_mut(info),
             Message::JoinAccepted(grant) => &mut grant.members,
-            Message::JoinAcceptedAtLevel(grant, ..) => &mut grant.members,
+            Message::JoinAcceptedAtLevel(grant, ..) | Message::JoinAcceptedWithLayout(grant, ..) => {
+                &mut grant.members
+            }
             Message::Greeting(greeting) => core::slice::from_mut(&mut greeting.info),
             Message::Gossip(gossip) => gossip.members_mut(),
             _ => &mut [],

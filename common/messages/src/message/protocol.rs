@@ -84,6 +84,7 @@ impl Wire for Message {
             | Self::RecoverySurveyReply { .. }
             | Self::ForceRecovery { .. } => Protocol::OLDEST,
             Self::JoinAcceptedAtLevel(grant, ..) => Capability::Profiles.protocol().and(all(&grant.members)),
+            Self::JoinAcceptedWithLayout(..) => Capability::Layouts.protocol(),
             Self::Greeting(greeting) => Capability::Greetings.protocol().and(greeting.info.needs()),
             Self::FreshnessCheck { .. } | Self::FreshnessCheckReply { .. } => {
                 Capability::StaleReads.protocol()
@@ -485,7 +486,8 @@ impl Wire for MemberInfo {
                 Capability::LeadershipReports.protocol()
             }
         });
-        [profile, health, leadership].into_iter().flatten().fold(self.state.needs(), Protocol::and)
+        let layout = self.layout.map(|_| Capability::Layouts.protocol());
+        [profile, health, leadership, layout].into_iter().flatten().fold(self.state.needs(), Protocol::and)
     }
 }
 

@@ -2,14 +2,15 @@
 
 use super::{Joining, may_abandon_ring, probation_period};
 use crate::context::Context;
+use crate::membership::positions;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::{Event, Phase};
 use messages::compat::Capability;
 use messages::message::{JoinGrant, JoinRefusal, Message};
 use rand_core::RngCore;
+use ring::NodeRef;
 use ring::members::{MemberInfo, MemberState, ROUND_TRIP_ASSUMED};
-use ring::{NodeRef, choose_position};
 
 impl Joining {
     /// Handles a join request.
@@ -39,8 +40,9 @@ impl Joining {
             let refusal = if still_has_data { JoinRefusal::FormerRing } else { JoinRefusal::NotReady };
             return ctx.send(from, Message::JoinDenied(refusal));
         }
-        let own = ctx.partitions.space().replicas();
-        if replication_factor.is_some_and(|r| r != own) {
+        // A deployment may still have the factor with which the ring was created.
+        let own = ctx.layout().copies.get();
+        if replication_factor.is_some_and(|r| r != own && r != ctx.partitions.space().factor()) {
             return ctx.send(from, Message::JoinDenied(JoinRefusal::ReplicationFactor { ring: own }));
         }
         let known = ctx.members.get(from.id).map(|m| (m.info.node.addr, m.info.position));
@@ -60,10 +62,12 @@ impl Joining {
             None => {
                 self.keeps_ring = false;
                 let jitter = ctx.rng.next_u64();
-                let position = choose_position(ctx.hash_ring(), &ctx.partitions, from.id, jitter);
+                let position =
+                    positions::choose(ctx, ctx.hash_ring(), core::slice::from_ref(&info), from, jitter);
                 (info.position, info.incarnation, info.state, info.replicas) =
                     (position, 1, MemberState::Alive, 0);
                 info.profile = info.profile.filter(|_| ctx.is_balanced());
+                info.layout = ctx.members.me().layout;
                 ctx.members.merge(ctx.now, vec![info]);
                 position
             }

@@ -125,8 +125,13 @@ impl Net {
         while let Some(output) = self.machines[nth].chord.poll_output() {
             match output {
                 ChordOutput::Send(to, message) => self.send(nth, to, message),
-                ChordOutput::Found { lookup, position, successors, hops } => {
-                    self.found.push((lookup, position, successors, hops));
+                ChordOutput::Found { lookup, position, successors, path } => {
+                    self.found.push((
+                        lookup,
+                        position,
+                        successors,
+                        u32::try_from(path.len()).expect("small"),
+                    ));
                 }
                 ChordOutput::Failed { .. } => self.failed += 1,
                 ChordOutput::NeighboursChanged => {}

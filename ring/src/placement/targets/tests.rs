@@ -1,4 +1,7 @@
+mod successors;
+
 use super::*;
+use crate::layout::PlacementRule;
 use crate::placement::{mix, pick_preferred_leader};
 use crate::profile::Zone;
 use crate::space::Space;
@@ -22,7 +25,19 @@ fn hash_ring(nodes: &Nodes) -> HashRing {
 }
 
 fn place(partitions: Partitions, nodes: &Nodes) -> Placement {
-    Placement::new(partitions, hash_ring(nodes), nodes.clone())
+    Placement::new(partitions, scattered(partitions), hash_ring(nodes), nodes.clone())
+}
+
+fn scattered(partitions: Partitions) -> Layout {
+    Layout::founding(partitions.space(), PlacementRule::Scattered)
+}
+
+/// Any rule, with any number of copies.
+fn layouts() -> impl Strategy<Value = Layout> {
+    let rule = proptest::sample::select(&[PlacementRule::Scattered, PlacementRule::Successors][..]);
+    let copies =
+        proptest::sample::select(&[1, 3, 4, 5, 7][..]).prop_map(|n: u32| n.try_into().expect("valid"));
+    (copies, rule).prop_map(|(copies, rule)| Layout { version: 1, copies, rule })
 }
 
 fn held(placement: &Placement) -> BTreeMap<NodeId, usize> {
@@ -139,7 +154,7 @@ fn zones_outrank_balance() {
 #[test]
 fn without_profiles_the_hash_ring_decides() {
     let (p, nodes) = (partitions(3, 64), (0..9).map(|seed| node(seed, None, 1)).collect());
-    let placement = Placement::new(p, hash_ring(&nodes), Nodes::new());
+    let placement = Placement::new(p, scattered(p), hash_ring(&nodes), Nodes::new());
     assert!(p.all().all(|id| placement.members(id) == compute_placement(&p, id, &hash_ring(&nodes))));
 }
 
@@ -185,10 +200,10 @@ proptest! {
 
 proptest! {
     #[test]
-    fn replicas_are_spread_as_evenly_as_possible(r in 0usize..5, nodes in mixed_nodes()) {
+    fn replicas_are_spread_as_evenly_as_possible(r in 0usize..5, layout in layouts(), nodes in mixed_nodes()) {
         let p = partitions([1, 3, 4, 5, 7][r], 16);
-        let placement = place(p, &nodes);
-        let count = nodes.len().min(usize::from(p.space().replicas()));
+        let placement = place(p, &nodes).with_layout(layout);
+        let count = nodes.len().min(layout.copies.count());
         let per_process = |set: &[NodeRef]| {
             let process = |n: &NodeRef| nodes[&n.id].process;
             set.iter().map(|a| set.iter().filter(|b| process(a) == process(b)).count()).max()

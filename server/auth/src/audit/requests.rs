@@ -96,6 +96,9 @@ pub(super) fn describe(request: &Request, reply: Option<&Reply>, record: Record<
         }
         Request::ForceRecovery { is_dry_run: false } => Entry::new("salvage"),
         Request::FinishUpgrade { is_dry_run: false } => Entry::new("upgrade"),
+        Request::ChangeLayout { change, is_dry_run: false } => {
+            Entry::new(if change.copies.is_some() { "replicas" } else { "placement" })
+        }
         Request::Dissolve { ring: Some(_) } => Entry::new("dissolve"),
         Request::Leave | Request::Stop => Entry::new("leave"),
         Request::Remove { node } => Entry { target: Target::Node(*node), ..Entry::new("remove") },
@@ -124,6 +127,8 @@ pub(super) fn describe(request: &Request, reply: Option<&Reply>, record: Record<
         | Request::Members
         | Request::Ring
         | Request::Locate { .. }
+        | Request::LookUp(_)
+        | Request::ChangeLayout { is_dry_run: true, .. }
         | Request::Scan { .. }
         | Request::ForceRecovery { is_dry_run: true }
         | Request::FinishUpgrade { is_dry_run: true }
@@ -254,6 +259,7 @@ fn outcome_of(request: &Request, reply: &Reply) -> Outcome {
         Reply::Backup(result) => applied_if(result.is_ok()),
         Reply::Removed(outcome) => applied_if(matches!(outcome, RemoveOutcome::Removed(_))),
         Reply::Recovered(report) => applied_if(!report.is_refused && report.partitions > 0),
+        Reply::Layout(report) => applied_if(report.is_changed),
         Reply::Upgrade(report) => applied_if(report.is_raised()),
         Reply::Dissolved(report) => {
             applied_if(report.other.is_some() && *request == Request::Dissolve { ring: report.ring })

@@ -140,6 +140,8 @@ pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
         | Request::Members
         | Request::Ring
         | Request::Locate { .. }
+        | Request::LookUp(_)
+        | Request::ChangeLayout { .. }
         | Request::Scan { .. }
         | Request::ForceRecovery { .. }
         | Request::Dissolve { .. }

@@ -7,6 +7,7 @@ use messages::greeting::BootMark;
 use messages::message::RingInfo;
 use messages::partition_set::PartitionSet;
 use messages::storage::{NodeRecord, RingRecord};
+use ring::layout::{Layout, PlacementRule};
 use ring::members::{MemberInfo, MemberState};
 use ring::{Load, NodeId, NodeRef, PartitionId, Position, Profile, RingId, Zone};
 use std::net::SocketAddr;
@@ -61,6 +62,8 @@ fn encode_ring(ring: &RingRecord) -> schema::Ring {
         peer_marks: ring.peer_marks.iter().map(peer_mark).collect(),
         removed_at: ring.removed_at.iter().map(removal).collect(),
         independent: ring.independent.as_bytes().to_vec(),
+        founding_layout: ring.layouts.map(|(founding, _)| encode_layout(founding)),
+        layout: ring.layouts.map(|(_, layout)| encode_layout(layout)),
     }
 }
 
@@ -89,7 +92,29 @@ fn decode_ring(ring: schema::Ring) -> Result<RingRecord, DecodeError> {
             .map(|removal| (PartitionId(removal.partition), removal.index))
             .collect(),
         independent: PartitionSet::from_bytes(ring.independent),
+        layouts: match (ring.founding_layout, ring.layout) {
+            (Some(founding), Some(layout)) => Some((decode_layout(founding)?, decode_layout(layout)?)),
+            (None, None) => None,
+            (Some(_), None) | (None, Some(_)) => return Err(DecodeError::Field("layout")),
+        },
     })
+}
+
+fn encode_layout(layout: Layout) -> schema::Layout {
+    let rule = match layout.rule {
+        PlacementRule::Scattered => 0,
+        PlacementRule::Successors => 1,
+    };
+    schema::Layout { version: layout.version, copies: layout.copies.into(), rule }
+}
+
+fn decode_layout(layout: schema::Layout) -> Result<Layout, DecodeError> {
+    let rule = match layout.rule {
+        0 => PlacementRule::Scattered,
+        1 => PlacementRule::Successors,
+        _ => return Err(DecodeError::Field("placement rule")),
+    };
+    Ok(Layout { version: layout.version, copies: narrow(layout.copies, "number of copies")?, rule })
 }
 
 fn encode_member(member: &MemberInfo) -> schema::Member {
@@ -135,6 +160,7 @@ fn decode_member(member: &schema::Member) -> Result<MemberInfo, DecodeError> {
         packet_bytes_max: narrow(member.packet_bytes_max, "packet size")?,
         health: None,
         leadership: None,
+        layout: None,
         profile: member.profile.as_deref().map(decode_profile).transpose()?.map(Arc::new),
         load: Load::default(),
     })

@@ -184,6 +184,20 @@ pub(super) struct Ring {
     /// A bit for each partition, starting with the lowest bit of the first byte.
     #[prost(bytes = "vec", tag = "11")]
     pub independent: Vec<u8>,
+    #[prost(message, optional, tag = "12")]
+    pub founding_layout: Option<Layout>,
+    #[prost(message, optional, tag = "13")]
+    pub layout: Option<Layout>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct Layout {
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    #[prost(uint32, tag = "2")]
+    pub copies: u32,
+    #[prost(uint32, tag = "3")]
+    pub rule: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]

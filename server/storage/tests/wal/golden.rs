@@ -6,6 +6,7 @@ use crate::support::{disk_with, image, replay};
 use messages::storage::{WalRecord, WriteBatch};
 use paxos::{Entry, EntryPayload, LogSnapshot, LogUpdate, Membership};
 use ring::PartitionId;
+use ring::layout::{Layout, PlacementRule};
 use std::path::Path;
 use std::sync::Arc;
 use storage::{DataDir, OsDisk, codec};
@@ -78,11 +79,24 @@ fn this_release_writes_format_1_byte_for_byte() {
 fn the_independent_replicas_keep_their_bytes() {
     let mut node = node_record();
     node.ring.as_mut().unwrap().independent = [1, 9, 10].map(PartitionId).into_iter().collect();
-    let records = vec![WalRecord::Node(Box::new(node))];
-    let golden = include_str!("../independent-replicas.txt").trim_end();
-    let byte = |at| u8::from_str_radix(&golden[at..at + 2], 16).unwrap();
+    assert_node_record(node, include_str!("../independent-replicas.txt"));
+}
+
+/// A ring at feature level 5 stores these fields.
+#[test]
+fn the_layouts_keep_their_bytes() {
+    let mut node = node_record();
+    let layout = |version, copies: u32, rule| Layout { version, copies: copies.try_into().unwrap(), rule };
+    let layouts = (layout(0, 3, PlacementRule::Scattered), layout(2, 5, PlacementRule::Successors));
+    node.ring.as_mut().unwrap().layouts = Some(layouts);
+    assert_node_record(node, include_str!("../layouts.txt"));
+}
+
+fn assert_node_record(node: messages::storage::NodeRecord, golden: &str) {
+    let (records, golden) = (vec![WalRecord::Node(Box::new(node))], golden.trim_end());
+    let byte = |at| u8::from_str_radix(&golden[at..at + 2], 16).expect("hexadecimal digits");
     let written: String = codec::encode(&records).records.iter().map(|b| format!("{b:02x}")).collect();
     assert_eq!(written, golden);
     let bytes: Vec<u8> = (0..golden.len()).step_by(2).map(byte).collect();
-    assert_eq!(codec::decode(bytes.into(), &[]).unwrap().records, records);
+    assert_eq!(codec::decode(bytes.into(), &[]).expect("a record").records, records);
 }

@@ -60,6 +60,7 @@ pub(crate) fn node_record() -> NodeRecord {
         load: ring::Load::default(),
         health: None,
         leadership: None,
+        layout: None,
     };
     let info = RingInfo {
         ring: RingId(10),
@@ -83,6 +84,7 @@ pub(crate) fn node_record() -> NodeRecord {
             peer_marks: vec![(NodeId(40), BootMark { boot: 41, token: 42, batch: 43 })],
             removed_at: vec![(PartitionId(2), 44)],
             independent: messages::partition_set::PartitionSet::default(),
+            layouts: None,
         }),
         bootstrapped: vec![RingId(7)],
         dead: vec![NodeId(8)],

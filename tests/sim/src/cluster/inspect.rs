@@ -46,6 +46,14 @@ impl<M: Machine> Cluster<M> {
             .map(|(id, (node, _))| (*id, *node))
     }
 
+    /// The number of copies in the newest layout that a process of the largest ring follows.
+    pub fn copies(&self) -> usize {
+        let ring = self.ring();
+        let nodes = self.processes.values().filter(|p| ring.is_some() && p.ring == ring);
+        let newest = nodes.filter_map(|p| Some(p.machine.core()?.layout())).max();
+        newest.map_or(self.settings.config.replication_factor.into(), |layout| layout.copies.count())
+    }
+
     /// The replication health of the largest ring, as if the nodes in `without` were down.
     pub fn replication_health(&self, without: &BTreeSet<NodeId>) -> ReplicationHealth {
         let ring = self.ring();
@@ -53,7 +61,7 @@ impl<M: Machine> Cluster<M> {
         let nodes: Vec<_> = in_ring.map(|p| (p.me.id, p.machine.partitions().collect())).collect();
         let stays = |p: &&Process<M>| p.ring == ring && !p.is_leaving && p.kind != ProcessKind::Gateway;
         let stay = self.processes.values().filter(stays).count();
-        let members = usize::from(self.settings.config.replication_factor).min(stay.max(1));
+        let members = self.copies().min(stay.max(1));
         ReplicationHealth::of(&nodes, without, self.settings.config.partitions, members)
     }
 

@@ -36,7 +36,7 @@ impl<M: Machine> Cluster<M> {
     /// on a node without a disk, or a WAL that is too long for its data.
     pub fn durable_leak(&self) -> Option<String> {
         let durable = self.processes.values().filter(|p| p.me.id.is_durable()).count();
-        let has_enough = durable >= usize::from(self.settings.config.replication_factor);
+        let has_enough = durable >= self.copies();
         for p in self.processes.values() {
             let replicas = p.machine.partitions().count();
             if replicas > 0 && (p.me.id.kind() == NodeKind::Gateway || has_enough && !p.me.id.is_durable()) {

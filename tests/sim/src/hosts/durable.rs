@@ -9,6 +9,7 @@ use crate::network::address;
 use crate::process::{ProcessKind, Release};
 use crate::volume::{DATA_DIR, Exit, Volume, VolumeId};
 use dht::{Config, Replay};
+use messages::api::layout::{LayoutChange, LayoutReport};
 use messages::api::{MemberView, NodeStats, NodeStatus, RemoveOutcome, UpgradeReport};
 use messages::{Event, Reply, Request};
 use ring::NodeId;
@@ -186,6 +187,14 @@ impl<M: Machine> Hosts<M> {
             panic!("host {host} did not report on the upgrade")
         };
         *report
+    }
+
+    /// Runs `kvnode replicas` or `kvnode placement` at a host. The default change only reports the progress.
+    pub fn change_layout(&mut self, host: u16, change: LayoutChange) -> LayoutReport {
+        match self.call(host, Request::ChangeLayout { change, is_dry_run: false }) {
+            Reply::Layout(report) => *report,
+            other => panic!("host {host} answered {other:?}"),
+        }
     }
 
     /// The status of a host.

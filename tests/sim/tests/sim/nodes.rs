@@ -23,6 +23,7 @@ mod key_spaces;
 mod key_watches;
 mod large_steps;
 mod late_answers;
+mod layouts;
 mod leases;
 mod leaving;
 mod links;

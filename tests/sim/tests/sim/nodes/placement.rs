@@ -22,7 +22,7 @@ fn hosts(seed: u64, layout: Layout) -> Hosts {
 }
 
 /// The latest members of each partition, and the index of that membership.
-fn memberships(h: &Hosts) -> BTreeMap<PartitionId, (u64, BTreeSet<NodeRef>)> {
+pub(crate) fn memberships(h: &Hosts) -> BTreeMap<PartitionId, (u64, BTreeSet<NodeRef>)> {
     let mut latest = BTreeMap::new();
     for p in h.cluster.processes().flat_map(|p| p.machine.partitions()) {
         let members = (p.log.members().index, p.log.members().nodes.iter().copied().collect());
@@ -67,7 +67,7 @@ pub(crate) fn settle(h: &mut Hosts, hosts: &[u16]) {
     }
 }
 
-fn write_keys(h: &mut Hosts, host: u16) -> Vec<String> {
+pub(crate) fn write_keys(h: &mut Hosts, host: u16) -> Vec<String> {
     let keys: Vec<String> = (0..300).map(|i| format!("key-{i}")).collect();
     let puts: Vec<_> = keys.iter().map(|key| h.put(host, key)).collect();
     puts.into_iter().for_each(|id| assert!(matches!(h.reply(id), Some(Reply::Changed { .. }))));

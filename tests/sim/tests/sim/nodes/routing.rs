@@ -3,11 +3,11 @@
 use core::time::Duration;
 use dht::Config;
 use messages::{Message, Reply, Request};
-use ring::{Partitions, Space};
-use sim::hosts::{Hosts, PARTITIONS, get, put};
+use sim::hosts::{Hosts, PARTITIONS, durable_config, get, put};
 use sim::network::{self, NetworkConditions};
 use sim::process::ProcessKind;
 use std::collections::BTreeSet;
+use store::Key;
 
 /// A ring that counts as large at any size, with no leader cache and a successor list that covers little of it.
 fn with_lookups() -> Config {
@@ -44,43 +44,18 @@ fn assert_reads_need_lookups(h: &mut Hosts, host: u16) {
     }
 }
 
-/// Demands that a read which reaches no member of its partition is redirected by another node. Only a lookup names one.
-fn assert_retries_use_lookups(h: &mut Hosts) {
-    let config = h.cluster.config_mut();
-    let space = Space::new(config.replication_factor).expect("the replication factor is valid");
-    let partitions = Partitions::new(space, config.partitions).expect("the number of partitions is valid");
-    let replies = |h: &mut Hosts| h.cluster.coverage().reached().get("message AttemptReply").copied();
-    // For some keys, a lookup finds only the members and the gateway.
-    let is_redirected = (0..5).map(|i| format!("key-{i}")).any(|key| {
-        let partition = partitions.locate(key.as_bytes()).0;
-        let members: Vec<u16> =
-            h.cluster.memberships()[&partition].nodes.iter().map(|n| network::host(n.addr)).collect();
-        let gateway = (1..=8).find(|host| !members.contains(host)).expect("some host has no replica");
-        let (before, fault) = (replies(h), h.mute(&[gateway], &members, "Attempt"));
-        let id = h.submit(gateway, get(&key));
-        h.advance_ms(3000);
-        let has_reply = replies(h) > before;
-        h.reconnect(fault);
-        assert!(matches!(h.reply(id), Some(Reply::Value { .. })));
-        has_reply
-    });
-    assert!(is_redirected, "no retry has gone to a node that a lookup had found");
-}
-
 #[test]
 #[cfg_attr(not(feature = "gate"), ignore = "slow")]
 fn a_ring_works_with_lookups_and_without_a_leader_cache() {
     for seed in crate::sample(1..3).chain(crate::sample(3..5)) {
         let mut h = Hosts::with(seed, with_lookups());
-        // Chord provides the placement at feature level 0, and is a gateway's second source at level 1.
+        // Chord provides the placement at feature level 0.
         grow(&mut h, if seed <= 2 { ProcessKind::Old } else { ProcessKind::Memory }, 24, 100);
         let took = h.until("the ring formed", |h| h.is_fully_replicated(24));
         println!("seed {seed}: fully replicated {took:?} after the last join");
         h.advance_ms(3000);
         if seed <= 2 {
             assert_reads_need_lookups(&mut h, 24);
-        } else {
-            assert_retries_use_lookups(&mut h);
         }
         let keys: Vec<String> = (0..60).map(|i| format!("key-{i}")).collect();
         for (key, host) in keys.iter().zip((1..=24).cycle()) {
@@ -119,29 +94,50 @@ fn no_replica_is_dropped_for_a_lookup_that_missed_a_new_node() {
     }
 }
 
+/// A restarted node gives each member that has died meanwhile a new grace period, so it expects partitions on nodes that were
+/// replaced long ago.
 #[test]
-fn a_retry_asks_the_nodes_that_a_lookup_has_found() {
-    let mut h = Hosts::with(1, with_lookups()).formed(8);
-    h.advance_ms(3000);
-    assert_retries_use_lookups(&mut h);
+fn only_a_lookup_routes_a_request_whose_holders_were_all_replaced() {
+    let config = Config { partitions: 32, replace_after: Duration::from_secs(10), ..durable_config() };
+    let mut h = Hosts::with(1, config).formed_durable(20);
+    h.write(1, "key");
+    let Reply::Located(location) = h.call(1, Request::Locate { key: Key::new(b"key") }) else {
+        panic!("no location")
+    };
+    let holders: Vec<u16> =
+        location.replicas.iter().filter_map(|(_, node)| Some(network::host((*node)?.addr))).collect();
+    let gateway = (1..=20).find(|host| !holders.contains(host)).expect("some host has no replica");
+    h.crash(gateway);
+    for (left, host) in (16..19).rev().zip(holders) {
+        h.crash(host);
+        h.until("it was replaced", |h| h.is_fully_replicated(left));
+    }
+    mute_chord(&mut h);
+    h.restart(&[gateway]);
+    h.advance_ms(2500);
+    let id = h.submit(gateway, get("key"));
+    h.advance_ms(1500);
+    assert_eq!(h.take(id), None, "the member table has routed the request");
+    h.heal();
+    assert!(matches!(h.reply(id), Some(Reply::Value { value: Some(_), .. })));
+    let Reply::LookedUp(path) = h.call(gateway, Request::LookUp(location.partition)) else {
+        panic!("no path")
+    };
+    assert!(h.cluster.memberships()[&location.partition].contains(path[path.len() - 1].id));
 }
 
 #[test]
-fn a_lookup_serves_reads_of_replicas_that_are_not_where_the_member_table_places_them() {
-    let served = |table_members_max| {
-        let config = Config { table_members_max, partitions: 64, replication_factor: 1, ..with_lookups() };
-        let mut h = Hosts::with(1, config).formed(1);
-        h.write(1, "first");
-        // Host 2 receives neither its replicas nor the addresses of their holders.
-        h.mute(&[1], &[2], "SnapshotChunk");
-        h.mute(&[1], &[2], "LeaderHint");
-        h.start(2, &[1], false);
-        h.advance_ms(3000);
-        let reads: Vec<_> = (0..60).map(|i| h.submit(2, get(&format!("key-{i}")))).collect();
-        reads.into_iter().filter(|id| matches!(h.reply(*id), Some(Reply::Value { .. }))).count()
-    };
-    let (by_table, by_both) = (served(usize::MAX), served(0));
-    assert!(by_both > by_table, "{by_both} reads with lookups, and {by_table} without");
+fn a_target_member_without_its_replica_names_the_leader() {
+    let config = Config { partitions: 64, replication_factor: 1, ..Config::default() };
+    let mut h = Hosts::with(1, config).formed(1);
+    h.write(1, "first");
+    h.mute(&[1], &[2], "SnapshotChunk");
+    h.mute(&[1], &[2], "LeaderHint");
+    mute_chord(&mut h);
+    h.start(2, &[1], false);
+    h.advance_ms(3000);
+    let reads: Vec<_> = (0..60).map(|i| h.submit(2, get(&format!("key-{i}")))).collect();
+    assert!(reads.into_iter().all(|id| matches!(h.reply(id), Some(Reply::Value { .. }))));
 }
 
 #[test]
@@ -218,9 +214,6 @@ fn measure(nodes: u16) -> Measurements {
     let before = h.cluster.network().tally().sent;
     h.advance_ms(10_000);
     let idle = f(h.cluster.network().tally().sent - before) / 10.0 / f64::from(nodes);
-    if usize::from(nodes) > Config::default().table_members_max {
-        assert_retries_use_lookups(&mut h);
-    }
     let kinds =
         ["Attempt", "AttemptReply", "Accept", "Accepted", "LeadershipCheck", "LeadershipCheckReply", "Chord"];
     let sent = |h: &mut Hosts| -> u64 {
@@ -296,7 +289,6 @@ fn no_node_is_asked_for_votes_once_a_read_is_answered() {
 #[test]
 #[ignore = "takes minutes: docs/design/testing.md has the command"]
 fn three_hundred_nodes_join_within_a_minute() {
-    assert!(Config::default().table_members_max < 300, "the ring must count as large");
     print(&[10, 100, 300]);
 }
 

@@ -1,0 +1,69 @@
+//! The ring's layout, as this node knows it.
+//!
+//! Each member publishes the layout that it follows, and adopts any higher one in the member table. No consensus is needed,
+//! because a placement is only a proposal.
+//!
+//! Invariants:
+//! 1. Within one ring, a node's layout only rises, and a durable node syncs it before it has any effect.
+//! 2. Initial memberships follow the founding layout, which never changes, so all founders agree on them.
+
+use super::Context;
+use core::ops::RangeInclusive;
+use messages::api::Event;
+use messages::compat::Capability;
+use ring::layout::{Layout, PlacementRule};
+use ring::members::MemberInfo;
+
+impl Context {
+    /// The layout that this node follows.
+    pub(crate) fn layout(&self) -> Layout {
+        self.layout_of(self.members.me())
+    }
+
+    /// The number of replicas that each partition should have.
+    pub(crate) fn copies(&self) -> usize {
+        self.layout().copies.count()
+    }
+
+    /// The layout that a member has said that it follows.
+    pub(crate) fn layout_of(&self, member: &MemberInfo) -> Layout {
+        member.layout.unwrap_or(self.founding_layout)
+    }
+
+    /// The layout of a ring that is created at this node's feature level.
+    pub(crate) fn default_layout(&self) -> Layout {
+        let is_new = self.ring_has(Capability::Layouts);
+        let rule = if is_new { PlacementRule::Successors } else { PlacementRule::Scattered };
+        Layout::founding(self.partitions.space(), rule)
+    }
+
+    /// Takes the layouts of a ring that this node enters.
+    pub(crate) fn enter_layout(&mut self, founding: Layout, current: Layout) {
+        self.founding_layout = founding;
+        self.members.update_me(self.now, |m| m.layout = Some(current).filter(|_| current != founding));
+    }
+
+    /// Follows a layout from now on, if it is higher than the present one.
+    pub(crate) fn raise_layout(&mut self, layout: Layout) {
+        if layout > self.layout() && self.ring_has(Capability::Layouts) {
+            self.enter_layout(self.founding_layout, layout);
+            self.barrier();
+            self.emit(Event::LayoutChanged(layout));
+        }
+    }
+
+    /// Follows the highest layout in the member table. That of a dead member counts too, since it may have made the change.
+    pub(super) fn adopt_layout(&mut self) {
+        if let Some(highest) = self.members.iter().filter_map(|m| m.info.layout).max() {
+            self.raise_layout(highest);
+        }
+    }
+
+    /// The numbers of copies that the live holders aim at, if some of them follow another layout than this node.
+    pub(super) fn find_disagreement(&self) -> Option<RangeInclusive<usize>> {
+        let own = self.layout();
+        let others = self.live_holders().map(|m| self.layout_of(m)).filter(|layout| *layout != own);
+        let copies = others.map(|layout| layout.copies.count());
+        Some(copies.clone().min()?.min(self.copies())..=copies.max()?.max(self.copies()))
+    }
+}

@@ -1,0 +1,26 @@
+//! The position that a member gives to a joining node.
+
+use crate::context::Context;
+use ring::members::MemberInfo;
+use ring::{HashRing, NodeId, NodeRef, Position, choose_balanced_position, choose_position};
+
+/// The position of `new` among `holders`. `joining` has the entries of the nodes that the member table lacks.
+pub(super) fn choose(
+    ctx: &Context,
+    holders: &HashRing,
+    joining: &[MemberInfo],
+    new: NodeRef,
+    jitter: u64,
+) -> Position {
+    if !ctx.is_balanced() {
+        return choose_position(holders, &ctx.partitions, new.id, jitter);
+    }
+    // A restarted memory-only node takes the place of its former process, so no other node's replicas move.
+    let is_former = |n: &NodeRef| n.addr == new.addr && !n.id.is_durable();
+    if let Some((position, _)) = holders.iter().find(|(_, n)| is_former(n)) {
+        return holders.free_position(ctx.partitions.space(), position);
+    }
+    let info = |id: NodeId| joining.iter().find(|m| m.node.id == id).or_else(|| ctx.member_info(id));
+    let zone_of = |id: NodeId| info(id)?.profile.as_ref()?.zone.as_ref();
+    choose_balanced_position(holders, &ctx.partitions, ctx.layout().copies, zone_of, new.id, jitter)
+}

@@ -1,0 +1,139 @@
+//! Reports where partitions and keys are, and scans the keys of this node's replicas.
+
+use super::DhtNode;
+use super::configurations::claimants;
+use crate::partition::Partition;
+use messages::api::{KeyLocation, PartitionView, ScannedKey};
+use ring::{NodeRef, Offset, PartitionId, Position, Slot};
+use store::{Key, RecordRef};
+
+/// The most keys in one page of a scan.
+const SCAN_MAX: usize = 1000;
+/// The most bytes in such a page, unless it has only one key. A full node has little memory for responses.
+const SCAN_BYTES_MAX: usize = 1 << 20;
+
+/// A record that a scan has found, with its position and key.
+type HeldRecord<'a> = ((Position, &'a Key), &'a Partition, RecordRef<'a>);
+
+/// Drops all but the first [`SCAN_MAX`] records, which it leaves in any order. Returns whether there were more.
+fn keep_first_page(held: &mut Vec<HeldRecord<'_>>) -> bool {
+    let has_more = held.len() > SCAN_MAX;
+    if has_more {
+        held.select_nth_unstable_by_key(SCAN_MAX, |(sort_key, ..)| *sort_key);
+        held.truncate(SCAN_MAX);
+    }
+    has_more
+}
+
+impl DhtNode {
+    /// A partition's members, arranged by the slots of the target placement. Those beyond the slots come last.
+    fn members_by_slot(&self, id: PartitionId) -> Vec<NodeRef> {
+        let targets = self.ctx.table_placement(id);
+        let members = match self.replicas.get(id) {
+            Some(p) => p.log.members().nodes.iter().map(|n| self.ctx.resolve(*n)).collect(),
+            None => self.claim_history.members_in_outage(&self.ctx, id).unwrap_or_else(|| targets.clone()),
+        };
+        let is_member = |n: &NodeRef| members.contains(n);
+        let mut others = members.iter().filter(|n| !targets.contains(n));
+        let mut slots: Vec<NodeRef> = targets
+            .iter()
+            .filter_map(|n| Some(*n).filter(is_member).or_else(|| others.next().copied()))
+            .collect();
+        slots.extend(others);
+        slots
+    }
+
+    /// The member that has each copy of a partition. They repeat if there are too few.
+    fn copies_of(&self, id: PartitionId) -> Vec<NodeRef> {
+        self.members_by_slot(id).into_iter().cycle().take(self.ctx.copies()).collect()
+    }
+
+    /// Whether a scan finds this node's replica in a slot of the key space. Clients ask only for the slots with which the ring
+    /// was created, so further members share those.
+    fn answers_for(&self, id: PartitionId, slot: Slot) -> bool {
+        let (members, slots) = (self.members_by_slot(id), usize::from(self.ctx.partitions.space().factor()));
+        let places = members.iter().cycle().take(members.len().max(slots));
+        places.skip(slot.into()).step_by(slots).any(|n| *n == self.ctx.me)
+    }
+
+    pub(crate) fn partition_views(&self) -> Vec<PartitionView> {
+        let with_state = |n: NodeRef| (n, self.ctx.member(n.id).is_live());
+        let view = |(id, claimant)| PartitionView {
+            partition: id,
+            extent: self.ctx.partitions.extent(id),
+            members: self.copies_of(id).into_iter().map(with_state).collect(),
+            leader: self.replicas.get(id).map_or(claimant, |p| p.log.leader()).map(|n| self.ctx.resolve(n)),
+        };
+        self.ctx.partitions.all().zip(claimants(&self.ctx)).map(view).collect()
+    }
+
+    pub(crate) fn locate(&self, key: &Key) -> KeyLocation {
+        let (partition, _, offset) = self.ctx.partitions.locate(key.as_bytes());
+        let space = self.ctx.partitions.space();
+        let (members, copies) = (self.copies_of(partition), self.ctx.layout().copies);
+        let replica = |copy: Slot| {
+            (space.position(copy % space.factor(), offset), members.get(usize::from(copy)).copied())
+        };
+        let replicas = (0..copies.get()).map(replica).collect();
+        let preferred_slot = Slot::try_from(partition.index() % copies.count()).unwrap_or(0);
+        let position = self.ctx.partitions.chord_position(partition);
+        let round_trip = members.iter().map(|n| self.ctx.round_trip(n.id)).max().unwrap_or_default();
+        KeyLocation { partition, position, preferred_slot, replicas, round_trip }
+    }
+
+    /// One page of the local keys between two positions, ordered by position and key, starting after `after`.
+    pub(crate) fn scan(
+        &self,
+        from: Position,
+        to: Position,
+        after: Option<&(Position, Key)>,
+    ) -> (Vec<ScannedKey>, bool) {
+        let space = self.ctx.partitions.space();
+        let mut held: Vec<HeldRecord<'_>> = Vec::new();
+        let mut has_more = false;
+        for slot in space.slots() {
+            for p in self.replicas.iter() {
+                let extent = self.ctx.partitions.extent(p.id);
+                let (lo, hi) = (space.position(slot, extent.lo), space.position(slot, extent.hi));
+                if hi < from
+                    || lo > to
+                    || after.is_some_and(|(a, _)| hi < *a)
+                    || !self.answers_for(p.id, slot)
+                {
+                    continue;
+                } else if held.len() >= SCAN_MAX {
+                    // Partitions are visited in the order of their positions.
+                    has_more = true;
+                    break;
+                }
+                for (key, record) in p.records.iter() {
+                    let offset: Offset = self.ctx.partitions.locate(key.as_bytes()).2;
+                    let sort_key = (space.position(slot, offset), key);
+                    if sort_key.0 < from || sort_key.0 > to || after.is_some_and(|a| sort_key <= (a.0, &a.1))
+                    {
+                        continue;
+                    }
+                    held.push((sort_key, p, record));
+                    if held.len() >= 4 * SCAN_MAX {
+                        has_more |= keep_first_page(&mut held);
+                    }
+                }
+            }
+        }
+        has_more |= keep_first_page(&mut held);
+        held.sort_unstable_by_key(|(sort_key, ..)| *sort_key);
+        let view = |((position, key), p, r): HeldRecord<'_>| {
+            let ttl = p.ttl(&self.ctx, key);
+            Some(ScannedKey { position, key: key.clone(), value: r.to_value()?, version: r.version, ttl })
+        };
+        let (mut page, mut bytes) = (Vec::new(), 0);
+        for scanned in held.into_iter().filter_map(view) {
+            bytes += scanned.key.as_bytes().len() + scanned.value.as_bytes().len();
+            if bytes > SCAN_BYTES_MAX && !page.is_empty() {
+                return (page, true);
+            }
+            page.push(scanned);
+        }
+        (page, has_more)
+    }
+}

@@ -1,0 +1,64 @@
+//! What a leader does when a target member cannot take its replica.
+//!
+//! Invariants:
+//! 1. A partition that lacks a member takes any node with room, the nearest to its position first. Once it is complete, it
+//!    waits for its target members.
+//! 2. A partition with too many members gives one up without waiting, which may make the room.
+
+use super::room::has_room;
+use super::snapshot_sender::SnapshotSender;
+use crate::context::Context;
+use crate::partition::Partition;
+use ring::NodeRef;
+use ring::members::{Disk, Vote};
+
+fn is_in(list: &[NodeRef], node: &NodeRef) -> bool {
+    list.iter().any(|n| n.id == node.id)
+}
+
+/// Replaces the target members that block the repair of a partition.
+pub(super) fn substitute(ctx: &Context, p: &Partition, transfers: &SnapshotSender, targets: &mut [NodeRef]) {
+    let placement = ctx.placement.computed();
+    let staying = p.log.members().nodes.iter().filter(|n| placement.holder(n.id).is_some());
+    if !ctx.is_balanced() || staying.count() >= targets.len() {
+        return;
+    }
+    let has_replica = |n: &NodeRef| {
+        p.log.members().contains(n.id)
+            || p.log.ready_learners().any(|l| l.id == n.id)
+            || transfers.is_sending(p.id, n.id)
+    };
+    // History gives way, so only live data counts.
+    let can_take = |n: &NodeRef| {
+        let load = ctx.member_info(n.id).map(|m| m.load).unwrap_or_default();
+        ctx.member(n.id).disk == Disk::Ok && has_room(load, p.counted.live_bytes())
+    };
+    for slot in 0..targets.len() {
+        if has_replica(&targets[slot]) || can_take(&targets[slot]) {
+            continue;
+        }
+        let others = || targets[..slot].iter().chain(&targets[slot + 1..]);
+        let nearest = ctx.hash_ring().successors(ctx.partitions.chord_position(p.id)).map(|(_, n)| n);
+        let is_usable = |n: &NodeRef| ctx.member(n.id).is_responsive() && (has_replica(n) || can_take(n));
+        let candidates = nearest.filter(|n| !is_in(targets, n) && is_usable(n));
+        if let Some(best) =
+            candidates.min_by_key(|n| (!has_replica(n), placement.overlap(others().chain([n]))))
+        {
+            targets[slot] = best;
+        }
+    }
+}
+
+/// The members without one that is no target, if there are more than there are targets and all of them respond.
+pub(super) fn without_surplus(
+    ctx: &Context,
+    present: &[NodeRef],
+    targets: &[NodeRef],
+) -> Option<Vec<NodeRef>> {
+    if present.len() <= targets.len() || !present.iter().all(|n| ctx.member(n.id).votes(Vote::Promptly)) {
+        return None;
+    }
+    let without = |old: &NodeRef| present.iter().copied().filter(|n| n != old).collect::<Vec<_>>();
+    let surplus = present.iter().filter(|n| !is_in(targets, n));
+    surplus.min_by_key(|old| (ctx.member(old.id).stays(), ctx.overlap(&without(old)))).map(without)
+}

@@ -1,0 +1,41 @@
+//! Limits the transfers that follow a change of the layout. They may copy all data, and none of them is urgent.
+
+use super::snapshot_sender::SnapshotSender;
+use crate::context::Context;
+use ring::NodeRef;
+use ring::layout::Layout;
+
+/// The most of those transfers that a leader runs at once.
+const TRANSFERS_MAX: usize = 2;
+
+/// The state of the throttle at one leader.
+#[derive(Debug, Default)]
+pub(super) struct Throttle {
+    /// The last layout that all its partitions have reached.
+    reached: Option<Layout>,
+    /// The transfers that it may still start in this check, if they are limited.
+    left: Option<usize>,
+}
+
+impl Throttle {
+    pub(super) fn begin_check(&mut self, ctx: &Context, transfers: &SnapshotSender) {
+        let is_limited = *self.reached.get_or_insert(ctx.layout()) != ctx.layout();
+        self.left = is_limited.then(|| TRANSFERS_MAX.saturating_sub(transfers.count()));
+    }
+
+    /// Whether a partition with these members may start a transfer. One that has lost a member, or is about to, always may.
+    pub(super) fn admits(&mut self, ctx: &Context, members: &[NodeRef]) -> bool {
+        let (Some(left), Some(reached)) = (&mut self.left, self.reached) else { return true };
+        let holds = |n: &NodeRef| ctx.placement.computed().holder(n.id).is_some();
+        let is_complete =
+            members.len() >= reached.copies.count().min(ctx.copies()) && members.iter().all(holds);
+        !is_complete || core::mem::replace(left, left.saturating_sub(1)) > 0
+    }
+
+    /// Ends the limit, because no partition of this leader has to move.
+    pub(super) fn on_settled(&mut self, ctx: &Context) {
+        if !ctx.is_placement_provisional() {
+            self.reached = Some(ctx.layout());
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! `kvnode replicas`, `kvnode placement` and what `kvnode locate` says about them.
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use crate::common::folder::Folder;
+use crate::common::launch;
+use crate::data_commands::{error_code, run};
+
+#[test]
+fn a_change_of_the_layout_needs_permission_and_confirmation_and_moves_no_key() {
+    let folder = Folder::new("layout");
+    let users = folder.path("users.toml").display().to_string();
+    let token = |name: &str, permission: &str| {
+        let (_, user) = run(&["user", "--users", &users, "add", name, permission]);
+        format!("--token={}", user["token"].as_str().unwrap())
+    };
+    let (admin, viewer) = (token("admin", "--administer"), token("viewer", "--watch"));
+    let node = launch::node_with(&["--users", &users]);
+    let endpoint = format!("--endpoint={}", node.ip());
+    let before = run(&["locate", "k", &endpoint, &viewer]).1;
+    assert!(before["placement"] == "successors" && before["lookup_path"][0].is_object(), "{before}");
+
+    assert_eq!(error_code(&["replicas", "5", "--yes", &endpoint, &viewer]), "KV-ACC-003");
+    assert_eq!(error_code(&["replicas", "5", &endpoint, &admin]), "KV-CFG-006");
+    assert_eq!(run(&["replicas", "2", "--yes", &endpoint, &admin]).0, 2);
+    assert_eq!(run(&["replicas", &endpoint, &viewer]).1["replicas"], 3);
+    for is_first in [true, false] {
+        let (exit, changed) = run(&["replicas", "5", "--yes", &endpoint, &admin]);
+        assert!(exit == 0 && changed["executed"] == is_first && changed["finished"] == true, "{changed}");
+    }
+    assert_eq!(run(&["placement", "scattered", "--yes", &endpoint, &admin]).1["replicas"], 5);
+
+    let [status, ring] = ["status", "ring"].map(|command| run(&[command, &endpoint, &viewer]).1);
+    assert!(status["replication_factor"] == 5 && status["placement"] == "scattered", "{status}");
+    let slots = |list: &str| ring[list].as_array().unwrap().len();
+    assert_eq!((&ring["replication_factor"], slots("pieces"), slots("copies")), (&3.into(), 3, 5));
+    let after = run(&["locate", "k", &endpoint, &viewer]).1;
+    assert_eq!((&after["partition"], after["replicas"].as_array().unwrap().len()), (&before["partition"], 5));
+}

@@ -1,0 +1,251 @@
+//! Changes of the number of copies and of the placement rule.
+
+use super::placement::{memberships, settle, write_keys};
+use dht::Config;
+use messages::api::layout::{LayoutChange, LayoutRefusal};
+use messages::compat::Level;
+use messages::{Failure, Reply, Request};
+use ring::layout::{Copies, PlacementRule};
+use ring::{NodeRef, Position};
+use sim::hosts::{Hosts, durable_config};
+use sim::process::Release;
+use std::collections::BTreeSet;
+use store::{Change, Condition, Key, Value};
+
+fn copies(number: u32) -> LayoutChange {
+    LayoutChange { copies: Copies::try_from(number).ok(), rule: None }
+}
+
+fn rule(rule: PlacementRule) -> LayoutChange {
+    LayoutChange { copies: None, rule: Some(rule) }
+}
+
+fn up_to(last: u16) -> Vec<u16> {
+    (1..=last).collect()
+}
+
+fn sizes(h: &Hosts) -> BTreeSet<usize> {
+    memberships(h).values().map(|(_, members)| members.len()).collect()
+}
+
+/// Waits until a host reports that the ring has reached its layout, while every write must succeed.
+fn follow(h: &mut Hosts, host: u16) {
+    for round in 0..2000 {
+        let id = h.put(host, &format!("during-{round}"));
+        assert!(matches!(h.reply(id), Some(Reply::Changed { .. })));
+        let report = h.change_layout(host, LayoutChange::default());
+        if report.partitions_pending == 0 && report.outdated.is_empty() {
+            return;
+        }
+        h.advance_ms(20);
+    }
+    panic!("{:?}", h.change_layout(host, LayoutChange::default()));
+}
+
+fn fill(h: &mut Hosts, keys: usize, value_bytes: usize) {
+    for i in 0..keys {
+        let change = Change::Put { value: Value::bytes(&vec![7; value_bytes]), condition: Condition::Always };
+        let reply = h.call(1, Request::Change { key: Key::new(format!("large-{i}").as_bytes()), change });
+        assert!(matches!(reply, Reply::Changed { .. }), "{reply:?}");
+    }
+    h.advance_ms(12_000);
+}
+
+/// A durable ring that release 0.6 has created, and whose upgrade is finished.
+fn upgraded_ring(count: u16) -> Hosts {
+    let mut h = Hosts::with(1, Config { partitions: 64, ..durable_config() });
+    h.install(&up_to(count), Release::V0_6);
+    let mut h = h.formed_durable(count);
+    h.write(1, "first");
+    h.install(&up_to(count), Release::Current);
+    for host in up_to(count) {
+        h.stop(host);
+        h.restart(&[host]);
+        h.until("it is back", |h| h.is_fully_replicated(count.into()));
+    }
+    h.advance_ms(3000);
+    let refused = h.call(1, Request::ChangeLayout { change: copies(1), is_dry_run: false });
+    assert_eq!(refused, Reply::Failed(Failure::UpgradeNotFinished));
+    assert_eq!(h.finish_upgrade(1, false).level, Level::NEWEST);
+    h
+}
+
+#[test]
+fn five_copies_survive_two_failures_and_go_back_to_three() {
+    let mut h = Hosts::ring(1, 7);
+    let keys = write_keys(&mut h, 1);
+    assert!(h.change_layout(2, copies(5)).is_changed);
+    follow(&mut h, 2);
+    assert_eq!(sizes(&h), [5].into());
+    let status = h.status(4);
+    assert_eq!((status.replication_factor, status.space.factor(), status.tolerated_failures), (5, 3, 2));
+    [1, 2].into_iter().for_each(|host| h.crash(host));
+    h.time_to_read(3, &keys);
+    assert!(h.change_layout(3, copies(3)).is_changed);
+    settle(&mut h, &[3, 4, 5, 6, 7]);
+    assert_eq!(sizes(&h), [3].into());
+    h.time_to_read(7, &keys);
+}
+
+#[test]
+fn every_number_of_copies_is_reached_from_every_other() {
+    let mut h = Hosts::ring(2, 7);
+    let keys = write_keys(&mut h, 1);
+    for number in [7, 1, 5, 4, 1, 7, 3] {
+        assert!(h.change_layout(1, copies(number)).is_changed);
+        follow(&mut h, 1);
+        assert_eq!(sizes(&h), [usize::try_from(number).unwrap()].into());
+    }
+    h.time_to_read(7, &keys);
+}
+
+#[test]
+fn a_scan_of_the_founding_slots_finds_each_copy_once() {
+    let mut h = Hosts::ring(1, 5);
+    let keys = write_keys(&mut h, 1);
+    h.change_layout(1, copies(5));
+    settle(&mut h, &up_to(5));
+    for host in up_to(5) {
+        let scan = Request::Scan { from: 0, to: Position::MAX, after: None };
+        let Reply::Scanned { keys: found, .. } = h.call(host, scan) else { panic!("no page") };
+        assert_eq!(found.len(), keys.len(), "at host {host}");
+    }
+}
+
+#[test]
+fn two_changes_at_once_end_in_one_layout() {
+    let mut h = Hosts::ring(1, 7);
+    write_keys(&mut h, 1);
+    for (host, number) in [(1, 5), (2, 1)] {
+        h.submit(host, Request::ChangeLayout { change: copies(number), is_dry_run: false });
+    }
+    assert_eq!([1, 2].map(|host| h.node(host).layout().copies.get()), [5, 1]);
+    settle(&mut h, &up_to(7));
+    assert!(up_to(7).iter().all(|host| h.node(*host).layout().copies.get() == 5));
+    assert_eq!(sizes(&h), [5].into());
+}
+
+#[test]
+fn a_node_that_is_cut_off_changes_nothing() {
+    let mut h = Hosts::ring(1, 5);
+    write_keys(&mut h, 1);
+    h.separate(&[1], &[2, 3, 4, 5]);
+    h.advance_ms(5000);
+    let report = h.change_layout(1, copies(1));
+    assert_eq!((report.is_changed, report.refusal), (false, Some(LayoutRefusal::NoQuorum)));
+}
+
+#[test]
+fn copies_that_do_not_fit_are_refused() {
+    let config = Config { partitions: 64, memory_bytes_max: 4 << 20, ..Config::default() };
+    let mut h = Hosts::with(1, config).formed(5);
+    fill(&mut h, 520, 7000);
+    let report = h.change_layout(1, copies(5));
+    assert!(matches!(report.refusal, Some(LayoutRefusal::TooFull(..))), "{report:?}");
+    assert!(!report.is_changed && h.change_layout(1, copies(1)).is_changed);
+
+    let mut h = Hosts::durable_ring(1, 4);
+    h.advance_ms(2000);
+    assert_eq!(h.change_layout(1, copies(5)).refusal, Some(LayoutRefusal::TooFewDurable(4)));
+}
+
+#[test]
+fn the_layout_outlasts_a_power_cut_and_reaches_a_node_that_was_down() {
+    let mut h = Hosts::durable_ring(1, 5);
+    let keys = write_keys(&mut h, 1);
+    h.crash(5);
+    h.advance_ms(3000);
+    assert!(h.change_layout(1, copies(5)).is_changed);
+    h.cut_all_power();
+    h.restart(&[5, 4, 3, 2, 1]);
+    settle(&mut h, &up_to(5));
+    assert_eq!(sizes(&h), [5].into());
+    h.time_to_read(5, &keys);
+}
+
+#[test]
+fn a_node_joins_with_the_founding_number_or_the_present_one() {
+    let mut h = Hosts::ring(1, 3);
+    h.write(1, "first");
+    h.change_layout(1, copies(5));
+    for (host, required) in [(4, 3), (5, 5), (6, 7)] {
+        h.cluster.require_replication_factor(Some(required));
+        h.start(host, &[1], false);
+    }
+    h.advance_ms(5000);
+    assert_eq!((h.cluster.serving().len(), sizes(&h)), (5, [5].into()));
+}
+
+#[test]
+fn an_empty_ring_keeps_its_layout_when_it_is_created_again() {
+    let mut h = Hosts::ring(1, 1);
+    assert!(h.change_layout(1, copies(5)).is_changed);
+    let before = h.rings();
+    (2..=6).for_each(|host| _ = h.start(host, &[1], false));
+    settle(&mut h, &up_to(6));
+    assert!(h.rings() != before && sizes(&h) == [5].into());
+}
+
+#[test]
+fn a_small_ring_takes_the_new_rule_with_its_upgrade() {
+    let mut h = upgraded_ring(3);
+    h.advance_ms(1000);
+    assert_eq!(h.status(3).placement_rule, PlacementRule::Successors);
+}
+
+#[test]
+#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+fn a_larger_ring_switches_its_rule_only_by_command_and_can_switch_back() {
+    let mut h = upgraded_ring(9);
+    let keys = write_keys(&mut h, 1);
+    settle(&mut h, &up_to(9));
+    assert_eq!(h.status(3).placement_rule, PlacementRule::Scattered);
+    let members = |h: &Hosts| memberships(h).into_values().map(|m| m.1).collect::<Vec<BTreeSet<NodeRef>>>();
+    let groups = |h: &Hosts| members(h).into_iter().collect::<BTreeSet<_>>().len();
+    let (before, groups_before) = (members(&h), groups(&h));
+    assert!(h.change_layout(1, rule(PlacementRule::Successors)).is_changed);
+    let mut most = 0;
+    for _ in 0..300 {
+        h.advance_ms(1);
+        most = (1..=9).map(|host| h.stats(host).snapshots_outgoing).fold(most, usize::max);
+    }
+    assert_eq!(most, 2, "the moves are throttled");
+    follow(&mut h, 1);
+    assert!(groups(&h) * 3 < groups_before * 2, "{} of {groups_before}", groups(&h));
+    assert!(h.change_layout(1, rule(PlacementRule::Scattered)).is_changed);
+    follow(&mut h, 1);
+    assert_eq!(members(&h), before);
+    h.time_to_read(9, &keys);
+}
+
+#[test]
+fn a_restart_in_place_moves_no_other_replica() {
+    let mut h = Hosts::with(1, Config { partitions: 64, ..Config::default() }).formed(8);
+    write_keys(&mut h, 1);
+    settle(&mut h, &up_to(8));
+    let addresses = |h: &Hosts| -> Vec<BTreeSet<_>> {
+        memberships(h).into_values().map(|(_, members)| members.iter().map(|n| n.addr).collect()).collect()
+    };
+    let before = addresses(&h);
+    h.start(5, &[1], false);
+    settle(&mut h, &up_to(8));
+    assert_eq!(addresses(&h), before);
+}
+
+#[test]
+fn a_repair_that_a_full_disk_blocks_uses_another_node() {
+    let mut h = Hosts::with(1, Config { partitions: 64, ..durable_config() }).formed_durable(6);
+    let keys = write_keys(&mut h, 1);
+    let lost = h.at(6);
+    h.crash(6);
+    h.advance_ms(3000);
+    h.cluster.set_nearly_full(2, true);
+    h.write(1, "after");
+    h.advance_ms(3000);
+    assert_eq!(h.status(1).availability.impaired.len(), 1);
+    h.remove(1, lost);
+    h.advance_ms(10_000);
+    assert_eq!(sizes(&h), [3].into());
+    assert!(h.change_layout(1, LayoutChange::default()).partitions_pending > 0, "some target has refused");
+    h.time_to_read(1, &keys);
+}
