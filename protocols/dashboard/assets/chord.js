@@ -22,6 +22,9 @@ export const percent = (part) => `${(part * 100).toFixed(part > 0 && part < 0.01
 /** An address without the default port. @type {(address: string) => string} */
 export const brief = (address) => address.replace(/:14195$/, "");
 
+/** A position as a part of the circle. @type {(position: string) => number} */
+export const partOfCircle = (position) => parseInt(position.slice(0, 8), 16) / 2 ** 32;
+
 const isUp = (m) => m.state === "alive" || m.state === "leaving";
 
 /** The members without those that have left, and without dead processes that were restarted without their data. @type {(members: object[]) => object[]} */
@@ -46,10 +49,20 @@ export function ringNodes(members, chord) {
   return all.map((m) => {
     const health = stateCell(m).text;
     return {
-      ...m, partitions: 0, share: 0, leads: 0, ...held.get(m.node), health, at: parseInt(m.end.slice(0, 8), 16) / 2 ** 32,
+      ...m, partitions: 0, share: 0, leads: 0, ...held.get(m.node), health, at: partOfCircle(m.end),
       tone: !isUp(m) ? "down" : health === "alive" ? "well" : "troubled", colour: colours.get(m.zone) ?? (zones.length ? "k7" : "k0"),
     };
   }).sort((a, b) => (a.end < b.end ? -1 : 1));
+}
+
+/**
+ * The nodes that share a partition with a node, and how few of them have to fail together with it to stop a partition.
+ * @type {(nodes: RingNode[], node: RingNode, chord: object) => {partners: RingNode[], fatal: number}}
+ */
+export function partners(nodes, node, { holders, groups }) {
+  const own = holders.findIndex((x) => x.node === node.node), shared = groups.filter((group) => group.includes(own));
+  const ids = new Set(shared.flat().map((i) => holders[i].node));
+  return { partners: nodes.filter((n) => n !== node && ids.has(n.node)), fatal: Math.min(...shared.map((group) => Math.ceil(group.length / 2) - 1)) };
 }
 
 /**

@@ -13,7 +13,7 @@ const CHARACTER = 7.4, LINE = 15;
 const FEW = 12;
 /** A narrower picture shows zones by colour alone. */
 const WIDE = 480;
-const LINE_KINDS = ["successor", "finger", "transfer", "outrun"];
+const LINE_KINDS = ["successor", "finger", "transfer", "outrun", "lookup"];
 
 const clamp = (x, least, most) => Math.min(Math.max(x, least), most);
 const polar = (angle, distance) => [Math.sin(angle) * distance, -Math.cos(angle) * distance];
@@ -33,6 +33,19 @@ function angles(nodes, gap) {
     }
   }
   return all;
+}
+
+/** The angle of a position, which keeps its order with the nodes although those were moved apart. @type {(at: number, spots: object[]) => number} */
+function angleOf(at, spots) {
+  const next = spots.findIndex((spot) => spot.part >= at), after = spots.at(Math.max(next, 0)), before = spots.at(Math.max(next, 0) - 1);
+  const arc = (after.part - before.part + 1) % 1 || 1, sweep = (after.angle - before.angle + FULL) % FULL || FULL;
+  return before.angle + ((at - before.part + 1) % 1) / arc * sweep;
+}
+
+/** A pointer from inside the circle at a position. */
+function pointer(at, { spots, radius }) {
+  const turn = angleOf(at, [...spots.values()]) / FULL * 360;
+  return s("path", { class: "position", transform: `rotate(${turn})`, d: `M0 ${-radius}l7 16h-14z` });
 }
 
 /** Addresses of at most `most` characters. Longer ones lose the parts that all have in common first. @type {(nodes: RingNode[], most: number) => string[]} */
@@ -58,7 +71,7 @@ function layout(nodes, width) {
   const share = Math.max(...nodes.map((n) => n.share)) || 1, fitting = Math.min(largest, Math.max(1.6, radius * 2.1 / nodes.length));
   const gap = Math.min(0.5, 0.7 * FULL / nodes.length);
   const spots = new Map(angles(nodes, gap).map((angle, i) => [nodes[i].node, {
-    angle, at: polar(angle, radius), label: labels[i], r: fitting * Math.max(nodes[i].tone === "well" ? 0.4 : 0.75, Math.sqrt(nodes[i].share / share)),
+    angle, part: nodes[i].at, at: polar(angle, radius), label: labels[i], r: fitting * Math.max(nodes[i].tone === "well" ? 0.4 : 0.75, Math.sqrt(nodes[i].share / share)),
   }]));
   const height = isFew ? 2 * (radius + margin + Math.max(0, ...labels.map((lines) => lines.length)) * LINE) : width;
   return { spots, radius, height, isFew, reach: radius + fitting + 9 };
@@ -75,6 +88,8 @@ function label({ angle, label: lines }, { isFew, reach }) {
 }
 
 const cross = ([x, y], arm) => s("path", { class: "cross", d: `M${x - arm} ${y - arm}l${2 * arm} ${2 * arm}m0 ${-2 * arm}l${-2 * arm} ${2 * arm}` });
+
+const halo = (cls, { at: [cx, cy], r }) => s("circle", { class: cls, cx, cy, r: r + 4 });
 
 function disc(n, plan) {
   const spot = plan.spots.get(n.node), [cx, cy] = spot.at, r = n.tone === "well" ? spot.r : Math.max(spot.r, 5);
@@ -133,12 +148,13 @@ export function picture() {
     discs.show(version, () => nodes.map((n) => disc(n, plan)));
   }
 
-  /** @type {(what: {events: Line[], lines: Line[], ringed: string[], centre: string[][]}) => void} */
-  function mark({ events, lines, ringed, centre }) {
+  /** @type {(what: {events: Line[], lines: Line[], ringed: string[][], position: number | null, centre: string[][]}) => void} */
+  function mark({ events, lines, ringed, position, centre }) {
     faults.show([version, events], () => events.flatMap((line) => curve(line, plan)));
     routes.show([version, lines], () => lines.flatMap((line) => curve(line, plan)));
-    marks.show([version, ringed, centre], () => [
-      ...ringed.flatMap((node) => plan.spots.get(node) ?? []).map(({ at: [cx, cy], r }) => s("circle", { cx, cy, r: r + 4 })),
+    marks.show([version, ringed, position, centre], () => [
+      ...ringed.filter(([, node]) => plan.spots.has(node)).map(([cls, node]) => halo(cls, plan.spots.get(node))),
+      ...(position === null ? [] : [pointer(position, plan)]),
       ...(centre[0]?.[0] === "key" ? [s("rect", { x: -62, y: -15, width: 124, height: 30, rx: 15 })] : []),
       ...centre.map(([cls, words], i) => s("text", { class: cls, y: (i - (centre.length - 1) / 2) * 22 }, words)),
     ]);

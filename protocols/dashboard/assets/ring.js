@@ -1,6 +1,6 @@
 // Ring: the picture, where a key is, the chosen node's neighbours, and the table of nodes.
 
-import { brief, neighbours, percent, ringNodes } from "./chord.js";
+import { brief, neighbours, partOfCircle, partners, percent, ringNodes } from "./chord.js";
 import { ask, bytes, count, errorBox, h, plural } from "./dom.js";
 import { entries, legend } from "./legend.js";
 import { live, watch } from "./live.js";
@@ -15,26 +15,30 @@ const NO_TRANSFERS = { transfers: [], members_unknown: 0 };
 const nameOf = (n) => brief(n.overlay_address);
 
 /** The chosen node and its neighbours, as entries of a legend. */
-function neighbourEntries(node, { successors, fingers }) {
+function neighbourEntries(node, { successors, fingers, partners: sharing, fatal }) {
   const list = (all) => all.map(nameOf).join(", ");
+  const risk = fatal === 0 ? "Some keys stop if it fails. It shares them with" : `It must not fail together with ${fatal === 1 ? "any" : fatal} of`;
   const about = ["chosen", `${nameOf(node)} at ${node.end.slice(0, 8)}… holds ${plural(node.partitions, "partition")} and leads ${count(node.leads)}`];
   if (!successors.length) return [about];
-  return [about, ["successor", `Successors: ${list(successors)}`], ["finger", fingers.length ? `Fingers: ${list(fingers)}` : "No fingers beyond the successors"],
+  return [about, ...(sharing.length ? [["partner", `${risk}: ${list(sharing)}`]] : []), ["successor", `Successors: ${list(successors)}`], ["finger", fingers.length ? `Fingers: ${list(fingers)}` : "No fingers beyond the successors"],
     ["", node.is_self ? "These are this node's own tables." : "These are computed from the members' positions. The node's own dashboard shows its tables."]];
 }
 
-/** A located key's partition, its replicas without repetitions, and its leader if one is known. */
-function placeOf({ partition, replicas }) {
+/** A located key's partition, its replicas without repetitions, its leader if one is known, and the steps of its lookup. */
+function placeOf({ partition, replicas, position, lookup_path: path, explanation }) {
   const holders = [...new Map(replicas.filter((r) => r.node !== "-").map((r) => [r.node, r])).values()];
-  return { partition, holders, leader: live.chord.holders[live.chord.leaders[partition]]?.node };
+  const steps = path.slice(1).map((n, i) => ({ kind: "lookup", from: path[i].node, to: n.node }));
+  return { partition, holders, steps, explanation, at: partOfCircle(position), leader: live.chord.holders[live.chord.leaders[partition]]?.node };
 }
 
-function placeEntries({ partition, holders, leader }, nodes) {
+function placeEntries({ holders, leader, explanation }, nodes) {
   const entry = (r) => {
     const n = nodes.find((x) => x.node === r.node), notes = [n?.zone && `zone ${n.zone}`, n?.tone !== "well" && (n?.health ?? "gone")].filter(Boolean);
     return [r.node === leader ? "leader" : "replica", `${r.node === leader ? "Leader" : "Replica"} ${nameOf(r)}${notes.length ? ` (${notes.join(", ")})` : ""}`];
   };
-  return [["", `Partition ${partition}${leader ? "" : " has no leader that this node knows of"}`], ...holders.map(entry).sort((a, b) => a[0].localeCompare(b[0]))];
+  const [position, ...reasons] = explanation, lookup = reasons.pop();
+  return [["position", position], ...(leader ? [] : [["", "It has no leader that this node knows of."]]),
+    ...holders.map(entry).sort((a, b) => a[0].localeCompare(b[0])), ...reasons.map((words) => ["", words]), ["lookup", lookup]];
 }
 
 /** @type {(params: Record<string, string>) => {element: Element, close: () => void}} */
@@ -49,15 +53,16 @@ export function ring(params) {
   function draw() {
     if (!nodes.length || !frame.clientWidth) return;
     const { status } = live.state, node = nodes.find((n) => n.node === chosen);
-    const near = node && neighbours(nodes, node, live.chord), place = located && placeOf(located);
+    const near = node && { ...neighbours(nodes, node, live.chord), ...partners(nodes, node, live.chord) }, place = located && placeOf(located);
     const towards = (kind, all) => all.map((n) => ({ kind, from: chosen, to: n.node }));
     drawing.place(nodes, frame.clientWidth);
     drawing.mark({
       events: [...status.availability.relayed_links.map(([a, b]) => ({ kind: "broken", from: a.node, to: b.node })),
         ...survey.transfers.map(({ from, to, is_outrun: isOutrun }) => ({ kind: isOutrun ? "outrun" : "transfer", from, to }))],
       lines: [...(near ? [...towards("successor", near.successors), ...towards("finger", near.fingers)] : []),
-        ...(place?.holders ?? []).map((r) => ({ kind: r.node === place.leader ? "leader" : "replica", from: null, to: r.node }))],
-      ringed: [chosen],
+        ...(place?.holders ?? []).map((r) => ({ kind: r.node === place.leader ? "leader" : "replica", from: null, to: r.node })), ...(place?.steps ?? [])],
+      ringed: [["chosen", chosen], ...(near?.partners ?? []).map((n) => ["partner", n.node])],
+      position: place?.at ?? null,
       centre: place ? [["key", `partition ${place.partition}`]] : node || survey.transfers.length ? [] : summary(status),
     });
     drawing.element.setAttribute("aria-label", `The ring: ${status.sentence}. The table has the same information.`);
@@ -130,7 +135,7 @@ export function ring(params) {
   const stop = watch(update);
   const element = h("div", { class: "grid two", id: "ring" },
     h("section", { class: "card" }, h("h1", {}, "Ring"),
-      h("p", { class: "soft small" }, "Each node is at its Chord position, and its area is its share of the replicas. Choose one to see its successors and fingers."),
+      h("p", { class: "soft small" }, "Each node is at its Chord position, and its area is its share of the replicas. Choose one to see its successors, its fingers and the nodes that share its data."),
       frame, explained.element, h("div", { class: "lines-of" }, related.element)),
     h("div", {}, h("section", { class: "card" }, labelled("Locate a key or collection", key), failure, h("div", { class: "lines-of", "aria-live": "polite" }, found.element)),
       h("section", { class: "card" }, h("h2", {}, "Nodes"), table.element)));
