@@ -5,4 +5,5 @@ pub(crate) mod inspection;
 pub(crate) mod listing;
 pub(crate) mod rates;
 pub(crate) mod removal;
+pub(crate) mod survey;
 pub(crate) mod upgrade;

@@ -116,6 +116,8 @@ pub struct Config {
     pub reports_transactions: bool,
     /// How long a durable member may be down before another durable node takes over its replicas.
     pub replace_after: Duration,
+    /// How long a stopping node may stay to save a last copy or a quorum.
+    pub stop_timeout: Duration,
     /// Whether a node creates no ring while a join address may be in one.
     pub waits_for_seeds: bool,
     /// Whether a ring that this node creates is closed to clients until a backup has been restored into it.
@@ -268,6 +270,7 @@ impl Default for Config {
             commit_id_retention: Duration::from_secs(60),
             reports_transactions: false,
             replace_after: Duration::from_secs(60),
+            stop_timeout: Duration::from_secs(110),
             waits_for_seeds: true,
             awaits_restore: false,
             wal_slack_bytes: 32 << 20,

@@ -24,7 +24,7 @@ use crate::admin::forced_recovery::ForcedRecovery;
 use crate::admin::inspection::Inspections;
 use crate::admin::listing::Listings;
 use crate::admin::rates::CollectionRates;
-use crate::admin::removal;
+use crate::admin::removal::Removals;
 use crate::admin::upgrade::Upgrade;
 use crate::backup::Backups;
 use crate::config::Config;
@@ -116,6 +116,7 @@ pub struct DhtNode {
     stale_reads: StaleReads,
     freshness: FreshnessChecks,
     recovery: ForcedRecovery,
+    removals: Removals,
     reclaim: Reclaim,
     verifier: Verifier,
     stalls: Stalls,
@@ -193,6 +194,7 @@ impl DhtNode {
             stale_reads: StaleReads::default(),
             freshness: FreshnessChecks::default(),
             recovery: ForcedRecovery::default(),
+            removals: Removals::default(),
             reclaim: Reclaim::default(),
             verifier: Verifier::default(),
             stalls: Stalls::default(),
@@ -422,11 +424,8 @@ impl DhtNode {
                 }
             }
             Request::Leave => self.leaving.begin(ctx, id),
-            Request::Stop => self.stopping.begin(ctx, id),
-            Request::Remove { node } => {
-                let outcome = removal::remove(ctx, &mut self.replicas, node);
-                ctx.reply(id, Reply::Removed(outcome));
-            }
+            Request::Stop => self.stopping.begin(ctx, &mut self.leaving, id),
+            Request::Remove { node } => self.removals.begin(ctx, &mut self.replicas, id, node),
             Request::FinishUpgrade { is_dry_run } => self.upgrade.begin(ctx, id, is_dry_run),
             Request::ChangeLayout { change, is_dry_run } => {
                 let reply = self.change_layout(change, is_dry_run);

@@ -13,6 +13,7 @@
 //!
 //! Source: Glendenning et al. 2011 (Scatter); `docs/design/protocol.md`, "Reconfiguration".
 
+mod arrivals;
 mod blocked;
 mod history;
 mod leadership;
@@ -25,10 +26,11 @@ pub(crate) mod snapshot_transfer;
 mod throttle;
 
 use crate::context::Context;
+use crate::rebalance::arrivals::Arrivals;
 use crate::rebalance::history::HistoryShortages;
 use crate::rebalance::leadership::LeaderBalancer;
-use crate::rebalance::room::{has_room, is_last_copy};
-use crate::rebalance::snapshot_sender::SnapshotSender;
+use crate::rebalance::room::{has_room, is_last_copy, is_leaving};
+use crate::rebalance::snapshot_sender::{Purpose, SnapshotSender};
 use crate::rebalance::throttle::Throttle;
 use crate::replication::Replicas;
 use core::cmp::Reverse;
@@ -62,6 +64,7 @@ pub(crate) struct Rebalancer {
     checked_version: u64,
     leadership: LeaderBalancer,
     throttle: Throttle,
+    arrivals: Arrivals,
     next_hint: Time,
     /// The pending partitions with target members that have no room for them.
     unplaced: BTreeMap<PartitionId, Vec<NodeRef>>,
@@ -103,6 +106,7 @@ impl Rebalancer {
     pub(crate) fn on_placement_change(&mut self, ctx: &Context) {
         if self.notified_version != ctx.placement.version() {
             self.notified_version = ctx.placement.version();
+            self.arrivals.on_placement_change(ctx);
             self.schedule_stray_check(ctx);
             self.schedule(ctx.placement.changed_at() + ctx.config.rebalance_delay);
         }
@@ -160,7 +164,7 @@ impl Rebalancer {
         if self.pending.is_empty() {
             self.throttle.on_settled(ctx);
         } else {
-            self.send_leader_hints(ctx, replicas);
+            self.send_leader_hints(ctx, replicas, transfers);
             self.schedule(if self.unswept.is_empty() {
                 self.next_sweep.max(ctx.now)
             } else {
@@ -170,15 +174,19 @@ impl Rebalancer {
     }
 
     /// Tells target members that are not members yet who leads, because gateways will send attempts to them.
-    fn send_leader_hints(&mut self, ctx: &mut Context, replicas: &Replicas) {
+    /// Leaving members get the same hint while snapshots advance, as a sign of progress.
+    fn send_leader_hints(&mut self, ctx: &mut Context, replicas: &Replicas, transfers: &SnapshotSender) {
         if self.next_hint > ctx.now {
             return;
         }
         self.next_hint = ctx.now + LEADER_HINT_INTERVAL;
+        let is_advancing = transfers.is_advancing(ctx, LEADER_HINT_INTERVAL);
         let mut hints: BTreeMap<NodeRef, Vec<PartitionId>> = BTreeMap::new();
         for p in self.pending.iter().filter_map(|id| replicas.get(*id)).filter(|p| p.log.is_leader()) {
             let targets = ctx.target_members(p.id);
-            for to in targets.into_iter().filter(|n| !p.log.members().contains(n.id)) {
+            let learners = targets.into_iter().filter(|n| !p.log.members().contains(n.id));
+            let leaving = p.log.members().nodes.iter().filter(|n| is_advancing && is_leaving(ctx, n.id));
+            for to in learners.chain(leaving.copied()) {
                 hints.entry(to).or_default().push(p.id);
             }
         }
@@ -223,6 +231,9 @@ impl Rebalancer {
         if targets.is_empty() || ctx.is_placement_provisional() && can_wait() {
             return RebalanceProgress::Done;
         }
+        let awaits_arrivals = self.arrivals.are_expected(ctx.now)
+            && can_wait()
+            && present.iter().all(|n| ctx.member(n.id).takes_replicas());
         let learners: Vec<NodeRef> = p.log.ready_learners().collect();
         for n in learners.iter().filter(|n| !is_in(&targets, n)) {
             p.log.remove_learner(n.id);
@@ -234,7 +245,14 @@ impl Rebalancer {
             let is_placed = self.leadership.balance(ctx, replicas, id, &targets);
             return if is_placed { RebalanceProgress::Done } else { RebalanceProgress::Pending };
         }
-        self.leadership.hand_over_early(ctx, replicas, id, &present, &targets);
+        // A successor would send these snapshots again.
+        let has_learners = transfers.has_transfer(id) || learners.iter().any(|n| is_in(&targets, n));
+        if !has_learners || !is_leaving(ctx, ctx.me.id) || ctx.is_disk_stalled() {
+            self.leadership.hand_over_early(ctx, replicas, id, &present, &targets);
+        }
+        if awaits_arrivals || is_leaving(ctx, ctx.me.id) && self.leadership.has_just_handed_over(ctx, id) {
+            return RebalanceProgress::Pending;
+        }
         self.send_snapshots(ctx, replicas, transfers, id, &targets);
         replicas.checkpoint_for_handover(ctx, id);
         let Some(p) = replicas.get_mut(id) else { return RebalanceProgress::Done };
@@ -248,7 +266,10 @@ impl Rebalancer {
             || self.unplaced.get(&id).and_then(|_| blocked::without_surplus(ctx, &present, &targets));
         let steps = zone_preserving_steps(ctx, &present, &targets).or_else(|| Some(vec![shrunk()?]));
         let is_proposed = match steps.filter(|_| !has_dead) {
-            Some(steps) => {
+            Some(mut steps) => {
+                // The leader goes last, so that each snapshot is sent once.
+                steps.retain(|next| is_in(next, &ctx.me) || !transfers.has_transfer(id));
+                steps.sort_by_key(|next| !is_in(next, &ctx.me));
                 steps.into_iter().any(|next| p.log.propose_members(&ctx.process, next, is_healthy).is_ok())
             }
             None => p.log.reconfigure_towards(&ctx.process, &targets, is_healthy).is_some(),
@@ -271,19 +292,31 @@ impl Rebalancer {
         id: PartitionId,
         targets: &[NodeRef],
     ) {
-        for to in targets {
-            let Some(p) = replicas.get(id) else { return };
-            let has_replica =
-                p.log.members().contains(to.id) || p.log.ready_learners().any(|n| n.id == to.id);
-            if has_replica || !ctx.member(to.id).is_responsive() || transfers.is_sending(id, to.id) {
-                continue;
-            }
-            let load = ctx.member_info(to.id).map(|m| m.load).unwrap_or_default();
-            let is_healthy = ctx.member(to.id).takes_replicas();
-            if is_healthy && (has_room(load, p.records.bytes()) || is_last_copy(ctx, p)) {
+        let Some(p) = replicas.get(id) else { return };
+        let load = |n: &NodeRef| ctx.member_info(n.id).map(|m| m.load).unwrap_or_default();
+        let has_copy = |n: &NodeRef| {
+            p.log.members().contains(n.id)
+                || p.log.ready_learners().any(|learner| learner.id == n.id)
+                || transfers.is_sending(id, n.id)
+        };
+        let (served, mut missing): (Vec<&NodeRef>, Vec<_>) = targets.iter().partition(|n| has_copy(n));
+        let others = p.log.members().nodes.iter().filter(|n| targets.iter().all(|t| t.id != n.id));
+        let mut copies = served.into_iter().chain(others).filter(|n| ctx.member(n.id).stays()).count();
+        missing.retain(|n| ctx.member(n.id).is_responsive());
+        // A last copy goes to a node without room only if no target has any, and then to the emptiest.
+        missing.sort_by_key(|n| (!has_room(load(n), p.records.bytes())).then(|| load(n).per_mille_with(0)));
+        for to in missing {
+            let (load, is_healthy) = (load(to), ctx.member(to.id).takes_replicas());
+            if is_healthy && (has_room(load, p.records.bytes()) || copies == 0 && is_last_copy(ctx, p)) {
                 if self.throttle.admits(ctx, &p.log.members().nodes) {
-                    transfers.request(ctx, id, *to, true);
+                    transfers.request(
+                        ctx,
+                        id,
+                        *to,
+                        Purpose::Learner { other_copies: copies.min(ctx.copies()) },
+                    );
                 }
+                copies += 1;
             } else if !is_healthy || !self.shortages.record(ctx.now, to.id, load, p) {
                 self.unplaced.entry(id).or_default().push(*to);
             }
@@ -309,10 +342,14 @@ fn is_heard_since_deaths(ctx: &Context, present: &[NodeRef], id: NodeId) -> bool
     members.filter(|m| m.info.node.id == id).all(|m| Some(m.last_contact) > last_death)
 }
 
-/// A partition's target members. An absent member stays while there is no node to take its place.
+/// A partition's target members. A durable member that is absent or stopping stays while there is no node to take its place.
 fn targets_with_absent(ctx: &Context, id: PartitionId, present: &[NodeRef]) -> Vec<NodeRef> {
     let mut targets = ctx.target_members(id);
-    for node in present.iter().filter(|n| ctx.members.get(n.id).is_some_and(Member::is_absent)) {
+    let may_return = |n: &&NodeRef| {
+        ctx.members.get(n.id).is_some_and(Member::is_absent)
+            || is_leaving(ctx, n.id) && n.id.is_durable() && ctx.member(n.id).avoids_leading
+    };
+    for node in present.iter().filter(may_return) {
         if targets.len() < ctx.copies() && targets.iter().all(|t| t.id != node.id) {
             targets.push(*node);
         }

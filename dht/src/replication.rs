@@ -24,6 +24,7 @@ mod pins;
 mod prefetch;
 pub(crate) mod proofs;
 mod settle;
+mod smaller_members;
 
 use crate::context::Context;
 use crate::context::journal::Stream;
@@ -40,6 +41,7 @@ use paxos::{ElectionDelay, Index, LogSnapshot, Membership, Outbox, Replica, Repl
 use ring::members::Vote;
 use ring::{NodeId, NodeRef, PartitionId, PartitionMap, Placement, Time};
 use settle::Settling;
+use smaller_members::SmallerMembers;
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Command, Records};
 
@@ -95,6 +97,7 @@ pub(crate) struct Replicas {
     pin_deadlines: BTreeMap<u64, Time>,
     flush_queue: FlushQueue,
     usage: ReplicaUsage,
+    smaller_members: SmallerMembers,
     steps: u64,
     /// The largest write that waits for history or log to be freed.
     pub(crate) deferred_bytes: usize,

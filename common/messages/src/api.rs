@@ -15,8 +15,8 @@ pub use links::{LinkStatus, TransferStatus};
 pub use ring::members::{Degradation, Impairment};
 pub use status::{
     ChordNeighbours, DissolveReport, DurabilityStatus, InspectedReplica, KeyLocation, MemberView, NodeStats,
-    NodeStatus, PartitionView, RecoveryReport, RemoveOutcome, ReplicaCounts, ScannedKey, UpgradeReport,
-    ZoneStatus,
+    NodeStatus, PartitionView, RecoveryReport, RemoveOutcome, ReplicaCounts, ScannedKey, UnfinishedHandover,
+    UpgradeReport, ZoneStatus,
 };
 
 use crate::collections::{CollectionListing, LocalCollections, Query, QueryResult};
@@ -168,8 +168,8 @@ pub enum Request {
     },
     /// Hands over all replicas and leaves the ring. The reply comes when the node has left or timed out.
     Leave,
-    /// Prepares a durable node to exit and stay a member. The reply comes when it has handed over leadership or
-    /// timed out. A memory-only node has to leave instead.
+    /// Prepares the node to exit: a durable one stays a member, and any other leaves. The reply comes when it may exit.
+    /// A second request ends the handover at once.
     Stop,
     /// Retires a node that is down for good (`kvnode remove`).
     Remove {
@@ -287,8 +287,8 @@ pub enum Reply {
     },
     /// To `Stop`.
     Stopped {
-        /// Whether everything was handed over that could be. The node's data is safe either way.
-        is_clean: bool,
+        /// What was left, if the node gave up its handover.
+        unfinished: Option<UnfinishedHandover>,
     },
     /// To `Remove`.
     Removed(RemoveOutcome),

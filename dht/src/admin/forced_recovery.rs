@@ -14,118 +14,67 @@
 //! Source: `docs/design/protocol.md`, on forced recovery.
 
 use crate::admin::removal;
+use crate::admin::survey::{Survey, SurveyReply};
 use crate::context::Context;
-use crate::context::timing::Timing;
 use crate::partition::{RECOVERY_EPOCH_SHIFT, recovery_epoch};
 use crate::replication::Replicas;
 use messages::api::{Event, Phase, RecoveryReport, Reply, RequestId};
-use messages::message::{Message, ReplicaSummary};
-use paxos::{Index, Membership};
+use messages::message::Message;
+use paxos::Index;
 use rand_core::RngCore;
-use ring::{NodeId, NodeRef, PartitionId, Time};
-use std::collections::{BTreeMap, BTreeSet};
+use ring::{NodeRef, PartitionId, Time};
+use std::collections::BTreeMap;
 use store::transaction::commit_id::LINEAGE_SHIFT;
 
-/// The most replica summaries in one message.
-const SUMMARIES_PER_MESSAGE: usize = 512;
-
 #[derive(Debug)]
-struct Survey {
-    id: u64,
+struct PendingRecovery {
     request: RequestId,
     is_dry_run: bool,
-    deadline: Time,
-    awaited: BTreeSet<NodeId>,
-    summaries: BTreeMap<PartitionId, Vec<(NodeRef, ReplicaSummary)>>,
+    survey: Survey,
 }
 
 /// The forced recovery that this node coordinates, if any.
 #[derive(Debug, Default)]
 pub(crate) struct ForcedRecovery {
-    survey: Option<Survey>,
-}
-
-/// Replies to a survey with a summary of each local replica, in messages of bounded size.
-pub(crate) fn answer_survey(ctx: &mut Context, replicas: &Replicas, to: NodeRef, survey: u64) {
-    let summarize = |p: &crate::partition::Partition| ReplicaSummary {
-        partition: p.id,
-        members: p.log.members().clone(),
-        recency: p.log.recency(),
-        keys: ring::to_u64(p.records.len()),
-    };
-    let all: Vec<ReplicaSummary> = replicas.iter().map(summarize).collect();
-    let mut chunks = all.chunks(SUMMARIES_PER_MESSAGE).peekable();
-    if chunks.peek().is_none() {
-        return ctx.send(to, Message::RecoverySurveyReply { survey, summaries: Vec::new(), is_last: true });
-    }
-    while let Some(chunk) = chunks.next() {
-        let is_last = chunks.peek().is_none();
-        ctx.send(to, Message::RecoverySurveyReply { survey, summaries: chunk.to_vec(), is_last });
-    }
+    pending: Option<PendingRecovery>,
 }
 
 impl ForcedRecovery {
     /// Handles the operator's command by surveying all live members.
     pub(crate) fn begin(&mut self, ctx: &mut Context, request: RequestId, is_dry_run: bool) {
-        if ctx.phase != Phase::Member || self.survey.is_some() {
+        if ctx.phase != Phase::Member || self.pending.is_some() {
             let report = RecoveryReport { is_refused: true, ..RecoveryReport::default() };
             return ctx.reply(request, Reply::Recovered(Box::new(report)));
         }
-        let number = ctx.next_id();
-        let all: Vec<NodeRef> = ctx.members.in_ring().map(|m| m.node).collect();
-        for to in &all {
-            ctx.send(*to, Message::RecoverySurvey { survey: number });
-        }
-        let lost = ctx.members.dead_infos().map(|m| m.node.id);
-        let awaited = all.iter().map(|n| n.id).chain(lost).collect();
-        let until = ctx.now + ctx.timeout(Timing::AdminRound);
-        self.survey = Some(Survey {
-            id: number,
-            request,
-            is_dry_run,
-            deadline: until,
-            awaited,
-            summaries: BTreeMap::new(),
-        });
+        self.pending = Some(PendingRecovery { request, is_dry_run, survey: Survey::begin(ctx) });
     }
 
-    /// Handles a member's reply to the survey.
+    /// Handles a member's reply to a survey.
     pub(crate) fn on_survey_reply(
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
-        from: NodeRef,
-        survey: u64,
-        summaries: Vec<ReplicaSummary>,
-        is_last: bool,
+        reply: &SurveyReply,
     ) {
-        let Some(s) = self.survey.as_mut().filter(|s| s.id == survey) else { return };
-        for h in summaries.into_iter().filter(|h| ctx.partitions.contains(h.partition)) {
-            s.summaries.entry(h.partition).or_default().push((from, h));
-        }
-        if is_last {
-            s.awaited.remove(&from.id);
-        }
-        let is_awaited = |id: &NodeId| ctx.member(*id).is_live();
-        if !s.awaited.iter().any(is_awaited) {
+        if self.pending.as_mut().is_some_and(|pending| pending.survey.on_reply(ctx, reply)) {
             self.finish(ctx, replicas);
         }
     }
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
-        if self.survey.as_ref().is_some_and(|s| s.deadline <= ctx.now) {
+        if self.next_timeout().is_some_and(|at| at <= ctx.now) {
             self.finish(ctx, replicas);
         }
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Time> {
-        self.survey.as_ref().map(|s| s.deadline)
+        self.pending.as_ref().map(|pending| pending.survey.deadline)
     }
 
     fn finish(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
-        let Some(s) = self.survey.take() else { return };
+        let Some(PendingRecovery { request, is_dry_run, survey: s }) = self.pending.take() else { return };
         let absent = silent_durable_members(ctx, &s);
-        let is_dry_run = s.is_dry_run || !absent.is_empty();
+        let is_dry_run = is_dry_run || !absent.is_empty();
         if !is_dry_run {
             removal::finalize(ctx, replicas);
         }
@@ -134,16 +83,14 @@ impl ForcedRecovery {
         // One value for all partitions, so two concurrent recoveries differ in all of them or in none.
         let random_bits = ctx.rng.next_u64() >> (64 - (RECOVERY_EPOCH_SHIFT - LINEAGE_SHIFT));
         for id in ctx.partitions.all() {
-            let held = s.summaries.get(&id).map_or(&[][..], Vec::as_slice);
-            let newest = held.iter().map(|(_, h)| &h.members).max_by_key(|m| m.index);
-            let top = newest.map_or(0, |m| m.index);
+            let top = s.newest_members(id).map_or(0, |m| m.index);
             report.recovery_epoch = report.recovery_epoch.max(recovery_epoch(top));
-            if newest.is_some_and(|m| has_quorum(m, held)) {
+            if s.has_quorum(id) {
                 continue;
             }
             report.partitions += 1;
             // The id breaks ties, so that every coordinator picks the same replica.
-            let best = held.iter().max_by_key(|(n, h)| (h.members.index, h.recency, n.id));
+            let best = s.replicas(id).iter().max_by_key(|(n, h)| (h.members.index, h.recency, n.id));
             report.keys += best.map_or(0, |(_, h)| usize::try_from(h.keys).unwrap_or(0));
             report.partitions_lost += usize::from(best.is_none());
             if is_dry_run {
@@ -161,7 +108,7 @@ impl ForcedRecovery {
         }
         let share = ring::to_u64(report.partitions) * 1_000_000 / u64::from(ctx.partitions.count());
         report.share_ppm = u32::try_from(share).unwrap_or(u32::MAX);
-        ctx.reply(s.request, Reply::Recovered(Box::new(report)));
+        ctx.reply(request, Reply::Recovered(Box::new(report)));
     }
 }
 
@@ -169,27 +116,15 @@ impl ForcedRecovery {
 /// in the latest membership that was reported may be in a later one.
 fn silent_durable_members(ctx: &Context, s: &Survey) -> Vec<NodeRef> {
     let mut silent = BTreeMap::new();
-    for id in ctx.partitions.all() {
-        let held = s.summaries.get(&id).map_or(&[][..], Vec::as_slice);
-        let newest = held.iter().map(|(_, h)| &h.members).max_by_key(|m| m.index);
-        if newest.is_some_and(|m| has_quorum(m, held)) {
-            continue;
-        }
+    for id in ctx.partitions.all().filter(|id| !s.has_quorum(*id)) {
         let is_unknown = |n: &&NodeRef| n.id != ctx.me.id && ctx.members.get(n.id).is_none();
-        let unknown = newest.into_iter().flat_map(|m| &m.nodes).filter(is_unknown).copied();
+        let unknown = s.newest_members(id).into_iter().flat_map(|m| &m.nodes).filter(is_unknown).copied();
         let awaited = s.awaited.iter().filter_map(|id| Some(ctx.members.get(*id)?.info.node));
         let nodes = unknown.chain(awaited).filter(|n| n.id.is_durable() && !ctx.process.is_dead(n.id));
         silent.extend(nodes.map(|n| (n.id, n)));
     }
     removal::pending(ctx).for_each(|n| _ = silent.remove(&n.id));
     silent.into_values().collect()
-}
-
-/// Whether a quorum of these members has reported a replica in this membership.
-fn has_quorum(members: &Membership, held: &[(NodeRef, ReplicaSummary)]) -> bool {
-    let has_reported =
-        |n: &&NodeRef| held.iter().any(|(holder, h)| holder.id == n.id && h.members.index == members.index);
-    members.nodes.iter().filter(has_reported).count() >= members.quorum()
 }
 
 /// Restarts a partition with this node as its only member, unless the command is stale.
@@ -200,7 +135,8 @@ pub(crate) fn recover_partition(
     lost_membership: Index,
     start_index: Index,
 ) {
-    if ctx.partitions.contains(id)
+    if ctx.phase != Phase::Left
+        && ctx.partitions.contains(id)
         && replicas.get(id).map_or(0, |p| p.log.members().index) <= lost_membership
         && start_index > lost_membership
     {

@@ -7,23 +7,96 @@
 //! 1. A pending removal is told to no other node, and is no proof of death.
 //! 2. Contact with the member cancels it.
 //! 3. It becomes final by a forced recovery, or when enough other members are reachable that the command would succeed.
+//! 4. Claims lag, so replaced members are left out of the count only after a survey has found a quorum of every partition.
 
+use crate::admin::survey::{Survey, SurveyReply};
 use crate::context::Context;
 use crate::context::peers::PendingRemoval;
 use crate::context::timing::Timing;
 use crate::membership::greetings;
 use crate::replication::Replicas;
 use core::time::Duration;
-use messages::api::{Event, Phase, RemoveOutcome};
-use ring::members::MemberState;
+use messages::api::{Event, Phase, RemoveOutcome, Reply, RequestId};
+use ring::members::{Member, MemberState};
 use ring::{NodeId, NodeKind, NodeRef};
 
 /// How long a removal stays pending after enough other members have returned. When a network heals, its members do not all
 /// make contact at once.
 const CONTACT_GRACE: Duration = Duration::from_secs(10);
+/// The most surveys at once. Further removals are pending until the next periodic one.
+const SURVEYS_MAX: usize = 8;
 
-/// Removes a node, unless it is still in contact.
-pub(crate) fn remove(ctx: &mut Context, replicas: &mut Replicas, id: NodeId) -> RemoveOutcome {
+/// The surveys that confirm that this node is with the quorums, each with the command that waits for it.
+#[derive(Debug, Default)]
+pub(crate) struct Removals {
+    surveys: Vec<(Survey, Option<(RequestId, NodeId)>)>,
+}
+
+impl Removals {
+    /// Handles the operator's command.
+    pub(crate) fn begin(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        request: RequestId,
+        id: NodeId,
+    ) {
+        if needs_survey(ctx, replicas) && self.surveys.len() < SURVEYS_MAX {
+            return self.surveys.push((Survey::begin(ctx), Some((request, id))));
+        }
+        let outcome = remove(ctx, replicas, id, false);
+        ctx.reply(request, Reply::Removed(outcome));
+    }
+
+    /// Handles a member's reply to a survey.
+    pub(crate) fn on_survey_reply(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        reply: &SurveyReply,
+    ) {
+        if let Some(complete) = self.surveys.iter_mut().position(|(survey, _)| survey.on_reply(ctx, reply)) {
+            let (survey, command) = self.surveys.swap_remove(complete);
+            conclude(ctx, replicas, &survey, command);
+        }
+    }
+
+    /// Ends overdue surveys, and checks the pending removals. Called about once a second.
+    pub(crate) fn maintain(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
+        let now = ctx.now;
+        for (survey, command) in self.surveys.extract_if(.., |(survey, _)| survey.deadline <= now) {
+            conclude(ctx, replicas, &survey, command);
+        }
+        if ctx.peers.pending_removals.is_empty() {
+            return;
+        }
+        if !needs_survey(ctx, replicas) {
+            check_pending(ctx, replicas, false);
+        } else if self.surveys.is_empty() {
+            self.surveys.push((Survey::begin(ctx), None));
+        }
+    }
+}
+
+fn conclude(
+    ctx: &mut Context,
+    replicas: &mut Replicas,
+    survey: &Survey,
+    command: Option<(RequestId, NodeId)>,
+) {
+    let has_quorums = ctx.partitions.all().all(|id| survey.has_quorum(id));
+    let Some((request, id)) = command else { return check_pending(ctx, replicas, has_quorums) };
+    let outcome = remove(ctx, replicas, id, has_quorums);
+    ctx.reply(request, Reply::Removed(outcome));
+}
+
+/// Whether only replaced members make it seem that this node may be outvoted.
+fn needs_survey(ctx: &Context, replicas: &Replicas) -> bool {
+    ctx.phase != Phase::Left && may_be_outvoted(ctx, replicas, false) && !may_be_outvoted(ctx, replicas, true)
+}
+
+/// Removes a node, unless it is still in contact. `has_quorums` is the result of a survey that has just ended.
+fn remove(ctx: &mut Context, replicas: &mut Replicas, id: NodeId, has_quorums: bool) -> RemoveOutcome {
     if !matches!(ctx.phase, Phase::Member | Phase::Leaving) {
         return RemoveOutcome::NotReady;
     }
@@ -41,7 +114,7 @@ pub(crate) fn remove(ctx: &mut Context, replicas: &mut Replicas, id: NodeId) -> 
         None => replicas.iter().flat_map(|p| &p.log.members().nodes).find(|n| n.id == id).copied(),
     };
     let Some(node) = node else { return RemoveOutcome::Unknown };
-    if !ctx.process.is_dead(id) && may_be_outvoted(ctx, replicas) {
+    if !ctx.process.is_dead(id) && may_be_outvoted(ctx, replicas, has_quorums) {
         let removal = PendingRemoval { node, requested_at: ctx.now, outvoted_at: ctx.now };
         ctx.peers.pending_removals.insert(id, removal);
         return RemoveOutcome::Pending(node);
@@ -51,13 +124,15 @@ pub(crate) fn remove(ctx: &mut Context, replicas: &mut Replicas, id: NodeId) -> 
 }
 
 /// Whether the members that are unreachable, and not proved dead, may be a quorum of some partition.
-fn may_be_outvoted(ctx: &Context, replicas: &Replicas) -> bool {
+fn may_be_outvoted(ctx: &Context, replicas: &Replicas, ignores_replaced: bool) -> bool {
     let is_unreachable = |id: NodeId| ctx.member(id).is_missing();
     let is_quorum =
         |nodes: &[NodeRef]| nodes.iter().filter(|n| is_unreachable(n.id)).count() > nodes.len() / 2;
     // The placement soon leaves out unreachable members, so it does not show who holds the other partitions.
     let holders = ctx.members.in_ring().chain(ctx.members.dead_infos()).map(|m| m.node.id);
-    let holders: Vec<NodeId> = holders.filter(|id| id.kind() != NodeKind::Gateway).collect();
+    let is_ignored = |id: NodeId| ignores_replaced && ctx.members.get(id).is_some_and(Member::is_replaced);
+    let holders: Vec<NodeId> =
+        holders.filter(|id| id.kind() != NodeKind::Gateway && !is_ignored(*id)).collect();
     let unreachable = holders.iter().filter(|id| is_unreachable(**id)).count();
     let is_minority = unreachable >= holders.iter().filter(|id| ctx.member(**id).is_live()).count()
         && unreachable > ctx.copies() / 2;
@@ -79,8 +154,8 @@ pub(crate) fn pending(ctx: &Context) -> impl Iterator<Item = NodeRef> {
 }
 
 /// Cancels the removals of members that have returned, and completes those that no longer have to wait.
-pub(crate) fn maintain(ctx: &mut Context, replicas: &mut Replicas) {
-    let is_outvoted = !ctx.peers.pending_removals.is_empty() && may_be_outvoted(ctx, replicas);
+fn check_pending(ctx: &mut Context, replicas: &mut Replicas, has_quorums: bool) {
+    let is_outvoted = may_be_outvoted(ctx, replicas, has_quorums);
     for (id, mut removal) in core::mem::take(&mut ctx.peers.pending_removals) {
         if is_outvoted {
             removal.outvoted_at = ctx.now;

@@ -75,7 +75,8 @@ impl Upgrade {
     }
 }
 
-/// The members that do not support the newest level, and those that have not said so.
+/// The members that do not support the newest level, and those that have not said so. No partition needs a
+/// replaced member, which stops if it returns with a release that lacks the level.
 fn obstacles(ctx: &Context) -> (Vec<NodeRef>, Vec<NodeRef>) {
     let is_legacy = |n: &NodeRef| {
         ctx.peers.is_legacy(n.id)
@@ -85,6 +86,6 @@ fn obstacles(ctx: &Context) -> (Vec<NodeRef>, Vec<NodeRef>) {
                 .is_some_and(|r| !r.feature_level_max.includes(ctx.config.feature_level_max()))
     };
     let is_silent = |n: &NodeRef| !ctx.peers.is_up_to_date(n.id) || ctx.peers.report(n.id).is_none();
-    let members = ctx.members.iter().filter(|m| m.is_in_ring() || m.is_absent()).map(|m| m.info.node);
+    let members = ctx.members.iter().filter(|m| m.is_in_ring() || m.is_missed()).map(|m| m.info.node);
     members.filter(|n| is_legacy(n) || is_silent(n)).partition(is_legacy)
 }

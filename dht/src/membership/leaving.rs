@@ -2,13 +2,15 @@
 //!
 //! A leaving node gossips its state, which removes it from the target placement. The leaders of its
 //! partitions, possibly including itself, then replace it by ordinary rebalancing. It has left when it has no
-//! replica, or when no node remains that could take one. If the remaining nodes have no room, it stays.
+//! replica, or when no node remains that could take one. If the remaining nodes have no room, it stays,
+//! unless its process is stopping.
 //!
 //! Invariants:
-//! 1. A node that has left holds no data that is still needed, unless no node remained to take it.
-//! 2. Writes that clients started at a leaving node finish before it announces that it has left, because that
+//! 1. A node that has left holds no data that is still needed, unless no node remained to take it, or `stopping` has given up.
+//! 2. Writes that clients started at a leaving node get time to finish before it announces that it has left, because that
 //!    announcement closes its client sessions.
-//! 3. Of two rings with data, one is dissolved only by a command that names it, while the other is in
+//! 3. That announcement is a proof of death. The node stops voting in the same step, and never resumes.
+//! 4. Of two rings with data, one is dissolved only by a command that names it, while the other is in
 //!    contact.
 
 use crate::context::Context;
@@ -19,11 +21,13 @@ use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::{DissolveReport, Event, Phase, Reply, RequestId};
 use messages::message::Message;
-use ring::members::{Gossip, Health, MemberState};
+use ring::members::{Gossip, Health, Member, MemberState};
 use ring::{NodeRef, RingId, Time};
 use std::net::SocketAddr;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a node that has given up waits for the writes of its clients.
+const LAST_WRITES_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The state of a graceful leave.
 #[derive(Debug, Default)]
@@ -34,28 +38,50 @@ pub(crate) struct Leaving {
     drained_at: Option<Time>,
     /// The number of replicas that are left, and when it last changed.
     progress: (usize, Time),
+    /// Whether the process is stopping, so that the node cannot stay.
+    is_for_good: bool,
+    /// When it gave up handing over its replicas.
+    given_up_at: Option<Time>,
+    /// Whether it has left with replicas that another member could have taken.
+    is_unfinished: bool,
 }
 
 impl Leaving {
     pub(crate) fn begin(&mut self, ctx: &mut Context, id: RequestId) {
+        self.start(ctx);
+        if ctx.phase == Phase::Left {
+            return ctx.reply(id, Reply::Left { is_clean: !self.is_unfinished });
+        }
+        self.requests.push(id);
+    }
+
+    fn start(&mut self, ctx: &mut Context) {
         match ctx.phase {
             Phase::Member | Phase::Probation => {
                 ctx.phase = Phase::Leaving;
                 (self.since, self.drained_at, self.progress) = (ctx.now, None, (usize::MAX, ctx.now));
-                let now = ctx.now;
-                ctx.members.update_me(now, |m| m.state = MemberState::Leaving);
+                ctx.members.update_me(ctx.now, |m| m.state = MemberState::Leaving);
                 ctx.refresh_placement();
-                self.requests.push(id);
             }
-            Phase::Leaving => {
-                self.since = ctx.now;
-                self.requests.push(id);
-            }
-            Phase::Idle | Phase::Joining | Phase::Left => {
-                ctx.phase = Phase::Left;
-                ctx.reply(id, Reply::Left { is_clean: true });
-            }
+            Phase::Leaving => self.since = ctx.now,
+            Phase::Idle | Phase::Joining | Phase::Left => ctx.phase = Phase::Left,
         }
+    }
+
+    /// Begins the leave of a memory-only node whose process is stopping.
+    pub(crate) fn begin_for_good(&mut self, ctx: &mut Context) {
+        self.is_for_good = true;
+        self.start(ctx);
+    }
+
+    /// Ends the handover. The node refuses clients from now on, and leaves when their writes have finished.
+    pub(crate) fn give_up(&mut self, ctx: &Context) {
+        self.given_up_at.get_or_insert(ctx.now);
+    }
+
+    /// Whether this node has left with replicas that another member could have taken.
+    pub(crate) fn is_unfinished(&self) -> bool {
+        self.is_unfinished
     }
 
     /// Whether this node admits others while it leaves: a member remains, and has had time to say otherwise.
@@ -82,17 +108,9 @@ impl Leaving {
         if ctx.phase != Phase::Leaving {
             return;
         }
-        // A member that is declared but not proved dead may be behind a network partition, and remain.
-        let stays = |m: &ring::members::Member| match m.info.state {
-            MemberState::Alive => true,
-            MemberState::Dead => !ctx.process.is_dead(m.info.node.id),
-            MemberState::Leaving | MemberState::Left => false,
-        };
-        // A durable node's data outlasts the ring's last process, so leaving must not discard it.
-        let keeps_data = ctx.me.id.is_durable() && ctx.members.has_data();
-        if !replicas.is_empty() && (keeps_data || ctx.members.iter().any(stays)) {
+        if self.given_up_at.is_none() && has_more_to_hand_over(ctx, replicas) {
             self.drained_at = None;
-            if self.has_no_takers(ctx, replicas) {
+            if !self.is_for_good && self.has_no_takers(ctx, replicas) {
                 ctx.phase = Phase::Member;
                 ctx.members.update_me(ctx.now, |m| m.state = MemberState::Alive);
                 ctx.refresh_placement();
@@ -106,15 +124,23 @@ impl Leaving {
         }
         let done = *self.drained_at.get_or_insert(ctx.now);
         let waited = ctx.now.since(done);
-        if waited < ctx.timeout(Timing::LeaveLinger) || !is_idle && waited < ctx.config.operation_deadline {
-            return;
+        let waits_for_writes = waited < ctx.config.operation_deadline
+            && self.given_up_at.is_none_or(|at| ctx.now.since(at) < LAST_WRITES_TIMEOUT);
+        if waited >= ctx.timeout(Timing::LeaveLinger) && (is_idle || !waits_for_writes) {
+            self.leave_now(ctx, replicas);
         }
+    }
+
+    /// Leaves the ring, whatever is left to hand over. The caller's timeout ends by dropping the replicas.
+    pub(crate) fn leave_now(&mut self, ctx: &mut Context, replicas: &Replicas) {
+        self.is_unfinished =
+            has_more_to_hand_over(ctx, replicas) && replicas.iter().any(|p| p.log.is_member(&ctx.process));
         ctx.boots.has_left = true;
         ctx.barrier();
         self.announce_leave(ctx);
         ctx.phase = Phase::Left;
         for id in core::mem::take(&mut self.requests) {
-            ctx.reply(id, Reply::Left { is_clean: true });
+            ctx.reply(id, Reply::Left { is_clean: !self.is_unfinished });
         }
     }
 
@@ -145,6 +171,19 @@ impl Leaving {
         let first = self.drained_at.map(|d| d + ctx.timeout(Timing::LeaveLinger)).filter(|at| *at > ctx.now);
         (ctx.phase == Phase::Leaving).then(|| first.unwrap_or(ctx.now + CHECK_INTERVAL))
     }
+}
+
+/// Whether this node has replicas, and must not simply drop them.
+fn has_more_to_hand_over(ctx: &Context, replicas: &Replicas) -> bool {
+    // A member that is declared but not proved dead may be behind a network partition, and remain.
+    let stays = |m: &Member| match m.info.state {
+        MemberState::Alive => true,
+        MemberState::Dead => !ctx.process.is_dead(m.info.node.id),
+        MemberState::Leaving | MemberState::Left => false,
+    };
+    // A durable node's data outlasts the ring's last process, so leaving must not discard it.
+    let keeps_data = ctx.me.id.is_durable() && ctx.members.has_data();
+    !replicas.is_empty() && (keeps_data || ctx.members.iter().any(stays))
 }
 
 /// Handles the command to dissolve this node's ring in favour of another ring with data. Without a `named`

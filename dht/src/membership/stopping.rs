@@ -1,50 +1,147 @@
-//! Stopping a durable node, which stays a member: it hands over leadership, not data.
+//! Stopping a node whose process is about to exit.
 //!
-//! There is one exception. If the stop would cost a partition its quorum while R durable nodes stay, the node
-//! gossips that it is leaving, so that absent members and then this node are replaced. It stops as soon as every
-//! quorum can do without it. A ring can therefore be scaled down by stopping nodes.
+//! A memory-only node leaves its ring. A durable node stays a member, and hands over only its leadership. But if its stop would
+//! cost a partition its quorum while enough durable nodes stay, it gossips that it is leaving, so that absent members and then
+//! this node are replaced. A ring can therefore be scaled down by stopping nodes.
+//!
+//! Invariants:
+//! 1. A stop ends after [`PATIENCE`], unless a partition needs this node and the handover makes progress.
+//! 2. It ends within `stop_timeout`, and at once when it is requested a second time.
+//! 3. A memory-only node that gives up announces that it has left. A durable node never does.
+//! 4. Memory-only members of a partition give up one after another, so that it can drop each of them and keep its quorum.
+//!
+//! Source: `docs/design/protocol.md`, "Stopping".
+
+mod risk;
 
 use crate::context::Context;
 use crate::context::timing::Timing;
+use crate::membership::leaving::Leaving;
 use crate::partition::Partition;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::{Phase, Reply, RequestId};
-use ring::Time;
 use ring::members::{MemberState, Vote};
+use ring::{PartitionId, Time};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// The interval once a handover of data is under way. Each check visits all replicas.
+const DRAINING_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a node hands over if no partition needs it, and how long it waits for progress if one does. The process needs
+/// the rest of ten seconds for its clients and its last messages.
+const PATIENCE: Duration = Duration::from_secs(8);
+/// The last part of `stop_timeout`, in which memory-only nodes give up in turn. It is at most a quarter of that time.
+const TURNS_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The state of a graceful stop.
 #[derive(Debug, Default)]
 pub(crate) struct Stopping {
     requests: Vec<RequestId>,
     since: Time,
-    /// Since when there has been nothing left to hand over.
+    /// When a replica was last seen to move.
+    progress_at: Time,
+    /// The number of replicas and the sum of their memberships' indexes, which change with each step of a handover.
+    memberships: (usize, u64),
+    /// When a partition last needed this node for its quorum.
+    needed_at: Option<Time>,
+    /// Since when a durable node has had nothing left to hand over.
     drained_at: Option<Time>,
     next_check: Option<Time>,
 }
 
 impl Stopping {
-    pub(crate) fn begin(&mut self, ctx: &mut Context, id: RequestId) {
-        if !matches!(ctx.phase, Phase::Member | Phase::Leaving) {
-            return ctx.reply(id, Reply::Stopped { is_clean: true });
+    pub(crate) fn begin(&mut self, ctx: &mut Context, leaving: &mut Leaving, id: RequestId) {
+        if !ctx.me.id.is_durable() {
+            leaving.begin_for_good(ctx);
         }
-        if !core::mem::replace(&mut ctx.peers.is_stopping, true) {
+        if !matches!(ctx.phase, Phase::Member | Phase::Leaving) {
+            return ctx.reply(id, Reply::Stopped { unfinished: None });
+        }
+        if ctx.me.id.is_durable() && !core::mem::replace(&mut ctx.peers.is_stopping, true) {
             ctx.peers.revision += 1;
             ctx.recheck_placement();
         }
+        if self.requests.is_empty() {
+            *self = Stopping { since: ctx.now, progress_at: ctx.now, ..Stopping::default() };
+        }
         self.requests.push(id);
-        (self.since, self.next_check) = (ctx.now, Some(ctx.now));
+        self.next_check = Some(ctx.now);
+    }
+
+    /// Handles a leader's notice that it is sending snapshots of these partitions.
+    pub(crate) fn on_leader_hint(&mut self, ctx: &Context, replicas: &Replicas, partitions: &[PartitionId]) {
+        if self.next_check.is_some() && partitions.iter().any(|id| replicas.get(*id).is_some()) {
+            self.progress_at = ctx.now;
+        }
     }
 
     /// Completes the stop when it is due. `is_idle` means that no client write is pending at this node.
-    pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &Replicas, is_idle: bool) {
-        if self.next_check.is_none_or(|at| at > ctx.now) {
+    pub(crate) fn handle_timeout(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &Replicas,
+        leaving: &mut Leaving,
+        is_idle: bool,
+    ) {
+        if self.next_check.is_none_or(|at| at > ctx.now) && ctx.phase != Phase::Left {
             return;
         }
-        self.next_check = Some(ctx.now + CHECK_INTERVAL);
-        let must_drain = must_drain(ctx, replicas);
+        let indexes = replicas.iter().map(|p| p.log.members().index).fold(0, u64::wrapping_add);
+        let memberships = (replicas.iter().count(), indexes);
+        if core::mem::replace(&mut self.memberships, memberships) != memberships {
+            self.progress_at = ctx.now;
+        }
+        let unfinished = if ctx.me.id.is_durable() {
+            let is_over = self.check_durable(ctx, replicas, is_idle);
+            is_over.then(|| self.drained_at.is_none().then(|| risk::unfinished(ctx, replicas)))
+        } else {
+            self.check_memory_only(ctx, replicas, leaving);
+            (ctx.phase == Phase::Left)
+                .then(|| leaving.is_unfinished().then(|| risk::unfinished(ctx, replicas)))
+        };
+        let Some(unfinished) = unfinished else {
+            let is_draining = self.needed_at.is_some();
+            self.next_check =
+                Some(ctx.now + if is_draining { DRAINING_CHECK_INTERVAL } else { CHECK_INTERVAL });
+            return;
+        };
+        if !ctx.is_disk_stalled() {
+            // The next start then has less to catch up on.
+            ctx.barrier();
+        }
+        self.next_check = None;
+        for id in core::mem::take(&mut self.requests) {
+            ctx.reply(id, Reply::Stopped { unfinished });
+        }
+    }
+
+    /// Makes the node give up its handover when that is due.
+    fn check_memory_only(&mut self, ctx: &mut Context, replicas: &Replicas, leaving: &mut Leaving) {
+        if ctx.phase == Phase::Left {
+            return;
+        }
+        let (elapsed, timeout) = (ctx.now.since(self.since), ctx.config.stop_timeout);
+        let turns_time = TURNS_TIME_MAX.min(timeout / 4);
+        let is_at_risk = replicas.iter().any(|p| risk::lacks_staying_quorum(ctx, p));
+        let is_needed = self.is_needed(ctx, replicas, is_at_risk);
+        let is_worthwhile = is_needed && self.is_advancing(ctx) && elapsed < timeout - turns_time;
+        // Nodes that were stopped together and still wait for their turns must not reach their limits together.
+        let limit = || timeout - risk::lead_in_turns(ctx, turns_time / 2);
+        if self.requests.len() > 1 || elapsed >= timeout - turns_time && elapsed >= limit() {
+            leaving.leave_now(ctx, replicas);
+        } else if elapsed >= PATIENCE.min(timeout - turns_time)
+            && !is_worthwhile
+            && !replicas.iter().any(|p| risk::awaits_turn(ctx, p))
+        {
+            leaving.give_up(ctx);
+        }
+    }
+
+    /// Whether a durable node may exit.
+    fn check_durable(&mut self, ctx: &mut Context, replicas: &Replicas, is_idle: bool) -> bool {
+        let is_at_risk = |p: &Partition| risk::lacks_staying_quorum(ctx, p) && risk::can_be_saved(ctx, p);
+        let must_drain =
+            has_durable_takers(ctx) && self.is_needed(ctx, replicas, replicas.iter().any(is_at_risk));
         if must_drain && ctx.members.me().state == MemberState::Alive {
             ctx.members.update_me(ctx.now, |m| m.state = MemberState::Leaving);
             ctx.refresh_placement();
@@ -56,19 +153,35 @@ impl Stopping {
         } else {
             self.drained_at.get_or_insert(ctx.now);
         }
-        let is_drained =
-            self.drained_at.is_some_and(|at| ctx.now.since(at) >= ctx.timeout(Timing::StopLinger));
-        let is_late = ctx.now.since(self.since) >= ctx.config.operation_deadline;
-        if is_drained && is_idle || is_late || ctx.phase == Phase::Left {
-            if !ctx.is_disk_stalled() {
-                // The next start then has less to catch up on.
-                ctx.barrier();
-            }
-            self.next_check = None;
-            for id in core::mem::take(&mut self.requests) {
-                ctx.reply(id, Reply::Stopped { is_clean: self.drained_at.is_some() });
-            }
+        // Of two members that stop together, at least one then knows of the other.
+        let is_unaware = |id| ctx.member(id).is_responsive() && !ctx.peers.is_up_to_date(id);
+        let is_announced = || !ctx.members.iter().any(|m| is_unaware(m.info.node.id));
+        let has_lingered = |at: Time| ctx.now.since(at) >= ctx.timeout(Timing::StopLinger);
+        let elapsed = ctx.now.since(self.since);
+        let is_done = self.drained_at.is_some_and(has_lingered)
+            && (is_idle && is_announced() || elapsed >= ctx.config.operation_deadline);
+        let was_just_needed =
+            self.needed_at.is_some_and(|at| ctx.now.since(at) < ctx.timeout(Timing::Failover));
+        let is_worthwhile = (must_drain || was_just_needed) && self.is_advancing(ctx);
+        is_done
+            || elapsed >= PATIENCE && !is_worthwhile
+            || elapsed >= ctx.config.stop_timeout
+            || self.requests.len() > 1
+            || ctx.phase == Phase::Left
+    }
+
+    /// Whether a partition needs this node. After a change of members it does until the new ones have a leader.
+    fn is_needed(&mut self, ctx: &Context, replicas: &Replicas, is_at_risk: bool) -> bool {
+        if is_at_risk {
+            self.needed_at = Some(ctx.now);
         }
+        is_at_risk
+            || self.needed_at.is_some_and(|at| ctx.now.since(at) < ctx.timeout(Timing::Failover))
+                && !replicas.iter().all(|p| risk::is_settled(ctx, p))
+    }
+
+    fn is_advancing(&self, ctx: &Context) -> bool {
+        ctx.now.since(self.progress_at) < PATIENCE
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Time> {
@@ -76,15 +189,14 @@ impl Stopping {
     }
 }
 
-/// Whether a partition needs this node for its quorum, and enough durable nodes stay to change that.
-fn must_drain(ctx: &Context, replicas: &Replicas) -> bool {
-    let durable = ctx.members.in_ring().filter(|m| m.node.id.is_durable() && m.state == MemberState::Alive);
-    let is_needed = |p: &Partition| {
-        p.log.is_member(&ctx.process)
-            && !ctx.has_quorum(&p.log, Vote::Reliably)
-            // Without a quorum even now, waiting would not help.
-            && ctx.has_quorum(&p.log, Vote::Eventually)
-    };
-    let staying = durable.filter(|m| ctx.member(m.node.id).votes(Vote::Reliably));
-    staying.count() >= ctx.copies() && replicas.iter().any(is_needed)
+/// Whether enough durable members stay to hold all copies.
+///
+/// A member that avoids leading is stopping, or its disk has stalled, as it may under a handover. Once a handover is under way,
+/// such a member counts for as long as it does not say that it is leaving.
+fn has_durable_takers(ctx: &Context) -> bool {
+    let durable = ctx.members.in_ring().filter(|m| m.node.id.is_durable());
+    let is_draining = durable.clone().any(|m| m.state == MemberState::Leaving);
+    let others = durable.filter(|m| m.state == MemberState::Alive && m.node.id != ctx.me.id);
+    let willing = others.clone().filter(|m| !ctx.member(m.node.id).avoids_leading).count();
+    willing >= ctx.copies() || is_draining && willing > 0 && others.count() >= ctx.copies()
 }

@@ -8,6 +8,7 @@ use super::DhtNode;
 use crate::context::Context;
 use crate::context::timing::Timing;
 use crate::partition::Partition;
+use crate::replication::Replicas;
 use ring::members::{Claims, MemberInfo};
 use ring::{NodeId, NodeRef, PartitionId, RingId, Time};
 use std::collections::BTreeSet;
@@ -47,6 +48,24 @@ impl ClaimHistory {
                 *last = (members, ctx.running_time);
             }
         }
+    }
+
+    /// Marks the absent members as replaced that have no place, while all partitions are claimed without them.
+    pub(super) fn mark_replaced(&self, ctx: &mut Context, replicas: &Replicas) {
+        if ctx.members.absent().next().is_none() {
+            return;
+        }
+        let failover_time = ctx.timeout(Timing::Failover);
+        let are_all_claimed = do_all_claim(ctx)
+            && self
+                .last
+                .iter()
+                .all(|(members, at)| members.is_some() && ctx.running_time.since(*at) < failover_time);
+        let claimed = self.last.iter().filter_map(|(members, _)| members.as_deref()).flatten().copied();
+        let own = replicas.iter().flat_map(|p| &p.log.members().nodes).map(|n| n.id);
+        let needed: BTreeSet<NodeId> =
+            claimed.chain(own).chain(ctx.hash_ring().iter().map(|(_, n)| n.id)).collect();
+        ctx.members.set_replaced(|id| are_all_claimed && !needed.contains(&id));
     }
 
     /// The members in a partition's last claim, if one of them is down. The target placement leaves that one out at once, even

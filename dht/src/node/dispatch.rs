@@ -3,7 +3,7 @@
 use super::DhtNode;
 use crate::admin::forced_recovery;
 use crate::admin::inspection;
-use crate::admin::removal;
+use crate::admin::survey::{self, SurveyReply};
 use crate::gateway::{OperationResult, Waiter};
 use crate::membership::death_proof::DeathVerdict;
 use crate::membership::greetings;
@@ -11,7 +11,7 @@ use crate::membership::joining::JoinTerms;
 use crate::membership::leaving;
 use crate::membership::relay;
 use crate::partition::Caller;
-use crate::rebalance::snapshot_sender::SnapshotSender;
+use crate::rebalance::snapshot_sender::{Purpose, SnapshotSender};
 use crate::rebalance::snapshot_transfer::SnapshotTransfers;
 use crate::replication::PartitionNotice;
 use crate::stale::{self, Components, freshness};
@@ -159,7 +159,7 @@ impl DhtNode {
             Message::SnapshotRequest { partition } => {
                 // If its sender was the leader, that has discarded its replica.
                 self.replicas.on_replica_stopped(ctx, partition, from.id);
-                self.snapshot_sender.request(ctx, partition, from, false);
+                self.snapshot_sender.request(ctx, partition, from, Purpose::CatchUp);
             }
             Message::SnapshotAbort { partition, transfer } => {
                 self.snapshots.on_abort(from.id, (partition, transfer));
@@ -176,7 +176,10 @@ impl DhtNode {
                     self.rebalancer.enqueue(ctx, partition);
                 }
             }
-            Message::LeaderHint { partitions } => self.replicas.on_leader_hint(ctx, from, partitions),
+            Message::LeaderHint { partitions } => {
+                self.stopping.on_leader_hint(ctx, &self.replicas, &partitions);
+                self.replicas.on_leader_hint(ctx, from, partitions);
+            }
             Message::Inspect { inspection, key } => {
                 let state = inspection::local_key_state(ctx, &self.replicas, &key);
                 ctx.send(from, Message::InspectReply { inspection, state });
@@ -194,11 +197,11 @@ impl DhtNode {
             Message::LocalCollections { listing, local } => {
                 self.listings.on_reply(ctx, from.id, listing, *local)
             }
-            Message::RecoverySurvey { survey } => {
-                forced_recovery::answer_survey(ctx, &self.replicas, from, survey)
-            }
+            Message::RecoverySurvey { survey } => survey::answer(ctx, &self.replicas, from, survey),
             Message::RecoverySurveyReply { survey, summaries, is_last } => {
-                self.recovery.on_survey_reply(ctx, &mut self.replicas, from, survey, summaries, is_last);
+                let reply = SurveyReply { from, survey, summaries, is_last };
+                self.recovery.on_survey_reply(ctx, &mut self.replicas, &reply);
+                self.removals.on_survey_reply(ctx, &mut self.replicas, &reply);
             }
             Message::ForceRecovery { partition, lost_membership, start_index } => {
                 forced_recovery::recover_partition(
@@ -471,15 +474,17 @@ impl DhtNode {
             self.replicas.close_all_dead_sessions(ctx);
         }
         self.greetings.maintain(ctx);
-        removal::maintain(ctx, &mut self.replicas);
+        self.removals.maintain(ctx, &mut self.replicas);
         self.backups.maintain(ctx, &mut self.gateway);
         self.claim_history.update(ctx);
+        self.claim_history.mark_replaced(ctx, &self.replicas);
         self.rates.maintain(ctx.now);
         self.finds.maintain(ctx, &mut self.replicas);
         self.replicas.request_repairs(ctx);
         let (keys, bytes) = (ring::to_u64(self.replicas.keys()), ring::to_u64(self.replicas.memory_bytes()));
         let replicas = u32::try_from(self.replicas.iter().count()).unwrap_or(u32::MAX);
         self.replicas.reserve_health_room(ctx);
+        self.replicas.sample_sizes(ctx);
         // Report a full node only after two checks in a row, since in-flight data can fill it briefly.
         let is_full_now = self.replicas.is_full(ctx);
         let is_full = core::mem::replace(&mut self.was_full, is_full_now) && is_full_now;

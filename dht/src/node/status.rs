@@ -11,7 +11,7 @@ use messages::api::{
 };
 use messages::collections::LocalCollections;
 use messages::counters::TxnCounts;
-use ring::members::{MemberCondition, MemberInfo, Vote};
+use ring::members::{Member, MemberCondition, MemberInfo, Vote};
 use ring::{NodeId, PartitionId};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -133,7 +133,8 @@ impl DhtNode {
         let alive: Vec<SocketAddr> = ctx.members.in_ring().map(|m| m.node.addr).collect();
         // Do not count a dead member that a newer process at the same address has replaced.
         let is_lost = |m: &&MemberInfo| m.node.id.is_durable() || !alive.contains(&m.node.addr);
-        let lost = ctx.members.dead_infos().filter(is_lost).count();
+        let is_replaced = |m: &&MemberInfo| ctx.members.get(m.node.id).is_some_and(Member::is_replaced);
+        let lost = ctx.members.dead_infos().filter(|m| is_lost(m) && !is_replaced(m)).count();
         let suspected = ctx.members.iter().filter(|m| m.is_suspected).count();
         let (configurations, missing) = (self.configurations(), self.missing_replicas());
         let s = self.ring_fault_tolerance(&configurations);
@@ -191,7 +192,7 @@ impl DhtNode {
         DurabilityStatus {
             feature_level: ctx.peers.feature_level,
             members_durable: ctx.members.in_ring().filter(|m| m.node.id.is_durable()).count(),
-            absent: ctx.members.absent().map(|m| m.info.node).collect(),
+            absent: ctx.members.iter().filter(|m| m.is_missed()).map(|m| m.info.node).collect(),
             pending_removals: removal::pending(ctx).collect(),
             partitions_volatile: configurations.iter().filter(is_volatile).count(),
             partitions_recovering: self.replicas.recovering_count(),
@@ -253,6 +254,7 @@ impl DhtNode {
             round_trip: None,
             version,
             is_old: false,
+            is_absent: false,
         };
         let others = self.ctx.members.iter().map(|m| MemberView {
             info: m.info.clone(),
@@ -262,6 +264,7 @@ impl DhtNode {
             round_trip: m.round_trip,
             version: self.ctx.peers.report(m.info.node.id).map(|r| r.version.clone()),
             is_old: self.ctx.peers.is_legacy(m.info.node.id),
+            is_absent: m.is_missed(),
         });
         let mut all: Vec<MemberView> = std::iter::once(me).chain(others).collect();
         all.sort_by_key(|m| m.info.node);
@@ -296,7 +299,7 @@ impl DhtNode {
         }
         let _ = writeln!(out, "    transactions: {}; {:?}", self.tx.describe(), self.tx_recovery);
         let _ = writeln!(out, "    chord: {}", self.routing.describe());
-        let state = |m: &ring::members::Member| {
+        let state = |m: &Member| {
             format!("{}:{:?}{}", m.info.node.addr, m.info.state, if m.is_suspected { "?" } else { "" })
         };
         let members: Vec<String> = ctx.members.iter().map(state).collect();

@@ -183,8 +183,8 @@ impl DhtNode {
                 }
             }
             Timer::Stopping => {
-                if ctx.peers.is_stopping {
-                    self.stopping.handle_timeout(ctx, replicas, has_no_writes());
+                if self.stopping.next_timeout().is_some() {
+                    self.stopping.handle_timeout(ctx, replicas, &mut self.leaving, has_no_writes());
                 }
             }
             // The call itself is the probe, and `advance_clock` has recorded it.

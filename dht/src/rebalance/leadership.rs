@@ -53,6 +53,13 @@ impl LeaderBalancer {
         }
     }
 
+    /// Whether a successor is about to lead. This ends before the transfer is tried again.
+    pub(super) fn has_just_handed_over(&self, ctx: &Context, id: PartitionId) -> bool {
+        self.transfer_started
+            .get(&id)
+            .is_some_and(|at| ctx.now.since(*at) < ctx.config.rebalance_interval * 2)
+    }
+
     /// Hands a partition over to the member that should lead it. Returns whether nothing is left to do.
     pub(super) fn balance(
         &mut self,

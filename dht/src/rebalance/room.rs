@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::partition::Partition;
 use messages::compat::Capability;
 use ring::members::MemberState;
-use ring::{Load, NodeRef};
+use ring::{Load, NodeId, NodeRef};
 
 /// A node takes no new replica that would bring it above this share of its memory for data. The rest is for the
 /// requests that it serves, so that replacing a failed node never costs a second one.
@@ -58,9 +58,14 @@ pub(crate) fn has_room(load: Load, replica_bytes: usize) -> bool {
     load == Load::default() || load.per_mille_with(ring::to_u64(replica_bytes)) <= REPLICA_ROOM_PER_MILLE
 }
 
+/// Whether a member has said that its replicas are to be replaced.
+pub(super) fn is_leaving(ctx: &Context, id: NodeId) -> bool {
+    ctx.member_info(id).is_some_and(|m| m.state == MemberState::Leaving)
+}
+
 /// Whether a partition's data would be lost without a new replica: every live member is memory-only and leaving.
 pub(crate) fn is_last_copy(ctx: &Context, p: &Partition) -> bool {
-    let is_leaving = |id| ctx.member_info(id).is_some_and(|m| m.state == MemberState::Leaving);
-    let loses_copy = |n: &NodeRef| !n.id.is_durable() && (is_leaving(n.id) || !ctx.member(n.id).is_live());
+    let loses_copy =
+        |n: &NodeRef| !n.id.is_durable() && (is_leaving(ctx, n.id) || !ctx.member(n.id).is_live());
     p.log.members().nodes.iter().all(loses_copy)
 }

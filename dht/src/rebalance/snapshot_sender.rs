@@ -1,6 +1,6 @@
 //! The sending side of snapshot transfers: produces chunks while the link and the receiver's window have room.
 //!
-//! The transfers to one node share a lane, and take turns chunk by chunk.
+//! The transfers to one node share a lane, and take turns chunk by chunk. Those of the partitions with the fewest copies start first.
 //!
 //! Invariants:
 //! 1. A chunk is sent again only after a probe that travelled behind it has found it missing.
@@ -62,8 +62,29 @@ pub(super) fn outlasts_suspicion(ctx: &Context, id: NodeId, began: Time) -> bool
 #[derive(Clone, Copy, Debug)]
 struct WantedSnapshot {
     asked_at: Time,
-    /// Whether this node, as leader, prepares a future member with it.
-    is_for_learner: bool,
+    purpose: Purpose,
+}
+
+/// Why a snapshot is sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// A member has asked for it.
+    CatchUp,
+    /// This node, as leader, prepares a future member.
+    Learner {
+        /// The copies that stay in the ring, or are on their way to other learners.
+        other_copies: usize,
+    },
+}
+
+impl Purpose {
+    /// Transfers start in this order.
+    fn rank(self) -> usize {
+        match self {
+            Purpose::CatchUp => 1,
+            Purpose::Learner { other_copies } => other_copies,
+        }
+    }
 }
 
 /// The pause after a failed transfer.
@@ -79,7 +100,7 @@ struct TransferBackoff {
 struct Destination {
     lane: SnapshotLane,
     wanted: BTreeMap<PartitionId, WantedSnapshot>,
-    /// The partition that started last. The next one follows it, so that none starves.
+    /// The partition that started last. The next one of equal rank follows it, so that none starves.
     last_started: PartitionId,
     running: BTreeMap<PartitionId, OutgoingTransfer>,
     /// The transfers that may have a chunk to send.
@@ -113,17 +134,22 @@ impl Destination {
     }
 
     fn start_next(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
-        while let Some((&id, &wanted)) = self.wanted.range(self.last_started..).chain(&self.wanted).next() {
+        while let Some((id, purpose)) = self.most_wanted() {
             self.wanted.remove(&id);
             let to = self.lane.to;
             if let Some(p) = replicas.get_mut(id).filter(|p| !p.is_stopped)
-                && (!wanted.is_for_learner || p.log.is_leader() && !p.log.members().contains(to.id))
+                && (purpose == Purpose::CatchUp || p.log.is_leader() && !p.log.members().contains(to.id))
             {
                 self.last_started = PartitionId(id.0 + 1);
-                self.running.insert(id, OutgoingTransfer::begin(ctx, p, to, wanted.is_for_learner));
+                self.running.insert(id, OutgoingTransfer::begin(ctx, p, to, purpose));
                 return self.turns.push_back(id);
             }
         }
+    }
+
+    fn most_wanted(&self) -> Option<(PartitionId, Purpose)> {
+        let in_turn = self.wanted.range(self.last_started..).chain(self.wanted.range(..self.last_started));
+        in_turn.map(|(id, wanted)| (*id, wanted.purpose)).min_by_key(|(_, purpose)| purpose.rank())
     }
 
     fn remove(&mut self, replicas: &mut Replicas, id: PartitionId) {
@@ -189,7 +215,7 @@ impl Destination {
         // The rebalancer asks at every check, and a member at every probe of its leader.
         let (now, request_valid_for) = (ctx.now, 2 * ctx.config.snapshot_timeout);
         let valid_for = |w: &WantedSnapshot| {
-            if w.is_for_learner { 3 * ctx.config.rebalance_interval } else { request_valid_for }
+            if w.purpose == Purpose::CatchUp { request_valid_for } else { 3 * ctx.config.rebalance_interval }
         };
         self.wanted.retain(|_, wanted| now.since(wanted.asked_at) < valid_for(wanted));
         self.backoffs.retain(|id, backoff| {
@@ -204,6 +230,8 @@ impl Destination {
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotSender {
     destinations: BTreeMap<NodeId, Destination>,
+    /// When a receiver last acknowledged a chunk.
+    acked_at: Option<Time>,
     next_check: Option<Time>,
 }
 
@@ -223,8 +251,22 @@ impl SnapshotSender {
         self.destinations.get(&to).is_some_and(|d| d.running.contains_key(&id))
     }
 
+    /// Whether a snapshot of the partition is being sent to any node, or waits for its turn.
+    pub(crate) fn has_transfer(&self, id: PartitionId) -> bool {
+        self.destinations.values().any(|d| d.running.contains_key(&id) || d.wanted.contains_key(&id))
+    }
+
+    /// Whether chunks have arrived within `period`, or are crossing a slow link to a member that responds.
+    pub(crate) fn is_advancing(&self, ctx: &Context, period: Duration) -> bool {
+        let is_crossing = |to: &NodeId| {
+            ctx.links.backlog_bytes(*to, Class::Snapshot) > 0 && ctx.member(*to).is_responsive()
+        };
+        self.acked_at.is_some_and(|at| ctx.now.since(at) <= period)
+            || self.destinations.keys().any(is_crossing)
+    }
+
     /// Asks for a transfer, which starts when its turn comes. The caller repeats this for as long as it is needed.
-    pub(crate) fn request(&mut self, ctx: &Context, id: PartitionId, to: NodeRef, is_for_learner: bool) {
+    pub(crate) fn request(&mut self, ctx: &Context, id: PartitionId, to: NodeRef, purpose: Purpose) {
         let destination = self.destinations.entry(to.id).or_insert_with(|| {
             let (wanted, running, turns, backoffs) = Default::default();
             Destination {
@@ -240,7 +282,7 @@ impl SnapshotSender {
         if !destination.running.contains_key(&id)
             && destination.backoffs.get(&id).is_none_or(|b| b.until <= ctx.now)
         {
-            destination.wanted.insert(id, WantedSnapshot { asked_at: ctx.now, is_for_learner });
+            destination.wanted.insert(id, WantedSnapshot { asked_at: ctx.now, purpose });
         }
         self.next_check.get_or_insert(ctx.now + CHECK_INTERVAL);
     }
@@ -263,7 +305,12 @@ impl SnapshotSender {
     ) -> bool {
         let Some(d) = self.destinations.get_mut(&from.id) else { return false };
         let Some(t) = d.running.get_mut(&id).filter(|t| t.id == transfer) else { return false };
-        match (t.on_ack(ctx, chunks, &mut d.lane), installed_at) {
+        let acked_bytes = d.lane.acked_bytes;
+        let result = t.on_ack(ctx, chunks, &mut d.lane);
+        if d.lane.acked_bytes > acked_bytes {
+            self.acked_at = Some(ctx.now);
+        }
+        match (result, installed_at) {
             (_, Some(index)) => {
                 if let Some(p) = replicas.get_mut(id) {
                     p.log.mark_learner_ready(from, index);

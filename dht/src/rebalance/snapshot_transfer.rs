@@ -22,6 +22,7 @@ use crate::rebalance::snapshot_sender::{
 };
 use crate::replication::Replicas;
 use core::time::Duration;
+use messages::api::Phase;
 use messages::compat::Capability;
 use messages::link::Lane;
 use messages::message::Message;
@@ -108,7 +109,8 @@ impl SnapshotTransfers {
         {
             return send_ack(ctx, from, ack(*chunks, Some(*index)));
         }
-        if !self.admits(ctx, replicas, from, (id, transfer), &chunk) {
+        // A node that has left has forgotten its votes, and may still be listed in the snapshot's membership.
+        if ctx.phase == Phase::Left || !self.admits(ctx, replicas, from, (id, transfer), &chunk) {
             return;
         }
         if self.incoming.get(&id).is_none_or(|t| t.id != transfer || t.from != from) {

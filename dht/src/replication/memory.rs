@@ -4,6 +4,7 @@
 //! Source: `docs/design/protocol.md`, "Memory".
 
 use super::Replicas;
+use super::smaller_members::Fit;
 use crate::config::CHANGE_LOG_BYTES_MIN;
 use crate::context::Context;
 use crate::partition::index::Indexes;
@@ -157,6 +158,11 @@ impl Replicas {
         self.health_room_bytes = registry.map_or(0, Partition::health_room_bytes);
     }
 
+    /// Records the sizes of the replicas, from which their growth at smaller members is estimated.
+    pub(crate) fn sample_sizes(&mut self, ctx: &Context) {
+        self.smaller_members.sample(ctx, &self.all);
+    }
+
     /// Admission control at the leader: why a write is not proposed now. Gateways retry unless it is full.
     pub(super) fn admit(
         &mut self,
@@ -174,7 +180,9 @@ impl Replicas {
             return Some(rejection);
         }
         let is_full = |m: &ring::members::Member| m.info.is_full && !m.is_absent();
-        let is_member_full = lacks_disk_space(ctx, p)
+        let fit = self.smaller_members.admit(ctx, &self.all, p, size);
+        let is_member_full = fit == Fit::Full
+            || lacks_disk_space(ctx, p)
             || p.log.members().nodes.iter().any(|n| ctx.members.get(n.id).is_some_and(is_full));
         // The reserve is for elections, deletes and checkpoints. In a moment, this node has handed the partition over
         // or has learnt that the other disks are full too.
@@ -182,7 +190,8 @@ impl Replicas {
         let saves_reserve = ctx.disk.is_full() && ctx.members_of(&p.log).any(leads_better);
         let used_bytes = self.reclaimable_bytes() + self.usage.index_bytes + ctx.memory.borrowed_bytes();
         let is_refused = is_member_full || size + self.health_room_bytes >= headroom;
-        let fits = !is_refused && !saves_reserve && size + used_bytes < headroom;
+        let awaits_reports = fit == Fit::Doubtful && !p.is_release(action);
+        let fits = !is_refused && !saves_reserve && !awaits_reports && size + used_bytes < headroom;
         if fits || action.is_allowed_when_full() {
             self.all.get_mut(id)?.renew_health_room(action, size);
             None
@@ -194,6 +203,8 @@ impl Replicas {
             if p.is_release(action) { None } else { self.all.get_mut(id)?.check_health_room(action, size) }
         } else if saves_reserve {
             Some(Rejection::Busy)
+        } else if awaits_reports {
+            Some(Rejection::Overloaded)
         } else {
             self.deferred_bytes = self.deferred_bytes.max(size);
             Some(Rejection::Overloaded)

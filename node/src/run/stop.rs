@@ -1,22 +1,24 @@
 //! Stops a node, in order to exit or to start over.
 //!
 //! On a signal, a memory-only node leaves its ring and hands over its replicas. A durable node hands over only its
-//! leadership, and stays a member.
+//! leadership, and stays a member. The core decides when the handover is over (`dht::membership::stopping`).
 
 use super::{NodeProcess, RunOutcome, wal_failure};
 use crate::notify;
 use crate::run_error::RunError;
 use core::future::pending;
 use core::time::Duration;
+use messages::api::UnfinishedHandover;
 use messages::{Reply, Request};
 use ring::members::MemberState;
 use runtime::handle::{HandleError, NodeHandle};
 use runtime::signals::{StopSignal, StopSignals};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use tokio::task::JoinSet;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout};
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 /// Timeout for the status request that precedes leaving.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(200);
@@ -26,15 +28,17 @@ const LINGER: Duration = Duration::from_millis(250);
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// How long the last messages to peers may take.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
-/// How long the handover may take.
+/// How long the handover before a restart may take.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(9);
-/// Within this after the first signal the process ends.
-const STOP_TIMEOUT: Duration = Duration::from_millis(9600);
-/// Client calls in flight get at least this long, even after [`STOP_TIMEOUT`].
+/// Within this after the first signal the process ends, unless a partition needs the node for longer.
+const PROMPT_EXIT: Duration = Duration::from_millis(9600);
+/// Otherwise it ends within this after the handover. The core gets as much time beyond `--stop-timeout` to reply.
+const LATE_EXIT: Duration = Duration::from_secs(2);
+/// Client calls in flight get at least this long, even after those times.
 const DRAIN_MIN: Duration = Duration::from_millis(100);
 /// How long client calls in flight may take when the node starts over.
 const DRAIN_BEFORE_RESTART: Duration = Duration::from_millis(500);
-/// How often a stopping durable node checks whether its ring still has a quorum.
+/// How often a stopping durable node checks at first whether its ring still has a quorum.
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How a node starts over.
@@ -150,21 +154,32 @@ impl NodeProcess {
         let hand_over = async {
             clients.before_exit().await;
             tokio::select! {
-                end = hand_over(&handle, is_durable) => end,
-                () = quorum_lost(&handle, is_durable) => Ok(Reply::Stopped { is_clean: true }),
+                end = handle.request(Request::Stop) => end,
+                () = quorum_lost(&handle, is_durable) => Ok(Reply::Stopped { unfinished: None }),
             }
         };
+        let limit = self.setup.settings.core.stop_timeout.saturating_add(LATE_EXIT);
         let leaving = async {
-            let first = timeout(LEAVE_TIMEOUT, hand_over);
+            let first = timeout(limit, hand_over);
             // The timeout also covers a virtual node that a client has just added and that is slow to join.
-            let others = timeout(LEAVE_TIMEOUT, virtual_nodes.leave_all());
+            let others = timeout(limit, virtual_nodes.leave_all());
             tokio::join!(first, others).0
         };
-        tokio::pin!(leaving);
+        let (overdue, mut is_overdue) = (sleep(PROMPT_EXIT), false);
+        tokio::pin!(leaving, overdue);
         let left = loop {
             tokio::select! {
                 left = &mut leaving => break left,
-                second = signals.next() => return Ok(second.exit_code()),
+                second = signals.next() => {
+                    if !is_durable {
+                        self.announce_end(leaving).await;
+                    }
+                    return Ok(second.exit_code());
+                }
+                () = &mut overdue, if !is_overdue => {
+                    is_overdue = true;
+                    info!("still handing over, for up to --stop-timeout: a partition needs this node for its quorum");
+                }
                 error = wal_failure(&mut self.wal_threads) => return Err(error),
                 Some(event) = self.events.recv() => {
                     if let Err(e) = self.on_event(event) {
@@ -175,7 +190,8 @@ impl NodeProcess {
         };
         self.log_end(left, was_joined, is_last);
         // Reject requests that peers sent before they learned of the leave, so their outcome is not unknown.
-        let spare = (STOP_TIMEOUT - LINGER - FLUSH_TIMEOUT).saturating_sub(began.elapsed());
+        let end = if is_overdue { Instant::now() + LATE_EXIT } else { began + PROMPT_EXIT };
+        let spare = end.saturating_duration_since(Instant::now() + LINGER + FLUSH_TIMEOUT);
         tokio::select! {
             () = sleep(LINGER + round_trip.min(spare)) => {}
             second = signals.next() => return Ok(second.exit_code()),
@@ -185,7 +201,7 @@ impl NodeProcess {
             warn!(messages = self.peers.waiting(), "messages to peers were not sent");
         }
         self.shutdown.cancel();
-        let drain = (began + STOP_TIMEOUT).saturating_duration_since(Instant::now()).max(DRAIN_MIN);
+        let drain = end.saturating_duration_since(Instant::now()).max(DRAIN_MIN);
         let drained = async { while self.clients.join_next().await.is_some() {} };
         tokio::select! {
             _ = timeout(drain, drained) => {}
@@ -195,34 +211,60 @@ impl NodeProcess {
         Ok(0)
     }
 
+    /// Makes the process's nodes give up at once, so that their partitions need not wait for them.
+    async fn announce_end(&self, leaving: impl Future) {
+        let mut requests = JoinSet::new();
+        for handle in self.virtual_nodes.handles().into_iter().chain([self.handle.clone()]) {
+            // The first signal's request may not have been made yet.
+            requests.spawn(async move {
+                tokio::join!(handle.request(Request::Stop), handle.request(Request::Stop))
+            });
+        }
+        let announced = async {
+            tokio::join!(leaving, async {
+                while requests.join_next().await.is_some() {}
+                self.peers.flushed(FLUSH_TIMEOUT).await
+            })
+        };
+        let _ = timeout(FLUSH_TIMEOUT, announced).await;
+    }
+
     fn log_end(&self, left: Result<Result<Reply, HandleError>, Elapsed>, was_joined: bool, is_last: bool) {
-        let waited_s = LEAVE_TIMEOUT.as_secs();
         let dir = self.dir.as_ref().map(|dir| tracing::field::display(dir.path().display()));
         match left {
             _ if !was_joined => info!("stopped before joining a ring"),
-            Ok(Ok(Reply::Stopped { .. })) => {
+            Ok(Ok(Reply::Stopped { unfinished: Some(rest) })) if dir.is_none() => log_lost_replicas(rest),
+            Ok(Ok(Reply::Stopped { unfinished: Some(rest) })) if rest.without_quorum > 0 => {
+                let fix = "start the node again with the same data directory";
+                error!(
+                    without_quorum = rest.without_quorum,
+                    dir, fix, "handover timed out; some partitions have no quorum without this node"
+                )
+            }
+            Ok(Ok(Reply::Stopped { unfinished: Some(_) })) | Err(_) if dir.is_some() => {
+                warn!(dir, "handover timed out; the node's data is in its directory")
+            }
+            Ok(Ok(Reply::Stopped { .. })) if dir.is_some() => {
                 info!(dir, "stopped; start the node with the same data directory to resume")
             }
             Ok(Ok(_)) if is_last => info!("the last node of its ring has ended; the ring's data is gone"),
-            Ok(Ok(Reply::Left { is_clean: true })) => info!("left the ring"),
+            Ok(Ok(Reply::Stopped { .. })) => info!("left the ring"),
             Ok(Ok(reply)) => warn!(?reply, "left the ring with an unexpected reply"),
-            Ok(Err(e)) => warn!("left without handing over: {e}"),
-            Err(_) if dir.is_some() => {
-                warn!(waited_s, dir, "handover timed out; the node's data is in its directory")
-            }
-            Err(_) => warn!(waited_s, "handover timed out; the replicas on other nodes continue"),
+            Ok(Err(e)) => error!("left without handing over: {e}"),
+            Err(_) => error!(fix = "see 'kvnode status' at another node", "handover timed out"),
         }
     }
 }
 
-/// Asks the core to hand over. It replies periodically while that continues.
-async fn hand_over(handle: &NodeHandle, is_durable: bool) -> Result<Reply, HandleError> {
-    loop {
-        match handle.request(if is_durable { Request::Stop } else { Request::Leave }).await {
-            Ok(Reply::Left { is_clean: false } | Reply::Stopped { is_clean: false }) => {}
-            end => return end,
+/// Reports the replicas that end with a memory-only node.
+fn log_lost_replicas(UnfinishedHandover { replicas, without_quorum, last_copies }: UnfinishedHandover) {
+    let fix = match without_quorum {
+        0 => {
+            "the other members have these partitions; add a node if 'kvnode status' keeps reporting too few replicas"
         }
-    }
+        _ => "see 'kvnode status' at another node, and 'kvnode salvage --help'",
+    };
+    error!(replicas, without_quorum, last_copies, fix, "left the ring without handing over all replicas");
 }
 
 /// Completes on a durable node when no partition has a quorum, as when the whole ring stops. Calls in flight cannot finish then.
@@ -230,8 +272,10 @@ async fn quorum_lost(handle: &NodeHandle, is_durable: bool) {
     if !is_durable {
         return pending().await;
     }
+    let began = Instant::now();
     loop {
-        sleep(QUORUM_CHECK_INTERVAL).await;
+        // A long handover needs the event loop.
+        sleep(QUORUM_CHECK_INTERVAL.max(began.elapsed() / 10)).await;
         let status = handle.request(Request::Status).await;
         if matches!(status, Ok(Reply::Status(s)) if s.partitions_without_quorum == s.partitions) {
             return;

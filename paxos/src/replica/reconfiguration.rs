@@ -54,7 +54,7 @@ impl<C: Payload> Replica<C> {
     }
 
     /// Records that `node` has a complete replica up to `index`. It can now be proposed as a member, and the
-    /// entries that it lacks are retained. Returns false if this replica is not the leader, those entries
+    /// entries that it lacks are retained. Returns false if this replica is a follower, those entries
     /// are already truncated, or `node` is a member. Replication to a member resumes after `index`.
     pub fn mark_learner_ready(&mut self, node: NodeRef, index: Index) -> bool {
         self.remove_learner(node.id);
@@ -64,7 +64,9 @@ impl<C: Payload> Replica<C> {
                 .filter(|f| f.node.id == node.id)
                 .for_each(|f| f.resume_after(index.min(self.chosen)));
         }
-        if !self.is_leader() || index < self.log.truncated() || self.members.contains(node.id) {
+        // Between two memberships, the old leader is about to lead again.
+        let leads = !matches!(self.role, Role::Follower { .. });
+        if !leads || index < self.log.truncated() || self.members.contains(node.id) {
             return false;
         }
         self.learners.push(Learner { node, index, has_snapshot: true });
@@ -128,7 +130,10 @@ impl<C: Payload> Replica<C> {
         let learner = self.ready_learners().find(|n| is_target(n) && is_responsive(n.id));
         let mut steps = vec![target.to_vec()];
         if let Some(learner) = learner {
-            for extra in current.iter().filter(|n| !is_target(n)) {
+            // The leader goes last, because its successor would send the other learners their snapshots again.
+            let mut extras: Vec<&NodeRef> = current.iter().filter(|n| !is_target(n)).collect();
+            extras.sort_by_key(|n| n.id == process.me.id);
+            for extra in extras {
                 steps.push(current.iter().map(|n| if n.id == extra.id { learner } else { *n }).collect());
             }
             steps.push(current.iter().copied().chain([learner]).collect());
@@ -226,6 +231,10 @@ impl<C: Payload> Replica<C> {
             } else {
                 // The old leader is likely to be re-elected and to add this learner next.
                 self.learners.push(new);
+                if new.has_snapshot {
+                    // The followers would take a learner with an earlier membership for a removed member.
+                    self.on_catch_up_request(new.node, index, new.index, out);
+                }
             }
         }
         out.events.push(ReplicaEvent::MembershipChanged);

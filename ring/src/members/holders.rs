@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! 1. A durable member that is *absent*, that is, declared dead, keeps its place for `replace_after`. That time starts
-//!    again whenever it gets further in reading its data directory.
+//!    again whenever it gets further in reading its data directory. It ends for good when a durable member is leaving.
 //! 2. Memory-only nodes hold replicas only while the ring has fewer than R durable members. Until then, absent
 //!    members keep their places for good, because only a durable node may replace a durable one.
 //! 3. Gateways hold no replicas.
@@ -27,18 +27,20 @@ impl Members {
         if !core::mem::take(&mut self.table.has_changed) && self.absent().next().is_none() {
             return None;
         }
+        if self.in_ring().any(|m| m.node.id.is_durable() && m.state == MemberState::Leaving) {
+            // A leaving member can be replaced only after the absent ones.
+            self.table.others.values_mut().for_each(|m| m.has_lost_place |= m.is_absent());
+        }
         let memory = self.memory_members();
         let durable: Vec<&MemberInfo> = self.in_ring().filter(|m| m.node.id.is_durable()).collect();
         let is_staying = |m: &&MemberInfo| m.state == MemberState::Alive;
         let mut holders: Vec<&MemberInfo> = durable.iter().copied().filter(is_staying).collect();
-        let has_leaving = holders.len() < durable.len();
         if holders.iter().filter(|m| m.impairment().is_none()).count() >= replicas {
             holders.retain(|m| !m.wants_replacement());
         }
         if holders.len() + self.absent().count() < replicas {
             holders.extend(self.absent().map(|m| &m.info).chain(memory.iter().copied().filter(is_staying)));
-        } else if !has_leaving {
-            // A leaving member can be replaced only after the absent ones, so then they lose their places at once.
+        } else {
             holders
                 .extend(self.absent().filter(|m| m.is_in_grace_period(now, replace_after)).map(|m| &m.info));
         }
@@ -62,6 +64,15 @@ impl Members {
     /// The durable members that are declared dead. They are never forgotten, because they can return.
     pub fn absent(&self) -> impl Iterator<Item = &Member> + Clone {
         self.iter().filter(|m| m.is_absent())
+    }
+
+    /// Says which absent members are replaced.
+    pub fn set_replaced(&mut self, is_replaced: impl Fn(NodeId) -> bool) {
+        for m in self.table.others.values_mut() {
+            let holds_nothing = m.is_absent() && is_replaced(m.info.node.id);
+            self.schedule.is_stale |=
+                core::mem::replace(&mut m.holds_nothing, holds_nothing) != holds_nothing;
+        }
     }
 
     /// Extends the grace period of an absent member that has read more of its data directory than before. A start that hangs

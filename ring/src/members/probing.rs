@@ -14,6 +14,9 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;
 use std::collections::BTreeSet;
 
+/// A node probes one replaced member in this time.
+const REPLACED_PROBE_INTERVAL: Duration = Duration::from_secs(5);
+
 /// A member counts as recently joined for this many times `dead_after`.
 const RECENT_JOIN_FACTOR: u32 = 5;
 /// During a mass join, the death timeout is doubled this many times.
@@ -26,6 +29,8 @@ pub(super) struct ProbeSchedule {
     round: Time,
     digest: Time,
     dead_probe: Time,
+    /// When the next replaced member is probed.
+    replaced_probe: Time,
     /// The dead member that was probed last.
     last_dead_probed: NodeId,
     /// Whether the table has a dead member, which may come back.
@@ -168,7 +173,7 @@ impl Members {
         self.schedule.monitored =
             if members.len() < self.config.monitor_all_max { members.clone() } else { self.neighbours() };
         self.schedule.members = members;
-        let has_dead = self.dead_infos().next().is_some();
+        let has_dead = self.iter().any(|m| m.info.state == MemberState::Dead && !m.is_replaced());
         self.schedule.has_dead = has_dead;
     }
 
@@ -406,7 +411,17 @@ impl Members {
     }
 
     fn probe_next_dead(&mut self, now: Time) {
-        let dead = |id: &NodeId| self.get(*id).is_some_and(|m| m.info.state == MemberState::Dead);
+        // A replaced member that returns makes contact itself, unless all addresses have changed.
+        if now >= self.schedule.replaced_probe {
+            self.schedule.replaced_probe = now + REPLACED_PROBE_INTERVAL;
+            let replaced = self.iter().filter(|m| m.is_replaced());
+            if let Some(id) = replaced.min_by_key(|m| m.death_notice_sent_at).map(|m| m.info.node.id) {
+                self.probe_dead(now, id);
+            }
+        }
+        let dead = |id: &NodeId| {
+            self.get(*id).is_some_and(|m| m.info.state == MemberState::Dead && !m.is_replaced())
+        };
         let after = (core::ops::Bound::Excluded(self.schedule.last_dead_probed), core::ops::Bound::Unbounded);
         let ids = self.table.others.range(after).chain(self.table.others.iter());
         let Some(next) = ids.map(|(id, _)| *id).find(dead) else { return };

@@ -47,6 +47,10 @@ pub struct Member {
     pub(super) round_trips: RoundTrips,
     /// The most bytes of its data directory that it has reported as read in this absence, and when.
     pub(super) loaded: Option<(u64, Time)>,
+    /// Whether the ring has begun to replace it in this absence, before its grace period ended.
+    pub(super) has_lost_place: bool,
+    /// Whether no partition has it as a member, as the caller last said in this absence.
+    pub(super) holds_nothing: bool,
 }
 
 impl Member {
@@ -69,6 +73,8 @@ impl Member {
             is_second_hand: false,
             round_trips: RoundTrips::default(),
             loaded: None,
+            has_lost_place: false,
+            holds_nothing: false,
         }
     }
 
@@ -82,11 +88,21 @@ impl Member {
         self.info.state == MemberState::Dead && self.info.node.id.is_durable()
     }
 
+    /// Whether it is absent, and every partition has a leader and does without it.
+    pub fn is_replaced(&self) -> bool {
+        self.is_absent() && self.holds_nothing
+    }
+
+    /// Whether it is absent, and some partition may be waiting for it.
+    pub fn is_missed(&self) -> bool {
+        self.is_absent() && !self.holds_nothing
+    }
+
     /// Whether it is absent, but not for long enough to be replaced. If it was absent before this node knew of it,
     /// it probably has been replaced.
     pub fn is_in_grace_period(&self, now: Time, replace_after: Duration) -> bool {
         let since = self.loaded.map_or(self.since, |(_, at)| at);
-        self.is_absent() && !self.is_second_hand && now.since(since) < replace_after
+        self.is_absent() && !self.is_second_hand && !self.has_lost_place && now.since(since) < replace_after
     }
 
     /// Notes that a ping was sent.
@@ -200,7 +216,8 @@ impl MemberTable {
         let is_load = m.info.differs_only_in_load(&info);
         let state_before = core::mem::replace(&mut m.info, info).state;
         if state_before != m.info.state {
-            (m.since, m.loaded) = (now, None);
+            (m.since, m.loaded, m.holds_nothing) = (now, None, false);
+            m.has_lost_place = state_before == MemberState::Leaving;
         }
         m.is_second_hand &= !m.is_in_ring();
         if !is_load {

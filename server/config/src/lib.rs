@@ -489,6 +489,13 @@ pub const SETTINGS: &[Setting] = &[
         "Copy the replicas of a node with --data-dir to other such nodes after it has been down for this long",
     ),
     setting(
+        "stop-timeout",
+        &["KVNODE_STOP_TIMEOUT"],
+        "TIME",
+        "110s",
+        "How long a stopping node may stay to save a last copy or a quorum; keep it ten seconds below the time after which the platform kills the process",
+    ),
+    setting(
         "join-timeout",
         &["KVNODE_JOIN_TIMEOUT"],
         "TIME",

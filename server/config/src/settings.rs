@@ -292,6 +292,7 @@ fn core_config(layers: &Layers, max_memory_bytes: u64) -> Result<dht::Config, Di
         suspect_after: time("suspect-after")?,
         dead_after: time("dead-after")?,
         replace_after: time("replace-after")?,
+        stop_timeout: time("stop-timeout")?,
         waits_for_seeds: !checked(layers, "create", parse::boolean)?,
         awaits_restore: checked(layers, "await-restore", parse::boolean)?,
         reports_transactions: true,
@@ -340,7 +341,7 @@ mod tests {
         assert_eq!(ours.operation_deadline, core.operation_deadline);
         assert_eq!(ours.suspect_after, core.suspect_after);
         assert_eq!(ours.dead_after, core.dead_after);
-        assert_eq!(ours.replace_after, core.replace_after);
+        assert_eq!((ours.replace_after, ours.stop_timeout), (core.replace_after, core.stop_timeout));
         assert_eq!(ours.ping_interval, core.ping_interval);
         assert_eq!((ours.key_bytes_max, ours.value_bytes_max), (core.key_bytes_max, core.value_bytes_max));
         assert_eq!(ours.operations_max, core.operations_max);

@@ -59,9 +59,7 @@ fn can_be_volatile(durable: usize, memory: usize, replicas: usize) -> bool {
 /// Why this durable node should not leave, if a restart of all nodes could then lose writes.
 pub(crate) fn leave_refusal(own: &NodeStatus, members: &[MemberView]) -> Option<Diagnostic> {
     // An absent durable member keeps its replicas.
-    let stays = |m: &&MemberView| {
-        m.info.state == MemberState::Alive || m.info.state == MemberState::Dead && m.info.node.id.is_durable()
-    };
+    let stays = |m: &&MemberView| m.info.state == MemberState::Alive || m.is_absent;
     let others = members.iter().filter(stays).map(|m| m.info.node.id).filter(|id| *id != own.node.id);
     let count = |kind| others.clone().filter(|id| id.kind() == kind).count();
     let (durable, memory) = (count(NodeKind::Durable), count(NodeKind::Memory));

@@ -28,14 +28,12 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 /// Virtual nodes per process, not counting the first node.
 const NODES_MAX: usize = 32;
 /// How long a virtual node may take to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long it may take to hand over.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(9);
 /// How long flushing its last messages may take.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
 /// Time for the response to be sent before the process stops.
@@ -257,14 +255,14 @@ impl VirtualNode {
         }
     }
 
-    /// Hands over the node's replicas. The node can be dropped once this completes.
+    /// Hands over the node's replicas, by the rules for a stopping process. The node can be dropped once this completes.
     fn hand_over(&mut self) -> impl Future<Output = ()> + Send + use<> {
         self.is_ending = true;
         let (handle, peers) = (self.handle.clone(), Arc::clone(&self.peers));
         async move {
-            match timeout(LEAVE_TIMEOUT, handle.request(Request::Leave)).await {
-                Ok(Ok(Reply::Left { is_clean: true })) => {}
-                other => warn!(node = %peers.me(), ?other, "a virtual node did not hand everything over"),
+            match handle.request(Request::Stop).await {
+                Ok(Reply::Stopped { unfinished: None }) => {}
+                other => error!(node = %peers.me(), ?other, "a virtual node did not hand everything over"),
             }
             let _ = peers.flushed(FLUSH_TIMEOUT).await;
         }

@@ -77,6 +77,9 @@ const WAITING_MAX: usize = 2000;
 /// A node's locks count towards the coverage once per this many inputs.
 const LOCKS_SAMPLE_INTERVAL: u64 = 64;
 
+/// How long a memory-only process still sends its last messages after its stop.
+const EXIT_DELAY: Duration = Duration::from_millis(550);
+
 const LEAVE_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
@@ -102,6 +105,8 @@ enum Queued {
         from: NodeRef,
         to: NodeRef,
     },
+    /// A process that has left on a signal exits.
+    Exit(NodeId),
     Note(SimTimer),
 }
 
@@ -379,7 +384,7 @@ impl<M: Machine> Cluster<M> {
         match self.processes.get_mut(&node) {
             None => self.abandon_request(id),
             Some(p) => {
-                p.is_leaving |= request == Request::Leave;
+                p.is_leaving |= request == Request::Leave || request == Request::Stop && !node.is_durable();
                 let to = p.me;
                 self.deliver(to, Input::Request { id, request })?;
             }
@@ -413,6 +418,10 @@ impl<M: Machine> Cluster<M> {
             }
             Queued::Link { from, to } => {
                 self.step_link(from, to)?;
+                Ok(None)
+            }
+            Queued::Exit(node) => {
+                self.exit(node, Exit::Left)?;
                 Ok(None)
             }
             Queued::Input { to, input } => {
@@ -695,7 +704,14 @@ impl<M: Machine> Cluster<M> {
         self.transcript.line(self.now, format_args!("reply {} of {node}: {reply:?}", id.0));
         self.stale_checker.on_reply(id, self.now, &reply)?;
         let has_left = (reply == Reply::Left { is_clean: true }).then_some(Exit::Left);
-        let has_stopped = (reply == Reply::Stopped { is_clean: true }).then_some(Exit::Stopped);
+        let has_stopped =
+            (matches!(reply, Reply::Stopped { .. }) && node.is_durable()).then_some(Exit::Stopped);
+        if let Reply::Stopped { unfinished } = reply {
+            unfinished.iter().for_each(|_| self.coverage.count("handover given up"));
+            if !node.is_durable() {
+                self.queue_at(self.now + EXIT_DELAY, Queued::Exit(node));
+            }
+        }
         if reply == (Reply::Left { is_clean: false }) {
             self.coverage.count("left unclean");
             self.schedule(LEAVE_RETRY_DELAY, SimTimer::RetryLeave(node));

@@ -1,7 +1,7 @@
 //! The simulator's command line: runs seeds, and prints totals and a replay command for each failure.
 
 use sim::report::Totals;
-use sim::settings::swarm;
+use sim::settings::{autoscaler, swarm};
 use sim::{Profile, Scenario, Settings, SimOutcome, Storage, liveness, mutation, run_nodes};
 use std::cell::RefCell;
 use std::io::Write;
@@ -21,10 +21,10 @@ const USAGE: &str = "kvnode-sim: deterministic cluster simulation with fault inj
   --trace            print every event; requires --seed
   --digests          print a hash of each run's transcript, to check that a change preserves behaviour
   --profile NAME     steady, messages, churn, crash, swarm or all (all)
-  --nodes N          initial nodes, 1 to 20 (5; grow-shrink grows to 9; random in a swarm or with disks)
+  --nodes N          initial nodes, 1 to 30 (5; grow-shrink grows to 9; random in a swarm or with disks); the autoscaler's maximum
   --ops N            client operations per run (400)
-  --scenario NAME    load, hot, grow-shrink, transactions, commits, collections, consul-locks, key-spaces or salvage (load)
-  --storage NAME     memory, durable or upgrade (memory; random with commits); not with grow-shrink and salvage
+  --scenario NAME    load, hot, grow-shrink, transactions, commits, collections, consul-locks, key-spaces, autoscaler or salvage (load)
+  --storage NAME     memory, durable or upgrade (memory; random with commits and autoscaler); not with grow-shrink and salvage
   --liveness         after the safety phase, hold lasting faults beside a healthy core that must keep serving
   --rounds N         rounds of lasting faults; implies --liveness (4)
   --resources        model frames, memory and CPU time, and overload the ring with large and expensive requests
@@ -107,8 +107,8 @@ fn parse(args: impl Iterator<Item = String>) -> Result<Options, String> {
             "--threads" => o.threads = size()?.clamp(1, 64),
             "--failures" => o.failures_max = number()?.max(1),
             "--nodes" => {
-                let n = u8::try_from(number()?).ok().filter(|n| (1..=20).contains(n));
-                o.nodes = Some(n.ok_or("--nodes: 1 to 20")?);
+                let n = u8::try_from(number()?).ok().filter(|n| (1..=autoscaler::NODES_MAX).contains(n));
+                o.nodes = Some(n.ok_or("--nodes: 1 to 30")?);
             }
             "--profile" => {
                 let p = Profile::NAMES.iter().find(|n| n.0 == value);
@@ -129,6 +129,7 @@ fn parse(args: impl Iterator<Item = String>) -> Result<Options, String> {
                     "collections" => Scenario::Collections,
                     "consul-locks" => Scenario::ConsulLocks,
                     "key-spaces" => Scenario::KeySpaces,
+                    "autoscaler" => Scenario::Autoscaler,
                     other => return Err(format!("no scenario {other}")),
                 }
             }
@@ -175,6 +176,13 @@ fn complete(mut o: Options) -> Result<Options, String> {
     }
     if o.scenario == Scenario::Commits && (o.has_watchers || o.has_resources || o.is_harsh) {
         return Err("the scenario commits excludes --watchers, --resources and --harsh".to_owned());
+    }
+    let has_extras = o.is_harsh || o.has_resources || o.liveness_rounds > 0 || o.replicas.is_some();
+    if o.scenario == Scenario::Autoscaler && (has_extras || o.storage == Some(Storage::Upgrade)) {
+        return Err(
+            "the scenario autoscaler excludes --harsh, --resources, --liveness, --replicas and upgrades"
+                .to_owned(),
+        );
     }
     if o.is_harsh && (o.liveness_rounds > 0 || o.has_resources) {
         return Err(
@@ -233,6 +241,34 @@ impl Running {
     }
 }
 
+/// The settings of one run. What the options leave open follows from the scenario and the seed.
+fn settings(options: &Options, seed: u64) -> Settings {
+    let scenario = options.scenario;
+    let is_scaling = scenario == Scenario::Autoscaler;
+    let profile = options.profile.unwrap_or(match scenario {
+        _ if is_scaling => autoscaler::profile(seed),
+        _ if matches!(scenario, Scenario::GrowShrink | Scenario::Salvage) => Profile::Steady,
+        _ => Profile::All,
+    });
+    let storage = options.storage.unwrap_or(match scenario {
+        _ if is_scaling => autoscaler::storage(seed),
+        _ if scenario == Scenario::Commits => sim::settings::commits::storage(seed),
+        _ => Storage::Memory,
+    });
+    let nodes = options.nodes.unwrap_or_else(|| match profile {
+        _ if is_scaling => autoscaler::nodes(seed),
+        _ if scenario == Scenario::GrowShrink => 9,
+        _ if scenario == Scenario::Commits => sim::settings::commits::nodes(seed),
+        Profile::Swarm => swarm::nodes(seed),
+        _ if storage != Storage::Memory => sim::settings::plan::nodes(seed),
+        Profile::Steady | Profile::Messages | Profile::Churn | Profile::Crash | Profile::All => 5,
+    });
+    let s = Settings::draw(seed, profile, scenario, nodes, options.ops);
+    let s = s.with_replicas(options.replicas).with_harshness(options.is_harsh).with_storage(storage);
+    let s = s.with_resources(options.has_resources).with_liveness(options.liveness_rounds);
+    Settings { mutation: options.broken, has_watchers: options.has_watchers || s.has_watchers, ..s }
+}
+
 fn main() -> ExitCode {
     let options = match parse(std::env::args().skip(1)) {
         Ok(o) => o,
@@ -240,28 +276,6 @@ fn main() -> ExitCode {
             eprintln!("{text}");
             return ExitCode::from(2);
         }
-    };
-    let is_growing = options.scenario == Scenario::GrowShrink;
-    let is_steady = is_growing || options.scenario == Scenario::Salvage;
-    let profile = options.profile.unwrap_or(if is_steady { Profile::Steady } else { Profile::All });
-    let storage = |seed| {
-        let drawn = (options.scenario == Scenario::Commits).then(|| sim::settings::commits::storage(seed));
-        options.storage.or(drawn).unwrap_or(Storage::Memory)
-    };
-    let nodes = |seed| match profile {
-        _ if is_growing => 9,
-        _ if options.scenario == Scenario::Commits => sim::settings::commits::nodes(seed),
-        Profile::Swarm => swarm::nodes(seed),
-        _ if storage(seed) != Storage::Memory => sim::settings::plan::nodes(seed),
-        Profile::Steady | Profile::Messages | Profile::Churn | Profile::Crash | Profile::All => 5,
-    };
-    let settings = |seed| {
-        let nodes = options.nodes.unwrap_or_else(|| nodes(seed));
-        let s = Settings::draw(seed, profile, options.scenario, nodes, options.ops);
-        let s =
-            s.with_replicas(options.replicas).with_harshness(options.is_harsh).with_storage(storage(seed));
-        let s = s.with_resources(options.has_resources).with_liveness(options.liveness_rounds);
-        Settings { mutation: options.broken, has_watchers: options.has_watchers, ..s }
     };
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
@@ -284,7 +298,7 @@ fn main() -> ExitCode {
             if seed >= end {
                 return;
             }
-            let settings = settings(seed);
+            let settings = settings(&options, seed);
             let command = settings.replay_command();
             CURRENT_RUN.set(command.clone());
             running.insert(&command);

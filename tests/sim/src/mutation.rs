@@ -96,6 +96,8 @@ pub enum Rule {
     BatchBounded,
     WorkSliced,
     ReplayBounded,
+    HandoverAwaited,
+    LeaveAnnounced,
 }
 
 /// The checks that a run needs in order to detect a mutation.
@@ -171,6 +173,10 @@ const fn tenant_mutation(rule: Rule, name: &'static str, how: &'static str) -> M
     in_scenario(Scenario::KeySpaces, mutation(rule, name, how, Profile::Steady))
 }
 
+const fn stop_mutation(rule: Rule, name: &'static str, how: &'static str) -> Mutation {
+    in_scenario(Scenario::Autoscaler, mutation(rule, name, how, Profile::Steady))
+}
+
 const fn sync_mutation(rule: Rule, name: &'static str, how: &'static str, profile: Profile) -> Mutation {
     Mutation { storage: Storage::Durable, replicas: Some(3), ..mutation(rule, name, how, profile) }
 }
@@ -185,7 +191,7 @@ const fn resource_mutation(rule: Rule, name: &'static str, how: &'static str) ->
 }
 
 /// All mutations.
-pub const RULES: [Mutation; 90] = [
+pub const RULES: [Mutation; 92] = [
     under_harsh_faults(
         3,
         mutation(Rule::PromiseKept, "promise-kept", "a nacked proposal gets a vote", Profile::Crash),
@@ -575,6 +581,16 @@ pub const RULES: [Mutation; 90] = [
         "expensive commands are admitted and applied all at once",
     ),
     resource_mutation(Rule::ReplayBounded, "replay-bounded", "checkpoints ignore the work of the log"),
+    stop_mutation(
+        Rule::HandoverAwaited,
+        "handover-awaited",
+        "a stopping node exits after nine seconds, without a word",
+    ),
+    stop_mutation(
+        Rule::LeaveAnnounced,
+        "leave-announced",
+        "a stopping node does not announce that it has left",
+    ),
 ];
 
 /// Finds a mutation by its command-line name.

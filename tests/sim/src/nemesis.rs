@@ -79,8 +79,10 @@ impl Nemesis {
         Nemesis {
             is_bold: draw.chance(500),
             is_harsh: settings.is_harsh,
-            is_scripted: matches!(settings.scenario, Scenario::GrowShrink | Scenario::Salvage)
-                || settings.plan.is_some(),
+            is_scripted: matches!(
+                settings.scenario,
+                Scenario::GrowShrink | Scenario::Salvage | Scenario::Autoscaler
+            ) || settings.plan.is_some(),
             has_operator: settings.plan.is_some(),
             // Rejoining depends on timing: a founder with a fast clock bootstraps a second ring.
             is_lossless: settings.network.loss_per_mille == 0 && settings.clock_drift_per_mille <= 80,

@@ -90,7 +90,7 @@ impl Orchestrator {
         let id = h.at(host);
         if signal == Signal::Terminate {
             let end = h.cluster.now() + GRACE_PERIOD;
-            let request = h.submit(host, if id.is_durable() { Request::Stop } else { Request::Leave });
+            let request = h.submit(host, Request::Stop);
             while h.take(request).is_none() && h.cluster.now() < end {
                 h.advance_ms(CHECK_INTERVAL_MS);
             }

@@ -47,6 +47,10 @@ pub enum RngStream {
     Watchers,
     /// The proxy that repeats commits.
     Proxy,
+    /// The settings of a run with an autoscaler.
+    AutoscalerSettings,
+    /// Which nodes that autoscaler starts and stops, and when.
+    Autoscaler,
 }
 
 /// A seeded random number generator.
@@ -76,6 +80,8 @@ impl SimRng {
             RngStream::KeySpaces => 16,
             RngStream::Watchers => 17,
             RngStream::Proxy => 18,
+            RngStream::AutoscalerSettings => 19,
+            RngStream::Autoscaler => 20,
         });
         SimRng(rng)
     }

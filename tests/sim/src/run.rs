@@ -7,6 +7,7 @@
 //!    answered, and every key accepts a read, a write and another read (I6).
 //! 3. Outside outage windows at least half of the operations are answered; without faults, 90 %.
 
+mod autoscaler;
 mod clients;
 mod healed;
 mod lasting;
@@ -40,6 +41,7 @@ use crate::stale::StaleCounts;
 use crate::transactions::workload::{PendingTxn, TxnClients};
 use crate::watcher::WatchCounts;
 use crate::workload::Workload;
+use autoscaler::Survival;
 use core::time::Duration;
 use dht::DhtNode;
 use messages::api::RecoveryReport;
@@ -177,7 +179,7 @@ impl<M: Machine> Run<M> {
             )
             .keeping_keys(settings.scenario == Scenario::GrowShrink),
             nemesis: Nemesis::new(settings, SimRng::new(seed, RngStream::Nemesis)),
-            operator: Operator::new(settings),
+            operator: Operator::new(settings).filter(|_| settings.scaling.is_none()),
             history: History::default(),
             open: BTreeMap::new(),
             clients: TxnClients::new(
@@ -237,6 +239,12 @@ impl<M: Machine> Run<M> {
             }
             Scenario::GrowShrink => self.grow_and_shrink()?,
             Scenario::Salvage => self.lose_and_salvage()?,
+            Scenario::Autoscaler => {
+                if self.autoscale()? == Survival::Lost {
+                    // What clients have seen so far must still be linearizable.
+                    return order::check(&self.history).map(drop);
+                }
+            }
         }
         self.is_loading = false;
         self.nemesis.heal(&mut self.cluster)?;

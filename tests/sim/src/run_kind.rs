@@ -55,17 +55,19 @@ pub enum Scenario {
     ConsulLocks,
     /// Like `Collections`, beside a collection that gets quotas, and is restored and deleted.
     KeySpaces,
+    /// A ring of up to `nodes` that grows and shrinks by starts and signals alone, while clients use keys, transactions and collections.
+    Autoscaler,
 }
 
 impl Scenario {
     /// Whether clients run the transaction workload.
     pub fn uses_transactions(self) -> bool {
-        matches!(self, Scenario::Transactions | Scenario::Commits)
+        matches!(self, Scenario::Transactions | Scenario::Commits | Scenario::Autoscaler)
     }
 
     /// Whether clients run the collections workload.
     pub fn uses_collections(self) -> bool {
-        matches!(self, Scenario::Collections | Scenario::KeySpaces)
+        matches!(self, Scenario::Collections | Scenario::KeySpaces | Scenario::Autoscaler)
     }
 }
 

@@ -3,6 +3,7 @@
 //! Invariants:
 //! 1. The arguments in [`Settings::replay_command`] identify a run.
 
+pub mod autoscaler;
 pub mod commits;
 pub mod plan;
 pub mod swarm;
@@ -15,6 +16,7 @@ use crate::network::NetworkConditions;
 use crate::rng::{RngStream, SimRng};
 use crate::run_kind::{Profile, Scenario};
 use crate::volume::DiskSettings;
+use autoscaler::Scaling;
 use core::time::Duration;
 use dht::Config;
 use plan::Plan;
@@ -72,6 +74,8 @@ pub struct Settings {
     pub swarm: Option<Swarm>,
     /// What the operator does, in a durable run: see [`Settings::with_storage`].
     pub plan: Option<Plan>,
+    /// What the autoscaler works with, in its scenario.
+    pub scaling: Option<Scaling>,
     /// How many rounds of lasting faults follow the safety phase: see [`Settings::with_liveness`].
     pub liveness_rounds: u32,
     /// Whether frames, memory and CPU time are modelled: see [`Settings::with_resources`].
@@ -127,6 +131,7 @@ impl Settings {
             cold_keys: if scenario == Scenario::Hot { d.between(1, 5) } else { d.between(20, 120) },
             swarm: None,
             plan: None,
+            scaling: None,
             liveness_rounds: 0,
             has_resources: false,
             has_watchers: false,
@@ -157,6 +162,9 @@ impl Settings {
             }
         }
         s.layout = Layout::draw(seed, &mut s.config);
+        if scenario == Scenario::Autoscaler {
+            autoscaler::apply(&mut s);
+        }
         s
     }
 
@@ -263,6 +271,8 @@ impl Settings {
             Scenario::Collections => " --scenario collections",
             Scenario::ConsulLocks => " --scenario consul-locks",
             Scenario::KeySpaces => " --scenario key-spaces",
+            Scenario::Autoscaler if self.plan.is_none() => " --scenario autoscaler --storage memory",
+            Scenario::Autoscaler => " --scenario autoscaler",
         };
         let replicas = self.requested_replicas.map(|r| format!(" --replicas {r}")).unwrap_or_default();
         let broken = self.mutation.map(|r| format!(" --break {}", r.name)).unwrap_or_default();

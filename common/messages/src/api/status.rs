@@ -37,6 +37,17 @@ pub struct RecoveryReport {
     pub absent: Vec<NodeRef>,
 }
 
+/// What a node still held when its stop ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UnfinishedHandover {
+    /// The partitions of which it was a member.
+    pub replicas: usize,
+    /// Those of them that have no quorum without it.
+    pub without_quorum: usize,
+    /// Those of them that have no other live member.
+    pub last_copies: usize,
+}
+
 /// The result of a request to remove a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RemoveOutcome {
@@ -278,6 +289,8 @@ pub struct MemberView {
     pub version: Option<String>,
     /// Whether it speaks only peer protocol 2, and so reports no release.
     pub is_old: bool,
+    /// Whether it is a durable member that is down, and has not been replaced.
+    pub is_absent: bool,
 }
 
 /// A partition, as this node sees it.

@@ -152,14 +152,14 @@ impl Joining {
         let (live, silent): (Vec<_>, Vec<_>) =
             ctx.members.in_ring().partition(|m| ctx.member(m.node.id).is_responsive());
         let live: Vec<SocketAddr> = live.iter().map(|m| m.node.addr).collect();
-        let mut addresses: Vec<SocketAddr> = ctx.members.dead_infos().map(|m| m.node.addr).collect();
+        let lost = ctx.members.iter().filter(|m| m.info.state == MemberState::Dead && !m.is_replaced());
+        let mut addresses: Vec<SocketAddr> = lost.map(|m| m.info.node.addr).collect();
         // A member that is only unresponsive may have restarted, and be about to bootstrap its own ring.
         addresses.extend(silent.iter().map(|m| m.node.addr));
         addresses.extend(self.seeds.iter().copied());
         // The first node's settings tell it to bootstrap a ring, also after a graceful stop.
-        let has_left = |addr: &SocketAddr| {
-            ctx.members.iter().any(|m| m.info.state == MemberState::Left && m.info.node.addr == *addr)
-        };
+        let has_left =
+            |addr: &SocketAddr| ctx.members.iter().any(|m| !m.is_in_ring() && m.info.node.addr == *addr);
         addresses.extend(self.bootstrap.first_address().filter(has_left));
         addresses.sort_unstable();
         addresses.dedup();

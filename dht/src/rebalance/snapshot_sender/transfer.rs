@@ -1,6 +1,6 @@
 //! One outgoing snapshot: its unacknowledged chunks, its probes, and whether its remainder shrinks.
 
-use super::{CHECK_INTERVAL, PROBE_NUMBER, silence_max};
+use super::{CHECK_INTERVAL, PROBE_NUMBER, Purpose, silence_max};
 use crate::context::Context;
 use crate::partition::Partition;
 use crate::rebalance::room::is_last_copy;
@@ -129,7 +129,7 @@ impl OutgoingTransfer {
         ctx: &mut Context,
         p: &mut Partition,
         to: NodeRef,
-        is_for_learner: bool,
+        purpose: Purpose,
     ) -> OutgoingTransfer {
         let id = ctx.next_id();
         // A durable receiver writes the chunks to its WAL, which the previous release may still have to read.
@@ -140,8 +140,8 @@ impl OutgoingTransfer {
             id,
             partition: p.id,
             began: ctx.now,
-            is_for_learner,
-            is_last_copy: is_last_copy(ctx, p) && !p.log.members().contains(to.id),
+            is_for_learner: purpose != Purpose::CatchUp,
+            is_last_copy: purpose.rank() == 0 && is_last_copy(ctx, p),
             unacked: VecDeque::new(),
             snapshot: None,
             acked: 0,

@@ -202,7 +202,7 @@ pub const METRICS: &[Metric] = &[
     gauge("kvnode_feature_level", "The ring's feature level, which kvnode upgrade finish raises"),
     gauge("kvnode_feature_level_max", "The newest feature level that this node supports"),
     gauge("kvnode_members_durable", "Live members with a data directory"),
-    gauge("kvnode_members_absent", "Durable members that are down and were not removed"),
+    gauge("kvnode_members_absent", "Durable members that are down, and were neither replaced nor removed"),
     gauge("kvnode_partitions_volatile", "Partitions in which memory-only members are a quorum"),
     gauge("kvnode_partitions_recovering", "Replicas on this node that have not caught up since its restart"),
     gauge("kvnode_partitions_damaged", "Replicas on this node whose stored snapshot is damaged"),

@@ -156,7 +156,7 @@ impl<M: Machine> Hosts<M> {
 
     /// Sends SIGTERM to a durable process, which exits. Returns whether its handover finished in time.
     pub fn stop(&mut self, host: u16) -> bool {
-        let is_clean = self.call(host, Request::Stop) == Reply::Stopped { is_clean: true };
+        let is_clean = self.call(host, Request::Stop) == Reply::Stopped { unfinished: None };
         if self.is_running(host) {
             self.crash(host);
         }

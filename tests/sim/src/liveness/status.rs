@@ -55,7 +55,13 @@ impl Truth {
             .memberships()
             .into_values()
             .map(|m| (m.nodes.len() - m.nodes.iter().filter(is_lost).count()).saturating_sub(m.quorum()));
-        Truth { has_quorum, tolerated: spare.min().unwrap_or(0), impaired }
+        let tolerated = spare.min().unwrap_or(0);
+        // One that seems to be down, and that no partition needs any more, is replaced and no finding.
+        let is_replaced = |n: &NodeRef| {
+            cluster.processes().filter_map(|p| p.machine.core()).any(|core| core.is_absent(n.id))
+                && !cluster.memberships().values().any(|m| m.contains(n.id))
+        };
+        Truth { has_quorum, tolerated, impaired: impaired.into_iter().filter(|n| !is_replaced(n)).collect() }
     }
 
     /// The false claims in a status. A node that has not answered counts as not ready.

@@ -4,7 +4,7 @@ use super::{MutantNode, Rule};
 use crate::settings::Settings;
 use core::time::Duration;
 use messages::Message;
-use messages::api::Impairment;
+use messages::api::{Impairment, Phase};
 use messages::message::AttemptResult;
 use paxos::PaxosBody;
 use ring::members::Gossip;
@@ -20,6 +20,7 @@ pub(super) fn node_settings(settings: &Settings) -> Settings {
     let config = &mut settings.config;
     match settings.mutation.map(|m| m.rule) {
         Some(Rule::SickReplaced) => config.replace_after = NEVER,
+        Some(Rule::HandoverAwaited) => config.stop_timeout = Duration::from_secs(9),
         Some(Rule::RestartDelayed) => config.restart_delay = Duration::ZERO,
         Some(Rule::TtlsLogged) => config.ttl_checkpoint_interval = NEVER,
         Some(Rule::LearnerRefuses) => config.memory_bytes_max *= 2,
@@ -68,6 +69,9 @@ impl MutantNode {
     pub(super) fn mutate_for_availability(&mut self, to: NodeRef, message: &mut Message) -> bool {
         match (self.rule, message) {
             (Rule::LinksRelayed, Message::Relay { .. }) => return false,
+            (Rule::HandoverAwaited | Rule::LeaveAnnounced, _) if self.node.phase() == Phase::Left => {
+                return false;
+            }
             (Rule::QuorumNeeded, Message::Gossip(Gossip::Ping { .. }))
                 if self.now.since(self.hearing.last_message) > self.hearing.silence =>
             {

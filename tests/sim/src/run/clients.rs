@@ -26,7 +26,8 @@ impl<M: Machine> Run<M> {
     }
 
     pub(super) fn issue_next(&mut self, client: usize) -> Result<(), Violation> {
-        let is_endless = self.settings.scenario == Scenario::GrowShrink;
+        let is_mixed = self.settings.scenario == Scenario::Autoscaler;
+        let is_endless = is_mixed || self.settings.scenario == Scenario::GrowShrink;
         if !self.is_loading || (self.issued >= self.settings.ops && !is_endless) {
             return Ok(());
         }
@@ -45,7 +46,9 @@ impl<M: Machine> Run<M> {
             return self.issue_lock_call(client, node.id);
         }
         self.count_issued();
-        if self.settings.scenario.uses_transactions() {
+        // In a mix, each operation is of any kind.
+        let kind = is_mixed.then(|| self.workload.draw().below(3));
+        if self.settings.scenario.uses_transactions() && kind.is_none_or(|kind| kind == 0) {
             let at = self.cluster.timestamp().0;
             let (open, request) = self.clients.begin(client, at);
             return self.issue_txn(open, request, node.id);
@@ -55,7 +58,7 @@ impl<M: Machine> Run<M> {
             self.open_tenant_calls.insert(self.cluster.request(node.id, request)?, client);
             return Ok(());
         }
-        if self.settings.scenario.uses_collections() {
+        if self.settings.scenario.uses_collections() && kind.is_none_or(|kind| kind == 1) {
             let (open, request) = self.collections.begin(client, self.cluster.timestamp());
             let id = self.cluster.request(node.id, request)?;
             self.open_collection_calls.insert(id, open);

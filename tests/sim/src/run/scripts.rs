@@ -44,7 +44,7 @@ impl<M: Machine> Run<M> {
 
     /// Runs until `is_done`, first under faults and then, if necessary, without them. In a ring of two every
     /// fault affects both nodes, so faults can block convergence or a leave indefinitely.
-    fn until_with_heal_fallback(
+    pub(super) fn until_with_heal_fallback(
         &mut self,
         otherwise: &str,
         is_done: impl Fn(&mut Run<M>) -> bool + Copy,

@@ -18,6 +18,7 @@ mod leaving;
 mod mixed_rings;
 mod power_cuts;
 mod removal;
+mod replaced;
 mod restarts;
 mod restores;
 mod rot;

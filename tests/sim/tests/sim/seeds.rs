@@ -1,5 +1,6 @@
 //! The node under seeds of every profile. These are requirements on the node, not on the simulator.
 
+mod autoscaler;
 mod availability;
 mod collections;
 mod commits;

@@ -1,5 +1,7 @@
 //! Members that leave while another fails.
 
+mod signals;
+
 use dht::Config;
 use messages::Request;
 use ring::members::MemberState;

@@ -1,5 +1,7 @@
 //! Replicas that do not fit into the memory of the node that should take them.
 
+mod small_members;
+
 use dht::Config;
 use messages::{Reply, Request};
 use sim::hosts::Hosts;

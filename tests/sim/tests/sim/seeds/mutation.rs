@@ -1,7 +1,7 @@
 //! Mutation testing: seeded runs must detect each deliberately violated rule.
 
 use sim::mutation::{Mode, RULES, find};
-use sim::{Settings, run_nodes};
+use sim::{Scenario, Settings, run_nodes};
 
 /// A mutation must be detected within this many seeds.
 const SEEDS: u64 = 500;
@@ -136,6 +136,7 @@ fn each_broken_sync_rule_is_detected_by_the_check_for_it() {
 #[ignore = "slow"]
 fn each_broken_rule_of_transactions_is_detected_by_the_check_for_it() {
     let rules = RULES.iter().filter(|rule| rule.scenario.uses_transactions() && !RARE.contains(&rule.name));
+    let rules = rules.filter(|rule| rule.scenario != Scenario::Autoscaler);
     assert_detected(&rules.map(|rule| (rule.name, 1)).collect::<Vec<_>>());
 }
 
@@ -152,7 +153,8 @@ fn broken_quotas_and_restores_are_detected_by_the_tenant() {
 #[test]
 #[ignore = "takes minutes: cargo test --release -p kvnode-sim-tests seeds::mutation -- --ignored --nocapture"]
 fn all_but_the_rare_mutations_are_detected() {
-    // `availability.rs` covers the other modes.
+    // `availability.rs` covers the other modes, and `autoscaler.rs` its scenario.
     let common = RULES.iter().filter(|rule| rule.mode == Mode::Safety && !RARE.contains(&rule.name));
+    let common = common.filter(|rule| rule.scenario != Scenario::Autoscaler);
     assert_detected(&common.map(|rule| (rule.name, 1)).collect::<Vec<_>>());
 }

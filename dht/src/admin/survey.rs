@@ -1,0 +1,104 @@
+//! A survey asks every live member for the memberships of its replicas. Unlike a claim, a reply is newer than the question.
+
+use crate::context::Context;
+use crate::context::timing::Timing;
+use crate::partition::Partition;
+use crate::replication::Replicas;
+use messages::message::{Message, ReplicaSummary};
+use paxos::Membership;
+use ring::{NodeId, NodeRef, PartitionId, Time};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The most replica summaries in one message.
+const SUMMARIES_PER_MESSAGE: usize = 512;
+
+/// One message of a member's reply.
+#[derive(Debug)]
+pub(crate) struct SurveyReply {
+    pub(crate) from: NodeRef,
+    pub(crate) survey: u64,
+    pub(crate) summaries: Vec<ReplicaSummary>,
+    pub(crate) is_last: bool,
+}
+
+/// The replies to one survey.
+#[derive(Debug)]
+pub(super) struct Survey {
+    id: u64,
+    pub(super) deadline: Time,
+    /// The members that have not replied, including the dead ones.
+    pub(super) awaited: BTreeSet<NodeId>,
+    summaries: BTreeMap<PartitionId, Vec<(NodeRef, ReplicaSummary)>>,
+}
+
+impl Survey {
+    pub(super) fn begin(ctx: &mut Context) -> Survey {
+        let id = ctx.next_id();
+        let all: Vec<NodeRef> = ctx.members.in_ring().map(|m| m.node).collect();
+        for to in &all {
+            ctx.send(*to, Message::RecoverySurvey { survey: id });
+        }
+        let lost = ctx.members.dead_infos().map(|m| m.node.id);
+        Survey {
+            id,
+            deadline: ctx.now + ctx.timeout(Timing::AdminRound),
+            awaited: all.iter().map(|n| n.id).chain(lost).collect(),
+            summaries: BTreeMap::new(),
+        }
+    }
+
+    /// Records a reply if it belongs to this survey. Returns whether it was the last one to be expected.
+    pub(super) fn on_reply(&mut self, ctx: &Context, reply: &SurveyReply) -> bool {
+        if reply.survey != self.id {
+            return false;
+        }
+        for summary in reply.summaries.iter().filter(|s| ctx.partitions.contains(s.partition)) {
+            self.summaries.entry(summary.partition).or_default().push((reply.from, summary.clone()));
+        }
+        if reply.is_last {
+            self.awaited.remove(&reply.from.id);
+        }
+        !self.awaited.iter().any(|id| ctx.member(*id).is_live())
+    }
+
+    /// The reported replicas of a partition, each with its node.
+    pub(super) fn replicas(&self, id: PartitionId) -> &[(NodeRef, ReplicaSummary)] {
+        self.summaries.get(&id).map_or(&[], Vec::as_slice)
+    }
+
+    /// The latest reported membership of a partition.
+    pub(super) fn newest_members(&self, id: PartitionId) -> Option<&Membership> {
+        self.replicas(id).iter().map(|(_, summary)| &summary.members).max_by_key(|m| m.index)
+    }
+
+    /// Whether a quorum of those members has reported a replica in that membership.
+    pub(super) fn has_quorum(&self, id: PartitionId) -> bool {
+        self.newest_members(id).is_some_and(|members| {
+            let has_reported = |n: &&NodeRef| {
+                self.replicas(id)
+                    .iter()
+                    .any(|(holder, s)| holder.id == n.id && s.members.index == members.index)
+            };
+            members.nodes.iter().filter(has_reported).count() >= members.quorum()
+        })
+    }
+}
+
+/// Replies to a survey with a summary of each local replica, in messages of bounded size.
+pub(crate) fn answer(ctx: &mut Context, replicas: &Replicas, to: NodeRef, survey: u64) {
+    let summarize = |p: &Partition| ReplicaSummary {
+        partition: p.id,
+        members: p.log.members().clone(),
+        recency: p.log.recency(),
+        keys: ring::to_u64(p.records.len()),
+    };
+    let all: Vec<ReplicaSummary> = replicas.iter().map(summarize).collect();
+    let mut chunks = all.chunks(SUMMARIES_PER_MESSAGE).peekable();
+    if chunks.peek().is_none() {
+        return ctx.send(to, Message::RecoverySurveyReply { survey, summaries: Vec::new(), is_last: true });
+    }
+    while let Some(chunk) = chunks.next() {
+        let is_last = chunks.peek().is_none();
+        ctx.send(to, Message::RecoverySurveyReply { survey, summaries: chunk.to_vec(), is_last });
+    }
+}

@@ -1,0 +1,121 @@
+//! A leader's estimate of the memory of members that have less of it than the leader.
+//!
+//! Followers accept every entry, and a gossiped load is seconds old. But a leader has replicas of some of the same partitions.
+//! If it has all of a member's partitions, it knows that member's data. Otherwise it assumes that the others have grown as
+//! much as the shared ones in the seconds that the report may lack.
+//!
+//! Invariants:
+//! 1. An extrapolation only delays a write. A write is refused for what is known, or was reported.
+//! 2. The replicas are visited only when this node has admitted its share of the room that the last visit found.
+
+use crate::context::Context;
+use crate::partition::{Partition, ReplicaUsage};
+use ring::members::Member;
+use ring::{NodeId, PartitionId, PartitionMap};
+use std::collections::{BTreeMap, VecDeque};
+
+/// The number of periodic samples that are kept. A report includes all but a small part of what was written before the oldest.
+const SAMPLES_MAX: usize = 3;
+
+/// Whether a write fits into the members of its partition, best first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Fit {
+    Fits,
+    /// It may not fit, and the next reports will tell.
+    Doubtful,
+    Full,
+}
+
+/// What this node knows about the room of smaller members.
+#[derive(Debug, Default)]
+pub(super) struct SmallerMembers {
+    /// The live bytes of each replica at the last periodic checks, oldest first. Empty if no member is smaller.
+    samples: VecDeque<BTreeMap<PartitionId, usize>>,
+    /// What this node may admit for each of them before it estimates again.
+    budgets: BTreeMap<NodeId, usize>,
+}
+
+fn to_usize(bytes: u64) -> usize {
+    usize::try_from(bytes).unwrap_or(usize::MAX)
+}
+
+/// The other members fill no sooner than this node, which refuses writes by its own memory.
+fn is_smaller(ctx: &Context, m: &Member) -> bool {
+    let limit_bytes = m.info.profile.as_ref().map_or(u64::MAX, |profile| profile.memory_bytes_max);
+    m.is_in_ring() && m.info.load.data_bytes_max > 0 && to_usize(limit_bytes) < ctx.config.memory_bytes_max
+}
+
+/// As at the leader, a restore does not count the overhead.
+fn live_bytes(usage: &ReplicaUsage) -> usize {
+    usage.live_bytes() - if usage.restoring > 0 { usage.overhead_bytes } else { 0 }
+}
+
+impl SmallerMembers {
+    /// Records the sizes of the replicas. Called about once a second.
+    pub(super) fn sample(&mut self, ctx: &Context, all: &PartitionMap<Partition>) {
+        self.budgets.clear();
+        if !ctx.members.iter().any(|m| is_smaller(ctx, m)) {
+            return self.samples.clear();
+        }
+        if self.samples.len() == SAMPLES_MAX {
+            self.samples.pop_front();
+        }
+        self.samples.push_back(all.values().map(|p| (p.id, live_bytes(&p.counted))).collect());
+    }
+
+    /// Whether `bytes` more fit into the smaller members of a partition. They count as written if they do.
+    #[inline]
+    pub(super) fn admit(
+        &mut self,
+        ctx: &Context,
+        all: &PartitionMap<Partition>,
+        p: &Partition,
+        bytes: usize,
+    ) -> Fit {
+        if self.samples.is_empty() {
+            return Fit::Fits;
+        }
+        let members = p.log.members().nodes.iter().filter_map(|n| ctx.members.get(n.id));
+        let fits = members.filter(|m| is_smaller(ctx, m)).map(|m| self.admit_at(ctx, all, m, bytes));
+        fits.max().unwrap_or(Fit::Fits)
+    }
+
+    fn admit_at(&mut self, ctx: &Context, all: &PartitionMap<Partition>, m: &Member, bytes: usize) -> Fit {
+        let id = m.info.node.id;
+        if let Some(budget) = self.budgets.get_mut(&id).filter(|budget| **budget >= bytes) {
+            *budget -= bytes;
+            return Fit::Fits;
+        }
+        let (known_bytes, likely_bytes) = self.estimate(all, m);
+        let limit_bytes = to_usize(m.info.load.data_bytes_max);
+        let room_bytes = limit_bytes.saturating_sub(likely_bytes.saturating_add(bytes));
+        // Every leader takes from the same room.
+        self.budgets.insert(id, room_bytes / (2 * ctx.hash_ring().len().max(1)));
+        if room_bytes > 0 {
+            Fit::Fits
+        } else if known_bytes.saturating_add(bytes) < limit_bytes {
+            Fit::Doubtful
+        } else {
+            Fit::Full
+        }
+    }
+
+    /// The data that a member is known to have, and the data that it is likely to have.
+    fn estimate(&self, all: &PartitionMap<Partition>, m: &Member) -> (usize, usize) {
+        let (mut shared, mut shared_bytes, mut grown_bytes) = (0, 0, 0);
+        for p in all.values().filter(|p| p.log.members().contains(m.info.node.id)) {
+            let bytes = live_bytes(&p.counted);
+            let before = self.samples.iter().find_map(|sample| sample.get(&p.id));
+            shared += 1;
+            shared_bytes += bytes;
+            grown_bytes += before.map_or(0, |before| bytes.saturating_sub(*before));
+        }
+        let held = to_usize(m.info.replicas.into());
+        if held <= shared {
+            return (shared_bytes, shared_bytes);
+        }
+        let reported_bytes = to_usize(m.info.load.data_bytes);
+        let likely_bytes = reported_bytes.saturating_add(grown_bytes.saturating_mul(held) / shared.max(1));
+        (reported_bytes.max(shared_bytes), likely_bytes.max(shared_bytes))
+    }
+}

@@ -1,0 +1,179 @@
+//! Rings that grow by starts, and shrink by SIGTERM.
+
+use crate::nodes::room::{config, fill};
+use core::time::Duration;
+use dht::Config;
+use messages::api::UnfinishedHandover;
+use messages::{Reply, Request, RequestId};
+use ring::members::MemberState;
+use sim::hosts::Hosts;
+use sim::workload::key_per_partition;
+use std::collections::BTreeSet;
+use store::{Change, Condition, Value};
+
+const TEN_SECONDS: Duration = Duration::from_secs(10);
+
+/// Writes a value of this size into each partition, and returns the keys.
+fn write_values(h: &mut Hosts, value_bytes: usize) -> Vec<String> {
+    let keys = key_per_partition(h.cluster.config_mut(), "key");
+    for (_, key) in &keys {
+        let change = Change::Put { value: Value::bytes(&vec![1; value_bytes]), condition: Condition::Always };
+        assert!(matches!(h.call(1, Request::Change { key: key.clone(), change }), Reply::Changed { .. }));
+    }
+    keys.iter().map(|(_, key)| String::from_utf8_lossy(key.as_bytes()).into_owned()).collect()
+}
+
+/// Sends SIGTERM to these hosts at once. Returns the time until all have exited, and what they have left unfinished.
+fn stop(h: &mut Hosts, hosts: &[u16]) -> (Duration, Vec<UnfinishedHandover>) {
+    let requests: Vec<RequestId> = hosts.iter().map(|host| h.submit(*host, Request::Stop)).collect();
+    let took = h.until("the nodes exit", |h| !hosts.iter().any(|host| h.is_running(*host)));
+    let unfinished = requests.into_iter().filter_map(|id| match h.reply(id) {
+        Some(Reply::Stopped { unfinished }) => unfinished,
+        other => panic!("a stop was answered {other:?}"),
+    });
+    (took, unfinished.collect())
+}
+
+fn ring(config: Config, count: u16, is_durable: bool) -> Hosts {
+    let mut h = Hosts::with(1, config);
+    h.cluster.set_records_check_interval(1024);
+    if is_durable { h.formed_durable(count) } else { h.formed(count) }
+}
+
+/// A ring of six with 2 MB, whose last three hosts share a link of 50 kB/s to the others.
+fn slow_ring(config: Config, is_durable: bool) -> (Hosts, Vec<String>) {
+    let mut h = ring(Config { partitions: 64, ..config }, 6, is_durable);
+    let keys = write_values(&mut h, 32_000);
+    h.advance_ms(2000);
+    h.limit_rate(&[4, 5, 6], &[1, 2, 3], 50_000);
+    (h, keys)
+}
+
+#[test]
+#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+fn nodes_stay_for_as_long_as_a_slow_link_needs_for_their_quorums() {
+    for is_durable in [false, true] {
+        let (mut h, keys) = slow_ring(Config::default(), is_durable);
+        let (took, unfinished) = stop(&mut h, &[4, 5, 6]);
+        assert!(took > TEN_SECONDS, "the link was not the limit: {took:?}");
+        assert!(unfinished.iter().all(|u| u.without_quorum == 0), "{unfinished:?}");
+        h.time_to_read(1, &keys);
+        h.until("the rest is copied", |h| h.is_fully_replicated(3));
+    }
+}
+
+/// The time suffices only for the last copies. The other partitions keep their quorums by dropping one member after another.
+#[test]
+#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+fn last_copies_move_first_and_nodes_that_run_out_of_time_give_up_in_turn() {
+    let (mut h, keys) =
+        slow_ring(Config { stop_timeout: Duration::from_secs(12), ..Config::default() }, false);
+    let staying = [1, 2, 3].map(|host| h.at(host));
+    assert!(
+        h.cluster.memberships().values().any(|m| !staying.iter().any(|id| m.contains(*id))),
+        "no last copy"
+    );
+    let (took, unfinished) = stop(&mut h, &[4, 5, 6]);
+    assert!(took < Duration::from_secs(13) && !unfinished.is_empty(), "{took:?}");
+    h.time_to_read(1, &keys);
+}
+
+#[test]
+#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+fn a_nearly_full_ring_keeps_its_quorums_while_one_node_after_another_stops() {
+    let mut h = ring(config(3), 6, false);
+    let keys = fill(&mut h, 80);
+    for host in [6, 5] {
+        let (_, unfinished) = stop(&mut h, &[host]);
+        assert!(matches!(unfinished[..], [UnfinishedHandover { without_quorum: 0, .. }]), "{unfinished:?}");
+        h.advance_ms(5000);
+    }
+    let status = h.status(1);
+    assert!(!status.is_fully_replicated && status.partitions_without_quorum == 0, "{status:?}");
+    h.time_to_read(1, &keys);
+}
+
+#[test]
+fn a_node_that_no_quorum_needs_exits_within_ten_seconds_and_is_proved_dead() {
+    let mut h = ring(Config { partitions: 8, ..Config::default() }, 4, false);
+    let (keys, all) = (write_values(&mut h, 10), [1, 2, 3, 4]);
+    h.mute(&all, &all, "SnapshotChunk");
+    let (took, unfinished) = stop(&mut h, &[4]);
+    assert!(took < TEN_SECONDS && unfinished.len() == 1, "{took:?}, {unfinished:?}");
+    h.advance_ms(1000);
+    assert!(h.cluster.memberships().values().any(|m| m.nodes.len() == 2));
+    assert!(h.cluster.replication_health(&BTreeSet::new()).membership_mismatch.is_none());
+    h.time_to_read(1, &keys);
+}
+
+#[test]
+fn a_last_copy_that_no_member_takes_is_reported_by_its_node_and_by_the_ring() {
+    let mut h = ring(Config { partitions: 8, replication_factor: 1, ..Config::default() }, 2, false);
+    write_values(&mut h, 10);
+    h.advance_ms(2000);
+    let held = h.node(2).partitions().count();
+    h.mute(&[2], &[1], "SnapshotChunk");
+    let (took, unfinished) = stop(&mut h, &[2]);
+    assert!(took < TEN_SECONDS, "{took:?}");
+    assert_eq!(unfinished, [UnfinishedHandover { replicas: held, without_quorum: held, last_copies: held }]);
+    h.advance_ms(5000);
+    assert_eq!(h.status(1).partitions_without_quorum, held);
+}
+
+#[test]
+fn a_second_signal_ends_the_handover_with_an_announcement() {
+    let mut h = ring(Config { partitions: 8, ..Config::default() }, 4, false);
+    write_values(&mut h, 10);
+    let (all, stopped) = ([1, 2, 3, 4], h.at(4));
+    h.mute(&all, &all, "SnapshotChunk");
+    h.submit(4, Request::Stop);
+    h.advance_ms(500);
+    assert!(stop(&mut h, &[4]).0 < Duration::from_secs(1));
+    let Reply::Members(members) = h.call(1, Request::Members) else { panic!("there are no members") };
+    assert!(members.iter().any(|m| m.info.node.id == stopped && m.info.state == MemberState::Left));
+}
+
+#[test]
+fn a_whole_ring_and_a_single_durable_node_stop_promptly() {
+    for (is_durable, hosts) in [(false, &[1, 2, 3, 4, 5][..]), (true, &[1, 2, 3, 4, 5]), (true, &[2])] {
+        let mut h = ring(Config { partitions: 8, ..Config::default() }, 5, is_durable);
+        write_values(&mut h, 10);
+        let (took, unfinished) = stop(&mut h, hosts);
+        assert!(
+            took < Duration::from_secs(1) && unfinished.is_empty(),
+            "{hosts:?}: {took:?}, {unfinished:?}"
+        );
+    }
+}
+
+fn snapshots_installed(h: &mut Hosts, hosts: impl Iterator<Item = u16>) -> usize {
+    hosts.map(|host| usize::try_from(h.stats(host).totals.snapshots_installed).expect("small")).sum()
+}
+
+fn replicas(h: &Hosts, hosts: impl Iterator<Item = u16>) -> usize {
+    hosts.map(|host| h.node(host).partitions().count()).sum()
+}
+
+#[test]
+#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+fn each_replica_is_copied_once_when_nodes_arrive_in_a_series_and_stop_together() {
+    for is_durable in [false, true] {
+        let mut h = ring(Config { partitions: 64, ..Config::default() }, 3, is_durable);
+        write_values(&mut h, 1000);
+        h.advance_ms(2000);
+        let before = snapshots_installed(&mut h, 1..=3);
+        for host in 4..=12 {
+            _ = if is_durable { h.start_durable(host, &[1]) } else { h.start(host, &[1], false) };
+            h.advance_ms(150);
+        }
+        h.advance_ms(8000);
+        let (copied, moved) = (snapshots_installed(&mut h, 1..=12) - before, replicas(&h, 4..=12));
+        assert!(moved > 128 && copied <= moved * 105 / 100, "{copied} snapshots for {moved} moves");
+
+        let before = snapshots_installed(&mut h, 1..=3);
+        stop(&mut h, &Vec::from_iter(4..=12));
+        h.until("the rest is copied", |h| h.is_fully_replicated(3));
+        let copied = snapshots_installed(&mut h, 1..=3) - before;
+        assert!(copied <= moved * 105 / 100, "{copied} snapshots for {moved} moves back");
+    }
+}

@@ -1,0 +1,57 @@
+//! A node with little memory beside nodes with much.
+
+use dht::Config;
+use messages::{Failure, Reply, Request};
+use sim::hosts::Hosts;
+use sim::layout::Layout;
+use store::{Change, Condition, Key, Value};
+
+const SMALL_BYTES: usize = 1 << 20;
+const VALUE_BYTES: usize = 8 << 10;
+
+/// A ring whose host 1 has an eighth of the others' memory.
+fn ring(count: u16) -> Hosts {
+    let config = Config { memory_bytes_max: SMALL_BYTES, shed_above_per_mille: 1000, ..Config::default() };
+    let mut h = Hosts::with(1, Config { partitions: 32, ..config });
+    h.cluster.set_layout(Layout { zones: Vec::new(), sizes: vec![8, 1, 8, 8, 8, 8] });
+    h.cluster.set_records_check_interval(4096);
+    let mut h = h.formed(count);
+    h.advance_ms(3000);
+    h
+}
+
+fn put(key: &str) -> Request {
+    let change = Change::Put { value: Value::bytes(&[1; VALUE_BYTES]), condition: Condition::Always };
+    Request::Change { key: Key::new(key.as_bytes()), change }
+}
+
+/// Writes the keys through the large nodes, eight at a time. Returns the number of refusals for lack of memory.
+fn load(h: &mut Hosts, keys: &[String]) -> usize {
+    let mut refused = 0;
+    for some in keys.chunks(8) {
+        let ids: Vec<_> =
+            some.iter().zip([2, 3].repeat(4)).map(|(key, host)| h.submit(host, put(key))).collect();
+        refused += ids.into_iter().filter(|id| h.reply(*id) == Some(Reply::Failed(Failure::Full))).count();
+    }
+    refused
+}
+
+#[test]
+#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+fn a_bulk_load_fills_a_small_node_up_to_its_limit_and_no_further() {
+    for (count, keys) in [(3, 400), (5, 1600)] {
+        let mut h = ring(count);
+        let refused = load(&mut h, &Vec::from_iter((0..keys).map(|n| format!("key {n}"))));
+        let bytes = h.node(1).memory_usage().live_bytes;
+        let expected = SMALL_BYTES * 9 / 10..SMALL_BYTES + 8 * VALUE_BYTES;
+        assert!(refused > 0 && expected.contains(&bytes), "{count} nodes: {bytes} bytes, {refused} refusals");
+    }
+}
+
+#[test]
+fn overwrites_use_up_no_room_of_a_small_node() {
+    let mut h = ring(3);
+    let (began, keys) = (h.cluster.now(), Vec::from_iter((0..400).map(|n| format!("key {}", n % 64))));
+    assert_eq!(load(&mut h, &keys), 0);
+    assert!(h.cluster.now().since(began).as_secs() < 3, "the writes have waited for reports");
+}
