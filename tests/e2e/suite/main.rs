@@ -57,6 +57,7 @@ mod retrying_proxy;
 mod runner;
 mod scalaris;
 mod scalaris_clients;
+mod scaling;
 mod stale_reads;
 mod status_counts;
 mod upgrade_paths;
@@ -221,6 +222,8 @@ const CASES: &[Case] = &[
     case("layout::a_full_ring_is_refused", layout::too_full, Need::Nothing),
     case("placement::joins_and_leaves_keep_the_ring_balanced", placement::joins_and_leaves, Need::Nothing),
     case("placement::large_collections_fill_unequal_nodes", placement::large_collections, Need::Nothing),
+    case("scaling::a_memory_only_ring_goes_from_3_to_20_to_3", scaling::memory_only, Need::Nothing),
+    case("scaling::a_durable_ring_goes_from_3_to_20_to_3", scaling::durable, Need::Nothing),
     case("memory::values_that_do_not_fit_are_refused_in_time", memory::small_containers, Need::Nothing),
     case("memory::it_returns_to_the_system_after_a_mass_deletion", memory::mass_deletion, Need::Nothing),
     case("budget::every_protocol_withstands_the_same_abuse", budget::every_protocol, Need::Nothing),

@@ -7,9 +7,9 @@
 //! 2. Before the first cut, no transaction of a client that knows all nodes fails.
 //! 3. During a cut, the other hosts serve their clients. After it, all do.
 
-mod accounts;
+pub(crate) mod accounts;
 mod auditor;
-mod ledger;
+pub(crate) mod ledger;
 
 use crate::deployment::SETTLES_WITHIN;
 use crate::multi_host::Site;

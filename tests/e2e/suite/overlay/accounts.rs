@@ -13,29 +13,29 @@ fn key(number: u64) -> String {
     format!("account/{}", number % u64::from(ACCOUNTS))
 }
 
-pub(super) fn keys() -> Vec<String> {
+pub(crate) fn keys() -> Vec<String> {
     (0..ACCOUNTS.into()).map(key).collect()
 }
 
-pub(super) fn total() -> i64 {
+pub(crate) fn total() -> i64 {
     i64::from(ACCOUNTS) * OPENING_BALANCE
 }
 
 /// The value of an account or a counter, or 0 if it has no number.
-pub(super) fn number(entry: &Option<Entry>) -> i64 {
+pub(crate) fn number(entry: &Option<Entry>) -> i64 {
     let Some(Data::Int(number)) = entry.as_ref().map(|entry| entry.value.decode()) else { return 0 };
     i64::try_from(&number).unwrap_or(0)
 }
 
 /// The two accounts of the transfer with this receipt, and what it adds to each. Amounts differ, so that errors rarely cancel out.
-pub(super) fn postings(receipt: &str) -> [(String, i64); 2] {
+pub(crate) fn postings(receipt: &str) -> [(String, i64); 2] {
     let [from, distance, amount, ..] =
         BuildHasherDefault::<DefaultHasher>::default().hash_one(receipt).to_le_bytes();
     let (from, amount) = (u64::from(from), i64::from(amount) + 1);
     [(key(from), -amount), (key(from + 1 + u64::from(distance) % u64::from(ACCOUNTS - 1)), amount)]
 }
 
-pub(super) async fn open(kv: &Client) -> Res<()> {
+pub(crate) async fn open(kv: &Client) -> Res<()> {
     let put = |key: &String| Operation::put(key, &Value::int(OPENING_BALANCE), Condition::Always);
     kv.commit(&Vec::from_iter(keys().iter().map(put)))
         .await
@@ -44,7 +44,7 @@ pub(super) async fn open(kv: &Client) -> Res<()> {
 }
 
 /// Checks that each balance results from exactly the transfers with these receipts.
-pub(super) async fn verify(kv: &Client, receipts: &[String]) -> Res<()> {
+pub(crate) async fn verify(kv: &Client, receipts: &[String]) -> Res<()> {
     let mut balances: BTreeMap<_, _> = keys().into_iter().map(|key| (key, OPENING_BALANCE)).collect();
     for (key, amount) in receipts.iter().flat_map(|receipt| postings(receipt)) {
         *balances.entry(key).or_default() += amount;

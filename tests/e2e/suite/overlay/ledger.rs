@@ -21,7 +21,7 @@ const PROGRESS: usize = 3;
 
 /// How a client sends a transfer.
 #[derive(Clone, Copy)]
-pub(super) enum TransferForm {
+pub(crate) enum TransferForm {
     /// It reads the balances, and then commits new ones.
     ReadThenCommit,
     /// It commits additions in one call. If that request is lost, its outcome stays unknown.
@@ -30,8 +30,8 @@ pub(super) enum TransferForm {
 
 /// The result of each transaction of one client, in order.
 #[derive(Clone)]
-pub(super) struct Ledger {
-    pub(super) name: String,
+pub(crate) struct Ledger {
+    pub(crate) name: String,
     results: Arc<Mutex<Vec<Result<(), Error>>>>,
 }
 
@@ -44,16 +44,16 @@ impl Ledger {
         format!("{}/{number}", self.name)
     }
 
-    pub(super) fn commits(&self) -> usize {
+    pub(crate) fn commits(&self) -> usize {
         self.results().iter().flatten().count()
     }
 
-    pub(super) fn last_error(&self) -> Option<Error> {
+    pub(crate) fn last_error(&self) -> Option<Error> {
         self.results().iter().rev().find_map(|result| result.clone().err())
     }
 
     /// Checks the invariants, once the client has stopped. Returns its receipts.
-    pub(super) async fn verify(&self, kv: &Client) -> Res<Vec<String>> {
+    pub(crate) async fn verify(&self, kv: &Client) -> Res<Vec<String>> {
         let (results, mut reads) = (self.results().clone(), JoinSet::new());
         for (number, result) in results.into_iter().enumerate() {
             let (kv, key) = (kv.clone(), self.receipt(number));
@@ -79,29 +79,29 @@ impl Ledger {
 }
 
 /// A running client.
-pub(super) struct Writer {
-    pub(super) ledger: Ledger,
+pub(crate) struct Writer {
+    pub(crate) ledger: Ledger,
     stop: CancellationToken,
     task: JoinHandle<()>,
 }
 
 impl Writer {
     /// The client takes the next of its forms after each commit, so its progress shows that all of them work.
-    pub(super) fn start(name: &str, kv: Client, forms: &'static [TransferForm], runtime: &Runtime) -> Writer {
+    pub(crate) fn start(name: &str, kv: Client, forms: &'static [TransferForm], runtime: &Runtime) -> Writer {
         let (ledger, stop) =
             (Ledger { name: name.to_owned(), results: Arc::default() }, CancellationToken::new());
         Writer { task: runtime.spawn(write(kv, forms, ledger.clone(), stop.clone())), ledger, stop }
     }
 
     /// Lets its transaction end.
-    pub(super) async fn finish(self) -> Res<Ledger> {
+    pub(crate) async fn finish(self) -> Res<Ledger> {
         self.stop.cancel();
         self.task.await.map(|()| self.ledger).map_err(|e| e.to_string())
     }
 }
 
 /// Waits until each of these clients has committed several more transactions.
-pub(super) fn wait_for_progress<'a>(writers: impl IntoIterator<Item = &'a Writer>) -> Res<()> {
+pub(crate) fn wait_for_progress<'a>(writers: impl IntoIterator<Item = &'a Writer>) -> Res<()> {
     let goals: Vec<_> = writers.into_iter().map(|w| (&w.ledger, w.ledger.commits() + PROGRESS)).collect();
     goals.into_iter().try_for_each(|(ledger, goal)| {
         until(&format!("{} commits", ledger.name), SETTLES_WITHIN, || {
