@@ -20,7 +20,8 @@ x-node: &node
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   restart: unless-stopped
-  stop_grace_period: 10s
+  # Ten seconds more than --stop-timeout.
+  stop_grace_period: 120s
 
 services:
   node1:

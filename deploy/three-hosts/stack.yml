@@ -23,7 +23,8 @@ services:
     ports: [{ target: 8000, published: 8000, mode: host }]
     read_only: true
     cap_drop: [ALL]
-    stop_grace_period: 15s
+    # Ten seconds more than --stop-timeout.
+    stop_grace_period: 120s
     healthcheck:
       test: ["CMD", "/kvnode", "healthcheck", "--or-awaiting-names"]
       interval: 2s
