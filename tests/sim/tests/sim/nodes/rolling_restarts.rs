@@ -3,6 +3,8 @@
 use super::room::{MEMORY_BYTES, config, fill};
 use core::time::Duration;
 use dht::Config;
+use messages::api::layout::LayoutChange;
+use ring::layout::PlacementRule;
 use sim::hosts::Hosts;
 use sim::orchestrator::{Orchestrator, Signal};
 use sim::process::Release;
@@ -80,6 +82,8 @@ fn a_restarted_node_is_unready_until_another_has_received_its_former_replica() {
     let all = [1, 2, 3, 4, 5];
     let mut h = Hosts::with(1, Config { partitions: 1, ..Config::default() }).formed(5);
     h.write(1, "key");
+    // On successors, a node that restarts in place always gets its replicas back.
+    h.change_layout(1, LayoutChange { copies: None, rule: Some(PlacementRule::Scattered) });
     h.advance_ms(3000);
     for round in 1..=30 {
         let host = all.into_iter().find(|host| h.replica(*host).is_some()).expect("a member");

@@ -118,6 +118,8 @@ fn a_partition_that_elects_no_leader_is_unavailable_everywhere_and_all_nodes_kee
     let led = h.node(5).partitions().filter(|p| p.log.is_leader()).count();
     assert!(led > 0);
     let elections = h.mute(&all, &all, "Prepare");
+    // The failure also moves leaders, which would leave further partitions without one at any time.
+    h.mute(&all, &all, "TransferLeadership");
     h.crash(5);
     h.advance_ms(9000);
     let has_leader = |host| h.node(host).partitions().filter(|p| p.log.is_serving()).count();
