@@ -1,4 +1,5 @@
-//! The scenario `autoscaler`: a platform starts nodes, and stops them with SIGTERM and a later SIGKILL. It runs no command.
+//! The scenario `autoscaler`: a platform starts nodes, and stops them with SIGTERM and a later SIGKILL. It runs no command,
+//! but an operator changes the number of copies and the placement rule in between.
 //!
 //! Checks:
 //! 1. A node that gets its `stop_timeout` exits by itself, and within ten seconds if the ring can do without it.
@@ -15,8 +16,10 @@ use crate::rng::{RngStream, SimRng};
 use crate::settings::autoscaler::{Scaling, Strain, VALUE_BYTES};
 use crate::workload::keys_in;
 use core::time::Duration;
+use messages::api::layout::LayoutChange;
 use messages::api::{NodeStatus, Phase};
 use messages::{Reply, Request};
+use ring::layout::PlacementRule;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::BTreeSet;
 use store::{Change, Condition, Key, Value};
@@ -29,7 +32,7 @@ const PROMPT_EXIT_TIME: Duration = Duration::from_secs(10);
 const HOSTS_MAX: u16 = 64;
 const TRIES_MAX: usize = 20;
 
-/// One action on the ring. An operator's commands belong here too.
+/// One action of the platform.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     /// Starts nodes at once, or in quick succession.
@@ -89,6 +92,9 @@ impl<M: Machine> Run<M> {
         self.start_load();
         for _ in 0..a.plan.steps {
             self.run_for(a.draw.millis(0, 3000))?;
+            if a.draw.chance(400) {
+                self.change_layout(&mut a)?;
+            }
             let step = a.draw.pick(&STEPS).unwrap_or(Step::Grow);
             if self.take_step(&mut a, step)? == Survival::Lost {
                 return Ok(Survival::Lost);
@@ -133,6 +139,36 @@ impl<M: Machine> Run<M> {
                 self.shrink(a, &old, count, false)
             }
         }
+    }
+
+    /// Asks any node for another layout, which it may refuse. The next step begins while the replicas move.
+    fn change_layout(&mut self, a: &mut Autoscaler) -> Result<(), Violation> {
+        let mut change = LayoutChange::default();
+        if a.draw.chance(650) {
+            let copies: u32 =
+                if self.cluster.copies() == 3 { a.draw.pick(&[4, 5, 5, 7]).unwrap_or(5) } else { 3 };
+            change.copies = copies.try_into().ok();
+        } else {
+            change.rule =
+                a.draw.pick(&[PlacementRule::Scattered, PlacementRule::Scattered, PlacementRule::Successors]);
+        }
+        let Some(node) = a.draw.pick(&self.cluster.serving()) else { return Ok(()) };
+        let reply = self.ask(node.id, Request::ChangeLayout { change, is_dry_run: false })?;
+        let Some(Reply::Layout(report)) = reply else { return Ok(()) };
+        if report.is_changed {
+            self.cluster.coverage().count(if change.copies.is_some() {
+                "copies changed"
+            } else {
+                "placement rule changed"
+            });
+            self.until_with_heal_fallback("the layout did not spread", |r| {
+                r.cluster
+                    .processes()
+                    .filter_map(|p| p.machine.core())
+                    .all(|node| node.layout() >= report.wanted)
+            })?;
+        }
+        Ok(())
     }
 
     fn size(&self) -> usize {

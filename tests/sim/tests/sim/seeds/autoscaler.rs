@@ -19,7 +19,13 @@ fn nothing_is_lost_that_could_have_been_handed_over() {
         assert_eq!(outcome.violation.map(|v| v.to_string()), None, "{}", settings.replay_command());
         coverage.merge(&outcome.coverage);
     }
-    for point in ["SIGKILL", "stop of more than ten seconds", "handover given up"] {
+    for point in [
+        "SIGKILL",
+        "stop of more than ten seconds",
+        "handover given up",
+        "copies changed",
+        "placement rule changed",
+    ] {
         assert!(coverage.get(point) > 0, "never reached: {point}");
     }
 }
