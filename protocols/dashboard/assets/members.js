@@ -57,7 +57,7 @@ function listed({ members, health }) {
 
 /** @type {(node: object, status: object) => object} */
 function row(m, status) {
-  const name = brief(m.overlay_address), notes = [m.zone, m.is_self && "this node"].filter(Boolean).join(", ");
+  const name = brief(m.overlay_address), notes = [m.zone && `zone ${m.zone}`, m.is_self && "this node"].filter(Boolean).join(", ");
   const make = () => h("span", {}, h("a", { href: href("metrics", { node: m.node }) }, name), " ", h("span", { class: "soft small notes" }, notes));
   const state = m.is_self && status.phase !== "member" ? { text: status.phase, badge: "note" } : stateCell(m);
   const usage = m.usage.map(meterCell);

@@ -24,7 +24,7 @@ export function nodeTable(choose, pin) {
   });
 
   const nameOf = (m) => {
-    const notes = [m.zone, m.is_self && "this node"].filter(Boolean).join(", "), name = brief(m.overlay_address);
+    const notes = [m.zone && `zone ${m.zone}`, m.is_self && "this node"].filter(Boolean).join(", "), name = brief(m.overlay_address);
     return {
       text: name, mark: notes, make: () => h("span", {}, name, " ", h("span", { class: "soft small notes" }, notes)),
       title: `${m.overlay_address}, ${m.kind}, version ${m.is_old ? "old" : m.version || "unknown"}`,

@@ -1,6 +1,6 @@
 // Overview: health in one sentence, the nodes, rates, what happened.
 
-import { ask, bytes, clock, count, h, micros, rate, text } from "./dom.js";
+import { ask, bytes, clock, count, h, micros, plural, rate, text } from "./dom.js";
 import { chart } from "./chart.js";
 import { healthCard } from "./health.js";
 import { live, watch } from "./live.js";
@@ -16,10 +16,16 @@ const TILES = [
   ["Aborts, conflicts", (x) => [rate(x.rates.refused), " /s"]],
   ["Failures", (x) => [rate(x.rates.failed), " /s"]],
   ["Under-replicated", (x) => [count(x.inside.intervals_under_replicated), ` of ${count(x.inside.intervals)}`]],
-  ["Data stored", (x) => [bytes(x.members.filter(isIn).reduce((sum, m) => sum + m.bytes, 0)), ""]],
+  ["Data, all copies", (x) => stored(x.members)],
 ];
 
 const isIn = (m) => m.state === "alive" || m.state === "leaving";
+
+/** The sum falls when a node goes down, so it then says what it has counted. */
+function stored(members) {
+  const up = members.filter(isIn), isAnyDown = members.some((m) => m.state === "suspected" || m.state === "dead");
+  return [bytes(up.reduce((sum, m) => sum + m.bytes, 0)), isAnyDown ? ` on ${plural(up.length, "live node")}` : ""];
+}
 
 export function overview() {
   const health = healthCard(), nodes = memberTable(), chores = upkeep();

@@ -5,22 +5,30 @@ import { href } from "./route.js";
 
 const DAY_SECONDS = 86400;
 const EXPIRY_WARNING_SECONDS = 30 * DAY_SECONDS;
+/** A certificate without an end has a date that is further away than this. */
+const ENDLESS_SECONDS = 100 * 365 * DAY_SECONDS;
 
 /** A time in its largest unit. */
 const roughly = (seconds) => (seconds < 60 ? "less than a minute" : span(seconds).split(" ").slice(0, 2).join(" "));
 
-function expiry(name, at) {
-  const left = Math.floor(at - Date.now() / 1000);
+const secondsUntil = (at) => Math.floor(at - Date.now() / 1000);
+
+function expiry(name, at, isRenewed = false) {
+  const left = secondsUntil(at);
+  if (at && left > ENDLESS_SECONDS) return [name, "does not expire"];
+  if (at && isRenewed && left >= EXPIRY_WARNING_SECONDS) return [name, "renews itself"];
   return at && [name, left < 0 ? `expired ${roughly(-left)} ago` : `expires in ${roughly(left)}`, left < 0 ? "bad" : left < EXPIRY_WARNING_SECONDS ? "note" : ""];
 }
 
 /** The tiles as [name, words, tone, link]. */
-function facts({ last_backup_age_seconds: age, certificates, failing_services: failing, dead_hosts: dead }) {
+function facts({ last_backup_age_seconds: age, certificates, secrets, failing_services: failing, dead_hosts: dead }) {
   const services = failing?.instances ? [`${plural(failing.instances, "instance")} of ${plural(failing.services, "service")}`, "bad", href("services")] : ["none"];
+  // The CA that is derived from a secret has no end, and each node issues its own certificate from it.
+  const isRenewed = secrets?.length > 0 && secondsUntil(certificates?.authority_expires_seconds) > ENDLESS_SECONDS;
   return [
     ["Last backup", typeof age === "number" ? `${roughly(age)} ago` : "none known"], failing && ["Failing services", ...services],
     dead?.count && ["Dead hosts", plural(dead.count, "host"), "bad", href("hosts")],
-    expiry("This node's certificate", certificates?.expires_seconds), expiry("Its CA's certificate", certificates?.authority_expires_seconds),
+    expiry("This node's certificate", certificates?.expires_seconds, isRenewed), expiry("Its CA's certificate", certificates?.authority_expires_seconds),
   ].filter(Boolean);
 }
 
