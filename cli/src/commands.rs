@@ -11,6 +11,7 @@ mod completions;
 mod config;
 mod copy;
 mod data;
+mod dev;
 mod dissolve;
 mod export;
 mod find;
@@ -33,6 +34,7 @@ mod salvage;
 mod secret;
 mod services;
 mod status;
+mod ttl;
 mod txn;
 mod undo;
 mod upgrade;
@@ -67,6 +69,8 @@ pub(super) enum Command {
     Incr(kv::Incr),
     /// Change a part of a JSON document
     Patch(patch::Patch),
+    /// Show, change or remove the time that a key has left
+    Ttl(ttl::Ttl),
     /// List keys in order, or list the collections
     #[command(alias = "list")]
     Ls(ls::Ls),
@@ -142,6 +146,8 @@ pub(super) enum Command {
     Export(export::Export),
     #[command(about = "Write the keys of a JSON Lines, CSV, Consul or backup file to the ring")]
     Import(import::Import),
+    #[command(about = "Run a throw-away node for tests, and print its address as JSON")]
+    Dev(dev::Dev),
     /// Benchmark a running ring
     Bench(bench::Bench),
     #[command(about = "Create or rotate the one secret that secures a ring")]
@@ -186,6 +192,7 @@ impl Command {
                 | Command::Version
                 | Command::Certs(_)
                 | Command::Data(_)
+                | Command::Dev(_)
         ) || matches!(self, Command::User(user) if user.edits_file(env))
     }
 
@@ -199,6 +206,7 @@ impl Command {
                 | Command::Version
                 | Command::Certs(_)
                 | Command::Data(_)
+                | Command::Dev(_)
                 | Command::RunUnder(_)
                 | Command::Guard(_)
         ) && !matches!(self, Command::Secret(secret) if secret.is_new())
@@ -225,6 +233,8 @@ impl Command {
             Command::Cas(c) => block_on(false, c.run(target))??,
             Command::Incr(c) => block_on(false, c.run(target))??,
             Command::Patch(c) => block_on(false, c.run(target))??,
+            Command::Ttl(c) => block_on(false, c.run(target))??,
+            Command::Dev(c) => return block_on(false, c.run(serve))?,
             Command::Ls(c) => return block_on(false, c.run(target, format))?,
             Command::Find(c) => return block_on(false, c.run(target, format))?,
             Command::Index(c) => block_on(false, c.run(target))??,

@@ -22,6 +22,7 @@ pub mod operation;
 mod options;
 mod outage;
 mod output;
+mod partial;
 mod patch_text;
 mod process;
 #[cfg(test)]
@@ -82,6 +83,9 @@ fn run(
     commit: Option<&str>,
 ) -> Result<Exit, Diagnostic> {
     let Cli { mut options, command } = cli;
+    // The variables of an application's test run are meant for other nodes.
+    let no_variables = BTreeMap::new();
+    let env = if matches!(command, Some(Command::Dev(_))) { &no_variables } else { env };
     if let Some(command) = &command {
         check_client_variables(env)?;
         // Scripts have always been able to pass these flags. With JSON, stderr may have nothing but an error.

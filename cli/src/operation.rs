@@ -12,6 +12,9 @@ use errors::Diagnostic;
 use formats::json;
 use serde_json::Value as Json;
 
+/// The word before a write that keeps the key's time of expiry.
+const KEEP_TTL: &str = "keep-ttl";
+
 /// An operation with its key.
 #[derive(Clone, Debug)]
 pub struct ParsedOperation {
@@ -32,6 +35,15 @@ impl ParsedOperation {
         e.detail().is_some_and(is_it)
     }
 
+    /// The same write, which leaves the key's time of expiry as it is. `verb` is its first word.
+    fn keeping_ttl(self, verb: &str) -> Result<ParsedOperation, String> {
+        if !["put", "incr", "cas", "patch"].contains(&verb) {
+            return Err("keep-ttl must be followed by put, incr, cas or patch".into());
+        }
+        let bytes_variant = self.bytes_variant.map(Operation::keeping_ttl);
+        Ok(ParsedOperation { operation: self.operation.keeping_ttl(), bytes_variant, ..self })
+    }
+
     /// Switches to the variant with byte values. Returns false if there is none left to try.
     pub(super) fn switch_to_bytes(&mut self) -> bool {
         self.bytes_variant.take().map(|o| self.operation = o).is_some()
@@ -39,7 +51,7 @@ impl ParsedOperation {
 }
 
 fn invalid_operation(text: &str, why: &str) -> Diagnostic {
-    let fix = "use get KEY, put KEY VALUE, put-for KEY TIME VALUE, patch KEY JSON, del KEY, incr KEY [N] or cas KEY OLD NEW; \
+    let fix = "use get KEY, put KEY VALUE, put-for KEY TIME VALUE, patch KEY JSON, del KEY, incr KEY [N], cas KEY OLD NEW or ttl KEY TIME; \
                for spaces in a key or around a value, use JSON: '[\"put\", \"a key\", \" a value \"]'";
     usage(format!("'{}' is not a valid operation", errors::abbreviate(text)), why, fix)
 }
@@ -52,6 +64,13 @@ pub(super) fn operation(text: &str, is_json: bool) -> Result<ParsedOperation, Di
 }
 
 fn parse_words(text: &str, is_json: bool) -> Result<ParsedOperation, String> {
+    match word(text) {
+        (KEEP_TTL, write) => parse_plain_words(write, is_json)?.keeping_ttl(word(write).0),
+        _ => parse_plain_words(text, is_json),
+    }
+}
+
+fn parse_plain_words(text: &str, is_json: bool) -> Result<ParsedOperation, String> {
     let (verb, rest) = word(text);
     let (key, rest) = word(rest);
     if key.is_empty() {
@@ -74,6 +93,7 @@ fn parse_words(text: &str, is_json: bool) -> Result<ParsedOperation, String> {
             (ttl, text) => put_for(key, ttl, &value(text)?)?,
         },
         "patch" if !is_alone => patch(key, rest)?,
+        "ttl" => set_ttl(key, rest.trim())?,
         "incr" => {
             let by = if is_alone { "1" } else { rest.trim() };
             Operation::add_on_number(key, &Value::encode(&json::number(by)?))
@@ -87,7 +107,9 @@ fn parse_words(text: &str, is_json: bool) -> Result<ParsedOperation, String> {
         }
         "get" | "del" => return Err("it takes only a key".into()),
         "put" | "patch" => return Err("it has no value".into()),
-        _ => return Err("it must start with get, put, put-for, patch, del, incr or cas".into()),
+        _ => {
+            return Err("it must start with get, put, put-for, patch, del, incr, cas, ttl or keep-ttl".into());
+        }
     };
     Ok(ParsedOperation { key: key.to_owned(), operation, bytes_variant: None })
 }
@@ -102,6 +124,12 @@ fn word(text: &str) -> (&str, &str) {
 fn put_for(key: &str, ttl: &str, value: &Value) -> Result<Operation, String> {
     let ttl = duration(ttl).map_err(|why| format!("its time to live is not valid: {why}"))?;
     Ok(Operation::put_for(key, value, Condition::Always, ttl))
+}
+
+fn set_ttl(key: &str, ttl: &str) -> Result<Operation, String> {
+    let ttl = (ttl != "none").then(|| duration(ttl)).transpose();
+    let ttl = ttl.map_err(|why| format!("it needs a time to live, or 'none': {why}"))?;
+    Ok(Operation::set_ttl(key, ttl, Condition::Always))
 }
 
 fn patch(key: &str, text: &str) -> Result<Operation, String> {
@@ -126,7 +154,15 @@ fn cas(key: &str, old: &Value, new: &Value) -> ParsedOperation {
 /// `["put", KEY, VALUE]`, with values of any type.
 fn parse_json(text: &str) -> Result<ParsedOperation, String> {
     let all = crate::input::read_json(text)?;
-    let all = all.as_array().map(Vec::as_slice).unwrap_or_default();
+    match all.as_array().map(Vec::as_slice).unwrap_or_default() {
+        [first, write @ ..] if first == KEEP_TTL => {
+            parse_array(write)?.keeping_ttl(write.first().and_then(Json::as_str).unwrap_or_default())
+        }
+        all => parse_array(all),
+    }
+}
+
+fn parse_array(all: &[Json]) -> Result<ParsedOperation, String> {
     let value = |j: &Json| json::parse(&j.to_string());
     let (verb, key, values) = match all {
         [Json::String(verb), Json::String(key), values @ ..] if !key.is_empty() => {
@@ -141,6 +177,7 @@ fn parse_json(text: &str) -> Result<ParsedOperation, String> {
         ("del", []) => Operation::delete(key, Condition::Always),
         ("put", [v]) => Operation::put(key, &value(v)?, Condition::Always),
         ("put-for", [Json::String(ttl), v]) => put_for(key, ttl, &value(v)?)?,
+        ("ttl", [Json::String(ttl)]) => set_ttl(key, ttl)?,
         ("patch", [document]) => patch(key, &document.to_string())?,
         ("incr", []) => Operation::add_on_number(key, &Value::encode(&Data::Int(1.into()))),
         ("incr", [by @ Json::Number(_)]) => Operation::add_on_number(key, &value(by)?),
@@ -173,7 +210,7 @@ pub fn parse_lines(text: &str, is_json: bool) -> Result<Vec<ParsedOperation>, Di
 /// Warnings about a file of plain values that its author may have meant differently. Scripts may rely on such values, so they are not refused.
 pub(super) fn warnings(text: &str) -> Vec<String> {
     let first = |is_doubtful: fn(&str) -> bool, what: &str| {
-        let has_value = |line: &str| matches!(word(line).0, "put" | "put-for" | "cas");
+        let has_value = |line: &str| matches!(word(line).0, "put" | "put-for" | "cas" | KEEP_TTL);
         let (number, _) = operation_lines(text).find(|(_, line)| has_value(line) && is_doubtful(line))?;
         Some(format!("line {number}: {what}; if that is intended, write the operation as JSON"))
     };
@@ -233,6 +270,8 @@ mod tests {
         same(r#"["put", "a key", " v "]"#, "a key", &put("a key", &Value::string(" v ")));
         same(r#"["put", "k", ""]"#, "k", &put("k", &Value::string("")));
         same(r#" ["put", "k", 5]"#, "k", &put("k", &Value::int(5)));
+        same(r#"["keep-ttl", "put", "k", 5]"#, "k", &put("k", &Value::int(5)).keeping_ttl());
+        same(r#"["ttl", "k", "none"]"#, "k", &Operation::set_ttl("k", None, Condition::Always));
         same(r#"["get", "a key"]"#, "a key", &Operation::get("a key"));
         same(r#"["incr", "k"]"#, "k", &Operation::add_on_number("k", &Value::int(1)));
         same(r#"["cas", "k", 1, 2]"#, "k", &Operation::test_and_set("k", &Value::int(1), &Value::int(2)));
@@ -248,6 +287,10 @@ mod tests {
             "put a",
             "put a ",
             "frob a",
+            "ttl a",
+            "keep-ttl get a",
+            "keep-ttl keep-ttl put a b",
+            r#"["keep-ttl", "put-for", "a", "1s", 1]"#,
             "cas a 1",
             "get a b",
             "incr a x",

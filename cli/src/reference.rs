@@ -40,6 +40,7 @@ fn row(arg: &Arg) -> String {
     if arg.get_action().takes_values() {
         let values: Vec<_> = arg.get_possible_values().iter().map(|v| v.get_name().to_owned()).collect();
         let defaults: Vec<_> = arg.get_default_values().iter().map(|v| v.display().to_string()).collect();
+        let defaults = if arg.is_hide_default_value_set() { Vec::new() } else { defaults };
         for (label, list) in [("values", values), ("default", defaults)] {
             if !list.is_empty() {
                 help += &format!(" [{label}: {}]", list.join(", "));

@@ -15,6 +15,7 @@ Usage: kvnode [OPTIONS] [COMMAND]
 Keys:
   get, put, del                Read, write or delete a key
   cas, incr, patch             Swap a value, add to a number, edit a document
+  ttl                          Show or change the time that a key has left
   txn                          Run several operations as one transaction
   ls, watch                    List keys, or stream their changes
   find, index                  Find documents by their fields, make that fast
@@ -47,6 +48,7 @@ Recovery:
   salvage, dissolve            Recover from a lost quorum, or a split brain
 
 This program:
+  dev                          Run a throw-away node for an application's tests
   version, completions         Print the version, or a completion script
 
 Options of commands:

@@ -3,6 +3,7 @@
 use crate::attempts::Effect;
 use crate::channel::Channel;
 use crate::pool::Node;
+use crate::route::Target;
 use crate::{Client, Error};
 use proto::v1;
 use proto::v1::backups_client::BackupsClient;
@@ -40,8 +41,17 @@ async fn next_message<T>(stream: &mut Streaming<T>, node: &Node) -> Result<Optio
 impl Client {
     /// Starts a backup of one consistent instant of the whole ring.
     pub async fn backup(&self) -> Result<Backup, Error> {
-        let call = |c| async move { BackupsClient::new(c).take(v1::TakeBackupRequest {}).await };
-        let (response, node) = self.run(None, true, call).await?;
+        self.take_backup(v1::TakeBackupRequest { partial: false }).await
+    }
+
+    /// Like [`Client::backup`], but it leaves out the partitions that have no quorum. The file's header then names them.
+    pub async fn backup_partial(&self) -> Result<Backup, Error> {
+        self.take_backup(v1::TakeBackupRequest { partial: true }).await
+    }
+
+    async fn take_backup(&self, request: v1::TakeBackupRequest) -> Result<Backup, Error> {
+        let call = |c| async move { BackupsClient::new(c).take(request).await };
+        let (response, node) = self.run(Target::Endpoint, true, call).await?;
         Ok(Backup { chunks: response.into_inner(), node })
     }
 
@@ -51,14 +61,15 @@ impl Client {
             let request = v1::TakeCollectionRequest { collection: collection.to_owned() };
             BackupsClient::new(c).take_collection(request).await
         };
-        let (response, node) = self.run(None, true, call).await?;
+        let (response, node) = self.run(Target::Endpoint, true, call).await?;
         Ok(Backup { chunks: response.into_inner(), node })
     }
 
     /// Has a node save the ring to its `--backup-to`, and waits until the file is verified. The deadline applies only to the start.
     pub async fn save_backup(&self, request: v1::SaveBackupRequest) -> Result<v1::SaveBackupResponse, Error> {
-        let (response, node) =
-            self.run(None, true, |c| async move { BackupsClient::new(c).save(request).await }).await?;
+        let (response, node) = self
+            .run(Target::Endpoint, true, |c| async move { BackupsClient::new(c).save(request).await })
+            .await?;
         let mut progress = response.into_inner();
         while let Some(message) = next_message(&mut progress, &node).await? {
             if !message.file.is_empty() {
@@ -116,7 +127,7 @@ impl Client {
         let request = &request;
         let call = |c| async move { BackupsClient::new(c).finish_collection_restore(request.clone()).await };
         // A repeated call would find the copy gone, and report a restore that has succeeded as abandoned.
-        Ok(self.run_as(None, Effect::Write, call).await?.0.into_inner().revision)
+        Ok(self.run_as(Target::Endpoint, Effect::Write, call).await?.0.into_inner().revision)
     }
 
     /// Discards the staged copy, if it still exists.
@@ -145,6 +156,6 @@ impl Client {
         A: Future<Output = Result<Response<T>, Status>>,
     {
         let call = |c| call(BackupsClient::new(c), request.clone());
-        Ok(self.run_as(None, Effect::Idempotent, call).await?.0.into_inner())
+        Ok(self.run_as(Target::Endpoint, Effect::Idempotent, call).await?.0.into_inner())
     }
 }

@@ -1,11 +1,14 @@
 //! Independent operations in one call.
 
-use crate::calls::{kv, patch_request, ttl_milliseconds};
+use crate::attempts::Effect;
+use crate::calls::{kv, patch_request, set_ttl_request, ttl_milliseconds};
 use crate::error::Error;
+use crate::route::Target;
 use crate::{Client, Condition, Patch, Value};
 use proto::client_api::{condition_to_wire, value_from_wire, value_to_wire};
 use proto::operations::OperationKind as Op;
 use proto::v1;
+use proto::v1::keep_ttl_request::Write;
 use proto::v1::operation_result::Kind as Done;
 use std::time::Duration;
 
@@ -40,6 +43,12 @@ impl Operation {
             Op::TestAndSet(r) => &r.key,
             Op::AddOnNumber(r) => &r.key,
             Op::AddDelOnList(r) => &r.key,
+            Op::SetTtl(r) => &r.key,
+            Op::KeepTtl(Write::Put(r)) => &r.key,
+            Op::KeepTtl(Write::TestAndSet(r)) => &r.key,
+            Op::KeepTtl(Write::AddOnNumber(r)) => &r.key,
+            Op::KeepTtl(Write::AddDelOnList(r)) => &r.key,
+            Op::KeepTtl(Write::Patch(r)) => &r.key,
         }
     }
 
@@ -64,6 +73,17 @@ impl Operation {
     /// As [`Client::patch_if`]. It needs nodes of 0.6, and in a transaction feature level 4.
     pub fn patch(key: &str, patch: &Patch, condition: Condition) -> Operation {
         Operation(Op::Patch(patch_request(key, patch, condition)))
+    }
+
+    /// As [`Client::set_ttl`].
+    pub fn set_ttl(key: &str, ttl: Option<Duration>, condition: Condition) -> Operation {
+        Operation(Op::SetTtl(set_ttl_request(key, ttl, condition)))
+    }
+
+    /// Makes this write leave the key's time of expiry as it is. A missing key is created without a TTL. For plain keys it needs
+    /// feature level 5. A get, a delete and a write that sets a TTL stay as they are.
+    pub fn keeping_ttl(self) -> Operation {
+        Operation(self.0.keeping_ttl())
     }
 
     /// As [`Client::delete_if`].
@@ -107,12 +127,13 @@ impl Client {
     /// Runs independent operations in one call: there is no atomicity and no order among them, and each has its
     /// own result. The outer error means that there are no results at all.
     pub async fn batch(&self, operations: &[Operation]) -> Result<Vec<Result<Answer, Error>>, Error> {
-        let is_read = operations.iter().all(Operation::is_get);
+        let effect = if operations.iter().all(Operation::is_get) { Effect::Read } else { Effect::Write };
+        let target = Target::of(operations.first().map(Operation::key));
         let call = |c| {
             let operations = operations.iter().map(|o| o.0.clone().into()).collect();
             async move { kv(c).batch(v1::BatchRequest { operations }).await }
         };
-        let (answer, node) = self.run(None, is_read, call).await?;
+        let (answer, node) = self.run_within(self.0.config.deadline, target, effect, call).await?;
         decode_results(answer.into_inner().results, operations.len(), &node.address)
     }
 }

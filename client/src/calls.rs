@@ -3,13 +3,16 @@
 use crate::channel::Channel;
 use crate::error::Error;
 use crate::link::timeout_moving;
-use crate::{Client, Condition, Deleted, Entry, Patch, Value};
+use crate::route::Target;
+use crate::{Answer, Client, Condition, Deleted, Entry, Patch, Value};
 use proto::client_api::{condition_to_wire, value_from_wire, value_to_wire};
 use proto::v1;
 use proto::v1::cluster_client::ClusterClient;
 use proto::v1::collections_client::CollectionsClient;
+use proto::v1::keep_ttl_request::Write;
 use proto::v1::kv_client::KvClient;
 use proto::v1::patch_request::Format;
+use proto::v1::set_ttl_request::Ttl;
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::{Response, Status};
@@ -34,6 +37,11 @@ pub(crate) fn patch_request(key: &str, patch: &Patch, condition: Condition) -> v
     v1::PatchRequest { key: key.to_owned(), format, condition: condition_to_wire(condition) }
 }
 
+pub(crate) fn set_ttl_request(key: &str, ttl: Option<Duration>, condition: Condition) -> v1::SetTtlRequest {
+    let ttl = Some(ttl.map_or(Ttl::None(true), |ttl| Ttl::TtlMilliseconds(ttl_milliseconds(ttl))));
+    v1::SetTtlRequest { key: key.to_owned(), ttl, condition: condition_to_wire(condition) }
+}
+
 impl Client {
     /// Returns the value and version of `key`, or `None` if it does not exist. Linearizable.
     pub async fn get(&self, key: &str) -> Result<Option<Entry>, Error> {
@@ -42,7 +50,7 @@ impl Client {
             let request = request.clone();
             async move { kv(c).get(request).await }
         };
-        match self.run(Some(key), true, call).await {
+        match self.run(Target::Leader(key), true, call).await {
             Ok((answer, node)) => {
                 let answer = answer.into_inner();
                 let value = value_from_wire(answer.value);
@@ -67,7 +75,7 @@ impl Client {
             let request = request.clone();
             async move { kv(c).put(request).await }
         };
-        Ok(self.run(Some(key), false, call).await?.0.into_inner().version)
+        Ok(self.run(Target::Leader(key), false, call).await?.0.into_inner().version)
     }
 
     /// Writes `value` to `key` with a time to live, if `condition` holds, and returns the new version. The key is
@@ -86,7 +94,27 @@ impl Client {
             let request = request.clone();
             async move { CollectionsClient::new(c).max_decoding_message_size(usize::MAX).put_for(request).await }
         };
-        Ok(self.run(Some(key), false, call).await?.0.into_inner().version)
+        Ok(self.run(Target::Leader(key), false, call).await?.0.into_inner().version)
+    }
+
+    /// Makes `key` expire after `ttl` from now, or with `None` never, if `condition` holds. The value stays, and the key gets
+    /// a new version, which is returned. Fails with [`Error::NotFound`] if the key does not exist. It needs feature level 5.
+    pub async fn set_ttl(
+        &self,
+        key: &str,
+        ttl: Option<Duration>,
+        condition: Condition,
+    ) -> Result<u64, Error> {
+        let request = &set_ttl_request(key, ttl, condition);
+        let call = |c| async move { kv(c).set_ttl(request.clone()).await };
+        Ok(self.run(Target::Leader(key), false, call).await?.0.into_inner().version)
+    }
+
+    pub(crate) async fn keep_ttl(&self, key: &str, write: &Write) -> Result<Answer, Error> {
+        let call = |c| async move { kv(c).keep_ttl(v1::KeepTtlRequest { write: Some(write.clone()) }).await };
+        let v1::KeepTtlResponse { version, value } =
+            self.run(Target::Leader(key), false, call).await?.0.into_inner();
+        Ok(Answer { version, value: value.and_then(|v| value_from_wire(Some(v)).ok()), existed: true })
     }
 
     /// Removes `key`. A missing key is not an error.
@@ -101,7 +129,7 @@ impl Client {
             let request = request.clone();
             async move { kv(c).delete(request).await }
         };
-        let answer = self.run(Some(key), false, call).await?.0.into_inner();
+        let answer = self.run(Target::Leader(key), false, call).await?.0.into_inner();
         Ok(Deleted { existed: answer.existed, version: answer.version })
     }
 
@@ -114,7 +142,7 @@ impl Client {
             let request = request.clone();
             async move { kv(c).test_and_set(request).await }
         };
-        Ok(self.run(Some(key), false, call).await?.0.into_inner().version)
+        Ok(self.run(Target::Leader(key), false, call).await?.0.into_inner().version)
     }
 
     /// Adds `by`, an integer or a double, to the number at `key`; a missing key counts as zero. Returns the new
@@ -125,7 +153,7 @@ impl Client {
             let request = request.clone();
             async move { kv(c).add_on_number(request).await }
         };
-        let answer = self.run(Some(key), false, call).await?.0.into_inner();
+        let answer = self.run(Target::Leader(key), false, call).await?.0.into_inner();
         Ok((answer.version, answer.value.and_then(|v| value_from_wire(Some(v)).ok())))
     }
 
@@ -140,7 +168,7 @@ impl Client {
         let (by, ttl_milliseconds) = (Some(value_to_wire(&by)), ttl_milliseconds(ttl));
         let request = &v1::AddOnNumberForRequest { key: key.to_owned(), by, ttl_milliseconds };
         let call = |c| async move { kv(c).add_on_number_for(request.clone()).await };
-        let answer = self.run(Some(key), false, call).await?.0.into_inner();
+        let answer = self.run(Target::Leader(key), false, call).await?.0.into_inner();
         Ok((answer.version, answer.value.and_then(|v| value_from_wire(Some(v)).ok())))
     }
 
@@ -152,7 +180,7 @@ impl Client {
             let request = request.clone();
             async move { kv(c).add_del_on_list(request).await }
         };
-        Ok(self.run(Some(key), false, call).await?.0.into_inner().version)
+        Ok(self.run(Target::Leader(key), false, call).await?.0.into_inner().version)
     }
 
     /// Changes a part of the document at `key`, atomically and exactly once, and returns its version. Concurrent patches
@@ -169,7 +197,7 @@ impl Client {
             let request = request.clone();
             async move { kv(c).patch(request).await }
         };
-        Ok(self.run(Some(key), false, call).await?.0.into_inner().version)
+        Ok(self.run(Target::Leader(key), false, call).await?.0.into_inner().version)
     }
 
     /// Returns one node's status and its view of the ring.
@@ -199,14 +227,14 @@ impl Client {
             let request = request.clone();
             async move { ClusterClient::new(c).locate(request).await }
         };
-        Ok(self.run(None, true, call).await?.0.into_inner())
+        Ok(self.run(Target::Endpoint, true, call).await?.0.into_inner())
     }
 
     /// Returns a node's recent activity after a Unix time in milliseconds.
     pub async fn history(&self, after_milliseconds: u64) -> Result<v1::HistoryResponse, Error> {
         let request = v1::HistoryRequest { after_milliseconds };
         let call = |c| async move { ClusterClient::new(c).history(request).await };
-        Ok(self.run(None, true, call).await?.0.into_inner())
+        Ok(self.run(Target::Endpoint, true, call).await?.0.into_inner())
     }
 
     /// Lists the keys in the local replicas of the node at the first endpoint. Never fails over.

@@ -21,7 +21,9 @@ use crate::channel::Channel;
 use crate::error::Error;
 use crate::find::{Filter, Find, FindPage};
 use crate::hedge::Retry;
+use crate::plain_keys::check_order;
 use crate::pool::Node;
+use crate::route::Target;
 use crate::stale::{self, Stale};
 use crate::{Client, Condition, Operation, Patch, Value};
 use proto::v1;
@@ -193,12 +195,19 @@ impl Collection {
         let (answer, node) = match stale {
             Some(_) => {
                 self.client
-                    .hedge(stale::HEDGE_DELAY, Retry::UntilResponse, &self.name, Effect::Read, call)
+                    .hedge(
+                        stale::HEDGE_DELAY,
+                        Retry::UntilResponse,
+                        Target::Leader(&self.name),
+                        Effect::Read,
+                        call,
+                    )
                     .await?
             }
             None => self.run_as(Effect::Read, call).await?,
         };
         let answer = answer.into_inner();
+        check_order(request.reverse, answer.is_reversed, &node.address)?;
         let staleness = answer.stale;
         Ok(Stale::of(Page::of(answer, &node.address)?, staleness))
     }
@@ -288,8 +297,8 @@ impl Collection {
         A: Future<Output = Result<T, Status>>,
     {
         match self.hedge_delay.filter(|_| effect != Effect::Write) {
-            Some(delay) => self.client.run_hedged(delay, &self.name, effect, call).await,
-            None => self.client.run_as(Some(&self.name), effect, call).await,
+            Some(delay) => self.client.run_hedged(delay, Target::Leader(&self.name), effect, call).await,
+            None => self.client.run_as(Target::Leader(&self.name), effect, call).await,
         }
     }
 

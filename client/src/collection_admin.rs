@@ -1,6 +1,7 @@
 //! An operator's calls on whole collections: sizes, quotas and deletion.
 
 use crate::attempts::Effect;
+use crate::route::Target;
 use crate::{Client, Error};
 use proto::v1;
 use proto::v1::collections_client::CollectionsClient;
@@ -12,7 +13,7 @@ impl Client {
         let call = |c| async move {
             CollectionsClient::new(c).max_decoding_message_size(usize::MAX).list(v1::ListRequest {}).await
         };
-        Ok(self.run(None, true, call).await?.0.into_inner())
+        Ok(self.run(Target::Endpoint, true, call).await?.0.into_inner())
     }
 
     /// Describes one collection, without its rate. Fails with [`Error::NotFound`] if it does not exist.
@@ -22,7 +23,7 @@ impl Client {
                 .describe_collection(v1::DescribeCollectionRequest { collection: collection.to_owned() })
                 .await
         };
-        Ok(self.run(None, true, call).await?.0.into_inner().collection.unwrap_or_default())
+        Ok(self.run(Target::Endpoint, true, call).await?.0.into_inner().collection.unwrap_or_default())
     }
 
     /// Sets or removes the limit on a collection's keys and leases. Setting one creates the collection.
@@ -33,7 +34,7 @@ impl Client {
                 .set_quota(v1::SetQuotaRequest { collection: collection.to_owned(), quota })
                 .await
         };
-        self.run_as(None, Effect::Idempotent, call).await.map(drop)
+        self.run_as(Target::Endpoint, Effect::Idempotent, call).await.map(drop)
     }
 
     /// Deletes a collection with its keys, leases, history and quota, and returns the revision of the deletion. Fails with
@@ -44,6 +45,6 @@ impl Client {
             CollectionsClient::new(c).delete_collection(request).await
         };
         // A repeated call would delete what clients have written since the first.
-        Ok(self.run_as(None, Effect::Write, call).await?.0.into_inner().revision)
+        Ok(self.run_as(Target::Endpoint, Effect::Write, call).await?.0.into_inner().revision)
     }
 }

@@ -140,6 +140,17 @@ impl Error {
         self.detail().is_some_and(|detail| detail.is_any_of(&[code]))
     }
 
+    /// Completes the advice for a refused lease. The request names no key, so the node cannot tell which permission is needed.
+    pub(crate) fn of_lease_for(mut self, prefix: &str) -> Error {
+        if let Error::Rejected(detail) = &mut self
+            && let Some((command, _)) = detail.fix.split_once("--write PREFIX'")
+        {
+            let separator = if prefix.starts_with('-') { '=' } else { ' ' };
+            detail.fix = format!("{command}--write{separator}{}'", errors::text::shell_word(prefix));
+        }
+        self
+    }
+
     /// Explains the refusal of a node that does not know the kind of an operation. It reports a missing value, which this client never sends.
     pub(crate) fn of_operation(self) -> Error {
         let Error::Rejected(detail) = &self else { return self };

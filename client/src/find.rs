@@ -2,6 +2,7 @@
 
 use crate::attempts::Effect;
 use crate::channel::Channel;
+use crate::route::Target;
 use crate::{Client, Error, ListedKey, Ttl, Value};
 use proto::client_api::{value_from_wire, value_to_wire};
 use proto::v1;
@@ -159,8 +160,8 @@ impl Client {
     pub(crate) async fn find_in(&self, collection: &str, find: &Find) -> Result<FindPage, Error> {
         let request = &v1::FindRequest { collection: collection.to_owned(), ..find.0.clone() };
         let call = |channel| async move { documents(channel).find(request.clone()).await };
-        let route = if collection.is_empty() { &find.0.prefix } else { collection };
-        let (answer, node) = self.run(Some(route), true, call).await?;
+        let target = if collection.is_empty() { Target::Near } else { Target::Leader(collection) };
+        let (answer, node) = self.run(target, true, call).await?;
         FindPage::of(answer.into_inner(), find, &node.address)
     }
 
@@ -169,7 +170,7 @@ impl Client {
         let call = |c| async move {
             documents(c).add_index(v1::AddIndexRequest { index: Some(index.clone()) }).await
         };
-        Ok(self.run_as(None, Effect::Idempotent, call).await?.0.into_inner().existed)
+        Ok(self.run_as(Target::Endpoint, Effect::Idempotent, call).await?.0.into_inner().existed)
     }
 
     /// Removes an index. Returns whether it existed.
@@ -177,7 +178,7 @@ impl Client {
         let call = |c| async move {
             documents(c).remove_index(v1::RemoveIndexRequest { index: Some(index.clone()) }).await
         };
-        Ok(self.run_as(None, Effect::Idempotent, call).await?.0.into_inner().existed)
+        Ok(self.run_as(Target::Endpoint, Effect::Idempotent, call).await?.0.into_inner().existed)
     }
 
     /// Lists the ring's indexes.

@@ -7,6 +7,7 @@ pub use gateway::{Gateway, Gateways, SendError};
 
 use crate::attempts::Effect;
 use crate::hedge::Retry;
+use crate::route::Target;
 use crate::{Channel, Client, Error, v1};
 use bytes::Bytes;
 use core::future::poll_fn;
@@ -65,7 +66,7 @@ impl Client {
                 ))
             })
         };
-        Ok(self.hedge(delay, Retry::UntilResponse, "", Effect::Idempotent, call).await?.0)
+        Ok(self.hedge(delay, Retry::UntilResponse, Target::Endpoint, Effect::Idempotent, call).await?.0)
     }
 
     /// Gives this client and `other` some members to fail over to, and returns how many nodes they know. Unlike routing, it keeps no connection to them.

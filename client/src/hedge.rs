@@ -11,6 +11,7 @@ use crate::channel::Channel;
 use crate::error::{Error, FailedAttempt};
 use crate::link::timeout_moving;
 use crate::pool::Node;
+use crate::route::Target;
 use core::future::pending;
 use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -34,7 +35,7 @@ impl Client {
     pub(crate) async fn run_hedged<T, F, A>(
         &self,
         delay: Duration,
-        key: &str,
+        target: Target<'_>,
         effect: Effect,
         call: F,
     ) -> Result<(T, Arc<Node>), Error>
@@ -42,7 +43,7 @@ impl Client {
         F: Fn(Channel) -> A,
         A: Future<Output = Result<T, Status>>,
     {
-        self.hedge(delay, Retry::UntilDeadline, key, effect, call).await
+        self.hedge(delay, Retry::UntilDeadline, target, effect, call).await
     }
 
     /// Like [`Client::run_hedged`], with a choice of when to give up.
@@ -50,7 +51,7 @@ impl Client {
         &self,
         delay: Duration,
         retry: Retry,
-        key: &str,
+        target: Target<'_>,
         effect: Effect,
         call: F,
     ) -> Result<(T, Arc<Node>), Error>
@@ -61,7 +62,7 @@ impl Client {
         self.refresh_in_background();
         let begin = Instant::now();
         let deadline = begin + self.0.config.deadline;
-        let mut idle = self.candidates(key);
+        let mut idle = self.candidates(target);
         let mut untried = idle.len();
         // The nodes and start times of `running`, oldest first.
         let mut busy: Vec<(Arc<Node>, Instant)> = Vec::new();
@@ -130,16 +131,16 @@ impl Client {
         }
     }
 
-    /// Every known node once: the key's owner first, and those that failed recently last.
-    pub(crate) fn candidates(&self, key: &str) -> VecDeque<Arc<Node>> {
+    /// Every known node once: the target first, and those that failed recently last.
+    pub(crate) fn candidates(&self, target: Target<'_>) -> VecDeque<Arc<Node>> {
         let (configured, learned) = (self.0.endpoints.nodes(), self.0.discovered.read());
         let mut all: Vec<&Arc<Node>> = configured.iter().chain(learned.values()).collect();
         let start_index = self.0.cursor.load(Ordering::Relaxed).checked_rem(all.len()).unwrap_or(0);
         all.rotate_left(start_index);
         all.sort_by_cached_key(|node| !node.is_healthy());
-        let leader = self.0.routes.read().as_ref().and_then(|routes| routes.leader_of(key)).cloned();
+        let routed = self.0.routes.read().node_for(target);
         let mut unique = VecDeque::new();
-        for node in leader.iter().chain(all) {
+        for node in routed.iter().chain(all) {
             if !unique.iter().any(|known| Arc::ptr_eq(known, node)) {
                 unique.push_back(Arc::clone(node));
             }
@@ -148,7 +149,7 @@ impl Client {
     }
 
     /// Makes later calls start at this node.
-    fn prefer(&self, node: &Arc<Node>) {
+    pub(crate) fn prefer(&self, node: &Arc<Node>) {
         let (configured, learned) = (self.0.endpoints.nodes(), self.0.discovered.read());
         if let Some(start_index) =
             configured.iter().chain(learned.values()).position(|n| Arc::ptr_eq(n, node))

@@ -4,6 +4,7 @@
 
 use crate::attempts::Effect;
 use crate::find::{Filter, documents, optional_value};
+use crate::route::Target;
 use crate::stream::{HEDGE_DELAY, Stream, cannot_continue};
 use crate::{Client, Entry, Error};
 use proto::v1;
@@ -137,7 +138,7 @@ impl KeyWatch {
             Ok((first, messages))
         };
         let ((first, messages), node) =
-            self.client.run_hedged(HEDGE_DELAY, &request.prefix, Effect::Read, call).await?;
+            self.client.run_hedged(HEDGE_DELAY, Target::Near, Effect::Read, call).await?;
         self.request.position = first.position;
         self.has_reach_changed = self.partitions_unreachable != first.partitions_unreachable;
         self.partitions_unreachable = first.partitions_unreachable;

@@ -9,6 +9,7 @@ use crate::{
     Answer, Client, Collection, Condition, Deleted, Description, Entry, Error, Item, Operation, Patch, Stale,
     Ttl, Value, v1,
 };
+use proto::operations::OperationKind;
 use std::time::Duration;
 
 /// The plain keys, or the keys of one collection; see [`Client::keys`].
@@ -135,6 +136,45 @@ impl Keys {
             (Kind::Collection(c), Some(ttl)) => (c, Operation::put_for(key, &value, condition, ttl)),
         };
         Ok(collection.apply_one(put).await?.version)
+    }
+
+    /// The time that a key has left, or `None` if it does not exist.
+    pub async fn ttl(&self, key: &str) -> Result<Option<Ttl>, Error> {
+        Ok(self.describe(key).await?.map(|found| found.ttl))
+    }
+
+    /// As [`Client::set_ttl`]. A key in a collection moves to a new lease, or to none. Its former lease and that lease's other keys stay.
+    pub async fn set_ttl(
+        &self,
+        key: &str,
+        ttl: Option<Duration>,
+        condition: Condition,
+    ) -> Result<u64, Error> {
+        match &self.0 {
+            Kind::Plain(client) => client.set_ttl(key, ttl, condition).await,
+            Kind::Collection(collection) => {
+                Ok(collection.apply_one(Operation::set_ttl(key, ttl, condition)).await?.version)
+            }
+        }
+    }
+
+    /// Like [`Keys::put`], but the key expires when it would have without this write; see [`Operation::keeping_ttl`].
+    pub async fn put_keeping_ttl(&self, key: &str, value: Value, condition: Condition) -> Result<u64, Error> {
+        Ok(self.write_keeping_ttl(Operation::put(key, &value, condition)).await?.version)
+    }
+
+    /// Runs one operation with [`Operation::keeping_ttl`].
+    pub async fn write_keeping_ttl(&self, write: Operation) -> Result<Answer, Error> {
+        let operation = write.keeping_ttl();
+        match (&self.0, &operation.0) {
+            (Kind::Collection(collection), _) => collection.apply_one(operation).await,
+            (Kind::Plain(client), OperationKind::KeepTtl(write)) => {
+                client.keep_ttl(operation.key(), write).await
+            }
+            (Kind::Plain(client), _) => {
+                client.batch(&[operation]).await?.pop().expect("each operation has a result")
+            }
+        }
     }
 
     /// As [`Client::delete_if`].

@@ -29,6 +29,7 @@ mod channel;
 mod collection;
 mod collection_admin;
 mod connector;
+mod discovery;
 mod endpoints;
 mod error;
 mod find;
@@ -47,6 +48,7 @@ mod route;
 mod snapshot;
 mod stale;
 mod stream;
+pub mod testing;
 mod transaction;
 mod users;
 
@@ -75,25 +77,20 @@ use attempts::Effect;
 use authorization::{Authorization, TokenProvider};
 use connector::{ClientTlsOptions, Scheme};
 use endpoints::Endpoints;
-use futures_util::stream::{FuturesUnordered, StreamExt};
 use link::timeout_moving;
 use parking_lot::RwLock;
 use pool::Node;
-use proto::v1::cluster_client::ClusterClient;
 use provider::Provider;
 use retries::Retries;
-use route::Routes;
+use route::{Routes, Target};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
-
-/// The members and routes are refreshed on the first call after they reach this age.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A key's value and its version.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -206,9 +203,9 @@ impl Builder {
         self
     }
 
-    /// Whether to discover the members and send each request first to the leader of its key or collection. The
-    /// leaders are refreshed every three seconds. A request goes to one of the other nodes, which forwards it, if
-    /// the leader has failed recently or is unreachable at its advertised address. Default: true.
+    /// Whether to discover the members and send each request first to the leader of its key or collection. A batch or
+    /// transaction goes to the leader of its first key, and listings are spread over the nearest members. The endpoints serve
+    /// if no member is reachable at its advertised address. Default: true.
     pub fn route_to_leader(mut self, is_routing: bool) -> Builder {
         self.is_routing = is_routing;
         self
@@ -263,7 +260,9 @@ impl Builder {
     /// Connects to one of the endpoints.
     pub async fn connect(self) -> Result<Client, Error> {
         let unconnected = self.build()?;
-        Ok(Client(Arc::new(Inner { first: unconnected.endpoints.connect().await?, ..unconnected })))
+        let client = Client(Arc::new(Inner { first: unconnected.endpoints.connect().await?, ..unconnected }));
+        client.follow_members();
+        Ok(client)
     }
 
     /// A client that connects at its first call. For `kvnode agent`, and not a stable interface.
@@ -282,8 +281,9 @@ impl Builder {
             first: endpoints.nodes().first().cloned().ok_or(Error::CannotConnect { tried: Vec::new() })?,
             endpoints,
             discovered: RwLock::new(BTreeMap::new()),
-            routes: RwLock::new(None),
+            routes: RwLock::default(),
             refreshed: RwLock::new(None),
+            is_refused: AtomicBool::new(false),
             cursor: AtomicUsize::new(0),
             config: self,
             authorization,
@@ -302,8 +302,10 @@ struct Inner {
     first: Arc<Node>,
     /// Members that are reachable at their advertised address, by node ID.
     discovered: RwLock<BTreeMap<String, Arc<Node>>>,
-    routes: RwLock<Option<Arc<Routes>>>,
+    routes: RwLock<Routes>,
     refreshed: RwLock<Option<Instant>>,
+    /// Whether a node has refused to name the members at the last refresh.
+    is_refused: AtomicBool,
     cursor: AtomicUsize,
     config: Builder,
     /// The `Authorization` header of each call.
@@ -353,13 +355,12 @@ impl Client {
     }
 
     /// The node to try in attempt number `attempt`.
-    fn pick(&self, key: Option<&str>, attempt: usize) -> Option<Arc<Node>> {
+    fn pick(&self, target: Target<'_>, attempt: usize) -> Option<Arc<Node>> {
         let inner = &self.0;
         if attempt == 0
-            && let Some(key) = key
-            && let Some(leader) = inner.routes.read().as_ref().and_then(|r| r.leader_of(key))
+            && let Some(routed) = inner.routes.read().node_for(target)
         {
-            return Some(Arc::clone(leader));
+            return Some(routed);
         }
         let (configured, learned) = (inner.endpoints.nodes(), inner.discovered.read());
         let all = || configured.iter().chain(learned.values());
@@ -372,13 +373,13 @@ impl Client {
     }
 
     /// Retries `call` until it succeeds, fails in a way that is not safe to retry, or the deadline passes.
-    async fn run<T, F, A>(&self, key: Option<&str>, is_read: bool, call: F) -> Result<(T, Arc<Node>), Error>
+    async fn run<T, F, A>(&self, target: Target<'_>, is_read: bool, call: F) -> Result<(T, Arc<Node>), Error>
     where
         F: Fn(Channel) -> A,
         A: Future<Output = Result<T, Status>>,
     {
         let effect = if is_read { Effect::Read } else { Effect::Write };
-        self.run_within(self.attempt_max(key, effect), key, effect, call).await
+        self.run_within(self.attempt_max(target, effect), target, effect, call).await
     }
 
     /// Whether a stream has ended with the token that opened it, and the token file may have another by now.
@@ -389,7 +390,7 @@ impl Client {
     /// Like [`Client::run`], for a call with any effect.
     async fn run_as<T, F, A>(
         &self,
-        key: Option<&str>,
+        target: Target<'_>,
         effect: Effect,
         call: F,
     ) -> Result<(T, Arc<Node>), Error>
@@ -397,7 +398,7 @@ impl Client {
         F: Fn(Channel) -> A,
         A: Future<Output = Result<T, Status>>,
     {
-        self.run_within(self.attempt_max(key, effect), key, effect, call).await
+        self.run_within(self.attempt_max(target, effect), target, effect, call).await
     }
 
     /// Reads what a node knows about its ring. Every node answers at once, so a silent one is skipped if there is another.
@@ -408,11 +409,11 @@ impl Client {
     {
         let endpoints = u32::try_from(self.0.endpoints.nodes().len()).unwrap_or(u32::MAX);
         let attempt_max = self.0.config.deadline / endpoints.clamp(1, 4);
-        Ok(self.run_within(attempt_max, None, Effect::Read, call).await?.0.into_inner())
+        Ok(self.run_within(attempt_max, Target::Endpoint, Effect::Read, call).await?.0.into_inner())
     }
 
-    fn attempt_max(&self, key: Option<&str>, effect: Effect) -> Duration {
-        let is_brief = key.is_some() && effect != Effect::Write;
+    fn attempt_max(&self, target: Target<'_>, effect: Effect) -> Duration {
+        let is_brief = target != Target::Endpoint && effect != Effect::Write;
         if is_brief { self.attempt_timeout() } else { self.0.config.deadline }
     }
 
@@ -432,7 +433,7 @@ impl Client {
     pub(crate) async fn run_within<T, F, A>(
         &self,
         attempt_max: Duration,
-        key: Option<&str>,
+        target: Target<'_>,
         effect: Effect,
         call: F,
     ) -> Result<(T, Arc<Node>), Error>
@@ -441,7 +442,7 @@ impl Client {
         A: Future<Output = Result<T, Status>>,
     {
         self.refresh_in_background();
-        let (mut retries, mut failed) = (Retries::new(self, attempt_max, key, effect), None);
+        let (mut retries, mut failed) = (Retries::new(self, attempt_max, target, effect), None);
         loop {
             let (sending, channel);
             (retries, sending, channel) = retries.next(failed).await?;
@@ -452,79 +453,6 @@ impl Client {
             };
             failed = Some((sending, status));
         }
-    }
-
-    /// Refreshes the endpoints, members and routes in a background task if they are stale.
-    fn refresh_in_background(&self) {
-        self.0.endpoints.refresh_in_background();
-        if !self.0.config.is_routing {
-            return;
-        }
-        let is_fresh = |r: &Option<Instant>| r.is_some_and(|t| t.elapsed() < REFRESH_INTERVAL);
-        if is_fresh(&self.0.refreshed.read()) {
-            return;
-        }
-        {
-            let mut refreshed = self.0.refreshed.write();
-            if is_fresh(&refreshed) {
-                return;
-            }
-            *refreshed = Some(Instant::now());
-        }
-        let client = self.clone();
-        tokio::spawn(async move { client.refresh().await });
-    }
-
-    async fn refresh(&self) {
-        let Some(node) = self.pick(None, 0) else { return };
-        let Ok(channel) = node.channel().await else {
-            // Routed calls never try this endpoint, so nothing else would move the next refresh to another one.
-            node.start_cooldown();
-            self.0.cursor.fetch_add(1, Ordering::Relaxed);
-            *self.0.refreshed.write() = None;
-            return;
-        };
-        let mut cluster = ClusterClient::new(channel);
-        let refresh_call = async {
-            let members = cluster.members(v1::MembersRequest {}).await.ok()?;
-            // An older server lacks this call. Its members still serve for failover.
-            Some((members, cluster.leaders(v1::LeadersRequest {}).await.ok()))
-        };
-        let Ok(answer) = tokio::time::timeout(node.link().allow(REFRESH_INTERVAL), refresh_call).await else {
-            // The node may be paused, and only another one can then tell who took over its partitions.
-            self.0.cursor.fetch_add(1, Ordering::Relaxed);
-            return;
-        };
-        let Some((members, leaders)) = answer else { return };
-        let is_up =
-            |m: &v1::Member| m.state == i32::from(v1::member::State::Alive) && !m.client_address.is_empty();
-        let reach = |member: v1::Member| async move {
-            let id = member.node?.id;
-            let known = self.0.discovered.read().get(&id).cloned();
-            let node = match known {
-                Some(node) => node,
-                None => self.connect_member(&id, &member.client_address).await?,
-            };
-            Some((id, node))
-        };
-        // In parallel, because each unreachable member takes a connect timeout.
-        let reached: FuturesUnordered<_> =
-            members.into_inner().members.into_iter().filter(is_up).map(reach).collect();
-        let present = reached.collect::<Vec<_>>().await.into_iter().flatten().collect();
-        let routes = leaders.and_then(|leaders| Routes::new(leaders.get_ref(), &present)).map(Arc::new);
-        *self.0.discovered.write() = present;
-        *self.0.routes.write() = routes;
-    }
-
-    /// Connects to a member at its advertised address and verifies its node ID.
-    async fn connect_member(&self, id: &str, address: &str) -> Option<Arc<Node>> {
-        let given = self.0.endpoints.nodes().iter().find(|n| n.address == address).cloned();
-        let node = given.unwrap_or_else(|| Arc::new(self.0.new_member_node(address)));
-        let channel = node.channel().await.ok()?;
-        let mut cluster = ClusterClient::new(channel);
-        let status = cluster.status(v1::StatusRequest {});
-        let status = tokio::time::timeout(node.answer_timeout(), status).await.ok()?.ok()?.into_inner();
-        (status.node?.id == id).then_some(node)
     }
 }
 

@@ -19,6 +19,8 @@ const TRANSFER_TIME_MAX: Duration = Duration::from_secs(300);
 pub(crate) struct Link {
     /// How long the last TCP handshake took.
     round_trip: Mutex<Duration>,
+    /// How long the quickest of its timed calls took, and their number. Unlike a handshake, a call passes through a proxy.
+    quickest_call: Mutex<Option<(Duration, u32)>>,
     bytes: AtomicUsize,
     progressed_at: Mutex<Option<Instant>>,
 }
@@ -26,6 +28,20 @@ pub(crate) struct Link {
 impl Link {
     pub(crate) fn set_round_trip(&self, round_trip: Duration) {
         *self.round_trip.lock() = round_trip;
+    }
+
+    pub(crate) fn record_call(&self, took: Duration) {
+        let mut quickest = self.quickest_call.lock();
+        *quickest = Some(quickest.map_or((took, 1), |(before, calls)| (before.min(took), calls + 1)));
+    }
+
+    pub(crate) fn timed_calls(&self) -> u32 {
+        self.quickest_call.lock().map_or(0, |(_, calls)| calls)
+    }
+
+    /// The time of a call without queueing, once one was timed.
+    pub(crate) fn distance(&self) -> Option<Duration> {
+        self.quickest_call.lock().map(|(took, _)| took)
     }
 
     /// The timeout for an exchange that may take `nearby` with a node on the local network.

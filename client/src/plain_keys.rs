@@ -3,8 +3,10 @@
 use crate::attempts::Effect;
 use crate::calls::kv;
 use crate::hedge::Retry;
+use crate::route::Target;
 use crate::stale::{self, Stale};
-use crate::{Client, Entry, Error, Value};
+use crate::{Client, Detail, Entry, Error, Value};
+use errors::Diagnostic;
 use proto::client_api::value_from_wire;
 use proto::v1;
 use std::time::Duration;
@@ -73,24 +75,66 @@ pub struct ListedKey {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KeyPage {
-    /// The keys, in byte order.
+    /// The keys, in the requested order.
     pub keys: Vec<ListedKey>,
     /// Whether more keys may follow. The page is then not empty, but it may be shorter than the limit.
     pub is_more: bool,
     /// In a stale read, the number of partitions without a reachable replica. Their keys are missing.
     pub partitions_missing: u32,
+    /// The numbers of those partitions, unless the node runs a release before 0.7.
+    pub(crate) missing_partitions: Vec<u32>,
+    pub(crate) undecided_keys: Vec<String>,
 }
 
 impl KeyPage {
     pub(crate) fn of(answer: v1::ListKeysResponse) -> KeyPage {
-        let v1::ListKeysResponse { keys, is_more, partitions_missing, .. } = answer;
+        let v1::ListKeysResponse {
+            keys,
+            is_more,
+            partitions_missing,
+            missing_partitions,
+            undecided_keys,
+            ..
+        } = answer;
         let listed = |v1::ListedKey { key, version, value_bytes, ttl_milliseconds }| ListedKey {
             key,
             version,
             value_bytes,
             ttl: Ttl::of(ttl_milliseconds),
         };
-        KeyPage { keys: keys.into_iter().map(listed).collect(), is_more, partitions_missing }
+        KeyPage {
+            keys: keys.into_iter().map(listed).collect(),
+            is_more,
+            partitions_missing,
+            missing_partitions,
+            undecided_keys,
+        }
+    }
+}
+
+/// Fails if a node has ignored that a listing was to be reversed.
+pub(crate) fn check_order(
+    wants_reverse: bool,
+    is_reversed: Option<bool>,
+    endpoint: &str,
+) -> Result<(), Error> {
+    if !wants_reverse || is_reversed == Some(true) {
+        return Ok(());
+    }
+    let (message, cause) =
+        ("the node cannot list in reverse", format!("{endpoint} runs a release before 0.7"));
+    Err(Error::Rejected(Detail::of(
+        Diagnostic::new(errors::NOT_IMPLEMENTED, message, cause, "upgrade all nodes"),
+        endpoint,
+    )))
+}
+
+fn first_keys(prefix: &str, after: Option<&str>, limit: u32) -> v1::ListKeysRequest {
+    v1::ListKeysRequest {
+        prefix: prefix.to_owned(),
+        after: after.map(str::to_owned),
+        limit,
+        ..Default::default()
     }
 }
 
@@ -103,7 +147,7 @@ impl Client {
     pub async fn describe(&self, key: &str) -> Result<Option<Description>, Error> {
         let call =
             |c| async move { kv(c).describe(v1::GetRequest { key: key.to_owned(), stale: None }).await };
-        match self.run(Some(key), true, call).await {
+        match self.run(Target::Leader(key), true, call).await {
             Ok((answer, node)) => Description::of(answer.into_inner(), &node.address).map(Some),
             Err(Error::NotFound(_)) => Ok(None),
             Err(e) if is_unimplemented(&e) => Ok(self.get(key).await?.map(Description::without_ttl)),
@@ -119,7 +163,10 @@ impl Client {
     ) -> Result<Stale<Option<Description>>, Error> {
         let stale = Some(v1::StaleRead::within(age_max));
         let call = |c| async move { kv(c).describe(v1::GetRequest { key: key.to_owned(), stale }).await };
-        match self.hedge(stale::HEDGE_DELAY, Retry::UntilResponse, key, Effect::Read, call).await {
+        match self
+            .hedge(stale::HEDGE_DELAY, Retry::UntilResponse, Target::Leader(key), Effect::Read, call)
+            .await
+        {
             Ok((answer, node)) => {
                 let staleness = answer.get_ref().stale;
                 Ok(Stale::of(Some(Description::of(answer.into_inner(), &node.address)?), staleness))
@@ -137,7 +184,7 @@ impl Client {
     ///
     /// A key that exists throughout is listed, but a page is no snapshot. Each call asks every node.
     pub async fn list_keys(&self, prefix: &str, after: Option<&str>, limit: u32) -> Result<KeyPage, Error> {
-        Ok(self.list_page(prefix, after, limit, None).await?.value)
+        Ok(self.list_page(&first_keys(prefix, after, limit)).await?.value)
     }
 
     /// Like [`Client::list_keys`], as a stale read: see [`Client::get_stale`]. Check [`KeyPage::partitions_missing`].
@@ -148,26 +195,20 @@ impl Client {
         limit: u32,
         age_max: Option<Duration>,
     ) -> Result<Stale<KeyPage>, Error> {
-        self.list_page(prefix, after, limit, Some(v1::StaleRead::within(age_max))).await
+        let stale = Some(v1::StaleRead::within(age_max));
+        self.list_page(&v1::ListKeysRequest { stale, ..first_keys(prefix, after, limit) }).await
     }
 
-    async fn list_page(
-        &self,
-        prefix: &str,
-        after: Option<&str>,
-        limit: u32,
-        stale: Option<v1::StaleRead>,
-    ) -> Result<Stale<KeyPage>, Error> {
-        let call = |c| async move {
-            let (prefix, after) = (prefix.to_owned(), after.map(str::to_owned));
-            kv(c).list_keys(v1::ListKeysRequest { prefix, after, limit, stale }).await
-        };
-        let (answer, _) = match stale {
+    pub(crate) async fn list_page(&self, request: &v1::ListKeysRequest) -> Result<Stale<KeyPage>, Error> {
+        let call = |c| async move { kv(c).list_keys(request.clone()).await };
+        let (answer, node) = match request.stale {
             Some(_) => {
-                self.hedge(LISTING_HEDGE_DELAY, Retry::UntilResponse, prefix, Effect::Read, call).await?
+                self.hedge(LISTING_HEDGE_DELAY, Retry::UntilResponse, Target::Near, Effect::Read, call)
+                    .await?
             }
-            None => self.run(Some(prefix), true, call).await?,
+            None => self.run(Target::Near, true, call).await?,
         };
+        check_order(request.reverse, answer.get_ref().is_reversed, &node.address)?;
         let stale = answer.get_ref().stale;
         Ok(Stale::of(KeyPage::of(answer.into_inner()), stale))
     }

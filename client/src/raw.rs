@@ -5,6 +5,7 @@
 
 use crate::attempts::Effect;
 use crate::error::Error;
+use crate::route::Target;
 use crate::{Channel, Client};
 use proto::etcd::etcdserverpb as etcd;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
@@ -23,7 +24,7 @@ macro_rules! unary {
                 let request = <$request>::clone(&request);
                 async move { $service::new(channel).max_decoding_message_size(usize::MAX).$method(request).await }
             };
-            Ok(self.run_as(None, Effect::$effect, call).await?.0.into_inner())
+            Ok(self.run_as($crate::route::Target::Endpoint, Effect::$effect, call).await?.0.into_inner())
         }
     };
 }
@@ -38,7 +39,7 @@ impl Client {
         attempt_max: Duration,
         call: impl Fn(Channel) -> A,
     ) -> Result<T, Error> {
-        Ok(self.run_within(attempt_max, None, Effect::Idempotent, call).await?.0)
+        Ok(self.run_within(attempt_max, Target::Endpoint, Effect::Idempotent, call).await?.0)
     }
 
     unary! {

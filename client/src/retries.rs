@@ -7,6 +7,7 @@ use crate::attempts::{Attempts, Effect, Next};
 use crate::channel::Channel;
 use crate::error::{Error, FailedAttempt};
 use crate::pool::Node;
+use crate::route::Target;
 use http::HeaderValue;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,7 +25,7 @@ pub(crate) struct Sending {
 /// The state of a call between its attempts.
 pub(crate) struct Retries<'a> {
     client: &'a Client,
-    key: Option<&'a str>,
+    target: Target<'a>,
     effect: Effect,
     begin: Instant,
     deadline: Instant,
@@ -43,16 +44,11 @@ pub(crate) struct Retries<'a> {
 }
 
 impl<'a> Retries<'a> {
-    pub(crate) fn new(
-        client: &'a Client,
-        attempt_max: Duration,
-        key: Option<&'a str>,
-        effect: Effect,
-    ) -> Self {
+    pub(crate) fn new(client: &'a Client, attempt_max: Duration, target: Target<'a>, effect: Effect) -> Self {
         let begin = Instant::now();
         Retries {
             client,
-            key,
+            target,
             effect,
             begin,
             deadline: begin + client.0.config.deadline,
@@ -81,7 +77,7 @@ impl<'a> Retries<'a> {
                     Some(pause) => tokio::time::sleep(pause).await,
                 }
             }
-            let Some(node) = self.client.pick(self.key, self.attempt) else {
+            let Some(node) = self.client.pick(self.target, self.attempt) else {
                 return Err(Error::CannotConnect { tried: Vec::new() });
             };
             let channel = self.connect(&node).await;

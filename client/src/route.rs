@@ -1,4 +1,4 @@
-//! Client-side routing: maps a key to the leader of its partition, from one node's recent view of the ring.
+//! Client-side routing: chooses a call's first node, from one node's recent view of the ring.
 //!
 //! Routes are only hints. A stale one costs an extra hop, since any node can serve any key.
 
@@ -7,39 +7,97 @@ use proto::v1;
 use ring::{Partitions, Space};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-/// The leader of each partition.
-#[derive(Debug)]
+/// A member is as near as the nearest node if its calls take at most half as long again, plus this. That spans the zones of a region.
+const NEAR_MARGIN: Duration = Duration::from_millis(2);
+
+/// Where a call goes first. Without a route, it goes to the endpoints in their order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Target<'a> {
+    /// The leader of this key or collection, or else a near member.
+    Leader(&'a str),
+    /// Any of the nearest members.
+    Near,
+    /// The endpoints, for a call whose result depends on the node.
+    Endpoint,
+}
+
+impl<'a> Target<'a> {
+    /// For a call with several keys, of which this is the first.
+    pub(crate) fn of(first_key: Option<&'a str>) -> Target<'a> {
+        first_key.map_or(Target::Near, Target::Leader)
+    }
+}
+
+/// The reachable members, and the leader of each partition.
+#[derive(Debug, Default)]
 pub(crate) struct Routes {
-    partitions: Partitions,
+    partitions: Option<Partitions>,
     /// `None` if the leader is unknown, or unreachable from this client.
     leaders: Vec<Option<Arc<Node>>>,
+    members: Vec<Arc<Node>>,
+    /// The node that gave the view. It may be a proxy that is nearer than every reachable member.
+    source: Option<Arc<Node>>,
+}
+
+fn partitions_of(view: &v1::LeadersResponse) -> Option<Partitions> {
+    let space = Space::new(u8::try_from(view.replication_factor).ok()?)?;
+    Partitions::new(space, u32::try_from(view.leaders.len()).ok()?)
 }
 
 impl Routes {
-    /// Builds routes from a node's view of the leaders and the reachable nodes, keyed by ID.
-    pub(crate) fn new(view: &v1::LeadersResponse, nodes: &BTreeMap<String, Arc<Node>>) -> Option<Routes> {
-        let space = Space::new(u8::try_from(view.replication_factor).ok()?)?;
-        let partitions = Partitions::new(space, u32::try_from(view.leaders.len()).ok()?)?;
-        let node = |index: &u32| nodes.get(view.nodes.get(usize::try_from(*index).ok()?)?).cloned();
-        Some(Routes { partitions, leaders: view.leaders.iter().map(node).collect() })
+    /// Builds routes from the view of `source` and the reachable members, keyed by ID.
+    pub(crate) fn new(
+        view: Option<&v1::LeadersResponse>,
+        members: &BTreeMap<String, Arc<Node>>,
+        source: &Arc<Node>,
+    ) -> Routes {
+        let node = |index: &u32| members.get(view?.nodes.get(usize::try_from(*index).ok()?)?).cloned();
+        Routes {
+            partitions: view.and_then(partitions_of),
+            leaders: view.iter().flat_map(|view| &view.leaders).map(node).collect(),
+            members: members.values().cloned().collect(),
+            source: Some(Arc::clone(source)),
+        }
     }
 
-    /// The leader of `key`, if it is known and has not failed recently.
-    pub(crate) fn leader_of(&self, key: &str) -> Option<&Arc<Node>> {
-        let partition = self.partitions.locate(key.as_bytes()).0;
+    /// The member for a call's first attempt, if a suitable one has not failed recently.
+    pub(crate) fn node_for(&self, target: Target<'_>) -> Option<Arc<Node>> {
+        let node = match target {
+            Target::Leader(key) => self.leader_of(key).or_else(|| self.any_near()),
+            Target::Near => self.any_near(),
+            Target::Endpoint => None,
+        };
+        node.cloned()
+    }
+
+    fn leader_of(&self, key: &str) -> Option<&Arc<Node>> {
+        let partition = self.partitions.as_ref()?.locate(key.as_bytes()).0;
         self.leaders.get(usize::try_from(partition.0).ok()?)?.as_ref().filter(|node| node.is_healthy())
+    }
+
+    fn any_near(&self) -> Option<&Arc<Node>> {
+        let distance = |node: &Arc<Node>| node.link().distance().filter(|_| node.is_healthy());
+        let nearest = self.members.iter().chain(&self.source).filter_map(distance).min()?;
+        let is_near =
+            |node: &&Arc<Node>| distance(node).is_some_and(|took| took <= nearest * 3 / 2 + NEAR_MARGIN);
+        let near: Vec<_> = self.members.iter().filter(is_near).collect();
+        near.get(usize::from(rand::random::<u16>()).checked_rem(near.len())?).copied()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::collections::BTreeSet;
+
+    fn node(address: &str) -> Arc<Node> {
+        Arc::new(Node::new(address, &crate::Client::builder([address]), None))
+    }
 
     fn nodes(ids: &[&str]) -> BTreeMap<String, Arc<Node>> {
-        let node =
-            |id: &&str| ((*id).to_owned(), Arc::new(Node::new(id, &crate::Client::builder([*id]), None)));
-        ids.iter().map(node).collect()
+        ids.iter().map(|id| ((*id).to_owned(), node(id))).collect()
     }
 
     /// Node b leads the partition of "apple", and node a all others.
@@ -49,23 +107,47 @@ mod tests {
         v1::LeadersResponse { replication_factor: 3, nodes: vec!["a".into(), "b".into()], leaders }
     }
 
+    /// The nodes that many calls are routed to.
+    fn used(routes: &Routes, target: Target<'_>) -> String {
+        let all = (0..200).filter_map(|_| routes.node_for(target)).map(|node| node.address.clone());
+        all.collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
     #[test]
     fn a_key_is_routed_to_its_leader_while_that_is_reachable() {
         let all = nodes(&["a", "b"]);
-        let routes = Routes::new(&view(), &all).expect("valid");
-        assert_eq!(routes.leader_of("apple").expect("known").address, "b");
-        assert_eq!(routes.leader_of("pear").expect("known").address, "a");
+        let routes = Routes::new(Some(&view()), &all, &all["a"]);
+        assert_eq!(used(&routes, Target::Leader("apple")), "b");
+        assert_eq!(used(&routes, Target::Leader("pear")), "a");
         all["b"].start_cooldown();
-        assert!(routes.leader_of("apple").is_none());
-        assert!(Routes::new(&view(), &nodes(&["a"])).expect("valid").leader_of("apple").is_none());
+        assert_eq!(used(&routes, Target::Leader("apple")), "");
+        assert_eq!(used(&Routes::new(Some(&view()), &nodes(&["a"]), &all["a"]), Target::Leader("apple")), "");
     }
 
     #[test]
     fn a_malformed_view_gives_no_route() {
         let all = nodes(&["a", "b"]);
-        assert!(Routes::new(&v1::LeadersResponse::default(), &all).is_none());
-        assert!(Routes::new(&v1::LeadersResponse { leaders: vec![0; 3], ..view() }, &all).is_none());
-        let routes = Routes::new(&v1::LeadersResponse { leaders: vec![7; 4], ..view() }, &all);
-        assert!(routes.expect("valid").leader_of("apple").is_none());
+        for leaders in [vec![], vec![0; 3], vec![7; 4]] {
+            let routes = Routes::new(Some(&v1::LeadersResponse { leaders, ..view() }), &all, &all["a"]);
+            assert_eq!(used(&routes, Target::Leader("apple")), "");
+        }
+    }
+
+    #[test]
+    fn other_calls_are_spread_over_the_nearest_members() {
+        let (all, proxy) = (nodes(&["a", "b", "c", "d", "e"]), node("proxy"));
+        for (id, took_ms) in [("a", 10), ("a", 90), ("b", 16), ("c", 60), ("d", 70)] {
+            all[id].link().record_call(Duration::from_millis(took_ms));
+        }
+        let routes = Routes::new(None, &all, &proxy);
+        assert_eq!(
+            [Target::Near, Target::Leader("k"), Target::Endpoint].map(|t| used(&routes, t)),
+            ["ab", "ab", ""]
+        );
+        all["a"].start_cooldown();
+        all["b"].start_cooldown();
+        assert_eq!(used(&routes, Target::Near), "cd");
+        proxy.link().record_call(Duration::from_millis(1));
+        assert_eq!(used(&routes, Target::Near), "");
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::channel::Channel;
 use crate::find::optional_value;
+use crate::route::Target;
 use crate::{Client, Entry, Error, Find, FindPage, KeyPage};
 use proto::v1;
 use proto::v1::snapshots_client::SnapshotsClient;
@@ -52,7 +53,7 @@ impl Client {
 
     async fn open_snapshot(&self, ttl_seconds: u32) -> Result<Snapshot, Error> {
         let call = |c| async move { snapshots(c).open(v1::OpenSnapshotRequest { ttl_seconds }).await };
-        match self.run(None, true, call).await {
+        match self.run(Target::Near, true, call).await {
             Ok((answer, _)) => Ok(Snapshot { client: self.clone(), id: answer.into_inner().snapshot }),
             Err(Error::Rejected(mut detail)) if detail.status == tonic::Code::Unimplemented => {
                 detail.message = "the node has no snapshots".to_owned();
@@ -94,7 +95,7 @@ impl Snapshot {
             let request = &v1::SnapshotGetRequest { snapshot: self.id.clone(), keys: part };
             let call = |c| async move { snapshots(c).get(request.clone()).await };
             let (answer, node) =
-                self.client.run(request.keys.first().map(String::as_str), true, call).await?;
+                self.client.run(Target::of(request.keys.first().map(String::as_str)), true, call).await?;
             let v1::SnapshotGetResponse { documents, unread_keys } = answer.into_inner();
             if unread_keys.len() >= request.keys.len() {
                 return Err(Error::malformed_response(&node.address, "no key was read"));
@@ -115,7 +116,7 @@ impl Snapshot {
             let (snapshot, prefix, after) = (self.id.clone(), prefix.to_owned(), after.map(str::to_owned));
             snapshots(c).list_keys(v1::SnapshotListKeysRequest { snapshot, prefix, after, limit }).await
         };
-        Ok(KeyPage::of(self.client.run(Some(prefix), true, call).await?.0.into_inner()))
+        Ok(KeyPage::of(self.client.run(Target::Near, true, call).await?.0.into_inner()))
     }
 
     /// Like [`Client::find`]. All pages show the same instant, so [`Find::at`] has no effect.
@@ -127,7 +128,7 @@ impl Snapshot {
                 .find(v1::SnapshotFindRequest { snapshot, prefix, filter, limit, page, keys_only })
                 .await
         };
-        let (answer, node) = self.client.run(Some(&find.0.prefix), true, call).await?;
+        let (answer, node) = self.client.run(Target::Near, true, call).await?;
         FindPage::of(answer.into_inner(), find, &node.address)
     }
 
@@ -139,7 +140,7 @@ impl Snapshot {
         loop {
             let request = &next;
             let call = |c| async move { snapshots(c).list_collections(request.clone()).await };
-            let answer = self.client.run(None, true, call).await?.0.into_inner();
+            let answer = self.client.run(Target::Near, true, call).await?.0.into_inner();
             all.extend(
                 answer.collections.into_iter().map(|collection| (collection.name, collection.revision)),
             );
@@ -159,7 +160,7 @@ impl Snapshot {
 async fn release(client: Client, snapshot: String) {
     let request = &v1::ReleaseSnapshotRequest { snapshot };
     let call = |c| async move { snapshots(c).release(request.clone()).await };
-    _ = tokio::time::timeout(RELEASE_TIMEOUT, client.run(None, true, call)).await;
+    _ = tokio::time::timeout(RELEASE_TIMEOUT, client.run(Target::Endpoint, true, call)).await;
 }
 
 impl Drop for Snapshot {

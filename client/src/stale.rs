@@ -3,6 +3,7 @@
 use crate::attempts::Effect;
 use crate::calls::kv;
 use crate::hedge::Retry;
+use crate::route::Target;
 use crate::{Client, Detail, Entry, Error};
 use proto::client_api::value_from_wire;
 use proto::stale::{AGE_METADATA, STALE_METADATA};
@@ -67,7 +68,7 @@ impl Client {
             let request = request.clone();
             async move { kv(c).get(request).await }
         };
-        match self.hedge(HEDGE_DELAY, Retry::UntilResponse, key, Effect::Read, call).await {
+        match self.hedge(HEDGE_DELAY, Retry::UntilResponse, Target::Leader(key), Effect::Read, call).await {
             Ok((answer, node)) => {
                 let v1::GetResponse { value, version, stale } = answer.into_inner();
                 let value = value_from_wire(value);

@@ -61,6 +61,17 @@ impl Transaction {
         self.one(put).await.map(drop)
     }
 
+    /// Like [`Transaction::put`], but the key keeps its time of expiry. It needs feature level 5.
+    pub async fn put_keeping_ttl(&self, key: &str, value: &Value) -> Result<(), Error> {
+        self.one(Operation::put(key, value, Condition::Always).keeping_ttl()).await.map(drop)
+    }
+
+    /// Makes `key` expire `ttl` after the commit, or with `None` never. If the key does not exist, the transaction can no longer
+    /// commit. It needs feature level 5.
+    pub async fn set_ttl(&self, key: &str, ttl: Option<Duration>) -> Result<(), Error> {
+        self.one(Operation::set_ttl(key, ttl, Condition::Always)).await.map(drop)
+    }
+
     /// Changes a part of the document at `key`. If that fails, the transaction can no longer commit. It needs feature level 4.
     pub async fn patch(&self, key: &str, patch: &Patch) -> Result<(), Error> {
         self.one(Operation::patch(key, patch, Condition::Always)).await.map(drop)

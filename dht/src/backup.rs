@@ -67,6 +67,7 @@ impl Backups {
         let next = match request {
             _ if !ctx.ring_has(Capability::Backups) => Next::Reply(Err(BackupError::UpgradeNotFinished)),
             BackupRequest::Begin => Cut::new(ctx, None).pin(ctx),
+            BackupRequest::BeginPartial { skipped } => Cut::partial(ctx, skipped).pin(ctx),
             BackupRequest::BeginCollection { collection } => {
                 match limits::check_edit(&ctx.config, &collection, None) {
                     Some(failure) => Next::Reply(Err(BackupError::Failed(failure))),

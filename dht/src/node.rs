@@ -647,7 +647,7 @@ impl DhtNode {
     }
 
     fn begin_sweep(&mut self, id: RequestId, query: SweepQuery) {
-        match self.admission_failure().or_else(|| limits::check_sweep(&self.ctx.config, &query.target)) {
+        match self.admission_failure().or_else(|| limits::check_sweep(&self.ctx, &query.target)) {
             None => self.sweeps.begin(&mut self.ctx, id, query, |id| self.gateway.cached_leader(id)),
             Some(failure) => self.ctx.reply(id, Reply::Failed(failure)),
         }

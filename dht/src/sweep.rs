@@ -57,8 +57,9 @@ struct PageDraft {
 }
 
 impl PageDraft {
-    fn new(budget: PageBudget, end: Option<Key>) -> PageDraft {
-        let mut merge = PageMerge::new(to_usize(budget.keys_max), to_usize(budget.bytes_max));
+    fn new(target: &SweepTarget, budget: PageBudget, end: Option<Key>) -> PageDraft {
+        let mut merge = PageMerge::new(to_usize(budget.keys_max), to_usize(budget.bytes_max))
+            .reversed(target.is_reversed());
         merge.add([], end);
         PageDraft { merge, plan: SweepPlan::default() }
     }
@@ -99,7 +100,7 @@ struct PendingSweep {
 
 impl PendingSweep {
     fn ask(&mut self, ctx: &mut Context, node: NodeRef, part: u32, partitions: PartitionSet) {
-        if !ctx.peer_has(node.id, Capability::Sweeps) {
+        if !ctx.peer_has(node.id, self.query.target.capability()) {
             return;
         }
         let mut query = self.query.clone();
@@ -198,7 +199,7 @@ impl Sweeps {
             id: ctx.next_id(),
             request,
             missing,
-            draft: PageDraft::new(query.budget, end),
+            draft: PageDraft::new(&query.target, query.budget, end),
             asked: BTreeMap::new(),
             has_asked_all: query.snapshot.is_none() && !ctx.all_have(Capability::Sweeps),
             progress_at: ctx.now,

@@ -19,7 +19,7 @@ mod stop;
 
 use crate::listen::{Sockets, better_address};
 use crate::run_error::RunError;
-use crate::seeds::{StartMode, StartRequest, start_and_resolve};
+use crate::seeds::{Lookup, StartMode, StartRequest, start_and_resolve};
 use crate::setup::Setup;
 use crate::{PROTOCOLS, welcome};
 use config::log_filter::STARTUP_TARGET;
@@ -29,7 +29,6 @@ use futures_util::FutureExt;
 use http_server::ClientServer;
 use load::Loaded;
 use messages::Event;
-use parking_lot::Mutex;
 use ring::{NodeKind, NodeRef};
 use runtime::budget::{Account, Class};
 use runtime::event_loop::{self, Clock, LoopSetup, LoopThread};
@@ -98,7 +97,7 @@ struct NodeProcess {
     shutdown: CancellationToken,
     drain: Drain,
     joined: watch::Sender<bool>,
-    dns_failures: Arc<Mutex<Vec<String>>>,
+    lookup: Arc<Lookup>,
     /// What the join addresses last answered.
     denied: Option<String>,
     /// Where `status` and `/readyz` read what the node waits for.
@@ -175,7 +174,7 @@ impl NodeProcess {
         let tracer = tracer(settings, node, clock, &peers)?;
         let shutdown = CancellationToken::new();
         let (joined, joined_seen) = watch::channel(false);
-        let dns_failures = Arc::new(Mutex::new(Vec::new()));
+        let lookup = Arc::new(Lookup::default());
         let virtual_nodes = virtual_nodes(&setup, node, sockets.client_addr);
         let mut info = server_info(&setup, &sockets, &peers);
         (info.virtual_nodes, info.disk) = (Some(Arc::clone(&virtual_nodes)), disk);
@@ -222,7 +221,7 @@ impl NodeProcess {
             tasks.spawn(opened.cancelled_owned().then(|()| dns::serve(dns, api)));
         }
         let superseded = JoinSet::from_iter([copies::superseded(peers.watch_duplicates(), handle.clone())]);
-        tasks.spawn(start_and_resolve(start, handle.clone(), joined_seen, Arc::clone(&dns_failures)));
+        tasks.spawn(start_and_resolve(start, handle.clone(), joined_seen, Arc::clone(&lookup)));
         Ok(NodeProcess {
             setup,
             mode,
@@ -236,7 +235,7 @@ impl NodeProcess {
             shutdown,
             drain,
             joined,
-            dns_failures,
+            lookup,
             denied: None,
             join_obstacle,
             restart: None,
@@ -308,7 +307,7 @@ impl NodeProcess {
     }
 
     fn join_timeout(&self, waited: Duration) -> RunError {
-        let mut reasons: Vec<String> = self.dns_failures.lock().clone();
+        let mut reasons: Vec<String> = self.lookup.failures.lock().clone();
         if !reasons.is_empty() && reasons.len() >= self.setup.settings.join.len() {
             return RunError::Unresolved { waited, reasons };
         }
@@ -349,7 +348,13 @@ fn start_request(settings: &Settings, sockets: &Sockets, is_restored: bool, is_r
         StartMode::Join
     };
     let (hosts, replication_factor) = (settings.join.clone(), settings.required_replication_factor());
-    StartRequest { hosts, mode, replication_factor, own: (sockets.bound, sockets.addr) }
+    StartRequest {
+        hosts,
+        mode,
+        replication_factor,
+        own: (sockets.bound, sockets.addr),
+        is_throwaway: settings.is_dev,
+    }
 }
 
 fn virtual_nodes(setup: &Setup, first: NodeRef, client: SocketAddr) -> Arc<VirtualNodes> {

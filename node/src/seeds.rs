@@ -67,6 +67,8 @@ pub(crate) struct StartRequest {
     pub(crate) replication_factor: Option<u8>,
     /// This node's bound and advertised address. A seed equal to the first is replaced by the second.
     pub(crate) own: (SocketAddr, SocketAddr),
+    /// Whether its ports are free ones that no ring knows, so that a new ring need not wait for a former one.
+    pub(crate) is_throwaway: bool,
 }
 
 impl StartRequest {
@@ -89,7 +91,8 @@ impl StartRequest {
         if self.mode == StartMode::Create && !seeds.is_empty() {
             seeds.push(self.own.1);
         }
-        let skip_probation = test_hooks::skips_probation() && seeds.iter().all(|s| *s == self.own.1);
+        let skip_probation =
+            (self.is_throwaway || test_hooks::skips_probation()) && seeds.iter().all(|s| *s == self.own.1);
         Request::Start { seeds, skip_probation, replication_factor: self.replication_factor }
     }
 }
@@ -100,12 +103,19 @@ fn is_bound(addr: SocketAddr, bound: SocketAddr) -> bool {
     addr == bound || bound.ip().is_unspecified() && addr.port() == bound.port() && is_here()
 }
 
+/// What the latest lookup of the join addresses has found.
+#[derive(Debug, Default)]
+pub(crate) struct Lookup {
+    pub(crate) addresses: Mutex<Vec<SocketAddr>>,
+    pub(crate) failures: Mutex<Vec<String>>,
+}
+
 /// Starts the core as soon as a host resolves, and keeps its seed addresses up to date.
 pub(crate) async fn start_and_resolve(
     start: StartRequest,
     handle: NodeHandle,
     joined: watch::Receiver<bool>,
-    failures: Arc<Mutex<Vec<String>>>,
+    lookup: Arc<Lookup>,
 ) {
     let mut is_started = false;
     let mut known = Vec::new();
@@ -119,7 +129,8 @@ pub(crate) async fn start_and_resolve(
             let all: BTreeSet<SocketAddr> = seeds.into_iter().chain(known.iter().copied()).collect();
             seeds = all.into_iter().collect();
         }
-        record_failures(&failures, failed);
+        record_failures(&lookup.failures, failed);
+        lookup.addresses.lock().clone_from(&seeds);
         // Without any address, the core would assume that it is the first node.
         if matches!(start.mode, StartMode::Create | StartMode::Restored) || !seeds.is_empty() {
             if seeds != known {

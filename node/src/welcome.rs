@@ -47,6 +47,15 @@ pub(crate) fn serving(info: &WelcomeInfo) {
     print_if_terminal(&screen(info));
 }
 
+/// Prints the line of JSON with which `kvnode dev` says that it serves.
+pub(crate) fn print_address(clients: SocketAddr) {
+    let pid = std::process::id();
+    if writeln!(io::stdout(), r#"{{"endpoint":"{clients}","url":"http://{clients}","pid":{pid}}}"#).is_err() {
+        // The parent has gone, perhaps before the command began to watch it. Nobody can learn the address.
+        std::process::exit(0);
+    }
+}
+
 fn screen(f: &WelcomeInfo) -> String {
     let at = if f.clients == DEFAULT_ENDPOINT { String::new() } else { format!(" --endpoint {}", f.clients) };
     let secret = f.secret_file.as_ref().map_or_else(String::new, |path| {

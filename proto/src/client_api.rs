@@ -36,6 +36,9 @@ pub enum WireError {
     /// More than one field of an operation is set.
     #[error("an Operation with more than one kind")]
     SeveralKinds,
+    /// A range inside an edit is reversed.
+    #[error("a range with 'reverse' inside an edit")]
+    ReverseInEdit,
     /// An enum value other than `NULL_VALUE`.
     #[error("a null_value other than NULL_VALUE")]
     BadNull,

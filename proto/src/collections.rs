@@ -12,7 +12,7 @@ use crate::v1::edit_result::Kind as Outcome;
 use crate::v1::span::Kind as Keys;
 use crate::v1::update_item::Kind as Computation;
 use store::collection::{
-    CollectionItem, Compare, CompareOperand, KeyRange, Op, Projection, Put, RangeEnd, RangeQuery,
+    CollectionItem, Compare, CompareOperand, KeyRange, Op, Projection, Put, RangeEnd, RangeOrder, RangeQuery,
     RangeResult, Relation, RevisionEvents, Txn, TxnOpResult, TxnResult, Update,
 };
 use store::patch::Patch;
@@ -52,9 +52,10 @@ pub fn range_from_wire(range: v1::RangeRequest) -> Result<RangeQuery, WireError>
         Err(_) => return Err(WireError::NoKind("Shows")),
     };
     let mut span = span_from_wire(range.span);
-    if !range.after.is_empty() {
-        // The immediate successor of a key is that key with a zero byte appended.
-        let next = Key::new(&[range.after.as_bytes(), b"\0"].concat());
+    if range.reverse && !range.after.is_empty() {
+        span.end_before(&key(&range.after));
+    } else if !range.after.is_empty() {
+        let next = key(&range.after).successor();
         if next > span.from {
             if span.until == RangeEnd::SingleKey {
                 span.until = RangeEnd::Before(span.from.clone());
@@ -62,7 +63,8 @@ pub fn range_from_wire(range: v1::RangeRequest) -> Result<RangeQuery, WireError>
             span.from = next;
         }
     }
-    Ok(RangeQuery { revision: range.revision, limit: range.limit, projection, ..RangeQuery::of(span) })
+    let order = RangeOrder { is_descending: range.reverse, ..RangeOrder::default() };
+    Ok(RangeQuery { revision: range.revision, limit: range.limit, order, projection, ..RangeQuery::of(span) })
 }
 
 fn compare(wire: v1::Compare) -> Result<Compare, WireError> {
@@ -93,6 +95,7 @@ fn operation(wire: v1::EditOperation) -> Result<Op, WireError> {
         }),
         Operation::Delete(d) => Op::Delete { span: span_from_wire(d.span), include_previous: d.shows_before },
         Operation::Range(r) if r.stale.is_some() => return Err(WireError::StaleInTransaction),
+        Operation::Range(r) if r.reverse => return Err(WireError::ReverseInEdit),
         Operation::Range(r) => Op::Range(range_from_wire(r)?),
         Operation::Edit(e) => Op::Txn(Box::new(edit_from_wire(e)?)),
         Operation::Update(u) => Op::Update(Box::new(Update::new(key(&u.key), change(u.kind)?))),
@@ -142,6 +145,7 @@ fn range_to_wire(ranged: &RangeResult) -> v1::RangeResponse {
         is_more: ranged.has_more,
         revision: ranged.revision,
         stale: None,
+        is_reversed: None,
     }
 }
 

@@ -90,6 +90,43 @@ pub enum Change {
         /// The TTL that the key gets if it has none.
         ttl_ms: u64,
     },
+    /// Gives an existing key a new version with the same value and another TTL. Needs feature level 5.
+    SetTtl {
+        /// The minimum time until the key expires. Without one, it does not expire.
+        ttl_ms: Option<u64>,
+        /// The precondition.
+        condition: Condition,
+    },
+    /// Changes the value, and leaves a TTL running. Needs feature level 5.
+    KeepingTtl(Box<ValueChange>),
+}
+
+/// The changes that can leave a TTL running. A nested [`Change`] would let a message recurse without limit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ValueChange {
+    /// As [`Change::Put`].
+    Put(Value, Condition),
+    /// As [`Change::TestAndSet`], with the expected and the new value.
+    TestAndSet(Value, Value),
+    /// As [`Change::AddOnNumber`].
+    AddOnNumber(Value),
+    /// As [`Change::AddDelOnList`], with the elements to prepend and to remove.
+    AddDelOnList(Value, Value),
+    /// As [`Change::Patch`].
+    Patch(Patch, Condition),
+}
+
+impl ValueChange {
+    /// The change that has the same effect on the value.
+    pub fn to_change(&self) -> Change {
+        match self.clone() {
+            ValueChange::Put(value, condition) => Change::Put { value, condition },
+            ValueChange::TestAndSet(old, new) => Change::TestAndSet { old, new },
+            ValueChange::AddOnNumber(by) => Change::AddOnNumber { by },
+            ValueChange::AddDelOnList(add, remove) => Change::AddDelOnList { add, remove },
+            ValueChange::Patch(patch, condition) => Change::Patch { patch, condition },
+        }
+    }
 }
 
 /// The name of a value type.
@@ -185,6 +222,44 @@ impl Patch {
 }
 
 impl Change {
+    /// The same write, but one that leaves the key's TTL running. A deletion and a change that sets a TTL stay as they are.
+    pub fn keeping_ttl(self) -> Change {
+        Change::KeepingTtl(Box::new(match self {
+            Change::Put { value, condition } => ValueChange::Put(value, condition),
+            Change::TestAndSet { old, new } => ValueChange::TestAndSet(old, new),
+            Change::AddOnNumber { by } => ValueChange::AddOnNumber(by),
+            Change::AddDelOnList { add, remove } => ValueChange::AddDelOnList(add, remove),
+            Change::Patch { patch, condition } => ValueChange::Patch(patch, condition),
+            Change::PutFor { .. }
+            | Change::Delete { .. }
+            | Change::AddOnNumberFor { .. }
+            | Change::SetTtl { .. }
+            | Change::KeepingTtl(_) => return self,
+        }))
+    }
+
+    /// The patch that it applies, if it is one.
+    pub fn patch(&self) -> Option<&Patch> {
+        if let Change::Patch { patch, .. } = self {
+            Some(patch)
+        } else if let Change::KeepingTtl(change) = self
+            && let ValueChange::Patch(patch, _) = &**change
+        {
+            Some(patch)
+        } else {
+            None
+        }
+    }
+
+    /// The TTL that it starts, whether or not the key has one.
+    pub fn new_ttl_ms(&self) -> Option<u64> {
+        if let Change::PutFor { ttl_ms, .. } | Change::SetTtl { ttl_ms: Some(ttl_ms), .. } = self {
+            Some(*ttl_ms)
+        } else {
+            None
+        }
+    }
+
     /// Computes the effect of this change on `record`. Values are limited to `value_max_bytes`, and sums also
     /// to [`NUMBER_BYTES_MAX`].
     pub fn apply(&self, record: &Record, value_max_bytes: usize) -> ChangeOutcome {
@@ -216,7 +291,8 @@ impl Change {
     pub fn size_bytes(&self) -> usize {
         let len = |v: &Value| v.as_bytes().len();
         match self {
-            Change::Delete { .. } => 0,
+            Change::Delete { .. } | Change::SetTtl { .. } => 0,
+            Change::KeepingTtl(change) => change.to_change().size_bytes(),
             Change::Put { value, .. } | Change::PutFor { value, .. } => len(value),
             Change::TestAndSet { old, new } => len(old) + len(new),
             Change::AddOnNumber { by } | Change::AddOnNumberFor { by, .. } => len(by),
@@ -227,18 +303,23 @@ impl Change {
 
     /// How much more than its own size it may add to a value.
     pub fn amplification_bytes(&self) -> usize {
-        if let Change::Patch { patch, .. } = self { patch.amplification_bytes() } else { 0 }
+        self.patch().map_or(0, Patch::amplification_bytes)
     }
 
     /// The number of items that it asks to remove from a list.
     pub fn removed_items(&self) -> usize {
+        if let Change::KeepingTtl(change) = self {
+            return change.to_change().removed_items();
+        }
         let Change::AddDelOnList { remove, .. } = self else { return 0 };
         remove.items().map_or(0, Iterator::count)
     }
 
     /// The cost of a list edit or a patch, in bytes scanned. Zero for other changes.
     pub fn edited_bytes(&self, current: Option<&Value>) -> usize {
-        if matches!(self, Change::Patch { .. }) {
+        if let Change::KeepingTtl(change) = self {
+            return change.to_change().edited_bytes(current);
+        } else if matches!(self, Change::Patch { .. }) {
             return self.work_bytes(None, current.map_or(0, |v| v.as_bytes().len())) / PATCH_PASSES_PER_EDIT;
         }
         let Change::AddDelOnList { add, remove } = self else { return 0 };
@@ -250,6 +331,7 @@ impl Change {
     /// Whether the result includes the new value, which the client session then caches.
     pub fn returns_value(&self) -> bool {
         matches!(self, Change::AddOnNumber { .. } | Change::AddOnNumberFor { .. })
+            || matches!(self, Change::KeepingTtl(change) if matches!(**change, ValueChange::AddOnNumber(_)))
     }
 
     fn evaluate(&self, record: &Record) -> ChangeOutcome {
@@ -277,6 +359,12 @@ impl Change {
             Change::AddDelOnList { add, remove } => edit_list(record.value.as_ref(), add, remove),
             Change::Patch { patch, condition } => check_condition(*condition, record)
                 .map_or_else(|| patch.apply(record.value.as_ref()), refused),
+            Change::SetTtl { condition, .. } => match (check_condition(*condition, record), &record.value) {
+                (Some(r), _) => refused(r),
+                (None, None) => refused(ChangeRefusal::NotFound),
+                (None, Some(value)) => ChangeOutcome::Write(Some(value.clone())),
+            },
+            Change::KeepingTtl(change) => change.to_change().evaluate(record),
         }
     }
 }

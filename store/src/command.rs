@@ -412,7 +412,9 @@ impl Action {
     /// and revoking a credential must always work.
     pub fn is_allowed_when_full(&self) -> bool {
         match self {
-            Action::Change { change, .. } => matches!(change, Change::Delete { .. }),
+            Action::Change { change, .. } => {
+                matches!(change, Change::Delete { .. } | Change::SetTtl { ttl_ms: None, .. })
+            }
             Action::Edit { edit, .. } => edit.is_allowed_when_full() || self.edits_ring_collection(),
             Action::Commit { keys, .. } | Action::Lock { keys, .. } => {
                 keys.iter().all(|(_, _, i)| matches!(i, Intent::Keep | Intent::Delete))

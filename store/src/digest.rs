@@ -175,6 +175,7 @@ fn locks(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Writt
             Intent::Delete => (1, 0),
             Intent::Put(_) => (2, 0),
             Intent::PutFor(_, ttl_ms) => (3, ttl_ms),
+            Intent::PutKeepingTtl(_) => (4, 0),
         };
         let value = lock.intent.value().map_or(&[][..], |value| value.as_bytes());
         to.item(key.as_bytes(), numbers(&lock.tx), &[lock.version, kind, ttl_ms], value)?;

@@ -3,6 +3,7 @@
 
 mod level_3;
 mod level_4;
+mod level_5;
 
 use crate::admin::AdminStep;
 use crate::backup::BackupEntry;

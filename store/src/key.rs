@@ -53,6 +53,11 @@ impl Key {
         self.as_bytes() == RING_COLLECTION
     }
 
+    /// The next key in byte order, which extends this one by a zero byte.
+    pub fn successor(&self) -> Key {
+        Key::new(&[self.as_bytes(), b"\0"].concat())
+    }
+
     /// The memory that it keeps alive besides its own size.
     #[inline]
     pub fn heap_bytes(&self) -> usize {

@@ -44,6 +44,7 @@ use crate::transaction::state::TxnState;
 use crate::transaction::{CommitId, Decision, Intent, Lock, TxId};
 use crate::ttl::KeyAge;
 use backup::Pin;
+use core::cmp::Ordering;
 use core::hint::black_box;
 use core::ops::Bound;
 use ring::{NodeId, PartitionId};
@@ -260,11 +261,36 @@ impl Records {
         &'a self,
         start: Bound<&Key>,
     ) -> impl Iterator<Item = (&'a Key, KeyView<'a>)> + use<'a> {
-        let range = (start, Bound::Unbounded);
-        let mut stored = self.records_from(start).peekable();
-        let mut locked = self.locks.range::<Key, _>(range).peekable();
+        let locked = self.locks.range::<Key, _>((start, Bound::Unbounded));
+        self.merge_locks(self.records_from(start), locked, Ordering::Greater)
+    }
+
+    /// Like [`Records::keys_from`], for the keys before `end` in descending order.
+    pub fn keys_before<'a>(
+        &'a self,
+        end: Option<&Key>,
+    ) -> impl Iterator<Item = (&'a Key, KeyView<'a>)> + use<'a> {
+        let stored = self.records.range(Bound::Unbounded, end).rev();
+        let locked =
+            self.locks.range::<Key, _>((Bound::Unbounded, end.map_or(Bound::Unbounded, Bound::Excluded)));
+        self.merge_locks(
+            stored.map(|stored| (stored.key, RecordRef::of(stored))),
+            locked.rev(),
+            Ordering::Less,
+        )
+    }
+
+    /// Merges records and locks that are in the same order. `later` is how a key compares to those before it.
+    fn merge_locks<'a>(
+        &'a self,
+        stored: impl Iterator<Item = (&'a Key, RecordRef<'a>)>,
+        locked: impl Iterator<Item = (&'a Key, &'a Lock)>,
+        later: Ordering,
+    ) -> impl Iterator<Item = (&'a Key, KeyView<'a>)> {
+        let (mut stored, mut locked) = (stored.peekable(), locked.peekable());
         let merged = core::iter::from_fn(move || {
-            let lock = locked.next_if(|(key, _)| stored.peek().is_none_or(|(next, _)| key <= next));
+            let lock =
+                locked.next_if(|(key, _)| stored.peek().is_none_or(|(next, _)| key.cmp(next) != later));
             let (stored_key, record) =
                 stored.next_if(|(key, _)| lock.is_none_or(|(locked, _)| locked == *key)).unzip();
             let (locked_key, lock) = lock.unzip();
@@ -473,6 +499,8 @@ impl Records {
             self.write_keeping_ttl(version, key, value);
             self.expiring.entry(key.clone()).or_insert((version, *ttl_ms));
             return;
+        } else if matches!(change, Change::KeepingTtl(_)) {
+            return self.write_keeping_ttl(version, key, value);
         }
         let ttl_ms = self.ttl_after(key, change);
         self.write(version, key, value);
@@ -483,13 +511,8 @@ impl Records {
 
     /// The TTL that a key has once this change has written it.
     fn ttl_after(&self, key: &Key, change: &Change) -> Option<u64> {
-        if let Change::PutFor { ttl_ms, .. } = change {
-            return Some(*ttl_ms);
-        }
-        matches!(change, Change::Patch { .. })
-            .then(|| self.expiring.get(key))
-            .flatten()
-            .map(|(_, ttl_ms)| *ttl_ms)
+        let restarted = matches!(change, Change::Patch { .. }).then(|| self.expiring.get(key)).flatten();
+        change.new_ttl_ms().or(restarted.map(|(_, ttl_ms)| *ttl_ms))
     }
 
     pub(crate) fn write(&mut self, version: Index, key: &Key, value: Option<crate::Value>) {

@@ -109,6 +109,8 @@ pub enum Intent {
     Put(Value),
     /// The key gets this value, and this TTL in milliseconds. Needs feature level 4.
     PutFor(Value, u64),
+    /// The key gets this value, and a TTL keeps running. Needs feature level 5.
+    PutKeepingTtl(Value),
 }
 
 impl Intent {
@@ -124,7 +126,7 @@ impl Intent {
     pub fn value(&self) -> Option<&Value> {
         match self {
             Intent::Keep | Intent::Delete => None,
-            Intent::Put(value) | Intent::PutFor(value, _) => Some(value),
+            Intent::Put(value) | Intent::PutFor(value, _) | Intent::PutKeepingTtl(value) => Some(value),
         }
     }
 

@@ -35,7 +35,8 @@ fn generate_protocols(root: &Path, out: &Path) {
     let builder = || tonic_prost_build::configure().bytes(".").emit_rerun_if_changed(false).out_dir(out);
     let api = builder().btree_map(".").codec_path("crate::codec::Codec").build_transport(false);
     // A batch has thousands of operations, and few of them have these fields.
-    let api = api.boxed(".kvnode.v1.Operation.patch").boxed(".kvnode.v1.Operation.put_for");
+    let rare = ["patch", "put_for", "set_ttl", "keep_ttl"];
+    let api = rare.iter().fold(api, |api, field| api.boxed(format!(".kvnode.v1.Operation.{field}")));
     api.compile_fds(services).unwrap();
     builder().build_client(false).build_server(false).compile_fds(messages).unwrap();
     let etcd = compile("etcd");

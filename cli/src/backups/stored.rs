@@ -16,11 +16,11 @@ const RINGS_SHOWN: usize = 10;
 // The flags that select among the backups of a destination.
 #[derive(Debug, Default, Args)]
 pub(crate) struct BackupChoice {
-    /// With a destination: ignore backups after this time, such as
-    /// 2026-12-26T03:00Z, or 2h for two hours ago
+    /// With a directory or bucket: use the last backup up to this time, such as 2026-12-26T03:00Z, or 2h
+    /// for two hours ago
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     at: Option<u64>,
-    /// With a destination: only the backups of this ring
+    /// With a directory or bucket: consider only the backups of this ring
     #[arg(long, value_name = "ID", value_parser = parse_ring)]
     ring: Option<RingId>,
 }

@@ -15,6 +15,7 @@ use crate::backups::{file, report};
 use crate::options::ClientOptions;
 use crate::outage;
 use crate::output::{Format, Output, print, print_stderr};
+use crate::partial::{self, Missing};
 use crate::process::block_on;
 use backup::{Reader, Summary};
 use clap::builder::NonEmptyStringValueParser;
@@ -24,13 +25,14 @@ use config::backup::Location;
 use core::pin::pin;
 use destination::encryption::BackupKeys;
 use destination::listing::Listing;
-use download::{Download, interrupted};
+use download::{Download, Extent, interrupted};
 use errors::{Diagnostic, Exit};
 use futures_util::future::{FusedFuture, FutureExt};
 use output_file::{OutputFile, usage};
 use std::io::{self, IsTerminal, Write};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
+use store::Key;
 use tokio::task::block_in_place;
 
 /// Save one consistent instant of the whole ring, or of one collection.
@@ -56,8 +58,8 @@ pub(crate) struct Backup {
     /// Have the ring save to its --backup-to, and wait until that is verified
     #[arg(long, conflicts_with_all = ["file", "collection", "keep", "encrypt"])]
     now: bool,
-    /// With --now: go on with this ring's backups, after a copy of the ring has
-    /// saved to the same destination
+    /// With --now: if a copy of this ring has saved to the same destination, declare that this ring's
+    /// backups are the ones to keep and restore
     #[arg(long, conflicts_with = "file")]
     take_over: bool,
     /// Encrypt the backup with the ring's secret. In S3, that is the default if a
@@ -72,6 +74,10 @@ pub(crate) struct Backup {
     /// to make room for an empty one
     #[arg(long, value_name = "COUNT")]
     keep: Option<NonZeroUsize>,
+    /// Leave out the partitions that have no quorum, name them, and exit with 8.
+    /// The file must not exist, and only 'restore --partial' loads it
+    #[arg(long, conflicts_with_all = ["now", "collection", "keep"])]
+    partial: bool,
     #[command(subcommand)]
     what: Option<BackupCommand>,
 }
@@ -126,8 +132,11 @@ impl Backup {
     }
 
     pub(super) fn run(mut self, target: &ClientOptions, format: Format) -> Result<Exit, Diagnostic> {
-        if self.what.is_some() && (self.now || self.take_over || self.encrypt) {
-            return Err(usage("'list' and 'verify' take no backup", "omit --now, --take-over and --encrypt"));
+        if self.what.is_some() && (self.now || self.take_over || self.encrypt || self.partial) {
+            return Err(usage(
+                "'list' and 'verify' take no backup",
+                "omit --now, --take-over, --encrypt and --partial",
+            ));
         } else if self.now {
             return print(&block_on(false, now::run(target, self.take_over, format))??, format);
         }
@@ -146,16 +155,26 @@ impl Backup {
                 let name = file::name(&source.path);
                 let summary =
                     file::verify(&source, file::ETCD_COLLECTION, format).map_err(|e| e.diagnose(&name))?;
-                return print(
-                    &report::output(&format!("{name} is a valid backup"), &source.path, &summary),
-                    format,
-                );
+                let missing = Missing::of_backup(summary.header.as_ref());
+                let kind = if missing.is_empty() {
+                    "a valid backup"
+                } else {
+                    "undamaged, but only a partial backup"
+                };
+                let mut output = report::output(&format!("{name} is {kind}"), &source.path, &summary);
+                missing.report(&mut output);
+                return print(&output, format);
             }
             (None, _) => {
                 return Err(usage("no destination was given", "run 'kvnode backup list DESTINATION'"));
             }
             _ => return Err(usage("both a file and a subcommand were given", "see 'kvnode backup --help'")),
         };
+        let extent = collection
+            .map_or(if self.partial { Extent::Available } else { Extent::Ring }, Extent::Collection);
+        if self.partial {
+            partial::check_new_file(&path)?;
+        }
         let is_s3 = path.to_string_lossy().starts_with("s3://");
         let keys = if self.encrypt || is_s3 { target.backup_keys() } else { Vec::new() };
         if self.encrypt && keys.is_empty() {
@@ -168,8 +187,9 @@ impl Backup {
         }
         let keys = &BackupKeys::parse(keys)?;
         if file::is_standard(&path) {
-            block_on(true, to_stdout(target, collection, keys, format))??.print_to_stderr(format);
-            return Ok(Exit::Done);
+            let output = block_on(true, to_stdout(target, extent, keys, format))??;
+            output.print_to_stderr(format);
+            return Ok(output.exit);
         } else if (is_s3 || self.encrypt)
             && let Some(location) = stored::location(&path)?
         {
@@ -182,7 +202,7 @@ impl Backup {
             return print(&block_on(true, to_destination(target, &location, keys, format))??, format);
         }
         let destination = OutputFile::new(&path, collection)?;
-        let mut output = block_on(true, to_file(target, collection, &destination, keys, self.keep, format))??;
+        let mut output = block_on(true, to_file(target, extent, &destination, keys, self.keep, format))??;
         if collection.is_none() && has_encrypted_backups(&path) {
             let fix = "delete it, and use --now or --encrypt";
             output.warnings.push(format!(
@@ -210,7 +230,7 @@ async fn to_destination(
     let (storage, client) = (stored::open(location)?, target.connect().await?);
     let (mut retry, mut stop) = (Retry::new(format), pin!(stop_signal().fuse()));
     let (name, summary) = loop {
-        let saved = Download::start(&client, None, format).await.and_then(|download| {
+        let saved = Download::start(&client, Extent::Ring, format).await.and_then(|download| {
             let mut no_copy = io::sink();
             let mut content = download.into_reader(&mut no_copy, stop.as_mut());
             block_in_place(|| destination::manual::save(&*storage, keys, &mut content))
@@ -234,7 +254,7 @@ async fn to_destination(
 
 async fn to_file(
     target: &ClientOptions,
-    collection: Option<&str>,
+    extent: Extent<'_>,
     destination: &OutputFile,
     keys: &BackupKeys,
     keep: Option<NonZeroUsize>,
@@ -245,7 +265,7 @@ async fn to_file(
     let attempts = async {
         let mut retry = Retry::new(format);
         loop {
-            match save(&client, collection, destination, keys, format).await {
+            match save(&client, extent, destination, keys, format).await {
                 Ok(saved) => return Ok(saved),
                 // The client has already retried until its deadline.
                 Err(report) if outage::is_cause_of(&report, target).await => return Err(report),
@@ -279,14 +299,14 @@ async fn to_file(
 
 async fn save(
     client: &Client,
-    collection: Option<&str>,
+    extent: Extent<'_>,
     destination: &OutputFile,
     keys: &BackupKeys,
     format: Format,
 ) -> Result<(PathBuf, Summary), Diagnostic> {
     let unwritable = |e: io::Error| destination.error(&e);
     let mut temporary = keys.encrypt(destination.create()?).map_err(unwritable)?;
-    let mut download = Download::start(client, collection, format).await?;
+    let mut download = Download::start(client, extent, format).await?;
     while let Some(chunk) = download.next().await? {
         temporary.write_all(&chunk.data).map_err(unwritable)?;
     }
@@ -297,7 +317,7 @@ async fn save(
 /// What was written cannot be taken back, so this makes one attempt.
 async fn to_stdout(
     target: &ClientOptions,
-    collection: Option<&str>,
+    extent: Extent<'_>,
     keys: &BackupKeys,
     format: Format,
 ) -> Result<Output, Diagnostic> {
@@ -306,7 +326,7 @@ async fn to_stdout(
     }
     let client = target.connect().await?;
     let unwritable = |e: io::Error| output_file::write_error("standard output", &e);
-    let download = Download::start(&client, collection, format).await?;
+    let download = Download::start(&client, extent, format).await?;
     let (mut output, never) =
         (keys.encrypt(io::stdout()).map_err(unwritable)?, pin!(core::future::pending::<()>()));
     let mut content = download.into_reader(&mut output, never);
@@ -323,9 +343,14 @@ async fn to_stdout(
 async fn finish(client: &Client, path: &Path, summary: &Summary, headline: &str) -> Output {
     let mut output = Output { has_changed: true, ..report::output(headline, path, summary) };
     // The metric must not hide that the rest of the ring has no recent backup.
-    let is_whole_ring = summary.header.as_ref().is_some_and(|header| header.collection.is_none());
+    let is_whole_ring =
+        summary.header.as_ref().is_some_and(|header| header.collection.is_none() && !header.is_partial());
     if is_whole_ring && let Err(e) = client.acknowledge_backup().await {
         output.notes.push(format!("the backup is good, but the ring's metric does not show it: {e}"));
     }
+    let mut missing = Missing::of_backup(summary.header.as_ref());
+    missing.find_collections(client).await;
+    missing.collections.retain(|name| !summary.collections.contains_key(&Key::new(name.as_bytes())));
+    missing.report(&mut output);
     output
 }

@@ -16,10 +16,11 @@ use crate::keys::snapshot;
 use crate::left_behind;
 use crate::options::ClientOptions;
 use crate::output::{Format, Output, rows};
+use crate::partial::{self, Missing};
 use crate::transfer::{Layout, Record};
 use clap::{Args, ValueEnum};
 use client::v1::LeasesRequest;
-use client::{Client, Error, Find, Range, Snapshot, Span, Ttl};
+use client::{Client, Error, Find, Listed, Listing, Range, Snapshot, Span, Ttl};
 use errors::{Diagnostic, Exit};
 use plain_keys::PlainKeys;
 use runtime::signals::StopSignals;
@@ -31,6 +32,8 @@ use std::time::Duration;
 
 /// How many leases' remaining times are cached.
 const LEASES_MAX: usize = 10_000;
+const COLLECTIONS_INCOMPLETE: &str = "the list of collections is incomplete, so some may be missing: a member does not \
+    answer or has too many. Check 'kvnode status', or export them one by one with --collection";
 /// Other formats that people may expect from a name.
 const OTHER_EXTENSIONS: [&str; 20] = [
     "xlsx", "xlsm", "xlsb", "xls", "ods", "numbers", "tsv", "yaml", "yml", "toml", "xml", "sql", "db",
@@ -74,6 +77,10 @@ pub(crate) struct Export {
     /// meanwhile, or after ten minutes
     #[arg(long)]
     snapshot: bool,
+    /// Leave out the partitions that have no quorum, name them, and exit with 8.
+    /// The file must not exist
+    #[arg(long, conflicts_with_all = ["collection", "snapshot"])]
+    partial: bool,
 }
 
 #[derive(Default)]
@@ -82,11 +89,15 @@ struct Counts {
     collection_keys: u64,
     collections: u64,
     warnings: Vec<String>,
+    missing: Missing,
 }
 
 impl Export {
     pub(super) async fn run(self, target: &ClientOptions, format: Format) -> Result<Output, Diagnostic> {
         let (layout, name_note) = self.choose_layout()?;
+        if self.partial {
+            partial::check_new_file(&self.file)?;
+        }
         let client = target.connect().await?;
         let mut sink = Sink::open(&self.file, layout)?;
         let quietly = |exit| Output { exit, is_silent: true, ..Output::new("", json!(null), Vec::new()) };
@@ -103,7 +114,9 @@ impl Export {
             opened = snapshot::open_if(&client, self.snapshot && self.collection.is_none()).await?;
             match &opened {
                 Some(snapshot) => self.write_snapshot(&client, snapshot, &mut sink).await,
-                None => self.write_all(&client, target, &mut sink).await,
+                None if self.partial => self.write_available(&client, &mut sink).await,
+                None if self.collection.is_some() => self.write_all(&client, target, &mut sink).await,
+                None => self.write_all(&client, target, &mut sink).await.map_err(partial::suggest),
             }
         };
         let ended = tokio::select! {
@@ -120,10 +133,12 @@ impl Export {
             Err(_) if sink.is_closed() => return Ok(quietly(Exit::Done)),
             counts => counts?,
         };
+        // In an outage, this would wait for the partitions that are missing.
+        let left_behind = if counts.missing.is_empty() { self.left_behind_note(&client).await } else { None };
         let empty_note = if counts.collections == 0 { self.empty_note(&client).await } else { None };
         let mut output = counts.output();
         output.notes.extend(empty_note.into_iter().chain(name_note));
-        left_behind::report(&mut output, self.left_behind_note(&client).await);
+        left_behind::report(&mut output, left_behind);
         if !sink.is_stdout() {
             return Ok(output);
         }
@@ -206,17 +221,53 @@ impl Export {
             }
             let (all, is_complete) = client.collections().await.map_err(diagnose)?;
             if !is_complete {
-                counts.warnings.push(
-                    "the list of collections is incomplete, so some may be missing: a member does not answer or has too \
-                     many. Check 'kvnode status', or export them one by one with --collection"
-                        .to_owned(),
-                );
+                counts.warnings.push(COLLECTIONS_INCOMPLETE.to_owned());
             }
             names.extend(all.into_iter().map(|summary| summary.name));
         }
         for name in names {
             let revision = if self.snapshot { self.latest_revision(client, &name).await? } else { 0 };
             counts.add_collection(self.write_collection(client, &name, revision, sink).await?);
+        }
+        Ok(counts)
+    }
+
+    /// Writes the keys of the partitions that have a quorum.
+    async fn write_available(&self, client: &Client, sink: &mut Sink) -> Result<Counts, Diagnostic> {
+        let (mut counts, mut listing) = (Counts::default(), Listing::prefix(&self.prefix));
+        (listing.has_values, listing.is_partial) = (true, true);
+        let mut pages = client.keys(None).pages(listing);
+        while let Some(page) = pages.next().await.map_err(diagnose)? {
+            for listed in page {
+                let Listed::Plain(listed, Some(value)) = listed else { continue };
+                let ttl = if let Ttl::Remaining(ttl) = listed.ttl { Some(ttl) } else { None };
+                sink.write(&Record {
+                    collection: None,
+                    key: listed.key.into_bytes(),
+                    value,
+                    ttl,
+                    flags: None,
+                })?;
+                counts.plain_keys += 1;
+            }
+        }
+        counts.missing = Missing::of_listing(&pages);
+        let all = client.list_collections().await.map_err(diagnose)?;
+        if !all.is_whole && counts.missing.is_empty() {
+            counts.warnings.push(COLLECTIONS_INCOMPLETE.to_owned());
+        }
+        for collection in all.collections {
+            // Waiting for each collection that has no leader would take a deadline.
+            if collection.leader_id.is_empty() && pages.partitions_missing > 0 {
+                counts.missing.collections.push(collection.name);
+                continue;
+            }
+            match self.write_collection(client, &collection.name, 0, sink).await {
+                Err(report) if report.code == errors::NO_QUORUM => {
+                    counts.missing.collections.push(collection.name)
+                }
+                written => counts.add_collection(written?),
+            }
         }
         Ok(counts)
     }
@@ -314,7 +365,7 @@ impl Counts {
     }
 
     fn output(self) -> Output {
-        let Counts { plain_keys, collection_keys, collections, warnings } = self;
+        let Counts { plain_keys, collection_keys, collections, warnings, missing } = self;
         let exported = plain_keys + collection_keys;
         let plain = format!("exported {exported}: {plain_keys} plain, {collection_keys} in collections");
         let json = json!({
@@ -323,7 +374,8 @@ impl Counts {
         });
         let row = [exported, plain_keys, collection_keys, collections].map(|n| n.to_string()).to_vec();
         let table = rows(&["EXPORTED", "PLAIN_KEYS", "COLLECTION_KEYS", "COLLECTIONS"], vec![row]);
-        let output = Output::new(plain, json, table).with_findings(warnings);
+        let mut output = Output::new(plain, json, table).with_findings(warnings);
+        missing.report(&mut output);
         Output { has_changed: true, ..output }
     }
 }

@@ -37,7 +37,7 @@ pub(crate) struct Find {
     /// Read the collection at this revision
     #[arg(long, value_name = "N", requires = "collection")]
     revision: Option<u64>,
-    /// Read the plain keys at one instant, as a collection always is
+    /// Show the plain keys as they were at one instant. A collection is always read in this way
     #[arg(long)]
     snapshot: bool,
     /// Maximum number of keys

@@ -31,10 +31,10 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode healthcheck\n  kvnode healthcheck --endpoint 10.2.1.3:8000")]
 pub(crate) struct Healthcheck {
-    /// The check for containers. Also exit 0 while none of the node's join addresses resolves, or while
-    /// a durable node runs and no node at those addresses is ready: some
-    /// platforms publish DNS names only for healthy containers. Once it has
-    /// passed, fail only if the process has not been live for a minute
+    /// For a container's health check, because some platforms publish DNS names only for healthy
+    /// containers. The check also passes while no join address resolves, and while a durable node finds no
+    /// ready node at them. After it has passed once, it fails only if the process has not been live for a
+    /// minute
     #[arg(long)]
     or_awaiting_names: bool,
     /// Check liveness (/livez) instead of readiness

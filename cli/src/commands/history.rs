@@ -17,7 +17,7 @@ use serde_json::json;
 pub(crate) struct History {
     /// The key
     key: String,
-    /// Its collection
+    /// The collection that has the key
     #[arg(long, value_name = "NAME")]
     collection: Option<String>,
     /// Maximum number of versions

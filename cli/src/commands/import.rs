@@ -76,9 +76,12 @@ pub(crate) struct Import {
     /// Write all keys to this collection, whichever the file names
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     collection: Option<String>,
-    /// Keep Consul's flags, for a --consul-collection with another name than 'consul'
+    /// Import the flags of Consul's keys too. Use it if the nodes' --consul-collection is not 'consul'
     #[arg(long, requires = "collection")]
     keep_flags: bool,
+    /// Accept a backup of 'kvnode backup --partial', which lacks some keys
+    #[arg(long)]
+    partial: bool,
     /// Replace keys that exist with a different value
     #[arg(long)]
     overwrite: bool,
@@ -289,7 +292,7 @@ format!("Consul's flags are imported only with --collection consul or --keep-fla
 
     fn records<'a>(&'a self, is_backup: bool, input: &'a mut dyn Read) -> Result<Records<'a>, Diagnostic> {
         if is_backup {
-            let records = BackupRecords::open(input, self.collection.clone(), &self.prefix);
+            let records = BackupRecords::open(input, self.collection.clone(), &self.prefix, self.partial);
             return records.map(Box::new).map(Records::Backup).map_err(|e| e.diagnose(&self.name()));
         }
         RecordReader::new(input, self.format).map(Box::new).map(Records::Text).map_err(|e| self.invalid(e))

@@ -36,7 +36,7 @@ enum IndexCommand {
         after_help = "Examples:\n  kvnode index list\n  kvnode index list --collection jobs"
     )]
     List {
-        /// Only those of this collection
+        /// List only the indexes of this collection
         #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
         collection: Option<String>,
     },

@@ -13,7 +13,7 @@ use crate::output::{Format, Output, is_piped, print, rows, written};
 use crate::stale::StaleFlags;
 use crate::value_types::{text_as_bytes, with_type_hint};
 use clap::Args;
-use client::{Condition, Data, Entry, Error, Keys, Stale, Ttl, Value};
+use client::{Condition, Data, Entry, Error, Keys, Operation, Stale, Ttl, Value};
 use errors::{Diagnostic, Exit};
 use formats::json;
 use serde_json::json;
@@ -64,6 +64,9 @@ pub(crate) struct Put {
     /// Expire the key after this time, unless it is written again
     #[arg(long, value_name = "TIME", value_parser = crate::options::duration)]
     ttl: Option<Duration>,
+    /// Leave the key's time of expiry as it is
+    #[arg(long, conflicts_with = "ttl")]
+    keep_ttl: bool,
     /// Only if the key does not exist
     #[arg(long, conflicts_with = "if_version")]
     if_absent: bool,
@@ -110,6 +113,9 @@ pub(crate) struct Cas {
     /// Read both values as JSON
     #[arg(long)]
     json: bool,
+    /// Leave the key's time of expiry as it is
+    #[arg(long)]
+    keep_ttl: bool,
     /// Use this collection instead of the plain key space
     #[arg(long, value_name = "NAME")]
     collection: Option<String>,
@@ -117,20 +123,22 @@ pub(crate) struct Cas {
 
 /// Increment a number.
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Without --ttl, a plain key loses its TTL. A key in a collection keeps its lease.\n\n\
+#[command(after_help = "Without --ttl or --keep-ttl, a plain key loses its TTL. A key in a collection\n\
+    keeps its lease.\n\n\
     Examples:\n  kvnode incr counter\n  kvnode incr counter -5\n  kvnode incr hits/ann --ttl 1m\n  \
-    kvnode incr sent --collection jobs"
-)]
+    kvnode incr sent --collection jobs")]
 pub(crate) struct Incr {
     /// The key; a missing key counts as zero
     key: String,
     /// The amount to add: an integer of any size, or a double
     #[arg(default_value = "1", allow_hyphen_values = true)]
     by: String,
-    /// Keep the key's TTL running, or start this one if it has none
+    /// Give the key this TTL if it has none. An existing TTL keeps running
     #[arg(long, value_name = "TIME", value_parser = crate::options::duration)]
     ttl: Option<Duration>,
+    /// Leave the key's time of expiry as it is
+    #[arg(long, conflicts_with = "ttl")]
+    keep_ttl: bool,
     /// Use this collection instead of the plain key space
     #[arg(long, value_name = "NAME")]
     collection: Option<String>,
@@ -266,7 +274,10 @@ impl Put {
             (false, None) => Condition::Always,
         };
         let keys = target.connect().await?.keys(self.collection.as_deref());
-        let version = keys.put(&self.key, value, condition, self.ttl).await.map_err(diagnose)?;
+        let version = match self.keep_ttl {
+            true => keys.put_keeping_ttl(&self.key, value, condition).await.map_err(diagnose_new_call)?,
+            false => keys.put(&self.key, value, condition, self.ttl).await.map_err(diagnose)?,
+        };
         let mut output = written("written", &self.key, version);
         // In a loop that reads lines, an unset variable makes this take the loop's input.
         if self.value.is_none() && self.file.is_none() {
@@ -308,8 +319,15 @@ impl Cas {
         }
     }
 
+    async fn attempt(&self, keys: &Keys, old: Value, new: Value) -> Result<u64, Error> {
+        match self.keep_ttl {
+            true => Ok(keys.write_keeping_ttl(Operation::test_and_set(&self.key, &old, &new)).await?.version),
+            false => keys.test_and_set(&self.key, old, new).await,
+        }
+    }
+
     async fn swap(&self, keys: &Keys, old: Value, new: Value) -> Result<u64, Diagnostic> {
-        let first = match keys.test_and_set(&self.key, old.clone(), new.clone()).await {
+        let first = match self.attempt(keys, old.clone(), new.clone()).await {
             Ok(version) => return Ok(version),
             Err(e) => e,
         };
@@ -319,13 +337,13 @@ impl Cas {
             && value.as_ref().is_none_or(|stored| *stored == old_bytes)
         {
             let new = text_as_bytes(&new).unwrap_or(new);
-            match keys.test_and_set(&self.key, old_bytes, new).await {
+            match self.attempt(keys, old_bytes, new).await {
                 Ok(version) => return Ok(version),
                 Err(Error::Conflict { .. }) => {}
                 Err(e) => return Err(diagnose(e)),
             }
         }
-        Err(with_type_hint(diagnose(first.clone()), &first, Some(&old)))
+        Err(with_type_hint(diagnose_new_call(first.clone()), &first, Some(&old)))
     }
 }
 
@@ -335,7 +353,14 @@ impl Incr {
             usage("the amount is not a number", e, "give an integer or a double: kvnode incr KEY 5")
         })?;
         let keys = target.connect().await?.keys(self.collection.as_deref());
-        let sum = keys.add_on_number(&self.key, Value::encode(&by), self.ttl).await;
+        let by = Value::encode(&by);
+        let sum = match self.keep_ttl {
+            true => keys
+                .write_keeping_ttl(Operation::add_on_number(&self.key, &by))
+                .await
+                .map(|done| (done.version, done.value)),
+            false => keys.add_on_number(&self.key, by, self.ttl).await,
+        };
         let (version, sum) = sum.map_err(|e| with_type_hint(diagnose_new_call(e.clone()), &e, None))?;
         let sum = sum.map(|s| json::to_json(&s.decode()));
         let shown = sum.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string);

@@ -30,7 +30,7 @@ pub(crate) struct Leave {
     /// Wait this long first, so that load balancers can drain the node
     #[arg(long, value_name = "TIME", default_value = "0", value_parser = config::duration)]
     after: Duration,
-    /// Try even if data would then be only in memory, or seems not to fit
+    /// Go ahead even if some data would then be only in memory, or the other nodes seem to lack room for it
     #[arg(long)]
     force: bool,
     /// Do not ask for confirmation

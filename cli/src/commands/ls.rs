@@ -8,6 +8,7 @@ use crate::keys::show::key_line;
 use crate::options::ClientOptions;
 use crate::outage;
 use crate::output::{Format, Output, is_piped, print, rows, size_cell};
+use crate::partial;
 use crate::stale::StaleFlags;
 use clap::Args;
 use client::{Client, Summary};
@@ -17,7 +18,8 @@ use serde_json::json;
 /// List keys in order, or list the collections.
 #[derive(Debug, Args)]
 #[command(after_help = "Without a prefix or --collection, it lists the collections.\n\n\
-    Examples:\n  kvnode ls user/\n  kvnode ls '' -o table\n  kvnode ls mail/ --collection jobs --values\n  kvnode ls")]
+    Examples:\n  kvnode ls user/\n  kvnode ls '' -o table\n  kvnode ls mail/ --collection jobs --values\n  \
+    kvnode ls event/ --reverse --limit 10\n  kvnode ls")]
 pub(crate) struct Ls {
     /// List the keys with this prefix; '' is all keys
     prefix: Option<String>,
@@ -30,9 +32,16 @@ pub(crate) struct Ls {
     /// Read the collection at this revision
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     revision: u64,
-    /// Read the plain keys at one instant, as a collection always is
+    /// Show the plain keys as they were at one instant. A collection is always read in this way
     #[arg(long, conflicts_with_all = ["stale", "max_age"])]
     snapshot: bool,
+    /// List in descending order
+    #[arg(long, conflicts_with = "snapshot")]
+    reverse: bool,
+    /// Leave out the plain keys of partitions that have no quorum, name those
+    /// partitions, and exit with 8
+    #[arg(long, requires = "prefix", conflicts_with_all = ["collection", "snapshot", "stale", "max_age"])]
+    partial: bool,
     /// Maximum number of keys
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
@@ -53,7 +62,7 @@ impl Ls {
                 "without either, this command lists the collections",
                 "add --collection NAME, or list the plain keys with the prefix ''",
             )),
-            (None, None) => print(&list_collections(&target.connect().await?).await?, format),
+            (None, None) => print(&list_collections(&target.connect().await?, self.reverse).await?, format),
             (None, Some(_)) if self.revision > 0 => Err(usage(
                 "plain keys cannot be read at a revision",
                 "only a collection keeps a history",
@@ -65,19 +74,27 @@ impl Ls {
                     revision: self.revision,
                     wants_snapshot: self.snapshot,
                     limit: self.limit,
+                    is_reversed: self.reverse,
+                    is_partial: self.partial,
                     stale: self.stale,
                     ..Selection::of(collection.as_deref(), prefix.as_deref().unwrap_or_default())
                 };
-                listing::print(&target.connect().await?, selection, format).await
+                let may_be_partial =
+                    !(self.partial || self.snapshot || self.stale.is_set() || collection.is_some());
+                let printed = listing::print(&target.connect().await?, selection, format).await;
+                printed.map_err(|report| if may_be_partial { partial::suggest(report) } else { report })
             }
         }
     }
 }
 
-async fn list_collections(kv: &Client) -> Result<Output, Diagnostic> {
+async fn list_collections(kv: &Client, is_reversed: bool) -> Result<Output, Diagnostic> {
     let (mut all, is_complete) = kv.collections().await.map_err(diagnose)?;
     // A single node of a release before 0.4 does not sort them.
     all.sort_by(|a, b| a.name.cmp(&b.name));
+    if is_reversed {
+        all.reverse();
+    }
     let plain: String = all.iter().map(|c| format!("{}\n", key_line(&c.name))).collect();
     let row = |c: &Summary| {
         let (keys, leases, revision) = (c.keys.to_string(), c.leases.to_string(), c.revision.to_string());

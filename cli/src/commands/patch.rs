@@ -7,7 +7,7 @@ use crate::options::ClientOptions;
 use crate::output::{Output, written};
 use crate::patch_text::{PatchFormat, is_operation, parse};
 use clap::Args;
-use client::{Condition, Error, Keys, Patch as DocumentPatch, Value};
+use client::{Condition, Error, Keys, Operation, Patch as DocumentPatch, Value};
 use errors::Diagnostic;
 use std::path::PathBuf;
 use store::value::View;
@@ -40,6 +40,9 @@ pub(crate) struct Patch {
     /// Only if the key has this version
     #[arg(long, value_name = "N")]
     if_version: Option<u64>,
+    /// Leave a plain key's time of expiry as it is, instead of restarting its TTL
+    #[arg(long)]
+    keep_ttl: bool,
     /// Do not ask on a terminal
     #[arg(long)]
     yes: bool,
@@ -86,10 +89,15 @@ impl Patch {
             // The connection was not served while the question waited.
             keys = target.connect().await?.keys(self.collection.as_deref());
         }
-        match keys
-            .patch(&self.key, &patch, self.if_version.map_or(Condition::Always, Condition::Version))
-            .await
-        {
+        let condition = self.if_version.map_or(Condition::Always, Condition::Version);
+        let patched = match self.keep_ttl {
+            true => keys
+                .write_keeping_ttl(Operation::patch(&self.key, &patch, condition))
+                .await
+                .map(|done| done.version),
+            false => keys.patch(&self.key, &patch, condition).await,
+        };
+        match patched {
             Ok(version) => {
                 let mut output = written("patched", &self.key, version);
                 if let Some(warning) = warning {

@@ -21,6 +21,7 @@ use crate::confirm::{confirm, has_terminal};
 use crate::input::usage;
 use crate::options::ClientOptions;
 use crate::output::{Format, Output, print, rows};
+use crate::partial::{self, Missing};
 use crate::ring_name::ring_name;
 use backup::{FileError, Summary};
 use clap::Args;
@@ -67,9 +68,12 @@ pub(crate) struct Restore {
     /// Replace the collection even if it has keys or leases
     #[arg(long)]
     overwrite: bool,
-    /// Also restore the users and roles, last. That revives the tokens that were
-    /// revoked after the backup. It is the default for a destination, an encrypted
-    /// file, and a ring that awaits its restore
+    /// Accept a backup of 'kvnode backup --partial', which lacks some keys and
+    /// collections
+    #[arg(long)]
+    partial: bool,
+    /// Restore the users and roles after the keys. Tokens that were revoked after the backup then work
+    /// again. This is the default for a destination, an encrypted file, and a ring that awaits its restore
     #[arg(long, conflicts_with_all = ["collection", "new_name", "overwrite"])]
     with_users: bool,
     /// Do not restore the users and roles
@@ -147,6 +151,7 @@ impl Restore {
         let source = file::source(&self.file, &self.choice, target, true)?;
         self.file.clone_from(&source.path);
         let header = file::header(&source).map_err(|e| self.unreadable(&e))?;
+        partial::check_whole(header.as_ref(), self.partial).map_err(|e| self.unreadable(&e))?;
         let only = header.as_ref().and_then(|header| header.collection.as_deref());
         let selected = header.as_ref().and(self.collection.as_deref().or(only));
         if header.is_none() && self.new_name.is_some() {
@@ -275,6 +280,9 @@ impl Job<'_> {
         output.plain.extend(format!("{}\n", report::line("target", &ring)).bytes());
         output.table.push(vec!["target".to_owned(), ring.clone()]);
         output.json["target"] = json!(ring);
+        let missing = Missing::of_backup(self.summary.header.as_ref());
+        missing.describe(&mut output);
+        output.warnings.extend(missing.sentences());
         output
     }
 }
@@ -291,7 +299,7 @@ impl Job<'_> {
 pub(crate) struct RaiseRevision {
     /// The collection
     collection: String,
-    /// The new revision is higher than this
+    /// Raise the collection's revision above this number
     #[arg(long, value_name = "REVISION")]
     above: u64,
     /// Do not ask for confirmation

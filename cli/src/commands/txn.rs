@@ -17,7 +17,8 @@ use std::path::PathBuf;
 #[derive(Debug, Args)]
 #[command(after_help = "Each operation is one argument, or one line of the file:\n  \
     get KEY | put KEY VALUE | del KEY | incr KEY [N] | cas KEY OLD NEW\n  \
-    put-for KEY TIME VALUE | patch KEY JSON\n  \
+    put-for KEY TIME VALUE | patch KEY JSON | ttl KEY TIME | ttl KEY none\n  \
+    keep-ttl put KEY VALUE            and likewise before incr, cas and patch\n  \
     [\"put\", \"a key\", \" a value \"]     as JSON, for any key and value\n\n\
     Examples:\n  kvnode txn 'incr alice -10' 'incr bob 10'\n  kvnode txn 'get a' 'put b hello world'\n  \
     kvnode txn --file transfer.txt")]

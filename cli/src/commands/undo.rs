@@ -31,7 +31,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) struct Undo {
     /// The revision, as 'kvnode history' shows it
     revision: u64,
-    /// Its collection
+    /// The collection in which the change was made
     #[arg(long, value_name = "NAME")]
     collection: Option<String>,
     /// Leave the keys that have changed since, and undo the others

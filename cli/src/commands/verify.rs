@@ -29,7 +29,8 @@ const ELECTION_WAIT: Duration = Duration::from_secs(5);
 #[command(after_help = "Examples:\n  kvnode verify\n  kvnode verify --differences\n  \
     kvnode verify --keep n-5c1f0e8a7b3d2946 --partition 17")]
 pub(crate) struct Verify {
-    /// Compare nothing, but show the keys in which replicas have differed, with the values that were discarded
+    /// Instead of verifying, show the keys in which earlier checks found differences, and the values that
+    /// were discarded
     #[arg(long, conflicts_with = "keep")]
     differences: bool,
     /// End a dispute: the replica of this node, given by id or IP address, replaces those that differ from it

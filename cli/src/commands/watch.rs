@@ -51,8 +51,8 @@ pub(crate) struct Watch {
     /// Exit after this many revisions of the collection
     #[arg(long, value_name = "N", requires = "collection")]
     revisions: Option<u64>,
-    /// Exit once this many keys have been printed. With --position and -o json,
-    /// continue until the next position has been printed
+    /// Exit after this many keys. With --position and -o json, it exits only after the next position, from
+    /// which you can resume
     #[arg(long, value_name = "N")]
     events: Option<u64>,
 }

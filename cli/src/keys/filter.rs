@@ -13,10 +13,10 @@ pub(crate) struct FilterFlags {
     /// Only the documents for which this expression holds
     #[arg(long = "where", value_name = "EXPRESSION", allow_hyphen_values = true)]
     expression: Option<String>,
-    /// Give $NAME in the expression this text, which is never parsed
+    /// Use this text for $NAME in the expression. It needs no quoting or escaping there
     #[arg(long, value_name = "NAME=TEXT", requires = "expression")]
     bind: Vec<String>,
-    /// Give $NAME a number, true, false or null
+    /// Use a number, true, false or null for $NAME in the expression
     #[arg(long, value_name = "NAME=JSON", requires = "expression")]
     bind_json: Vec<String>,
 }

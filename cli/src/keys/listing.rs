@@ -7,6 +7,7 @@ use super::show::{item_json, key_line, lease_text, ttl_text, value_json, value_l
 use super::{hint, scope_text, snapshot};
 use crate::client_error::diagnose_new_call;
 use crate::output::{Format, Output, TableStream, print_now, print_stderr, size_cell};
+use crate::partial::Missing;
 use client::v1::FindPlan;
 use client::{Client, Filter, Listed, Pages};
 use errors::{Diagnostic, Exit, count_text};
@@ -108,7 +109,9 @@ fn summary(pages: &Pages<'_>, selection: Selection<'_>) -> Output {
         None => json!({ "is_more": is_more, "partitions_missing": missing }),
     };
     let mut output = Output::new("", json, Vec::new());
-    if missing > 0 {
+    if selection.is_partial {
+        Missing::of_listing(pages).report(&mut output);
+    } else if missing > 0 {
         let partitions = count_text(missing, "partition");
         output.notes.push(format!("the list is incomplete: no replica of {partitions} is reachable"));
         output.exit = Exit::Findings;

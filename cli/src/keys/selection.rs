@@ -18,6 +18,9 @@ pub(crate) struct Selection<'a> {
     /// Whether the plain keys are read at one instant, as a collection always is.
     pub(crate) wants_snapshot: bool,
     pub(crate) limit: Option<u64>,
+    pub(crate) is_reversed: bool,
+    /// Whether to leave out the plain keys of partitions without a quorum.
+    pub(crate) is_partial: bool,
     pub(crate) stale: StaleFlags,
 }
 
@@ -33,6 +36,8 @@ impl<'a> Selection<'a> {
             revision: 0,
             wants_snapshot: false,
             limit: None,
+            is_reversed: false,
+            is_partial: false,
             stale: StaleFlags::default(),
         }
     }
@@ -43,6 +48,7 @@ impl<'a> Selection<'a> {
         (listing.filter, listing.has_values, listing.limit) = (self.filter, self.has_values, self.limit);
         (listing.revision, listing.snapshot) = (self.revision, snapshot);
         (listing.is_stale, listing.age_max) = (self.stale.is_set(), self.stale.max_age);
+        (listing.is_reversed, listing.is_partial) = (self.is_reversed, self.is_partial);
         kv.keys(self.collection).pages(listing)
     }
 }

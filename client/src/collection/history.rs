@@ -3,6 +3,7 @@
 use super::{Collection, Item};
 use crate::error::Error;
 use crate::find::documents;
+use crate::route::Target;
 use proto::v1;
 
 /// One page of a key's history.
@@ -67,6 +68,6 @@ impl Collection {
         let UndoOptions { dry_run, skip_changed } = options;
         let request = &v1::UndoRequest { collection: self.name.to_string(), revision, dry_run, skip_changed };
         let call = |channel| async move { documents(channel).undo(request.clone()).await };
-        Ok(self.client.run(Some(&self.name), dry_run, call).await?.0.into_inner())
+        Ok(self.client.run(Target::Leader(&self.name), dry_run, call).await?.0.into_inner())
     }
 }

@@ -205,7 +205,7 @@ impl Collection {
     }
 
     async fn queue(&self, name: &str, value: &Value, ttl: Duration) -> Result<QueueEntry, Error> {
-        let lease = self.lease(ttl).await?;
+        let lease = self.lease(ttl).await.map_err(|e| e.of_lease_for(&format!("{name}/")))?;
         let key = format!("{name}/{:x}", lease.id());
         let join = Edit::new().when(Compare::absent(&key)).put_with(&key, value, lease.id());
         let seen = Edit::new().read(Range::of(Span::key(&key)).keys_only());

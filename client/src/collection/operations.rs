@@ -11,13 +11,15 @@ use crate::error::{Detail, Error};
 use crate::find::optional_value;
 use crate::{Answer, Condition, Operation};
 use errors::{Diagnostic, key_text};
-use proto::client_api::condition_from_wire;
+use proto::client_api::{condition_from_wire, condition_to_wire};
 use proto::operations::OperationKind as Op;
 use proto::v1;
 use proto::v1::compare::{Relation, Target};
 use proto::v1::edit_operation::Kind;
 use proto::v1::edit_result::Kind as Done;
+use proto::v1::keep_ttl_request::Write;
 use proto::v1::patch_request::Format;
+use proto::v1::set_ttl_request::Ttl;
 use proto::v1::update_item::Kind as Update;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -29,17 +31,27 @@ use store::collection::condition;
 enum Requirement<'a> {
     Condition(Condition),
     Value(&'a v1::Value),
+    Exists,
 }
 
 impl Requirement<'_> {
     fn of(operation: &Operation) -> Option<Requirement<'_>> {
         let condition = match &operation.0 {
-            Op::Put(r) => r.condition,
+            Op::Put(r) | Op::KeepTtl(Write::Put(r)) => r.condition,
+            Op::SetTtl(r) if r.condition == condition_to_wire(Condition::Always) => {
+                return Some(Requirement::Exists);
+            }
+            Op::SetTtl(r) => r.condition,
             Op::PutFor(r) => r.put.as_ref()?.condition,
             Op::Delete(r) => r.condition,
-            Op::Patch(r) => r.condition,
-            Op::TestAndSet(r) => return r.old.as_ref().map(Requirement::Value),
-            Op::Get(_) | Op::AddOnNumber(_) | Op::AddDelOnList(_) => return None,
+            Op::Patch(r) | Op::KeepTtl(Write::Patch(r)) => r.condition,
+            Op::TestAndSet(r) | Op::KeepTtl(Write::TestAndSet(r)) => {
+                return r.old.as_ref().map(Requirement::Value);
+            }
+            Op::Get(_)
+            | Op::AddOnNumber(_)
+            | Op::AddDelOnList(_)
+            | Op::KeepTtl(Write::AddOnNumber(_) | Write::AddDelOnList(_)) => return None,
         };
         Some(Requirement::Condition(condition_from_wire(condition).expect("this client has encoded it")))
     }
@@ -51,6 +63,7 @@ impl Requirement<'_> {
             Requirement::Condition(wanted) => {
                 (Compare::changed(key, condition::expected_revision(wanted)?), read.keys_only())
             }
+            Requirement::Exists => (Compare::present(key), read.keys_only()),
             Requirement::Value(old) => {
                 (Compare::new(Span::key(key), Relation::Equal, Target::Value(old.clone())), read)
             }
@@ -60,6 +73,7 @@ impl Requirement<'_> {
     fn error(&self, key: &str, found: Option<&Item>, endpoint: &str) -> Error {
         let version = found.map_or(0, |item| item.changed);
         let (code, problem) = match *self {
+            Requirement::Exists => return not_found(key, endpoint),
             Requirement::Value(_) if found.is_none() => return not_found(key, endpoint),
             Requirement::Value(_) => (errors::VALUE_DIFFERS, "has a different value"),
             Requirement::Condition(wanted)
@@ -90,7 +104,18 @@ fn not_found(key: &str, endpoint: &str) -> Error {
 fn append(edit: Edit, operation: &Operation, lease: i64) -> Option<Edit> {
     let key = operation.key();
     let put = |value| Kind::Put(v1::PutItem { key: key.to_owned(), value, lease, ..Default::default() });
+    let keep = |value| {
+        Kind::Put(v1::PutItem { key: key.to_owned(), value, keeps_lease: true, ..Default::default() })
+    };
     Some(match operation.0.clone() {
+        Op::SetTtl(_) => edit.and(put(None)),
+        Op::KeepTtl(Write::Put(r)) => {
+            // Only a key that exists can keep its lease.
+            let replace = Edit::new().when(Compare::present(key)).and(keep(r.value.clone()));
+            edit.edit(replace.otherwise(Edit::new().and(put(r.value))))
+        }
+        Op::KeepTtl(Write::TestAndSet(r)) => edit.and(keep(r.new)),
+        Op::KeepTtl(update) => append(edit, &Operation(update.into()), lease)?,
         Op::Get(_) => edit.read(Range::of(Span::key(key))),
         Op::Put(r) => edit.and(put(r.value)),
         Op::PutFor(r) => edit.and(put(r.put?.value)),
@@ -127,7 +152,8 @@ pub(super) fn answer(
             let item = Page::of(range, endpoint)?.items.pop().ok_or_else(|| not_found(key, endpoint))?;
             Ok(Answer { version: item.changed, value: item.value, existed: true })
         }
-        Some(Done::Edit(_)) | None => Err(Error::malformed_response(endpoint, "an operation has no result")),
+        Some(Done::Edit(mut nested)) => answer(key, nested.results.pop(), revision, endpoint),
+        None => Err(Error::malformed_response(endpoint, "an operation has no result")),
     }
 }
 
@@ -160,11 +186,14 @@ impl Collection {
         let (mut edit, mut explanation, mut requirements) = (Edit::new(), Edit::new(), Vec::new());
         for operation in operations {
             let mut lease = 0;
-            if let Op::PutFor(put) = &operation.0 {
-                lease = match leases.entry(put.ttl_milliseconds) {
+            if let Op::PutFor(v1::PutForOperation { ttl_milliseconds: ttl_ms, .. })
+            | Op::SetTtl(v1::SetTtlRequest { ttl: Some(Ttl::TtlMilliseconds(ttl_ms)), .. }) = operation.0
+            {
+                lease = match leases.entry(ttl_ms) {
                     Entry::Occupied(granted) => *granted.get(),
                     Entry::Vacant(place) => {
-                        *place.insert(self.grant(Duration::from_millis(put.ttl_milliseconds)).await?)
+                        let granted = self.grant(Duration::from_millis(ttl_ms)).await;
+                        *place.insert(granted.map_err(|e| e.of_lease_for(operation.key()))?)
                     }
                 };
             }

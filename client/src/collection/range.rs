@@ -61,6 +61,12 @@ impl Range {
         self
     }
 
+    /// Reads in descending order. It is not allowed in an [`crate::Edit`].
+    pub fn reverse(mut self) -> Range {
+        self.0.reverse = true;
+        self
+    }
+
     /// Omits the values.
     pub fn keys_only(mut self) -> Range {
         self.0.shows = v1::Shows::Keys.into();
@@ -123,7 +129,7 @@ pub struct Page {
 
 impl Page {
     pub(super) fn of(answer: v1::RangeResponse, endpoint: &str) -> Result<Page, Error> {
-        let v1::RangeResponse { items, count, is_more, revision, stale: _ } = answer;
+        let v1::RangeResponse { items, count, is_more, revision, .. } = answer;
         Ok(Page { items: Item::all(items, endpoint)?, count, is_more, revision })
     }
 }

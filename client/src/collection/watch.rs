@@ -11,6 +11,7 @@ use crate::attempts::Effect;
 use crate::channel::Channel;
 use crate::error::Error;
 use crate::find::Filter;
+use crate::route::Target;
 use crate::stream::{HEDGE_DELAY, Stream};
 use proto::etcd::etcdserverpb as etcd;
 use proto::v1;
@@ -98,7 +99,9 @@ impl Watch {
                 Ok((first.revision, ring, messages))
             }
         };
-        let opened = client.run_hedged(hedge_delay.unwrap_or(HEDGE_DELAY), name, Effect::Read, call).await;
+        let opened = client
+            .run_hedged(hedge_delay.unwrap_or(HEDGE_DELAY), Target::Leader(name), Effect::Read, call)
+            .await;
         let ((revision, ring, messages), node) = opened.map_err(|e| match e.detail() {
             // The ring accepted this position before.
             Some(refusal) if refusal.code == errors::REVISION_FUTURE.code && self.reached > 0 => {

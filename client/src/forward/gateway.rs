@@ -6,6 +6,7 @@
 
 use crate::link::timeout_moving;
 use crate::pool::Node;
+use crate::route::Target;
 use crate::{Client, Error};
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -141,7 +142,7 @@ impl Gateways {
                 .boxed()
         };
         let current = self.choice.lock().0.as_ref().ok().map(|gateway| Arc::clone(&gateway.node));
-        let mut others = Vec::from(self.client.candidates(""));
+        let mut others = Vec::from(self.client.candidates(Target::Endpoint));
         others.retain(|node| current.as_ref().is_none_or(|current| !Arc::ptr_eq(node, current)));
         let mut failures = Vec::new();
         for nodes in [Vec::from_iter(current), others] {

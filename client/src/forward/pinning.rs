@@ -2,6 +2,7 @@
 
 use crate::Client;
 use crate::pool::Node;
+use crate::route::Target;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use http::Request;
@@ -29,7 +30,8 @@ impl Client {
     /// The ring of each node that answers. The list is empty if a node of the pinned ring answers, with or without a quorum.
     #[doc(hidden)]
     pub async fn replacing_rings(&self) -> Vec<RingId> {
-        let asked = self.candidates("").into_iter().map(|node| check_ring(node).boxed()).collect();
+        let asked =
+            self.candidates(Target::Endpoint).into_iter().map(|node| check_ring(node).boxed()).collect();
         let others = net::first_success(NEXT_NODE_DELAY, asked).await.err().unwrap_or_default();
         others.into_iter().flatten().collect()
     }

@@ -3,14 +3,14 @@
 //! Invariant: only one page is held, so memory does not depend on the number of keys.
 
 use super::{Keys, Kind};
-use crate::v1::FindPlan;
+use crate::v1::{self, FindPlan};
 use crate::{
     Client, Collection, Detail, Document, Error, Filter, Find, Item, ListedKey, Range, Snapshot, Span, Stale,
     Value,
 };
 use errors::Diagnostic;
 use futures_util::future::try_join_all;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// The page sizes. A page of plain keys costs a read of every partition, so it is larger.
@@ -40,6 +40,11 @@ pub struct Listing<'a> {
     pub is_stale: bool,
     /// The highest age of a stale read.
     pub age_max: Option<Duration>,
+    /// Whether the order is descending. It is an error with a filter or a snapshot.
+    pub is_reversed: bool,
+    /// Whether a listing of plain keys leaves out the partitions that have no quorum, instead of failing. Check
+    /// [`Pages::missing_partitions`] afterwards. It has no effect with a filter or a snapshot.
+    pub is_partial: bool,
 }
 
 impl<'a> Listing<'a> {
@@ -95,8 +100,12 @@ pub struct Pages<'a> {
     pub is_more: bool,
     /// The age of the oldest stale read.
     pub age: Option<Duration>,
-    /// In a stale read of plain keys, the number of partitions without a reachable replica. Their keys are missing.
+    /// In a stale or partial read of plain keys, the number of partitions that could not be read. Their keys are missing.
     pub partitions_missing: u32,
+    /// The numbers of those partitions. A node of a release before 0.7 does not name them.
+    pub missing_partitions: BTreeSet<u32>,
+    /// In a partial read, the keys that are left out because a transaction has locked them, and its outcome could not be learned.
+    pub undecided_keys: BTreeSet<String>,
 }
 
 impl Keys {
@@ -118,6 +127,8 @@ impl Keys {
             is_more: true,
             age: Some(Duration::ZERO),
             partitions_missing: 0,
+            missing_partitions: BTreeSet::new(),
+            undecided_keys: BTreeSet::new(),
         }
     }
 }
@@ -158,6 +169,12 @@ impl Pages<'_> {
     }
 
     async fn read_matches(&mut self, find: Find) -> Result<Vec<Listed>, Error> {
+        if self.listing.is_reversed {
+            let (message, cause) = ("the listing cannot be reversed", "it has a filter or a snapshot");
+            let report =
+                Diagnostic::new(errors::REQUEST_MALFORMED, message, cause, "list in ascending order");
+            return Err(Error::Rejected(Detail::of(report, "the client")));
+        }
         let find = find.limit(u32::try_from(self.keys_left).unwrap_or(u32::MAX));
         let page = match (&self.keys.0, self.listing.snapshot) {
             (Kind::Collection(collection), _) => collection.find(&find).await?,
@@ -184,6 +201,7 @@ impl Pages<'_> {
         let range =
             Range::of(Span::prefix(prefix)).at(self.revision).limit(self.keys_left.min(COLLECTION_PAGE_KEYS));
         let range = if has_values { range } else { range.keys_only() };
+        let range = if self.listing.is_reversed { range.reverse() } else { range };
         let range = range.after(self.after.as_deref().unwrap_or_default());
         let Stale { value: mut page, age } = match is_stale {
             true => collection.range_stale(range, age_max).await?,
@@ -212,14 +230,22 @@ impl Pages<'_> {
     }
 
     async fn read_plain_keys(&mut self, client: &Client) -> Result<Vec<ListedKey>, Error> {
-        let (Listing { prefix, is_stale, age_max, .. }, after) = (self.listing, self.after.as_deref());
-        let limit = u32::try_from(self.keys_left).unwrap_or(u32::MAX).min(PLAIN_PAGE_KEYS);
-        let Stale { value: page, age } = match is_stale {
-            true => client.list_keys_stale(prefix, after, limit, age_max).await?,
-            false => Stale { value: client.list_keys(prefix, after, limit).await?, age: None },
+        let Listing { prefix, is_stale, age_max, is_reversed, is_partial, .. } = self.listing;
+        let request = v1::ListKeysRequest {
+            prefix: prefix.to_owned(),
+            after: self.after.clone(),
+            limit: u32::try_from(self.keys_left).unwrap_or(u32::MAX).min(PLAIN_PAGE_KEYS),
+            stale: is_stale.then(|| v1::StaleRead::within(age_max)),
+            reverse: is_reversed,
+            partial: is_partial,
+            skipped_partitions: self.missing_partitions.iter().copied().filter(|_| is_partial).collect(),
         };
-        self.record_age(age);
-        self.partitions_missing = self.partitions_missing.max(page.partitions_missing);
+        let Stale { value: page, age } = client.list_page(&request).await?;
+        self.record_age(age.filter(|_| is_stale));
+        self.missing_partitions.extend(page.missing_partitions);
+        self.undecided_keys.extend(page.undecided_keys);
+        let named = u32::try_from(self.missing_partitions.len()).unwrap_or(u32::MAX);
+        self.partitions_missing = self.partitions_missing.max(page.partitions_missing).max(named);
         self.advance(page.keys.len(), page.keys.last().map(|last| &last.key), page.is_more);
         Ok(page.keys)
     }

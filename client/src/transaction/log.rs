@@ -6,10 +6,12 @@ use crate::Client;
 use crate::attempts::{Effect, jittered};
 use crate::batch::{Answer, Operation, decode_results};
 use crate::error::{Detail, Error};
+use crate::route::Target;
 use bytes::Bytes;
 use proto::v1;
 use proto::v1::transactions_client::TransactionsClient;
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::time::{Duration, SystemTime};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Code;
@@ -34,11 +36,13 @@ pub(super) struct Log {
     client: Client,
     conflicts: u32,
     encoded: Bytes,
+    /// Its calls go to the leader of this key.
+    first_key: OnceLock<String>,
 }
 
 impl Log {
     pub(super) fn new(client: &Client, conflicts: u32) -> Log {
-        Log { client: client.clone(), conflicts, encoded: Bytes::new() }
+        Log { client: client.clone(), conflicts, encoded: Bytes::new(), first_key: OnceLock::new() }
     }
 
     /// An empty log for a separate transaction.
@@ -51,6 +55,9 @@ impl Log {
     }
 
     fn request(&self, operations: &[Operation]) -> v1::ExecuteRequest {
+        if let Some(first) = operations.first() {
+            self.first_key.get_or_init(|| first.key().to_owned());
+        }
         v1::ExecuteRequest {
             log: self.encoded.clone(),
             operations: operations.iter().map(|o| o.0.clone().into()).collect(),
@@ -65,7 +72,13 @@ impl Log {
             let request = request.clone();
             async move { service.execute(request).await }
         };
-        let sent = self.client.run_within(self.client.attempt_timeout(), None, effect, call).await;
+        // The leader may be the node that has lost the first response.
+        let target = if request.repeated_commit {
+            Target::Endpoint
+        } else {
+            Target::of(self.first_key.get().map(String::as_str))
+        };
+        let sent = self.client.run_within(self.client.attempt_timeout(), target, effect, call).await;
         let (response, node) = sent.map_err(Error::of_operation)?;
         Ok((response.into_inner(), node.address.clone()))
     }

@@ -353,6 +353,8 @@ catalogue! {
     VERSION_TOO_HIGH = "KV-BAK-012", InvalidArgument, 400, Usage, NotDone;
     /// The operation needs a newer feature level. Run `kvnode upgrade finish` first.
     UPGRADE_UNFINISHED = "KV-BAK-013", FailedPrecondition, 409, Condition, NotDone;
+    /// The backup lacks some partitions, and `--partial` was not given.
+    BACKUP_PARTIAL = "KV-BAK-014", InvalidArgument, 400, Storage, NotDone;
     /// The bucket or directory of the backups cannot be used.
     DESTINATION_UNUSABLE = "KV-BAK-020", Internal, 500, Storage, NotDone;
     /// The backup is encrypted, and its key was not given.

@@ -112,6 +112,10 @@ pub enum Capability {
     TxnQueries,
     /// The number of copies and the placement rule can change, and new rings place partitions on their successors.
     Layouts,
+    /// Plain keys can be listed in descending order.
+    ReverseListings,
+    /// A key's TTL can be changed without its value, and its value without its TTL.
+    TtlChanges,
 }
 
 /// What a capability depends on.
@@ -144,7 +148,9 @@ impl Capability {
             Self::Sweeps | Self::Comparisons | Self::FrameChecksums | Self::FreshnessDigests => {
                 Need::Protocol(Protocol::V6)
             }
-            Self::TxnQueries | Self::Witnesses | Self::DiskChecks => Need::Protocol(Protocol::V7),
+            Self::TxnQueries | Self::ReverseListings | Self::Witnesses | Self::DiskChecks => {
+                Need::Protocol(Protocol::V7)
+            }
 
             Self::DurableNodes | Self::BalancedPlacement | Self::Patches | Self::Backups => {
                 Need::Level(Level::L1)
@@ -161,7 +167,7 @@ impl Capability {
             | Self::RangePermissions
             | Self::ExpiringCounters
             | Self::SharedLocks => Need::Level(Level::L4),
-            Self::Layouts => Need::Level(Level::L5),
+            Self::Layouts | Self::TtlChanges => Need::Level(Level::L5),
         }
     }
 

@@ -2,6 +2,7 @@
 //!
 //! Source: `docs/design/protocol.md`, "Listing plain keys".
 
+use crate::compat::Capability;
 use core::time::Duration;
 use paxos::Index;
 use ring::PartitionId;
@@ -25,18 +26,48 @@ pub enum KeyQuery {
         /// The limits of the page. Its last key may exceed the limit on bytes.
         budget: PageBudget,
     },
+    /// Like [`KeyQuery::Page`], in descending order. Needs protocol 7.
+    ReversePage {
+        /// The partition.
+        partition: PartitionId,
+        /// The prefix.
+        prefix: Key,
+        /// Only keys that follow this one in descending order.
+        after: Option<Key>,
+        /// The limits of the page.
+        budget: PageBudget,
+    },
 }
 
 impl KeyQuery {
     /// The prefix of every key that it can return, which determines the permission.
     pub fn prefix(&self) -> &Key {
-        let (KeyQuery::One(prefix) | KeyQuery::Page { prefix, .. }) = self;
+        let (KeyQuery::One(prefix) | KeyQuery::Page { prefix, .. } | KeyQuery::ReversePage { prefix, .. }) =
+            self;
         prefix
+    }
+
+    /// The partition of a page, and the key after which it starts.
+    pub fn page_start(&self) -> Option<(PartitionId, Option<&Key>)> {
+        match self {
+            KeyQuery::One(_) => None,
+            KeyQuery::Page { partition, after, .. } | KeyQuery::ReversePage { partition, after, .. } => {
+                Some((*partition, after.as_ref()))
+            }
+        }
+    }
+
+    /// What the node that answers it must be able to do.
+    pub fn capability(&self) -> Capability {
+        match self {
+            KeyQuery::One(_) | KeyQuery::Page { .. } => Capability::KeyQueries,
+            KeyQuery::ReversePage { .. } => Capability::ReverseListings,
+        }
     }
 
     /// The approximate encoded size.
     pub fn size_bytes(&self) -> usize {
-        let after = if let KeyQuery::Page { after, .. } = self { after.as_ref() } else { None };
+        let after = self.page_start().and_then(|(_, after)| after);
         self.prefix().as_bytes().len() + after.map_or(0, |key| key.as_bytes().len())
     }
 }
@@ -75,6 +106,12 @@ pub struct KeyPage {
 }
 
 impl KeyPage {
+    /// The border between the keys that it covers and those that follow, as in [`crate::page_merge::PageMerge::end`].
+    pub fn end(&self, is_reversed: bool) -> Option<Key> {
+        let last = &self.keys.last().filter(|_| self.has_more)?.key;
+        Some(if is_reversed { last.clone() } else { last.successor() })
+    }
+
     /// The approximate encoded size.
     pub fn size_bytes(&self) -> usize {
         self.keys.iter().map(KeyInfo::size_bytes).sum()

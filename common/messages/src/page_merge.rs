@@ -14,14 +14,20 @@ pub struct PageMerge<T> {
     bytes: usize,
     keys_max: usize,
     bytes_max: usize,
-    /// The keys from here on are not all known, so the page must end before it.
+    /// The keys beyond this border are not all known, so the page must end there.
     end: Option<Key>,
+    is_reversed: bool,
 }
 
 impl<T> PageMerge<T> {
     /// A page of at most `keys_max` keys. Only a page of one key may exceed `bytes_max`.
     pub fn new(keys_max: usize, bytes_max: usize) -> PageMerge<T> {
-        PageMerge { entries: BTreeMap::new(), bytes: 0, keys_max, bytes_max, end: None }
+        PageMerge { entries: BTreeMap::new(), bytes: 0, keys_max, bytes_max, end: None, is_reversed: false }
+    }
+
+    /// Chooses the order of an empty page.
+    pub fn reversed(self, is_reversed: bool) -> PageMerge<T> {
+        PageMerge { is_reversed, ..self }
     }
 
     /// The limits of the page.
@@ -34,7 +40,7 @@ impl<T> PageMerge<T> {
         ring::to_u64((2 * self.keys_max / partitions.max(1) + 8).min(self.keys_max))
     }
 
-    /// The key before which the page ends, as far as that is known yet.
+    /// Where the page ends, as far as that is known yet. It has only keys below this one or, if it is reversed, none of those.
     pub fn end(&self) -> Option<&Key> {
         self.end.as_ref()
     }
@@ -46,23 +52,31 @@ impl<T> PageMerge<T> {
 
     /// Adds the keys of one partition before `end`, each with its size.
     pub fn add(&mut self, part: impl IntoIterator<Item = (Key, usize, T)>, end: Option<Key>) {
-        self.end = self.end.take().into_iter().chain(end).min();
+        self.end_at(end);
         for (key, bytes, entry) in part {
             self.bytes += bytes;
             // Two successive leaders may both have read a partition.
             self.bytes -= self.entries.insert(key, (bytes, entry)).map_or(0, |(bytes, _)| bytes);
         }
         while self.is_too_long()
-            && let Some((dropped, (bytes, _))) = self.entries.pop_last()
+            && let Some((dropped, (bytes, _))) =
+                if self.is_reversed { self.entries.pop_first() } else { self.entries.pop_last() }
         {
             self.bytes -= bytes;
-            self.end = self.end.take().into_iter().chain([dropped]).min();
+            self.end_at(Some(if self.is_reversed { dropped.successor() } else { dropped }));
         }
     }
 
+    fn end_at(&mut self, end: Option<Key>) {
+        let ends = self.end.take().into_iter().chain(end);
+        self.end = if self.is_reversed { ends.max() } else { ends.min() };
+    }
+
     fn is_too_long(&self) -> bool {
+        let last =
+            if self.is_reversed { self.entries.keys().next() } else { self.entries.keys().next_back() };
         let is_past_end =
-            self.entries.keys().next_back().zip(self.end.as_ref()).is_some_and(|(last, end)| last >= end);
+            last.zip(self.end.as_ref()).is_some_and(|(last, end)| (last < end) == self.is_reversed);
         is_past_end
             || self.entries.len() > self.keys_max
             || self.entries.len() > 1 && self.bytes > self.bytes_max
@@ -70,7 +84,8 @@ impl<T> PageMerge<T> {
 
     /// The entries in order, and the key at which the next page starts.
     pub fn finish(self) -> (Vec<T>, Option<Key>) {
-        (self.entries.into_values().map(|(_, entry)| entry).collect(), self.end)
+        let entries = self.entries.into_values().map(|(_, entry)| entry);
+        (if self.is_reversed { entries.rev().collect() } else { entries.collect() }, self.end)
     }
 }
 
@@ -99,6 +114,14 @@ mod tests {
         assert_eq!(merged(PageMerge::new(4, 1000), &parts), "abcd None");
         assert_eq!(merged(PageMerge::new(3, 1000), &parts), r#"abc Some("d")"#);
         assert_eq!(merged(PageMerge::new(4, 0), &parts), r#"a Some("b")"#);
+    }
+
+    #[test]
+    fn a_reversed_page_ends_at_the_last_key_of_a_partition_with_more() {
+        let parts: [(&[&str], _); 3] = [(&["e", "a"], None), (&["d", "c"], Some("c")), (&["b"], None)];
+        assert_eq!(merged(PageMerge::new(9, 1000).reversed(true), &parts), r#"edc Some("c")"#);
+        assert!(merged(PageMerge::new(2, 1000).reversed(true), &parts).starts_with("ed Some"));
+        assert_eq!(merged(PageMerge::new(2, 1000).reversed(true), &parts[..1]), "ea None");
     }
 
     #[test]

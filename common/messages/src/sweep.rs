@@ -2,6 +2,7 @@
 //!
 //! Source: `docs/design/protocol.md`, "Listing plain keys".
 
+use crate::compat::Capability;
 use crate::cut::SnapshotId;
 use crate::find::{FindPage, Found};
 use crate::partition_set::PartitionSet;
@@ -37,6 +38,30 @@ pub enum SweepTarget {
     Keys(Vec<Key>),
     /// In a snapshot only: the collections from this name on. Each is a key whose version is the revision to read it at.
     Collections(Key),
+    /// Like [`SweepTarget::Listing`], in descending order. It needs protocol 7, and cannot read a snapshot.
+    ReverseListing {
+        /// The prefix.
+        prefix: Key,
+        /// Only keys that follow this one in descending order.
+        after: Option<Key>,
+    },
+}
+
+impl SweepTarget {
+    /// Whether its keys are read in descending order. A page then has the keys from its end on, instead of those before it.
+    pub fn is_reversed(&self) -> bool {
+        matches!(self, SweepTarget::ReverseListing { .. })
+    }
+
+    /// What the nodes that read it must be able to do.
+    pub fn capability(&self) -> Capability {
+        match self {
+            Self::Listing { .. } | Self::Range { .. } | Self::Keys(_) | Self::Collections(_) => {
+                Capability::Sweeps
+            }
+            Self::ReverseListing { .. } => Capability::ReverseListings,
+        }
+    }
 }
 
 /// Asks for the first keys of a target, from all partitions.
@@ -55,7 +80,9 @@ impl SweepQuery {
     pub fn size_bytes(&self) -> usize {
         let bytes = |key: &Key| 2 + key.as_bytes().len();
         match &self.target {
-            SweepTarget::Listing { prefix, after } => bytes(prefix) + after.as_ref().map_or(0, bytes),
+            SweepTarget::Listing { prefix, after } | SweepTarget::ReverseListing { prefix, after } => {
+                bytes(prefix) + after.as_ref().map_or(0, bytes)
+            }
             SweepTarget::Range { span, filter, .. } => {
                 span.size_bytes() + filter.as_deref().map_or(0, FilterSource::size_bytes)
             }

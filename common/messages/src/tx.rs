@@ -85,6 +85,8 @@ pub enum WriteTtl {
     Restart,
     /// This many milliseconds.
     Set(u64),
+    /// The key's present TTL keeps running. Needs feature level 5.
+    Keep,
 }
 
 /// One operation of a transaction: a read or a write.
@@ -116,6 +118,8 @@ impl Step {
                 | Change::AddOnNumber { .. }
                 | Change::AddOnNumberFor { .. }
                 | Change::Patch { .. }
+                | Change::SetTtl { .. }
+                | Change::KeepingTtl(_)
                 | Change::AddDelOnList { .. },
             ) => true,
         }
@@ -182,6 +186,7 @@ impl TxLog {
             (Some(Some(value)), None) => Access::Write(Intent::Put(value)),
             (Some(Some(value)), Some(WriteTtl::Set(ttl_ms))) => Access::Write(Intent::PutFor(value, *ttl_ms)),
             (Some(Some(value)), Some(WriteTtl::Restart)) => Access::Rewrite(value),
+            (Some(Some(value)), Some(WriteTtl::Keep)) => Access::Write(Intent::PutKeepingTtl(value)),
         }
     }
 

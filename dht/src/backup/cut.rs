@@ -4,14 +4,16 @@
 //! partition must find the pinned index. Every partition was then unchanged between the two phases.
 //!
 //! Invariant: a commit decision stays until all of its locks are released, so the cut has the decision of every
-//! committed transaction that still has a lock in it.
+//! committed transaction that still has a lock in it. A partial cut lacks the decisions of the partitions that it leaves out.
 
-use super::stream::Streams;
+use super::stream::{Pinned, Streams};
 use super::{Holders, Next, Operations, Phase, Results, backup_answer, on_all_leaders};
 use crate::context::Context;
 use crate::gateway::{Gateway, GatewayOp};
+use messages::api::Failure;
 use messages::api::backup::BackupError;
 use messages::backup::{BackupOp, BackupOpResult};
+use messages::partition_set::PartitionSet;
 use rand_core::RngCore;
 use ring::{NodeRef, PartitionId};
 use std::collections::BTreeMap;
@@ -27,6 +29,8 @@ pub(super) struct Cut {
     pub(super) id: PinId,
     /// The only collection to back up, if it is not the whole ring.
     collection: Option<Key>,
+    /// In a partial backup, the partitions that are left out.
+    missing: Option<PartitionSet>,
     pub(super) pins: BTreeMap<PartitionId, (NodeRef, PinSummary)>,
     /// Of all rounds.
     pub(super) holders: Holders,
@@ -35,13 +39,33 @@ pub(super) struct Cut {
 impl Cut {
     pub(super) fn new(ctx: &mut Context, collection: Option<Key>) -> Cut {
         let id = PinId { backup: ctx.rng.next_u64(), round: 0 };
-        Cut { id, collection, pins: BTreeMap::new(), holders: Holders::default() }
+        Cut { id, collection, missing: None, pins: BTreeMap::new(), holders: Holders::default() }
+    }
+
+    pub(super) fn partial(ctx: &mut Context, skipped: PartitionSet) -> Cut {
+        Cut { missing: Some(skipped), ..Cut::new(ctx, None) }
+    }
+
+    /// Leaves a partition out of a partial backup if the error says that it has no quorum. Otherwise it returns the error.
+    fn leave_out(&mut self, partition: PartitionId, error: BackupError) -> Option<BackupError> {
+        let (Some(missing), BackupError::Failed(Failure::Unavailable { .. })) = (&mut self.missing, &error)
+        else {
+            return Some(error);
+        };
+        missing.insert(partition);
+        self.pins.remove(&partition);
+        None
     }
 
     fn on_leaders(&self, ctx: &Context, op: BackupOp) -> Operations {
         match &self.collection {
             Some(name) => vec![(ctx.partition(name), GatewayOp::Backup(None, Box::new(op)))],
-            None => on_all_leaders(ctx, &op),
+            None => {
+                let mut operations = on_all_leaders(ctx, &op);
+                operations
+                    .retain(|(id, _)| self.missing.as_ref().is_none_or(|missing| !missing.contains(*id)));
+                operations
+            }
         }
     }
 
@@ -64,10 +88,13 @@ impl Cut {
                     self.pins.insert(partition, (node, summary));
                 }
                 Ok(BackupOpResult::Restoring) => error = Some(BackupError::Restoring),
-                other => error = error.or(Some(other.err().unwrap_or(BackupError::Lost))),
+                other => {
+                    error = error.or(self.leave_out(partition, other.err().unwrap_or(BackupError::Lost)))
+                }
             }
         }
-        if let Some(error) = error {
+        let all_missing = BackupError::Failed(Failure::Unavailable { waited: ctx.config.operation_deadline });
+        if let Some(error) = error.or(self.pins.is_empty().then_some(all_missing)) {
             return self.fail(ctx, gateway, error);
         }
         let operations = self.on_leaders(ctx, BackupOp::Confirm(self.id));
@@ -86,11 +113,16 @@ impl Cut {
             let expected = self.pins.get(&partition).map(|(_, pin)| BackupOpResult::Confirmed(pin.index));
             match backup_answer(result) {
                 Ok(answer) => is_unchanged &= Some(answer) == expected,
-                Err(error) => return self.fail(ctx, gateway, error),
+                Err(error) => match self.leave_out(partition, error) {
+                    Some(error) => return self.fail(ctx, gateway, error),
+                    None => is_unchanged = false,
+                },
             }
         }
         if is_unchanged {
-            return Next::Reply(Ok(streams.open(ctx, self.id, self.collection, self.pins, self.holders)));
+            let Cut { id, collection, missing, pins, holders } = self;
+            let pinned = Pinned { pins, missing: missing.unwrap_or_default() };
+            return Next::Reply(Ok(streams.open(ctx, id, collection, pinned, holders)));
         }
         self.id.round += 1;
         if self.hold_ms().is_some() {

@@ -9,6 +9,7 @@ use core::time::Duration;
 use messages::api::Failure;
 use messages::api::backup::{BackupError, BackupReply};
 use messages::backup::{BackupOp, BackupOpResult};
+use messages::partition_set::PartitionSet;
 use paxos::Index;
 use ring::{NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,13 @@ const PAGES_PER_REQUEST: usize = 8;
 /// A backup is forgotten after this long without a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The partitions of a cut.
+pub(super) struct Pinned {
+    pub(super) pins: BTreeMap<PartitionId, (NodeRef, PinSummary)>,
+    /// Those that are left out.
+    pub(super) missing: PartitionSet,
+}
 
 /// A partition with unread entries.
 #[derive(Debug)]
@@ -54,9 +62,12 @@ impl Streams {
         ctx: &Context,
         id: PinId,
         collection: Option<Key>,
-        pins: BTreeMap<PartitionId, (NodeRef, PinSummary)>,
+        Pinned { pins, missing }: Pinned,
         holders: Holders,
     ) -> BackupReply {
+        let lock_holders = pins.values().flat_map(|(_, pin)| &pin.locked_by);
+        let undecided: BTreeSet<&TxId> = lock_holders.filter(|tx| missing.contains(tx.partition)).collect();
+        let undecided_transactions = ring::to_u64(undecided.len());
         let decisions =
             pins.iter().flat_map(|(id, (_, pin))| pin.commits.iter().map(move |name| (*id, *name)));
         let committed: BTreeSet<TxId> =
@@ -84,7 +95,13 @@ impl Streams {
             kept_alive_at: ctx.now,
         };
         self.0.insert(id.backup, stream);
-        BackupReply::Begun { backup: id.backup, version_max, entries_estimate }
+        BackupReply::Begun {
+            backup: id.backup,
+            version_max,
+            entries_estimate,
+            missing,
+            undecided_transactions,
+        }
     }
 
     pub(super) fn read(&mut self, ctx: &mut Context, gateway: &mut Gateway, backup: u64) -> Next {

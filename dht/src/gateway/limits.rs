@@ -46,9 +46,13 @@ pub(crate) fn check_find(ctx: &Context, query: &FindQuery) -> Result<PartitionId
 }
 
 /// The reason to reject a sweep, if there is one.
-pub(crate) fn check_sweep(config: &Config, target: &SweepTarget) -> Option<Failure> {
+pub(crate) fn check_sweep(ctx: &Context, target: &SweepTarget) -> Option<Failure> {
+    let config = &ctx.config;
     match target {
-        SweepTarget::Listing { prefix, after } => {
+        SweepTarget::ReverseListing { .. } if !ctx.all_have(target.capability()) => {
+            Some(Failure::UpgradeNotFinished)
+        }
+        SweepTarget::Listing { prefix, after } | SweepTarget::ReverseListing { prefix, after } => {
             check(config, prefix, None).or_else(|| key_too_long(config, after.as_ref()?))
         }
         SweepTarget::Range { span: KeyRange { from, .. }, .. } | SweepTarget::Collections(from) => {
@@ -134,15 +138,12 @@ pub(crate) fn check_collection_level(level: Level, collection: &Key) -> Option<F
 
 /// The partition of a query of plain keys, or the reason to reject it.
 pub(crate) fn check_key_query(ctx: &Context, query: &KeyQuery) -> Result<PartitionId, Failure> {
-    let (partition, after) = match query {
-        KeyQuery::One(key) => (ctx.partition(key), None),
-        KeyQuery::Page { partition, after, .. } => (*partition, after.as_ref()),
-    };
+    let (partition, after) = query.page_start().unwrap_or_else(|| (ctx.partition(query.prefix()), None));
     let failure = check(&ctx.config, query.prefix(), None)
         .or_else(|| key_too_long(&ctx.config, after?))
         // The caller has counted the partitions of a ring that this node is no longer in.
         .or((!ctx.partitions.contains(partition)).then_some(Failure::NotReady { phase: ctx.phase }))
-        .or_else(|| (!ctx.all_have(Capability::KeyQueries)).then_some(Failure::UpgradeNotFinished));
+        .or_else(|| (!ctx.all_have(query.capability())).then_some(Failure::UpgradeNotFinished));
     failure.map_or(Ok(partition), Err)
 }
 
@@ -157,7 +158,8 @@ pub(crate) fn check(config: &Config, key: &Key, change: Option<&Change>) -> Opti
     let change = change?;
     let len = |v: &Value| v.as_bytes().len();
     let size_bytes = match change {
-        Change::Delete { .. } => 0,
+        Change::KeepingTtl(change) => return check(config, key, Some(&change.to_change())),
+        Change::Delete { .. } | Change::SetTtl { .. } => 0,
         Change::Put { value, .. } | Change::PutFor { value, .. } => len(value),
         Change::TestAndSet { old, new } => len(old).max(len(new)),
         Change::AddOnNumber { by } | Change::AddOnNumberFor { by, .. } => len(by),

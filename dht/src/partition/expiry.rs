@@ -163,7 +163,11 @@ impl Partition {
         } else if let Command::Execute { action, .. } = command
             && let Action::Conclude(_)
             | Action::Change {
-                change: Change::PutFor { .. } | Change::Patch { .. } | Change::AddOnNumberFor { .. },
+                change:
+                    Change::PutFor { .. }
+                    | Change::Patch { .. }
+                    | Change::AddOnNumberFor { .. }
+                    | Change::SetTtl { .. },
                 ..
             } = action
         {

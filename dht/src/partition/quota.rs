@@ -51,7 +51,11 @@ impl Partition {
     }
 
     /// Whether a write deletes a key, and frees what it adds to others, like the release of one of Consul's locks.
+    /// Replacing a key's TTL adds nothing either.
     pub(crate) fn is_release(&self, action: &Action) -> bool {
+        if let Action::Change { key, change: store::Change::SetTtl { .. }, .. } = action {
+            return self.records.expiring().contains_key(key);
+        }
         let Action::Edit { collection, edit } = action else { return false };
         let Some(txn) = edit.txn() else { return false };
         txn.success.iter().any(|op| matches!(op, Op::Delete { .. }))

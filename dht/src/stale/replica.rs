@@ -52,7 +52,7 @@ fn oldest_write_lock(records: &Records, target: &StaleTarget) -> Option<Index> {
         StaleTarget::Key(key) | StaleTarget::Keys(KeyQuery::One(key)) => {
             records.lookup(key).lock.and_then(version)
         }
-        StaleTarget::Keys(KeyQuery::Page { .. }) => {
+        StaleTarget::Keys(KeyQuery::Page { .. } | KeyQuery::ReversePage { .. }) => {
             records.locks().filter_map(|(_, lock)| version(lock)).min()
         }
         StaleTarget::Page(..) | StaleTarget::Leases(_) => None,

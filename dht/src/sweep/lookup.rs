@@ -31,7 +31,8 @@ pub(super) fn read(
     cut: u64,
     keys: &[Key],
 ) -> SweepReply {
-    let mut draft = PageDraft::new(share_of(ctx, request.query.budget, 1, 1), request.end.clone());
+    let mut draft =
+        PageDraft::new(&request.query.target, share_of(ctx, request.query.budget, 1, 1), request.end.clone());
     let mut reply = SweepReply::default();
     for key in keys.iter().take(SWEEP_KEYS_MAX) {
         let Some(p) = replicas.get(ctx.partition(key)) else { continue };

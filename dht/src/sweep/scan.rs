@@ -13,6 +13,7 @@ use crate::replication::Replicas;
 use crate::replication::proofs::LeadershipProofs;
 use filter::{Filter, FilterSource};
 use messages::find::{FindQuery, FindScope, Found};
+use messages::keys::KeyInfo;
 use messages::message::Message;
 use messages::partition_set::PartitionSet;
 use messages::sweep::{SweepPlan, SweepReply, SweepRequest, SweepTarget};
@@ -90,7 +91,7 @@ impl Scan {
     fn add(&mut self, id: PartitionId, found: Vec<Found>, next: Option<Key>) {
         self.read.insert(id);
         self.draft.add(found, next);
-        narrow(&mut self.span, self.draft.merge.end());
+        narrow(&mut self.span, &self.request.query.target, self.draft.merge.end());
     }
 
     fn run(&mut self, ctx: &Context, replicas: &Replicas, work_left: &mut usize) {
@@ -112,6 +113,8 @@ impl Scan {
         let target = &self.request.query.target;
         if matches!(target, SweepTarget::Collections(_)) {
             return self.list_collections(p, work_left);
+        } else if target.is_reversed() {
+            return self.list_in_reverse(ctx, p, work_left);
         } else if self.filter.is_none() && !p.may_have_keys(&self.span, self.cut()) {
             self.draft.plan.scans += 1;
             return self.read.insert(p.id);
@@ -152,6 +155,24 @@ impl Scan {
         }
     }
 
+    /// A page without a filter takes so little work that it needs no time slices.
+    fn list_in_reverse(&mut self, ctx: &Context, p: &Partition, work_left: &mut usize) {
+        if self.cut().is_some() {
+            return;
+        }
+        let page = p.last_keys(ctx, &self.span, self.budget);
+        *work_left = work_left.saturating_sub(STEP_WORK_BYTES * page.keys.len() + page.size_bytes());
+        let end = page.end(true);
+        let found =
+            page.keys.into_iter().map(|KeyInfo { key, version, value_bytes, ttl, is_locked, .. }| Found {
+                item: Found::plain_item(key, version, None),
+                value_bytes,
+                ttl,
+                is_unresolved: is_locked,
+            });
+        self.add(p.id, found.collect(), end);
+    }
+
     fn list_collections(&mut self, p: &Partition, work_left: &mut usize) {
         let Some(mut all) = self.cut().and_then(|cut| p.at_cut(cut)?.collections_from(&self.span.from))
         else {
@@ -181,24 +202,31 @@ impl Scan {
     }
 }
 
-fn narrow(span: &mut KeyRange, end: Option<&Key>) {
-    if let Some(end) = end.filter(|end| span.reaches(end)) {
-        span.until = RangeEnd::Before(end.clone());
+fn narrow(span: &mut KeyRange, target: &SweepTarget, end: Option<&Key>) {
+    match end {
+        Some(end) if !target.is_reversed() => span.end_before(end),
+        Some(end) if *end > span.from => span.from = end.clone(),
+        Some(_) | None => {}
     }
 }
 
 fn span_of(request: &SweepRequest) -> KeyRange {
     let mut span = match &request.query.target {
         SweepTarget::Listing { prefix, after } => {
-            let successor = after.as_ref().map(|after| Key::new(&[after.as_bytes(), b"\0"].concat()));
+            let successor = after.as_ref().map(Key::successor);
             let from = successor.filter(|from| from > prefix).unwrap_or_else(|| prefix.clone());
             KeyRange { from, ..KeyRange::prefix(prefix.as_bytes()) }
+        }
+        SweepTarget::ReverseListing { prefix, after } => {
+            let mut span = KeyRange::prefix(prefix.as_bytes());
+            after.iter().for_each(|after| span.end_before(after));
+            span
         }
         SweepTarget::Range { span, .. } => span.clone(),
         SweepTarget::Collections(from) => KeyRange { from: from.clone(), until: RangeEnd::Unbounded },
         SweepTarget::Keys(_) => KeyRange::all(),
     };
-    narrow(&mut span, request.end.as_ref());
+    narrow(&mut span, &request.query.target, request.end.as_ref());
     span
 }
 
@@ -249,7 +277,7 @@ impl Scans {
         };
         let share =
             share_of(ctx, request.query.budget, unread.count(), to_usize(ctx.partitions.count().into()));
-        let draft = PageDraft::new(share, request.end.clone());
+        let draft = PageDraft::new(&request.query.target, share, request.end.clone());
         self.0.push_back(Scan {
             gateway,
             span: span_of(&request),

@@ -5,6 +5,7 @@ use crate::gateway::limits;
 use crate::replication::Replicas;
 use messages::api::{Failure, TxRequest};
 use messages::compat::Capability;
+use messages::tx::WriteTtl;
 use std::collections::BTreeSet;
 use store::{Change, Key};
 
@@ -33,6 +34,15 @@ pub(super) fn check(ctx: &Context, request: &TxRequest) -> Option<Failure> {
 
 fn check_level(ctx: &Context, request: &TxRequest) -> Option<Failure> {
     let trailer = &request.log.trailer;
+    let mut changes = request.steps.iter().filter_map(|step| step.change.as_ref());
+    if !ctx.ring_has(Capability::TtlChanges) {
+        if changes.any(|change| matches!(change, Change::SetTtl { .. } | Change::KeepingTtl(_))) {
+            return Some(Failure::UpgradeNotFinished);
+        } else if trailer.ttls.values().any(|ttl| *ttl == WriteTtl::Keep) {
+            // The node that wrote this log has learnt the level earlier.
+            return Some(Failure::Busy);
+        }
+    }
     let sets_ttl = |change: &Change| matches!(change, Change::PutFor { .. } | Change::Patch { .. });
     if ctx.ring_has(Capability::SharedLocks) || trailer.ring.is_some_and(|ring| Some(ring) != ctx.ring) {
         None

@@ -46,7 +46,8 @@ pub(super) async fn needs_new_id(
     }
     let (has_ring, has_data) = (node.ring.is_some(), replay.may_have_data());
     let (hosts, own) = (settings.join.clone(), (sockets.bound, sockets.addr));
-    let start = StartRequest { hosts, mode: StartMode::JoinOnly, replication_factor: None, own };
+    let start =
+        StartRequest { hosts, mode: StartMode::JoinOnly, replication_factor: None, own, is_throwaway: false };
     let (others, unresolved) = start.resolve().await;
     let joins_others = !others.is_empty() || !unresolved.is_empty();
     if has_ring && !has_data && joins_others && !settings.create {

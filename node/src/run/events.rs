@@ -130,7 +130,9 @@ impl NodeProcess {
         if self.mode == StartMode::JoinOnly {
             return info!(ring = %ring, "joined the ring as a gateway");
         }
-        if self.setup.settings.is_rehearsal {
+        if self.setup.settings.is_dev {
+            return welcome::print_address(self.client_addr);
+        } else if self.setup.settings.is_rehearsal {
             return;
         } else if self.setup.settings.core.awaits_restore && !is_creator && self.mode != StartMode::Restored {
             self.tasks.spawn(warn_if_ring_is_open(self.handle.clone(), ring, self.client_addr));
@@ -160,7 +162,7 @@ impl NodeProcess {
         let silent = seeds
             .iter()
             .map(SocketAddr::to_string)
-            .chain(self.dns_failures.lock().iter().cloned())
+            .chain(self.lookup.failures.lock().iter().cloned())
             .collect::<Vec<_>>()
             .join(", ");
         if self.dir.is_none() {
@@ -188,6 +190,17 @@ impl NodeProcess {
         match refusal {
             _ if *self.joined.borrow() => {
                 warn!(by = %by, ?refusal, "ignored a join rejection: this node is already in a ring");
+                Ok(())
+            }
+            JoinRefusal::NotReady if !self.lookup.addresses.lock().contains(&by.addr) => {
+                let cause = "a node that is in no ring answers, but its own address is not a join address. Nodes cannot agree \
+                    on a new ring through a virtual address or a load balancer";
+                let fix = "use a name that resolves to every node, such as tasks.SERVICE in Swarm, or start one node with --create";
+                let text = format!("{cause} ({fix})");
+                if self.denied.as_ref() != Some(&text) {
+                    warn!(by = %by, fix, "join deferred: {cause}");
+                    self.denied = Some(text);
+                }
                 Ok(())
             }
             JoinRefusal::NotReady | JoinRefusal::FormerRing => {

@@ -1,8 +1,9 @@
 //! The Rust client sends each call to its key's leader, and to another node if it cannot.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::common::launch::{self, Requests};
-use client::{Client, Value};
+use crate::common::folder::Folder;
+use crate::common::launch::{self, Requests, eventually};
+use client::{Client, Operation, Value};
 use harness::address::address;
 use harness::process::Node;
 use std::time::{Duration, Instant};
@@ -71,4 +72,44 @@ async fn a_leader_that_the_client_cannot_reach_is_served_through_the_others() {
     }
     add_to_each_key(&kv).await;
     assert_eq!(writes(&nodes[2]), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn batches_transactions_and_listings_of_an_ordinary_user_reach_every_node() {
+    let folder = Folder::new("routing");
+    let nodes: [Node; 3] = folder.rooted_ring(&[]);
+    let token = folder.root(&nodes[0], "user add shop --write key-").ok();
+    let kv = Client::builder([nodes[0].endpoint()]).token(token).connect().await.unwrap();
+    for kind in ["change", "transaction", "get"] {
+        let calls =
+            || nodes.each_ref().map(|node| count(node, "kvnode_operations_total", &format!("\"{kind}\"")));
+        eventually(kind, async || {
+            let before = calls();
+            for key in 0..KEYS {
+                let add = [Operation::add_on_number(&format!("key-{key}"), &Value::int(1))];
+                match kind {
+                    "change" => drop(kv.batch(&add).await.unwrap()),
+                    "transaction" => drop(kv.commit(&add).await.unwrap()),
+                    _ => drop(kv.list_keys_stale("key-", None, 1, None).await.unwrap()),
+                }
+            }
+            calls().iter().zip(before).all(|(now, before)| now - before > 3)
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn an_idle_client_outlives_the_replacement_of_every_node() {
+    let mut node = launch::node();
+    let kv = connect(&node).await;
+    kv.put("k", Value::int(1)).await.unwrap();
+    for _ in 0..2 {
+        let next = launch::joining(&node);
+        tokio::time::sleep(Duration::from_secs(12)).await;
+        std::mem::replace(&mut node, next).leave().unwrap();
+    }
+    assert_eq!(kv.get("k").await.unwrap().unwrap().value, Value::int(1));
 }

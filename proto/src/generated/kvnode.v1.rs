@@ -725,7 +725,12 @@ pub mod users_server {
 }
 /// The request of Take.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TakeBackupRequest {}
+pub struct TakeBackupRequest {
+    /// Leaves out the partitions that have no quorum, instead of failing. If there
+    /// are any, the file has format 3, and its header names them.
+    #[prost(bool, tag = "1")]
+    pub partial: bool,
+}
 /// A part of a backup file.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupChunk {
@@ -5327,11 +5332,22 @@ pub struct ListKeysRequest {
     /// If set, this is a stale read.
     #[prost(message, optional, tag = "4")]
     pub stale: ::core::option::Option<StaleRead>,
+    /// Lists in descending order. "after" is still the last key of the previous
+    /// page. Check "is_reversed" in the response.
+    #[prost(bool, tag = "5")]
+    pub reverse: bool,
+    /// Leaves out the partitions that have no quorum, instead of failing.
+    #[prost(bool, tag = "6")]
+    pub partial: bool,
+    /// With "partial": the "missing_partitions" of the previous page. The call does
+    /// not wait for them again.
+    #[prost(uint32, repeated, tag = "7")]
+    pub skipped_partitions: ::prost::alloc::vec::Vec<u32>,
 }
 /// One page of keys.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListKeysResponse {
-    /// The keys, in byte order.
+    /// The keys, in the requested order.
     #[prost(message, repeated, tag = "1")]
     pub keys: ::prost::alloc::vec::Vec<ListedKey>,
     /// Whether more keys may follow. The page is then not empty, but it may be
@@ -5341,10 +5357,21 @@ pub struct ListKeysResponse {
     /// Set in the response to a stale read.
     #[prost(message, optional, tag = "3")]
     pub stale: ::core::option::Option<Staleness>,
-    /// In a stale read, the number of partitions without a reachable replica.
+    /// In a stale or partial read, the number of partitions that could not be read.
     /// Their keys are missing.
     #[prost(uint32, tag = "4")]
     pub partitions_missing: u32,
+    /// True if the request had "reverse". A node before release 0.7 ignores that
+    /// field, and leaves this one unset.
+    #[prost(bool, optional, tag = "5")]
+    pub is_reversed: ::core::option::Option<bool>,
+    /// The numbers of the partitions that could not be read.
+    #[prost(uint32, repeated, tag = "6")]
+    pub missing_partitions: ::prost::alloc::vec::Vec<u32>,
+    /// In a partial read, the keys that are left out because a transaction has
+    /// locked them, and its outcome could not be learned.
+    #[prost(string, repeated, tag = "7")]
+    pub undecided_keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A key without its value.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5511,6 +5538,71 @@ pub struct PatchResponse {
     #[prost(uint64, tag = "1")]
     pub version: u64,
 }
+/// Changes or removes a key's TTL.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetTtlRequest {
+    /// The key.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The precondition. If unset, the change is unconditional.
+    #[prost(message, optional, tag = "4")]
+    pub condition: ::core::option::Option<Condition>,
+    /// One of these is required.
+    #[prost(oneof = "set_ttl_request::Ttl", tags = "2, 3")]
+    pub ttl: ::core::option::Option<set_ttl_request::Ttl>,
+}
+/// Nested message and enum types in `SetTtlRequest`.
+pub mod set_ttl_request {
+    /// One of these is required.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Ttl {
+        /// The key is deleted after this time from now. It must be above zero.
+        #[prost(uint64, tag = "2")]
+        TtlMilliseconds(u64),
+        /// Must be true. Makes the key permanent.
+        #[prost(bool, tag = "3")]
+        None(bool),
+    }
+}
+/// A write that leaves the key's time of expiry as it is.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KeepTtlRequest {
+    /// The write.
+    #[prost(oneof = "keep_ttl_request::Write", tags = "1, 2, 3, 4, 5")]
+    pub write: ::core::option::Option<keep_ttl_request::Write>,
+}
+/// Nested message and enum types in `KeepTtlRequest`.
+pub mod keep_ttl_request {
+    /// The write.
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Write {
+        /// As Kv.Put.
+        #[prost(message, tag = "1")]
+        Put(super::PutRequest),
+        /// As Kv.TestAndSet.
+        #[prost(message, tag = "2")]
+        TestAndSet(super::TestAndSetRequest),
+        /// As Kv.AddOnNumber.
+        #[prost(message, tag = "3")]
+        AddOnNumber(super::AddOnNumberRequest),
+        /// As Kv.AddDelOnList.
+        #[prost(message, tag = "4")]
+        AddDelOnList(super::AddDelOnListRequest),
+        /// As Kv.Patch.
+        #[prost(message, tag = "5")]
+        Patch(super::PatchRequest),
+    }
+}
+/// The key was written.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KeepTtlResponse {
+    /// The version of the key.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    /// After add_on_number, the sum, if the node still has it.
+    #[prost(message, optional, tag = "2")]
+    pub value: ::core::option::Option<Value>,
+}
 /// One operation of a batch or transaction. Set exactly one field.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Operation {
@@ -5520,6 +5612,12 @@ pub struct Operation {
     /// A put with a TTL. In a transaction it needs feature level 4.
     #[prost(message, optional, boxed, tag = "8")]
     pub put_for: ::core::option::Option<::prost::alloc::boxed::Box<PutForOperation>>,
+    /// As Kv.SetTtl.
+    #[prost(message, optional, boxed, tag = "9")]
+    pub set_ttl: ::core::option::Option<::prost::alloc::boxed::Box<SetTtlRequest>>,
+    /// As Kv.KeepTtl. Its result is that of the write inside it.
+    #[prost(message, optional, boxed, tag = "10")]
+    pub keep_ttl: ::core::option::Option<::prost::alloc::boxed::Box<KeepTtlRequest>>,
     /// The operation.
     #[prost(oneof = "operation::Kind", tags = "1, 2, 3, 4, 5, 6")]
     pub kind: ::core::option::Option<operation::Kind>,
@@ -5574,7 +5672,7 @@ pub mod operation_result {
         /// The response to get.
         #[prost(message, tag = "1")]
         Get(super::GetResponse),
-        /// The response to put, put_for and patch.
+        /// The response to put, put_for, patch and set_ttl.
         #[prost(message, tag = "2")]
         Put(super::PutResponse),
         /// The response to delete.
@@ -5978,6 +6076,50 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "Patch"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// Changes or removes a key's TTL. The value stays, and the key gets a new
+        /// version. Returns NOT_FOUND if it does not exist, and FAILED_PRECONDITION
+        /// below feature level 5.
+        pub async fn set_ttl(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetTtlRequest>,
+        ) -> std::result::Result<tonic::Response<super::PutResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Kv/SetTtl");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "SetTtl"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Writes a key, and leaves its time of expiry as it is. A missing key is
+        /// created without a TTL. Returns FAILED_PRECONDITION below feature level 5.
+        pub async fn keep_ttl(
+            &mut self,
+            request: impl tonic::IntoRequest<super::KeepTtlRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KeepTtlResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Kv/KeepTtl");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "KeepTtl"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
         /// Runs independent operations, each with its own result. A batch is not
         /// atomic, and its operations may run in any order.
         pub async fn batch(
@@ -6094,6 +6236,19 @@ pub mod kv_server {
             &self,
             request: tonic::Request<super::PatchRequest>,
         ) -> std::result::Result<tonic::Response<super::PatchResponse>, tonic::Status>;
+        /// Changes or removes a key's TTL. The value stays, and the key gets a new
+        /// version. Returns NOT_FOUND if it does not exist, and FAILED_PRECONDITION
+        /// below feature level 5.
+        async fn set_ttl(
+            &self,
+            request: tonic::Request<super::SetTtlRequest>,
+        ) -> std::result::Result<tonic::Response<super::PutResponse>, tonic::Status>;
+        /// Writes a key, and leaves its time of expiry as it is. A missing key is
+        /// created without a TTL. Returns FAILED_PRECONDITION below feature level 5.
+        async fn keep_ttl(
+            &self,
+            request: tonic::Request<super::KeepTtlRequest>,
+        ) -> std::result::Result<tonic::Response<super::KeepTtlResponse>, tonic::Status>;
         /// Runs independent operations, each with its own result. A batch is not
         /// atomic, and its operations may run in any order.
         async fn batch(
@@ -6631,6 +6786,92 @@ pub mod kv_server {
                     };
                     Box::pin(fut)
                 }
+                "/kvnode.v1.Kv/SetTtl" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetTtlSvc<T: Kv>(pub Arc<T>);
+                    impl<T: Kv> tonic::server::UnaryService<super::SetTtlRequest>
+                    for SetTtlSvc<T> {
+                        type Response = super::PutResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetTtlRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Kv>::set_ttl(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetTtlSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Kv/KeepTtl" => {
+                    #[allow(non_camel_case_types)]
+                    struct KeepTtlSvc<T: Kv>(pub Arc<T>);
+                    impl<T: Kv> tonic::server::UnaryService<super::KeepTtlRequest>
+                    for KeepTtlSvc<T> {
+                        type Response = super::KeepTtlResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::KeepTtlRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Kv>::keep_ttl(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = KeepTtlSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/kvnode.v1.Kv/Batch" => {
                     #[allow(non_camel_case_types)]
                     struct BatchSvc<T: Kv>(pub Arc<T>);
@@ -6899,8 +7140,12 @@ pub struct RangeRequest {
     /// If set, this is a stale read. Not allowed in an edit.
     #[prost(message, optional, tag = "7")]
     pub stale: ::core::option::Option<StaleRead>,
+    /// Reads in descending order. "after" is still the last key of the previous
+    /// page. Check "is_reversed" in the response. Not allowed in an edit.
+    #[prost(bool, tag = "8")]
+    pub reverse: bool,
 }
-/// One page of a range, in key order.
+/// One page of a range, in the requested order.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RangeResponse {
     /// The keys.
@@ -6919,6 +7164,59 @@ pub struct RangeResponse {
     /// Set in the response to a stale read.
     #[prost(message, optional, tag = "5")]
     pub stale: ::core::option::Option<Staleness>,
+    /// True if the request had "reverse". A node before release 0.7 ignores that
+    /// field, and leaves this one unset.
+    #[prost(bool, optional, tag = "6")]
+    pub is_reversed: ::core::option::Option<bool>,
+}
+/// Reads a key with its remaining time.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeItemRequest {
+    /// The collection.
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    /// The key.
+    #[prost(string, tag = "2")]
+    pub key: ::prost::alloc::string::String,
+}
+/// A key and its remaining time.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribeItemResponse {
+    /// The key.
+    #[prost(message, optional, tag = "1")]
+    pub item: ::core::option::Option<Item>,
+    /// The time that its lease has left, if it has one.
+    #[prost(uint64, optional, tag = "2")]
+    pub ttl_milliseconds: ::core::option::Option<u64>,
+}
+/// Changes or removes the TTL of a key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetItemTtlRequest {
+    /// The collection.
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    /// The key.
+    #[prost(string, tag = "2")]
+    pub key: ::prost::alloc::string::String,
+    /// The precondition. Its version is the revision that last modified the key.
+    #[prost(message, optional, tag = "5")]
+    pub condition: ::core::option::Option<Condition>,
+    /// One of these is required.
+    #[prost(oneof = "set_item_ttl_request::Ttl", tags = "3, 4")]
+    pub ttl: ::core::option::Option<set_item_ttl_request::Ttl>,
+}
+/// Nested message and enum types in `SetItemTtlRequest`.
+pub mod set_item_ttl_request {
+    /// One of these is required.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Ttl {
+        /// The TTL of the new lease. It must be above zero.
+        #[prost(uint32, tag = "3")]
+        TtlSeconds(u32),
+        /// Must be true. Makes the key permanent.
+        #[prost(bool, tag = "4")]
+        None(bool),
+    }
 }
 /// A transaction: runs "then" if all conditions hold, and "otherwise" if not.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7593,6 +7891,56 @@ pub mod collections_client {
                 .insert(GrpcMethod::new("kvnode.v1.Collections", "Edit"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// Reads a key with the time that its lease has left. NOT_FOUND if the key
+        /// does not exist.
+        pub async fn describe_item(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeItemRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeItemResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Collections/DescribeItem",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Collections", "DescribeItem"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Moves a key to a new lease of its own, or to none. Its value stays, and so
+        /// does its former lease with its other keys. The response has the new revision.
+        /// NOT_FOUND if the key does not exist.
+        pub async fn set_item_ttl(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetItemTtlRequest>,
+        ) -> std::result::Result<tonic::Response<super::PutResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Collections/SetItemTtl",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Collections", "SetItemTtl"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
         /// Grants a lease. When it expires or is revoked, the keys attached to it are
         /// deleted in one revision.
         pub async fn grant(
@@ -7916,6 +8264,22 @@ pub mod collections_server {
             &self,
             request: tonic::Request<super::EditRequest>,
         ) -> std::result::Result<tonic::Response<super::EditResponse>, tonic::Status>;
+        /// Reads a key with the time that its lease has left. NOT_FOUND if the key
+        /// does not exist.
+        async fn describe_item(
+            &self,
+            request: tonic::Request<super::DescribeItemRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeItemResponse>,
+            tonic::Status,
+        >;
+        /// Moves a key to a new lease of its own, or to none. Its value stays, and so
+        /// does its former lease with its other keys. The response has the new revision.
+        /// NOT_FOUND if the key does not exist.
+        async fn set_item_ttl(
+            &self,
+            request: tonic::Request<super::SetItemTtlRequest>,
+        ) -> std::result::Result<tonic::Response<super::PutResponse>, tonic::Status>;
         /// Grants a lease. When it expires or is revoked, the keys attached to it are
         /// deleted in one revision.
         async fn grant(
@@ -8210,6 +8574,96 @@ pub mod collections_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = EditSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Collections/DescribeItem" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeItemSvc<T: Collections>(pub Arc<T>);
+                    impl<
+                        T: Collections,
+                    > tonic::server::UnaryService<super::DescribeItemRequest>
+                    for DescribeItemSvc<T> {
+                        type Response = super::DescribeItemResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeItemRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Collections>::describe_item(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeItemSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Collections/SetItemTtl" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetItemTtlSvc<T: Collections>(pub Arc<T>);
+                    impl<
+                        T: Collections,
+                    > tonic::server::UnaryService<super::SetItemTtlRequest>
+                    for SetItemTtlSvc<T> {
+                        type Response = super::PutResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetItemTtlRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Collections>::set_item_ttl(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetItemTtlSvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -10754,7 +11208,7 @@ pub struct ExecuteRequest {
     /// node before release 0.7. Choose new bytes when the transaction starts again.
     /// Without them, the outcome of a commit whose response was lost cannot be
     /// queried. Below feature level 4, the log must already contain the keys of all
-    /// operations.
+    /// operations. In JSON, it may also be a UUID.
     #[prost(bytes = "bytes", tag = "4")]
     pub commit_id: ::prost::bytes::Bytes,
     /// How often this transaction has been retried after ABORTED. If at least 1, its

@@ -1,10 +1,13 @@
 //! Samples of the messages that version 7 adds.
 
 use messages::Message;
+use messages::keys::KeyQuery;
 use messages::message::{AttemptResult, PartitionOp};
+use messages::sweep::{SweepQuery, SweepRequest, SweepTarget};
 use ring::PartitionId;
+use store::collection::PageBudget;
 use store::transaction::commit_id::ReadPoint;
-use store::{CommitId, CommitSessionId, Key};
+use store::{Action, Change, CommitId, CommitSessionId, Condition, Key, SessionSeq};
 
 fn transactions() -> [(&'static str, Message); 3] {
     let attempt = |op| Message::Attempt {
@@ -27,7 +30,37 @@ fn transactions() -> [(&'static str, Message); 3] {
     ]
 }
 
+fn keys() -> [(&'static str, Message); 3] {
+    let attempt = |op| Message::Attempt {
+        partition: PartitionId(1),
+        operation: 2,
+        attempt: 3,
+        waits_for_locks: true,
+        promise_count: 4,
+        op,
+    };
+    let (prefix, after, budget) =
+        (Key::new(b"p"), Some(Key::new(b"q")), PageBudget { keys_max: 5, bytes_max: 6 });
+    let page = KeyQuery::ReversePage {
+        partition: PartitionId(1),
+        prefix: prefix.clone(),
+        after: after.clone(),
+        budget,
+    };
+    let query = SweepQuery { snapshot: None, target: SweepTarget::ReverseListing { prefix, after }, budget };
+    let partitions = [PartitionId(1)].into_iter().collect();
+    let sweep = SweepRequest { sweep: 2, part: 3, promise_count: 4, partitions, query, end: None };
+    let change = Change::SetTtl { ttl_ms: Some(7), condition: Condition::Always };
+    let set_ttl = Action::Change { key: Key::new(b"k"), change, value_bytes_max: 8 };
+    [
+        ("reverse-page", attempt(PartitionOp::Keys(Box::new(page)))),
+        ("reverse-sweep", Message::Sweep(Box::new(sweep))),
+        ("set-ttl", attempt(PartitionOp::Execute(SessionSeq::default(), set_ttl))),
+    ]
+}
+
 pub(crate) fn all() -> Vec<(String, Message)> {
-    let samples = transactions().into_iter().chain(crate::witnesses::all()).chain(crate::layouts::all());
+    let samples = transactions().into_iter().chain(keys());
+    let samples = samples.chain(crate::witnesses::all()).chain(crate::layouts::all());
     samples.map(|(label, message)| (label.to_owned(), message)).collect()
 }

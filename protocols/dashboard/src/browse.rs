@@ -63,7 +63,7 @@ pub(super) async fn page(api: &Api, body: &Json) -> Answer {
         let listed = fallback
             .read(|staleness: Option<Staleness>| api.list_keys(prefix, after.as_deref(), limit, staleness));
         let listed = listed.await.map_err(|e| api_error_json(&e))?;
-        unseen = listed.partitions_missing.max(unseen);
+        unseen = listed.partitions_missing().max(unseen);
         for k in listed.keys {
             let name = folder(&k.key);
             if name.is_none() || name != last.as_deref().and_then(folder) {

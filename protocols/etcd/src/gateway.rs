@@ -70,7 +70,13 @@ fn path_of(method: &MethodDescriptor) -> String {
 pub fn transcoder() -> io::Result<Transcoder> {
     Transcoder::new(
         proto::etcd::FILE_DESCRIPTOR_SET,
-        Options { ignores_unknown_fields: true, writes_defaults: false, required_fields: &[] },
+        Options {
+            ignores_unknown_fields: true,
+            writes_defaults: false,
+            required_fields: &[],
+            uuid_fields: &[],
+            extended_messages: &[],
+        },
     )
 }
 

@@ -18,8 +18,10 @@ fn chunks(backup: BackupStream) -> Chunks {
 impl Backups for GrpcApi {
     type TakeStream = Chunks;
 
-    async fn take(&self, _: Request<v1::TakeBackupRequest>) -> RpcResult<Chunks> {
-        Ok(Response::new(chunks(self.0.take_backup().await?)))
+    async fn take(&self, r: Request<v1::TakeBackupRequest>) -> RpcResult<Chunks> {
+        let backup =
+            if r.get_ref().partial { self.0.take_partial_backup().await } else { self.0.take_backup().await };
+        Ok(Response::new(chunks(backup?)))
     }
 
     type SaveStream = tonic::codegen::BoxStream<v1::SaveBackupResponse>;

@@ -3,13 +3,14 @@
 //! Invariant: a watch ends with an error that tells the client how to resume: on this node after a pause, on
 //! another node, or not at all, because undelivered revisions were compacted.
 
-use super::kv::malformed;
+use super::kv::{finish_existing, malformed, no_ttl};
 use crate::encoded_stream::{self, Encoded};
 use crate::limits::{EDIT, check_operations};
 use crate::{GrpcApi, RpcResult};
 use core::time::Duration;
 use errors::Diagnostic;
 use messages::collections::{LeaseView, Query, QueryData};
+use proto::client_api::condition_from_wire;
 use proto::collections::{
     edit_from_wire, edited_to_wire, item_to_wire, range_from_wire, revision_to_wire, span_from_wire,
 };
@@ -17,6 +18,7 @@ use proto::error::ApiError;
 use proto::framing::framed;
 use proto::v1;
 use proto::v1::collections_server::Collections as Service;
+use proto::v1::set_item_ttl_request::Ttl;
 use proto::v1::set_quota_request::Quota;
 use ring::RingId;
 use runtime::budget::Class;
@@ -24,7 +26,7 @@ use runtime::value_trees;
 use service::backup::summary_to_wire;
 use service::collections::{CollectionError, Watch};
 use service::documents::DocumentFilter;
-use service::error::{closed, collection_error, edit_error, patch_error};
+use service::error::{closed, collection_error, edit_error, not_found, patch_error};
 use store::collection::{Txn, Update};
 use store::{Change, CollectionEdit, Key, LeaseId, StoreError};
 use tokio::sync::mpsc;
@@ -92,7 +94,33 @@ impl Service for GrpcApi {
             is_more: listed.has_more,
             revision: listed.revision,
             stale,
+            is_reversed: range.order.is_descending.then_some(true),
         }))
+    }
+
+    async fn describe_item(
+        &self,
+        r: Request<v1::DescribeItemRequest>,
+    ) -> RpcResult<v1::DescribeItemResponse> {
+        let v1::DescribeItemRequest { collection, key } = r.into_inner();
+        let name = collection_key(&collection)?;
+        let found = self.collections().describe_item(&name, Key::new(key.as_bytes())).await;
+        let found = found.map_err(|t| collection_error(&name, t))?;
+        let (item, ttl_milliseconds) = found.ok_or_else(|| ApiError::from(not_found(&key, 0)))?;
+        Ok(Response::new(v1::DescribeItemResponse { item: Some(item_to_wire(&item)), ttl_milliseconds }))
+    }
+
+    async fn set_item_ttl(&self, r: Request<v1::SetItemTtlRequest>) -> RpcResult<v1::PutResponse> {
+        let r = r.into_inner();
+        let (name, condition) =
+            (collection_key(&r.collection)?, condition_from_wire(r.condition).map_err(malformed)?);
+        let ttl_s = match r.ttl {
+            Some(Ttl::TtlSeconds(seconds @ 1..)) => Some(seconds),
+            Some(Ttl::None(true)) => None,
+            Some(Ttl::TtlSeconds(0) | Ttl::None(false)) | None => return Err(no_ttl("ttl_seconds").into()),
+        };
+        let reply = self.keys(Some(&name)).set_ttl(&Key::new(r.key.as_bytes()), condition, ttl_s).await?;
+        Ok(Response::new(finish_existing(condition)(&r.key, reply)?))
     }
 
     async fn edit(&self, r: Request<v1::EditRequest>) -> RpcResult<v1::EditResponse> {

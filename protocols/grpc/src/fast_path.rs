@@ -38,6 +38,7 @@ pub(crate) fn method(path: &str) -> Option<fn(KvCall<'_>)> {
         "AddOnNumberFor" => |call| call.unary(GrpcApi::prepare_add_on_number_for),
         "AddDelOnList" => |call| call.unary(GrpcApi::prepare_add_del_on_list),
         "Patch" => |call| call.unary(GrpcApi::prepare_patch),
+        "SetTtl" => |call| call.unary(GrpcApi::prepare_set_ttl),
         "Batch" => |call| call.batch(),
         _ => return None,
     })

@@ -15,9 +15,11 @@ use proto::operations::OperationKind as Op;
 use proto::v1::kv_server::Kv;
 use proto::v1::operation_result::Kind as Done;
 use proto::v1::patch_request::Format;
+use proto::v1::set_ttl_request::Ttl;
 use proto::v1::{self, BatchRequest, BatchResponse};
 use service::error::{
-    closed, explain, failure, not_found, patch_error, refusal_of, value_too_long, version_of_missing_key,
+    closed, explain, failure, not_found, patch_error, refusal_of, unexpected, value_too_long,
+    version_of_missing_key,
 };
 use service::limits::VALUES_BYTES_MAX;
 use store::patch::Patch;
@@ -83,7 +85,7 @@ impl GrpcApi {
         make: fn(&str, Reply) -> Result<T, ApiError>,
     ) -> Result<Prepared<T>, ApiError> {
         let key = self.check_key(key)?;
-        let patch = if let Change::Patch { patch, .. } = &change { Some(patch.clone()) } else { None };
+        let patch = change.patch().cloned();
         Ok(Prepared {
             request: CoreRequest::Change { key: key.clone(), change },
             finish: Finish { key, patch, make },
@@ -210,6 +212,36 @@ impl GrpcApi {
         self.change(&r.key, Change::Patch { patch, condition }, finish)
     }
 
+    pub(super) fn prepare_set_ttl(
+        &self,
+        r: v1::SetTtlRequest,
+    ) -> Result<Prepared<v1::PutResponse>, ApiError> {
+        let ttl_ms = match r.ttl {
+            Some(Ttl::TtlMilliseconds(ttl_ms @ 1..)) => Some(ttl_ms),
+            Some(Ttl::None(true)) => None,
+            Some(Ttl::TtlMilliseconds(0) | Ttl::None(false)) | None => {
+                return Err(no_ttl("ttl_milliseconds"));
+            }
+        };
+        let condition = condition_from_wire(r.condition).map_err(malformed)?;
+        self.change(&r.key, Change::SetTtl { ttl_ms, condition }, finish_existing(condition))
+    }
+
+    async fn write_keeping_ttl(
+        &self,
+        r: Request<v1::KeepTtlRequest>,
+    ) -> Result<v1::KeepTtlResponse, ApiError> {
+        let (parent, keep_ttl) = (self.parent(&r), Some(Box::new(r.into_inner())));
+        let PreparedOperation { request, finish } =
+            self.operation(v1::Operation { keep_ttl, ..Default::default() })?;
+        let pending = self.handle().submit_in(parent, request).await.map_err(closed)?;
+        let reply = pending.answer().await.map_err(closed)?;
+        if let Reply::Changed { version, value } = &reply {
+            return Ok(v1::KeepTtlResponse { version: *version, value: value.as_ref().map(value_to_wire) });
+        }
+        Err(finish.respond(reply.clone()).err().unwrap_or_else(|| unexpected(&reply)))
+    }
+
     async fn run<T>(
         &self,
         parent: Option<TraceParent>,
@@ -223,13 +255,17 @@ impl GrpcApi {
 
     /// Prepares one operation of a batch or transaction.
     pub(super) fn operation(&self, op: v1::Operation) -> Result<PreparedOperation, ApiError> {
+        self.prepare_operation(Op::try_from(op).map_err(malformed)?)
+    }
+
+    fn prepare_operation(&self, op: Op) -> Result<PreparedOperation, ApiError> {
         fn with<T>(p: Prepared<T>, finisher: impl FnOnce(Finish<T>) -> Finisher) -> PreparedOperation {
             PreparedOperation { request: p.request, finish: finisher(p.finish) }
         }
         fn of<T: 'static>(p: Prepared<T>, wrap: fn(T) -> Done) -> PreparedOperation {
             with(p, |finish| Finisher::Other(Box::new(move |reply| finish.respond(reply).map(wrap))))
         }
-        Ok(match Op::try_from(op).map_err(malformed)? {
+        Ok(match op {
             Op::Get(r) => with(self.prepare_get(r)?, Finisher::Get),
             Op::Put(r) => with(self.prepare_put(r)?, Finisher::Put),
             Op::Delete(r) => of(self.prepare_delete(r)?, Done::Delete),
@@ -240,6 +276,14 @@ impl GrpcApi {
                 of(self.prepare_patch(r)?, |done| Done::Put(v1::PutResponse { version: done.version }))
             }
             Op::PutFor(r) => with(self.prepare_put_for(r.put, r.ttl_milliseconds)?, Finisher::Put),
+            Op::SetTtl(r) => with(self.prepare_set_ttl(r)?, Finisher::Put),
+            Op::KeepTtl(write) => {
+                let mut prepared = self.prepare_operation(write.into())?;
+                if let CoreRequest::Change { change, .. } = &mut prepared.request {
+                    *change = change.clone().keeping_ttl();
+                }
+                prepared
+            }
         })
     }
 }
@@ -349,6 +393,23 @@ fn finish_put(key: &str, reply: Reply) -> Result<v1::PutResponse, ApiError> {
     Ok(v1::PutResponse { version: change_result(key, reply)?.0 })
 }
 
+/// Converts the reply to a write of a key that must exist. If the write names a version, a missing key is a conflict.
+pub(super) fn finish_existing(condition: Condition) -> fn(&str, Reply) -> Result<v1::PutResponse, ApiError> {
+    match condition {
+        Condition::Version(_) => finish_put,
+        Condition::Always | Condition::Absent => {
+            |key, reply| Ok(v1::PutResponse { version: change_result(key, reply)?.0 })
+        }
+    }
+}
+
+/// The error for a change of a TTL that names no new one. `field` is that of the time.
+pub(super) fn no_ttl(field: &str) -> ApiError {
+    let cause = format!("'{field}' is 0 or missing, and 'none' is not true");
+    let fix = format!("set '{field}', or set 'none' to true to make the key permanent");
+    Diagnostic::new(errors::REQUEST_MALFORMED, "no TTL was given", cause, fix).into()
+}
+
 #[allow(clippy::wildcard_enum_match_arm, reason = "the core sends no other reply to this request")]
 fn finish_get(key: &str, reply: Reply) -> Result<v1::GetResponse, ApiError> {
     match reply {
@@ -418,6 +479,14 @@ impl Kv for GrpcApi {
 
     async fn patch(&self, r: Request<v1::PatchRequest>) -> RpcResult<v1::PatchResponse> {
         self.run(self.parent(&r), self.prepare_patch(r.into_inner())).await
+    }
+
+    async fn set_ttl(&self, r: Request<v1::SetTtlRequest>) -> RpcResult<v1::PutResponse> {
+        self.run(self.parent(&r), self.prepare_set_ttl(r.into_inner())).await
+    }
+
+    async fn keep_ttl(&self, r: Request<v1::KeepTtlRequest>) -> RpcResult<v1::KeepTtlResponse> {
+        Ok(Response::new(self.write_keeping_ttl(r).await?))
     }
 
     async fn batch(&self, r: Request<BatchRequest>) -> RpcResult<BatchResponse> {

@@ -6,9 +6,9 @@ use proto::client_api::value_to_wire;
 use proto::error::ApiError;
 use proto::stale::{AGE_METADATA, STALE_METADATA};
 use proto::v1;
-use service::Api;
+use ring::{PartitionId, Partitions};
 use service::error::not_found;
-use service::plain_keys::{PlainKey, Ttl, milliseconds};
+use service::plain_keys::{PlainKey, PlainListing, Ttl, milliseconds};
 
 fn staleness(stale: v1::StaleRead) -> Staleness {
     Staleness { age_max: stale.age_max(), prefers_current: false }
@@ -37,7 +37,16 @@ impl GrpcApi {
 
     pub(super) async fn list_page(&self, r: v1::ListKeysRequest) -> Result<v1::ListKeysResponse, ApiError> {
         let limit = usize::try_from(r.limit).unwrap_or(usize::MAX);
-        let read = Api::list_keys(self, &r.prefix, r.after.as_deref(), limit, r.stale.map(staleness)).await?;
+        let skipped = r.skipped_partitions.iter().filter(|id| **id < Partitions::COUNT_MAX);
+        let listing = PlainListing {
+            prefix: &r.prefix,
+            after: r.after.as_deref(),
+            limit,
+            staleness: r.stale.map(staleness),
+            is_reversed: r.reverse,
+            skipped: r.partial.then(|| skipped.copied().map(PartitionId).collect()),
+        };
+        let read = self.list_plain_keys(&listing).await?;
         let to_wire = |PlainKey { key, version, value_bytes, ttl }| v1::ListedKey {
             key,
             version,
@@ -45,10 +54,13 @@ impl GrpcApi {
             ttl_milliseconds: ttl.map(milliseconds),
         };
         Ok(v1::ListKeysResponse {
+            partitions_missing: read.value.partitions_missing(),
+            missing_partitions: read.value.missing.iter().map(|id| id.0).collect(),
+            undecided_keys: read.value.undecided,
+            is_reversed: r.reverse.then_some(true),
             keys: read.value.keys.into_iter().map(to_wire).collect(),
             is_more: read.value.has_more,
             stale: r.stale.map(|_| v1::Staleness::of(read.age)),
-            partitions_missing: read.value.partitions_missing,
         })
     }
 }

@@ -54,7 +54,7 @@ fn commit_id(bytes: &[u8]) -> Result<Option<CommitId>, ApiError> {
             REQUEST_MALFORMED,
             "the commit_id is malformed",
             format!("it has {} bytes", bytes.len()),
-            "generate 16 random bytes for each commit, or omit it",
+            "generate 16 random bytes for each commit, or in JSON a UUID, or omit it",
         )
         .into());
     }

@@ -282,7 +282,9 @@ impl Caller {
                 None => Permission::Read(Scope::Range(&query.span).common_prefix()),
             },
             Request::Sweep(query) => match &query.target {
-                SweepTarget::Listing { prefix, .. } => Permission::Read(prefix.as_bytes()),
+                SweepTarget::Listing { prefix, .. } | SweepTarget::ReverseListing { prefix, .. } => {
+                    Permission::Read(prefix.as_bytes())
+                }
                 SweepTarget::Range { span, .. } => Permission::Read(Scope::Range(span).common_prefix()),
                 SweepTarget::Keys(keys) => {
                     return keys.iter().try_for_each(|key| self.authorize(Permission::Read(key.as_bytes())));
@@ -390,7 +392,8 @@ impl Caller {
                     self.authorize(Permission::ReadIn(collection, Scope::Range(&range.span)))?
                 }
                 Op::Put(put) => {
-                    self.authorize(Permission::WriteIn(collection, Scope::Key(&put.key)))?;
+                    self.authorize(Permission::WriteIn(collection, Scope::Key(&put.key)))
+                        .map_err(|report| denial::advise_for_lock(report, collection, put))?;
                     leases.extend(put.lease.filter(|lease| *lease != LeaseId::NONE));
                 }
                 Op::Delete { span, .. } => {
@@ -443,7 +446,9 @@ impl Caller {
     /// Every step is checked, but only the first of a backup or restore is logged.
     fn authorize_backup(&self, step: &BackupRequest) -> Result<(), Diagnostic> {
         let (keys, what, is_first) = match step {
-            BackupRequest::Begin => (Permission::Read(&[]), "backup", true),
+            BackupRequest::Begin | BackupRequest::BeginPartial { .. } => {
+                (Permission::Read(&[]), "backup", true)
+            }
             BackupRequest::Next { .. } | BackupRequest::End { .. } => {
                 (Permission::Read(&[]), "backup", false)
             }

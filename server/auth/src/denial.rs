@@ -6,9 +6,11 @@ use crate::access::Access;
 use crate::effective::EffectivePermissions;
 use crate::grant::{Grant, grant_command};
 use crate::permission::Permission;
+use crate::range_permission::RangePermission;
 use crate::scope::Scope;
 use errors::text::shell_word;
 use errors::{Diagnostic, key_text};
+use store::collection::{KeyRange, Put, RangeEnd};
 use store::{Key, LeaseId};
 
 /// A longer key or name is not repeated in a suggested command.
@@ -16,24 +18,44 @@ const SUGGESTED_BYTES_MAX: usize = 120;
 
 /// The text for a suggested command. What cannot be typed becomes a placeholder, because a shortened prefix would allow more.
 fn suggested(bytes: &[u8], placeholder: &str) -> String {
-    let text =
-        core::str::from_utf8(bytes).ok().filter(|t| t.len() <= SUGGESTED_BYTES_MAX && !t.contains('\0'));
-    text.unwrap_or(placeholder).to_owned()
+    typed(bytes).unwrap_or(placeholder).to_owned()
+}
+
+fn typed(bytes: &[u8]) -> Option<&str> {
+    core::str::from_utf8(bytes).ok().filter(|t| t.len() <= SUGGESTED_BYTES_MAX && !t.contains('\0'))
+}
+
+/// The permission for exactly this range, if no prefix but the empty one covers it.
+fn range_without_prefix(range: &KeyRange, access: Access) -> Option<RangePermission> {
+    let until = match &range.until {
+        RangeEnd::Before(end) => typed(end.as_bytes())?,
+        RangeEnd::Unbounded if !range.from.as_bytes().is_empty() => "",
+        RangeEnd::Unbounded | RangeEnd::SingleKey => return None,
+    };
+    let (key, write) = (typed(range.from.as_bytes())?.to_owned(), access == Access::Write);
+    let has_no_prefix = !range.is_empty() && Scope::Range(range).common_prefix().is_empty();
+    has_no_prefix.then(|| RangePermission { key, until: Some(until.to_owned()), write })
+}
+
+fn grant_in(collection: &Key, access: Access, scope: Scope<'_>) -> Grant {
+    let collection = suggested(collection.as_bytes(), "NAME");
+    if let Scope::Range(span) = scope
+        && let Some(range) = range_without_prefix(span, access)
+    {
+        return Grant::Range { collection, range };
+    }
+    let prefix =
+        if scope == Scope::Any { "PREFIX".to_owned() } else { suggested(scope.common_prefix(), "PREFIX") };
+    Grant::Keys { collection: Some(collection), access, prefix }
 }
 
 fn missing_grant(permission: Permission<'_>) -> Grant {
-    let keys = |collection: Option<&Key>, access, prefix| Grant::Keys {
-        collection: collection.map(|name| suggested(name.as_bytes(), "NAME")),
-        access,
-        prefix: suggested(prefix, "PREFIX"),
-    };
+    let keys = |access, prefix| Grant::Keys { collection: None, access, prefix: suggested(prefix, "PREFIX") };
     match permission {
-        Permission::Read(key) => keys(None, Access::Read, key),
-        Permission::Write(key) => keys(None, Access::Write, key),
-        Permission::ReadIn(collection, scope) => keys(Some(collection), Access::Read, scope.common_prefix()),
-        Permission::WriteIn(collection, scope) => {
-            keys(Some(collection), Access::Write, scope.common_prefix())
-        }
+        Permission::Read(key) => keys(Access::Read, key),
+        Permission::Write(key) => keys(Access::Write, key),
+        Permission::ReadIn(collection, scope) => grant_in(collection, Access::Read, scope),
+        Permission::WriteIn(collection, scope) => grant_in(collection, Access::Write, scope),
         Permission::Checks => Grant::Checks,
         Permission::Monitor => Grant::Monitor,
         Permission::Administer(_) => Grant::Administer,
@@ -80,13 +102,39 @@ pub(crate) fn denied(user: &str, entry: &EffectivePermissions, permission: Permi
         }
     };
     let is_narrow = matches!(&grant, Grant::Keys { prefix, .. } if !prefix.is_empty());
-    let wider = if is_narrow { "; a shorter prefix allows more keys" } else { "" };
+    let wider = if matches!(permission, Permission::ReadIn(_, Scope::Any)) {
+        ", with the prefix of the keys that the user needs"
+    } else if matches!(permission, Permission::WriteIn(_, Scope::Any)) {
+        ", with the prefix of the keys that the user needs; that of a lock is its name and a slash"
+    } else if matches!(grant, Grant::Range { .. }) {
+        "; a users file has no ranges, so it needs the prefix \"\" instead"
+    } else if is_narrow {
+        "; a shorter prefix allows more keys"
+    } else {
+        ""
+    };
     let fix = format!(
         "{}ask an administrator to run '{}'{wider}",
         own_collection_hint(entry, permission),
         grant_command(user, &grant)
     );
     may_not(user, &right.to_string(), cause, &fix)
+}
+
+/// Corrects the advice for a refused put that joins a lock's queue. Its key ends with its lease, so the next attempt has another.
+pub(crate) fn advise_for_lock(report: Diagnostic, collection: &Key, put: &Put) -> Diagnostic {
+    let lease = put.lease.filter(|lease| *lease != LeaseId::NONE).map(|lease| format!("{:x}", lease.0));
+    let name = lease.and_then(|lease| put.key.as_bytes().strip_suffix(lease.as_bytes()));
+    match (name.filter(|name| name.ends_with(b"/")), report.details.get("user")) {
+        (Some(name), Some(user)) if report.code == errors::PERMISSION_DENIED => {
+            let grant = grant_in(collection, Access::Write, Scope::Key(&Key::new(name)));
+            Diagnostic {
+                fix: format!("ask an administrator to run '{}'", grant_command(user, &grant)),
+                ..report
+            }
+        }
+        _ => report,
+    }
 }
 
 /// The error for a user that lacks a right.

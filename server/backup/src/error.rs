@@ -24,6 +24,9 @@ pub enum FileError {
     /// A later release wrote it.
     #[error("it has format {0}, and this release reads up to format {FORMAT}")]
     Newer(u32),
+    /// It lacks this many partitions, and the reader needs a whole backup.
+    #[error("it was taken with --partial, and lacks {}", errors::count_text(*.0, "partition"))]
+    Partial(usize),
     /// It ends early, after this many bytes.
     #[error("it ends after {0} bytes, before its checksum")]
     Truncated(u64),
@@ -85,6 +88,11 @@ impl FileError {
                 errors::BACKUP_NEWER,
                 "needs a newer release",
                 "use the release that wrote it, or a later one",
+            ),
+            FileError::Partial(_) => (
+                errors::BACKUP_PARTIAL,
+                "is a partial backup",
+                "use a whole backup, or add --partial to accept that keys and collections are missing",
             ),
             FileError::Truncated(_) => (errors::BACKUP_TRUNCATED, "is incomplete", other_copy),
             FileError::Trailing(_) => (

@@ -27,11 +27,13 @@ pub use versions::first_version;
 pub use writer::Writer;
 
 /// The newest format that this release writes and reads.
-pub const FORMAT: u32 = 2;
+pub const FORMAT: u32 = 3;
 /// The format that every release reads. It holds everything but quotas.
 pub const FIRST_FORMAT: u32 = 1;
 /// The first format that can hold quotas.
 const QUOTAS_FORMAT: u32 = 2;
+/// The format of partial backups, and of no others. Earlier releases would take them for whole ones, and refuse this number.
+pub const PARTIAL_FORMAT: u32 = 3;
 
 /// The newest format that every release reads to which a ring can be rolled back.
 pub fn format_for(ring_supports_quotas: bool) -> u32 {

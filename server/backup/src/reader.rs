@@ -3,13 +3,15 @@
 use crate::block::{Block, ENTRIES, HEADER, TRAILER};
 use crate::etcd_snapshot::{self, EtcdSnapshot};
 use crate::input::Input;
-use crate::{Counts, FORMAT, FileError, Header, MAGIC, preamble};
+use crate::{Counts, FORMAT, FileError, Header, MAGIC, PARTIAL_FORMAT, preamble};
 use bytes::Buf;
 use std::io::{Cursor, Read};
 use store::Key;
 
 /// This many bytes tell the kinds of file apart.
 const START_BYTES: u64 = 20;
+/// The longest set of partitions in a header, with one bit for each.
+const PARTITION_BYTES_MAX: usize = 8 << 10;
 /// What etcd's own snapshots, which are bbolt databases, have at offset 16.
 const BBOLT_MAGIC: [u8; 4] = 0xed0c_daed_u32.to_le_bytes();
 
@@ -35,7 +37,14 @@ impl<'a> Reader<'a> {
         let mut input = Input::new(Box::new(Read::chain(Cursor::new(start.clone()), source)));
         let layout = if start.starts_with(&MAGIC) || MAGIC.starts_with(&start) {
             let format = read_preamble(&mut input)?;
-            Layout::Backup(Block::read(&mut input)?.record(HEADER)?, format)
+            let block = Block::read(&mut input)?;
+            let header: Header = block.record(HEADER)?;
+            if header.is_partial() != (format == PARTIAL_FORMAT)
+                || header.missing_partitions.len() > PARTITION_BYTES_MAX
+            {
+                return Err(block.damaged("the missing partitions do not fit the format"));
+            }
+            Layout::Backup(header, format)
         } else if etcd_snapshot::is_start(&start) {
             Layout::EtcdSnapshot(EtcdSnapshot::new(Key::new(etcd_collection.as_bytes())))
         } else if start.get(16..) == Some(&BBOLT_MAGIC) {

@@ -1,4 +1,4 @@
-//! The protobuf records of formats 1 and 2, which are independent of the core's types.
+//! The protobuf records of all formats, which are independent of the core's types.
 //!
 //! No record has a repeated or recursive field, so decoding one allocates no more than its length.
 
@@ -29,6 +29,35 @@ pub struct Header {
     /// The ring's users, roles and index definitions: see [`crate::ring_records`]. Releases before 0.5 skip it.
     #[prost(bytes = "bytes", tag = "6")]
     pub ring_records: Bytes,
+    /// In format 3, the partitions that were left out. Bit `n % 8` of byte `n / 8` stands for partition `n`.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub missing_partitions: Bytes,
+    /// In format 3, the number of transactions whose outcome was recorded in those partitions, and which still held locks in others.
+    #[prost(uint64, tag = "8")]
+    pub undecided_transactions: u64,
+}
+
+impl Header {
+    /// Whether the backup lacks some partitions.
+    pub fn is_partial(&self) -> bool {
+        !self.missing_partitions.is_empty()
+    }
+
+    /// The numbers of those partitions.
+    pub fn missing(&self) -> impl Iterator<Item = u32> {
+        let bits = self.missing_partitions.iter().flat_map(|byte| (0..8).map(move |bit| byte >> bit & 1));
+        (0..).zip(bits).filter_map(|(partition, bit)| (bit == 1).then_some(partition))
+    }
+
+    /// The field `missing_partitions` for these numbers.
+    pub fn partition_bits(partitions: impl IntoIterator<Item = u32>) -> Bytes {
+        let mut bytes = Vec::new();
+        for partition in partitions.into_iter().filter_map(|number| usize::try_from(number).ok()) {
+            bytes.resize(bytes.len().max(partition / 8 + 1), 0);
+            bytes[partition / 8] |= 1 << (partition % 8);
+        }
+        bytes.into()
+    }
 }
 
 /// The number of entries of each kind. It is a file's trailer.

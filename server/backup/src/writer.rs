@@ -1,7 +1,7 @@
 //! Turns entries into the bytes of a file.
 
 use crate::block::{Block, BlockBuilder, HEADER, TRAILER};
-use crate::{Counts, FORMAT, FileError, Header, QUOTAS_FORMAT, preamble};
+use crate::{Counts, FORMAT, FileError, Header, PARTIAL_FORMAT, QUOTAS_FORMAT, preamble};
 use bytes::Bytes;
 use prost::Message;
 use sha2::{Digest, Sha256};
@@ -18,9 +18,10 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Starts a file in a format up to that of [`crate::format_for`].
+    /// Starts a file in a format up to that of [`crate::format_for`], or a partial backup in its own format.
     pub fn new(header: &Header, format: u32) -> Writer {
         assert!((1..=FORMAT).contains(&format), "format {format} does not exist");
+        assert_eq!(header.is_partial(), format == PARTIAL_FORMAT, "only a partial backup has that format");
         let mut writer = Writer {
             format,
             builder: BlockBuilder::default(),

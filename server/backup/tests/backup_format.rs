@@ -13,6 +13,7 @@ use store::{Data, Key, LeaseId, Value};
 /// Never rewrite this. A new format gets a new file.
 const FORMAT_1: &[u8] = include_bytes!("data/format-1.backup");
 const FORMAT_2: &[u8] = include_bytes!("data/format-2.backup");
+const FORMAT_3: &[u8] = include_bytes!("data/format-3.backup");
 /// What `etcdctl snapshot save` wrote from a node of that release.
 const ETCDCTL: &[u8] = include_bytes!("data/etcdctl-3b00043.snapshot");
 /// The length of a file's magic, format and CRC.
@@ -186,6 +187,22 @@ fn a_snapshot_that_etcdctl_saved_from_3b00043_is_read() {
 }
 
 #[test]
+fn a_partial_backup_has_a_format_of_its_own() {
+    let missing_partitions = Header::partition_bits([1023, 0, 9]);
+    let partial = Header { missing_partitions, undecided_transactions: 2, ..header() };
+    let entries = [samples(), vec![quota(b"jobs", 1 << 20)]].concat();
+    assert_eq!(write_as(&partial, 3, &entries), FORMAT_3);
+    assert_eq!(blocks(FORMAT_3).concat(), entries);
+    let read = check(FORMAT_3).unwrap().header.unwrap();
+    assert!(read == partial && read.missing().eq([0, 9, 1023]));
+    assert!([false, true].map(format_for).iter().all(|format| *format < 3));
+    for (preamble, rest) in [(FORMAT_2, FORMAT_3), (FORMAT_3, FORMAT_2)] {
+        let error = check(&[&preamble[..PREAMBLE_BYTES], &rest[PREAMBLE_BYTES..]].concat()).unwrap_err();
+        assert!(error.to_string().contains("do not fit the format"), "{error}");
+    }
+}
+
+#[test]
 fn every_truncation_and_appendix_is_named() {
     for file in [FORMAT_1, ETCDCTL] {
         // A snapshot is recognized by its first 20 bytes.
@@ -202,7 +219,7 @@ fn every_truncation_and_appendix_is_named() {
 
 #[test]
 fn every_flipped_bit_is_found() {
-    for (file, magic_bytes) in [(FORMAT_1, 8), (FORMAT_2, 8), (ETCDCTL, 20)] {
+    for (file, magic_bytes) in [(FORMAT_1, 8), (FORMAT_2, 8), (FORMAT_3, 8), (ETCDCTL, 20)] {
         for bit in 0..8 * file.len() {
             let mut altered = file.to_vec();
             altered[bit / 8] ^= 1 << (bit % 8);
@@ -227,9 +244,9 @@ fn swapped_blocks_are_found_by_the_sha256() {
 
 #[test]
 fn other_files_and_newer_formats_are_named() {
-    let start = [&FORMAT_1[..8], &3u32.to_le_bytes()].concat();
+    let start = [&FORMAT_1[..8], &4u32.to_le_bytes()].concat();
     let newer = [&start[..], &crc32fast::hash(&start).to_le_bytes(), b"anything"].concat();
-    assert!(matches!(check(&newer), Err(FileError::Newer(3))));
+    assert!(matches!(check(&newer), Err(FileError::Newer(4))));
     assert!(matches!(check(br#"{"key":"an export","value":1}"#), Err(FileError::Foreign)));
     let bbolt = [&[0; 16][..], &[0xed, 0xda, 0x0c, 0xed, 2, 0, 0, 0]].concat();
     assert!(matches!(check(&bbolt), Err(FileError::EtcdDatabase)));

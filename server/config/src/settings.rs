@@ -37,6 +37,8 @@ pub struct Settings {
     pub backup: Option<BackupSettings>,
     /// Whether the node only holds a backup for `kvnode restore --rehearse`. It then runs no health checks. No flag sets this.
     pub is_rehearsal: bool,
+    /// Whether the node is that of `kvnode dev`, and prints its address when it serves. No flag sets this.
+    pub is_dev: bool,
     /// The client address to bind. `None` means the peer address with port 8000.
     pub http_listen: Option<SocketAddr>,
     /// The client address to advertise instead. Port 0 means the bound port.
@@ -161,6 +163,7 @@ impl Settings {
             data_dir: path("data-dir"),
             backup: BackupSettings::from_layers(layers)?,
             is_rehearsal: false,
+            is_dev: false,
             http_listen: checked(layers, "http-listen", client(CLIENT_PORT))?,
             http_advertise: checked(layers, "http-advertise", advertised)?,
             dns_listen: checked(layers, "dns-listen", client(DNS_PORT))?,

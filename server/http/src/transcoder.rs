@@ -34,7 +34,14 @@ pub struct Options {
     pub writes_defaults: bool,
     /// The full names of fields that a request must not omit, or give as an empty message, each with the error's text.
     pub required_fields: &'static [(&'static str, &'static str)],
+    /// The full names of fields of bytes that may also be given as a UUID.
+    pub uuid_fields: &'static [&'static str],
+    /// The full names of messages that have further members in a response.
+    pub extended_messages: &'static [(&'static str, ExtraMembers)],
 }
+
+/// Computes the further members of a message from its encoding.
+pub type ExtraMembers = fn(&[u8]) -> Vec<(&'static str, serde_json::Value)>;
 
 /// Converts the messages of one API. Clones share their state.
 #[derive(Clone, Debug)]

@@ -36,7 +36,9 @@ use runtime::budget::{Account, Work};
 use runtime::handle::{HandleError, NodeHandle};
 use stale::OldestAge;
 use std::sync::Arc;
-use store::collection::{KeyRange, PageBudget, Projection, RangePage, RangeQuery, Txn, TxnResult, Update};
+use store::collection::{
+    CollectionItem, KeyRange, PageBudget, Projection, RangePage, RangeQuery, Txn, TxnResult, Update,
+};
 use store::{CollectionEdit, EditResult, Key, LeaseId, StoreError};
 
 /// The most work that one page of a range may cause at the leader.
@@ -290,6 +292,22 @@ impl Collections {
         let result = self.query(collection, Query::lease(lease, needs_keys)).await?;
         let QueryData::Lease(view) = result.data else { return Err(CollectionError::UnexpectedReply) };
         Ok((result.revision, view))
+    }
+
+    /// A key, and the time that its lease has left in milliseconds if it has one.
+    pub async fn describe_item(
+        &self,
+        collection: &Key,
+        key: Key,
+    ) -> Result<Option<(CollectionItem, Option<u64>)>, CollectionError> {
+        let page = self.page(collection, &RangeQuery::of(KeyRange::one(key))).await?;
+        let Some(item) = page.items.into_iter().next() else { return Ok(None) };
+        if item.lease == LeaseId::NONE {
+            return Ok(Some((item, None)));
+        }
+        // The lease may have ended since the key was read.
+        let (_, lease) = self.lease(collection, item.lease, false).await?;
+        Ok(Some((item, Some(lease.map_or(0, |lease| lease.remaining_ms)))))
     }
 
     /// All leases, and the collection's revision.

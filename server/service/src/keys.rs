@@ -13,7 +13,7 @@ use messages::{Reply, Request};
 use proto::error::ApiError;
 use store::collection::condition::{expected_revision, refusal};
 use store::collection::{Compare, CompareOperand, KeyRange, Op, Put, RangeQuery, Relation, Txn, TxnOpResult};
-use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
+use store::{Change, ChangeRefusal, CollectionEdit, Condition, Key, LeaseId, Value};
 
 /// What a write does to the key's TTL or lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +56,40 @@ impl Keys<'_> {
             };
             return self.change(key, change).await;
         };
+        self.put_item(name, key, Some(value), condition, expiry).await
+    }
+
+    /// Changes or removes the TTL of an existing key if the condition holds.
+    pub async fn set_ttl(
+        self,
+        key: &Key,
+        condition: Condition,
+        ttl_s: Option<u32>,
+    ) -> Result<Reply, ApiError> {
+        let Some(name) = self.collection else {
+            let ttl_ms = ttl_s.map(|seconds| u64::from(seconds) * 1000);
+            return self.change(key, Change::SetTtl { ttl_ms, condition }).await;
+        };
+        match self
+            .put_item(name, key, None, condition, ttl_s.map_or(Expiry::Never, Expiry::AfterSeconds))
+            .await
+        {
+            Err(error) if error.diagnostic().code == errors::KEY_NOT_FOUND => {
+                Ok(Reply::Refused { refusal: ChangeRefusal::NotFound, version: 0, value: None })
+            }
+            result => result,
+        }
+    }
+
+    /// Without a value, the key must exist and keeps its own.
+    async fn put_item(
+        self,
+        name: &Key,
+        key: &Key,
+        value: Option<Value>,
+        condition: Condition,
+        expiry: Expiry,
+    ) -> Result<Reply, ApiError> {
         let collections = self.api.collections();
         let lease = match expiry {
             Expiry::Keep if matches!(condition, Condition::Version(1..)) => None,
@@ -68,7 +102,7 @@ impl Keys<'_> {
                 Some(granted.map_err(|e| collection_error(name, e))?.0)
             }
         };
-        let put = Put { key: key.clone(), value: Some(value), lease, include_previous: false };
+        let put = Put { key: key.clone(), value, lease, include_previous: false };
         let result = self.edit(name, key, condition, Op::Put(put)).await;
         let is_refused = match &result {
             Ok(reply) => matches!(reply, Reply::Refused { .. }),

@@ -1,14 +1,8 @@
-//! Reads a plain key with its TTL, and lists plain keys in order.
-//!
-//! Plain keys are spread over all partitions by their hash. A page therefore merges the first few keys of each partition.
-//! A sweep reads most of them with one request to each node. The others, and those of a stale read, are read one by one.
-//!
-//! Invariants:
-//! 1. A key that exists throughout a linearizable listing is listed exactly once, and one that is absent throughout is not.
-//! 2. The work, messages and memory of a page do not depend on the number of keys in the ring.
-//! 3. The ring is asked only for prefixes that the caller may read, so not even the end of a page reveals another key.
-//!
-//! Source: `docs/design/protocol.md`, "Listing plain keys".
+//! Reads a plain key with its TTL, and has what listings and finds of plain keys share.
+
+mod listing;
+
+pub use listing::{PlainKey, PlainKeyPage, PlainListing};
 
 use crate::Api;
 use crate::collections::Stale;
@@ -16,18 +10,13 @@ use crate::error::{closed, explain, failure, unexpected};
 use auth::{Caller, Permission};
 use core::time::Duration;
 use errors::Diagnostic;
-use futures_util::stream::{self, StreamExt, TryStreamExt};
 use messages::cut::SnapshotReply;
-use messages::find::Found;
 use messages::keys::{KeyInfo, KeyPage, KeyQuery};
-use messages::page_merge::PageMerge;
 use messages::stale::{StaleTarget, Staleness};
-use messages::sweep::{SweepQuery, SweepTarget, Swept};
+use messages::sweep::{SweepQuery, Swept};
 use messages::{Failure, Reply, Request};
 use proto::error::ApiError;
-use ring::PartitionId;
 use runtime::budget::{Slot, Work};
-use store::collection::PageBudget;
 use store::{Key, Value};
 use tokio::time::Instant;
 
@@ -90,38 +79,9 @@ impl PlainEntry {
     }
 }
 
-/// A plain key without its value.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PlainKey {
-    /// The key.
-    pub key: String,
-    /// Its version.
-    pub version: u64,
-    /// The encoded size of its value.
-    pub value_bytes: u64,
-    /// Its remaining TTL, if it has one. A stale read gives an upper bound.
-    pub ttl: Option<Duration>,
-}
-
-/// One page of plain keys.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PlainKeyPage {
-    /// The keys, in byte order.
-    pub keys: Vec<PlainKey>,
-    /// Whether more keys may follow. The page is then not empty.
-    pub has_more: bool,
-    /// In a stale read, the number of partitions without a reachable replica. Their keys are missing.
-    pub partitions_missing: u32,
-}
-
 /// The keys in a page for which a client has set this limit. 0 is the default.
 pub(crate) fn page_keys(limit: usize) -> usize {
     if limit == 0 { PAGE_KEYS_DEFAULT } else { limit.min(PAGE_KEYS_MAX) }
-}
-
-/// The higher of two ages. An unknown age exceeds every other.
-fn older(a: Option<Duration>, b: Option<Duration>) -> Option<Duration> {
-    Some(a?.max(b?))
 }
 
 /// The error for a listing that a partition has failed.
@@ -187,46 +147,6 @@ impl Api {
         Ok(Stale { value, age })
     }
 
-    /// Lists the plain keys with a prefix that the caller may read, after the key `after`. A `limit` of 0 is the default.
-    pub async fn list_keys(
-        &self,
-        prefix: &str,
-        after: Option<&str>,
-        limit: usize,
-        staleness: Option<Staleness>,
-    ) -> Result<Stale<PlainKeyPage>, ApiError> {
-        let mut prefixes = self.readable_prefixes(prefix)?;
-        prefixes.retain(|prefix| {
-            after.is_none_or(|after| after < prefix.as_str() || after.starts_with(prefix.as_str()))
-        });
-        let limit = page_keys(limit);
-        let _slot = self.begin_listing(prefix, staleness.is_some()).await?;
-
-        let (mut page, mut age, mut bytes) = (PlainKeyPage::default(), Some(Duration::ZERO), 0);
-        let mut after = after.map(|after| Key::new(after.as_bytes()));
-        for prefix in &prefixes {
-            page.has_more = page.keys.len() >= limit || bytes >= PAGE_BYTES_MAX;
-            while !page.has_more {
-                let merge = PageMerge::new(limit - page.keys.len(), PAGE_BYTES_MAX);
-                let (read, missing) = self.merge_partitions(merge, prefix, after.as_ref(), staleness).await?;
-                (age, page.partitions_missing) = (older(age, read.age), page.partitions_missing.max(missing));
-                bytes += read.value.size_bytes();
-                after = read.value.keys.last().map(|info| info.key.clone()).or(after);
-                page.keys.extend(self.existing_keys(read.value.keys, staleness).await?);
-                if !read.value.has_more {
-                    break;
-                }
-                page.has_more = !page.keys.is_empty();
-            }
-            if page.keys.is_empty() {
-                (page.has_more, bytes) = (false, 0);
-            } else if page.has_more {
-                break;
-            }
-        }
-        Ok(Stale { value: page, age })
-    }
-
     /// The prefixes under `prefix` that the caller may read, in order. It is an error if there is none.
     pub(crate) fn readable_prefixes(&self, prefix: &str) -> Result<Vec<String>, ApiError> {
         let prefixes = self.handle.caller().readable_prefixes(prefix);
@@ -264,101 +184,6 @@ impl Api {
         } else {
             Err(unexpected(&reply))
         }
-    }
-
-    /// Adds what a sweep finds to the page. Returns the partitions that are left, and the number of all.
-    async fn merge_sweep(
-        &self,
-        merge: &mut PageMerge<KeyInfo>,
-        prefix: &str,
-        after: Option<&Key>,
-    ) -> Result<(Vec<PartitionId>, usize), ApiError> {
-        let target = SweepTarget::Listing { prefix: Key::new(prefix.as_bytes()), after: after.cloned() };
-        let swept = self.sweep(SweepQuery { snapshot: None, target, budget: merge.budget() }, prefix).await?;
-        // Without a filter and values, only a lock leaves a key unresolved.
-        let keys =
-            swept.page.found.into_iter().map(|Found { item, value_bytes, ttl, is_unresolved }| KeyInfo {
-                key: item.key,
-                version: item.mod_revision,
-                value_bytes,
-                value: None,
-                ttl,
-                is_locked: is_unresolved,
-            });
-        merge.add(keys.map(|info| (info.key.clone(), info.size_bytes(), info)), swept.page.next);
-        Ok((swept.missing.iter().collect(), swept.partitions))
-    }
-
-    /// The first keys of all partitions, and the number of partitions that a stale read could not reach.
-    async fn merge_partitions(
-        &self,
-        mut merge: PageMerge<KeyInfo>,
-        prefix: &str,
-        after: Option<&Key>,
-        staleness: Option<Staleness>,
-    ) -> Result<(Stale<KeyPage>, u32), ApiError> {
-        let (unread, partitions) = if staleness.is_some() {
-            let partitions = self.on_behalf_of(Caller::default()).node_status().await?.partitions;
-            ((0..crate::convert::to_u32(partitions)).map(PartitionId).collect(), partitions)
-        } else {
-            self.merge_sweep(&mut merge, prefix, after).await?
-        };
-        let budget =
-            PageBudget { keys_max: merge.keys_per_partition(partitions), bytes_max: PARTITION_BYTES_MAX };
-        let (prefix_key, count) = (Key::new(prefix.as_bytes()), crate::convert::to_u32(partitions));
-        let read = |partition| {
-            let (prefix, after) = (prefix_key.clone(), after.cloned());
-            self.query_keys(KeyQuery::Page { partition, prefix, after, budget }, staleness)
-        };
-        let mut reads = stream::iter(unread).map(read).buffer_unordered(READS_MAX);
-        let (mut age, mut missing) = (Some(Duration::ZERO), 0);
-        while let Some(read) = reads.next().await {
-            match read? {
-                Ok(read) => {
-                    age = older(age, read.age);
-                    let KeyPage { keys, has_more } = read.value;
-                    let end = keys
-                        .last()
-                        .filter(|_| has_more)
-                        .map(|last| Key::new(&[last.key.as_bytes(), b"\0"].concat()));
-                    merge.add(keys.into_iter().map(|info| (info.key.clone(), info.size_bytes(), info)), end);
-                }
-                // A limit on the age is a promise about every key, which a missing partition would break.
-                Err(Failure::Unavailable { .. })
-                    if staleness.is_some_and(|s| s.age_max.is_none()) && missing + 1 < count =>
-                {
-                    missing += 1;
-                }
-                Err(f) => return Err(listing_failure(&f, prefix)),
-            }
-        }
-        let (keys, next) = merge.finish();
-        Ok((Stale { value: KeyPage { keys, has_more: next.is_some() }, age }, missing))
-    }
-
-    /// Drops the keys that do not exist after all, and those that no client can name because they are not UTF-8.
-    async fn existing_keys(
-        &self,
-        keys: Vec<KeyInfo>,
-        staleness: Option<Staleness>,
-    ) -> Result<Vec<PlainKey>, ApiError> {
-        let resolve = |info: KeyInfo| async move {
-            let Ok(key) = core::str::from_utf8(info.key.as_bytes()).map(str::to_owned) else {
-                return Ok(None);
-            };
-            if !info.is_locked || staleness.is_some() {
-                let KeyInfo { version, value_bytes, ttl, .. } = info;
-                return Ok((version > 0).then_some(PlainKey { key, version, value_bytes, ttl }));
-            }
-            Ok::<_, ApiError>(self.read_locked(&key, &info).await?.map(|entry| PlainKey {
-                key,
-                version: entry.version,
-                value_bytes: ring::to_u64(entry.value.as_bytes().len()),
-                ttl: entry.ttl.remaining(),
-            }))
-        };
-        let keys: Vec<_> = stream::iter(keys).map(resolve).buffered(LOCKED_READS_MAX).try_collect().await?;
-        Ok(keys.into_iter().flatten().collect())
     }
 
     /// Reads a key whose transaction may have committed. A replica reports the TTL of that write only after the lock is released,

@@ -19,10 +19,6 @@ use ring::to_u64;
 use store::Key;
 use store::collection::PageBudget;
 
-fn successor(key: &[u8]) -> Key {
-    Key::new(&[key, b"\0"].concat())
-}
-
 fn postponed(obstacle: CutObstacle) -> ApiError {
     let too_many = format!("the ring keeps snapshots of {CUTS_MAX} instants already");
     let (code, cause, fix) = match obstacle {
@@ -127,7 +123,7 @@ impl Api {
             let Some(next) = page.next.take() else { return Ok(page) };
             if let Some(last) = page.found.last() {
                 // The next name may be one that the caller must not learn.
-                page.next = Some(successor(last.item.key.as_bytes()));
+                page.next = Some(last.item.key.successor());
                 return Ok(page);
             }
             from = next;
@@ -142,7 +138,7 @@ impl Api {
         after: Option<&str>,
         limit: usize,
     ) -> Result<FindResult, ApiError> {
-        let from = after.map(|after| successor(after.as_bytes()));
+        let from = after.map(|after| Key::new(after.as_bytes()).successor());
         let mut find = Find { snapshot: Some(id), prefix, limit, from, ..Find::default() };
         loop {
             let page = self.find(&find).await?;

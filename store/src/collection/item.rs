@@ -140,6 +140,13 @@ impl KeyRange {
         }
     }
 
+    /// Leaves out the keys from `end` on.
+    pub fn end_before(&mut self, end: &Key) {
+        if *end <= self.from || self.reaches(end) {
+            self.until = RangeEnd::Before(end.max(&self.from).clone());
+        }
+    }
+
     /// Whether all its keys have this prefix.
     pub fn has_prefix(&self, prefix: &[u8]) -> bool {
         self.from.as_bytes().starts_with(prefix)

@@ -112,3 +112,12 @@ impl<'a, F: Fields> Iterator for Cursor<'a, F> {
         }
     }
 }
+
+impl<F: Fields> DoubleEndedIterator for Cursor<'_, F> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        match self.step(Direction::Descending, &|_| false)? {
+            Passed::Entry(entry) => Some(entry),
+            Passed::Subtree(_) => None,
+        }
+    }
+}

@@ -95,7 +95,11 @@ impl Pin {
         if let BackupPosition::Key(key) = position
             && let Some(lock) = self.locks.get(key).filter(|lock| committed.contains(&lock.tx))
         {
-            let (value, ttl_ms) = (lock.intent.value()?.clone(), lock.intent.ttl_ms());
+            let ttl_ms = match (&lock.intent, self.saved.get(position)) {
+                (Intent::PutKeepingTtl(_), Some(Some(BackupEntry::Key { ttl_ms, .. }))) => *ttl_ms,
+                (intent, _) => intent.ttl_ms(),
+            };
+            let value = lock.intent.value()?.clone();
             return Some(BackupEntry::Key { key: key.clone(), value, version: lock.version, ttl_ms });
         }
         self.saved.get(position)?.clone()

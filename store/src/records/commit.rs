@@ -141,7 +141,7 @@ impl Records {
             if intent.is_none() {
                 evaluation = Evaluation::Refused;
             }
-            intents.push(intent.unwrap_or(Intent::Keep));
+            intents.push(self.unless_expired(&k.key, intent.unwrap_or(Intent::Keep)));
             reads.extend(read);
         }
         reads.shrink_to_fit();
@@ -154,6 +154,9 @@ impl Records {
     /// The write intent of a change, or `None` if it fails the transaction.
     fn update(&self, key: &Key, record: &Record, change: &Change, value_bytes_max: u64) -> Option<Intent> {
         match change.apply(record, usize::try_from(value_bytes_max).unwrap_or(usize::MAX)) {
+            ChangeOutcome::Write(Some(value)) if matches!(change, Change::KeepingTtl(_)) => {
+                Some(Intent::PutKeepingTtl(value))
+            }
             ChangeOutcome::Write(Some(value)) => Some(Intent::put(value, self.ttl_after(key, change))),
             ChangeOutcome::Write(None) => Some(Intent::Delete),
             ChangeOutcome::Unchanged => Some(Intent::Keep),

@@ -109,7 +109,7 @@ impl Records {
         let exclusive: Vec<(Key, Lock)> = self.locks.extract_if(.., |_, lock| lock.tx == *tx).collect();
         for (key, lock) in exclusive {
             self.release_bytes(exclusive_bytes(&key, &lock));
-            let intent = if commits { lock.intent } else { Intent::Keep };
+            let intent = if commits { self.unless_expired(&key, lock.intent) } else { Intent::Keep };
             self.on_unlocked(index, &key, intent == Intent::Keep);
             self.install(index, lock.version, &key, &intent);
         }
@@ -124,6 +124,12 @@ impl Records {
         }
     }
 
+    /// A write that keeps a TTL is a deletion if that TTL has run out under the lock.
+    pub(super) fn unless_expired(&self, key: &Key, intent: Intent) -> Intent {
+        let has_expired = || self.txn.as_ref().is_some_and(|txn| txn.expired.contains(key));
+        if matches!(intent, Intent::PutKeepingTtl(_)) && has_expired() { Intent::Delete } else { intent }
+    }
+
     fn on_unlocked(&mut self, index: Index, key: &Key, is_unchanged: bool) {
         if self.txn.as_mut().is_some_and(|txn| txn.expired.remove(key)) && is_unchanged {
             self.write(index, key, None);
@@ -135,6 +141,7 @@ impl Records {
             Intent::Keep => {}
             Intent::Delete => self.write(index, key, None),
             Intent::Put(value) => self.write(version, key, Some(value.clone())),
+            Intent::PutKeepingTtl(value) => self.write_keeping_ttl(version, key, Some(value.clone())),
             Intent::PutFor(value, ttl_ms) => {
                 self.write(version, key, Some(value.clone()));
                 self.expiring.insert(key.clone(), (version, *ttl_ms));

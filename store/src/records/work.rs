@@ -113,6 +113,9 @@ impl Change {
             | Change::PutFor { .. }
             | Change::Delete { .. }
             | Change::TestAndSet { .. } => 0,
+            // The indexes read the value again.
+            Change::SetTtl { .. } => stored(),
+            Change::KeepingTtl(change) => change.to_change().work_bytes(current, pending_bytes),
             // A sum is short unless a put has stored a long integer, so pending writes are left out.
             Change::AddOnNumber { .. } | Change::AddOnNumberFor { .. } => 2 * stored(),
             Change::AddDelOnList { remove, .. } => {

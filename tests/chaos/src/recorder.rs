@@ -78,6 +78,7 @@ pub(crate) async fn attempt(kv: &Client, key: &str, action: &ClientAction) -> Re
     };
     let done = |version| ClientOutcome::Changed { version, value: None };
     let result = match change {
+        Change::SetTtl { .. } | Change::KeepingTtl(_) => unreachable!("the chaos runs change no TTLs"),
         Change::Put { value, condition } | Change::PutFor { value, condition, .. } => {
             kv.put_if(key, value.clone(), *condition).await.map(done)
         }

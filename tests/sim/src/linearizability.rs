@@ -237,7 +237,9 @@ fn expected_version(change: &Change) -> Option<u64> {
         Change::Put { condition: Condition::Version(v), .. }
         | Change::PutFor { condition: Condition::Version(v), .. }
         | Change::Patch { condition: Condition::Version(v), .. }
+        | Change::SetTtl { condition: Condition::Version(v), .. }
         | Change::Delete { condition: Condition::Version(v) } => Some(*v),
+        Change::KeepingTtl(change) => expected_version(&change.to_change()),
         Change::Put { .. }
         | Change::PutFor { .. }
         | Change::Delete { .. }
@@ -245,6 +247,7 @@ fn expected_version(change: &Change) -> Option<u64> {
         | Change::AddOnNumber { .. }
         | Change::AddOnNumberFor { .. }
         | Change::Patch { .. }
+        | Change::SetTtl { .. }
         | Change::AddDelOnList { .. } => None,
     }
 }

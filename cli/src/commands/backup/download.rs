@@ -3,6 +3,7 @@
 use crate::backups::report;
 use crate::client_error::diagnose_new_call;
 use crate::output::Format;
+use crate::partial;
 use client::Client;
 use core::pin::Pin;
 use errors::Diagnostic;
@@ -26,6 +27,15 @@ pub(super) fn diagnose_stream(error: client::Error) -> Diagnostic {
     }
 }
 
+/// What a backup is to hold.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Extent<'a> {
+    Ring,
+    /// The partitions that have a quorum.
+    Available,
+    Collection(&'a str),
+}
+
 /// A backup's chunks, with a progress bar.
 pub(super) struct Download {
     backup: client::Backup,
@@ -35,14 +45,14 @@ pub(super) struct Download {
 impl Download {
     pub(super) async fn start(
         client: &Client,
-        collection: Option<&str>,
+        extent: Extent<'_>,
         format: Format,
     ) -> Result<Download, Diagnostic> {
-        let backup = match collection {
-            Some(name) => client.backup_collection(name).await,
-            None => client.backup().await,
-        };
-        let backup = backup.map_err(diagnose_new_call)?;
+        let backup = match extent {
+            Extent::Ring => client.backup().await.map_err(|e| partial::suggest(diagnose_new_call(e))),
+            Extent::Available => client.backup_partial().await.map_err(diagnose_new_call),
+            Extent::Collection(name) => client.backup_collection(name).await.map_err(diagnose_new_call),
+        }?;
         Ok(Download { backup, bar: report::bar("saving", 0, format) })
     }
 

@@ -18,11 +18,11 @@ use store::backup::BackupEntry;
 pub(super) struct Pruned {
     /// The names of the deleted files, oldest first.
     pub(super) deleted: Vec<String>,
-    /// The names of the backups that belong to other rings or cannot be read.
+    /// The names of the backups that belong to other rings, are partial or cannot be read.
     pub(super) foreign: Vec<String>,
 }
 
-/// Whether a backup has any key or lease. `None` if it is of another ring or collection than `saved`.
+/// Whether a backup has any key or lease. `None` if it is partial, or of another ring or collection than `saved`.
 fn has_data(path: &Path, saved: &Header) -> Result<Option<bool>, FileError> {
     // Opening a pipe would block.
     let metadata = fs::metadata(path)?;
@@ -31,8 +31,9 @@ fn has_data(path: &Path, saved: &Header) -> Result<Option<bool>, FileError> {
     }
     let mut file = File::open(path)?;
     let mut reader = Reader::open(&mut file, "")?;
-    if reader.header().is_none_or(|header| header.ring != saved.ring || header.collection != saved.collection)
-    {
+    if reader.header().is_none_or(|header| {
+        header.is_partial() || header.ring != saved.ring || header.collection != saved.collection
+    }) {
         return Ok(None);
     }
     // A collection keeps its quota when it loses its keys.

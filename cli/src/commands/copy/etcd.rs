@@ -62,8 +62,8 @@ pub(super) struct EtcdFlags {
     /// File with that user's password; '-' is stdin
     #[arg(long, value_name = "FILE", requires = "from_user")]
     from_password_file: Option<PathBuf>,
-    /// Copy only if the destination's key space is this collection
-    /// [default: the one that its listener or user is bound to]
+    /// Fail unless the destination serves etcd's API from this collection [default: whichever it serves to
+    /// this user and address]
     #[arg(long, value_name = "NAME")]
     to_collection: Option<String>,
 }

@@ -3,6 +3,7 @@
 //! Invariant: a key with a lease is left out, so an import revives no lock, session or registration.
 
 use crate::left_behind::saved_indexes;
+use crate::partial::{self, Missing};
 use crate::transfer::Record;
 use backup::{FileError, Reader};
 use client::v1;
@@ -30,8 +31,10 @@ impl<'a> BackupRecords<'a> {
         input: &'a mut dyn Read,
         collection: Option<String>,
         prefix: &'a str,
+        accepts_partial: bool,
     ) -> Result<BackupRecords<'a>, FileError> {
         let reader = Reader::open(input, "")?;
+        partial::check_whole(reader.header(), accepts_partial)?;
         let collection = reader.header().and_then(|header| header.collection.clone()).or(collection);
         let block = Vec::new().into_iter();
         Ok(BackupRecords {
@@ -103,6 +106,6 @@ impl<'a> BackupRecords<'a> {
             ),
             None => "the backup has no such keys; check --prefix and --collection".to_owned(),
         });
-        leased.into_iter().chain(other).collect()
+        leased.into_iter().chain(other).chain(Missing::of_backup(self.reader.header()).sentences()).collect()
     }
 }

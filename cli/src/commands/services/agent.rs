@@ -81,7 +81,8 @@ pub(crate) struct Agent {
     /// Run the script checks that are registered through this agent, and remember their commands in this file
     #[arg(long, value_name = "FILE")]
     script_checks: Option<PathBuf>,
-    /// The certificate for callers' requests to a ring with '--tls mutual'; it should belong to no user
+    /// The client certificate with which the agent forwards requests to a ring with '--tls mutual'. It
+    /// should belong to no user
     #[arg(long, value_name = "FILE", requires = "callers_key_file")]
     callers_cert_file: Option<PathBuf>,
     /// The private key of that certificate

@@ -25,7 +25,7 @@ pub(super) enum UserEdit {
     Add {
         #[command(flatten)]
         args: UserArgs,
-        /// The token expires after this time, such as 90d; only for users of the ring
+        /// The token expires after this time, such as 90d. It does not work with a users file
         #[arg(long, value_name = "TIME", value_parser = duration, conflicts_with = "certificate")]
         expires: Option<Duration>,
         /// Print a credential, which holds the token and the CAs of the ring's secret
@@ -57,7 +57,7 @@ pub(super) enum UserEdit {
         /// With --only, also remove the user's etcd password, which ends its logins
         #[arg(long, requires = "only")]
         remove_password: bool,
-        /// The token expires after this time, such as 90d; only for users of the ring
+        /// The token expires after this time, such as 90d. It does not work with a users file
         #[arg(long, value_name = "TIME", value_parser = duration)]
         expires: Option<Duration>,
         /// Print a credential, which holds the token and the CAs of the ring's secret

@@ -19,8 +19,7 @@ pub(super) struct UserPermissions {
     pub(super) name: String,
     #[command(flatten)]
     pub(super) flags: PermissionFlags,
-    /// The permissions of this role; 'root' has all. Only for users of the ring.
-    /// Can be repeated
+    /// The permissions of this role; 'root' has all. A users file has no roles. Can be repeated
     #[arg(long, value_name = "ROLE")]
     pub(super) role: Vec<String>,
 }
@@ -40,12 +39,12 @@ pub(super) struct PermissionFlags {
     /// etcd's keys are in the collection 'etcd'
     #[arg(long, value_name = "NAME", requires = "prefixes", value_parser = NonEmptyStringValueParser::new())]
     collection: Option<String>,
-    /// With --collection, --read and --write name single keys instead of
-    /// prefixes. Only for users of the ring
+    /// Make --read and --write name single keys instead of prefixes. It needs --collection, and does not
+    /// work with a users file
     #[arg(long, requires = "collection")]
     exact: bool,
-    /// With --collection, --read and --write name the start of a range that ends
-    /// before this key; '' for no end. Only for users of the ring
+    /// Make --read and --write name the start of a range that ends before this key; '' for no end. It needs
+    /// --collection, and does not work with a users file
     #[arg(long, value_name = "KEY", requires = "collection", conflicts_with = "exact")]
     until: Option<String>,
     /// Viewing nodes, load, settings and the dashboard; --watch is its

@@ -1,6 +1,7 @@
 //! Backup and restore: the requests to the coordinating node, and its replies.
 
 use super::Failure;
+use crate::partition_set::PartitionSet;
 use paxos::Index;
 use store::Key;
 use store::admin::AdminStep;
@@ -12,6 +13,11 @@ use store::restore::RestoreId;
 pub enum BackupRequest {
     /// Pins one consistent instant of the whole ring. The reply is [`BackupReply::Begun`].
     Begin,
+    /// Like `Begin`, but it leaves out the partitions that turn out to have no quorum.
+    BeginPartial {
+        /// The partitions that it does not even wait for.
+        skipped: PartitionSet,
+    },
     /// Like `Begin`, for one collection. It needs a quorum only of that collection's partition.
     BeginCollection {
         /// The collection.
@@ -79,6 +85,10 @@ pub enum BackupReply {
         /// The number of entries, apart from the keys that transactions were creating or deleting. For one collection, it is that of
         /// the partition.
         entries_estimate: u64,
+        /// The partitions that a partial backup leaves out.
+        missing: PartitionSet,
+        /// The transactions that hold locks in the other partitions, and whose decision is in one of those. Their pending writes are left out.
+        undecided_transactions: u64,
     },
     /// Some entries, in no particular order.
     Entries {

@@ -75,13 +75,8 @@ impl TxLog {
             ChangeOutcome::Write(new) => {
                 let answered = new.clone().filter(|_| change.returns_value());
                 let (is_first_write, ttls) = (entry.write.replace(new).is_none(), &mut self.trailer.ttls);
-                if let Change::PutFor { ttl_ms, .. } = change {
-                    ttls.insert(step.key.clone(), WriteTtl::Set(*ttl_ms));
-                } else if !matches!(change, Change::Patch { .. }) {
-                    ttls.remove(&step.key);
-                } else if is_first_write {
-                    ttls.insert(step.key.clone(), WriteTtl::Restart);
-                }
+                let before = ttls.remove(&step.key).or(is_first_write.then_some(WriteTtl::Keep));
+                ttls.extend(ttl_after(change, before).map(|ttl| (step.key.clone(), ttl)));
                 Reply::Changed { version: 0, value: answered }
             }
             ChangeOutcome::Unchanged => {
@@ -95,6 +90,16 @@ impl TxLog {
                 Reply::Refused { refusal, version, value: record.value }
             }
         }
+    }
+}
+
+/// What a commit does to a key's TTL after this write, given what it would have done before. `None` removes the TTL.
+fn ttl_after(change: &Change, before: Option<WriteTtl>) -> Option<WriteTtl> {
+    match before {
+        _ if matches!(change, Change::KeepingTtl(_)) => before,
+        _ if !matches!(change, Change::Patch { .. }) => change.new_ttl_ms().map(WriteTtl::Set),
+        Some(WriteTtl::Keep) => Some(WriteTtl::Restart),
+        Some(WriteTtl::Restart | WriteTtl::Set(_)) | None => before,
     }
 }
 
@@ -127,6 +132,29 @@ mod tests {
         assert_eq!(replies[2], Reply::Value { value: Some(Value::int(2)), version: 0 });
         assert_eq!(log.entries[&key("a")].seen, ObservedState::Version(7));
         assert_eq!(log.access(&key("a")), Access::Write(Intent::Put(Value::int(2))));
+    }
+
+    #[test]
+    fn a_write_keeps_the_ttl_that_the_earlier_steps_have_left() {
+        let (condition, value) = (Condition::Always, Value::int(2));
+        let put = Change::Put { value: value.clone(), condition };
+        let set = |ttl_ms| Change::SetTtl { ttl_ms, condition };
+        let kept = put.clone().keeping_ttl();
+        let patch = Change::Patch { patch: store::patch::Patch::Merge(Value::int(3)), condition };
+        for (changes, expected) in [
+            (vec![kept.clone()], Access::Write(Intent::PutKeepingTtl(value.clone()))),
+            (vec![put, kept.clone()], Access::Write(Intent::Put(value.clone()))),
+            (vec![set(Some(9)), kept.clone()], Access::Write(Intent::PutFor(value.clone(), 9))),
+            (vec![kept.clone(), set(None)], Access::Write(Intent::Put(value))),
+            (vec![kept, patch], Access::Rewrite(Value::int(3))),
+        ] {
+            let mut log = TxLog::default();
+            log.record_read(&key("a"), KeyState::of(7, Some(Value::int(1))));
+            let steps: Vec<_> =
+                changes.into_iter().map(|c| Step { key: key("a"), change: Some(c) }).collect();
+            log.execute(&steps, 100).expect("no list is edited");
+            assert_eq!(log.access(&key("a")), expected, "{steps:?}");
+        }
     }
 
     #[test]

@@ -99,6 +99,7 @@ impl LevelMin for Intent {
         match self {
             Self::Keep | Self::Delete | Self::Put(_) => Level::L0,
             Self::PutFor(..) => Capability::SharedLocks.level(),
+            Self::PutKeepingTtl(_) => Capability::TtlChanges.level(),
         }
     }
 }
@@ -111,6 +112,8 @@ impl LevelMin for Change {
             }
             Self::TestAndSet { .. } | Self::AddOnNumber { .. } | Self::AddDelOnList { .. } => Level::L0,
             Self::AddOnNumberFor { .. } => Capability::ExpiringCounters.level(),
+            Self::SetTtl { condition, .. } => Capability::TtlChanges.level().and(condition.level_min()),
+            Self::KeepingTtl(change) => Capability::TtlChanges.level().and(change.to_change().level_min()),
             Self::Patch { patch, condition } => patch.level_min().and(condition.level_min()),
         }
     }

@@ -99,7 +99,8 @@ impl Wire for Message {
             Self::NoRoom { .. } | Self::LastCopy { .. } => Capability::SnapshotNotices.protocol(),
             Self::LocalCollections { .. } => Capability::CollectionSummaries.protocol(),
             Self::SnapshotAbort { .. } => Capability::FlowControl.protocol(),
-            Self::Sweep(_) | Self::SweepReply(_) | Self::Cut(_) => Capability::Sweeps.protocol(),
+            Self::Sweep(request) => request.query.target.capability().protocol(),
+            Self::SweepReply(_) | Self::Cut(_) => Capability::Sweeps.protocol(),
             Self::Verify(message) => message.needs(),
             Self::TxnProgress(_) => Capability::SharedLocks.protocol(),
             Self::ChangePoll(_) | Self::ChangePollReply(_) => Capability::Documents.protocol(),
@@ -300,9 +301,7 @@ impl Wire for QueryResult {
 
 impl Wire for KeyQuery {
     fn needs(&self) -> Protocol {
-        match self {
-            Self::One(_) | Self::Page { .. } => Capability::KeyQueries.protocol(),
-        }
+        self.capability().protocol()
     }
 }
 

@@ -137,7 +137,7 @@ fn access_of(change: &Change) -> Access {
         Access::Write(Intent::Put(value.clone()))
     } else if let Change::PutFor { value, condition: Condition::Always, ttl_ms } = change {
         Access::Write(Intent::PutFor(value.clone(), *ttl_ms))
-    } else if matches!(change, Change::Patch { .. }) || change.size_bytes() > EVALUATED_BYTES_MAX {
+    } else if change.patch().is_some() || change.size_bytes() > EVALUATED_BYTES_MAX {
         Access::Reserve
     } else {
         Access::Update(change.clone())

@@ -1,6 +1,6 @@
 //! Which files `backup --keep` deletes.
 
-use super::{connect, done, path};
+use super::{GOLDEN, connect, done, path};
 use crate::common::folder::Folder;
 use crate::common::launch;
 use client::Value;
@@ -39,4 +39,15 @@ async fn keep_spares_other_rings_and_empty_backups_replace_no_full_ones() {
     let names = [unreadable, &foreign, &third, &third_empty, &last];
     assert_eq!(fs::read_dir(folder.path("")).unwrap().count(), names.len());
     assert!(names.iter().all(|name| folder.path(name).exists()), "{names:?}");
+}
+
+#[test]
+fn a_partial_backup_in_a_directory_is_not_counted_deleted_or_restored() {
+    let (folder, node) = (Folder::new("backup-partial"), launch::node());
+    let partial = "kvnode-29990101T000000Z.backup";
+    fs::copy(format!("{GOLDEN}/format-3.backup"), folder.path(partial)).unwrap();
+    let refused = folder.run_as("", &node, "restore .");
+    assert!(refused.code != Some(0) && refused.err.contains("partial"), "{refused:?}");
+    let saved = done(&node, &["backup", &path(&folder, ""), "--keep", "1"]);
+    assert_eq!((&saved["deleted"], &saved["foreign"]), (&json!([]), &json!([partial])), "{saved}");
 }

@@ -417,3 +417,26 @@ async fn ten_thousand_users_make_neither_a_request_nor_an_idle_node_more_expensi
         assert!(many <= few * 3 / 2 + 5, "{what}: {many} ticks instead of {few}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_advice_after_a_refusal_names_only_the_keys_that_are_needed() {
+    let folder = Folder::new("advice");
+    let [node] = &folder.rooted_ring(&[]);
+    let shop = folder.root(node, "user add shop --write shop/").ok();
+    for (line, grant) in [
+        // The first is refused its lease, and the second its key, which differs at each attempt.
+        ("lock shop/report -- /bin/true", "--collection locks --write shop/report/"),
+        ("lock other -- /bin/true", "--collection locks --write other/"),
+        ("put job/7 v --ttl 1h --collection jobs", "--collection jobs --write job/7"),
+    ] {
+        folder.run_as(&shop, node, line).fails(7, &format!("'kvnode user grant shop {grant}'"));
+        folder.root(node, &format!("user grant shop {grant}")).ok();
+        folder.run_as(&shop, node, line).ok();
+    }
+    let kv = Client::builder([node.endpoint()]).token(&shop).connect().await.unwrap();
+    let fix = |error: client::Error| error.detail().unwrap().fix.clone();
+    let for_lease = fix(kv.collection("mail").grant(TIMEOUT).await.unwrap_err());
+    assert!(for_lease.contains("--collection mail --write PREFIX'"), "{for_lease}");
+    let for_range = fix(kv.collection("mail").list(Span::from_to("a", "c")).await.unwrap_err());
+    assert!(for_range.contains("--collection mail --read a --until c'"), "{for_range}");
+}

@@ -57,10 +57,19 @@ pub(super) fn describe(transcoder: &Transcoder, status: &Status) -> (StatusCode,
     error_line(error.diagnostic(), &error.conflicts().iter().filter_map(conflict).collect::<Vec<Json>>())
 }
 
+/// The members that the error of a call has, for the encoded error of one operation. Its own `code` is gRPC's status.
+pub(super) fn members_of_call_errors(encoded: &[u8]) -> Vec<(&'static str, Json)> {
+    let mut facts = v1::OperationError::decode(encoded).unwrap_or_default().metadata;
+    let names = [("error_code", "code"), ("cause", "cause"), ("fix", "fix"), ("outcome", "outcome")];
+    let mut members = Vec::from(names.map(|(member, name)| (member, json!(facts.remove(name)))));
+    members.push(("facts", json!(facts)));
+    members
+}
+
 fn error_line(r: &Diagnostic, conflicts: &[Json]) -> (StatusCode, String) {
     let mut error = json!({
         "code": r.code.code, "reason": r.code.reason, "message": r.message, "cause": r.cause, "fix": r.fix,
-        "outcome": r.code.outcome.as_str(), "facts": r.details,
+        "outcome": r.code.outcome.as_str(), "facts": r.details, "error_code": r.code.code,
     });
     if !conflicts.is_empty() {
         error["conflicts"] = json!(conflicts);

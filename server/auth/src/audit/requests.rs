@@ -30,7 +30,9 @@ pub(super) fn listing(request: &Request) -> Option<Entry<'_>> {
             range_listing(query.collection(), &query.span)
         }
         Request::Sweep(query) => match &query.target {
-            SweepTarget::Listing { prefix, .. } => Some(Entry::of_prefix("list", prefix.as_bytes())),
+            SweepTarget::Listing { prefix, .. } | SweepTarget::ReverseListing { prefix, .. } => {
+                Some(Entry::of_prefix("list", prefix.as_bytes()))
+            }
             SweepTarget::Range { span, .. } => range_listing(None, span),
             SweepTarget::Keys(_) | SweepTarget::Collections(_) => None,
         },
@@ -45,7 +47,7 @@ pub(super) fn listing(request: &Request) -> Option<Entry<'_>> {
 
 /// A page asks every partition, so the first stands for all.
 fn plain_listing(query: &KeyQuery) -> Option<Entry<'_>> {
-    matches!(query, KeyQuery::Page { partition: PartitionId(0), .. })
+    matches!(query.page_start(), Some((PartitionId(0), _)))
         .then(|| Entry::of_prefix("list", query.prefix().as_bytes()))
 }
 
@@ -220,7 +222,7 @@ fn describe_txn(
 
 fn backup_entry(step: &BackupRequest) -> Option<Entry<'_>> {
     let (action, collection) = match step {
-        BackupRequest::Begin => ("backup", None),
+        BackupRequest::Begin | BackupRequest::BeginPartial { .. } => ("backup", None),
         BackupRequest::BeginCollection { collection } => ("backup", Some(collection)),
         BackupRequest::BeginRestore { .. } => ("restore", None),
         BackupRequest::FinishRestore { .. } => ("restore finish", None),

@@ -140,15 +140,28 @@ impl Transcoder {
         json: Json,
         message: &mut Vec<u8>,
     ) -> Result<(), InvalidField> {
+        let takes_uuid = self.options.uuid_fields.contains(&field.full_name());
+        if let Some(uuid) = json.as_str().filter(|_| takes_uuid).and_then(parse_uuid) {
+            encode_bytes(field.number(), &uuid.to_be_bytes().to_vec(), message);
+            return Ok(());
+        }
         let member = BTreeMap::from([(Plain::String(field.name().to_owned()), with_native_numbers(json))]);
         let options = DeserializeOptions::new().deny_unknown_fields(!self.options.ignores_unknown_fields);
         let parent = field.parent_message().clone();
         // The library's error would quote the whole input.
+        let alternative = if takes_uuid { ", or a UUID" } else { "" };
         let read = DynamicMessage::deserialize_with_options(parent, Plain::Map(member), &options)
-            .map_err(|_| InvalidField::new(format!("expected {}", expectation(field))))?;
+            .map_err(|_| InvalidField::new(format!("expected {}{alternative}", expectation(field))))?;
         message.extend_from_slice(&read.encode_to_vec());
         Ok(())
     }
+}
+
+/// The number of a UUID in its usual form, with five groups of hexadecimal digits.
+fn parse_uuid(text: &str) -> Option<u128> {
+    let is_hexadecimal = text.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit());
+    let is_grouped = text.split('-').map(str::len).eq([8, 4, 4, 4, 12]);
+    (is_hexadecimal && is_grouped).then(|| u128::from_str_radix(&text.replace('-', ""), 16).ok())?
 }
 
 /// Whether two fields cannot both be set: they are the same, under its two names, or belong to one `oneof`.

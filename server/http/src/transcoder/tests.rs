@@ -6,8 +6,13 @@ use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, SerializeOptions, V
 use proto::framing::take_message;
 use serde_json::{Value as Json, json};
 
-const STRICT: Options =
-    Options { ignores_unknown_fields: false, writes_defaults: false, required_fields: &[] };
+const STRICT: Options = Options {
+    ignores_unknown_fields: false,
+    writes_defaults: false,
+    required_fields: &[],
+    uuid_fields: &[],
+    extended_messages: &[],
+};
 
 fn native() -> Transcoder {
     Transcoder::new(proto::v1::FILE_DESCRIPTOR_SET, STRICT).unwrap()

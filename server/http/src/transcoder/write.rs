@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use errors::Diagnostic;
 use prost::Message;
-use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, Value as Field};
+use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Value as Field};
 use proto::client_api::value_from_wire;
 use proto::scan::Schema;
 use proto::v1;
@@ -19,6 +19,12 @@ pub(crate) const GROWING_BYTES_MAX: usize = 1 << 20;
 
 /// Adds to the memory that is reserved for a response.
 type Reserve<'a> = &'a dyn Fn(usize) -> Result<(), Diagnostic>;
+
+/// A member of a message's object.
+enum Member {
+    Field(FieldDescriptor),
+    Extra((&'static str, serde_json::Value)),
+}
 
 /// A buffer that reserves memory before it grows. A refusal is an [`io::Error`] around the diagnostic.
 struct Text<'a> {
@@ -105,15 +111,21 @@ impl Transcoder {
             let value = value_from_wire(Some(v1::Value::decode(message)?)).map_err(io::Error::other)?;
             return formats::json::write(&value, text);
         }
+        let extension = self.options.extended_messages.iter().find(|(name, _)| *name == kind.full_name());
+        let extra_members = extension.map(|(_, members)| members(&message)).unwrap_or_default();
         let message = self.decode_shallow(kind, message)?;
         let fields = kind.fields().filter(|field| {
             message.has_field_by_number(field.number())
                 || self.options.writes_defaults && !field.supports_presence()
         });
-        write_all(text, b"{}", fields, |field, text| {
-            write!(text, "\"{}\":", field.name())?;
-            let content = message.get_field_by_number(field.number()).ok_or(io::ErrorKind::NotFound)?;
-            self.write_field(&field.kind(), &content, text)
+        let members = fields.map(Member::Field).chain(extra_members.into_iter().map(Member::Extra));
+        write_all(text, b"{}", members, |member, text| match member {
+            Member::Field(field) => {
+                write!(text, "\"{}\":", field.name())?;
+                let content = message.get_field_by_number(field.number()).ok_or(io::ErrorKind::NotFound)?;
+                self.write_field(&field.kind(), &content, text)
+            }
+            Member::Extra((name, json)) => write!(text, "\"{name}\":{json}"),
         })
     }
 

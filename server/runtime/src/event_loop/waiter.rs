@@ -122,8 +122,13 @@ pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
         Request::Query { query: Query::Summary, .. } => Some(OperationKind::Probe),
         // A listing or a find reads every partition, and would look like a burst of reads.
         Request::Find(_) | Request::Sweep(_) | Request::Snapshot(_) => None,
-        Request::Keys(query) if matches!(**query, KeyQuery::Page { .. }) => None,
-        Request::ReadStale { target, .. } if matches!(**target, StaleTarget::Keys(KeyQuery::Page { .. })) => {
+        Request::Keys(query) if !matches!(**query, KeyQuery::One(_)) => None,
+        Request::ReadStale { target, .. }
+            if matches!(
+                **target,
+                StaleTarget::Keys(KeyQuery::Page { .. } | KeyQuery::ReversePage { .. })
+            ) =>
+        {
             None
         }
         Request::Query { .. } | Request::Keys(_) | Request::ReadStale { .. } => Some(OperationKind::Get),

@@ -16,6 +16,7 @@ use proto::v1;
 use runtime::budget::{Account, Class};
 use runtime::{offload, task};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use store::Key;
 use tokio::task::JoinHandle;
@@ -25,8 +26,8 @@ use tokio::time::timeout;
 const LAST_BACKUP_KEY: &[u8] = b"backup/last";
 /// How long recording that time may delay a backup, and loading it may delay the first `status`.
 const LAST_BACKUP_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the backup of a collection waits for the current index definitions.
-const INDEXES_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a backup that does not need their partition waits for the current records.
+const RECORDS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Decoded records take this many times their size, with their copies on the way to the log.
 const DECODED_FACTOR: usize = 4;
 
@@ -57,9 +58,19 @@ fn decode_all<R: Record>(field: &Bytes) -> Result<BTreeMap<String, Option<R>>, D
 }
 
 impl Api {
+    /// The current records or, if their partition does not answer, this node's copy of them.
+    async fn best_ring_records(&self) -> Option<Arc<RingRecords>> {
+        let current = timeout(RECORDS_TIMEOUT, self.ring_collection.sync()).await.ok().and_then(Result::ok);
+        current.or_else(|| self.ring_collection.copy())
+    }
+
     /// The header's field with the users, roles and index definitions.
-    pub(super) async fn ring_records_for_backup(&self) -> Result<Bytes, ApiError> {
-        let records = self.ring_collection.sync().await?;
+    pub(super) async fn ring_records_for_backup(&self, is_partial: bool) -> Result<Bytes, ApiError> {
+        let records = match is_partial {
+            true => self.best_ring_records().await,
+            false => Some(self.ring_collection.sync().await?),
+        };
+        let Some(records) = records else { return Ok(Bytes::new()) };
         let encode = move || {
             let all = [ring_users::PREFIX.as_bytes(), INDEX_PREFIX]
                 .into_iter()
@@ -73,8 +84,7 @@ impl Api {
     /// The header's field with the index definitions of one collection. They come from the node's copy if their partition has no
     /// quorum, because that must not prevent the backup of a collection that has one.
     pub(super) async fn index_records_for_backup(&self, collection: &Key) -> Bytes {
-        let current = timeout(INDEXES_TIMEOUT, self.ring_collection.sync()).await.ok().and_then(Result::ok);
-        let Some(records) = current.or_else(|| self.ring_collection.copy()) else { return Bytes::new() };
+        let Some(records) = self.best_ring_records().await else { return Bytes::new() };
         let is_own = |key: &[u8]| {
             ring_records::index_parts(key).is_some_and(|[name, ..]| name.as_bytes() == collection.as_bytes())
         };

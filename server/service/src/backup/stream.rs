@@ -9,7 +9,7 @@ use super::{backup_error, backup_result, mismatch};
 use crate::Api;
 use crate::error::closed;
 use auth::Caller;
-use backup::{FIRST_FORMAT, Header, Writer};
+use backup::{FIRST_FORMAT, Header, PARTIAL_FORMAT, Writer};
 use bytes::Bytes;
 use core::time::Duration;
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -41,22 +41,28 @@ pub type BackupStream = BoxStream<'static, Result<BackupChunk, ApiError>>;
 impl Api {
     /// Starts a backup, and returns once its instant is fixed.
     pub async fn take_backup(&self) -> Result<BackupStream, ApiError> {
-        self.start_backup(None).await
+        self.start_backup(BackupRequest::Begin).await
+    }
+
+    /// Like [`Api::take_backup`], but it leaves out the partitions that have no quorum. The file's header names them.
+    pub async fn take_partial_backup(&self) -> Result<BackupStream, ApiError> {
+        self.authorize_step(BackupRequest::Begin)?;
+        self.start_backup(BackupRequest::BeginPartial { skipped: self.lost_partitions().await? }).await
     }
 
     /// Like [`Api::take_backup`], for one collection, which must exist.
     pub async fn take_collection_backup(&self, collection: Key) -> Result<BackupStream, ApiError> {
         self.authorize_step(BackupRequest::BeginCollection { collection: collection.clone() })?;
         self.describe_collection(&collection).await?;
-        self.start_backup(Some(collection)).await
+        self.start_backup(BackupRequest::BeginCollection { collection }).await
     }
 
-    async fn start_backup(&self, collection: Option<Key>) -> Result<BackupStream, ApiError> {
+    async fn start_backup(&self, begin: BackupRequest) -> Result<BackupStream, ApiError> {
         let (items, receiver) = mpsc::channel(1);
         let api = self.clone();
         // In a task, so that a backup is ended even if its client leaves while it begins.
         task::spawn(async move {
-            let end = api.produce(collection.as_ref(), &items).await.map(|()| None);
+            let end = api.produce(begin, &items).await.map(|()| None);
             // If this fails, the client is gone or gets the error of a closed channel.
             let _ = items.send_timeout(end, STALL_MAX).await;
         });
@@ -68,11 +74,13 @@ impl Api {
         Ok(stream::iter(first.transpose()?.map(Ok)).chain(rest).boxed())
     }
 
-    async fn produce(&self, collection: Option<&Key>, items: &mpsc::Sender<Item>) -> Result<(), ApiError> {
-        let begin = collection
-            .map_or(BackupRequest::Begin, |name| BackupRequest::BeginCollection { collection: name.clone() });
-        let reply = self.backup_step(begin).await?;
-        let BackupReply::Begun { backup, version_max, entries_estimate } = reply else {
+    async fn produce(&self, begin: BackupRequest, items: &mpsc::Sender<Item>) -> Result<(), ApiError> {
+        let collection =
+            if let BackupRequest::BeginCollection { collection } = &begin { Some(collection) } else { None };
+        let reply = self.backup_step(begin.clone()).await?;
+        let BackupReply::Begun { backup, version_max, entries_estimate, missing, undecided_transactions } =
+            reply
+        else {
             return Err(mismatch(reply));
         };
         // The caller may lack the permission to read the status, and may lose that to end the backup.
@@ -82,7 +90,7 @@ impl Api {
             let ring_records = match collection {
                 _ if !status.durability.feature_level.has(Capability::RingCollection) => Bytes::new(),
                 Some(name) => node.index_records_for_backup(name).await,
-                None => node.ring_records_for_backup().await?,
+                None => node.ring_records_for_backup(!missing.is_empty()).await?,
             };
             let header = Header {
                 ring_records,
@@ -91,11 +99,15 @@ impl Api {
                 version_max,
                 release: self.info.version.to_owned(),
                 collection: collection.map(|name| String::from_utf8_lossy(name.as_bytes()).into_owned()),
+                missing_partitions: Header::partition_bits(missing.iter().map(|id| id.0)),
+                undecided_transactions,
             };
             let mut format =
                 backup::format_for(status.durability.feature_level.has(Capability::CollectionAdmin));
-            // The request does not say which formats the client reads, so it gets the oldest that holds the ring.
-            if collection.is_none() && format > FIRST_FORMAT && !node.may_have_quotas().await {
+            if header.is_partial() {
+                format = PARTIAL_FORMAT;
+            } else if collection.is_none() && format > FIRST_FORMAT && !node.may_have_quotas().await {
+                // The request does not say which formats the client reads, so it gets the oldest that holds the ring.
                 format = FIRST_FORMAT;
             }
             let bytes = header.ring_records.len();

@@ -5,13 +5,13 @@ use super::{ATTEMPTS_MAX, CollectionError, Collections, PAGE_BUDGET, RANGE_BYTES
 use messages::collections::Query;
 use runtime::budget::{Class, Work};
 use runtime::handle::HandleError;
-use store::collection::{CollectionItem, PageBudget, Projection, RangeQuery};
+use store::collection::{CollectionItem, PageBudget, Projection, RangeQuery, RangeResult};
 use store::{Key, StoreError};
 
 /// A range that was read only up to its limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyListing {
-    /// The items, in key order.
+    /// The items, in the requested order.
     pub items: Vec<CollectionItem>,
     /// The number of keys read. This is the size of the whole range unless more keys follow.
     pub count: u64,
@@ -22,8 +22,11 @@ pub struct KeyListing {
 }
 
 impl Collections {
-    /// Reads a range in key order, up to its limit if it has one. Keys beyond the limit are not scanned.
+    /// Reads a range in ascending or descending key order, up to its limit if it has one. Keys beyond the limit are not scanned.
     pub async fn list(&self, collection: &Key, range: &RangeQuery) -> Result<KeyListing, CollectionError> {
+        if range.order.is_descending {
+            return self.list_in_reverse(collection, range).await;
+        }
         let mut tries = 0;
         loop {
             let listed = self.list_once(collection, range.clone()).await;
@@ -33,6 +36,18 @@ impl Collections {
                 return listed;
             }
         }
+    }
+
+    async fn list_in_reverse(
+        &self,
+        collection: &Key,
+        range: &RangeQuery,
+    ) -> Result<KeyListing, CollectionError> {
+        let limited = Collections { unlimited_bytes_max: RANGE_BYTES_MAX, ..self.clone() };
+        let RangeResult { items, count, has_more, revision } = limited.range(collection, range).await?;
+        let count = if has_more { ring::to_u64(items.len()) } else { count };
+        let revision = if range.revision == 0 { revision } else { range.revision };
+        Ok(KeyListing { items, count, has_more, revision })
     }
 
     async fn list_once(&self, collection: &Key, mut next: RangeQuery) -> Result<KeyListing, CollectionError> {

@@ -2,7 +2,9 @@ use crate::backup::{BackupEntry, PinId};
 use crate::testing::{TestLog, change, conclude, key, prepare, put, tx};
 use crate::transaction::access::Access;
 use crate::transaction::commit_id::{LINEAGE_SHIFT, ReadPoint};
-use crate::{Action, Change, Command, CommandResult, CommitId, Condition, Intent, ObservedState, Value};
+use crate::{
+    Action, Change, Command, CommandResult, CommitId, Condition, Intent, ObservedState, RecordRef, Value,
+};
 
 fn finish(log: &mut TestLog, seq: u64) {
     log.apply(&Command::FinishTxn { tx: tx(seq), commits: true });
@@ -72,4 +74,66 @@ fn a_missing_id_proves_nothing_after_ids_were_forgotten_or_the_partition_was_sal
     assert_eq!(log.execute(fence(late)), CommandResult::Aborted);
     log.index += 1 << LINEAGE_SHIFT;
     assert_eq!(log.execute(fence(late)), CommandResult::Forgotten);
+}
+
+fn with_expiring_key() -> TestLog {
+    let mut log = TestLog::new();
+    log.execute(change(
+        "k",
+        Change::PutFor { value: Value::int(1), condition: Condition::Always, ttl_ms: 9 },
+    ));
+    log
+}
+
+#[test]
+fn a_write_that_keeps_a_ttl_never_outlives_it() {
+    let write = || Access::Write(Intent::PutKeepingTtl(Value::int(2)));
+    for (expires, is_decider) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut log = with_expiring_key();
+        let started = log.index;
+        log.execute(prepare(1, "k", if is_decider { Access::Reserve } else { write() }));
+        if expires {
+            log.apply(&Command::Expire { keys: vec![(key("k"), started)] });
+        }
+        if is_decider {
+            log.execute(conclude(Some(tx(1)), None, "k", write()));
+        } else {
+            log.apply(&Command::FinishTxn { tx: tx(1), commits: true });
+        }
+        let value = log.records.record(&key("k")).and_then(RecordRef::to_value);
+        let ttl = log.records.expiring().get(&key("k")).copied();
+        assert_eq!((value, ttl), (!expires).then(|| (Value::int(2), (started, 9))).unzip());
+        assert_eq!(log.records.violation(), None);
+    }
+}
+
+#[test]
+fn a_pinned_write_that_keeps_a_ttl_is_saved_with_it() {
+    let mut log = with_expiring_key();
+    log.execute(prepare(1, "k", Access::Write(Intent::PutKeepingTtl(Value::int(2)))));
+    log.records.pin_for_cut(7, log.index);
+    log.records.resolve_cut(7, &[tx(1)]);
+    let view = log.records.at_cut(7).unwrap();
+    assert_eq!(view.get(&key("k")).and_then(RecordRef::to_value), Some(Value::int(2)));
+    assert_eq!(view.saved_ttl_ms(&key("k")), Some(9));
+}
+
+#[test]
+fn keys_in_descending_order_include_those_that_a_transaction_creates() {
+    let mut log = TestLog::new();
+    for n in 0..300 {
+        let name = format!("{n:03}");
+        if n % 3 > 0 {
+            log.execute(change(&name, Change::Put { value: Value::int(1), condition: Condition::Always }));
+        }
+        if n % 2 > 0 {
+            log.execute(prepare(n, &name, Access::Write(Intent::Put(Value::int(2)))));
+        }
+    }
+    for end in [None, Some(key("150")), Some(key("153")), Some(key(""))] {
+        let all = log.records.keys_from(core::ops::Bound::Unbounded);
+        let mut expected: Vec<_> = all.filter(|(key, _)| end.as_ref().is_none_or(|end| *key < end)).collect();
+        expected.reverse();
+        assert_eq!(log.records.keys_before(end.as_ref()).collect::<Vec<_>>(), expected);
+    }
 }

@@ -51,6 +51,7 @@ mod status;
 mod sweeps;
 mod thrifty_checks;
 mod totals;
+mod ttl_changes;
 mod txn_limits;
 mod txn_locks;
 mod txn_outages;

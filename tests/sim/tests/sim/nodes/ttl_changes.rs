@@ -1,0 +1,110 @@
+//! A key's TTL changes without its value, and its value without its TTL.
+
+use super::txn_support::{self, commit, one_call, value};
+use dht::Config;
+use messages::compat::Level;
+use messages::{Failure, Reply, Request};
+use sim::hosts::{Hosts, durable_config};
+use sim::process::Release;
+use store::{Change, Condition, Key, Value};
+
+fn put_for(ttl_ms: u64) -> Change {
+    Change::PutFor { value: Value::int(1), condition: Condition::Always, ttl_ms }
+}
+
+fn set_ttl(ttl_ms: Option<u64>) -> Change {
+    Change::SetTtl { ttl_ms, condition: Condition::Always }
+}
+
+fn add_keeping_ttl() -> Change {
+    Change::AddOnNumber { by: Value::int(1) }.keeping_ttl()
+}
+
+fn change(h: &mut Hosts, key: &str, change: Change) -> Reply {
+    h.call(1, Request::Change { key: Key::new(key.as_bytes()), change })
+}
+
+#[test]
+fn alone_and_in_a_transaction_each_change_sets_the_time_of_expiry() {
+    for is_transaction in [false, true] {
+        let mut h = Hosts::ring(1, 3);
+        let changes = [
+            ("shortened", set_ttl(Some(2000))),
+            ("kept", add_keeping_ttl()),
+            ("extended", set_ttl(Some(20_000))),
+            ("permanent", set_ttl(None)),
+        ];
+        changes.iter().for_each(|(key, _)| _ = change(&mut h, key, put_for(10_000)));
+        h.advance_ms(4000);
+        if is_transaction {
+            let steps = changes.iter().map(|(key, change)| txn_support::change(key, change.clone()));
+            commit(&mut h, 2, one_call(steps.collect()));
+        } else {
+            for (key, next) in &changes {
+                assert!(matches!(change(&mut h, key, next.clone()), Reply::Changed { .. }), "{key}");
+            }
+        }
+        let mut values_after = |millis| {
+            h.advance_ms(millis);
+            changes.each_ref().map(|(key, _)| value(&mut h, key))
+        };
+        let [one, two] = [1, 2].map(|n| Some(Value::int(n)));
+        assert_eq!(values_after(1000), [one.clone(), two.clone(), one.clone(), one.clone()]);
+        assert_eq!(values_after(3000), [None, two, one.clone(), one.clone()]);
+        assert_eq!(values_after(4000), [None, None, one.clone(), one.clone()]);
+        assert_eq!(values_after(14_000), [None, None, None, one]);
+    }
+}
+
+#[test]
+fn a_key_that_is_written_all_the_time_expires_and_starts_again_without_a_ttl() {
+    for is_transaction in [false, true] {
+        let mut h = Hosts::ring(2, 3);
+        change(&mut h, "n", put_for(3000));
+        for _ in 0..50 {
+            h.advance_ms(100);
+            if is_transaction {
+                let steps = ["n", "other"].map(|key| txn_support::change(key, add_keeping_ttl()));
+                commit(&mut h, 2, one_call(steps.into()));
+            } else {
+                change(&mut h, "n", add_keeping_ttl());
+            }
+        }
+        h.advance_ms(10_000);
+        let count = value(&mut h, "n");
+        assert!((10..35).any(|n| count == Some(Value::int(n))), "{count:?}");
+    }
+}
+
+#[test]
+fn changed_ttls_outlast_a_power_cut() {
+    let mut h = Hosts::with(3, Config { partitions: 2, ..durable_config() }).formed_durable(3);
+    for (key, next) in
+        [("kept", add_keeping_ttl()), ("permanent", set_ttl(None)), ("extended", set_ttl(Some(600_000)))]
+    {
+        change(&mut h, key, put_for(30_000));
+        change(&mut h, key, next);
+    }
+    h.cut_all_power();
+    h.restart(&[1, 2, 3]);
+    assert!(h.has(1, "kept"));
+    h.advance_ms(40_000);
+    assert_eq!(["kept", "permanent", "extended"].map(|key| h.has(1, key)), [false, true, true]);
+}
+
+#[test]
+fn they_need_feature_level_5() {
+    let mut h = Hosts::with(4, durable_config());
+    h.install(&[1, 2, 3], Release::V0_6);
+    let mut h = h.formed_durable(3);
+    h.stop(1);
+    h.install(&[1], Release::Current);
+    h.restart(&[1]);
+    h.write(1, "k");
+    assert_eq!(h.status(1).durability.feature_level, Level::L4);
+    let refusal = Reply::Failed(Failure::UpgradeNotFinished);
+    for next in [set_ttl(None), add_keeping_ttl()] {
+        assert_eq!(change(&mut h, "k", next.clone()), refusal);
+        assert_eq!(txn_support::call(&mut h, 1, one_call(vec![txn_support::change("k", next)])), refusal);
+    }
+}
