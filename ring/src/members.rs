@@ -9,7 +9,7 @@
 //! 1. Tables merge by union. Of two entries for a node, the higher (incarnation, state) wins, so all tables
 //!    that communicate converge.
 //! 2. Only a node itself raises its incarnation. It does so when it is wrongly reported as dead or left.
-//! 3. Suspicion is local and not gossiped. Death is gossiped, but ignored after recent direct contact.
+//! 3. Suspicion is local and not gossiped. Death is gossiped, but ignored after a recent message or indirect ack.
 //! 4. Apart from digests, the cost per node and second does not grow with the ring.
 //! 5. The same inputs and seed give the same outputs.
 //! 6. Gossip from a member that does not answer is ignored, so it neither refutes its death nor reports others'.
@@ -54,6 +54,7 @@ use core::time::Duration;
 use detours::Detour;
 use exchange::RelayedProbe;
 use gossip::UpdateQueue;
+use info::EntryChange;
 use probing::ProbeSchedule;
 use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
@@ -165,12 +166,12 @@ impl Members {
             return;
         }
         self.me.incarnation = self.me.incarnation.max(before.incarnation.saturating_add(1));
-        let is_load = self.me.differs_only_in_load(&before);
-        if !is_load {
+        let change = self.me.change_since(&before);
+        if change == EntryChange::Membership {
             self.table.has_changed = true;
             self.schedule.is_stale = true;
         }
-        self.updates.push(self.me.node.id, is_load);
+        self.updates.push(self.me.node.id, change);
         self.schedule.has_own_update = true;
         if self.me.state == MemberState::Left && before.state != MemberState::Left {
             self.announce_leave(now);
@@ -181,7 +182,7 @@ impl Members {
 
     /// Merges a whole table, such as the one in a join response, and announces this node to its members.
     pub fn merge(&mut self, now: Time, members: Vec<MemberInfo>) {
-        self.updates.push(self.me.node.id, false);
+        self.updates.push(self.me.node.id, EntryChange::Membership);
         for info in members {
             self.apply(now, None, info);
         }
@@ -222,7 +223,7 @@ impl Members {
             };
         }
         m.last_contact = m.last_contact.max(now);
-        m.is_contact_direct = true;
+        m.is_contact_first_hand = true;
         m.timeout_doublings = 0;
         if m.probe_state.take().is_some() && core::mem::take(&mut m.is_suspected) {
             self.event(MemberEvent::Refuted(from));
@@ -326,7 +327,7 @@ impl Members {
                 return self.challenge_death_report(now, sender, id, incarnation);
             }
             MergeOutcome::Added => self.event(MemberEvent::Up(id)),
-            MergeOutcome::Updated { .. } => self.event(MemberEvent::Updated(id)),
+            MergeOutcome::Updated(_) => self.event(MemberEvent::Updated(id)),
             MergeOutcome::Returned => {
                 if let Some(m) = self.table.others.get_mut(&id) {
                     m.last_relay = sender.map(|t| t.id).filter(|t| *t != id);
@@ -341,9 +342,12 @@ impl Members {
             }
             MergeOutcome::StillGone => {}
         }
-        let is_load = applied == MergeOutcome::Updated { is_load: true };
-        self.schedule.is_stale |= !is_load;
-        self.updates.push(id, is_load);
+        let change =
+            if let MergeOutcome::Updated(change) = applied { change } else { EntryChange::Membership };
+        self.schedule.is_stale |= change == EntryChange::Membership;
+        let is_refutation =
+            self.table.others.get_mut(&id).is_some_and(|m| core::mem::take(&mut m.is_refutation_awaited));
+        self.updates.push(id, if is_refutation { EntryChange::Membership } else { change });
         self.start(now);
     }
 
@@ -354,6 +358,6 @@ impl Members {
         }
         self.deaths_refuted += u64::from(state == MemberState::Dead);
         self.me.incarnation = incarnation.saturating_add(1);
-        self.updates.push(self.me.node.id, false);
+        self.updates.push(self.me.node.id, EntryChange::Membership);
     }
 }

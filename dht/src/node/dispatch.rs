@@ -1,6 +1,7 @@
 //! Dispatches peer messages to the node's components, and drains the queues between those components.
 
 use super::DhtNode;
+use super::monitor::Figures;
 use crate::admin::forced_recovery;
 use crate::admin::inspection;
 use crate::admin::survey::{self, SurveyReply};
@@ -495,6 +496,7 @@ impl DhtNode {
         self.balancer.maintain(ctx, &mut self.replicas, &mut self.rebalancer);
         let load = if ctx.is_balanced() { self.balancer.load(ctx, &self.replicas) } else { Load::default() };
         let load = self.snapshots.room.reported(ctx, load, self.replicas.overhead_bytes());
+        let Figures { keys, bytes, load } = self.monitor.figures(ctx, Figures { keys, bytes, load });
         ctx.members.set_relay_candidates(self.routing.neighbours());
         ctx.end_restart_delays();
         let health = self.check_health();

@@ -18,7 +18,7 @@ use paxos::Index;
 use ring::backoff::Backoff;
 use ring::hold_down::{HoldDown, ONSET};
 use ring::members::{Fitness, Health, MemberInfo, Standing, Vote, is_behind_full_link};
-use ring::{NodeId, PartitionId, Time};
+use ring::{Load, NodeId, PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -41,6 +41,28 @@ const DELAY_SAMPLE_MAX: Duration = Duration::from_millis(200);
 const NORMAL_DELAY_MS: u16 = 16;
 /// After a stall of its disk, a node avoids leading for this many times `disk_stall_after`.
 const SLOW_DISK_HOLD_FACTOR: u32 = 10;
+/// Small changes of a node's figures are gossiped so rarely that a member receives about this many entries a second.
+const FIGURES_PER_SECOND: usize = 12;
+/// A change is large if it exceeds this part of the memory that was free.
+const LARGE_CHANGE_DIVISOR: u64 = 100;
+
+/// The part of a node's entry that every write changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Figures {
+    pub(super) keys: u64,
+    pub(super) bytes: u64,
+    pub(super) load: Load,
+}
+
+impl Figures {
+    /// Whether other members could decide differently than by the `reported` figures.
+    fn differ_much(self, reported: Figures) -> bool {
+        let free = |f: Figures| f.load.data_bytes_max.saturating_sub(f.load.data_bytes);
+        (self.keys == 0) != (reported.keys == 0)
+            || free(self).abs_diff(free(reported)) > free(reported) / LARGE_CHANGE_DIVISOR
+            || self.load.leader_load.abs_diff(reported.load.leader_load) > reported.load.leader_load / 8
+    }
+}
 
 /// What this node has measured about itself.
 #[derive(Debug, Default)]
@@ -60,6 +82,8 @@ pub(super) struct Monitor {
     /// The packet size limit of each peer whose connection has one.
     packet_limits: BTreeMap<NodeId, u16>,
     impaired_since: Option<Time>,
+    /// The rounds of maintenance since the figures were last brought up to date.
+    figures_age: usize,
     /// The replicas that have no leader or lead undecided entries: the decided index, and since when it has stood.
     waiting: BTreeMap<PartitionId, (Index, Time)>,
 }
@@ -90,6 +114,21 @@ impl Monitor {
             self.delayed.impose(now);
         }
         self.reported_ms
+    }
+
+    /// The figures to gossip, of a round of maintenance in each second. Every change reaches the whole ring, so a large ring
+    /// waits for some rounds.
+    pub(super) fn figures(&mut self, ctx: &Context, measured: Figures) -> Figures {
+        let MemberInfo { keys, bytes, load, .. } = *ctx.members.me();
+        let reported = Figures { keys, bytes, load };
+        self.figures_age += 1;
+        if self.figures_age * FIGURES_PER_SECOND < ctx.members.in_ring().count()
+            && !measured.differ_much(reported)
+        {
+            return reported;
+        }
+        self.figures_age = 0;
+        measured
     }
 
     /// The smallest packet size limit, if the connections to most peers have one; otherwise 0.

@@ -87,6 +87,17 @@ impl Members {
         }
     }
 
+    /// Whether gossip, which is never relayed, can be expected to reach a member.
+    pub(super) fn answers_directly(&self, m: &Member) -> bool {
+        let is_silent = m.is_suspected || m.probe_state.as_ref().is_some_and(|probe| probe.pings >= 2);
+        m.is_in_ring() && !is_silent && !self.detours.contains_key(&m.info.node.id)
+    }
+
+    /// The member through which another was last heard of, even if its detour is not in use yet.
+    pub(super) fn detour_via(&self, member: NodeId) -> Option<NodeRef> {
+        self.get(self.detours.get(&member)?.via).map(|m| m.info.node)
+    }
+
     /// Whether any message may need a relay.
     #[inline]
     pub fn has_detours(&self) -> bool {

@@ -109,7 +109,7 @@ impl Members {
         }
         m.probe_state = None;
         m.last_contact = now;
-        m.is_contact_direct = false;
+        m.is_contact_first_hand = true;
         m.unanswered_since = None;
         m.last_relay = Some(from.id);
         if core::mem::take(&mut m.is_suspected) {
@@ -168,13 +168,19 @@ impl Members {
         self.send(to, Gossip::Digest { entries, has_data: self.has_data });
     }
 
-    /// The updates to piggyback on one message.
+    /// The updates to piggyback on one message. A member that does not answer is pinged so often that it would use up all
+    /// their transmissions, so it gets none while another member does answer.
     pub(super) fn updates_for(&mut self, to: NodeId) -> Vec<MemberInfo> {
+        if self.get(to).is_some_and(|m| !self.answers_directly(m))
+            && self.iter().any(|m| self.answers_directly(m))
+        {
+            return Vec::new();
+        }
         let members = self.table.others.len() + 1;
         let sends_max = 3 * (usize::BITS - members.leading_zeros()) + 3;
         // A member sends its changes to all that it monitors, which in a small ring leaves little to pass on.
-        let load_sends_max = if members <= self.config.monitor_all_max { 3 } else { sends_max };
-        let ids = self.updates.pick(to, self.config.updates_per_message_max, sends_max, load_sends_max);
+        let report_sends_max = if members <= self.config.monitor_all_max { 3 } else { sends_max };
+        let ids = self.updates.pick(to, self.config.updates_per_message_max, sends_max, report_sends_max);
         let info_of = |id: NodeId| {
             if id == self.me.node.id { Some(&self.me) } else { self.get(id).map(|m| &m.info) }
         };

@@ -2,12 +2,12 @@
 //!
 //! Invariants:
 //! 1. An update is sent a bounded number of times. Anti-entropy repairs any remaining loss.
-//! 2. Membership changes are sent before load updates. Within each class, the least sent update goes first.
+//! 2. Membership changes are sent before reports. Within each class, the least sent update goes first.
 //!
 //! Source: Das, Gupta, Motivala 2002, SWIM, section 4.1 (dissemination by piggybacking).
 
 use crate::ident::{NodeId, NodeRef};
-use crate::members::info::{MemberInfo, MemberState};
+use crate::members::info::{EntryChange, MemberInfo, MemberState};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -91,35 +91,38 @@ impl Gossip {
 /// The members whose updates still have to be disseminated, in priority order.
 #[derive(Clone, Debug, Default)]
 pub(super) struct UpdateQueue {
-    /// (whether only load changed, number of transmissions, member).
+    /// (whether it is only a report, number of transmissions, member).
     queue: BTreeSet<(bool, u32, NodeId)>,
     priorities: BTreeMap<NodeId, (bool, u32)>,
 }
 
 impl UpdateQueue {
-    /// Queues an update about `id`. A queued membership change keeps its priority if a load update follows.
-    pub(super) fn push(&mut self, id: NodeId, is_load: bool) {
-        let was_load = self.remove(id).unwrap_or(true);
-        let priority = (is_load && was_load, 0);
+    /// Queues an update about `id`, unless only its figures have changed. A queued membership change keeps its priority if a
+    /// report follows.
+    pub(super) fn push(&mut self, id: NodeId, change: EntryChange) {
+        if change == EntryChange::Figures {
+            return;
+        }
+        let was_report = self.remove(id).unwrap_or(true);
+        let priority = (change == EntryChange::Report && was_report, 0);
         self.priorities.insert(id, priority);
         self.queue.insert((priority.0, priority.1, id));
     }
 
-    /// Removes the queued update about `id`. Returns whether it was a load update.
+    /// Removes the queued update about `id`. Returns whether it was only a report.
     pub(super) fn remove(&mut self, id: NodeId) -> Option<bool> {
-        let (is_load, sent) = self.priorities.remove(&id)?;
-        self.queue.remove(&(is_load, sent, id));
-        Some(is_load)
+        let (is_report, sent) = self.priorities.remove(&id)?;
+        self.queue.remove(&(is_report, sent, id));
+        Some(is_report)
     }
 
-    /// Whether a membership change is queued. Only those justify extra messages. Load changes constantly and
-    /// is only piggybacked.
+    /// Whether a membership change is queued. Only those justify extra messages.
     pub(super) fn is_urgent(&self) -> bool {
-        self.queue.first().is_some_and(|(is_load, _, _)| !is_load)
+        self.queue.first().is_some_and(|(is_report, _, _)| !is_report)
     }
 
     /// Picks up to `count` members whose updates go into the next message to `to`. Each update is sent
-    /// `sends_max` times in total, or `load_sends_max` times if only load changed.
+    /// `sends_max` times in total, or `report_sends_max` times if it is only a report.
     /// An update about `to` itself is left out but counts as sent, because in a
     /// ring of two it would otherwise stay queued forever.
     pub(super) fn pick(
@@ -127,14 +130,14 @@ impl UpdateQueue {
         to: NodeId,
         count: usize,
         sends_max: u32,
-        load_sends_max: u32,
+        report_sends_max: u32,
     ) -> Vec<NodeId> {
         let picked: Vec<_> = self.queue.iter().take(count).copied().collect();
-        for (is_load, sent, id) in &picked {
-            self.queue.remove(&(*is_load, *sent, *id));
-            if sent + 1 < if *is_load { load_sends_max } else { sends_max } {
-                self.queue.insert((*is_load, sent + 1, *id));
-                self.priorities.insert(*id, (*is_load, sent + 1));
+        for (is_report, sent, id) in &picked {
+            self.queue.remove(&(*is_report, *sent, *id));
+            if sent + 1 < if *is_report { report_sends_max } else { sends_max } {
+                self.queue.insert((*is_report, sent + 1, *id));
+                self.priorities.insert(*id, (*is_report, sent + 1));
             } else {
                 self.priorities.remove(id);
             }
@@ -150,8 +153,9 @@ mod tests {
     #[test]
     fn updates_are_sent_a_bounded_number_of_times_urgent_ones_first() {
         let mut updates = UpdateQueue::default();
-        updates.push(NodeId(1), true);
-        updates.push(NodeId(2), false);
+        updates.push(NodeId(1), EntryChange::Report);
+        updates.push(NodeId(2), EntryChange::Membership);
+        updates.push(NodeId(3), EntryChange::Figures);
         assert_eq!(updates.pick(NodeId(9), 1, 2, 2), [NodeId(2)]);
         assert_eq!(updates.pick(NodeId(9), 2, 2, 2), [NodeId(2), NodeId(1)]);
         assert!(!updates.is_urgent());

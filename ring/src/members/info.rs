@@ -99,14 +99,39 @@ impl MemberInfo {
         self.health.as_ref().is_some_and(|h| h.wants_replacement)
     }
 
-    /// Whether two entries of a node differ at most in figures that change all the time, and on which the placement
-    /// does not depend.
-    pub(super) fn differs_only_in_load(&self, other: &MemberInfo) -> bool {
+    /// How far this entry differs from an earlier one of its node.
+    pub(super) fn change_since(&self, earlier: &MemberInfo) -> EntryChange {
         let placed =
             |m: &MemberInfo| (m.node, m.state, m.position, m.layout, m.impairment(), m.wants_replacement());
         let standing = |m: &MemberInfo| m.fitness().map(|f| f.standing).unwrap_or_default();
-        placed(self) == placed(other) && standing(self) == standing(other) && self.profile == other.profile
+        if placed(self) != placed(earlier)
+            || standing(self) != standing(earlier)
+            || self.profile != earlier.profile
+        {
+            return EntryChange::Membership;
+        }
+        let MemberInfo { incarnation, keys, bytes, load, .. } = *earlier;
+        let has_new_figures = (self.keys, self.bytes, self.load) != (keys, bytes, load);
+        let is_rest_equal = MemberInfo { incarnation, keys, bytes, load, ..self.clone() } == *earlier;
+        // A node's second incarnation confirms its join.
+        if has_new_figures && is_rest_equal && incarnation > 1 {
+            EntryChange::Figures
+        } else {
+            EntryChange::Report
+        }
     }
+}
+
+/// What has changed in a member's entry, which decides how the change spreads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum EntryChange {
+    /// Only its counts of keys and bytes or its load, which every write changes. The member tells those that it monitors.
+    /// The others get the entry in reply to a digest, so that nobody receives it twice.
+    Figures,
+    /// Something else on which the placement does not depend. It is also piggybacked on probes.
+    Report,
+    /// Its state, or an input to the placement. It also justifies extra messages.
+    Membership,
 }
 
 /// The encoding of [`MemberInfo`], which peer protocol 2 has frozen.

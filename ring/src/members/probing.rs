@@ -6,6 +6,7 @@
 //! Source: Das, Gupta, Motivala 2002, SWIM, section 3; Dadgar, Phillips, Currey 2018, Lifeguard.
 
 use super::detector::{ProbeState, ProbeVerdict, micros};
+use super::info::EntryChange;
 use super::{Contact, Gossip, MemberEvent, MemberInfo, MemberState, Members};
 use crate::ident::{NodeId, NodeRef};
 use crate::time::Time;
@@ -252,7 +253,7 @@ impl Members {
         m.probe_state = None;
         self.table.has_changed = true;
         self.schedule.is_stale = true;
-        self.updates.push(id, false);
+        self.updates.push(id, EntryChange::Membership);
         self.event(MemberEvent::Dead(id));
     }
 
@@ -378,8 +379,8 @@ impl Members {
         }
     }
 
-    /// Handles a death report about a member with recent direct contact. Tells the member, so that it
-    /// refutes, and sends the local entry to the reporter.
+    /// Handles a death report about a member with recent contact. Tells the member, so that it refutes, and sends the local
+    /// entry to the reporter. If the link to the member is broken, its relay gets the report and does the same.
     pub(super) fn challenge_death_report(
         &mut self,
         now: Time,
@@ -387,10 +388,17 @@ impl Members {
         id: NodeId,
         incarnation: u64,
     ) {
-        let Some(ours) = self.get(id).map(|m| m.info.clone()) else { return };
-        let is_notified =
-            self.send_death_notice(now, MemberInfo { incarnation, state: MemberState::Dead, ..ours.clone() });
-        if let Some(sender) = sender.filter(|t| is_notified && t.id != id) {
+        let Some(m) = self.table.others.get_mut(&id) else { return };
+        m.is_refutation_awaited = true;
+        let ours = m.info.clone();
+        let report = MemberInfo { incarnation, state: MemberState::Dead, ..ours.clone() };
+        if !self.send_death_notice(now, report.clone()) {
+            return;
+        }
+        if let Some(relay) = self.detour_via(id).filter(|relay| Some(*relay) != sender) {
+            self.send(relay, Gossip::Table { members: vec![report], has_data: self.has_data });
+        }
+        if let Some(sender) = sender.filter(|t| t.id != id) {
             self.send(sender, Gossip::Table { members: vec![ours], has_data: self.has_data });
         }
     }
@@ -456,15 +464,16 @@ impl Members {
         usize::try_from(rng.next_u64() % n).unwrap_or(0)
     }
 
-    /// Up to `count` distinct random members other than `except`, preferring unsuspected ones.
+    /// Up to `count` distinct random members other than `except`, preferring those that answer directly.
     fn sample(&mut self, count: usize, except: NodeId) -> Vec<NodeId> {
         let mut picked: Vec<NodeId> = Vec::with_capacity(count);
         let n = self.schedule.members.len();
         for attempt in 0..4 * count {
             let i = Members::random_index(&mut self.rng, n);
             let Some(id) = self.schedule.members.get(i).copied() else { break };
-            let is_fit =
-                self.is_live(id) || (attempt >= 3 * count && self.get(id).is_some_and(|m| m.is_in_ring()));
+            let is_fit = self
+                .get(id)
+                .is_some_and(|m| self.answers_directly(m) || attempt >= 3 * count && m.is_in_ring());
             if picked.len() < count && id != except && is_fit && !picked.contains(&id) {
                 picked.push(id);
             }

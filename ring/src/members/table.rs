@@ -2,12 +2,12 @@
 //!
 //! Invariants:
 //! 1. Of two entries for a node, the higher (incarnation, state) wins, regardless of arrival order.
-//! 2. A death report is ignored if there was direct contact with the member too recently to suspect it.
+//! 2. A death report is ignored if the member has sent a message or answered a relay too recently to be suspected.
 //! 3. There are at most `members_max` entries. A live node evicts the entry that has been gone the longest.
 
 use crate::ident::NodeId;
 use crate::members::detector::{DetectorConfig, ProbeState, allowance};
-use crate::members::info::{MemberInfo, MemberState};
+use crate::members::info::{EntryChange, MemberInfo, MemberState};
 use crate::members::round_trip::{RoundTrips, for_retries};
 use crate::time::Time;
 use core::time::Duration;
@@ -26,8 +26,10 @@ pub struct Member {
     pub round_trip: Option<Duration>,
     /// When this node learned of the member's current state.
     pub since: Time,
-    /// Whether `last_contact` was a direct message.
-    pub(super) is_contact_direct: bool,
+    /// Whether `last_contact` was a message or an indirect ack, as opposed to gossip.
+    pub(super) is_contact_first_hand: bool,
+    /// Whether this node has rejected a report of its death, whose sender waits for its next entry.
+    pub(super) is_refutation_awaited: bool,
     pub(super) probe_state: Option<ProbeState>,
     /// When it was last pinged.
     pinged_at: Time,
@@ -61,7 +63,8 @@ impl Member {
             last_contact: now,
             round_trip: None,
             since: now,
-            is_contact_direct: false,
+            is_contact_first_hand: false,
+            is_refutation_awaited: false,
             probe_state: None,
             pinged_at: now,
             unanswered_since: None,
@@ -163,17 +166,14 @@ pub(super) enum MergeOutcome {
     Ignored,
     /// No change: the entry reports a dead member as alive, but is too old to refute the death.
     Contradicted,
-    /// No change: the entry reports the death of a member with recent direct contact.
+    /// No change: the entry reports the death of a member with recent contact.
     ContradictedDeath,
     /// An unknown node was added as a member.
     Added,
     /// An unknown node was added that is already dead or has left.
     AddedGone,
     /// A member has updated its entry.
-    Updated {
-        /// Whether only its load figures changed.
-        is_load: bool,
-    },
+    Updated(EntryChange),
     /// A node that was dead or had left is back.
     Returned,
     /// A member is dead.
@@ -208,27 +208,27 @@ impl MemberTable {
             return if is_contradiction { MergeOutcome::Contradicted } else { MergeOutcome::Ignored };
         }
         let was_in = m.is_in_ring();
-        let has_recent_contact =
-            m.is_contact_direct && now.since(m.last_contact) < config.suspect_after + m.measured_allowance();
+        let has_recent_contact = m.is_contact_first_hand
+            && now.since(m.last_contact) < config.suspect_after + m.measured_allowance();
         if was_in && info.state == MemberState::Dead && has_recent_contact {
             return MergeOutcome::ContradictedDeath;
         }
-        let is_load = m.info.differs_only_in_load(&info);
+        let change = info.change_since(&m.info);
         let state_before = core::mem::replace(&mut m.info, info).state;
         if state_before != m.info.state {
             (m.since, m.loaded, m.holds_nothing) = (now, None, false);
             m.has_lost_place = state_before == MemberState::Leaving;
         }
         m.is_second_hand &= !m.is_in_ring();
-        if !is_load {
+        if change == EntryChange::Membership {
             self.has_changed = true;
         }
         match (was_in, m.info.state) {
-            (true, MemberState::Alive | MemberState::Leaving) => MergeOutcome::Updated { is_load },
+            (true, MemberState::Alive | MemberState::Leaving) => MergeOutcome::Updated(change),
             (false, MemberState::Alive | MemberState::Leaving) => {
                 if now.since(m.last_contact) >= config.suspect_after {
                     m.timeout_doublings = m.timeout_doublings.saturating_add(1);
-                    m.is_contact_direct = false;
+                    m.is_contact_first_hand = false;
                 }
                 // Its pings stay unanswered: a node that cannot send would otherwise believe each such report.
                 m.last_contact = now;

@@ -30,6 +30,8 @@ struct Net {
     /// In order of arrival.
     wire: BTreeMap<(Time, u64), (NodeRef, NodeRef, Gossip)>,
     sent: u64,
+    /// The entries of the member table in those messages.
+    entries_sent: u64,
     loss_percent: u64,
     /// Extra latency for every message, as in an overloaded cluster.
     late: Duration,
@@ -52,6 +54,7 @@ impl Net {
             stopped: BTreeMap::new(),
             wire: BTreeMap::new(),
             sent: 0,
+            entries_sent: 0,
             loss_percent: 0,
             late: Duration::ZERO,
             is_cut: Box::new(|_, _, _| false),
@@ -86,6 +89,7 @@ impl Net {
                 }
                 MembersOutput::Send(to, gossip) => {
                     self.sent += 1;
+                    self.entries_sent += crate::to_u64(gossip.members().len());
                     let delay = self.late + Duration::from_micros(500 + self.rng.next_u64() % 4500);
                     let is_lost = self.rng.next_u64() % 100 < self.loss_percent;
                     if !is_lost && !(self.is_cut)(self.now, id, to.id) {

@@ -285,6 +285,18 @@ fn frequent_load_updates_spread_with_few_messages() {
 }
 
 #[test]
+fn a_member_receives_new_figures_about_once() {
+    for n in [8, 16, 40] {
+        let mut net = Net::new(n, n);
+        net.run(Duration::from_secs(10));
+        let before = net.entries_sent;
+        sent_while(&mut net, |m| m.keys += 1);
+        let (sent, news) = (net.entries_sent - before, 10 * n * (n - 1));
+        assert!((news / 4..news * 3 / 2).contains(&sent), "{n} nodes: {sent} entries for {news} changes");
+    }
+}
+
+#[test]
 fn a_ring_of_two_becomes_idle() {
     let mut net = Net::new(2, 1);
     net.run(Duration::from_secs(10));

@@ -68,6 +68,24 @@ fn a_death_report_is_ignored_after_recent_direct_contact() {
 }
 
 #[test]
+fn a_death_report_after_a_recent_indirect_ack_is_ignored_and_passed_to_the_relay() {
+    let mut m = lone(DetectorConfig::default(), 1, 2..5);
+    let now = Time::from_millis(3500);
+    run_alone(&mut m, now, |m, now| {
+        [3, 4].into_iter().for_each(|other| m.record_answer(now, NodeId(other)));
+        m.handle_gossip(now, node(3), Gossip::IndirectAck { probe: m.probe, target: NodeId(2) });
+    });
+    assert_eq!(m.relay_to(NodeId(2)), Some(node(3)));
+    let report = Gossip::Table { members: vec![info(2, 1, MemberState::Dead)], has_data: false };
+    m.handle_gossip(now, node(4), report.clone());
+    assert!(m.is_live(NodeId(2)));
+    let outputs: Vec<_> = core::iter::from_fn(|| m.poll_output()).collect();
+    assert!(outputs.contains(&MembersOutput::Send(node(3), report.clone())), "{outputs:?}");
+    m.handle_gossip(now + Duration::from_millis(600), node(4), report);
+    assert!(!m.is_live(NodeId(2)), "the report is accepted once the ack is old");
+}
+
+#[test]
 fn a_false_death_report_does_not_reset_the_age_of_a_broken_link() {
     // The report arrives before the detour is in use, and afterwards.
     for (reported_ms, is_in_use) in [(2100, false), (3500, true)] {
@@ -85,6 +103,8 @@ fn a_false_death_report_does_not_reset_the_age_of_a_broken_link() {
         let reported_at = Time::from_millis(reported_ms);
         run_until(&mut m, reported_at);
         assert!(m.has_detours());
+        // The report is believed only if the last indirect ack is old.
+        m.table.others.entry(NodeId(2)).and_modify(|other| other.last_contact = Time::from_millis(1000));
         m.handle_gossip(reported_at, node(3), report(info(2, 1, MemberState::Dead)));
         assert!(!m.is_live(NodeId(2)));
 

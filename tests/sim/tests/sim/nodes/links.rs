@@ -83,40 +83,35 @@ fn another_relay_takes_over_from_one_that_dies() {
 }
 
 #[test]
-fn a_relay_stays_in_use_when_a_deaf_node_reports_the_other_end_as_dead() {
+fn a_node_that_answers_a_relay_is_not_believed_dead_and_learns_of_the_report() {
     // With the longest delays that a seed can draw, a first write through a relay may take over half a second.
     let is_near = |seed: &u64| {
         Settings::draw(*seed, Profile::Steady, Scenario::Load, 5, 0).network.delay.as_millis() <= 1
     };
-    let mut h = (1..=80)
-        .filter(is_near)
-        .find_map(false_death_behind_a_relay)
-        .expect("some report arrives before its refutation");
-    let fault = h.mute(&[3, 4], &[1], "Gossip");
-    h.advance_ms(250);
-    h.reconnect(fault);
-    h.step_until("the death is refuted", |h| h.member(1, 2).info.state == MemberState::Alive);
-    // A relay that had to be found again would be reported only after 2 s.
-    h.advance_ms(1500);
-    let relayed = h.member(1, 1).info.health.map(|health| health.relayed.clone());
-    assert_eq!(relayed, Some(vec![h.at(2)]));
-    h.advance_ms(1500);
-    assert_serve(&mut h, &[1, 2]);
-}
-
-/// A ring in which host 1 reaches host 2 through a relay, and has just believed a report of its death from host 5.
-fn false_death_behind_a_relay(seed: u64) -> Option<Hosts> {
-    let mut h = Hosts::durable_ring(seed, 5);
-    h.write(1, "first");
-    h.separate(&[1], &[2]);
-    h.advance_ms(8000);
-    assert_eq!(h.status(1).availability.relayed_links.len(), 1, "seed {seed}");
-    h.cut(&[1, 2, 3, 4], &[5]);
-    let is_believed = (0..600).any(|_| {
-        h.advance_ms(5);
-        h.member(1, 2).info.state == MemberState::Dead
-    });
-    is_believed.then_some(h)
+    for seed in (1..).filter(is_near).take(2) {
+        let mut h = Hosts::durable_ring(seed, 5);
+        h.write(1, "first");
+        h.separate(&[1], &[2]);
+        h.advance_ms(8000);
+        assert_eq!(h.status(1).availability.relayed_links.len(), 1, "seed {seed}");
+        // Host 5 cannot reach host 2 through host 1, and reports that only to host 1.
+        let fault = h.separate(&[5], &[2, 3, 4]);
+        let (two, before) = (h.member(1, 2).info.node, h.events(5).len());
+        for _ in 0..600 {
+            h.advance_ms(5);
+            assert_eq!(h.member(1, 2).info.state, MemberState::Alive, "seed {seed}");
+        }
+        let events = &h.events(5)[before..];
+        assert!(
+            events.contains(&Event::MemberDead(two)) && events.contains(&Event::MemberUp(two)),
+            "seed {seed}"
+        );
+        let relayed = h.member(1, 1).info.health.map(|health| health.relayed.clone());
+        assert_eq!(relayed, Some(vec![h.at(2)]), "seed {seed}");
+        h.reconnect(fault);
+        h.advance_ms(3000);
+        assert_serve(&mut h, &[1, 2]);
+    }
 }
 
 #[test]
@@ -164,7 +159,24 @@ fn a_node_that_is_two_relays_away_from_a_leader_is_not_ready() {
     (1..=8).for_each(two_relays_away);
 }
 
-fn two_relays_away(seed: u64) {
+#[test]
+#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+fn a_node_that_is_two_relays_away_from_a_leader_notices_that_within_5_s() {
+    let delay = |seed| {
+        let mut h = behind_two_relays(seed);
+        let began = h.cluster.now();
+        while h.status(5).availability.partitions_unserved == 0 && h.cluster.now().since(began).as_secs() < 20
+        {
+            h.advance_ms(50);
+        }
+        h.cluster.now().since(began)
+    };
+    let delays: Vec<_> = (1..=100).map(delay).collect();
+    assert!(delays.iter().all(|delay| delay.as_millis() <= 5000), "{delays:?}");
+}
+
+/// A ring in which host 5 has just lost every way to the leader with fewer than two relays.
+fn behind_two_relays(seed: u64) -> Hosts {
     let mut h = Hosts::with(seed, dht::Config { partitions: 1, ..dht::Config::default() }).formed(3);
     h.start_gateway(4, &[1]);
     h.start_gateway(5, &[1]);
@@ -174,6 +186,11 @@ fn two_relays_away(seed: u64) {
     // Host 5 reaches the followers, which are a quorum, through host 4.
     h.separate(&[5], &[1, 2, 3]);
     h.separate(&[4], &[leader]);
+    h
+}
+
+fn two_relays_away(seed: u64) {
+    let mut h = behind_two_relays(seed);
     h.advance_ms(5000);
     let id = h.put(5, "second");
     for _ in 0..200 {
