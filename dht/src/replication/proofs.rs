@@ -1,17 +1,25 @@
 //! Proves this node's leadership of many partitions at once, without queueing a read in each.
 //!
+//! Every node does this for each listing, so the check goes first to few followers that complete a quorum of each partition.
+//! The others are asked if that takes too long. Which followers are asked affects only liveness.
+//!
 //! Invariant: a partition is proved under the same conditions as a read of it that arrived with the request
 //! (`partition::reads`), and only in the term in which that request arrived.
 
 use super::Replicas;
 use super::flush::{Peers, add_peers, followers, lacks_near_vote};
 use crate::context::Context;
-use crate::context::timing::Timing;
+use crate::context::timing::{NEGLIGIBLE, Timing};
 use crate::partition::Partition;
+use core::cmp::Reverse;
 use messages::counters::RoundKind;
 use messages::message::Message;
 use paxos::{Ballot, Index};
-use ring::{NodeId, PartitionId, Time};
+use ring::{NodeId, NodeRef, PartitionId, Time};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Up to this many followers are all asked at once, so that a silent one delays nothing.
+const ASKED_AT_ONCE_MAX: usize = 2;
 
 #[derive(Debug)]
 struct Awaited {
@@ -39,12 +47,14 @@ impl LeadershipProofs {
         is_wanted: impl Fn(&Partition) -> bool,
     ) -> LeadershipProofs {
         let (mut awaited, mut peers, mut outdated) = (Vec::new(), Peers::new(), Vec::new());
+        let mut checked = Vec::new();
         for p in replicas.iter().filter(|p| p.log.is_leader() && is_wanted(p)) {
             let needs_check = !p.log.is_confirmed_by(&ctx.process, caller, promise_count);
             if needs_check && (p.log.needs_fresh_votes(&ctx.process) || lacks_near_vote(ctx, p)) {
                 outdated.push(p.id);
             } else if needs_check {
                 add_peers(&mut peers, followers(ctx, p));
+                checked.push(p);
             }
             awaited.push(Awaited {
                 id: p.id,
@@ -54,6 +64,10 @@ impl LeadershipProofs {
             });
         }
         let check_id = ctx.process.start_leadership_check();
+        if peers.len() > ASKED_AT_ONCE_MAX {
+            let few = few_followers(ctx, &checked);
+            peers.retain(|peer| few.contains(&peer.id));
+        }
         if !peers.is_empty() {
             ctx.rounds.record(RoundKind::LeadershipCheck);
         }
@@ -61,7 +75,8 @@ impl LeadershipProofs {
             ctx.send(peer, Message::LeadershipCheck { check_id });
         }
         outdated.into_iter().for_each(|id| replicas.change(id, |p| p.request_votes(ctx)));
-        LeadershipProofs { awaited, check_id, retry_at: ctx.now + ctx.timeout(Timing::LeadershipCheck) }
+        let retry_at = ctx.now + ctx.timeout(Timing::LeadershipCheck);
+        LeadershipProofs { awaited, check_id, retry_at }
     }
 
     /// The number of partitions that are left.
@@ -94,7 +109,7 @@ impl LeadershipProofs {
         if waits { self.retry_at } else { ctx.now }
     }
 
-    /// Asks for votes if the check is overdue. It may be lost, or its reply may have outdated the last votes.
+    /// Asks for votes if the check is overdue. It may be lost, a follower may be silent, or a reply may have outdated the last votes.
     pub(crate) fn retry(&mut self, ctx: &Context, replicas: &mut Replicas) {
         if ctx.now < self.retry_at {
             return;
@@ -104,6 +119,41 @@ impl LeadershipProofs {
             if self.verdict(ctx, replicas, awaited).is_none() {
                 replicas.change(awaited.id, |p| p.request_votes(ctx));
             }
+        }
+    }
+}
+
+/// The followers among which a quorum answers soonest, and how many of them it needs. They are all followers if too few are
+/// expected to confirm the leader.
+fn candidates(ctx: &Context, p: &Partition) -> (Peers, usize) {
+    let is_useful = |n: &NodeRef| ctx.member(n.id).is_responsive() && p.log.can_confirm(&ctx.process, n.id);
+    let mut useful: Peers = followers(ctx, p).filter(is_useful).collect();
+    useful.sort_unstable_by_key(|n| ctx.round_trip(n.id));
+    let needed = p.log.members().quorum() - 1;
+    let Some(last) = useful.get(needed.saturating_sub(1)) else {
+        return (followers(ctx, p).collect(), p.log.members().nodes.len());
+    };
+    let round_trip_max = ctx.round_trip(last.id) + NEGLIGIBLE;
+    useful.retain(|n| ctx.round_trip(n.id) <= round_trip_max);
+    (useful, needed)
+}
+
+/// Few followers that include a quorum of each partition. Each in turn is the one that most partitions still need.
+fn few_followers(ctx: &Context, partitions: &[&Partition]) -> BTreeSet<NodeId> {
+    let mut open: Vec<(Peers, usize)> = partitions.iter().map(|p| candidates(ctx, p)).collect();
+    let mut chosen = BTreeSet::new();
+    loop {
+        open.retain(|(_, needed)| *needed > 0);
+        let mut counts = BTreeMap::<NodeId, usize>::new();
+        for node in open.iter().flat_map(|(nodes, _)| nodes).filter(|n| !chosen.contains(&n.id)) {
+            *counts.entry(node.id).or_default() += 1;
+        }
+        let Some((best, _)) = counts.into_iter().min_by_key(|(_, count)| Reverse(*count)) else {
+            return chosen;
+        };
+        chosen.insert(best);
+        for (nodes, needed) in &mut open {
+            *needed -= usize::from(nodes.iter().any(|n| n.id == best));
         }
     }
 }

@@ -7,6 +7,8 @@ use messages::cut::{SnapshotId, SnapshotReply, SnapshotRequest, SnapshotTerms};
 use messages::sweep::{SweepQuery, SweepTarget, Swept};
 use messages::{Failure, Reply, Request};
 use sim::hosts::{Hosts, PARTITIONS};
+use sim::network::NetworkConditions;
+use std::collections::BTreeSet;
 use store::Key;
 use store::collection::PageBudget;
 
@@ -19,7 +21,7 @@ fn listing() -> Request {
     sweep(None, SweepTarget::Listing { prefix: Key::new(b"k/"), after: None })
 }
 
-fn list(h: &mut Hosts, host: u16) -> Swept {
+pub(super) fn list(h: &mut Hosts, host: u16) -> Swept {
     let reply = h.call(host, listing());
     let Reply::Swept(swept) = reply else { panic!("a listing was answered {reply:?}") };
     *swept
@@ -114,4 +116,43 @@ fn a_ring_with_an_older_protocol_lists_by_partition_and_has_no_snapshots() {
     assert_eq!(h.call(1, open), Reply::Failed(Failure::UpgradeNotFinished));
     let read = sweep(Some(SnapshotId { cut: 1, reader: 2 }), SweepTarget::Keys(vec![Key::new(b"k")]));
     assert_eq!(h.call(1, read), Reply::Snapshot(SnapshotReply::Lost));
+}
+
+#[test]
+fn a_listing_leaves_out_some_followers_and_asks_them_soon_if_another_is_silent() {
+    let mut h = Hosts::with(6, Config { partitions: 128, ..Config::default() }).formed(7);
+    h.cluster.network().set_conditions(NetworkConditions::reliable(Duration::from_micros(100)));
+    write_keys(&mut h, 1, 20);
+    h.advance_ms(10_000);
+    let listed = |h: &mut Hosts| {
+        let sent = |h: &mut Hosts| {
+            let counts = h.cluster.coverage().reached();
+            ["message LeadershipCheck", "message Accept"].map(|name| counts.get(name).copied().unwrap_or(0))
+        };
+        let (before, began, swept) = (sent(h), h.cluster.now(), list(h, 1));
+        assert_eq!((swept.page.found.len(), swept.missing.is_empty()), (20, true));
+        (sent(h)[0] - before[0], sent(h)[1] - before[1], h.cluster.now().since(began))
+    };
+    // The first listings renew outdated votes.
+    (0..3).for_each(|_| _ = listed(&mut h));
+    h.advance_ms(1000);
+    let followers = |host| {
+        let led = h.node(host).partitions().filter(|p| p.log.is_leader());
+        let checked = led.filter(|p| host == 1 || !p.log.members().contains(h.at(1)));
+        checked.flat_map(|p| &p.log.members().nodes).collect::<BTreeSet<_>>().len().saturating_sub(1)
+    };
+    let (all, (checks, ..)) = (ring::to_u64((1..=7).map(followers).sum()), listed(&mut h));
+    assert!(checks < all, "{checks} checks for {all} followers");
+    let mut retries = 0;
+    for silent in 1..=7 {
+        let fault = h.mute(&[silent], &[1, 2, 3, 4, 5, 6, 7], "LeadershipCheckReply");
+        let (sent, accepts, took) = listed(&mut h);
+        assert!(
+            took <= Duration::from_millis(40) && accepts == 0,
+            "{took:?} and {accepts} without host {silent}"
+        );
+        retries += u32::from(sent > checks);
+        h.reconnect(fault);
+    }
+    assert!(retries > 0);
 }
