@@ -535,6 +535,12 @@ impl DhtNode {
         self.drain_queues();
     }
 
+    /// For tests: how often the polls for changed plain keys have looked at a replica.
+    #[cfg(feature = "test-hooks")]
+    pub fn watch_looks_for_tests(&self) -> u64 {
+        self.publisher.looks
+    }
+
     /// For tests: changes the records of each replica without a log entry, as bad memory would.
     #[cfg(feature = "test-hooks")]
     pub fn change_records_for_tests(&mut self, mut change: impl FnMut(PartitionId, &mut store::Records)) {

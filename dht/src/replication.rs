@@ -36,6 +36,7 @@ use handover::Handovers;
 use messages::api::{Event, Phase};
 use messages::link::Lane;
 use messages::message::{AttemptResult, PartitionOp, Rejection};
+use messages::partition_set::PartitionSet;
 use messages::verify::Provenance;
 use paxos::{ElectionDelay, Index, LogSnapshot, Membership, Outbox, Replica, ReplicaEvent};
 use ring::members::Vote;
@@ -98,7 +99,8 @@ pub(crate) struct Replicas {
     flush_queue: FlushQueue,
     usage: ReplicaUsage,
     smaller_members: SmallerMembers,
-    steps: u64,
+    /// The replicas that may have applied an entry, or gained or lost their leadership, since the publisher took this set.
+    pub(crate) stepped: PartitionSet,
     /// The largest write that waits for history or log to be freed.
     pub(crate) deferred_bytes: usize,
     /// The part of the headroom that only changes of health may fill, as of the last periodic check.
@@ -130,11 +132,6 @@ impl Replicas {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.all.is_empty() && self.damaged.is_empty()
-    }
-
-    /// A counter that moves whenever a replica may have applied an entry, or gained or lost its leadership.
-    pub(crate) fn steps(&self) -> u64 {
-        self.steps
     }
 
     /// Bytes of all records.
@@ -458,7 +455,7 @@ impl Replicas {
     /// Sends the log's messages, applies its decided entries and handles its events.
     fn process_outputs(&mut self, ctx: &mut Context, id: PartitionId) {
         let events = core::mem::take(&mut self.out.events);
-        self.steps += 1;
+        self.stepped.insert(id);
         let Some(p) = self.all.get_mut(id) else { return };
         if p.is_stopped || p.log.violation(&ctx.process).is_some() {
             return self.stop(ctx, id);

@@ -4,6 +4,7 @@
 //! 1. A report has every key with one of the prefixes that changed in its part of the log.
 //! 2. A parked poll follows the logs, so the changes of other keys do not leave it behind.
 //! 3. A gateway has at most one parked poll, and the work and size of a reply are bounded.
+//! 4. While a poll is parked, it looks only at the replicas that have had an input.
 
 use crate::context::Context;
 use crate::partition::Partition;
@@ -33,6 +34,7 @@ struct Cursor {
     asked: Index,
     /// None of the poll's keys has changed after `asked` and up to this entry.
     reached: Index,
+    has_news: bool,
 }
 
 #[derive(Debug)]
@@ -40,6 +42,7 @@ struct ParkedPoll {
     gateway: NodeRef,
     id: u64,
     prefixes: Vec<Key>,
+    /// By partition.
     cursors: Vec<Cursor>,
     deadline: Time,
 }
@@ -48,9 +51,9 @@ struct ParkedPoll {
 #[derive(Debug, Default)]
 pub(crate) struct Publisher {
     polls: BTreeMap<NodeId, ParkedPoll>,
-    /// The value of [`Replicas::steps`] at the last look.
-    steps_seen: u64,
     next_check: Time,
+    /// How often a poll has looked at a replica.
+    pub(crate) looks: u64,
 }
 
 impl Publisher {
@@ -66,56 +69,75 @@ impl Publisher {
         }
         ctx.memory.is_watched = true;
         self.polls.remove(&gateway.id);
-        let cursor = |is_led| move |(partition, asked)| Cursor { partition, is_led, asked, reached: asked };
+        let cursor = |is_led| {
+            move |(partition, asked)| Cursor { partition, is_led, asked, reached: asked, has_news: false }
+        };
         let all = poll.led.into_iter().map(cursor(true)).chain(poll.sought.into_iter().map(cursor(false)));
         let mut cursors: Vec<Cursor> = all.filter(|c| ctx.partitions.contains(c.partition)).collect();
-        // Otherwise the first partitions could fill every reply.
-        let first = usize::try_from(poll.id).unwrap_or(0).checked_rem(cursors.len()).unwrap_or(0);
-        cursors.rotate_left(first);
+        cursors.sort_by_key(|c| c.partition);
         let deadline = ctx.now + if poll.waits { ctx.config.watch_poll_timeout } else { Duration::ZERO };
         let mut parked = ParkedPoll { gateway, id: poll.id, prefixes: poll.prefixes, cursors, deadline };
-        if !parked.try_reply(ctx, replicas) {
+        if !parked.try_reply(ctx, replicas, None, &mut self.looks) {
             self.polls.insert(gateway.id, parked);
         }
     }
 
     pub(crate) fn next_timeout(&self, ctx: &Context, replicas: &Replicas) -> Option<Time> {
         let deadline = self.polls.values().map(|poll| poll.deadline).min()?;
-        Some(if replicas.steps() == self.steps_seen {
-            deadline
-        } else {
-            deadline.min(self.next_check.max(ctx.now))
-        })
+        Some(if replicas.stepped.is_empty() { deadline } else { deadline.min(self.next_check.max(ctx.now)) })
     }
 
-    pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &Replicas) {
+    pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         if self.next_timeout(ctx, replicas).is_some_and(|at| at <= ctx.now) {
-            (self.steps_seen, self.next_check) = (replicas.steps(), ctx.now + CHECK_INTERVAL);
-            self.polls.retain(|_, poll| !poll.try_reply(ctx, replicas));
+            self.next_check = ctx.now + CHECK_INTERVAL;
+            let stepped: Vec<PartitionId> = core::mem::take(&mut replicas.stepped).iter().collect();
+            self.polls.retain(|_, poll| {
+                let only = (ctx.now < poll.deadline).then_some(stepped.as_slice());
+                !poll.try_reply(ctx, replicas, only, &mut self.looks)
+            });
         }
     }
 }
 
 impl ParkedPoll {
-    /// Follows the logs, and replies if there is news or the poll is due. Returns whether it has replied.
-    fn try_reply(&mut self, ctx: &mut Context, replicas: &Replicas) -> bool {
+    /// Where the cursors of some partitions are, or all of them.
+    fn places(&self, only: Option<&[PartitionId]>) -> Vec<usize> {
+        let place = |id| self.cursors.binary_search_by_key(id, |c| c.partition).ok();
+        let mut places: Vec<usize> = only
+            .map_or_else(|| (0..self.cursors.len()).collect(), |ids| ids.iter().filter_map(place).collect());
+        // Otherwise the first partitions could fill every reply.
+        let first = usize::try_from(self.id).unwrap_or(0).checked_rem(places.len()).unwrap_or(0);
+        places.rotate_left(first);
+        places
+    }
+
+    /// Follows the logs of all partitions or `only` some, and replies if there is news or the poll is due. Returns whether it has replied.
+    fn try_reply(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &Replicas,
+        only: Option<&[PartitionId]>,
+        looks: &mut u64,
+    ) -> bool {
         let mut bytes_left = REPLY_BYTES_MAX.min(ctx.config.payload_bytes_max() / 4);
-        let (mut reports, mut has_news) = (Vec::new(), false);
-        for cursor in &mut self.cursors {
+        let mut reports = Vec::new();
+        for place in self.places(only) {
+            *looks += 1;
+            let cursor = &mut self.cursors[place];
             let replica =
                 replicas.get(cursor.partition).filter(|p| !p.is_stopped && !p.records.is_restoring());
             let report = cursor.report(replica, &self.prefixes, &mut bytes_left);
-            let is_news = report.is_leader != cursor.is_led
+            cursor.has_news = report.is_leader != cursor.is_led
                 || !report.changes.is_empty()
                 || report.after != cursor.asked
                 || !cursor.is_led && report.up_to > cursor.asked;
-            has_news |= is_news;
-            if is_news || report.up_to > cursor.asked {
+            if cursor.has_news {
                 reports.push(report);
             }
         }
-        let is_due = has_news || bytes_left == 0 || self.deadline <= ctx.now;
+        let is_due = !reports.is_empty() || bytes_left == 0 || self.deadline <= ctx.now;
         if is_due {
+            reports.extend(self.cursors.iter().filter_map(Cursor::progress));
             let reply = ChangePollReply { id: self.id, reports, is_complete: bytes_left > 0 };
             ctx.send(self.gateway, Message::ChangePollReply(Box::new(reply)));
         }
@@ -124,6 +146,17 @@ impl ParkedPoll {
 }
 
 impl Cursor {
+    /// The report of a cursor that has only passed the changes of other keys.
+    fn progress(&self) -> Option<ChangeReport> {
+        (!self.has_news && self.reached > self.asked).then(|| ChangeReport {
+            partition: self.partition,
+            is_leader: self.is_led,
+            after: self.asked,
+            up_to: self.reached,
+            changes: Vec::new(),
+        })
+    }
+
     fn report(
         &mut self,
         replica: Option<&Partition>,

@@ -20,7 +20,7 @@ use messages::key_watch::{
 use messages::message::Message;
 use paxos::Index;
 use ring::{NodeId, NodeRef, PartitionId, Time};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::Key;
 
@@ -133,8 +133,9 @@ impl Subscriber {
         }
         (self.last_round, self.has_news) = (ctx.now, false);
         self.polls.retain(|node, sent| sent.overdue_at > ctx.now && ctx.member(*node).is_live());
+        let live: BTreeSet<NodeId> = ctx.live_members().map(|m| m.node.id).collect();
         for route in &mut self.routes {
-            route.leader.take_if(|leader| !ctx.member(*leader).is_live());
+            route.leader.take_if(|leader| !live.contains(leader));
         }
         self.end_overdue(ctx);
         if !self.waiting.is_empty() {

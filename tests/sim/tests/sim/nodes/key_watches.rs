@@ -49,6 +49,21 @@ fn the_watchers_of_a_node_share_one_poll_of_each_leader() {
 }
 
 #[test]
+fn a_parked_poll_looks_only_at_the_partitions_that_change() {
+    let mut h = Hosts::with(1, Config { partitions: 256, ..Config::default() }).formed(3);
+    h.advance_ms(3000);
+    let watch = watch(&mut h, 1);
+    let id = h.submit(1, Request::WatchKeys(Box::new(watch.clone())));
+    h.advance_ms(300);
+    let looks = |h: &Hosts| (1..=3).map(|host| h.node(host).watch_looks_for_tests()).sum::<u64>();
+    let before = looks(&h);
+    (0..9).for_each(|n| h.write(2, &format!("other/{n}")));
+    h.write(2, "w/1");
+    assert_eq!(changes(h.reply(id).expect("alive")).of(&watch).count(), 1);
+    assert!((10..=80).contains(&(looks(&h) - before)), "{} looks for ten writes", looks(&h) - before);
+}
+
+#[test]
 fn a_watch_that_keeps_up_outlasts_a_crash_and_moved_replicas() {
     let mut h = Hosts::ring(1, 3);
     let (mut watch, mut seen) = (watch(&mut h, 2), Vec::new());
