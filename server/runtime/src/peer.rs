@@ -28,6 +28,7 @@ mod frame_budget;
 mod handshake;
 mod link;
 mod lockout;
+mod padding;
 mod receiver;
 mod sender;
 mod shared;

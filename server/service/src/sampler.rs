@@ -1,6 +1,7 @@
 //! Fills the metrics history with this node's samples and those of the other members.
 //!
-//! Invariant: polling costs at most five calls per second, whatever the size of the ring.
+//! Invariant: polling costs at most five calls per second, whatever the size of the ring, and fewer than two while nobody
+//! looks at this node's dashboard.
 
 use crate::Api;
 use crate::info::ServerInfo;
@@ -18,6 +19,8 @@ use tokio_util::sync::CancellationToken;
 
 /// Limit on other nodes polled per interval.
 const CALLS_PER_INTERVAL_MAX: usize = 25;
+/// The same without an open dashboard. The findings about other nodes still need these polls.
+const UNVIEWED_CALLS_MAX: usize = 8;
 /// This many nodes are polled back to back, and the rest with pauses. Otherwise nodes that share CPUs would all
 /// be delayed at the same moment.
 const CALL_BURST_MAX: usize = 8;
@@ -95,7 +98,8 @@ impl SamplePoller {
         let reports = &api.administration.member_reports;
         reports.retain(|address| others.iter().any(|m| m.client_address == address));
         let next = others.partition_point(|m| m.client_address <= self.last);
-        let round_robin = others.iter().cycle().skip(next).take(others.len().min(CALLS_PER_INTERVAL_MAX));
+        let calls_max = if info.history.is_viewed() { CALLS_PER_INTERVAL_MAX } else { UNVIEWED_CALLS_MAX };
+        let round_robin = others.iter().cycle().skip(next).take(others.len().min(calls_max));
         for (polled_count, m) in round_robin.enumerate() {
             if polled_count >= CALL_BURST_MAX {
                 tokio::time::sleep(CALL_PAUSE).await;

@@ -22,7 +22,9 @@ const HOUR_MILLISECONDS: u64 = 3_600_000;
 /// An older sample is too stale to count as current.
 const FRESH_MILLISECONDS: u64 = 20_000;
 /// The same for a node's resources. It is longer than one round of polls in the largest ring.
-const RESOURCES_FRESH_MILLISECONDS: u64 = 90_000;
+const RESOURCES_FRESH_MILLISECONDS: u64 = 150_000;
+/// A dashboard counts as open for this long after its last request.
+const VIEWED_MILLISECONDS: u64 = 60_000;
 
 /// A node's samples.
 #[derive(Debug, Default)]
@@ -56,7 +58,10 @@ pub fn with_local_times(samples: Vec<Sample>) -> Vec<(Moment, Sample)> {
 
 /// The samples of the last hour, by node id. Clones share the state.
 #[derive(Clone, Debug, Default)]
-pub struct MetricsHistory(Arc<Mutex<BTreeMap<String, NodeSamples>>>);
+pub struct MetricsHistory {
+    samples: Arc<Mutex<BTreeMap<String, NodeSamples>>>,
+    viewed_at: Arc<Mutex<Option<Moment>>>,
+}
 
 /// The data that a node stored at its latest sample.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,9 +109,18 @@ fn per_second(count: u64, sample: &Sample) -> f64 {
 }
 
 impl MetricsHistory {
+    /// Whether a dashboard has recently asked for the rates or the time series, which need current samples of all nodes.
+    pub fn is_viewed(&self) -> bool {
+        self.viewed_at.lock().is_some_and(|at| at.age() < VIEWED_MILLISECONDS)
+    }
+
+    fn record_view(&self) {
+        *self.viewed_at.lock() = Some(Moment::now());
+    }
+
     /// A node's samples after a timestamp of its own clock, with their ages filled in.
     pub fn samples_after(&self, node: &str, after_milliseconds: u64) -> Vec<Sample> {
-        let all = self.0.lock();
+        let all = self.samples.lock();
         let Some(n) = all.get(node) else { return Vec::new() };
         let later = n.samples.iter().filter(|(_, s)| s.at_milliseconds > after_milliseconds);
         later.map(|(taken, s)| Sample { age_milliseconds: Some(taken.age()), ..*s }).collect()
@@ -114,12 +128,12 @@ impl MetricsHistory {
 
     /// Nodes that have samples, with their addresses.
     pub fn nodes(&self) -> Vec<(String, String)> {
-        self.0.lock().iter().map(|(id, n)| (id.clone(), n.address.clone())).collect()
+        self.samples.lock().iter().map(|(id, n)| (id.clone(), n.address.clone())).collect()
     }
 
     /// Adds samples of a node, each with the local time at which it was taken.
     pub fn add(&self, node: &Node, samples: impl IntoIterator<Item = (Moment, Sample)>) {
-        let mut all = self.0.lock();
+        let mut all = self.samples.lock();
         if !all.contains_key(&node.id) && all.len() > NODES_MAX {
             return;
         }
@@ -134,25 +148,30 @@ impl MetricsHistory {
 
     /// The timestamp of a node's latest sample, by that node's clock.
     pub fn last_timestamp_ms(&self, node: &str) -> u64 {
-        self.0.lock().get(node).and_then(|n| n.samples.back()).map_or(0, |(_, s)| s.at_milliseconds)
+        self.samples.lock().get(node).and_then(|n| n.samples.back()).map_or(0, |(_, s)| s.at_milliseconds)
     }
 
     /// Keys and bytes held by the nodes that still send samples.
     pub fn loads(&self) -> BTreeMap<String, NodeLoad> {
         let since = Moment::now().before(FRESH_MILLISECONDS);
-        let all = self.0.lock();
+        let all = self.samples.lock();
         let latest = all.iter().filter_map(|(id, n)| n.latest_since(since).map(|s| (id, s)));
         latest.map(|(id, s)| (id.clone(), NodeLoad { keys: s.keys, bytes: s.bytes })).collect()
     }
 
     /// A node's use of its machine, if it has reported that recently.
     pub fn resources(&self, node: &str) -> Option<Resources> {
-        self.0.lock().get(node)?.latest_since(Moment::now().before(RESOURCES_FRESH_MILLISECONDS))?.resources
+        self.samples
+            .lock()
+            .get(node)?
+            .latest_since(Moment::now().before(RESOURCES_FRESH_MILLISECONDS))?
+            .resources
     }
 
     /// Aggregates the latest samples of all nodes that still send some.
     pub fn rates(&self) -> Rates {
-        let all = self.0.lock();
+        self.record_view();
+        let all = self.samples.lock();
         let since = Moment::now().before(FRESH_MILLISECONDS);
         let latest = all.values().filter_map(|n| n.latest_since(since));
         let mut rates = Rates::default();
@@ -162,7 +181,8 @@ impl MetricsHistory {
 
     /// The time series of one node, or the sum of all nodes, in buckets of one sample interval.
     pub fn json(&self, node: Option<&str>) -> Json {
-        let all = self.0.lock();
+        self.record_view();
+        let all = self.samples.lock();
         let span = u64::try_from(SAMPLE_INTERVAL.as_millis()).unwrap_or(5000);
         let chosen = || all.iter().filter(|(id, _)| node.is_none_or(|n| n == id.as_str())).map(|(_, n)| n);
         // Other nodes' samples arrive late. A bucket that lacks a node that is still reporting would look like a
@@ -243,6 +263,16 @@ impl TimeBucket {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_requests_of_a_dashboard_count_as_views() {
+        let history = MetricsHistory::default();
+        assert!(
+            history.loads().is_empty() && history.samples_after("a", 0).is_empty() && !history.is_viewed()
+        );
+        history.clone().rates();
+        assert!(history.is_viewed());
+    }
 
     fn node(id: &str) -> Node {
         Node { id: id.to_owned(), overlay_address: "127.0.0.1:1".to_owned() }

@@ -9,6 +9,7 @@ use super::connect::PeerConnection;
 use super::fragment::FragmentHeader;
 use super::frame::{FrameBuffer, HEAD_BYTES};
 use super::frame_budget::FramePermit;
+use super::padding::Padding;
 use super::unsent_limit::UnsentLimit;
 use super::writer::Writer;
 use crate::budget::Grant;
@@ -26,8 +27,6 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tracing::debug;
 
-/// A full-size packet is sent at least this often, to detect a path that has started to drop them.
-const FULL_PACKET_INTERVAL: Duration = Duration::from_secs(1);
 /// The core gets a report at least this often while anything is sent.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Snapshots are compressed for this long after the socket was full, because the link is then slower than this node.
@@ -117,9 +116,7 @@ pub(super) struct Sender {
     full_at: Instant,
     opened_at: Instant,
     pub(super) written_at: Instant,
-    /// The payload of a full-size packet, and when the last one was written.
-    packet_bytes: usize,
-    packet_at: Instant,
+    padding: Padding,
     unreported_bytes: usize,
     reported_at: Instant,
     pub(super) is_report_due: bool,
@@ -144,8 +141,7 @@ impl Sender {
             full_at: now,
             opened_at: now,
             written_at: now,
-            packet_bytes: connection.packet_bytes,
-            packet_at: now,
+            padding: Padding::new(connection.packet_bytes, now),
             unreported_bytes: 0,
             reported_at: now,
             is_report_due: true,
@@ -210,7 +206,9 @@ impl Sender {
                 if self.frames.is_empty() {
                     break;
                 }
-                self.pad_if_due(now);
+                if let Some(packet_bytes) = self.padding.on_write(now, self.frames.len()) {
+                    self.frames.pad_to_packet(packet_bytes);
+                }
             }
             let bytes = self.frames.finish();
             let taken = self.writer.try_write(bytes)?;
@@ -303,16 +301,6 @@ impl Sender {
             self.jobs.push(job);
         } else {
             self.on_encoded(job.encode(peers, None));
-        }
-    }
-
-    /// Pads the pending write to a full-size packet if none was sent recently.
-    fn pad_if_due(&mut self, now: Instant) {
-        if self.frames.len() >= self.packet_bytes {
-            self.packet_at = now;
-        } else if now - self.packet_at >= FULL_PACKET_INTERVAL {
-            self.packet_at = now;
-            self.frames.pad_to_packet(self.packet_bytes);
         }
     }
 }
