@@ -12,6 +12,7 @@ mod commands {
     pub(crate) mod echo;
     pub(crate) mod memory;
     pub(crate) mod network;
+    pub(crate) mod ring_sizes;
     pub(crate) mod scale;
     pub(crate) mod scheduled_backup;
     pub(crate) mod size;
@@ -22,8 +23,8 @@ mod commands {
 
 use clap::Parser;
 use commands::{
-    agents, churn, compare, contention, costs, documents, echo, memory, network, scale, scheduled_backup,
-    size, threads, transactions,
+    agents, churn, compare, contention, costs, documents, echo, memory, network, ring_sizes, scale,
+    scheduled_backup, size, threads, transactions,
 };
 use std::process::ExitCode;
 
@@ -52,6 +53,8 @@ enum Command {
     Contention(contention::Settings),
     /// The mixed load on which `cargo xtask dist` trains the optimiser; it measures nothing
     Train,
+    /// The placement, a node's traffic and the cost of a listing and a put in rings of several sizes; nothing else may use loopback
+    RingSizes(ring_sizes::Settings),
     /// Ten million keys and ten thousand watchers, and their effect on another client
     Scale(scale::Settings),
     /// Memory, disk, stalls, catching up, restart, backup and restore with 100 MB and 1 GB, compared with etcd
@@ -76,6 +79,7 @@ fn main() -> ExitCode {
         Command::Transactions(settings) => transactions::run(&settings),
         Command::Contention(settings) => contention::run(&settings),
         Command::Train => commands::train::run(),
+        Command::RingSizes(settings) => ring_sizes::run(&settings),
         Command::Scale(settings) => scale::run(&settings),
         Command::Size(settings) => size::run(&settings),
         Command::Churn(settings) => churn::run(&settings),

@@ -37,6 +37,7 @@ mod rejoin;
 mod repeated_commits;
 mod resent_commits;
 mod restarts;
+mod ring_sizes;
 mod rolling_restarts;
 mod room;
 mod round_trips;
