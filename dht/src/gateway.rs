@@ -19,6 +19,7 @@ mod acks;
 mod decisions;
 mod handover;
 pub(crate) mod limits;
+mod opening;
 mod operation;
 mod pending;
 mod sessions;
@@ -38,8 +39,8 @@ use paxos::Index;
 use pending::PendingOperation;
 use ring::backoff::Backoff;
 use ring::{NodeId, NodeRef, PartitionId, Time};
-use sessions::GatewaySessions;
 pub(crate) use sessions::SessionKey;
+use sessions::{GatewaySessions, Opening};
 use smallvec::SmallVec;
 use std::collections::{BTreeSet, VecDeque};
 use store::{CommandResult, SessionSeq};
@@ -63,6 +64,8 @@ pub(crate) struct Gateway {
     bytes: usize,
     generation: u32,
     sessions: GatewaySessions,
+    /// The latest generation of session names that any partition has refused.
+    generation_floor: u64,
     /// The value of `Members::deaths_refuted` when the sessions were last doubted.
     deaths_refuted: u64,
     acks: Acks,
@@ -157,6 +160,8 @@ impl Gateway {
             size,
             seq: None,
             attempt: 0,
+            early_attempts: 0,
+            has_overtaken: false,
             unanswered: SmallVec::new(),
             target: None,
             backoffs: 0,
@@ -184,19 +189,6 @@ impl Gateway {
         op_id
     }
 
-    /// Starts to open sessions, and returns whether all of them are open.
-    pub(crate) fn open_sessions(&mut self, ctx: &mut Context, sessions: Vec<SessionKey>) -> bool {
-        sessions.iter().for_each(|session| self.open_session(ctx, *session));
-        sessions.into_iter().all(|session| self.sessions.get(session).is_usable())
-    }
-
-    /// Starts to open a session, unless it is open or opening.
-    pub(crate) fn open_session(&mut self, ctx: &mut Context, session: SessionKey) {
-        if let Some(nonce) = self.sessions.get(session).begin_opening(|| ctx.next_id()) {
-            self.begin(ctx, Waiter::Session(session), session.partition, GatewayOp::OpenSession(nonce));
-        }
-    }
-
     /// Sends the next attempt, or waits for the client session to open.
     fn send_attempt(&mut self, ctx: &mut Context, op_id: u64) {
         let Some(o) = self.get(op_id) else { return };
@@ -218,29 +210,23 @@ impl Gateway {
             GatewayOp::FollowerRead(..) => PartitionOp::ReadIndex,
             GatewayOp::FinishTxn(tx, commits) => PartitionOp::FinishTxn(*tx, *commits),
             GatewayOp::Backup(_, op) => PartitionOp::Backup(op.clone()),
-            GatewayOp::OpenSession(nonce) => {
-                let nonce = *nonce;
+            GatewayOp::OpenSession(opening) => {
+                let opening = *opening;
                 if let Waiter::Session(opened) = o.waiter {
-                    self.sessions.get(opened).opened_by = Some((nonce, op_id));
+                    self.sessions.get(opened).opened_by = Some((opening.nonce(), op_id));
                 }
-                PartitionOp::OpenSession(nonce)
+                match opening {
+                    Opening::Numbered(nonce) => PartitionOp::OpenSession(nonce),
+                    Opening::Named(name) => PartitionOp::OpenNamedSession(name),
+                }
             }
             GatewayOp::Execute(action) | GatewayOp::TryExecute(action) => {
                 let action = action.clone();
                 if needs_seq && self.is_held_back(ctx, session.partition) {
                     return self.back_off(ctx, op_id);
                 }
-                let allocated = if needs_seq { self.sessions.get(session).next_seq(op_id) } else { None };
-                let Some(o) = self.get(op_id) else { return };
-                o.seq = o.seq.or(allocated);
-                let Some(seq) = o.seq else {
-                    let until = o.began + o.timeout;
-                    self.wakeups.insert((until, op_id));
-                    self.sessions.get(session).enqueue(op_id);
-                    return self.open_session(ctx, session);
-                };
-                let acked_up_to = self.sessions.get(session).acked_up_to(seq.session);
-                PartitionOp::Execute(SessionSeq { acked_up_to, ..seq }, action)
+                let Some(seq) = self.seq_for_attempt(ctx, session, op_id) else { return };
+                PartitionOp::Execute(seq, action)
             }
             GatewayOp::ExecuteWithSeq(seq, action) => {
                 let (seq, action) = (*seq, action.clone());
@@ -390,6 +376,10 @@ impl Gateway {
             AttemptResult::Applied(CommandResult::Closed) => {
                 let Some(i) = o.unanswered.iter().position(|a| *a == attempt) else { return };
                 o.unanswered.swap_remove(i);
+                if self.retry_if_early(ctx, op_id, attempt) {
+                    return;
+                }
+                let Some(o) = self.get(op_id) else { return };
                 let (is_certain, waited) = (o.unanswered.is_empty(), ctx.now.since(o.began));
                 let (decision, seq) = if let GatewayOp::ExecuteWithSeq(seq, _) = &o.operation {
                     (true, Some(*seq))
@@ -490,8 +480,10 @@ impl Gateway {
         if !ctx.config.caches_leaders {
             self.sessions.set_leader(o.partition, None);
         }
+        let mut is_session_open = false;
         if let Some(t) = o.seq {
             let session = self.sessions.get(SessionKey { partition: o.partition, for_decisions: false });
+            is_session_open = session.is_open_as(t.session);
             // Acknowledge even an unknown outcome. The session then rejects a late attempt, which is safe.
             session.complete(t.session, t.seq);
         }
@@ -502,26 +494,15 @@ impl Gateway {
             }
         }
         if o.seq.is_some() || o.waiter == Waiter::Ack {
-            self.acks.on_end(ctx.now, &o, &result);
+            self.acks.on_end(ctx.now, &o, &result, is_session_open);
         }
         while self.timeouts.front().is_some_and(|t| !self.is_pending(t.1)) {
             self.timeouts.pop_front();
         }
-        let Waiter::Session(id) = o.waiter else { return self.completed.push_back((o.waiter, result)) };
-        let session_index = match result {
-            OperationResult::Answered(AttemptResult::Applied(CommandResult::Done { version, .. })) => {
-                Some(version)
-            }
-            OperationResult::Answered(_)
-            | OperationResult::Unavailable(_)
-            | OperationResult::Rejected(_)
-            | OperationResult::Unknown(_) => None,
-        };
-        for waiting in self.sessions.get(id).on_opened(session_index) {
-            match session_index {
-                Some(_) => self.send_attempt(ctx, waiting),
-                None => self.back_off(ctx, waiting),
-            }
+        if let (Waiter::Session(session), GatewayOp::OpenSession(opening)) = (o.waiter, &o.operation) {
+            self.on_opening_done(ctx, session, *opening, &result);
+        } else {
+            self.completed.push_back((o.waiter, result));
         }
     }
 

@@ -134,6 +134,9 @@ impl ProposalKey {
         match command {
             Command::Execute { seq, .. } => Some(ProposalKey::Seq(seq.session, seq.seq)),
             Command::OpenSession { gateway, nonce } => Some(ProposalKey::OpenSession(*gateway, *nonce)),
+            Command::OpenNamedSession { gateway, name } => {
+                Some(ProposalKey::OpenSession(*gateway, name.nonce))
+            }
             Command::FinishTxn { tx, .. } => Some(ProposalKey::FinishTxn(*tx)),
             Command::CloseSession { .. }
             | Command::ForgetDecision { .. }
@@ -340,6 +343,7 @@ impl Partition {
                 op,
                 PartitionOp::Backup(_)
                     | PartitionOp::OpenSession(_)
+                    | PartitionOp::OpenNamedSession(_)
                     | PartitionOp::Execute(_, Action::Restore { .. })
             )
             && !matches!(
@@ -394,6 +398,9 @@ impl Partition {
             PartitionOp::OpenSession(nonce) => {
                 self.propose(ctx, caller, Command::OpenSession { gateway: caller.node.id, nonce })
             }
+            PartitionOp::OpenNamedSession(name) => {
+                self.propose(ctx, caller, Command::OpenNamedSession { gateway: caller.node.id, name })
+            }
             PartitionOp::FinishTxn(tx, commits) => self.finish_txn(ctx, caller, tx, commits),
             PartitionOp::Execute(seq, action) => {
                 if ctx.ring_has(Capability::FirstRevisionKept) && self.may_compact_first_revision(&action) {
@@ -425,7 +432,7 @@ impl Partition {
         let work_bytes =
             if let Command::Execute { action, .. } = &command { self.expected_work_bytes(action) } else { 0 };
         // The gateway can take these results from its own replica, see `own_entry`.
-        let is_awaited = matches!(command, Command::Execute { .. } | Command::OpenSession { .. });
+        let is_awaited = matches!(name, Some(ProposalKey::Seq(..) | ProposalKey::OpenSession(..)));
         let Some(index) = self.log.propose(command) else {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(None)));
             return AttemptEffect::Nothing;
@@ -536,9 +543,8 @@ impl Partition {
     /// Identifies an applied command whose result the gateway on this node can take from this replica. That saves
     /// a round trip if the replica learns decisions before the leader does.
     fn own_entry(&self, me: NodeId, command: &Command, answer: &CommandResult) -> Option<OwnEntry> {
-        if let Command::OpenSession { gateway, nonce } = command {
-            return (*gateway == me)
-                .then(|| OwnEntry::OpenSession { nonce: *nonce, leader: self.log.leader() });
+        if let Some(ProposalKey::OpenSession(gateway, nonce)) = ProposalKey::of(command) {
+            return (gateway == me).then(|| OwnEntry::OpenSession { nonce, leader: self.log.leader() });
         }
         let Command::Execute { seq, .. } = command else { return None };
         let is_own = self.records.sessions().get(seq.session).is_some_and(|t| t.gateway == me);

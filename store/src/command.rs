@@ -13,6 +13,7 @@ use crate::collection::{CollectionEdit, EditResult, LeaseId, StoreError, TxnResu
 use crate::key::Key;
 use crate::record::Index;
 use crate::restore::{RestoreId, RestoreStep};
+use crate::sessions::named::SessionName;
 use crate::transaction::access::{Accesses, Conclusion, Evaluated};
 use crate::transaction::commit_id::ReadPoint;
 use crate::transaction::{CommitId, Intent, ObservedState, TxId};
@@ -27,7 +28,7 @@ const HEADER_BYTES: usize = 80;
 /// Identifies an operation by client session and sequence number, which makes retries idempotent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionSeq {
-    /// The session's ID: the index of the entry that opened it.
+    /// The session's ID: the index of the entry that opened it, or that in its name.
     pub session: Index,
     /// The operation's sequence number in the session, from 1.
     pub seq: u64,
@@ -122,6 +123,13 @@ pub enum Command {
     /// Lets new collections start without a compacted revision, unless one with events was dropped. An edit that leaves
     /// a new collection empty drops it at revision 1, and that effect is frozen. Needs feature level 2.
     KeepFirstRevision,
+    /// Opens a client session whose ID the gateway has chosen, so that its writes need not wait for the result. Needs feature level 5.
+    OpenNamedSession {
+        /// The gateway's node.
+        gateway: NodeId,
+        /// The session's name.
+        name: SessionName,
+    },
 }
 
 /// An operation that runs in a client session.
@@ -249,6 +257,11 @@ pub enum CommandResult {
     Evaluated(Box<Evaluated>),
     /// The commit with this ID is fenced, but it may have been applied before the IDs that the partition still has.
     Forgotten,
+    /// [`Command::OpenNamedSession`] is refused, and always will be: the session may have been closed.
+    NameSpent {
+        /// The partition admits only names of later generations.
+        generation_floor: u64,
+    },
 }
 
 impl CommandResult {
@@ -265,6 +278,7 @@ impl CommandResult {
             | CommandResult::Aborted
             | CommandResult::Committed
             | CommandResult::Forgotten
+            | CommandResult::NameSpent { .. }
             | CommandResult::Closed => 0,
             CommandResult::Evaluated(evaluated) => evaluated.size_bytes(),
         }
@@ -305,6 +319,7 @@ impl CommandResult {
             | CommandResult::Committed
             | CommandResult::Closed
             | CommandResult::Evaluated(_)
+            | CommandResult::NameSpent { .. }
             | CommandResult::Forgotten => self.clone(),
         }
     }
@@ -326,6 +341,7 @@ impl CommandResult {
             | CommandResult::Committed
             | CommandResult::Closed
             | CommandResult::Evaluated(_)
+            | CommandResult::NameSpent { .. }
             | CommandResult::Forgotten => false,
         }
     }
@@ -354,6 +370,7 @@ impl Command {
                     collection.as_bytes().len() + LeaseCheckpoint::BYTES * leases.len()
                 }
                 Command::OpenSession { .. }
+                | Command::OpenNamedSession { .. }
                 | Command::CloseSession { .. }
                 | Command::FinishTxn { .. }
                 | Command::ForgetDecision { .. }

@@ -156,6 +156,7 @@ fn partition(records: &Records, _: &DigestCursor, to: &mut DigestWriter) -> Writ
     fields.push(to_u64(records.placement_override.len()));
     fields.extend(records.placement_override.iter().map(|node| node.0));
     fields.extend(records.key_ages.iter().flat_map(|age| [age.up_to, age.age_ms]));
+    fields.extend(records.sessions.spent_names.iter().flat_map(|spent| spent.fields()));
     to.item(b"", [0; 3], &fields, b"")
 }
 

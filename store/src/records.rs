@@ -350,6 +350,7 @@ impl Records {
             Command::OpenSession { gateway, nonce } => {
                 CommandResult::Done { version: self.sessions.open(index, *gateway, *nonce), value: None }
             }
+            Command::OpenNamedSession { gateway, name } => self.sessions.open_named(*gateway, *name),
             Command::CloseSession { session } => {
                 self.sessions.close(*session);
                 let is_kept = |t: Index, d: &Decision| t != *session || matches!(d, Decision::Committed(_));

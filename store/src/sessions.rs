@@ -3,18 +3,20 @@
 //! Invariants:
 //! 1. A sequence number is applied once. Retries get the cached result until the gateway acknowledges it.
 //! 2. No operation at or below the acknowledged sequence number is applied.
-//! 3. A closed session never reopens, because its ID is the index of the entry that opened it.
+//! 3. A closed session never reopens, because its ID is the index of the entry that opened it, or its [name](named) is spent.
 //! 4. The cached results of a partition take at most [`RESULTS_BYTES_MAX`], apart from small ones. A result that does
 //!    not fit is cached truncated, see [`CommandResult::truncated`]. Only a retry can tell, and no data depends on it.
 //!    A transaction's evaluation counts as small, because it has at most 1 KiB of values.
 //!
 //! Source: Lee et al. 2015, Implementing linearizability at large scale and low latency (RIFL).
 
+pub mod named;
 #[cfg(test)]
 mod tests;
 
 use crate::command::{CommandResult, SessionSeq};
 use crate::record::Index;
+use named::{SessionName, SpentNames};
 use ring::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -91,6 +93,8 @@ pub(crate) enum SeqStatus {
 pub struct ClientSessions {
     open: BTreeMap<Index, ClientSession>,
     results_bytes: usize,
+    /// It exists from the first named session on, so that closing a session has its earlier effect below feature level 5.
+    pub(crate) spent_names: Option<Box<SpentNames>>,
 }
 
 impl ClientSessions {
@@ -103,10 +107,27 @@ impl ClientSessions {
         })
     }
 
+    /// Opens a named session, or finds it open.
+    pub(crate) fn open_named(&mut self, gateway: NodeId, name: SessionName) -> CommandResult {
+        let (spent, nonce) = (self.spent_names.get_or_insert_default(), name.nonce);
+        if !self.open.contains_key(&name.session) && spent.admit(gateway, name) {
+            self.open
+                .insert(name.session, ClientSession { gateway, nonce, acked_up_to: 0, results: Vec::new() });
+        }
+        if self.open.get(&name.session).is_some_and(|open| (open.gateway, open.nonce) == (gateway, nonce)) {
+            CommandResult::Done { version: name.session, value: None }
+        } else {
+            CommandResult::NameSpent { generation_floor: spent.generation_floor }
+        }
+    }
+
     /// Closes a session.
     pub(crate) fn close(&mut self, session: Index) {
         if let Some(closed) = self.open.remove(&session) {
             self.results_bytes -= total_bytes(&closed.results);
+            if let Some(spent) = &mut self.spent_names {
+                spent.record_closed(closed.gateway, closed.nonce);
+            }
         }
     }
 

@@ -334,6 +334,7 @@ impl Records {
             placement_override: self.placement_override.clone(),
             key_ages: self.key_ages.clone(),
             txn: self.txn.clone(),
+            spent_names: self.sessions.spent_names.clone(),
         }
     }
 }

@@ -14,6 +14,7 @@ use crate::key::Key;
 use crate::record::Index;
 use crate::restore::Versioning;
 use crate::sessions::ClientSession;
+use crate::sessions::named::SpentNames;
 use crate::transaction::commit_id::CommitHorizon;
 use crate::transaction::state::TxnState;
 use crate::transaction::{CommitId, Decision, KeyLock, Lock, TxId};
@@ -68,6 +69,8 @@ pub(crate) struct Whole {
     pub(crate) key_ages: Vec<KeyAge>,
     #[serde(skip)]
     pub(crate) txn: Option<Box<TxnState>>,
+    #[serde(skip)]
+    pub(crate) spent_names: Option<Box<SpentNames>>,
 }
 
 /// Changes to the receiver's table.
@@ -99,6 +102,7 @@ pub(crate) enum ItemName {
     Holder(TxId),
     SharedLock(Key, TxId),
     ExpiredKey(Key),
+    SpentNames,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -118,6 +122,7 @@ pub(crate) enum Item {
     Holder { started_us: u64 },
     SharedLock,
     ExpiredKey,
+    SpentNames(Box<SpentNames>),
 }
 
 fn decision_bytes(decision: &Decision) -> usize {
@@ -139,6 +144,7 @@ pub(crate) fn change_bytes((name, item): &ItemChange) -> usize {
         | ItemName::Decision(..)
         | ItemName::Commit(_)
         | ItemName::Transactions
+        | ItemName::SpentNames
         | ItemName::Holder(_)
         | ItemName::KeyAge(_) => 0,
     };
@@ -147,6 +153,7 @@ pub(crate) fn change_bytes((name, item): &ItemChange) -> usize {
         Item::Result(result) => result.size_bytes(),
         Item::Lock(lock) => lock.intent.size_bytes(),
         Item::Decision(decision) => decision_bytes(decision),
+        Item::SpentNames(spent) => spent.size_bytes(),
         Item::Session { .. }
         | Item::Commit { .. }
         | Item::Ttl { .. }
@@ -179,6 +186,7 @@ impl Whole {
     pub(crate) fn needs_parts(&self) -> bool {
         !self.key_ages.is_empty()
             || self.txn.is_some()
+            || self.spent_names.is_some()
             || self.collections.iter().any(|c| !c.remaining_ms.is_empty() || c.quota_bytes.is_some())
     }
 
@@ -198,6 +206,7 @@ impl Whole {
             all.push((ItemName::Session(index), Item::Session { gateway, nonce, acked_up_to }));
             all.extend(results.into_iter().map(|(seq, r)| (ItemName::Result(index, seq), Item::Result(r))));
         }
+        all.extend(self.spent_names.map(|spent| (ItemName::SpentNames, Item::SpentNames(spent))));
         all.extend(self.locks.into_iter().map(|(key, lock)| (ItemName::Lock(key), Item::Lock(lock))));
         for ((session, seq), decision) in self.decisions {
             all.push((ItemName::Decision(session, seq), Item::Decision(decision)));
@@ -261,6 +270,7 @@ impl Whole {
                     let i = whole.sessions.binary_search_by_key(&index, |(index, _)| *index).ok()?;
                     whole.sessions.get_mut(i)?.1.results.push((seq, result));
                 }
+                (ItemName::SpentNames, Item::SpentNames(spent)) => whole.spent_names = Some(spent),
                 (ItemName::Lock(key), Item::Lock(lock)) => whole.locks.push((key, lock)),
                 (ItemName::Decision(session, seq), Item::Decision(d)) => {
                     whole.decisions.push(((session, seq), d))

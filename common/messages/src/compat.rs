@@ -116,6 +116,8 @@ pub enum Capability {
     ReverseListings,
     /// A key's TTL can be changed without its value, and its value without its TTL.
     TtlChanges,
+    /// A gateway chooses the ID of a client session, so its first writes travel with the opening.
+    NamedSessions,
 }
 
 /// What a capability depends on.
@@ -167,7 +169,7 @@ impl Capability {
             | Self::RangePermissions
             | Self::ExpiringCounters
             | Self::SharedLocks => Need::Level(Level::L4),
-            Self::Layouts | Self::TtlChanges => Need::Level(Level::L5),
+            Self::Layouts | Self::TtlChanges | Self::NamedSessions => Need::Level(Level::L5),
         }
     }
 

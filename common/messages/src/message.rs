@@ -39,6 +39,7 @@ use ring::members::{Gossip, MemberInfo};
 use ring::{ChordMessage, NodeId, NodeRef, PartitionId, Position, Profile, RingId};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
+use store::sessions::named::SessionName;
 use store::transaction::commit_id::ReadPoint;
 use store::{
     Action, Command, CommandResult, CommitId, Key, SessionSeq, SnapshotChunk, StoreError, TxId, TxnStatus,
@@ -122,6 +123,8 @@ pub enum PartitionOp {
     TxnReadUpTo(Key, u64),
     /// Read whether a commit with this id is recorded. If not, the status is pending. Needs protocol 7.
     CommitStatus(CommitId),
+    /// Open a client session with this name for the sender. Needs feature level 5.
+    OpenNamedSession(SessionName),
 }
 
 /// Asks a leader about a write that it may have already.
@@ -168,7 +171,7 @@ pub enum AttemptResult {
     Queried(Box<Result<QueryResult, StoreError>>),
     /// To [`PartitionOp::ReadIndex`].
     ReadIndex(Index),
-    /// To `Execute`, `OpenSession` and `FinishTxn`: the result of applying the log entry.
+    /// To `Execute`, `FinishTxn` and the opening of a session: the result of applying the log entry.
     Applied(CommandResult),
     /// This attempt was rejected.
     Rejected(Rejection),

@@ -48,8 +48,14 @@ pub(super) struct Acks {
 }
 
 impl Acks {
-    /// Records how an operation has ended.
-    pub(super) fn on_end(&mut self, now: Time, o: &PendingOperation, result: &OperationResult) {
+    /// Records how an operation has ended, and whether its session is still the open one.
+    pub(super) fn on_end(
+        &mut self,
+        now: Time,
+        o: &PendingOperation,
+        result: &OperationResult,
+        is_open: bool,
+    ) {
         let (mut acked_up_to, mut bytes, mut delay) = (0, 0, RETRY_DELAY);
         if let (Some(seq), OperationResult::Answered(AttemptResult::Applied(answer))) = (o.seq, result) {
             (acked_up_to, bytes, delay) = (seq.acked_up_to, cached_bytes(answer), DELAY);
@@ -63,7 +69,7 @@ impl Acks {
         }
         if let Some(seq) = o.seq.filter(|_| bytes > 0) {
             let unacked = self.partitions.entry(o.partition).or_default();
-            if unacked.session < seq.session {
+            if is_open && unacked.session != seq.session {
                 *unacked = Unacked { session: seq.session, ..Unacked::default() };
             }
             if unacked.session == seq.session {

@@ -1,6 +1,7 @@
 //! The operations that a gateway executes, their waiters and their results.
 
 use super::SessionKey;
+use super::sessions::Opening;
 use core::time::Duration;
 use messages::backup::BackupOp;
 use messages::collections::Query;
@@ -58,7 +59,7 @@ pub(crate) enum GatewayOp {
     /// Get a read index from the leader, then serve the query from the local replica.
     FollowerRead(Key, Query),
     FinishTxn(TxId, bool),
-    OpenSession(u64),
+    OpenSession(Opening),
     /// Apply an action at most once.
     Execute(Action),
     /// Like `Execute`, but fails instead of waiting for a transaction's lock.

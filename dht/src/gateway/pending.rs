@@ -30,6 +30,10 @@ pub(super) struct PendingOperation {
     pub(super) size: usize,
     pub(super) seq: Option<SessionSeq>,
     pub(super) attempt: u32,
+    /// The attempts up to this one were sent before their session was known to be open.
+    pub(super) early_attempts: u32,
+    /// Whether one of those has overtaken the opening. The next attempt then waits for it.
+    pub(super) has_overtaken: bool,
     /// Attempts that were sent and not rejected. A list instead of a count, because replies can be
     /// duplicated.
     pub(super) unanswered: SmallVec<[u32; 2]>,

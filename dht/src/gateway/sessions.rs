@@ -4,6 +4,7 @@ use paxos::Index;
 use ring::{NodeId, NodeRef, PartitionId, to_u64};
 use std::collections::{BTreeMap, VecDeque};
 use store::SessionSeq;
+use store::sessions::named::SessionName;
 
 /// The most decisions that a session keeps only because an earlier transaction has not ended.
 const BLOCKED_DECISIONS_MAX: u64 = 256;
@@ -16,6 +17,23 @@ pub(crate) struct SessionKey {
     pub(crate) for_decisions: bool,
 }
 
+/// How a session is opened, or found to be still open.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Opening {
+    /// The partition chooses the ID of the session with this nonce.
+    Numbered(u64),
+    Named(SessionName),
+}
+
+impl Opening {
+    pub(super) fn nonce(self) -> u64 {
+        match self {
+            Opening::Numbered(nonce) => nonce,
+            Opening::Named(name) => name.nonce,
+        }
+    }
+}
+
 /// The gateway's side of one client session.
 #[derive(Debug, Default)]
 pub(super) struct GatewaySession {
@@ -26,6 +44,12 @@ pub(super) struct GatewaySession {
     is_opening: bool,
     /// The nonce with which the open session was opened.
     nonce: u64,
+    /// The generation of its name, if this gateway has chosen its ID.
+    generation: Option<u64>,
+    /// Whether it has a name, and the partition has yet to confirm that it is open.
+    is_unconfirmed: bool,
+    /// Whether the partition has refused a new name for its nonce. That could happen to every further name.
+    has_refused_nonce: bool,
     /// Whether the partition may have closed the open session. It is then opened again before the next write, with the same
     /// nonce, which finds it if it still exists.
     is_doubted: bool,
@@ -36,7 +60,7 @@ pub(super) struct GatewaySession {
 }
 
 impl GatewaySession {
-    /// Assigns the next sequence number, if the session is open.
+    /// Assigns the next sequence number, if the session is open or has a name.
     pub(super) fn next_seq(&mut self, operation: u64) -> Option<SessionSeq> {
         let index = self.index.filter(|_| !self.is_doubted)?;
         let acked_up_to = self.acked_up_to(index);
@@ -46,7 +70,24 @@ impl GatewaySession {
     }
 
     pub(super) fn is_usable(&self) -> bool {
-        self.index.is_some() && !self.is_doubted
+        self.index.is_some() && !self.is_doubted && !self.is_unconfirmed
+    }
+
+    /// Whether there is no session yet, and one can be named.
+    #[inline]
+    pub(super) fn needs_name(&self) -> bool {
+        self.index.is_none() && !self.is_opening && !self.has_refused_nonce
+    }
+
+    pub(super) fn set_name(&mut self, name: SessionName) {
+        (self.index, self.nonce, self.generation) = (Some(name.session), name.nonce, Some(name.generation));
+        self.is_unconfirmed = true;
+    }
+
+    /// Whether the session with this ID is the current one, and may not be open yet.
+    #[inline]
+    pub(super) fn is_unconfirmed(&self, index: Index) -> bool {
+        self.is_unconfirmed && self.index == Some(index)
     }
 
     /// Has an open session checked before its next use.
@@ -105,6 +146,7 @@ impl GatewaySession {
     fn on_closed(&mut self, index: Index) {
         if self.index == Some(index) {
             (self.index, self.last, self.is_doubted) = (None, 0, false);
+            (self.generation, self.is_unconfirmed) = (None, false);
             self.in_flight.clear();
         }
     }
@@ -115,23 +157,32 @@ impl GatewaySession {
         }
     }
 
-    /// Marks the session as opening, and returns the nonce for that. `None` if it is already usable or opening.
-    pub(super) fn begin_opening(&mut self, new_nonce: impl FnOnce() -> u64) -> Option<u64> {
+    /// Marks the session as opening, and returns how. `None` if it is already usable or opening.
+    pub(super) fn begin_opening(&mut self, new_nonce: impl FnOnce() -> u64) -> Option<Opening> {
         if self.is_usable() || core::mem::replace(&mut self.is_opening, true) {
             return None;
         }
         if self.index.is_none() {
             self.nonce = new_nonce();
         }
-        Some(self.nonce)
+        let named =
+            |(session, generation)| Opening::Named(SessionName { session, nonce: self.nonce, generation });
+        Some(self.index.zip(self.generation).map_or(Opening::Numbered(self.nonce), named))
+    }
+
+    /// The partition will never open a session with this name.
+    pub(super) fn on_name_spent(&mut self, name: SessionName, generation_floor: u64) {
+        self.has_refused_nonce |= self.is_unconfirmed(name.session) && name.generation > generation_floor;
+        self.on_closed(name.session);
     }
 
     /// Records the opened session, or `None` on failure. Returns the operations that were waiting for it.
-    pub(super) fn on_opened(&mut self, index: Option<Index>) -> Vec<u64> {
+    pub(super) fn on_opened(&mut self, opening: Opening, index: Option<Index>) -> Vec<u64> {
         (self.is_opening, self.opened_by) = (false, None);
         self.is_doubted &= index.is_none();
+        self.is_unconfirmed &= index.is_none();
         // A lagging local replica may report an earlier session with this nonce, which is closed.
-        if index > self.index {
+        if matches!(opening, Opening::Numbered(_)) && index > self.index {
             (self.index, self.last) = (index, 0);
             self.in_flight.clear();
         }

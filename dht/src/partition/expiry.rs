@@ -224,6 +224,7 @@ impl Partition {
             | Command::ExpireLease { collection, .. } => collection,
             Command::Execute { .. }
             | Command::OpenSession { .. }
+            | Command::OpenNamedSession { .. }
             | Command::CloseSession { .. }
             | Command::FinishTxn { .. }
             | Command::ForgetDecision { .. }

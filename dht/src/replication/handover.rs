@@ -75,8 +75,10 @@ impl Replicas {
     #[inline]
     pub(super) fn awaits_handover(&self, ctx: &Context, id: PartitionId, op: &PartitionOp) -> bool {
         let is_small_write = || {
-            matches!(op, PartitionOp::OpenSession(_) | PartitionOp::FinishTxn(..))
-                || matches!(op, PartitionOp::Execute(_, action) if action.size_bytes() <= SMALL_BYTES_MAX)
+            matches!(
+                op,
+                PartitionOp::OpenSession(_) | PartitionOp::OpenNamedSession(_) | PartitionOp::FinishTxn(..)
+            ) || matches!(op, PartitionOp::Execute(_, action) if action.size_bytes() <= SMALL_BYTES_MAX)
         };
         self.handovers.all.contains_key(&id)
             && self.handovers.held_count < HELD_MAX

@@ -6,8 +6,9 @@ use messages::message::{AttemptResult, PartitionOp};
 use messages::sweep::{SweepQuery, SweepRequest, SweepTarget};
 use ring::PartitionId;
 use store::collection::PageBudget;
+use store::sessions::named::SessionName;
 use store::transaction::commit_id::ReadPoint;
-use store::{Action, Change, CommitId, CommitSessionId, Condition, Key, SessionSeq};
+use store::{Action, Change, CommandResult, CommitId, CommitSessionId, Condition, Key, SessionSeq};
 
 fn transactions() -> [(&'static str, Message); 3] {
     let attempt = |op| Message::Attempt {
@@ -59,8 +60,21 @@ fn keys() -> [(&'static str, Message); 3] {
     ]
 }
 
+fn named_sessions() -> [(&'static str, Message); 2] {
+    let op = PartitionOp::OpenNamedSession(SessionName { session: 5, nonce: 6, generation: 7 });
+    let (partition, operation, attempt) = (PartitionId(1), 2, 3);
+    let result = AttemptResult::Applied(CommandResult::NameSpent { generation_floor: 4 });
+    [
+        (
+            "open-named-session",
+            Message::Attempt { partition, operation, attempt, waits_for_locks: true, promise_count: 4, op },
+        ),
+        ("name-spent", Message::AttemptReply { operation, attempt, result }),
+    ]
+}
+
 pub(crate) fn all() -> Vec<(String, Message)> {
-    let samples = transactions().into_iter().chain(keys());
+    let samples = transactions().into_iter().chain(keys()).chain(named_sessions());
     let samples = samples.chain(crate::witnesses::all()).chain(crate::layouts::all());
     samples.map(|(label, message)| (label.to_owned(), message)).collect()
 }

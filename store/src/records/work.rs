@@ -40,6 +40,7 @@ impl Records {
             Command::ForgetCommits { .. } => VISIT_BYTES * self.commits.len(),
             Command::CloseSession { .. } => VISIT_BYTES * self.decisions.len(),
             Command::OpenSession { .. }
+            | Command::OpenNamedSession { .. }
             | Command::ForgetDecision { .. }
             | Command::OverridePlacement { .. }
             | Command::KeepFirstRevision

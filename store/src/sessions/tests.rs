@@ -104,3 +104,78 @@ fn the_results_in_a_snapshot_of_an_earlier_release_are_bounded_on_arrival() {
     let records = IncomingSnapshot::default().receive(chunk).unwrap();
     assert_eq!(records.sessions().get(SESSION).unwrap().size_bytes(), 5);
 }
+
+mod named {
+    use crate::sessions::named::{CLOSED_GATEWAYS_MAX, SessionName};
+    use crate::testing::{TestLog, put};
+    use crate::{Command, CommandResult, IncomingSnapshot, SessionSeq, Value};
+    use ring::{NodeId, to_u64};
+
+    fn id(gateway: u64, nonce: u64) -> u64 {
+        gateway << 40 | nonce
+    }
+
+    /// Applies an opening. The error is the floor of a refusal.
+    fn open(log: &mut TestLog, gateway: u64, nonce: u64, generation: u64) -> Result<(), u64> {
+        let name = SessionName { session: id(gateway, nonce), nonce, generation };
+        let command = Command::OpenNamedSession { gateway: NodeId(gateway), name };
+        let result = log.apply(&command);
+        if let CommandResult::NameSpent { generation_floor } = result {
+            return Err(generation_floor);
+        }
+        assert_eq!(result, CommandResult::Done { version: name.session, value: None });
+        Ok(())
+    }
+
+    fn first_write(log: &mut TestLog, session: u64) -> CommandResult {
+        let seq = SessionSeq { session, seq: 1, acked_up_to: 0 };
+        log.apply(&Command::Execute { seq, action: put("k", Value::int(1)) })
+    }
+
+    fn replace_with_snapshot(log: &mut TestLog) {
+        log.records.begin_bounded_snapshot(1, 1 << 20, true);
+        let chunk = log.records.next_chunk(1, usize::MAX).unwrap();
+        let copy = IncomingSnapshot::default().receive(chunk).expect("it is complete");
+        assert_eq!(copy.digest(None, usize::MAX), log.records.digest(None, usize::MAX));
+        log.records = copy;
+    }
+
+    #[test]
+    fn a_first_write_is_applied_once_whenever_its_copies_arrive() {
+        let mut log = TestLog::new();
+        assert_eq!(first_write(&mut log, id(7, 5)), CommandResult::Closed);
+        assert_eq!(open(&mut log, 7, 5, 1), Ok(()));
+        let applied = first_write(&mut log, id(7, 5));
+        assert_eq!(applied, CommandResult::Done { version: log.index, value: None });
+        assert_eq!((open(&mut log, 7, 5, 1), first_write(&mut log, id(7, 5))), (Ok(()), applied));
+        log.apply(&Command::CloseSession { session: id(7, 5) });
+        replace_with_snapshot(&mut log);
+        assert_eq!((open(&mut log, 7, 6, 1), open(&mut log, 8, 5, 1)), (Ok(()), Ok(())));
+        assert_eq!(
+            (open(&mut log, 7, 5, 1), first_write(&mut log, id(7, 5))),
+            (Err(0), CommandResult::Closed)
+        );
+    }
+
+    #[test]
+    fn a_name_stays_spent_after_its_gateway_is_forgotten() {
+        let (mut log, gateways) = (TestLog::new(), 10..10 + 5 * to_u64(CLOSED_GATEWAYS_MAX));
+        assert_eq!(open(&mut log, 2, 1, 1), Ok(()));
+        let (mut generation, mut used) = (1, Vec::new());
+        for gateway in gateways {
+            if let Err(floor) = open(&mut log, gateway, 1, generation) {
+                generation = floor + 1;
+                assert_eq!(open(&mut log, gateway, 1, generation), Ok(()));
+            }
+            log.apply(&Command::CloseSession { session: id(gateway, 1) });
+            used.push((gateway, generation));
+        }
+        replace_with_snapshot(&mut log);
+        assert_eq!(generation, 5);
+        assert!(
+            used.into_iter().all(|(gateway, generation)| open(&mut log, gateway, 1, generation).is_err())
+        );
+        assert_eq!(open(&mut log, 2, 1, 1), Ok(()), "an open session is still found");
+        assert!(log.records.sessions.spent_names.unwrap().size_bytes() <= 20 * (CLOSED_GATEWAYS_MAX + 2));
+    }
+}

@@ -88,6 +88,7 @@ impl Records {
             Some(sessions) => self.sessions = sessions,
             None => self.violate("a snapshot has a result twice, or one that is acknowledged"),
         }
+        self.sessions.spent_names = metadata.spent_names;
         self.locks = metadata.locks.into_iter().collect();
         self.decisions = metadata.decisions.into_iter().collect();
         self.commits = metadata.commits.into_iter().collect();

@@ -49,6 +49,7 @@ pub fn size_estimate(message: &Message) -> usize {
                 | PartitionOp::ReadIndex
                 | PartitionOp::Probe(_)
                 | PartitionOp::OpenSession(_)
+                | PartitionOp::OpenNamedSession(_)
                 | PartitionOp::Backup(_)
                 | PartitionOp::FinishTxn(..) => 0,
             },

@@ -143,6 +143,7 @@ impl Wire for PartitionOp {
             Self::Keys(query) => query.needs(),
             Self::TxnRead(_) => Capability::SharedLocks.protocol(),
             Self::TxnReadUpTo(..) | Self::CommitStatus(_) => Capability::TxnQueries.protocol(),
+            Self::OpenNamedSession(_) => Capability::NamedSessions.protocol(),
             Self::Probe(_) => Capability::FlowControl.protocol(),
             Self::Find(query) => query.scope.needs().and(query.span.level_min().protocol_min()),
         }
@@ -195,6 +196,7 @@ impl Wire for CommandResult {
             | Self::Committed
             | Self::Closed => Protocol::OLDEST,
             Self::Refused { refusal, .. } => refusal.needs(),
+            Self::NameSpent { .. } => Capability::NamedSessions.protocol(),
             Self::Forgotten => Capability::SharedLocks.protocol(),
             Self::Evaluated(evaluated) => match evaluated.evaluation {
                 Evaluation::Complete | Evaluation::Refused | Evaluation::TooLarge => {

@@ -77,8 +77,8 @@ fn count(ring: fn(u64, u16) -> Hosts) -> [u128; 5] {
 }
 
 #[test]
-fn memory_only_nodes_take_two_round_trips_for_a_first_write_or_a_later_transaction() {
-    assert_eq!(count(Hosts::ring), [2, 1, 1, 3, 2]);
+fn memory_only_nodes_take_one_round_trip_even_for_a_first_write_and_two_for_a_later_transaction() {
+    assert_eq!(count(Hosts::ring), [1, 1, 1, 3, 2]);
 }
 
 #[test]
@@ -87,5 +87,5 @@ fn durable_nodes_take_as_many_round_trips_as_memory_only_ones() {
     let ring = |seed, count| {
         Hosts::with_sync_latency(seed, durable_config(), Duration::from_micros(100)).formed_durable(count)
     };
-    assert_eq!(count(ring), [2, 1, 1, 3, 2]);
+    assert_eq!(count(ring), [1, 1, 1, 3, 2]);
 }

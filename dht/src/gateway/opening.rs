@@ -1,0 +1,108 @@
+//! Opens the gateway's client sessions.
+//!
+//! From feature level 5 on, a write that finds no session names one, and travels right behind its opening. A transaction opens its
+//! sessions ahead of its writes, and lets the partitions choose their IDs, which are shorter.
+//!
+//! Invariant: a write that has overtaken the opening of its session keeps its sequence number, and is sent again after the opening.
+
+use super::sessions::Opening;
+use super::{Gateway, GatewayOp, OperationResult, SessionKey, Waiter};
+use crate::context::Context;
+use messages::compat::Capability;
+use messages::message::AttemptResult;
+use rand_core::RngCore;
+use store::sessions::named::SessionName;
+use store::{CommandResult, SessionSeq};
+
+impl Gateway {
+    /// Starts to open sessions, and returns whether all of them are open.
+    pub(crate) fn open_sessions(&mut self, ctx: &mut Context, sessions: Vec<SessionKey>) -> bool {
+        sessions.iter().for_each(|session| self.open_session(ctx, *session));
+        sessions.into_iter().all(|session| self.sessions.get(session).is_usable())
+    }
+
+    /// Starts to open a session, unless it is open or opening.
+    pub(crate) fn open_session(&mut self, ctx: &mut Context, session: SessionKey) {
+        if let Some(opening) = self.sessions.get(session).begin_opening(|| ctx.next_id()) {
+            self.begin(ctx, Waiter::Session(session), session.partition, GatewayOp::OpenSession(opening));
+        }
+    }
+
+    /// The sequence number for the next attempt of a write. Without one, the write waits for its session to open.
+    #[inline]
+    pub(super) fn seq_for_attempt(
+        &mut self,
+        ctx: &mut Context,
+        key: SessionKey,
+        op_id: u64,
+    ) -> Option<SessionSeq> {
+        let o = self.pending.get_mut(Gateway::slot_of(op_id))?.as_mut()?;
+        let session = self.sessions.get(key);
+        if o.seq.is_none() {
+            if session.needs_name() && ctx.ring_has(Capability::NamedSessions) {
+                let generation = self.generation_floor.saturating_add(1);
+                session.set_name(SessionName {
+                    session: ctx.rng.next_u64(),
+                    nonce: ctx.next_id(),
+                    generation,
+                });
+            }
+            (o.seq, o.has_overtaken) = (session.next_seq(op_id), false);
+        }
+        let seq = o.seq.map(|seq| SessionSeq { acked_up_to: session.acked_up_to(seq.session), ..seq });
+        if seq.is_some_and(|seq| !session.is_unconfirmed(seq.session)) {
+            return seq;
+        }
+        let early = seq.filter(|_| !o.has_overtaken);
+        if early.is_some() {
+            o.early_attempts = o.attempt + 1;
+        } else {
+            self.wakeups.insert((o.began + o.timeout, op_id));
+            session.enqueue(op_id);
+        }
+        self.open_session(ctx, key);
+        early
+    }
+
+    /// Handles an attempt that found no session, if it may have overtaken the opening. Returns whether that is so.
+    pub(super) fn retry_if_early(&mut self, ctx: &mut Context, op_id: u64, attempt: u32) -> bool {
+        let Some(o) = self.pending.get_mut(Gateway::slot_of(op_id)).and_then(Option::as_mut) else {
+            return false;
+        };
+        let session = self.sessions.get(SessionKey { partition: o.partition, for_decisions: false });
+        let is_early =
+            attempt <= o.early_attempts && o.seq.is_some_and(|seq| session.is_open_as(seq.session));
+        o.has_overtaken |= is_early;
+        if is_early && attempt == o.attempt {
+            self.send_attempt(ctx, op_id);
+        }
+        is_early
+    }
+
+    /// Handles the end of an opening, and continues the writes that have waited for it.
+    pub(super) fn on_opening_done(
+        &mut self,
+        ctx: &mut Context,
+        key: SessionKey,
+        opening: Opening,
+        result: &OperationResult,
+    ) {
+        let (session, mut index) = (self.sessions.get(key), None);
+        if let OperationResult::Answered(AttemptResult::Applied(answer)) = result {
+            if let CommandResult::Done { version, .. } = answer {
+                index = Some(*version);
+            } else if let (CommandResult::NameSpent { generation_floor }, Opening::Named(name)) =
+                (answer, opening)
+            {
+                self.generation_floor = self.generation_floor.max(*generation_floor);
+                session.on_name_spent(name, *generation_floor);
+            }
+        }
+        for waiting in session.on_opened(opening, index) {
+            match index {
+                Some(_) => self.send_attempt(ctx, waiting),
+                None => self.back_off(ctx, waiting),
+            }
+        }
+    }
+}

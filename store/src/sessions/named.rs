@@ -1,0 +1,68 @@
+//! Keeps a *named* session, whose ID its gateway has chosen, from being opened again after it was closed. Needs feature level 5.
+//!
+//! A gateway sends its first writes right behind the opening. A late copy of both would otherwise apply them a second time.
+//! A partition therefore remembers the last closed nonce of each gateway. When that list is full, it forgets the list, and refuses
+//! every *generation* that it has seen instead. A gateway that is refused for this reason continues with a later generation.
+//!
+//! Invariant: once a session was opened with a name and closed, that name is never admitted again.
+
+use crate::record::Index;
+use ring::NodeId;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The most gateways whose closed sessions a partition remembers.
+pub const CLOSED_GATEWAYS_MAX: usize = 64;
+
+/// What a gateway chooses for a named session. All retries of the opening have the same.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionName {
+    /// The session's ID. It is random, like a node's.
+    pub session: Index,
+    /// Higher than the nonces of the gateway's earlier sessions.
+    pub nonce: u64,
+    /// From 1, and above every floor that a partition has told the gateway.
+    pub generation: u64,
+}
+
+/// The names that a partition no longer admits.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SpentNames {
+    /// The highest nonce of a closed session of each gateway.
+    closed: BTreeMap<NodeId, u64>,
+    /// No name of this or an earlier generation is admitted.
+    pub(super) generation_floor: u64,
+    generation_max: u64,
+}
+
+impl SpentNames {
+    /// Whether a session may be opened with this name.
+    pub(super) fn admit(&mut self, gateway: NodeId, name: SessionName) -> bool {
+        let is_new = name.generation > self.generation_floor
+            && self.closed.get(&gateway).is_none_or(|closed| name.nonce > *closed);
+        if is_new {
+            self.generation_max = self.generation_max.max(name.generation);
+        }
+        is_new
+    }
+
+    pub(super) fn record_closed(&mut self, gateway: NodeId, nonce: u64) {
+        let closed = self.closed.entry(gateway).or_default();
+        *closed = nonce.max(*closed);
+        if self.closed.len() > CLOSED_GATEWAYS_MAX {
+            self.closed.clear();
+            self.generation_floor = self.generation_max;
+        }
+    }
+
+    /// All its numbers, for a digest.
+    pub(crate) fn fields(&self) -> impl Iterator<Item = u64> {
+        let closed = self.closed.iter().flat_map(|(gateway, nonce)| [gateway.0, *nonce]);
+        [self.generation_floor, self.generation_max].into_iter().chain(closed)
+    }
+
+    /// An upper bound of its encoded size.
+    pub(crate) fn size_bytes(&self) -> usize {
+        20 * (self.closed.len() + 2)
+    }
+}
