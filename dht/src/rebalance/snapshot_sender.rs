@@ -1,6 +1,7 @@
 //! The sending side of snapshot transfers: produces chunks while the link and the receiver's window have room.
 //!
 //! The transfers to one node share a lane, and take turns chunk by chunk. Those of the partitions with the fewest copies start first.
+//! All lanes may share one link, so no further copy starts on any of them while a partition lacks its first.
 //!
 //! Invariants:
 //! 1. A chunk is sent again only after a probe that travelled behind it has found it missing.
@@ -78,6 +79,8 @@ pub(crate) enum Purpose {
 }
 
 impl Purpose {
+    const FIRST_COPY: Purpose = Purpose::Learner { other_copies: 0 };
+
     /// Transfers start in this order.
     fn rank(self) -> usize {
         match self {
@@ -110,7 +113,7 @@ struct Destination {
 }
 
 impl Destination {
-    fn send_chunks(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
+    fn send_chunks(&mut self, ctx: &mut Context, replicas: &mut Replicas, has_first_copies: bool) {
         let to = self.lane.to.id;
         let factor =
             usize::try_from(1 + ctx.round_trip(to).as_millis() / WINDOW_ROUND_TRIP_MS).unwrap_or(usize::MAX);
@@ -118,7 +121,7 @@ impl Destination {
         while ctx.links.has_room(to, Class::Snapshot) {
             let may_build = self.lane.window_used_bytes < window_bytes;
             if may_build && self.turns.len() < INTERLEAVED_MAX {
-                self.start_next(ctx, replicas);
+                self.start_next(ctx, replicas, has_first_copies);
             }
             let can_send = |id: &PartitionId| self.running.get(id).is_some_and(|t| t.can_send(may_build));
             let Some(id) = self.turns.iter().position(can_send).and_then(|i| self.turns.remove(i)) else {
@@ -133,8 +136,8 @@ impl Destination {
         }
     }
 
-    fn start_next(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
-        while let Some((id, purpose)) = self.most_wanted() {
+    fn start_next(&mut self, ctx: &mut Context, replicas: &mut Replicas, has_first_copies: bool) {
+        while let Some((id, purpose)) = self.most_wanted(has_first_copies) {
             self.wanted.remove(&id);
             let to = self.lane.to;
             if let Some(p) = replicas.get_mut(id).filter(|p| !p.is_stopped)
@@ -147,9 +150,19 @@ impl Destination {
         }
     }
 
-    fn most_wanted(&self) -> Option<(PartitionId, Purpose)> {
+    fn most_wanted(&self, has_first_copies: bool) -> Option<(PartitionId, Purpose)> {
         let in_turn = self.wanted.range(self.last_started..).chain(self.wanted.range(..self.last_started));
-        in_turn.map(|(id, wanted)| (*id, wanted.purpose)).min_by_key(|(_, purpose)| purpose.rank())
+        let may_start =
+            |purpose| !has_first_copies || purpose == Purpose::FIRST_COPY || purpose == Purpose::CatchUp;
+        let all = in_turn.map(|(id, wanted)| (*id, wanted.purpose));
+        all.filter(|(_, purpose)| may_start(*purpose)).min_by_key(|(_, purpose)| purpose.rank())
+    }
+
+    /// Whether this node responds, and is to get the first copy of some partition.
+    fn takes_first_copy(&self, ctx: &Context) -> bool {
+        let mut purposes =
+            self.running.values().map(|t| t.purpose).chain(self.wanted.values().map(|w| w.purpose));
+        ctx.member(self.lane.to.id).is_responsive() && purposes.any(|purpose| purpose == Purpose::FIRST_COPY)
     }
 
     fn remove(&mut self, replicas: &mut Replicas, id: PartitionId) {
@@ -232,6 +245,8 @@ pub(crate) struct SnapshotSender {
     destinations: BTreeMap<NodeId, Destination>,
     /// When a receiver last acknowledged a chunk.
     acked_at: Option<Time>,
+    /// Whether some destination takes a partition's first copy on a node that stays.
+    has_first_copies: bool,
     next_check: Option<Time>,
 }
 
@@ -283,6 +298,7 @@ impl SnapshotSender {
             && destination.backoffs.get(&id).is_none_or(|b| b.until <= ctx.now)
         {
             destination.wanted.insert(id, WantedSnapshot { asked_at: ctx.now, purpose });
+            self.has_first_copies |= purpose == Purpose::FIRST_COPY;
         }
         self.next_check.get_or_insert(ctx.now + CHECK_INTERVAL);
     }
@@ -290,7 +306,7 @@ impl SnapshotSender {
     /// Sends the chunks for which there is room.
     #[inline]
     pub(crate) fn flush(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
-        self.destinations.values_mut().for_each(|destination| destination.send_chunks(ctx, replicas));
+        self.destinations.values_mut().for_each(|d| d.send_chunks(ctx, replicas, self.has_first_copies));
     }
 
     /// Handles an ack. Returns whether the receiver has installed the snapshot.
@@ -324,7 +340,14 @@ impl SnapshotSender {
             (Ok(()), None) if t.has_unsent() && !d.turns.contains(&id) => d.turns.push_back(id),
             (Ok(()), None) => {}
         }
+        if installed_at.is_some() && self.has_first_copies {
+            self.check_first_copies(ctx);
+        }
         installed_at.is_some()
+    }
+
+    fn check_first_copies(&mut self, ctx: &Context) {
+        self.has_first_copies = self.destinations.values().any(|d| d.takes_first_copy(ctx));
     }
 
     /// Handles the notice that the receiver does not take a snapshot now.
@@ -362,6 +385,7 @@ impl SnapshotSender {
             d.check(ctx, replicas);
             !(d.running.is_empty() && d.wanted.is_empty() && d.backoffs.is_empty())
         });
+        self.check_first_copies(ctx);
         self.next_check = (!self.destinations.is_empty()).then(|| ctx.now + CHECK_INTERVAL);
     }
 

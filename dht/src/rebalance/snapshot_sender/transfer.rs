@@ -104,7 +104,7 @@ pub(super) struct OutgoingTransfer {
     pub(super) id: u64,
     partition: PartitionId,
     pub(super) began: Time,
-    is_for_learner: bool,
+    pub(super) purpose: Purpose,
     is_last_copy: bool,
     unacked: VecDeque<UnackedChunk>,
     /// The state of the log when the last chunk was built.
@@ -140,8 +140,8 @@ impl OutgoingTransfer {
             id,
             partition: p.id,
             began: ctx.now,
-            is_for_learner: purpose != Purpose::CatchUp,
-            is_last_copy: purpose.rank() == 0 && is_last_copy(ctx, p),
+            purpose,
+            is_last_copy: purpose == Purpose::FIRST_COPY && is_last_copy(ctx, p),
             unacked: VecDeque::new(),
             snapshot: None,
             acked: 0,
@@ -285,7 +285,8 @@ impl OutgoingTransfer {
             p.log.leader().is_some_and(|leader| leader.id != ctx.me.id)
                 || ctx.member(to).is_live() && ctx.target_members(p.id).iter().all(|n| n.id != to)
         };
-        if ctx.member(to).is_gone() || self.is_for_learner && self.snapshot.is_none() && is_obsolete() {
+        let is_for_learner = self.purpose != Purpose::CatchUp;
+        if ctx.member(to).is_gone() || is_for_learner && self.snapshot.is_none() && is_obsolete() {
             return Err(TransferFault::Interrupted);
         }
         self.check_remainder(ctx, p)?;

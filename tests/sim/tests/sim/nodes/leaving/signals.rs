@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use store::{Change, Condition, Value};
 
 const TEN_SECONDS: Duration = Duration::from_secs(10);
+const LARGE_VALUE_BYTES: usize = 32_000;
 
 /// Writes a value of this size into each partition, and returns the keys.
 fn write_values(h: &mut Hosts, value_bytes: usize) -> Vec<String> {
@@ -40,12 +41,11 @@ fn ring(config: Config, count: u16, is_durable: bool) -> Hosts {
     if is_durable { h.formed_durable(count) } else { h.formed(count) }
 }
 
-/// A ring of six with 2 MB, whose last three hosts share a link of 50 kB/s to the others.
-fn slow_ring(config: Config, is_durable: bool) -> (Hosts, Vec<String>) {
+/// A ring of six with 2 MB, whose last three hosts are to be stopped.
+fn loaded_ring(config: Config, is_durable: bool) -> (Hosts, Vec<String>) {
     let mut h = ring(Config { partitions: 64, ..config }, 6, is_durable);
-    let keys = write_values(&mut h, 32_000);
+    let keys = write_values(&mut h, LARGE_VALUE_BYTES);
     h.advance_ms(2000);
-    h.limit_rate(&[4, 5, 6], &[1, 2, 3], 50_000);
     (h, keys)
 }
 
@@ -53,7 +53,8 @@ fn slow_ring(config: Config, is_durable: bool) -> (Hosts, Vec<String>) {
 #[cfg_attr(not(feature = "gate"), ignore = "slow")]
 fn nodes_stay_for_as_long_as_a_slow_link_needs_for_their_quorums() {
     for is_durable in [false, true] {
-        let (mut h, keys) = slow_ring(Config::default(), is_durable);
+        let (mut h, keys) = loaded_ring(Config::default(), is_durable);
+        h.limit_rate(&[4, 5, 6], &[1, 2, 3], 50_000);
         let (took, unfinished) = stop(&mut h, &[4, 5, 6]);
         assert!(took > TEN_SECONDS, "the link was not the limit: {took:?}");
         assert!(unfinished.iter().all(|u| u.without_quorum == 0), "{unfinished:?}");
@@ -67,14 +68,14 @@ fn nodes_stay_for_as_long_as_a_slow_link_needs_for_their_quorums() {
 #[cfg_attr(not(feature = "gate"), ignore = "slow")]
 fn last_copies_move_first_and_nodes_that_run_out_of_time_give_up_in_turn() {
     let (mut h, keys) =
-        slow_ring(Config { stop_timeout: Duration::from_secs(12), ..Config::default() }, false);
+        loaded_ring(Config { stop_timeout: Duration::from_secs(16), ..Config::default() }, false);
     let staying = [1, 2, 3].map(|host| h.at(host));
-    assert!(
-        h.cluster.memberships().values().any(|m| !staying.iter().any(|id| m.contains(*id))),
-        "no last copy"
-    );
+    let is_last = |m: &&&paxos::Membership| !staying.iter().any(|id| m.contains(*id));
+    let last_copies = h.cluster.memberships().values().filter(is_last).count();
+    assert!(last_copies >= 8, "only {last_copies} last copies");
+    h.limit_rate(&[4, 5, 6], &[1, 2, 3], last_copies * LARGE_VALUE_BYTES / 7);
     let (took, unfinished) = stop(&mut h, &[4, 5, 6]);
-    assert!(took < Duration::from_secs(13) && !unfinished.is_empty(), "{took:?}");
+    assert!(took < Duration::from_secs(17) && !unfinished.is_empty(), "{took:?}");
     h.time_to_read(1, &keys);
 }
 
