@@ -65,6 +65,19 @@ impl<M: Machine> Cluster<M> {
         ReplicationHealth::of(&nodes, without, self.settings.config.partitions, members)
     }
 
+    /// Whether a majority of every partition's newest membership runs, and one of those members leads it.
+    pub fn has_all_quorums(&self) -> bool {
+        let has_quorum = |(id, members): &(&PartitionId, &&Membership)| {
+            let running = members.nodes.iter().filter_map(|n| self.processes.get(&n.id));
+            let replicas: Vec<_> =
+                running.filter_map(|p| p.machine.partitions().find(|p| p.id == **id)).collect();
+            replicas.len() >= members.quorum()
+                && replicas.iter().any(|p| p.log.is_serving() && p.log.members().index == members.index)
+        };
+        ring::to_u64(self.memberships().iter().filter(has_quorum).count())
+            == u64::from(self.settings.config.partitions)
+    }
+
     /// The newest membership that any process knows of each partition.
     pub fn memberships(&self) -> BTreeMap<PartitionId, &Membership> {
         let mut newest: BTreeMap<PartitionId, &Membership> = BTreeMap::new();

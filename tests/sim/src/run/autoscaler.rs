@@ -251,7 +251,7 @@ impl<M: Machine> Run<M> {
         let was_killed = self.stop_all(victims.clone(), grace, is_hasty)?;
         let is_excused = was_killed || self.is_durable() && a.plan.strain == Strain::NearlyFull;
         // A partition needs a moment to drop a member that has announced its end.
-        let has_quorums = |r: &mut Run<M>| r.cluster.replication_health(&BTreeSet::new()).spare_min >= 0;
+        let has_quorums = |r: &mut Run<M>| r.cluster.has_all_quorums();
         if !self.is_in_time(self.settings.failover_time() * 4, has_quorums)? {
             if !is_excused {
                 let why = self.why_not_converged().unwrap_or_default();

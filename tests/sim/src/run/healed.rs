@@ -2,10 +2,11 @@
 
 use super::{HEAL_TIME, Run, TRIES_MAX};
 use crate::collections;
-use crate::history::ClientAction;
+use crate::history::{ClientAction, ClientOutcome};
 use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
 use crate::run_kind::Profile;
+use crate::settings::autoscaler::Strain;
 use crate::workload::Workload;
 use store::Key;
 
@@ -146,7 +147,11 @@ impl<M: Machine> Run<M> {
     pub(super) fn fault_free_operations(&self) -> (u64, u64) {
         let now = self.cluster.now();
         let (mut all, mut answered) = (0, 0);
-        for (_, op) in self.history.iter() {
+        // A ring that was shrunk below its data rightly refuses growth.
+        let may_be_full = self.settings.scaling.as_ref().is_some_and(|s| s.strain == Strain::NearlyFull);
+        let is_refused =
+            |outcome: &ClientOutcome| matches!(outcome, ClientOutcome::Failed(why) if why == "Full");
+        for (_, op) in self.history.iter().filter(|(_, op)| !(may_be_full && is_refused(&op.outcome))) {
             if op.client < self.settings.clients
                 && !self.nemesis.overlaps_outage(op.times.0, op.times.1.unwrap_or(now))
             {
