@@ -54,7 +54,7 @@ fn delays_while_a_node_sends_snapshots_do_not_cost_it_its_leaderships() {
     let (mut h, _) = filled_ring(3);
     h.start(4, &[1], false);
     h.until("the node has joined", |h| h.cluster.serving().len() == 4);
-    h.advance_ms(200);
+    h.step_until("the snapshots have begun", |h| h.stats(3).snapshots_outgoing > 0);
     assert!(!is_degraded_by_delays(&mut h));
 }
 
