@@ -4,12 +4,11 @@ use crate::channel::Channel;
 use crate::error::Error;
 use crate::link::timeout_moving;
 use crate::route::Target;
-use crate::{Answer, Client, Condition, Deleted, Entry, Patch, Value};
+use crate::{Client, Condition, Deleted, Entry, Patch, Value};
 use proto::client_api::{condition_to_wire, value_from_wire, value_to_wire};
 use proto::v1;
 use proto::v1::cluster_client::ClusterClient;
 use proto::v1::collections_client::CollectionsClient;
-use proto::v1::keep_ttl_request::Write;
 use proto::v1::kv_client::KvClient;
 use proto::v1::patch_request::Format;
 use proto::v1::set_ttl_request::Ttl;
@@ -108,13 +107,6 @@ impl Client {
         let request = &set_ttl_request(key, ttl, condition);
         let call = |c| async move { kv(c).set_ttl(request.clone()).await };
         Ok(self.run(Target::Leader(key), false, call).await?.0.into_inner().version)
-    }
-
-    pub(crate) async fn keep_ttl(&self, key: &str, write: &Write) -> Result<Answer, Error> {
-        let call = |c| async move { kv(c).keep_ttl(v1::KeepTtlRequest { write: Some(write.clone()) }).await };
-        let v1::KeepTtlResponse { version, value } =
-            self.run(Target::Leader(key), false, call).await?.0.into_inner();
-        Ok(Answer { version, value: value.and_then(|v| value_from_wire(Some(v)).ok()), existed: true })
     }
 
     /// Removes `key`. A missing key is not an error.
