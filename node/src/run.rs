@@ -164,7 +164,7 @@ impl NodeProcess {
         if let Some(repair) = &repair {
             repair.announce(start.has_peers().await)?;
         }
-        if !settings.is_rehearsal {
+        if !settings.is_rehearsal && !settings.is_dev {
             announce(&setup, mode, node, &sockets);
         }
 
