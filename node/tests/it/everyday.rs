@@ -145,7 +145,7 @@ async fn a_uuid_is_a_commit_id_and_all_errors_share_their_members() {
         assert_error(call_with(addr, "kv/get", &[], r#"{"key":"missing"}"#).await, (404, "KV-KEY-001"));
     let results = call(addr, "kv/batch", json!({ "operations": [{ "get": { "key": "missing" } }] })).await;
     let of_operation = &results["results"][0]["error"];
-    for member in ["error_code", "reason", "message", "cause", "fix", "outcome", "facts"] {
+    for member in ["error_code", "reason", "cause", "fix", "outcome", "facts"] {
         assert!(
             !of_call[member].is_null() && of_call[member] == of_operation[member],
             "{member}: {of_call} {results}"

@@ -3,6 +3,7 @@
 
 use crate::common::folder::Folder;
 use crate::common::launch::{self, wait};
+use crate::routing::count;
 use harness::address::addresses;
 use serde_json::Value as Json;
 use std::collections::BTreeSet;
@@ -27,7 +28,12 @@ fn a_whole_ring_gives_whole_results() {
 fn what_is_left_is_delivered_and_never_taken_for_the_whole() {
     let folder = Folder::new("partial");
     let flags = ["--replication-factor", "1", "--operation-deadline", "1s"];
-    let mut nodes = folder.durable_nodes(&addresses::<3>()).flags(&flags).start_nodes().unwrap();
+    let mut nodes = folder.durable_nodes(&addresses::<3>()).flags(&flags).spawn_nodes().unwrap();
+    launch::wait_fully_replicated(&nodes);
+    wait("each node has its share", || {
+        let is_settled = |node| count(node, "kvnode_partitions_misplaced", "") == 0;
+        nodes.iter().all(|node| is_settled(node) && count(node, "kvnode_partitions_led", "") > 0)
+    });
     let (lost, first) = (nodes.pop().unwrap(), &nodes[0]);
     let run = |line: &str| folder.run_as("", first, line);
     let json = |text: &str| serde_json::from_str::<Json>(text).expect(text);
@@ -36,14 +42,12 @@ fn what_is_left_is_delivered_and_never_taken_for_the_whole() {
         wait("it is written", || run(&format!("put {key} v")).code == Some(0));
         run(&format!("put item v --collection {key}")).ok();
     }
-    let place = |key: &String| run(&format!("locate {key} -o json")).ok();
-    let is_lost = |key: &&String| place(key).contains(&format!("{}:", lost.ip()));
-    wait("the node has its share", || {
-        keys.iter().any(|key| is_lost(&key)) && run("status").out.starts_with("3 nodes")
-    });
+    let place = |key: &String| json(&run(&format!("locate {key} -o json")).ok());
+    let is_lost =
+        |key: &&String| place(key)["replicas"][0]["overlay_address"] == format!("{}:14195", lost.ip());
     let (gone, left): (Vec<_>, Vec<_>) = keys.iter().partition(is_lost);
-    let partitions =
-        BTreeSet::from_iter(gone.iter().map(|key| json(&place(key))["partition"].as_u64().unwrap()));
+    let partitions = BTreeSet::from_iter(gone.iter().map(|key| place(key)["partition"].as_u64().unwrap()));
+    assert!(!gone.is_empty() && !left.is_empty());
     let left = Vec::from_iter(left.into_iter().map(String::as_str)).join("\n");
     drop(lost);
 
