@@ -6,6 +6,7 @@ use crate::common::launch::{self, Requests, eventually};
 use client::{Client, Operation, Value};
 use harness::address::address;
 use harness::process::Node;
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 const KEYS: u64 = 60;
@@ -81,23 +82,30 @@ async fn batches_transactions_and_listings_of_an_ordinary_user_reach_every_node(
     let nodes: [Node; 3] = folder.rooted_ring(&[]);
     let token = folder.root(&nodes[0], "user add shop --write key-").ok();
     let kv = Client::builder([nodes[0].endpoint()]).token(token).connect().await.unwrap();
-    for kind in ["change", "transaction", "get"] {
+    for kind in ["change", "transaction"] {
         let calls =
             || nodes.each_ref().map(|node| count(node, "kvnode_operations_total", &format!("\"{kind}\"")));
         eventually(kind, async || {
             let before = calls();
             for key in 0..KEYS {
                 let add = [Operation::add_on_number(&format!("key-{key}"), &Value::int(1))];
-                match kind {
-                    "change" => drop(kv.batch(&add).await.unwrap()),
-                    "transaction" => drop(kv.commit(&add).await.unwrap()),
-                    _ => drop(kv.list_keys_stale("key-", None, 1, None).await.unwrap()),
+                if kind == "change" {
+                    kv.batch(&add).await.unwrap();
+                } else {
+                    kv.commit(&add).await.unwrap();
                 }
             }
             calls().iter().zip(before).all(|(now, before)| now - before > 3)
         })
         .await;
     }
+    // No metric counts listings, but a refusal names its node.
+    let (too_long, mut asked) = ("key-".repeat(20_000), BTreeSet::new());
+    eventually("listings are spread", async || {
+        asked.insert(kv.list_keys(&too_long, None, 1).await.unwrap_err().detail().unwrap().endpoint.clone());
+        asked.len() == nodes.len()
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
