@@ -14,7 +14,7 @@ use crate::backups::stored::{self, BackupChoice};
 use crate::backups::{file, report};
 use crate::options::ClientOptions;
 use crate::outage;
-use crate::output::{Format, Output, print, print_stderr};
+use crate::output::{Format, Output, is_piped, print, print_stderr};
 use crate::partial::{self, Missing};
 use crate::process::block_on;
 use backup::{Reader, Summary};
@@ -208,6 +208,8 @@ impl Backup {
             output.warnings.push(format!(
                 "this file is not encrypted, so a restore of its directory with the secret is refused: {fix}"
             ));
+        } else if !self.encrypt && !is_piped() && !target.backup_keys().is_empty() {
+            output.notes.push("this file is not encrypted; --encrypt would use the ring's secret".to_owned());
         }
         print(&output, format)
     }
