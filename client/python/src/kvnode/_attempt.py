@@ -76,7 +76,7 @@ class Attempt:
             await self.identify(self.node.expected_id)
 
     async def identify(self, member: str) -> None:
-        """Fails unless the connection leads to this member. Most users may list the members, but not read the status."""
+        """Fails unless the connection leads to this member. Few users may read the status, so it lists members."""
         connection = self.connection
         with _before_sending(self.node):
             if connection.node_id is None:

@@ -105,7 +105,7 @@ class Discovery:
             return (await attempt.exchange(method, b"{}", STEP_TIMEOUT_S, Attempt.finish))[0]
 
     async def _learn_from(self, source: Node) -> bool:
-        """Returns whether the client can use members. It asks only a ready node, since a cut-off one sees no others."""
+        """Returns whether the client can use members. It asks only a ready node: a cut-off one sees no others."""
         nodes = self._nodes
         table = (await self._ask(source, "cluster/members", needs_ready=True))["members"]
         targets = _targets(table, source.target.is_tls)
@@ -125,8 +125,8 @@ class Discovery:
             if time.monotonic() >= deadline or nodes.is_closed:
                 break
             is_due = members[member].has_failed if member in members else len(members) < MEMBERS_MAX
-            if is_due and (node := await self._check(member, targets[member], members.get(member))):
-                members = {**members, member: node}
+            if is_due and (reached := await self._check(member, targets[member], members.get(member))):
+                members = {**members, member: reached}
                 nodes.set_members(members, leaders)
         return True
 

@@ -15,7 +15,7 @@ class Leaders:
         self._ids: list[str] = [ids.get(index, "") for index in view["leaders"]]
         # As in ring/src/partition.rs. The factor is the one that the ring hashes with, and not its number of copies.
         self._slot_length: int = HASHES // view["replication_factor"]
-        self._partition_length = (self._slot_length - 1) // len(self._ids) + 1
+        self._partition_length: int = (self._slot_length - 1) // len(self._ids) + 1
 
     def partition_of(self, key: str) -> int:
         position = int.from_bytes(hashlib.sha256(key.encode()).digest()[:16], "big")
@@ -33,8 +33,9 @@ def routing_key(request: Message) -> str | None:
         return None
     if "operations" in request:
         # A transaction is decided in the partition of its first write.
-        writes = (operation for operation in request["operations"] if "get" not in operation)
-        return _key_in(next(writes, None) or next(iter(request["operations"]), {}))
+        operations: list[Message] = request["operations"]
+        writes = (operation for operation in operations if "get" not in operation)
+        return _key_in(next(writes, operations[0])) if operations else None
     return request.get("collection") or _key_in(request)
 
 

@@ -104,7 +104,7 @@ class Transport:
         return await self._run(method, request, key, effect, timeout_s, attempt_s, is_urgent, Attempt.finish)
 
     async def stream(self, method: str, request: Message) -> Stream:
-        """Opens a stream, and waits for its first message. It is not routed, because a node's watchers share one poll."""
+        """Opens a stream, and waits for its first message. It is not routed: a node's watchers share one poll."""
         stream = await self._run(method, request, None, Effect.READ, self.timeout_s, None, True, Stream.open)
         # A client that only watches must learn about new members too.
         stream.on_message = self._note_use
