@@ -1,79 +1,77 @@
 #!/usr/bin/env python3
-"""A transaction over two keys through gRPC.
+"""Moves 10 from savings to cash through a generated gRPC stub. If a node fails, it never moves the amount twice.
 
     python3 -m venv env
     env/bin/pip install grpcio grpcio-tools
-    env/bin/python grpc_transaction.py [HOST:PORT]
+    KVNODE_TOKEN_FILE=app.credential env/bin/python examples/grpc_transaction.py [HOST:PORT [TIMES]]
 
-Moves 10 from one account to the other. If somebody else changed one of them meanwhile, the commit is aborted,
-nothing was moved, and the whole transaction is done again.
+HOST should resolve to all nodes, and be in their certificates. Leave out the variable if the ring requires no login.
 """
 
+import base64
 import itertools
 import os
-import pathlib
-import random
+import ssl
 import sys
-import time
+import uuid
+from pathlib import Path
 
-import grpc
+import grpc  # type: ignore[import-untyped]
 
-sys.path.append(str(pathlib.Path(__file__).resolve().parent.parent / "proto"))
+PROTO = Path(__file__).resolve().parent.parent / "proto"
+sys.path.append(str(PROTO))
 kv = grpc.protos("kvnode/v1/kv.proto")
 values = grpc.protos("kvnode/v1/value.proto")
 tx, services = grpc.protos_and_services("kvnode/v1/transactions.proto")
 
-ENDPOINT = sys.argv[1] if len(sys.argv) > 1 else "127.0.0.1:8000"
-transactions = services.TransactionsStub(grpc.insecure_channel(ENDPOINT))
+OPTIONS = [
+    ("grpc.service_config", (PROTO / "grpc-service-config.json").read_text()),
+    # Pings close the connection to a silent node, so that its calls are retried at another one.
+    ("grpc.keepalive_time_ms", 5000),
+    ("grpc.keepalive_timeout_ms", 5000),
+    ("grpc.http2.ping_timeout_ms", 5000),
+    ("grpc.http2.max_pings_without_data", 0),
+    ("grpc.max_receive_message_length", 128 << 20),
+]
 
 
-def get(key):
-    return kv.Operation(get=kv.GetRequest(key=key))
+def connect(target: str, credential_file: str | None) -> grpc.Channel:
+    if not credential_file:
+        return grpc.insecure_channel(target, OPTIONS)
+    _kind, token, *authorities, _checksum = Path(credential_file).read_text().strip().split(".")
+    pem = "".join(ssl.DER_cert_to_PEM_cert(base64.urlsafe_b64decode(each + "==")) for each in authorities)
+    tls, login = grpc.ssl_channel_credentials(pem.encode()), grpc.access_token_call_credentials(token)
+    return grpc.secure_channel(target, grpc.composite_channel_credentials(tls, login), OPTIONS)
 
 
-def put(key, number):
+def put(key: str, number: int) -> object:
     return kv.Operation(put=kv.PutRequest(key=key, value=values.Value(integer_value=number)))
 
 
-def execute(log=b"", commit=False, operations=(), conflicts=0):
-    request = tx.ExecuteRequest(log=log, commit=commit, operations=operations, conflicts=conflicts)
-    return transactions.Execute(request, timeout=30)
-
-
-def commit_once(log, operations, conflicts):
-    request = tx.ExecuteRequest(log=log, commit=True, operations=operations, conflicts=conflicts, commit_id=os.urandom(16))
-    deadline = time.monotonic() + 50
-    while (left := deadline - time.monotonic()) > 0:
+def transfer(channel: grpc.Channel, source: str, target: str, amount: int) -> None:
+    execute = services.TransactionsStub(channel).Execute
+    gets = [kv.Operation(get=kv.GetRequest(key=key)) for key in (source, target)]
+    for conflicts in itertools.count():
+        read = execute(tx.ExecuteRequest(operations=gets, conflicts=conflicts))
+        # A missing key has no `get`, and so counts as 0.
+        have, had = (result.get.value.integer_value for result in read.results)
+        puts = [put(source, have - amount), put(target, had + amount)]
+        # The channel may send this several times. The id makes sure that it is applied at most once.
+        commit = tx.ExecuteRequest(
+            log=read.log, operations=puts, commit=True, commit_id=uuid.uuid4().bytes, conflicts=conflicts
+        )
         try:
-            return transactions.Execute(request, timeout=min(left, 10)).committed
+            done = execute(commit)
         except grpc.RpcError as error:
             if error.code() == grpc.StatusCode.ABORTED:
-                raise
-            is_lost = error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNKNOWN)
-            if not is_lost or "KV-TX-005" in error.details():
-                raise RuntimeError("it is not known whether the transfer was done") from error
-        request.repeated_commit = True
-        time.sleep(0.1)
-    raise RuntimeError("it is not known whether the transfer was done")
+                continue
+            raise RuntimeError("it is not known whether the amount was moved") from error
+        if not done.committed:
+            raise RuntimeError(f"nothing was moved, because the operation on {done.failed_key} failed")
+        print(f"{source}: {have - amount}, {target}: {had + amount}", flush=True)
+        return
 
 
-def transfer(source, target, amount):
-    for conflicts in itertools.count():
-        read = execute(operations=[get(source), get(target)], conflicts=conflicts)
-        have, had = (result.get.value.integer_value for result in read.results)
-        if have < amount:
-            return False
-        try:
-            # Nothing was locked: the log says what was read, and goes back with the writes.
-            return commit_once(read.log, [put(source, have - amount), put(target, had + amount)], conflicts)
-        except grpc.RpcError as error:
-            if error.code() != grpc.StatusCode.ABORTED:
-                raise
-
-
-run = random.randrange(10**9)
-savings, cash = f"savings-{run}", f"cash-{run}"
-execute(commit=True, operations=[put(savings, 100), put(cash, 0)])
-moved = transfer(savings, cash, 10)
-left = [r.get.value.integer_value for r in execute(commit=True, operations=[get(savings), get(cash)]).results]
-print(f"moved: {moved}, savings: {left[0]}, cash: {left[1]}")
+with connect(sys.argv[1] if len(sys.argv) > 1 else "127.0.0.1:8000", os.environ.get("KVNODE_TOKEN_FILE")) as opened:
+    for _ in range(int(sys.argv[2]) if len(sys.argv) > 2 else 1):
+        transfer(opened, "savings", "cash", 10)

@@ -1,9 +1,8 @@
-"""Killed and paused nodes, and faulty networks."""
+"""Faults of nodes and networks, beyond those that the system tests `client_faults` check for all clients."""
 
 import collections
 import http.server
 import itertools
-import multiprocessing
 import socket
 import threading
 import time
@@ -82,16 +81,6 @@ class Nodes(Case):
         self.assertFalse(lock.is_lost)
 
     @slow
-    def test_a_paused_node_is_left_by_writes_watches_and_leases(self):
-        ring = self.own_ring()
-        kv, watcher, holder = (self.client(ring.endpoints) for _ in range(3))
-        watches = [watcher.watch("key"), watcher.collection("jobs").watch()]
-        with holder.lock("leader") as lock, ring.paused(0):
-            self.assertEqual((kv.incr("key"), kv.collection("jobs").incr("key")), (1, 1))
-            self.assertEqual([take(watch, 1) for watch in watches], [[("key", 1)]] * 2)
-            self.assertFalse(lock.wait_lost(12))
-
-    @slow
     def test_without_a_quorum_calls_fail_and_locks_are_lost(self):
         ring = self.own_ring()
         kv = self.client(ring.endpoints)
@@ -138,33 +127,6 @@ class Network(Case):
         """A client that prefers a proxy, and could fail over."""
         proxy = self.proxy()
         return proxy, self.client([proxy.endpoint, shared_ring().endpoints[1]])
-
-    def test_a_write_whose_response_is_lost_is_unknown_and_not_repeated(self):
-        proxy, kv = self.through_proxy()
-        proxy.lose_response_to = b'"by"'
-        with self.fails(kvnode.OutcomeUnknownError, "KV-CONN-003"):
-            kv.incr(self.name)
-        self.assertEqual(kv.get(self.name), 1)
-
-    def test_a_read_whose_response_is_lost_is_repeated(self):
-        proxy, kv = self.through_proxy()
-        kv.put(self.name, 1)
-        proxy.lose_response_to = b'"key"'
-        self.assertEqual((kv.get(self.name), proxy.losses), (1, 1))
-
-    def test_a_lost_commit_is_applied_exactly_once(self):
-        for fault, runs in (("lose_response_to", [0]), ("lose_request", [1, 1])):
-            proxy, kv = self.through_proxy()
-            setattr(proxy, fault, b"commit_id")
-            seen = []
-
-            def body(tx, seen=seen):
-                seen.append(tx.get(self.name, 0))
-                tx.put(self.name, seen[-1] + 1)
-
-            kv.transaction(body)
-            self.assertEqual((kv.get(self.name), proxy.losses), (runs[0] + 1, 1))
-            self.assertIn(seen, (runs, runs[:1]))
 
     @slow
     def test_a_silent_node_is_left_long_before_any_timeout(self):
@@ -301,18 +263,3 @@ class Network(Case):
         self.assertEqual(len(posts), 1)
         with self.fails(kvnode.UnavailableError, "KV-CONN-002"):
             kv.get("key")
-
-    def test_a_forked_child_shares_no_connection_and_no_lock(self):
-        self.needs_blocking_client()
-        kv = self.client()
-        lock = kv.lock(self.name)
-
-        def count(key):
-            assert [kv.incr(self.name + key) for _ in range(30)] == list(range(1, 31))
-
-        child = multiprocessing.get_context("fork").Process(target=lambda: (count("child"), kv.close()), daemon=True)
-        child.start()
-        count("parent")
-        child.join(TIMEOUT_S)
-        self.assertEqual(child.exitcode, 0)
-        self.assertIsNotNone(kv.collection("locks").entry(lock.key))

@@ -11,6 +11,8 @@ pub(crate) const CASES: &[&str] = &[
     // Each protocol, with its real client or against its original.
     "languages::the_python_examples_survive_the_loss_of_their_node",
     "languages::the_python_package_passes_its_tests",
+    "client_faults::a_killed_node",
+    "client_faults::only_a_single_write",
     "scalaris::the_suites_of_its_clients_pass",
     "erlang::erl_calls_every_function",
     "etcd::random_calls_are_answered_as_etcd_does",

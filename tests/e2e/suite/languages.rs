@@ -1,11 +1,12 @@
 //! The Python package, and the examples of `docs/guide/clients.md` against a ring that loses the node that they use.
 
-use harness::binary::{BINARY_VARIABLE, empty_scratch, kvnode, scratch, workspace};
+use harness::binary::{BINARY_VARIABLE, kvnode, scratch, target_dir, workspace};
 use harness::daemon::{Daemon, output};
 use harness::poll::{ensure, until};
 use harness::process::Node;
 use harness::python::{GRPC, interpreter};
 use harness::{Res, Ring, cli, scope};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -20,11 +21,28 @@ const TRANSFERS: usize = 6;
 /// Makes the command for an example, without its arguments.
 type Example<'a> = &'a dyn Fn(&str) -> Command;
 
+/// Go in GOPATH mode, with the folder, the cache and the race detector of `.ci/go`, so that gRPC is compiled only once.
+fn go_build() -> Command {
+    let (mut go, root) = (Command::new("go"), target_dir().join("go"));
+    go.env("GO111MODULE", "off").env("GOPATH", format!("{}:{GO_LIBRARIES}", root.display()));
+    go.env("GOCACHE", root.join("cache")).args(["build", "-race"]);
+    go
+}
+
+/// It also compiles gRPC, which would otherwise starve the running cases.
 pub(crate) fn go_missing() -> Option<String> {
-    let programs = [["go", "version"], ["protoc", "--version"], ["protoc-gen-go", "--version"]];
-    let has_grpc = Path::new(GO_LIBRARIES).join("src/google.golang.org/grpc").exists();
-    let program = programs.iter().find_map(|[program, flag]| output(Command::new(program).arg(flag)).err());
-    program.or_else(|| (!has_grpc).then(|| format!("there is no gRPC library in {GO_LIBRARIES}")))
+    let python = output(Command::new("python3").arg("--version"));
+    python.and_then(|_| output(go_build().arg("google.golang.org/grpc"))).err()
+}
+
+/// Builds a program that imports the Go package.
+pub(crate) fn build_go(name: &str, sources: &[PathBuf]) -> Res<PathBuf> {
+    let (folder, program) = (target_dir().join("go/src"), scratch("go")?.join(name));
+    let link = |()| std::os::unix::fs::symlink(workspace().join("client/go"), folder.join("kvnode"));
+    match std::fs::create_dir_all(&folder).and_then(link) {
+        Err(e) if e.kind() != ErrorKind::AlreadyExists => Err(format!("cannot link the Go package: {e}")),
+        Ok(()) | Err(_) => output(go_build().arg("-o").arg(&program).args(sources)).map(|_| program),
+    }
 }
 
 fn files(folder: &str) -> Res<Vec<PathBuf>> {
@@ -34,7 +52,7 @@ fn files(folder: &str) -> Res<Vec<PathBuf>> {
 }
 
 /// Runs `protoc` with these generators.
-fn generate(protoc: &mut Command, generators: &[&str], out: &Path) -> Res<String> {
+pub(crate) fn generate(protoc: &mut Command, generators: &[&str], out: &Path) -> Res<String> {
     protoc.args(generators.iter().map(|name| format!("--{name}_out={}", out.display())));
     output(protoc.arg("-I").arg(workspace().join("proto")).args(files("proto/kvnode/v1")?))
 }
@@ -75,20 +93,11 @@ pub(crate) fn python() -> Res<()> {
 }
 
 pub(crate) fn go() -> Res<()> {
-    let (root, source) = (empty_scratch("go")?, scratch("go/src/example")?);
-    for file in files("examples/go")?.iter().filter(|file| file.extension().is_some_and(|e| e == "go")) {
-        let copy = source.join(file.file_name().unwrap_or_default());
-        std::fs::copy(file, copy).map_err(|e| format!("cannot copy {}: {e}", file.display()))?;
-    }
-    std::os::unix::fs::symlink(workspace().join("client/go"), root.join("src/kvnode"))
-        .map_err(|e| format!("cannot link the Go package: {e}"))?;
-    for action in ["vet", "build"] {
-        let mut go = Command::new("go");
-        go.env("GO111MODULE", "off").env("GOPATH", format!("{}:{GO_LIBRARIES}", root.display()));
-        output(go.env("GOCACHE", root.join("cache")).current_dir(&source).arg(action))?;
-    }
+    let mut sources = files("examples/go")?;
+    sources.retain(|file| file.extension().is_some_and(|extension| extension == "go"));
+    let example = build_go("example", &sources)?;
     run_examples(&|name| {
-        let mut command = Command::new(source.join("example"));
+        let mut command = Command::new(&example);
         command.arg(name);
         command
     })

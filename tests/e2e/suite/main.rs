@@ -8,6 +8,7 @@ mod backlog;
 mod backup;
 mod browser;
 mod budget;
+mod client_faults;
 mod clocks;
 mod compatibility;
 mod connections;
@@ -53,13 +54,13 @@ mod production;
 mod reflection;
 mod rejoin;
 mod resolvers;
-mod retrying_proxy;
 mod runner;
 mod scalaris;
 mod scalaris_clients;
 mod scaling;
 mod stale_reads;
 mod status_counts;
+mod stubs;
 mod upgrade_paths;
 mod usage_errors;
 mod users_file;
@@ -86,7 +87,7 @@ enum Need {
     Bucket(&'static Need),
     /// A private network.
     Network,
-    /// A private network, HAProxy and Python.
+    /// A private network, HAProxy, Go and Python.
     Haproxy,
     /// Private mounts, and loop devices with each file system.
     FileSystems,
@@ -120,8 +121,10 @@ enum Need {
     SystemdAndPrevious,
     /// Python with the gRPC packages, and the build backend of kvnode's own.
     Python,
-    /// Go with its gRPC library and generators.
+    /// Go with its gRPC library, and Python.
     Go,
+    /// A private network, Node.js, and gRPC for Python and Java.
+    Stubs,
     /// Python with the schemas of Kubernetes.
     Manifests,
     /// The same, and `kubectl`.
@@ -176,6 +179,7 @@ impl Need {
             self,
             Need::Network
                 | Need::Haproxy
+                | Need::Stubs
                 | Need::FileSystems
                 | Need::Faults
                 | Need::FaultsAndRelease(_)
@@ -280,15 +284,45 @@ const CASES: &[Case] = &[
     concurrent("scalaris::the_suites_of_its_clients_pass", scalaris::clients, Need::Nothing),
     concurrent("scalaris::shutdown_vm_stops_the_process", scalaris::shutdown_vm, Need::Nothing),
     concurrent("scalaris::the_example_transfers_atomically", scalaris::example, Need::Nothing),
-    concurrent("scalaris::the_grpc_example_transfers_atomically", scalaris::grpc_example, Need::Python),
     concurrent(
         "languages::the_python_examples_survive_the_loss_of_their_node",
         languages::python,
         Need::Python,
     ),
     concurrent("languages::the_python_package_passes_its_tests", languages::python_package, Need::Python),
-    // It compiles gRPC, which would starve other cases.
-    case("languages::the_go_examples_survive_the_loss_of_their_node", languages::go, Need::Go),
+    concurrent("languages::the_go_examples_survive_the_loss_of_their_node", languages::go, Need::Go),
+    concurrent(
+        "client_faults::a_killed_node_loses_nothing_and_applies_nothing_twice",
+        client_faults::killed,
+        Need::Go,
+    ),
+    concurrent("client_faults::a_silent_node_is_left", client_faults::silent, Need::Go),
+    concurrent("client_faults::clients_follow_nodes_to_new_addresses", client_faults::moved, Need::Go),
+    concurrent(
+        "client_faults::only_a_single_write_stays_unknown_after_a_lost_message",
+        client_faults::lost_messages,
+        Need::Go,
+    ),
+    concurrent("client_faults::clients_carry_on_after_a_restore", client_faults::restore, Need::Go),
+    concurrent(
+        "client_faults::a_rotated_credential_needs_no_restart",
+        client_faults::rotated_credential,
+        Need::Go,
+    ),
+    concurrent(
+        "client_faults::a_cancelled_call_leaves_no_lock_and_no_half_transfer",
+        client_faults::cancellation,
+        Need::Go,
+    ),
+    concurrent("client_faults::a_forked_child_shares_nothing_with_its_parent", client_faults::fork, Need::Go),
+    case(
+        "client_faults::a_retrying_proxy_applies_no_transfer_twice",
+        client_faults::retrying_proxy,
+        Need::Haproxy,
+    ),
+    concurrent("stubs::python_fails_over_with_the_service_configuration", stubs::python, Need::Stubs),
+    case("stubs::java_fails_over_with_the_service_configuration", stubs::java, Need::Stubs),
+    concurrent("stubs::fetch_fails_over_with_commit_ids", stubs::fetch, Need::Stubs),
     concurrent("languages::java_classes_keep_their_names", languages::java_names, Need::Protoc),
     concurrent("reflection::a_client_discovers_the_api", reflection::learns, Need::Python),
     case("connections::grpcio_sees_no_error_when_a_node_stops", connections::grpcio, Need::Python),
@@ -356,11 +390,6 @@ const CASES: &[Case] = &[
         "dns::answers_continue_with_two_of_three_nodes_down",
         dns_outages::two_of_three,
         Need::Dns(&[]),
-    ),
-    case(
-        "retrying_proxy::transfers_keep_their_total_and_their_count",
-        retrying_proxy::transfers,
-        Need::Haproxy,
     ),
     case("dns::a_cut_off_node_without_a_replica_answers", dns_outages::one_of_seven, Need::Dns(&[])),
     concurrent(
@@ -627,7 +656,9 @@ fn unmet(need: Need) -> Option<String> {
         Need::Minio => backup::protected::missing(),
         Need::Bucket(need) => harness::s3::missing().or_else(|| unmet(*need)),
         Need::Network => machines::network_missing(),
-        Need::Haproxy => etcd::missing("haproxy", "-v").or_else(machines::network_missing),
+        Need::Haproxy => {
+            etcd::missing("haproxy", "-v").or_else(machines::network_missing).or_else(languages::go_missing)
+        }
         Need::FileSystems => file_systems::missing(),
         Need::Faults => network::missing(),
         Need::FaultsAndRelease(release) => network::missing().or_else(|| release::missing(release)),
@@ -645,6 +676,7 @@ fn unmet(need: Need) -> Option<String> {
         Need::SystemdAndPrevious => machines::systemd_missing().or_else(|| release::previous_program().err()),
         Need::Python => interpreter(GRPC).err(),
         Need::Go => languages::go_missing(),
+        Need::Stubs => stubs::missing(),
         Need::Manifests => interpreter(MANIFESTS).err(),
         Need::Kustomize => etcd::missing("kubectl", "--help").or_else(|| unmet(Need::Manifests)),
         Need::Browser => browser::missing().or_else(|| interpreter(BROWSER).err()),

@@ -5,7 +5,7 @@ use harness::grpc::Grpc;
 use harness::load::Client;
 use harness::poll::{ensure, until};
 use harness::process::Node;
-use harness::{Res, Ring, binary, http, python};
+use harness::{Res, Ring, binary, http};
 use std::net::SocketAddr;
 use std::process::Command;
 use std::thread;
@@ -199,15 +199,6 @@ pub(crate) fn shutdown_vm() -> Res<()> {
     ensure(status.success(), || format!("it ended with {status} after {took:?}"))?;
     let Some(first) = nodes.first() else { return Err("two nodes".to_owned()) };
     expect(first, "tx", "read", r#"["kept"]"#, r#"{"status":"ok","value":{"type":"as_is","value":7}}"#)
-}
-
-/// The gRPC script for new users.
-pub(crate) fn grpc_example() -> Res<()> {
-    let nodes = Ring::processes(3).start_nodes()?;
-    let Some(node) = nodes.last() else { return Err("three nodes".to_owned()) };
-    let script = binary::workspace().join("examples").join("grpc_transaction.py");
-    let printed = python::run(&python::interpreter(python::GRPC)?, &script, &[&node.endpoint()])?;
-    ensure(printed == "moved: True, savings: 90, cash: 10\n", || printed)
 }
 
 /// The script for new users that needs nothing but Python, at two nodes.

@@ -1,0 +1,124 @@
+"""The driver of both Python clients; see driver.rs. Arguments: Python|Asyncio ENDPOINTS CREDENTIAL_FILE.
+
+It cancels a blocking call with an exception from a signal handler, and an asynchronous one by cancelling its task.
+"""
+
+import asyncio
+import contextlib
+import inspect
+import logging
+import os
+import signal
+import sys
+
+import kvnode
+import kvnode.aio
+from kvnode import Operation
+
+IS_ASYNC = sys.argv[1] == "Asyncio"
+kv = (kvnode.aio.Client if IS_ASYNC else kvnode.Client)(sys.argv[2], token_file=sys.argv[3] or None)
+opened = {}
+
+
+class Interrupted(BaseException):
+    pass
+
+
+async def result(call):
+    return await call if inspect.isawaitable(call) else call
+
+
+def move(tx, keys, values):
+    for key, value, change in zip(keys, values, (-1, 1), strict=True):
+        tx.put(key, value + change)
+
+
+async def move_async(tx, keys):
+    move(tx, keys, await tx.get_many(keys, 0))
+
+
+def interrupt(_number, frame):
+    # The package cannot protect the first instruction of a `with` block's entry and exit, nor this file's code.
+    if frame.f_code.co_name == "guarded" or frame.f_globals is globals():
+        signal.setitimer(signal.ITIMER_REAL, 1e-4)
+    else:
+        raise Interrupted
+
+
+async def cancel(delay_s, words):
+    if IS_ASYNC:
+        task = asyncio.create_task(execute(words))
+        asyncio.get_running_loop().call_later(delay_s, task.cancel)
+        return await task
+    signal.signal(signal.SIGALRM, interrupt)
+    try:
+        signal.setitimer(signal.ITIMER_REAL, delay_s)
+        return await execute(words)
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+        signal.signal(signal.SIGALRM, lambda *_: None)
+
+
+def fork():
+    if child := os.fork():
+        assert os.waitpid(child, 0)[1] == 0
+
+
+async def execute(words):
+    match words:
+        case ["get", key]:
+            return await result(kv.get(key, 0))
+        case ["add", key]:
+            await result(kv.incr(key))
+        case ["transfer", *keys] if IS_ASYNC:
+            await kv.transaction(lambda tx: move_async(tx, keys))
+        case ["transfer", *keys]:
+            kv.transaction(lambda tx: move(tx, keys, tx.get_many(keys, 0)))
+        case ["commit", source, target, receipt]:
+            operations = [Operation.put(receipt, 1, if_absent=True), Operation.incr(source, -1), Operation.incr(target)]
+            await result(kv.commit(operations))
+        case ["locked", name] if IS_ASYNC:
+            async with kv.lock(name, ttl=3600):
+                pass
+        case ["locked", name]:
+            with kv.lock(name, ttl=3600):
+                pass
+        case ["lock", name, ttl]:
+            opened["lock"] = await result(kv.lock(name, ttl=int(ttl)))
+        case ["held"]:
+            return "false" if opened["lock"].is_lost else "true"
+        case ["watch", name]:
+            opened["watch"] = await result(kv.collection(name).watch())
+        case ["next"]:
+            return (await result(opened["watch"].poll())).key
+        case ["cancel", microseconds, *rest]:
+            return await cancel(int(microseconds) / 1e6, rest)
+        case ["fork"]:
+            # The child answers this command, and the parent answers the child's `exit`.
+            fork()
+        case ["exit"]:
+            kv.close()
+            os._exit(0)
+        case _:
+            raise ValueError(f"{words} is no command")
+    return ""
+
+
+async def serve():
+    while line := await asyncio.to_thread(sys.stdin.readline) if IS_ASYNC else sys.stdin.readline():
+        try:
+            answer = f"ok {await execute(line.split())}"
+        except kvnode.NotAppliedError as error:
+            answer = f"not-applied {error!r}"
+        except (kvnode.OutcomeUnknownError, asyncio.CancelledError, Interrupted) as error:
+            answer = f"unknown {error!r}"
+        print(answer, flush=True)
+
+
+logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")
+if IS_ASYNC:
+    asyncio.run(serve())
+else:
+    # Nothing suspends, so it needs no event loop, which would not survive a fork.
+    with contextlib.suppress(StopIteration):
+        serve().send(None)

@@ -1,0 +1,107 @@
+//! A TCP proxy that loses one request or its response, and closes that connection. It knows no protocol.
+
+use harness::Res;
+use harness::address::loopback;
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::{sleep, spawn};
+use std::time::Duration;
+
+/// How long the node gets for a request whose response is lost.
+const RESPONSE_TIME: Duration = Duration::from_millis(300);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Loss {
+    Request,
+    Response,
+}
+
+struct Trap {
+    loss: Loss,
+    marker: String,
+    /// How many requests with the marker still pass.
+    passing: usize,
+}
+
+#[derive(Clone)]
+pub(super) struct LossyProxy {
+    address: SocketAddr,
+    trap: Arc<Mutex<Option<Trap>>>,
+}
+
+impl LossyProxy {
+    /// It runs until the process ends.
+    pub(super) fn start(node: SocketAddr) -> Res<LossyProxy> {
+        let failed = |e: io::Error| format!("cannot start a proxy: {e}");
+        let listener = TcpListener::bind((loopback(1), 0)).map_err(failed)?;
+        let proxy = LossyProxy { address: listener.local_addr().map_err(failed)?, trap: Arc::default() };
+        let shared = proxy.clone();
+        spawn(move || {
+            for client in listener.incoming().map_while(Result::ok) {
+                let proxy = shared.clone();
+                spawn(move || proxy.serve(&client, &TcpStream::connect(node)?));
+            }
+        });
+        Ok(proxy)
+    }
+
+    pub(super) fn endpoint(&self) -> String {
+        self.address.to_string()
+    }
+
+    fn trap(&self) -> MutexGuard<'_, Option<Trap>> {
+        self.trap.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The loss hits a request that contains `marker`, after `passing` such requests.
+    pub(super) fn arm(&self, loss: Loss, marker: &str, passing: usize) {
+        *self.trap() = Some(Trap { loss, marker: marker.to_owned(), passing });
+    }
+
+    /// Returns whether the loss has happened.
+    pub(super) fn disarm(&self) -> bool {
+        self.trap().take().is_none()
+    }
+
+    fn loss_of(&self, request: &[u8]) -> Option<Loss> {
+        let is_hit = |trap: &mut Trap| {
+            let has_marker = request.windows(trap.marker.len()).any(|bytes| bytes == trap.marker.as_bytes());
+            let is_hit = has_marker && trap.passing == 0;
+            trap.passing = trap.passing.saturating_sub(usize::from(has_marker));
+            is_hit
+        };
+        self.trap().take_if(is_hit).map(|trap| trap.loss)
+    }
+
+    fn serve(&self, client: &TcpStream, node: &TcpStream) -> io::Result<()> {
+        let is_muted = AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                copy(node, client, |part| (if is_muted.load(SeqCst) { 0 } else { part.len() }, true))
+            });
+            copy(client, node, |part| match self.loss_of(part) {
+                None => (part.len(), true),
+                Some(loss) => {
+                    is_muted.store(true, SeqCst);
+                    (if loss == Loss::Response { part.len() } else { 0 }, false)
+                }
+            })
+        })
+    }
+}
+
+/// `decide` returns how many bytes of a part pass, and whether the connection stays open.
+fn copy(mut from: &TcpStream, mut to: &TcpStream, decide: impl Fn(&[u8]) -> (usize, bool)) -> io::Result<()> {
+    to.set_nodelay(true)?;
+    let mut buffer = vec![0; 1 << 16];
+    while let Ok(count @ 1..) = from.read(&mut buffer) {
+        let (passing, stays_open) = decide(&buffer[..count]);
+        if to.write_all(&buffer[..passing]).is_err() || !stays_open {
+            sleep(RESPONSE_TIME);
+            break;
+        }
+    }
+    from.shutdown(Shutdown::Both).and(to.shutdown(Shutdown::Both))
+}

@@ -1,0 +1,99 @@
+//! The [driver](super::driver) of the Rust client. It cancels a call by dropping its future.
+
+use client::{Client, Condition, Data, Entry, Error, Lock, Operation, Outcome, Span, Value, Watch};
+use harness::Res;
+use std::io::{BufRead, BufReader, PipeReader, PipeWriter, Write};
+use std::time::Duration;
+use tokio::time::timeout;
+
+struct State {
+    kv: Client,
+    lock: Option<Lock>,
+    watch: Option<Watch>,
+}
+
+fn number(entry: Option<&Entry>) -> i64 {
+    let Some(Data::Int(number)) = entry.map(|entry| entry.value.decode()) else { return 0 };
+    i64::try_from(number).unwrap_or(0)
+}
+
+fn whole(text: &str) -> u64 {
+    text.parse().expect("the scenarios send numbers")
+}
+
+impl State {
+    async fn execute(&mut self, words: &[&str]) -> Result<String, Error> {
+        let (kv, locks) = (&self.kv, self.kv.collection("locks"));
+        match *words {
+            ["get", key] => return Ok(number(kv.get(key).await?.as_ref()).to_string()),
+            ["add", key] => drop(kv.add_on_number(key, Value::int(1)).await?),
+            ["transfer", from, to] => {
+                kv.transaction(|tx| async move {
+                    let read = tx.get_many([from, to]).await?;
+                    tx.put(from, &Value::int(number(read[0].as_ref()) - 1)).await?;
+                    tx.put(to, &Value::int(number(read[1].as_ref()) + 1)).await
+                })
+                .await?;
+            }
+            ["commit", from, to, receipt] => {
+                let operations = [
+                    Operation::put(receipt, &Value::int(1), Condition::Absent),
+                    Operation::add_on_number(from, &Value::int(-1)),
+                    Operation::add_on_number(to, &Value::int(1)),
+                ];
+                kv.commit(&operations).await?;
+            }
+            ["locked", name] => locks.lock(name, Duration::from_secs(3600)).await?.unlock().await?,
+            ["lock", name, ttl] => self.lock = Some(locks.lock(name, Duration::from_secs(whole(ttl))).await?),
+            ["held"] => {
+                let lost = self.lock.as_ref().expect("it has a lock").lost();
+                return Ok(timeout(Duration::from_millis(10), lost).await.is_err().to_string());
+            }
+            ["watch", name] => self.watch = Some(kv.collection(name).watch(Span::prefix(""), None).await?),
+            ["next"] => loop {
+                let revision = self.watch.as_mut().expect("it has a watch").next().await?;
+                if let Some(event) = revision.events.first() {
+                    return Ok(event.item.key.clone());
+                }
+            },
+            _ => panic!("{words:?} is no command"),
+        }
+        Ok(String::new())
+    }
+
+    async fn answer(&mut self, line: &str) -> String {
+        let words: Vec<&str> = line.split(' ').collect();
+        let result = match words.as_slice() {
+            ["cancel", delay, rest @ ..] => {
+                timeout(Duration::from_micros(whole(delay)), self.execute(rest)).await
+            }
+            all => Ok(self.execute(all).await),
+        };
+        match result {
+            Ok(Ok(value)) => format!("ok {value}"),
+            Ok(Err(error)) if error.outcome() == Outcome::NotDone => format!("not-applied {error:?}"),
+            Ok(Err(error)) => format!("unknown {error:?}"),
+            Err(_) => "unknown cancelled".to_owned(),
+        }
+    }
+}
+
+/// The thread ends with its input.
+pub(super) fn spawn(
+    endpoints: &str,
+    credential: Option<String>,
+    input: PipeReader,
+    mut output: PipeWriter,
+) -> Res<()> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    let runtime = runtime.map_err(|e| e.to_string())?;
+    let builder =
+        credential.into_iter().fold(Client::builder(endpoints.split(',')), client::Builder::token_file);
+    let kv = runtime.block_on(builder.connect()).map_err(|e| e.to_string())?;
+    std::thread::spawn(move || {
+        let mut state = State { kv, lock: None, watch: None };
+        let mut lines = BufReader::new(input).lines().map_while(Result::ok);
+        lines.try_for_each(|line| writeln!(output, "{}", runtime.block_on(state.answer(&line))))
+    });
+    Ok(())
+}

@@ -1,0 +1,141 @@
+//! A durable ring as its operator sees it: it may have a secret, and its nodes may change their addresses.
+
+use harness::address::loopback;
+use harness::binary::{empty_scratch, scratch};
+use harness::poll::{ensure, until};
+use harness::process::Node;
+use harness::{Res, Ring, cli};
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::thread::sleep;
+use std::time::Duration;
+
+pub(crate) use harness::ring::NODES;
+
+/// The limit on anything that should happen soon.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(90);
+/// The file of the user `app`, who may write all keys.
+pub(crate) const CREDENTIAL: &str = "app.credential";
+const SECRET: &str = "ring.secret";
+/// Each check starts the command line.
+const CHECK_PAUSE: Duration = Duration::from_millis(300);
+
+pub(crate) struct Site {
+    folder: PathBuf,
+    pub(crate) ips: [Ipv4Addr; NODES],
+    nodes: [Option<Node>; NODES],
+    flags: Vec<&'static str>,
+    is_secured: bool,
+}
+
+impl Site {
+    pub(crate) fn start(flags: &[&'static str]) -> Res<Site> {
+        Site::start_with(flags, false)
+    }
+
+    pub(crate) fn start_secured(flags: &[&'static str]) -> Res<Site> {
+        let site = Site::start_with(flags, true)?;
+        site.replace_credential(&site.run(&["user", "add", "app", "--write", "", "--credential"])?)?;
+        Ok(site)
+    }
+
+    fn start_with(flags: &[&'static str], is_secured: bool) -> Res<Site> {
+        let (folder, ips) = (empty_scratch("site")?, [2, 3, 4].map(loopback));
+        let mut site = Site { folder, ips, nodes: [const { None }; NODES], flags: Vec::new(), is_secured };
+        if is_secured {
+            cli::run(&["secret", "new", &site.path(SECRET)])?;
+        }
+        site.recreate(flags)?;
+        site.wait_healthy().map(|()| site)
+    }
+
+    /// Replaces the ring by an empty one with further flags, and does not wait for it.
+    pub(crate) fn recreate(&mut self, flags: &[&'static str]) -> Res<()> {
+        self.nodes.fill_with(|| None);
+        self.flags.extend(flags);
+        empty_scratch("data")?;
+        (0..NODES).try_for_each(|index| self.spawn(index))
+    }
+
+    fn spawn(&mut self, index: usize) -> Res<()> {
+        let (data, secret) = (scratch(&format!("data/{index}"))?, self.path(SECRET));
+        let node =
+            Ring::at(&[self.ips[index]]).flags(&self.flags).flags(&["--data-dir", &data.to_string_lossy()]);
+        let node = node.env(&[("WIRE_TEST_PARTITIONS", "16"), ("WIRE_TEST_SKIP_PROBATION", "1")]);
+        let node = if self.is_secured { node.flags(&["--secret-file", &secret]) } else { node };
+        self.nodes[index] = Some(node.join(&self.ips)?);
+        Ok(())
+    }
+
+    pub(crate) fn path(&self, name: &str) -> String {
+        self.folder.join(name).to_string_lossy().into_owned()
+    }
+
+    pub(crate) fn credential(&self) -> Option<String> {
+        self.is_secured.then(|| self.path(CREDENTIAL))
+    }
+
+    pub(crate) fn replace_credential(&self, line: &str) -> Res<()> {
+        let new = self.path("new.credential");
+        let replaced = std::fs::write(&new, line).and_then(|()| std::fs::rename(&new, self.path(CREDENTIAL)));
+        replaced.map_err(|e| format!("cannot write the credential: {e}"))
+    }
+
+    pub(crate) fn endpoints(&self) -> String {
+        self.nodes.iter().flatten().map(Node::endpoint).collect::<Vec<_>>().join(",")
+    }
+
+    pub(crate) fn node(&self, index: usize) -> Res<&Node> {
+        self.nodes[index].as_ref().ok_or_else(|| format!("node {index} does not run"))
+    }
+
+    pub(crate) fn kill(&mut self, index: usize) -> Res<()> {
+        self.nodes[index].take().ok_or_else(|| format!("node {index} does not run"))?.kill()
+    }
+
+    /// Starts a killed node, and waits until the ring is healthy.
+    pub(crate) fn restart(&mut self, index: usize) -> Res<()> {
+        self.restart_at(index, self.ips[index])
+    }
+
+    pub(crate) fn restart_at(&mut self, index: usize, ip: Ipv4Addr) -> Res<()> {
+        self.ips[index] = ip;
+        self.spawn(index)?;
+        self.wait_healthy()
+    }
+
+    fn output(&self, args: &[&str]) -> Res<cli::Output> {
+        let (endpoints, secret) = (self.endpoints(), self.path(SECRET));
+        let mut env = vec![("KVNODE_ENDPOINT", endpoints.as_str())];
+        env.extend(self.is_secured.then_some(("KVNODE_SECRET_FILE", secret.as_str())));
+        cli::run_with(args, &env)
+    }
+
+    /// Runs a command as the administrator, and returns its output.
+    pub(crate) fn run(&self, args: &[&str]) -> Res<String> {
+        let out = self.output(args)?;
+        ensure(out.code == Some(0), || format!("kvnode {args:?} gave {out:?}")).map(|()| out.stdout)
+    }
+
+    fn wait(&self, what: &str, check: impl Fn() -> Res<()>) -> Res<()> {
+        until(what, TIMEOUT, || check().inspect_err(|_| sleep(CHECK_PAUSE)))
+    }
+
+    /// It ignores findings, which a busy machine causes.
+    pub(crate) fn wait_healthy(&self) -> Res<()> {
+        self.nodes.iter().flatten().map(Node::endpoint).try_for_each(|endpoint| {
+            self.wait("the ring is healthy", || {
+                self.run(&["healthcheck", "--endpoint", &endpoint])?;
+                let status = self.output(&["status", "--endpoint", &endpoint])?;
+                ensure(status.stdout.contains("can lose 1 node"), || format!("{status:?}"))
+            })
+        })
+    }
+
+    pub(crate) fn wait_for_no_lock(&self) -> Res<()> {
+        self.wait("no lock is left", || {
+            let keys = self.run(&["ls", "", "--collection", "locks"])?;
+            ensure(keys.is_empty(), || keys)
+        })
+    }
+}
