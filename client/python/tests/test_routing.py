@@ -42,7 +42,8 @@ class Routing(Case):
         await_members(kv, 3)
         nodes, used = nodes_of(kv), set()
         for key in (f"{self.name}/{n}é" for n in range(12)):
-            self.assertEqual(nodes._leaders.partition_of(key), json.loads(ring.output("locate", key, "-o", "json"))["partition"])
+            located = json.loads(ring.output("locate", key, "-o", "json"))
+            self.assertEqual(nodes._leaders.partition_of(key), located["partition"])
 
             def all_go_to_the_leader(key=key):
                 leader = nodes.members.get(nodes._leaders.leader_of(key))
@@ -80,7 +81,8 @@ class Routing(Case):
         for n in range(30):
             kv.get(f"key{n}")
             direct.get(f"key{n}")
-        expected = {("kv/describe", proxy.endpoint), ("cluster/members", proxy.endpoint), ("kv/describe", ring.endpoints[0])}
+        expected = {("kv/describe", each) for each in (proxy.endpoint, ring.endpoints[0])}
+        expected.add(("cluster/members", proxy.endpoint))
         self.assertEqual((set(calls), nodes_of(kv).members), (expected, {}))
 
     @slow
@@ -98,6 +100,16 @@ class Routing(Case):
         self.assertTrue(self.leads(kv, key, ring.endpoints[2]))
         kv.put(key, "own")
         self.assertEqual((kv.get(key), other.get(key)), ("own", "other"))
+
+    @slow
+    def test_a_client_leaves_its_members_when_its_endpoint_leads_to_another_ring(self):
+        old, new = self.own_ring(), self.own_ring(1)
+        kv = self.client(old.endpoints[0], timeout=60)
+        await_members(kv, 3)
+        old.kill(0)
+        self.closing(Proxy(new.endpoints[0], listen=(old.addresses[0], 8000)))
+        self.client(new.endpoints).put("key", "new")
+        until(lambda: kv.get("key") == "new" and not nodes_of(kv).members)
 
     def leads(self, kv, key, endpoint):
         return str(nodes_of(kv).in_order(key)[0].target) == endpoint

@@ -92,7 +92,7 @@ class Discovery:
     def _sources(self) -> list[Node]:
         nodes = self._nodes
         if not nodes.members:
-            return [nodes.preferred]
+            return nodes.in_order()[:1]
         members = _shuffled(list(nodes.members.values()))
         members.sort(key=lambda node: node.has_failed)
         return list(dict.fromkeys([*_shuffled(nodes.given())[:1], *members[:3]]))
@@ -121,7 +121,9 @@ class Discovery:
         nodes.set_members(members, leaders)
 
         deadline = time.monotonic() + CHECKS_S
-        for member in _shuffled([member for member in alive if member in targets]):
+        # The source comes first, so that a far member is never the nearest one that the client knows.
+        own = _wire.own_id(table)
+        for member in sorted(_shuffled([each for each in alive if each in targets]), key=lambda each: each != own):
             if time.monotonic() >= deadline or nodes.is_closed:
                 break
             is_due = members[member].has_failed if member in members else len(members) < MEMBERS_MAX

@@ -1,7 +1,5 @@
 """Maps a request to the leader of its partition. An outdated route only costs a hop, since any node serves any key."""
 
-import hashlib
-
 from ._wire import Message
 
 HASHES = 1 << 128
@@ -11,6 +9,10 @@ class Leaders:
     """One node's recent view of the leaders, from a response of `Cluster.Leaders`."""
 
     def __init__(self, view: Message) -> None:
+        # A short-lived client never routes, and the module would add a tenth to its start.
+        import hashlib
+
+        self._sha256 = hashlib.sha256
         ids = dict(enumerate(view["nodes"]))
         self._ids: list[str] = [ids.get(index, "") for index in view["leaders"]]
         # As in ring/src/partition.rs. The factor is the one that the ring hashes with, and not its number of copies.
@@ -18,7 +20,7 @@ class Leaders:
         self._partition_length: int = (self._slot_length - 1) // len(self._ids) + 1
 
     def partition_of(self, key: str) -> int:
-        position = int.from_bytes(hashlib.sha256(key.encode()).digest()[:16], "big")
+        position = int.from_bytes(self._sha256(key.encode()).digest()[:16], "big")
         return position % self._slot_length // self._partition_length
 
     def leader_of(self, key: str) -> str:
