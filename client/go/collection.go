@@ -16,10 +16,9 @@ type Collection struct {
 	client *Client
 }
 
-// DeletePrefix deletes all keys with a prefix in one revision, and returns their number.
-func (c *Collection) DeletePrefix(ctx context.Context, prefix string) (uint64, error) {
-	request := &pb.EditRequest{Collection: c.collection, Then: []*pb.EditOperation{deleteItems(prefixSpan(prefix))}}
-	response, err := pb.NewCollectionsClient(c.transport).Edit(ctx, request)
+func (k KeySpace) deleteItemsWithPrefix(ctx context.Context, prefix string) (uint64, error) {
+	request := &pb.EditRequest{Collection: k.collection, Then: []*pb.EditOperation{deleteItems(prefixSpan(prefix))}}
+	response, err := pb.NewCollectionsClient(k.transport).Edit(ctx, request)
 	if err != nil {
 		return 0, err
 	}
@@ -101,8 +100,10 @@ func (op Op) inCollection(name string) (*pb.EditOperation, error) {
 		return readItems(keySpan(op.key), pb.Shows_SHOWS_ALL), nil
 	case op.kind == opDelete:
 		return deleteItems(keySpan(op.key)), nil
+	case op.kind == opPut && op.keepsTTL:
+		return keepingLease(op.key, op.value), nil
 	case op.kind == opPut || op.kind == opSwap:
-		put := &pb.PutItem{Key: op.key, Value: op.value}
+		put := &pb.PutItem{Key: op.key, Value: op.value, KeepsLease: op.keepsTTL}
 		if op.lease != nil {
 			put.Lease = op.lease.ID
 		}

@@ -62,6 +62,7 @@ const (
 	codeNoResponse          = "KV-OP-006"
 	codeRequestMalformed    = "KV-REQ-001"
 	codeValueOmitted        = "KV-REQ-002"
+	codeUnsupported         = "KV-REQ-003"
 	codeTooManyConnections  = "KV-REQ-005"
 	codeRequestsFull        = "KV-REQ-007"
 	codeSnapshotLost        = "KV-SNAP-001"

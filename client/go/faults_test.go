@@ -1,10 +1,11 @@
 package kvnode
 
+// Faults beyond those that the system tests client_faults check for all clients.
+
 import (
 	"context"
 	"errors"
 	"fmt"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -126,6 +127,9 @@ func TestCallsGoToTheLeaderOfTheirKey(t *testing.T) {
 		located := must(pb.NewClusterClient(kv.Conn()).Locate(ctx, &pb.LocateRequest{Key: key}))
 		equal(t, routes.partitionOf(key), int(located.GetPartition()))
 	}
+	for _, op := range []Op{OpPut("k", 1), OpPut("k", 1, WithTTL(time.Hour)), OpAdd("k", 1, KeepTTL()), OpDelete("k")} {
+		equal(t, routingKey(&pb.ExecuteRequest{Operations: must(plainOps([]Op{OpGet("other"), op}))}), "k")
+	}
 	until(t, "calls go to several nodes", func() bool {
 		kv.transport.refreshIfDue()
 		called := map[*node]bool{}
@@ -145,44 +149,15 @@ func awaitRoutes(t *testing.T, kv *Client, members int) (r *routes) {
 	return r
 }
 
-func TestAKilledNodeLosesNothingAndAppliesNothingTwice(t *testing.T) {
+func TestAWatchOfPlainKeysOutlivesItsNodeAndALostQuorumIsReported(t *testing.T) {
 	t.Parallel()
 	r := ownRing(t, 3)
 	// Its only endpoint dies, so it must use the members that it has discovered.
 	kv := connect(t, Config{Endpoints: r.addresses[0]})
 	awaitRoutes(t, kv, 3)
 	plain := must(kv.Watch(within(t, 2*patience), Query{Prefix: "end"}))
-
-	var transfers, added, unknown atomic.Int64
-	var isDone atomic.Bool
-	finished := make(chan struct{})
-	go func() {
-		defer close(finished)
-		concurrently(4, func(i int) {
-			for ; !isDone.Load(); time.Sleep(2 * time.Millisecond) {
-				if i%2 == 0 {
-					ok(transfer(within(t, patience), kv.KeySpace, "a", "b"))
-					transfers.Add(1)
-				} else if _, err := kv.Add(ctx, "n", 1); errors.Is(err, ErrOutcomeUnknown) {
-					unknown.Add(1)
-				} else {
-					ok(err)
-					added.Add(1)
-				}
-			}
-		})
-	}()
-	until(t, "the load runs", func() bool { return transfers.Load() > 10 })
 	r.kill(0)
-	before := transfers.Load()
-	until(t, "the load continues", func() bool { return transfers.Load() > before+10 })
-	isDone.Store(true)
-	<-finished
-
-	equal(t, []any{valueOf(kv.KeySpace, "a"), valueOf(kv.KeySpace, "b")}, []any{-transfers.Load(), transfers.Load()})
-	if n := valueOf(kv.KeySpace, "n").(int64); n < added.Load() || n > added.Load()+unknown.Load() {
-		t.Fatalf("the sum is %d after %d additions, and %d with an unknown outcome", n, added.Load(), unknown.Load())
-	}
+	ok(transfer(within(t, patience), kv.KeySpace, "a", "b"))
 	must(kv.Put(ctx, "end", 1))
 	awaitEvent(plain, "end=1")
 

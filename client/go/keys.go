@@ -46,7 +46,7 @@ func (k KeySpace) Entry(ctx context.Context, key string) (Entry, error) {
 	return itemEntry(item), err
 }
 
-// Put writes a key, and returns its version. Without [WithTTL] or [WithLease], the key becomes permanent.
+// Put writes a key, and returns its version. Without [WithTTL], [WithLease] or [KeepTTL], the key becomes permanent.
 func (k KeySpace) Put(ctx context.Context, key string, value any, options ...Option) (version uint64, err error) {
 	result, err := k.do(ctx, OpPut(key, value, options...))
 	return result.Version, err
@@ -59,15 +59,16 @@ func (k KeySpace) Delete(ctx context.Context, key string, options ...Option) (ex
 }
 
 // CompareAndSwap writes a key if it has the old value. Otherwise it fails with [ErrConflict] or [ErrNotFound].
-func (k KeySpace) CompareAndSwap(ctx context.Context, key string, old, value any) (version uint64, err error) {
-	result, err := k.do(ctx, OpCompareAndSwap(key, old, value))
+func (k KeySpace) CompareAndSwap(ctx context.Context, key string, old, value any, options ...Option) (version uint64, err error) {
+	result, err := k.do(ctx, OpCompareAndSwap(key, old, value, options...))
 	return result.Version, err
 }
 
-// Add adds to a number, and returns the sum. A missing key counts as zero. Without [WithTTL], a plain key loses its TTL.
+// Add adds to a number, and returns the sum. A missing key counts as zero.
+// Without [WithTTL] or [KeepTTL], a plain key loses its TTL.
 // For a plain key, the value is nil in the rare case that the ring has applied the addition, but lost the sum.
 func (k KeySpace) Add(ctx context.Context, key string, by any, options ...Option) (sum Entry, err error) {
-	result, err := k.do(ctx, newOp(opAdd, key, by, options))
+	result, err := k.do(ctx, OpAdd(key, by, options...))
 	return result.Entry, err
 }
 
@@ -102,6 +103,9 @@ type Query struct {
 	Params map[string]any
 	// KeysOnly leaves the values out of a listing.
 	KeysOnly bool
+	// Reverse is for [KeySpace.List] without Where, which then starts with the last key.
+	// For plain keys, each value takes a call of its own.
+	Reverse bool
 	// Revision is for collections. A listing shows this revision, and a watch starts after it. 0 is the current one.
 	Revision uint64
 }
@@ -112,6 +116,8 @@ func (k KeySpace) filter(q Query) (filter *pb.Filter, err error) {
 	case k.isCollection && k.collection == "":
 		// A listing would take it for the plain keys.
 		return nil, malformed("the name of the collection is empty", "name a collection")
+	case q.Reverse:
+		return nil, malformed("only a listing without an expression or a snapshot can be reversed", "leave out Reverse")
 	case q.Revision != 0 && !k.isCollection:
 		return nil, malformed("plain keys have no revisions", "leave out Revision, or use a collection")
 	case q.Where == "" && len(q.Params) > 0:
@@ -132,9 +138,14 @@ func (k KeySpace) filter(q Query) (filter *pb.Filter, err error) {
 // A collection is read at one revision. A listing of plain keys has each key that matches throughout,
 // but shows one instant only in a [Snapshot].
 func (k KeySpace) List(ctx context.Context, q Query, visit func(Entry) error) error {
+	reverse := q.Reverse && q.Where == ""
+	q.Reverse = q.Reverse && !reverse
 	filter, err := k.filter(q)
 	if err != nil {
 		return err
+	}
+	if reverse {
+		return k.listInReverse(ctx, q, visit)
 	}
 	return visitPages(visit, func(page []byte) (*pb.FindResponse, error) {
 		return pb.NewDocumentsClient(k.transport).Find(ctx, &pb.FindRequest{

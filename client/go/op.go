@@ -16,6 +16,7 @@ const (
 	opSwap   opKind = "CompareAndSwap"
 	opAdd    opKind = "Add"
 	opPatch  opKind = "Patch"
+	opSetTTL opKind = "SetTTL"
 )
 
 // Op is an operation for [KeySpace.Commit] or [Client.Batch]. Each works like the method of the same name.
@@ -26,6 +27,7 @@ type Op struct {
 	condition  *pb.Condition
 	ttl        time.Duration
 	lease      *Lease
+	keepsTTL   bool
 	// Why the operation is invalid. The call that gets it reports this.
 	err error
 }
@@ -43,10 +45,10 @@ type Result struct {
 // Option modifies a write.
 type Option func(*Op)
 
-// IfVersion makes a put, delete or patch fail with [ErrConflict] unless the key has this version.
+// IfVersion makes a put, a delete, a patch or a change of the TTL fail with [ErrConflict] unless the key has this version.
 func IfVersion(version uint64) Option {
 	return func(op *Op) {
-		op.allow("IfVersion", version > 0 && op.condition == nil, opPut, opDelete, opPatch)
+		op.allow("IfVersion", version > 0 && op.condition == nil, opPut, opDelete, opPatch, opSetTTL)
 		op.condition = &pb.Condition{Kind: &pb.Condition_Version{Version: version}}
 	}
 }
@@ -63,7 +65,7 @@ func IfAbsent() Option {
 // [KeySpace.Add] accepts it for a plain key, and then keeps a TTL that is already running.
 func WithTTL(ttl time.Duration) Option {
 	return func(op *Op) {
-		op.allow("WithTTL", ttl > 0 && op.lease == nil, opPut, opAdd)
+		op.allow("WithTTL", ttl > 0 && op.lease == nil && !op.keepsTTL, opPut, opAdd)
 		op.ttl = ttl
 	}
 }
@@ -71,8 +73,16 @@ func WithTTL(ttl time.Duration) Option {
 // WithLease attaches the key of a put to a lease of the same collection. The key is deleted when the lease ends.
 func WithLease(lease *Lease) Option {
 	return func(op *Op) {
-		op.allow("WithLease", lease != nil && op.ttl == 0, opPut)
+		op.allow("WithLease", lease != nil && op.ttl == 0 && !op.keepsTTL, opPut)
 		op.lease = lease
+	}
+}
+
+// KeepTTL makes a put, swap, addition or patch leave the key's time of expiry, or its lease, as it is.
+func KeepTTL() Option {
+	return func(op *Op) {
+		op.allow("KeepTTL", op.ttl == 0 && op.lease == nil, opPut, opSwap, opAdd, opPatch)
+		op.keepsTTL = true
 	}
 }
 
@@ -109,14 +119,14 @@ func OpPut(key string, value any, options ...Option) Op { return newOp(opPut, ke
 func OpDelete(key string, options ...Option) Op { return newOp(opDelete, key, nil, options) }
 
 // OpAdd adds to a number.
-func OpAdd(key string, by any) Op { return newOp(opAdd, key, by, nil) }
+func OpAdd(key string, by any, options ...Option) Op { return newOp(opAdd, key, by, options) }
 
 // OpPatch changes a part of a document.
 func OpPatch(key string, patch any, options ...Option) Op { return newOp(opPatch, key, patch, options) }
 
 // OpCompareAndSwap writes a key if it has the old value.
-func OpCompareAndSwap(key string, old, value any) Op {
-	op := newOp(opSwap, key, value, nil)
+func OpCompareAndSwap(key string, old, value any, options ...Option) Op {
+	op := newOp(opSwap, key, value, options)
 	if op.err == nil {
 		op.old, op.err = encode(old)
 	}

@@ -42,6 +42,9 @@ func (op Op) plain() (*pb.Operation, error) {
 	default:
 		return nil, emptyOp()
 	}
+	if op.keepsTTL {
+		return keepingTTL(wire), nil
+	}
 	return wire, nil
 }
 
@@ -52,6 +55,9 @@ func emptyOp() error {
 func plainOps(ops []Op) (wire []*pb.Operation, err error) {
 	wire = make([]*pb.Operation, len(ops))
 	for i, op := range ops {
+		if op.kind == opAdd && op.ttl > 0 {
+			return nil, op.refuse("WithTTL")
+		}
 		if wire[i], err = op.plain(); err != nil {
 			return nil, err
 		}
@@ -69,7 +75,7 @@ func plainResult(key string, response versioned) Result {
 	}
 	switch r := response.(type) {
 	case *pb.DescribeResponse:
-		result.TTL = time.Duration(r.GetTtlMilliseconds()) * time.Millisecond
+		result.TTL = remaining(r.TtlMilliseconds)
 	case *pb.DeleteResponse:
 		result.Existed = r.GetExisted()
 	}
@@ -115,6 +121,8 @@ func (k KeySpace) doPlain(ctx context.Context, op Op) (Result, error) {
 	switch {
 	case op.kind == opGet:
 		response, err = kv.Describe(ctx, wire.GetGet())
+	case op.keepsTTL:
+		response, err = kv.KeepTtl(ctx, wire.KeepTtl)
 	case op.kind == opPut && op.ttl > 0:
 		request := &pb.PutForRequest{Put: wire.PutFor.Put, TtlMilliseconds: wire.PutFor.TtlMilliseconds}
 		response, err = pb.NewCollectionsClient(k.transport).PutFor(ctx, request)
@@ -140,7 +148,9 @@ func (k KeySpace) doPlain(ctx context.Context, op Op) (Result, error) {
 
 // Batch runs up to 1000 independent operations in one call. It is not atomic, and they may run in any order.
 // Each has its own error in [Result.Err].
-func (c *Client) Batch(ctx context.Context, ops ...Op) ([]Result, error) {
+func (c *Client) Batch(ctx context.Context, ops ...Op) ([]Result, error) { return c.batch(ctx, ops) }
+
+func (k KeySpace) batch(ctx context.Context, ops []Op) ([]Result, error) {
 	wire, err := plainOps(ops)
 	if err != nil {
 		return nil, err
@@ -150,7 +160,7 @@ func (c *Client) Batch(ctx context.Context, ops ...Op) ([]Result, error) {
 		effect = read
 	}
 	response := &pb.BatchResponse{}
-	if err := c.transport.unary(ctx, "/kvnode.v1.Kv/Batch", &pb.BatchRequest{Operations: wire}, response, effect); err != nil {
+	if err := k.transport.unary(ctx, "/kvnode.v1.Kv/Batch", &pb.BatchRequest{Operations: wire}, response, effect); err != nil {
 		return nil, err
 	}
 	if len(response.Results) != len(ops) {

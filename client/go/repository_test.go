@@ -3,6 +3,7 @@ package kvnode
 // The package's agreement with the rest of the repository.
 
 import (
+	"encoding/json"
 	"fmt"
 	"os"
 	"os/exec"
@@ -52,6 +53,33 @@ func TestItsMethodsAndErrorCodesExist(t *testing.T) {
 			t.Errorf("%s is not in the reference", code)
 		}
 	}
+}
+
+// The configuration for generated stubs must agree with this client about what is safe to repeat.
+func TestTheServiceConfigurationRetriesNoWrite(t *testing.T) {
+	var config struct {
+		MethodConfig []struct {
+			Name        []struct{ Service, Method string }
+			RetryPolicy any
+		}
+	}
+	ok(json.Unmarshal([]byte(readText("../../proto/grpc-service-config.json")), &config))
+	// A commit has an ID, a repeated Lock keeps its place, and a stream is repeated only before its first message.
+	exceptions := " Transactions/Execute Collections/Lock Collections/Watch Documents/WatchKeys "
+	retried := 0
+	for _, entry := range config.MethodConfig {
+		for _, name := range entry.Name {
+			must(protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(strings.Trim(name.Service+"."+name.Method, "."))))
+			method := strings.TrimPrefix(name.Service, "kvnode.v1.") + "/" + name.Method
+			if entry.RetryPolicy == nil {
+				continue
+			}
+			if retried++; effects[method] == write && !strings.Contains(exceptions, " "+method+" ") {
+				t.Errorf("%s is retried", method)
+			}
+		}
+	}
+	equal(t, retried > 0, true)
 }
 
 func TestTheGuidesProgramKeepsItsTotalOnASecuredRingThroughKills(t *testing.T) {

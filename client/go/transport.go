@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	pb "kvnode/v1"
 )
@@ -35,8 +36,8 @@ const (
 var effects = map[string]effect{
 	"Cluster/Leaders": read, "Cluster/Locate": read, "Cluster/Members": read, "Cluster/Status": read,
 
-	"Collections/DescribeCollection": read, "Collections/Grant": read, "Collections/Leases": read,
-	"Collections/List": read, "Collections/Range": read, "Collections/Renew": read,
+	"Collections/DescribeCollection": read, "Collections/DescribeItem": read, "Collections/Grant": read,
+	"Collections/Leases": read, "Collections/List": read, "Collections/Range": read, "Collections/Renew": read,
 	"Collections/Revoke": idempotent, "Collections/Unlock": idempotent,
 
 	"Documents/Find": read, "Documents/History": read, "Documents/ListIndexes": read,
@@ -171,17 +172,42 @@ func (t *transport) try(ctx context.Context, n *node, r *retries) (*exchange, *E
 	return e, failure
 }
 
-// routingKey returns the key or the collection that decides a request's partition, or "" if it has several.
+// routingKey returns the key or the collection that decides a request's partition, or "" if any node does as well.
 func routingKey(request proto.Message) string {
+	// For a stale read, a near replica is better than a far leader.
+	if r, ok := request.(interface{ GetStale() *pb.StaleRead }); ok && r.GetStale() != nil {
+		return ""
+	}
 	switch r := request.(type) {
-	case *pb.PutForRequest:
-		return r.Put.GetKey()
+	case interface{ GetOperations() []*pb.Operation }:
+		// A transaction is decided in the partition of its first write.
+		for _, op := range r.GetOperations() {
+			if op.GetGet() == nil {
+				return keyInside(op)
+			}
+		}
+		if ops := r.GetOperations(); len(ops) > 0 {
+			return keyInside(ops[0])
+		}
+	case *pb.PutForRequest, *pb.PutForOperation, *pb.KeepTtlRequest:
+		return keyInside(request)
 	case interface{ GetCollection() string }:
 		return r.GetCollection()
 	case interface{ GetKey() string }:
 		return r.GetKey()
 	}
 	return ""
+}
+
+// keyInside returns the key of the request that a message wraps.
+func keyInside(wrapper proto.Message) (key string) {
+	wrapper.ProtoReflect().Range(func(field protoreflect.FieldDescriptor, value protoreflect.Value) bool {
+		if field.Message() != nil {
+			key = routingKey(value.Message().Interface())
+		}
+		return key == ""
+	})
+	return key
 }
 
 // retries is the state of one call.

@@ -119,7 +119,7 @@ func (tx *Tx) GetMany(targets map[string]any) error {
 	return nil
 }
 
-// Put writes a key at the commit. It accepts [WithTTL] and [WithLease]. The transaction returns any error.
+// Put writes a key at the commit. It accepts [WithTTL], [WithLease] and [KeepTTL]. The transaction returns any error.
 func (tx *Tx) Put(key string, value any, options ...Option) { tx.write(OpPut(key, value, options...)) }
 
 // Delete deletes a key at the commit.
@@ -149,6 +149,9 @@ func (tx *Tx) write(op Op) {
 		tx.fail(malformed("a write in a transaction has a condition", "read the key in the transaction instead"))
 	}
 	if i, ok := tx.written[op.key]; ok {
+		if earlier := tx.writes[i]; op.keepsTTL {
+			op.ttl, op.lease, op.keepsTTL = earlier.ttl, earlier.lease, earlier.keepsTTL
+		}
 		tx.writes[i] = op
 	} else {
 		tx.written[op.key], tx.writes = len(tx.writes), append(tx.writes, op)
@@ -249,7 +252,7 @@ func (tx *Tx) finish(bodyErr error) (err error) {
 // mayWriteWithCommit is true for puts of keys in the log, because nodes of every release can repeat exactly those.
 func (tx *Tx) mayWriteWithCommit() bool {
 	for _, op := range tx.writes {
-		if _, isRead := tx.reads[op.key]; !isRead || op.kind != opPut {
+		if _, isRead := tx.reads[op.key]; !isRead || op.kind != opPut || op.keepsTTL {
 			return false
 		}
 	}

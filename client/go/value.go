@@ -193,6 +193,5 @@ func itemEntry(item *pb.Item) Entry {
 }
 
 func documentEntry(d *pb.Document) Entry {
-	ttl := time.Duration(d.GetTtlMilliseconds()) * time.Millisecond
-	return Entry{Key: d.Key, Value: decode(d.Value), Version: d.Version, TTL: ttl, Lease: d.Lease}
+	return Entry{Key: d.Key, Value: decode(d.Value), Version: d.Version, TTL: remaining(d.TtlMilliseconds), Lease: d.Lease}
 }

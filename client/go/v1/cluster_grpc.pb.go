@@ -47,6 +47,11 @@ type ClusterClient interface {
 	// Raises the ring to the newest feature level if every member supports it, or
 	// does a dry run. After that, no node can be rolled back. Idempotent.
 	FinishUpgrade(ctx context.Context, in *FinishUpgradeRequest, opts ...grpc.CallOption) (*FinishUpgradeResponse, error)
+	// Changes the number of replicas or their placement, or does a dry run. Returns
+	// at once, and the ring moves the replicas while it serves. A request without
+	// a change reports the progress. FAILED_PRECONDITION if the result would not
+	// fit, or if partitions have no quorum. Idempotent.
+	ChangeLayout(ctx context.Context, in *ChangeLayoutRequest, opts ...grpc.CallOption) (*ChangeLayoutResponse, error)
 	// Makes the ring compare all replicas now, and repair those that differ from a
 	// majority. Durable nodes also check their files. Returns the progress at once:
 	// repeat it about every second until nothing is pending.
@@ -165,6 +170,15 @@ func (c *clusterClient) FinishUpgrade(ctx context.Context, in *FinishUpgradeRequ
 	return out, nil
 }
 
+func (c *clusterClient) ChangeLayout(ctx context.Context, in *ChangeLayoutRequest, opts ...grpc.CallOption) (*ChangeLayoutResponse, error) {
+	out := new(ChangeLayoutResponse)
+	err := c.cc.Invoke(ctx, "/kvnode.v1.Cluster/ChangeLayout", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *clusterClient) Verify(ctx context.Context, in *VerifyRequest, opts ...grpc.CallOption) (*VerifyResponse, error) {
 	out := new(VerifyResponse)
 	err := c.cc.Invoke(ctx, "/kvnode.v1.Cluster/Verify", in, out, opts...)
@@ -244,6 +258,11 @@ type ClusterServer interface {
 	// Raises the ring to the newest feature level if every member supports it, or
 	// does a dry run. After that, no node can be rolled back. Idempotent.
 	FinishUpgrade(context.Context, *FinishUpgradeRequest) (*FinishUpgradeResponse, error)
+	// Changes the number of replicas or their placement, or does a dry run. Returns
+	// at once, and the ring moves the replicas while it serves. A request without
+	// a change reports the progress. FAILED_PRECONDITION if the result would not
+	// fit, or if partitions have no quorum. Idempotent.
+	ChangeLayout(context.Context, *ChangeLayoutRequest) (*ChangeLayoutResponse, error)
 	// Makes the ring compare all replicas now, and repair those that differ from a
 	// majority. Durable nodes also check their files. Returns the progress at once:
 	// repeat it about every second until nothing is pending.
@@ -298,6 +317,9 @@ func (UnimplementedClusterServer) Remove(context.Context, *RemoveRequest) (*Remo
 }
 func (UnimplementedClusterServer) FinishUpgrade(context.Context, *FinishUpgradeRequest) (*FinishUpgradeResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method FinishUpgrade not implemented")
+}
+func (UnimplementedClusterServer) ChangeLayout(context.Context, *ChangeLayoutRequest) (*ChangeLayoutResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method ChangeLayout not implemented")
 }
 func (UnimplementedClusterServer) Verify(context.Context, *VerifyRequest) (*VerifyResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method Verify not implemented")
@@ -507,6 +529,24 @@ func _Cluster_FinishUpgrade_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Cluster_ChangeLayout_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ChangeLayoutRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServer).ChangeLayout(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/kvnode.v1.Cluster/ChangeLayout",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServer).ChangeLayout(ctx, req.(*ChangeLayoutRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Cluster_Verify_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(VerifyRequest)
 	if err := dec(in); err != nil {
@@ -640,6 +680,10 @@ var _Cluster_serviceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "FinishUpgrade",
 			Handler:    _Cluster_FinishUpgrade_Handler,
+		},
+		{
+			MethodName: "ChangeLayout",
+			Handler:    _Cluster_ChangeLayout_Handler,
 		},
 		{
 			MethodName: "Verify",

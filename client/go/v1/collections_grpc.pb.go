@@ -23,6 +23,13 @@ type CollectionsClient interface {
 	Range(ctx context.Context, in *RangeRequest, opts ...grpc.CallOption) (*RangeResponse, error)
 	// Runs a transaction that changes any number of keys in one revision.
 	Edit(ctx context.Context, in *EditRequest, opts ...grpc.CallOption) (*EditResponse, error)
+	// Reads a key with the time that its lease has left. NOT_FOUND if the key
+	// does not exist.
+	DescribeItem(ctx context.Context, in *DescribeItemRequest, opts ...grpc.CallOption) (*DescribeItemResponse, error)
+	// Moves a key to a new lease of its own, or to none. Its value stays, and so
+	// does its former lease with its other keys. The response has the new revision.
+	// NOT_FOUND if the key does not exist.
+	SetItemTtl(ctx context.Context, in *SetItemTtlRequest, opts ...grpc.CallOption) (*PutResponse, error)
 	// Grants a lease. When it expires or is revoked, the keys attached to it are
 	// deleted in one revision.
 	Grant(ctx context.Context, in *GrantRequest, opts ...grpc.CallOption) (*GrantResponse, error)
@@ -91,6 +98,24 @@ func (c *collectionsClient) Range(ctx context.Context, in *RangeRequest, opts ..
 func (c *collectionsClient) Edit(ctx context.Context, in *EditRequest, opts ...grpc.CallOption) (*EditResponse, error) {
 	out := new(EditResponse)
 	err := c.cc.Invoke(ctx, "/kvnode.v1.Collections/Edit", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *collectionsClient) DescribeItem(ctx context.Context, in *DescribeItemRequest, opts ...grpc.CallOption) (*DescribeItemResponse, error) {
+	out := new(DescribeItemResponse)
+	err := c.cc.Invoke(ctx, "/kvnode.v1.Collections/DescribeItem", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *collectionsClient) SetItemTtl(ctx context.Context, in *SetItemTtlRequest, opts ...grpc.CallOption) (*PutResponse, error) {
+	out := new(PutResponse)
+	err := c.cc.Invoke(ctx, "/kvnode.v1.Collections/SetItemTtl", in, out, opts...)
 	if err != nil {
 		return nil, err
 	}
@@ -238,6 +263,13 @@ type CollectionsServer interface {
 	Range(context.Context, *RangeRequest) (*RangeResponse, error)
 	// Runs a transaction that changes any number of keys in one revision.
 	Edit(context.Context, *EditRequest) (*EditResponse, error)
+	// Reads a key with the time that its lease has left. NOT_FOUND if the key
+	// does not exist.
+	DescribeItem(context.Context, *DescribeItemRequest) (*DescribeItemResponse, error)
+	// Moves a key to a new lease of its own, or to none. Its value stays, and so
+	// does its former lease with its other keys. The response has the new revision.
+	// NOT_FOUND if the key does not exist.
+	SetItemTtl(context.Context, *SetItemTtlRequest) (*PutResponse, error)
 	// Grants a lease. When it expires or is revoked, the keys attached to it are
 	// deleted in one revision.
 	Grant(context.Context, *GrantRequest) (*GrantResponse, error)
@@ -290,6 +322,12 @@ func (UnimplementedCollectionsServer) Range(context.Context, *RangeRequest) (*Ra
 }
 func (UnimplementedCollectionsServer) Edit(context.Context, *EditRequest) (*EditResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method Edit not implemented")
+}
+func (UnimplementedCollectionsServer) DescribeItem(context.Context, *DescribeItemRequest) (*DescribeItemResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method DescribeItem not implemented")
+}
+func (UnimplementedCollectionsServer) SetItemTtl(context.Context, *SetItemTtlRequest) (*PutResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method SetItemTtl not implemented")
 }
 func (UnimplementedCollectionsServer) Grant(context.Context, *GrantRequest) (*GrantResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method Grant not implemented")
@@ -390,6 +428,42 @@ func _Collections_Edit_Handler(srv interface{}, ctx context.Context, dec func(in
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(CollectionsServer).Edit(ctx, req.(*EditRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Collections_DescribeItem_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DescribeItemRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CollectionsServer).DescribeItem(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/kvnode.v1.Collections/DescribeItem",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CollectionsServer).DescribeItem(ctx, req.(*DescribeItemRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Collections_SetItemTtl_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetItemTtlRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CollectionsServer).SetItemTtl(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/kvnode.v1.Collections/SetItemTtl",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CollectionsServer).SetItemTtl(ctx, req.(*SetItemTtlRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -628,6 +702,14 @@ var _Collections_serviceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Edit",
 			Handler:    _Collections_Edit_Handler,
+		},
+		{
+			MethodName: "DescribeItem",
+			Handler:    _Collections_DescribeItem_Handler,
+		},
+		{
+			MethodName: "SetItemTtl",
+			Handler:    _Collections_SetItemTtl_Handler,
 		},
 		{
 			MethodName: "Grant",

@@ -49,6 +49,13 @@ type KvClient interface {
 	// operation. Returns FAILED_PRECONDITION if the value is a string or bytes,
 	// or if the ring is at feature level 0.
 	Patch(ctx context.Context, in *PatchRequest, opts ...grpc.CallOption) (*PatchResponse, error)
+	// Changes or removes a key's TTL. The value stays, and the key gets a new
+	// version. Returns NOT_FOUND if it does not exist, and FAILED_PRECONDITION
+	// below feature level 5.
+	SetTtl(ctx context.Context, in *SetTtlRequest, opts ...grpc.CallOption) (*PutResponse, error)
+	// Writes a key, and leaves its time of expiry as it is. A missing key is
+	// created without a TTL. Returns FAILED_PRECONDITION below feature level 5.
+	KeepTtl(ctx context.Context, in *KeepTtlRequest, opts ...grpc.CallOption) (*KeepTtlResponse, error)
 	// Runs independent operations, each with its own result. A batch is not
 	// atomic, and its operations may run in any order.
 	Batch(ctx context.Context, in *BatchRequest, opts ...grpc.CallOption) (*BatchResponse, error)
@@ -152,6 +159,24 @@ func (c *kvClient) Patch(ctx context.Context, in *PatchRequest, opts ...grpc.Cal
 	return out, nil
 }
 
+func (c *kvClient) SetTtl(ctx context.Context, in *SetTtlRequest, opts ...grpc.CallOption) (*PutResponse, error) {
+	out := new(PutResponse)
+	err := c.cc.Invoke(ctx, "/kvnode.v1.Kv/SetTtl", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kvClient) KeepTtl(ctx context.Context, in *KeepTtlRequest, opts ...grpc.CallOption) (*KeepTtlResponse, error) {
+	out := new(KeepTtlResponse)
+	err := c.cc.Invoke(ctx, "/kvnode.v1.Kv/KeepTtl", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *kvClient) Batch(ctx context.Context, in *BatchRequest, opts ...grpc.CallOption) (*BatchResponse, error) {
 	out := new(BatchResponse)
 	err := c.cc.Invoke(ctx, "/kvnode.v1.Kv/Batch", in, out, opts...)
@@ -197,6 +222,13 @@ type KvServer interface {
 	// operation. Returns FAILED_PRECONDITION if the value is a string or bytes,
 	// or if the ring is at feature level 0.
 	Patch(context.Context, *PatchRequest) (*PatchResponse, error)
+	// Changes or removes a key's TTL. The value stays, and the key gets a new
+	// version. Returns NOT_FOUND if it does not exist, and FAILED_PRECONDITION
+	// below feature level 5.
+	SetTtl(context.Context, *SetTtlRequest) (*PutResponse, error)
+	// Writes a key, and leaves its time of expiry as it is. A missing key is
+	// created without a TTL. Returns FAILED_PRECONDITION below feature level 5.
+	KeepTtl(context.Context, *KeepTtlRequest) (*KeepTtlResponse, error)
 	// Runs independent operations, each with its own result. A batch is not
 	// atomic, and its operations may run in any order.
 	Batch(context.Context, *BatchRequest) (*BatchResponse, error)
@@ -236,6 +268,12 @@ func (UnimplementedKvServer) AddDelOnList(context.Context, *AddDelOnListRequest)
 }
 func (UnimplementedKvServer) Patch(context.Context, *PatchRequest) (*PatchResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method Patch not implemented")
+}
+func (UnimplementedKvServer) SetTtl(context.Context, *SetTtlRequest) (*PutResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method SetTtl not implemented")
+}
+func (UnimplementedKvServer) KeepTtl(context.Context, *KeepTtlRequest) (*KeepTtlResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method KeepTtl not implemented")
 }
 func (UnimplementedKvServer) Batch(context.Context, *BatchRequest) (*BatchResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method Batch not implemented")
@@ -433,6 +471,42 @@ func _Kv_Patch_Handler(srv interface{}, ctx context.Context, dec func(interface{
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Kv_SetTtl_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetTtlRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KvServer).SetTtl(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/kvnode.v1.Kv/SetTtl",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KvServer).SetTtl(ctx, req.(*SetTtlRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Kv_KeepTtl_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KeepTtlRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KvServer).KeepTtl(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/kvnode.v1.Kv/KeepTtl",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KvServer).KeepTtl(ctx, req.(*KeepTtlRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Kv_Batch_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(BatchRequest)
 	if err := dec(in); err != nil {
@@ -494,6 +568,14 @@ var _Kv_serviceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Patch",
 			Handler:    _Kv_Patch_Handler,
+		},
+		{
+			MethodName: "SetTtl",
+			Handler:    _Kv_SetTtl_Handler,
+		},
+		{
+			MethodName: "KeepTtl",
+			Handler:    _Kv_KeepTtl_Handler,
 		},
 		{
 			MethodName: "Batch",

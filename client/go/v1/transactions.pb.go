@@ -39,7 +39,7 @@ type ExecuteRequest struct {
 	// node before release 0.7. Choose new bytes when the transaction starts again.
 	// Without them, the outcome of a commit whose response was lost cannot be
 	// queried. Below feature level 4, the log must already contain the keys of all
-	// operations.
+	// operations. In JSON, it may also be a UUID.
 	CommitId []byte `protobuf:"bytes,4,opt,name=commit_id,json=commitId,proto3" json:"commit_id,omitempty"`
 	// How often this transaction has been retried after ABORTED. If at least 1, its
 	// reads wait for transactions that are about to write their keys.

@@ -55,6 +55,46 @@ class Verbs:
         with self.fails(kvnode.RejectedError, "KV-KEY-002"):
             self.keys.put("k" * 70_000, 1)
 
+    def test_a_ttl_is_read_changed_and_kept(self):
+        keys, p = self.keys, self.p
+        self.assertRaises(kvnode.NotFoundError, keys.ttl, p)
+        self.assertRaises(kvnode.NotFoundError, keys.set_ttl, p, 60)
+        self.assertRaises(ValueError, keys.set_ttl, p, 0)
+        self.assertRaises(ValueError, keys.put, p, 1, ttl=60, keep_ttl=True)
+        first = keys.put(p, 1, keep_ttl=True)
+        self.assertIsNone(keys.ttl(p))
+        self.assertEqual(keys.set_ttl(p, 3600, if_version=first), keys.entry(p).version)
+        with self.fails(kvnode.ConflictError, "KV-CON-002"):
+            keys.set_ttl(p, None, if_version=first)
+
+        self.assertEqual(keys.incr(p, keep_ttl=True), 2)
+        keys.cas(p, 2, [], keep_ttl=True)
+        keys.update_list(p, add=[1], keep_ttl=True)
+        self.assertEqual(keys.put(p, {}, keep_ttl=True), keys.entry(p).version)
+        keys.patch(p, {"a": 1}, keep_ttl=True)
+        keys.put(p + "gone", 1, ttl=3600)
+
+        def body(tx):
+            tx.put(p, {**tx.get(p), "b": 2}, keep_ttl=True)
+            tx.put(p + "new", 1, ttl=7200)
+            tx.put(p + "new", 2, keep_ttl=True)
+            tx.delete(p + "gone")
+            tx.put(p + "gone", 2, keep_ttl=True)
+
+        keys.transaction(body)
+        self.assertAlmostEqual(keys.ttl(p), 3500, delta=100)
+        self.assertAlmostEqual(keys.ttl(p + "new"), 7100, delta=100)
+        keys.set_ttl(p, None)
+        self.assertEqual((keys.ttl(p), keys.ttl(p + "gone")), (None, None))
+        self.assertEqual([entry.value for entry in keys.find(p)], [{"a": 1, "b": 2}, 2, 2])
+
+    @slow
+    def test_keys_are_listed_in_reverse_across_pages(self):
+        names = [f"a{n:04}" for n in range(1002)]
+        self.fill(dict.fromkeys(names[:500], 0))
+        self.fill(dict.fromkeys([*names[500:], "b"], 0))
+        self.assertEqual(list(self.keys.ls(self.p + "a", reverse=True)), [self.p + name for name in names[::-1]])
+
     def test_conditions_guard_writes(self):
         first = self.keys.put(self.p, {"a": 1}, if_absent=True)
         self.assertEqual(self.keys.entry(self.p), kvnode.Entry(self.p, {"a": 1}, first))
@@ -336,6 +376,12 @@ class PlainKeys(Verbs, Case):
             self.assertRaisesRegex(kvnode.OutcomeUnknownError, "2 keys were deleted", self.keys.delete_prefix, self.p)
             self.assertRaises(kvnode.UnavailableError, self.keys.delete_prefix, self.p)
         self.assertEqual(self.keys.delete_prefix(self.p), 1)
+
+    def test_a_commit_changes_and_keeps_a_ttl(self):
+        self.keys.put(self.p, 1)
+        operations = [kvnode.Operation.set_ttl(self.p, 3600), kvnode.Operation.incr(self.p, keep_ttl=True)]
+        self.assertEqual(self.kv.commit(operations), [None, 2])
+        self.assertAlmostEqual(self.keys.ttl(self.p), 3500, delta=100)
 
     def test_a_commit_compares_and_swaps(self):
         self.keys.put(self.p, 1)

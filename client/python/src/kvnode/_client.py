@@ -7,16 +7,16 @@ from typing import Any, TypeVar
 from . import _one_call, _prefix, _transaction
 from ._collection import Collection
 from ._feed import Feed, PlainFeed
-from ._keys import Entry, KeySpace, age_of, entry_of, listed_keys
+from ._keys import Entry, KeySpace, age_of, entry_of, listed_keys, ttl_of
 from ._lock import Lock
 from ._log import Log
 from ._opening import Opening
-from ._operation import Operation, condition, with_ttl
+from ._operation import Operation, condition, new_ttl, with_ttl
 from ._pages import Pages
 from ._plain_transaction import PlainTransaction
 from ._snapshot import Snapshot
 from ._transport import Effect, Transport
-from ._wire import Message, Value, check_ttl, key_list, new_call
+from ._wire import Message, Value, check_keep_ttl, check_ttl, key_list, new_call
 from .errors import NotFoundError
 
 T = TypeVar("T")
@@ -57,11 +57,27 @@ class Client(KeySpace):
         ttl: float | None = None,
         if_version: int | None = None,
         if_absent: bool = False,
+        keep_ttl: bool = False,
     ) -> int:
-        method, request = "kv/put", {"key": key, "value": Value(value), **condition(if_version, if_absent)}
-        if ttl is not None:
-            method, request = "collections/put_for", with_ttl(request, ttl)
-        return int((await self._transport.call(method, request, Effect.WRITE))["version"])
+        check_keep_ttl(keep_ttl, ttl)
+        request = {"key": key, "value": Value(value), **condition(if_version, if_absent)}
+        if ttl is None:
+            return int((await self._write("put", request, keep_ttl))["version"])
+        return int((await self._transport.call("collections/put_for", with_ttl(request, ttl), Effect.WRITE))["version"])
+
+    async def _write(self, kind: str, request: Message, keep_ttl: bool) -> Message:
+        if not keep_ttl:
+            return await self._transport.call(f"kv/{kind}", request, Effect.WRITE)
+        with new_call("writes that keep a TTL", "0.7"):
+            return await self._transport.call("kv/keep_ttl", {kind: request}, Effect.WRITE)
+
+    async def ttl(self, key: str) -> float | None:
+        return ttl_of(await self._transport.call("kv/describe", {"key": key}, Effect.READ))
+
+    async def set_ttl(self, key: str, ttl: float | None, *, if_version: int | None = None) -> int:
+        request = new_ttl(key, ttl, if_version)
+        with new_call("changing a TTL", "0.7"):
+            return int((await self._transport.call("kv/set_ttl", request, Effect.WRITE))["version"])
 
     async def delete(self, key: str, *, if_version: int | None = None) -> bool:
         return bool(
@@ -71,28 +87,30 @@ class Client(KeySpace):
     async def delete_prefix(self, prefix: str) -> int:
         return await _prefix.delete_all(self._transport, self.ls(prefix))
 
-    async def cas(self, key: str, old: object, new: object) -> int:
+    async def cas(self, key: str, old: object, new: object, *, keep_ttl: bool = False) -> int:
         request = {"key": key, "old": Value(old), "new": Value(new)}
-        return int((await self._transport.call("kv/test_and_set", request, Effect.WRITE))["version"])
+        return int((await self._write("test_and_set", request, keep_ttl))["version"])
 
-    async def _patch(self, key: str, patch: Message, if_version: int | None) -> int:
+    async def _patch(self, key: str, patch: Message, if_version: int | None, keep_ttl: bool) -> int:
         request = {"key": key, **patch, **condition(if_version)}
-        return int((await self._transport.call("kv/patch", request, Effect.WRITE))["version"])
+        return int((await self._write("patch", request, keep_ttl))["version"])
 
-    async def incr(self, key: str, by: float = 1, *, ttl: float | None = None) -> Any:
+    async def incr(self, key: str, by: float = 1, *, ttl: float | None = None, keep_ttl: bool = False) -> Any:
         request: Message = {"key": key, "by": Value(by)}
         if ttl is None:
-            return (await self._transport.call("kv/add_on_number", request, Effect.WRITE)).get("value")
+            return (await self._write("add_on_number", request, keep_ttl)).get("value")
         check_ttl(ttl)
         request["ttl_milliseconds"] = math.ceil(ttl * 1000)
         with new_call("counters with a TTL"):
             return (await self._transport.call("kv/add_on_number_for", request, Effect.WRITE)).get("value")
 
-    async def _update_list(self, key: str, change: Message) -> int:
-        return int((await self._transport.call("kv/add_del_on_list", {"key": key, **change}, Effect.WRITE))["version"])
+    async def _update_list(self, key: str, change: Message, keep_ttl: bool) -> int:
+        return int((await self._write("add_del_on_list", {"key": key, **change}, keep_ttl))["version"])
 
-    def ls(self, prefix: str = "") -> AsyncIterator[str]:
-        return Pages(self._transport, "kv/list_keys", {"prefix": prefix}, listed_keys)
+    def ls(self, prefix: str = "", *, reverse: bool = False) -> AsyncIterator[str]:
+        # Older nodes refuse the field.
+        request = {"prefix": prefix, "reverse": True} if reverse else {"prefix": prefix}
+        return Pages(self._transport, "kv/list_keys", request, listed_keys)
 
     def snapshot(self, *, ttl: float = 60) -> Opening[Snapshot]:
         """Like `kvnode.Client.snapshot`."""

@@ -1,5 +1,6 @@
 """The keys of a collection."""
 
+import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass
@@ -7,15 +8,16 @@ from typing import Any, Literal, TypeVar
 
 from . import _transaction
 from ._feed import CollectionFeed, Event, Feed, event_of
-from ._keys import PAGE_KEYS, Entry, KeySpace, age_of, check_condition, entry_of
-from ._lease import Lease, check_expiry, grant, revoke, revoke_unused
+from ._keys import PAGE_KEYS, Entry, KeySpace, age_of, check_condition, entry_of, ttl_of
+from ._lease import Lease, check_expiry, grant, put_keeping_lease, revoke, revoke_unused
 from ._lock import Lock
 from ._opening import Opening
+from ._operation import condition
 from ._pages import Page, Pages
 from ._transaction import CollectionTransaction
 from ._transport import Effect, Transport
 from ._watch import Watch
-from ._wire import KEY_NOT_FOUND, Message, Value, check_ttl, selection
+from ._wire import KEY_NOT_FOUND, Message, Value, check_keep_ttl, check_ttl, new_call, selection
 from .errors import ConflictError, NotAppliedError, NotFoundError, RejectedError
 
 T = TypeVar("T")
@@ -99,18 +101,34 @@ class Collection(KeySpace):
         ttl: float | None = None,
         if_version: int | None = None,
         if_absent: bool = False,
+        keep_ttl: bool = False,
         lease: Lease | None = None,
     ) -> int:
         """Like `KeySpace.put`. The key is deleted when `lease` ends. A `ttl` is rounded up to whole seconds."""
         check_condition(if_version, if_absent)
         put: Message = {"key": key, "value": Value(value)}
         check_expiry(self.name, ttl, lease)
+        check_keep_ttl(keep_ttl, ttl, lease)
         if lease is not None:
             put["lease"] = lease.id
         version = 0 if if_absent else if_version
         if ttl is None:
-            return (await self._edit({"put": put}, key, version))[1]
+            operation = put_keeping_lease(key, put["value"]) if keep_ttl else {"put": put}
+            return (await self._edit(operation, key, version))[1]
         return await self._put_for(put, version, ttl)
+
+    async def ttl(self, key: str) -> float | None:
+        request = {"collection": self.name, "key": key}
+        with new_call("reading a TTL in a collection", "0.7"):
+            return ttl_of(await self._transport.call("collections/describe_item", request, Effect.READ))
+
+    async def set_ttl(self, key: str, ttl: float | None, *, if_version: int | None = None) -> int:
+        if ttl is not None:
+            check_ttl(ttl)
+        expiry = {"none": True} if ttl is None else {"ttl_seconds": math.ceil(ttl)}
+        request = {"collection": self.name, "key": key, **expiry, **condition(if_version)}
+        with new_call("changing a TTL", "0.7"):
+            return int((await self._transport.call("collections/set_item_ttl", request, Effect.WRITE))["version"])
 
     async def _put_for(self, put: Message, version: int | None, ttl: float) -> int:
         """Writes a key with a lease of its own."""
@@ -137,11 +155,11 @@ class Collection(KeySpace):
         """Deletes all keys with a prefix in one revision, and returns their number."""
         return int((await self._edit({"delete": {"span": {"prefix": prefix}}}))[0]["count"])
 
-    async def cas(self, key: str, old: object, new: object) -> int:
+    async def cas(self, key: str, old: object, new: object, *, keep_ttl: bool = False) -> int:
         edit = {
             "collection": self.name,
             "conditions": [{"span": {"key": key}, "value": Value(old)}],
-            "then": [{"put": {"key": key, "value": Value(new)}}],
+            "then": [{"put": {"key": key, "value": Value(new), "keeps_lease": keep_ttl}}],
             "otherwise": [{"range": {"span": {"key": key}, "shows": "SHOWS_KEYS"}}],
         }
         response = await self._transport.call("collections/edit", edit, Effect.WRITE)
@@ -154,11 +172,11 @@ class Collection(KeySpace):
         cause = f"it has version {facts['version']}"
         raise ConflictError("KV-CON-003", f"key {key!r} has a different value", cause, "read the key again", facts)
 
-    async def _patch(self, key: str, patch: Message, if_version: int | None) -> int:
+    async def _patch(self, key: str, patch: Message, if_version: int | None, keep_ttl: bool) -> int:
         check_condition(if_version, False)
         return int((await self._edit({"update": {"key": key, **patch}}, key, if_version))[0]["changed"])
 
-    async def incr(self, key: str, by: float = 1, *, ttl: float | None = None) -> Any:
+    async def incr(self, key: str, by: float = 1, *, ttl: float | None = None, keep_ttl: bool = False) -> Any:
         add = {"update": {"key": key, "add": Value(by)}}
         if ttl is None:
             return (await self._edit(add))[0]["sum"]
@@ -191,10 +209,13 @@ class Collection(KeySpace):
         await self._put_for({"key": key, "value": Value(old.value + by)}, old.version, ttl)
         return old.value + by
 
-    async def _update_list(self, key: str, change: Message) -> int:
+    async def _update_list(self, key: str, change: Message, keep_ttl: bool) -> int:
         return int((await self._edit({"update": {"key": key, "list": change}}))[0]["changed"])
 
-    def ls(self, prefix: str = "") -> AsyncIterator[str]:
+    def ls(self, prefix: str = "", *, reverse: bool = False) -> AsyncIterator[str]:
+        if reverse:
+            backward = {"collection": self.name, "span": {"prefix": prefix}, "shows": "SHOWS_KEYS", "reverse": True}
+            return Pages(self._transport, "collections/range", {**backward, "limit": PAGE_KEYS}, _RangeKeys().parse)
         # Range pages by the last key, which it cannot return exactly if an etcd client wrote one that is not UTF-8.
         request = {"collection": self.name, "prefix": prefix, "keys_only": True, "limit": PAGE_KEYS}
         return Pages(self._transport, "documents/find", request, _found_keys)
@@ -242,6 +263,26 @@ class Collection(KeySpace):
         done = await self._transport.call("documents/undo", request, Effect.READ if dry_run else Effect.WRITE)
         changes = tuple(UndoChange(each["key"], each["action"].lower(), each["reason"]) for each in done["changes"])
         return Undo(int(done["revision"]), int(done["restored"]), int(done["deleted"]), int(done["skipped"]), changes)
+
+
+class _RangeKeys:
+    """Reads all pages of a range at the revision of the first."""
+
+    def __init__(self) -> None:
+        self._revision = 0
+
+    def parse(self, page: Message) -> Page[str]:
+        self._revision = self._revision or int(page["revision"])
+        keys = [item["key"] for item in page["items"]]
+        if not page["is_more"]:
+            return keys, None
+        # The next page cannot start after a key that is not UTF-8, because a node returns that with replacements.
+        while keys and "\ufffd" in keys[-1]:
+            keys.pop()
+        if not keys:
+            cause, fix = "a whole page has only keys that are not UTF-8", "list them without reverse"
+            raise RejectedError("KV-REQ-001", "the listing cannot continue", cause, fix)
+        return keys, {"after": keys[-1], "revision": self._revision}
 
 
 def _found_keys(page: Message) -> Page[str]:

@@ -40,8 +40,11 @@ class Entry:
 
 
 def entry_of(key: str, found: Message, version_field: str = "version") -> Entry:
-    ttl = int(found["ttl_milliseconds"]) / 1000 if "ttl_milliseconds" in found else None
-    return Entry(key, found.get("value"), int(found[version_field]), ttl, int(found.get("lease", 0)) or None)
+    return Entry(key, found.get("value"), int(found[version_field]), ttl_of(found), int(found.get("lease", 0)) or None)
+
+
+def ttl_of(found: Message) -> float | None:
+    return int(found["ttl_milliseconds"]) / 1000 if "ttl_milliseconds" in found else None
 
 
 @dataclass(frozen=True)
@@ -141,8 +144,17 @@ class KeySpace(abc.ABC):
         ttl: float | None = None,
         if_version: int | None = None,
         if_absent: bool = False,
+        keep_ttl: bool = False,
     ) -> int:
         """Like `kvnode.KeySpace.put`."""
+
+    @abc.abstractmethod
+    async def ttl(self, key: str) -> float | None:
+        """Like `kvnode.KeySpace.ttl`."""
+
+    @abc.abstractmethod
+    async def set_ttl(self, key: str, ttl: float | None, *, if_version: int | None = None) -> int:
+        """Like `kvnode.KeySpace.set_ttl`."""
 
     @abc.abstractmethod
     async def delete(self, key: str, *, if_version: int | None = None) -> bool:
@@ -153,30 +165,32 @@ class KeySpace(abc.ABC):
         """Like `kvnode.KeySpace.delete_prefix`."""
 
     @abc.abstractmethod
-    async def cas(self, key: str, old: object, new: object) -> int:
+    async def cas(self, key: str, old: object, new: object, *, keep_ttl: bool = False) -> int:
         """Like `kvnode.KeySpace.cas`."""
 
-    async def patch(self, key: str, patch: Patch, *, if_version: int | None = None) -> int:
+    async def patch(self, key: str, patch: Patch, *, if_version: int | None = None, keep_ttl: bool = False) -> int:
         """Like `kvnode.KeySpace.patch`."""
-        return await self._patch(key, patch_field(patch), if_version)
+        return await self._patch(key, patch_field(patch), if_version, keep_ttl)
 
     @abc.abstractmethod
-    async def _patch(self, key: str, patch: Message, if_version: int | None) -> int: ...
+    async def _patch(self, key: str, patch: Message, if_version: int | None, keep_ttl: bool) -> int: ...
 
     @abc.abstractmethod
-    async def incr(self, key: str, by: float = 1, *, ttl: float | None = None) -> Any:
+    async def incr(self, key: str, by: float = 1, *, ttl: float | None = None, keep_ttl: bool = False) -> Any:
         """Like `kvnode.KeySpace.incr`."""
 
-    async def update_list(self, key: str, *, add: Iterable[object] = (), remove: Iterable[object] = ()) -> int:
+    async def update_list(
+        self, key: str, *, add: Iterable[object] = (), remove: Iterable[object] = (), keep_ttl: bool = False
+    ) -> int:
         """Like `kvnode.KeySpace.update_list`."""
-        return await self._update_list(key, list_change(add, remove))
+        return await self._update_list(key, list_change(add, remove), keep_ttl)
 
     @abc.abstractmethod
-    async def _update_list(self, key: str, change: Message) -> int: ...
+    async def _update_list(self, key: str, change: Message, keep_ttl: bool) -> int: ...
 
     @abc.abstractmethod
-    def ls(self, prefix: str = "") -> AsyncIterator[str]:
-        """Returns the keys with a prefix, in the order of their UTF-8 bytes. It pages as `find` does."""
+    def ls(self, prefix: str = "", *, reverse: bool = False) -> AsyncIterator[str]:
+        """Like `kvnode.KeySpace.ls`."""
 
     def find(
         self,

@@ -15,7 +15,7 @@ import time
 from ._runtime import Flag
 from ._single_use import SingleUse
 from ._transport import Effect, Transport, log
-from ._wire import check_ttl
+from ._wire import Message, Value, check_ttl
 from .errors import Error, NotFoundError
 
 # Most of the TTL is then left for a failover, and for the holder to stop its work.
@@ -57,6 +57,14 @@ def check_expiry(collection: str, ttl: float | None, lease: "Lease | None") -> N
         raise ValueError("pass either a ttl, or a lease of this collection")
     if ttl is not None:
         check_ttl(ttl)
+
+
+def put_keeping_lease(key: str, value: Value) -> Message:
+    """Returns an operation of an edit. A put can keep the lease only of a key that exists."""
+    put = {"key": key, "value": value}
+    exists = {"span": {"key": key}, "relation": "GREATER", "created": 0}
+    keeping = {"put": {**put, "keeps_lease": True}}
+    return {"edit": {"conditions": [exists], "then": [keeping], "otherwise": [{"put": put}]}}
 
 
 class Lease:

@@ -39,8 +39,9 @@ class Log:
             return await self._transport.call(METHOD, request, effect)
         except RejectedError as error:
             if "unknown field" in error.cause:
-                message = "the node does not support patches and TTLs in a transaction"
-                raise RejectedError("KV-REQ-003", message, "it is older than 0.6", "upgrade the ring") from error
+                message = "the node does not support this use of patches or TTLs in a transaction"
+                cause = "it is older than this client"
+                raise RejectedError("KV-REQ-003", message, cause, "upgrade the ring") from error
             raise
 
     async def _execute(self, operations: Sequence[Operation], only_reads: bool = False) -> list[Message]:

@@ -39,9 +39,9 @@ class PlainTransaction(Transaction):
         self._is_consistent = True
         self._has_failed = False
 
-    def put(self, key: str, value: object, *, ttl: float | None = None) -> Buffered:
-        """Writes a key at the commit. It expires `ttl` after that."""
-        operation = Operation.put(key, value, ttl=ttl)
+    def put(self, key: str, value: object, *, ttl: float | None = None, keep_ttl: bool = False) -> Buffered:
+        """Like `kvnode.PlainTransaction.put`."""
+        operation = Operation.put(key, value, ttl=ttl, keep_ttl=keep_ttl)
         super().put(key, value)
         self._overwrite(key, operation)
         return Buffered()
@@ -61,8 +61,9 @@ class PlainTransaction(Transaction):
 
     def _overwrite(self, key: str, operation: Operation) -> None:
         earlier = self._operations.setdefault(key, [])
-        # A patch stays, because it may fail.
-        if earlier and earlier[-1]._kind != "patch":
+        # A patch stays, because it may fail. So does a write whose TTL this one keeps.
+        last = earlier[-1]._kind if earlier else "patch"
+        if last != "patch" and (operation._kind != "keep_ttl" or last == "keep_ttl"):
             earlier.pop()
         earlier.append(operation)
 

@@ -13,10 +13,10 @@ from collections.abc import Awaitable, Callable, Generator, Iterable
 from typing import Any, TypeVar, cast
 
 from . import _wire
-from ._lease import Lease, check_expiry, grant, revoke_unused
+from ._lease import Lease, check_expiry, grant, put_keeping_lease, revoke_unused
 from ._runtime import Runtime
 from ._transport import Effect, Transport, jittered
-from ._wire import Message, Value, key_list
+from ._wire import Message, Value, check_keep_ttl, key_list
 from .errors import ConflictError, Error, NotAppliedError, OutcomeUnknownError, UnavailableError
 
 T = TypeVar("T")
@@ -163,14 +163,23 @@ class CollectionTransaction(Transaction):
         # The key and the token of a lock that must be held.
         self._fence = fence
         self._revision = 0
-        # The TTL and the lease of each key's last put.
+        # The TTL and the lease of each key's last put. A key that is missing here keeps its lease.
         self._expiries: dict[str, tuple[float | None, Lease | None]] = {}
 
-    def put(self, key: str, value: object, *, ttl: float | None = None, lease: Lease | None = None) -> Buffered:
+    def put(
+        self, key: str, value: object, *, ttl: float | None = None, lease: Lease | None = None, keep_ttl: bool = False
+    ) -> Buffered:
         """Like `kvnode.CollectionTransaction.put`."""
         check_expiry(self._collection, ttl, lease)
+        check_keep_ttl(keep_ttl, ttl, lease)
         super().put(key, value)
-        self._expiries[key] = ttl, lease
+        if not keep_ttl:
+            self._expiries[key] = ttl, lease
+        return Buffered()
+
+    def delete(self, key: str) -> Buffered:
+        super().delete(key)
+        self._expiries[key] = None, None
         return Buffered()
 
     def _next_attempt(self) -> "CollectionTransaction":
@@ -203,6 +212,8 @@ class CollectionTransaction(Transaction):
     async def _operation(self, key: str, value: Value | None, granted: dict[float, int]) -> Message:
         if value is None:
             return {"delete": {"span": {"key": key}}}
+        if key not in self._expiries:
+            return put_keeping_lease(key, value)
         ttl, lease = self._expiries[key]
         if ttl is None:
             return {"put": {"key": key, "value": value, "lease": 0 if lease is None else lease.id}}

@@ -172,13 +172,18 @@ def check_ttl(ttl: float) -> None:
         raise ValueError("ttl must be a positive number of seconds")
 
 
+def check_keep_ttl(keep_ttl: bool, *expiries: object) -> None:
+    if keep_ttl and any(expiry is not None for expiry in expiries):
+        raise ValueError("keep_ttl excludes a new ttl or lease")
+
+
 @contextlib.contextmanager
-def new_call(feature: str) -> Iterator[None]:
-    """Explains that a node does not know a call that was added in 0.6."""
+def new_call(feature: str, release: str = "0.6") -> Iterator[None]:
+    """Explains that a node does not know a call that was added in a release."""
     try:
         yield
     except errors.RejectedError as error:
         if error.code != "KV-REQ-004":
             raise
         message = f"the node does not support {feature}"
-        raise errors.RejectedError("KV-REQ-003", message, "it is older than 0.6", "upgrade the ring") from error
+        raise errors.RejectedError("KV-REQ-003", message, f"it is older than {release}", "upgrade the ring") from error

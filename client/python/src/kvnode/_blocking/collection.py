@@ -33,11 +33,16 @@ class Collection(KeySpace):
         ttl: float | None = None,
         if_version: int | None = None,
         if_absent: bool = False,
+        keep_ttl: bool = False,
         lease: Lease | None = None,
     ) -> int:
         """Like `KeySpace.put`. The key is deleted when `lease` ends. A `ttl` is rounded up to whole seconds."""
         inner = None if lease is None else lease._inner
-        return run(self._inner.put(key, value, ttl=ttl, if_version=if_version, if_absent=if_absent, lease=inner))
+        return run(
+            self._inner.put(
+                key, value, ttl=ttl, if_version=if_version, if_absent=if_absent, keep_ttl=keep_ttl, lease=inner
+            )
+        )
 
     def delete_prefix(self, prefix: str) -> int:
         """Deletes all keys with a prefix in one revision, and returns their number."""

@@ -70,13 +70,35 @@ class KeySpace:
         ttl: float | None = None,
         if_version: int | None = None,
         if_absent: bool = False,
+        keep_ttl: bool = False,
     ) -> int:
         """Writes a key, which expires after `ttl`, and returns its version.
+
+        Without `ttl`, the key becomes permanent. With `keep_ttl`, it expires when it would have anyway.
 
         Raises:
             ConflictError: The key does not have the version `if_version`, or exists in spite of `if_absent`.
         """
-        return run(self._inner.put(key, value, ttl=ttl, if_version=if_version, if_absent=if_absent))
+        return run(self._inner.put(key, value, ttl=ttl, if_version=if_version, if_absent=if_absent, keep_ttl=keep_ttl))
+
+    def ttl(self, key: str) -> float | None:
+        """Returns the seconds until a key or its lease expires, or None if it is permanent.
+
+        Raises:
+            NotFoundError: The key does not exist.
+        """
+        return run(self._inner.ttl(key))
+
+    def set_ttl(self, key: str, ttl: float | None, *, if_version: int | None = None) -> int:
+        """Makes a key expire `ttl` from now, or never for None. The value stays. Returns the key's new version.
+
+        A collection's key leaves its lease, and `ttl` is rounded up to whole seconds.
+
+        Raises:
+            NotFoundError: The key does not exist.
+            ConflictError: It does not have the version `if_version`.
+        """
+        return run(self._inner.set_ttl(key, ttl, if_version=if_version))
 
     def delete(self, key: str, *, if_version: int | None = None) -> bool:
         """Deletes a key, and returns whether it existed."""
@@ -90,45 +112,49 @@ class KeySpace:
         """
         return run(self._inner.delete_prefix(prefix))
 
-    def cas(self, key: str, old: object, new: object) -> int:
-        """Compares and swaps: writes `new` without a TTL if the key has the value `old`, and returns its version.
+    def cas(self, key: str, old: object, new: object, *, keep_ttl: bool = False) -> int:
+        """Compares and swaps: writes `new` if the key has the value `old`, and returns its version.
 
+        The key becomes permanent, unless you pass `keep_ttl`.
         The types must be the same too, so 1 differs from 1.0. Only a collection takes a str for its UTF-8 bytes.
 
         Raises:
             ConflictError: The key has another value.
             NotFoundError: The key does not exist.
         """
-        return run(self._inner.cas(key, old, new))
+        return run(self._inner.cas(key, old, new, keep_ttl=keep_ttl))
 
-    def patch(self, key: str, patch: Patch, *, if_version: int | None = None) -> int:
+    def patch(self, key: str, patch: Patch, *, if_version: int | None = None, keep_ttl: bool = False) -> int:
         """Changes a part of a document, and returns its version.
 
         A dict is a JSON Merge Patch, which removes the members that are None and creates a missing key.
         A list is a JSON Patch, which raises `ConflictError` if a "test" fails.
+        A change restarts a plain key's TTL, unless you pass `keep_ttl`. A collection's key keeps its TTL.
         """
-        return run(self._inner.patch(key, patch, if_version=if_version))
+        return run(self._inner.patch(key, patch, if_version=if_version, keep_ttl=keep_ttl))
 
-    def incr(self, key: str, by: float = 1, *, ttl: float | None = None) -> Any:
+    def incr(self, key: str, by: float = 1, *, ttl: float | None = None, keep_ttl: bool = False) -> Any:
         """Adds to a number, and returns the sum. A missing key counts as zero.
 
         With `ttl`, the counter expires: it keeps a TTL that is running, and otherwise gets this one.
-        Without `ttl`, a plain key loses its TTL, and a collection's key keeps it.
+        Without `ttl`, a plain key loses its TTL unless you pass `keep_ttl`. A collection's key keeps it.
 
         For a plain key it returns None in the rare case that the ring has applied the addition, but lost the sum.
         """
-        return run(self._inner.incr(key, by, ttl=ttl))
+        return run(self._inner.incr(key, by, ttl=ttl, keep_ttl=keep_ttl))
 
-    def update_list(self, key: str, *, add: Iterable[object] = (), remove: Iterable[object] = ()) -> int:
+    def update_list(
+        self, key: str, *, add: Iterable[object] = (), remove: Iterable[object] = (), keep_ttl: bool = False
+    ) -> int:
         """Prepends `add` to a list, removes the first occurrence of each of `remove`, and returns the version.
 
-        A missing key counts as the empty list.
+        A missing key counts as the empty list. A TTL is treated as by `incr`.
         """
-        return run(self._inner.update_list(key, add=add, remove=remove))
+        return run(self._inner.update_list(key, add=add, remove=remove, keep_ttl=keep_ttl))
 
-    def ls(self, prefix: str = "") -> Iterator[str]:
-        """Returns the keys with a prefix, in the order of their UTF-8 bytes. It pages as `find` does."""
-        return iterate(self._inner.ls(prefix))
+    def ls(self, prefix: str = "", *, reverse: bool = False) -> Iterator[str]:
+        """Returns the keys with a prefix, in the order of their UTF-8 bytes or in reverse. It pages as `find` does."""
+        return iterate(self._inner.ls(prefix, reverse=reverse))
 
     def find(
         self,

@@ -44,9 +44,9 @@ class PlainTransaction(Transaction):
 
     _inner: _plain_transaction.PlainTransaction
 
-    def put(self, key: str, value: object, *, ttl: float | None = None) -> None:
-        """Writes a key at the commit. It expires `ttl` after that."""
-        self._inner.put(key, value, ttl=ttl)
+    def put(self, key: str, value: object, *, ttl: float | None = None, keep_ttl: bool = False) -> None:
+        """Writes a key at the commit. It expires `ttl` after that, or with `keep_ttl` when it would have anyway."""
+        self._inner.put(key, value, ttl=ttl, keep_ttl=keep_ttl)
 
     def patch(self, key: str, patch: Patch) -> None:
         """Like `KeySpace.patch`, at the commit. The transaction raises its error."""
@@ -58,12 +58,15 @@ class CollectionTransaction(Transaction):
 
     _inner: _transaction.CollectionTransaction
 
-    def put(self, key: str, value: object, *, ttl: float | None = None, lease: Lease | None = None) -> None:
-        """Writes a key at the commit. It is deleted after `ttl` or when `lease` ends, and is otherwise permanent.
+    def put(
+        self, key: str, value: object, *, ttl: float | None = None, lease: Lease | None = None, keep_ttl: bool = False
+    ) -> None:
+        """Writes a key at the commit. It is deleted after `ttl` or when `lease` ends.
 
+        Without either, the key becomes permanent, unless you pass `keep_ttl`.
         The transaction raises `NotFoundError` if the lease has ended before the commit.
         """
-        self._inner.put(key, value, ttl=ttl, lease=None if lease is None else lease._inner)
+        self._inner.put(key, value, ttl=ttl, lease=None if lease is None else lease._inner, keep_ttl=keep_ttl)
 
 
 async def call_body(body: Callable[[Attempt], T], transaction: Attempt) -> T:

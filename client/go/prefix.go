@@ -1,0 +1,139 @@
+package kvnode
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	pb "kvnode/v1"
+)
+
+const (
+	pageKeys = 500
+	// The last key of a batch of deletes may exceed this.
+	deleteBatchBytesMax = 64 << 10
+)
+
+// DeletePrefix deletes all keys with a prefix, and returns their number.
+//
+// A collection deletes them in one revision. Plain keys are deleted in batches, so a key that is written meanwhile may
+// stay. If that stops halfway, the error matches [ErrOutcomeUnknown], and you can call it again.
+func (k KeySpace) DeletePrefix(ctx context.Context, prefix string) (deleted uint64, err error) {
+	if k.isCollection {
+		return k.deleteItemsWithPrefix(ctx, prefix)
+	}
+	var ops []Op
+	bytes := 0
+	flush := func() (failure error) {
+		results, failure := k.batch(ctx, ops)
+		ops, bytes = nil, 0
+		for _, result := range results {
+			if result.Existed {
+				deleted++
+			}
+			if result.Err != nil && !errors.Is(failure, ErrOutcomeUnknown) {
+				failure = result.Err
+			}
+		}
+		return failure
+	}
+	err = k.listPlainKeys(ctx, prefix, false, func(entry Entry) error {
+		ops, bytes = append(ops, OpDelete(entry.Key)), bytes+len(entry.Key)
+		if len(ops) < pageKeys && bytes < deleteBatchBytesMax {
+			return nil
+		}
+		return flush()
+	})
+	if err == nil && len(ops) > 0 {
+		err = flush()
+	}
+	var e *Error
+	if deleted > 0 && errors.As(err, &e) {
+		err = &Error{
+			Code: e.Code, Message: fmt.Sprintf("%d keys were deleted before this error: %s", deleted, e.Message),
+			Cause: e.Cause, Fix: "call DeletePrefix again; " + e.Fix, Facts: e.Facts, isUnknown: true, wrapped: e.wrapped,
+		}
+	}
+	return deleted, err
+}
+
+func (k KeySpace) listInReverse(ctx context.Context, q Query, visit func(Entry) error) error {
+	if k.isCollection {
+		return k.listItemsInReverse(ctx, q, visit)
+	}
+	return k.listPlainKeys(ctx, q.Prefix, true, func(entry Entry) (err error) {
+		if !q.KeysOnly {
+			if entry, err = k.Entry(ctx, entry.Key); errors.Is(err, ErrNotFound) {
+				return nil
+			} else if err != nil {
+				return err
+			}
+		}
+		return visit(entry)
+	})
+}
+
+func (k KeySpace) listPlainKeys(ctx context.Context, prefix string, reverse bool, visit func(Entry) error) error {
+	request := &pb.ListKeysRequest{Prefix: prefix, Limit: pageKeys, Reverse: reverse}
+	for {
+		page, err := pb.NewKvClient(k.transport).ListKeys(ctx, request)
+		if err != nil {
+			return err
+		}
+		if page.GetIsReversed() != reverse {
+			return notReversed()
+		}
+		for _, listed := range page.Keys {
+			if err := visit(Entry{Key: listed.Key, Version: listed.Version, TTL: remaining(listed.TtlMilliseconds)}); err != nil {
+				return err
+			}
+			request.After = &listed.Key
+		}
+		if !page.IsMore {
+			return nil
+		}
+	}
+}
+
+func (k KeySpace) listItemsInReverse(ctx context.Context, q Query, visit func(Entry) error) error {
+	request := &pb.RangeRequest{
+		Collection: k.collection, Span: prefixSpan(q.Prefix), Revision: q.Revision, Limit: pageKeys, Reverse: true,
+	}
+	if q.KeysOnly {
+		request.Shows = pb.Shows_SHOWS_KEYS
+	}
+	for {
+		page, err := pb.NewCollectionsClient(k.transport).Range(ctx, request)
+		if err != nil {
+			return err
+		}
+		if !page.GetIsReversed() {
+			return notReversed()
+		}
+		// The next page cannot start after a key that is not UTF-8, because a node returns that with replacements.
+		items := page.Items
+		for page.IsMore && len(items) > 0 && strings.Contains(items[len(items)-1].Key, "\ufffd") {
+			items = items[:len(items)-1]
+		}
+		for _, item := range items {
+			if err := visit(itemEntry(item)); err != nil {
+				return err
+			}
+			request.After = item.Key
+		}
+		switch {
+		case !page.IsMore:
+			return nil
+		case len(items) == 0:
+			return malformed("a whole page has only keys that are not UTF-8", "list them without Reverse")
+		case request.Revision == 0:
+			request.Revision = page.Revision
+		}
+	}
+}
+
+// notReversed is for an older node, which ignores the field.
+func notReversed() *Error {
+	return notApplied(nil, codeUnsupported, "the node cannot list in reverse", "it is older than this client", "upgrade the ring")
+}
