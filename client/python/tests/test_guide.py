@@ -1,18 +1,27 @@
 """The Python examples of the README and the guides."""
 
+import os
 import re
 import runpy
 import subprocess
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
-from support import PACKAGE, Case, Proxy
+import kvnode
+from support import PACKAGE, TIMEOUT_S, Case, Proxy, command, shared_ring, until
 
 
 def successes(call):
     with ThreadPoolExecutor(4) as pool:
         return list(pool.map(call, "1234")).count(True)
+
+
+def functions_of(name, folder):
+    page, program = (PACKAGE / "../../docs/guide" / name).read_text(), folder / "guide.py"
+    program.write_text("\n".join(re.findall(r"```python\n(.*?)```", page, re.DOTALL)))
+    return SimpleNamespace(**runpy.run_path(str(program)))
 
 
 class Guide(Case):
@@ -23,14 +32,13 @@ class Guide(Case):
             self.assertTrue(programs, page)
             for shown in programs:
                 program = re.sub(r'Client\(".*?"\)', f"Client({endpoints})", shown)
-                printed = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60)
+                variables = {**os.environ, "KVNODE_PROGRAM": command()[0]}
+                printed = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60, env=variables)
                 self.assertEqual(printed.splitlines(), re.findall(r"print\(.*  # (.*)", shown), page)
 
     def test_the_examples_keep_their_invariants_under_concurrent_calls(self):
         ring = self.own_ring(1)
-        page, program = (PACKAGE / "../../docs/guide/transactions.md").read_text(), ring.folder / "guide.py"
-        program.write_text("\n".join(re.findall(r"```python\n(.*?)```", page, re.DOTALL)))
-        guide = SimpleNamespace(**runpy.run_path(str(program)))
+        guide = functions_of("transactions.md", ring.folder)
         proxy = self.closing(Proxy(ring.endpoints[0]))
         kv = self.client(proxy.endpoint)
 
@@ -45,3 +53,79 @@ class Guide(Case):
         self.assertEqual([len(list(kv.ls(prefix))) for prefix in ("user/", "booking/")], [1, 2])
         self.assertEqual((guide.publish(kv, 8, "new"), guide.publish(kv, 7, "old")), (True, False))
         self.assertEqual(kv.get("plan/text"), "new")
+
+
+class Recipes(Case):
+    def setUp(self):
+        self.ring, self.kv = shared_ring(), self.client(timeout=TIMEOUT_S)
+        self.recipes = functions_of("recipes.md", self.ring.folder)
+
+    def revoke_leases(self, collection, prefix):
+        """As if their owner had been paused for too long."""
+        for entry in self.kv.collection(collection).find(prefix):
+            self.ring.output("lease", "revoke", f"{entry.lease:x}", "--yes")
+
+    def test_each_job_goes_to_one_worker_and_outlives_a_worker_that_fails(self):
+        recipes, kv, done = self.recipes, self.kv, []
+        for number in range(12):
+            recipes.submit(kv, f"{number:02}", number)
+        self.assertRaises(ZeroDivisionError, recipes.run_jobs, kv, lambda task: 1 / task)
+        # This worker cannot finish its first job, or claim the second.
+        with self.assertRaises(kvnode.NotFoundError):
+            recipes.run_jobs(kv, lambda _: self.revoke_leases("queue", "claim/"))
+        successes(lambda _: recipes.run_jobs(kv, done.append))
+        self.assertEqual((sorted(done), list(kv.collection("queue").ls())), (list(range(12)), []))
+
+    def test_one_candidate_leads_until_it_loses_its_lock(self):
+        recipes, kv, tokens, stop = self.recipes, self.kv, {}, threading.Event()
+        self.assertIsNone(recipes.leader(kv))
+
+        def lead(name):
+            recipes.lead(kv, name, lambda token: tokens.setdefault(name, token) and not stop.is_set())
+
+        with ThreadPoolExecutor() as pool:
+            try:
+                first = pool.submit(lead, "ann")
+                until(lambda: tokens)
+                (held,) = kv.collection("locks").ls("scheduler/")
+                second = pool.submit(lead, "bob")
+                until(lambda: len(list(kv.collection("locks").ls("scheduler/"))) == 2)
+                self.assertEqual((recipes.leader(kv), list(tokens)), ("ann", ["ann"]))
+                self.revoke_leases("locks", held)
+                self.assertRaises(kvnode.LockLostError, first.result, TIMEOUT_S)
+                until(lambda: "bob" in tokens)
+                self.assertEqual((recipes.leader(kv), tokens["bob"] > tokens["ann"]), ("bob", True))
+            finally:
+                stop.set()
+        second.result()
+        self.assertIsNone(recipes.leader(kv))
+
+    def test_a_user_waits_for_the_end_of_the_window(self):
+        wait_time, kv = self.recipes.wait_time, self.kv
+        self.assertEqual(successes(lambda _: wait_time(kv, "ann", 3, window=3600) == 0), 3)
+        self.assertAlmostEqual(wait_time(kv, "ann", 3, window=7200), 3500, delta=100)
+        self.assertEqual(wait_time(kv, "bob", 3), 0)
+        kv.set_ttl("hits/ann", 0.1)
+        until(lambda: wait_time(kv, "ann", 3) == 0)
+
+    def test_a_holder_that_was_superseded_cannot_write(self):
+        recipes, kv = self.recipes, self.kv
+
+        def slow_report():
+            self.revoke_leases("locks", "report/")
+            recipes.publish(kv, lambda: "new")
+            return "old"
+
+        self.assertRaises(recipes.Superseded, recipes.publish, kv, slow_report)
+        self.assertEqual(kv.get("report/text"), "new")
+
+    def test_the_table_names_existing_methods(self):
+        page = (PACKAGE / "../../docs/guide/recipes.md").read_text()
+        go = "".join(path.read_text() for path in (PACKAGE / "../go").glob("*.go"))
+        rows = [line.split("|")[4:6] for line in page.splitlines() if line.startswith("| ")][1:]
+        self.assertGreater(len(rows), 15)
+        for python_cell, go_cell in rows:
+            for name in re.findall(r"`(\w+)[(`]", python_cell):
+                self.assertTrue(hasattr(kvnode.Client, name) or hasattr(kvnode.Collection, name), name)
+            for name in re.findall(r"`(\w+)`", go_cell):
+                self.assertRegex(go, rf"\b{name}(\(| bool)", name)
