@@ -1,9 +1,10 @@
 //! An HAProxy that sends a request again to another node.
 
 use super::driver::Language;
-use super::site::{NODES, Site, TIMEOUT};
+use super::site::{Site, TIMEOUT};
 use harness::daemon::Daemon;
 use harness::poll::{ensure, until};
+use harness::ring::NODES;
 use harness::{Res, http};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;

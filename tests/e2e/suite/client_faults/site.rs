@@ -4,18 +4,17 @@ use harness::address::loopback;
 use harness::binary::{empty_scratch, scratch};
 use harness::poll::{ensure, until};
 use harness::process::Node;
+use harness::ring::NODES;
 use harness::{Res, Ring, cli};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::Duration;
 
-pub(crate) use harness::ring::NODES;
-
 /// The limit on anything that should happen soon.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(90);
 /// The file of the user `app`, who may write all keys.
-pub(crate) const CREDENTIAL: &str = "app.credential";
+pub(super) const CREDENTIAL: &str = "app.credential";
 const SECRET: &str = "ring.secret";
 /// Each check starts the command line.
 const CHECK_PAUSE: Duration = Duration::from_millis(300);
