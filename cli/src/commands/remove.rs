@@ -46,7 +46,9 @@ const EVEN_SPLIT: &str = "Half of the replicas are unreachable, so this node can
 
 /// Whether the unreachable members may be exactly half of a partition's. Then neither side has a quorum, and each can remove the other.
 fn is_even_split(members: &[Member], replication_factor: u32) -> bool {
+    let is_replaced = |m: &&Member| m.state() == State::Dead && m.kind() == NodeKind::Durable && !m.is_absent;
     let holders = members.iter().filter(|m| m.state() != State::Left && m.kind() != NodeKind::Gateway);
+    let holders = holders.filter(|m| !is_replaced(m));
     let unreachable = holders.clone().filter(|m| matches!(m.state(), State::Dead | State::Suspected)).count();
     let (holders, factor) = (holders.count(), usize::try_from(replication_factor).unwrap_or(usize::MAX));
     unreachable > 0 && [holders, holders.min(factor)].contains(&(2 * unreachable))

@@ -16,7 +16,7 @@ use std::net::SocketAddr;
 use tonic::{Request, Response, Status, async_trait};
 
 /// Whether clients should know a member. As in etcd, one that does not respond stays a member: it may be this node that is
-/// cut off. It is dropped once a later process has taken its address.
+/// cut off. It is dropped once a later process has taken its address, or the ring has replaced a durable one.
 fn is_listed(member: &MemberView, all: &[MemberView]) -> bool {
     let replaces = |other: &MemberView| {
         other.info.node.addr == member.info.node.addr
@@ -26,6 +26,7 @@ fn is_listed(member: &MemberView, all: &[MemberView]) -> bool {
     };
     match member.info.state {
         MemberState::Alive | MemberState::Leaving => true,
+        MemberState::Dead if member.info.node.id.is_durable() && !member.is_absent => false,
         MemberState::Dead => !all.iter().any(replaces),
         MemberState::Left => false,
     }

@@ -38,9 +38,9 @@ pub struct Overview {
     pub instances_on_dead_hosts: usize,
 }
 
-/// Whether a member cannot return under its ID.
+/// Whether a member cannot return under its ID, or has been replaced.
 fn is_gone(m: &MemberView) -> bool {
-    m.condition.life == Life::Left || m.info.state == MemberState::Dead && !m.info.node.id.is_durable()
+    m.condition.life == Life::Left || m.info.state == MemberState::Dead && !m.is_absent
 }
 
 /// The dead nodes that have left a ring with fewer nodes than replicas. The vacancies are those of the members that went last.
