@@ -13,7 +13,6 @@ use crate::collection::{CollectionEdit, EditResult, LeaseId, StoreError, TxnResu
 use crate::key::Key;
 use crate::record::Index;
 use crate::restore::{RestoreId, RestoreStep};
-use crate::sessions::named::SessionName;
 use crate::transaction::access::{Accesses, Conclusion, Evaluated};
 use crate::transaction::commit_id::ReadPoint;
 use crate::transaction::{CommitId, Intent, ObservedState, TxId};
@@ -34,6 +33,17 @@ pub struct SessionSeq {
     pub seq: u64,
     /// The gateway has all results up to this sequence number. No operation at or below it is applied again.
     pub acked_up_to: u64,
+}
+
+/// What a gateway chooses for a named session. All retries of the opening have the same.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionName {
+    /// The session's ID. It is random, like a node's.
+    pub session: Index,
+    /// Higher than the nonces of the gateway's earlier sessions.
+    pub nonce: u64,
+    /// From 1, and above every floor that a partition has told the gateway.
+    pub generation: u64,
 }
 
 /// A command to a partition's state machine.

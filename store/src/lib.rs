@@ -37,7 +37,7 @@ mod varint;
 pub use change::{Change, ChangeOutcome, ChangeRefusal, Condition, REMOVED_ITEMS_MAX};
 pub use collection::{Collection, CollectionEdit, EditResult, LeaseId, StoreError};
 pub use collections::Collections;
-pub use command::{Action, Command, CommandResult, SessionSeq};
+pub use command::{Action, Command, CommandResult, SessionName, SessionSeq};
 pub use digest_writer::{DigestCursor, ItemState};
 pub use key::Key;
 pub use record::{Index, Record, RecordRef};

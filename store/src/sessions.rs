@@ -14,9 +14,9 @@ pub mod named;
 #[cfg(test)]
 mod tests;
 
-use crate::command::{CommandResult, SessionSeq};
+use crate::command::{CommandResult, SessionName, SessionSeq};
 use crate::record::Index;
-use named::{SessionName, SpentNames};
+use named::SpentNames;
 use ring::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

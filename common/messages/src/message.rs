@@ -39,11 +39,10 @@ use ring::members::{Gossip, MemberInfo};
 use ring::{ChordMessage, NodeId, NodeRef, PartitionId, Position, Profile, RingId};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
-use store::sessions::named::SessionName;
 use store::transaction::commit_id::ReadPoint;
 use store::{
-    Action, Command, CommandResult, CommitId, Key, SessionSeq, SnapshotChunk, StoreError, TxId, TxnStatus,
-    Value,
+    Action, Command, CommandResult, CommitId, Key, SessionName, SessionSeq, SnapshotChunk, StoreError, TxId,
+    TxnStatus, Value,
 };
 
 /// Describes a ring to a node that may join it.

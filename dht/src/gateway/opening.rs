@@ -11,8 +11,7 @@ use crate::context::Context;
 use messages::compat::Capability;
 use messages::message::AttemptResult;
 use rand_core::RngCore;
-use store::sessions::named::SessionName;
-use store::{CommandResult, SessionSeq};
+use store::{CommandResult, SessionName, SessionSeq};
 
 impl Gateway {
     /// Starts to open sessions, and returns whether all of them are open.

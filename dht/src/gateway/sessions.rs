@@ -3,8 +3,7 @@
 use paxos::Index;
 use ring::{NodeId, NodeRef, PartitionId, to_u64};
 use std::collections::{BTreeMap, VecDeque};
-use store::SessionSeq;
-use store::sessions::named::SessionName;
+use store::{SessionName, SessionSeq};
 
 /// The most decisions that a session keeps only because an earlier transaction has not ended.
 const BLOCKED_DECISIONS_MAX: u64 = 256;

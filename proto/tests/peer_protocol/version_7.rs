@@ -6,9 +6,10 @@ use messages::message::{AttemptResult, PartitionOp};
 use messages::sweep::{SweepQuery, SweepRequest, SweepTarget};
 use ring::PartitionId;
 use store::collection::PageBudget;
-use store::sessions::named::SessionName;
 use store::transaction::commit_id::ReadPoint;
-use store::{Action, Change, CommandResult, CommitId, CommitSessionId, Condition, Key, SessionSeq};
+use store::{
+    Action, Change, CommandResult, CommitId, CommitSessionId, Condition, Key, SessionName, SessionSeq,
+};
 
 fn transactions() -> [(&'static str, Message); 3] {
     let attempt = |op| Message::Attempt {

@@ -1,9 +1,8 @@
 //! Pins the command of feature level 5 that opens a named session, its results, and the state that it adds to a snapshot.
 
 use super::line;
-use crate::Command;
-use crate::sessions::named::SessionName;
 use crate::testing::TestLog;
+use crate::{Command, SessionName};
 use ring::NodeId;
 
 #[test]

@@ -6,24 +6,13 @@
 //!
 //! Invariant: once a session was opened with a name and closed, that name is never admitted again.
 
-use crate::record::Index;
+use crate::command::SessionName;
 use ring::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The most gateways whose closed sessions a partition remembers.
 pub const CLOSED_GATEWAYS_MAX: usize = 64;
-
-/// What a gateway chooses for a named session. All retries of the opening have the same.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SessionName {
-    /// The session's ID. It is random, like a node's.
-    pub session: Index,
-    /// Higher than the nonces of the gateway's earlier sessions.
-    pub nonce: u64,
-    /// From 1, and above every floor that a partition has told the gateway.
-    pub generation: u64,
-}
 
 /// The names that a partition no longer admits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

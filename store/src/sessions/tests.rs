@@ -106,9 +106,9 @@ fn the_results_in_a_snapshot_of_an_earlier_release_are_bounded_on_arrival() {
 }
 
 mod named {
-    use crate::sessions::named::{CLOSED_GATEWAYS_MAX, SessionName};
+    use crate::sessions::named::CLOSED_GATEWAYS_MAX;
     use crate::testing::{TestLog, put};
-    use crate::{Command, CommandResult, IncomingSnapshot, SessionSeq, Value};
+    use crate::{Command, CommandResult, IncomingSnapshot, SessionName, SessionSeq, Value};
     use ring::{NodeId, to_u64};
 
     fn id(gateway: u64, nonce: u64) -> u64 {

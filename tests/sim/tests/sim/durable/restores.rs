@@ -7,8 +7,9 @@ use super::support::{
 use dht::Config;
 use messages::api::backup::{BackupError, BackupReply, BackupRequest};
 use messages::collections::{Query, QueryData, QueryResult};
+use messages::message::PartitionOp;
 use messages::stale::StaleTarget;
-use messages::{Failure, Reply, Request};
+use messages::{Failure, Message, Reply, Request};
 use sim::hosts::{Hosts, durable_config, get, put};
 use sim::process::Release;
 use std::sync::LazyLock;
@@ -185,14 +186,10 @@ fn a_raised_collection_keeps_its_keys_and_compacts_earlier_watchers() {
 fn a_ring_that_was_written_before_a_restore_had_closed_it_is_opened_again() {
     let mut h = empty_ring(2, 3, 3);
     let request = BackupRequest::BeginRestore { backup: 1, first_version: FIRST_VERSION };
+    h.hold(&[1], &[2], |m| matches!(m, Message::Attempt { op: PartitionOp::Execute(..), .. }));
     let begin = h.submit(1, Request::Backup(Box::new(request)));
     let closed = |h: &Hosts| h.node(3).partitions().filter(|p| p.records.is_restoring()).count();
-    let is_inspected =
-        |h: &mut Hosts| h.node(1).partitions().any(|p| p.records.sessions().iter().count() > 0);
-    h.step_until("the restore opens its sessions", is_inspected);
-    h.mute(&[1], &[2], "Attempt");
     assert!(matches!(h.reply(begin), Some(Reply::Backup(result)) if result.is_err()));
-    h.heal();
     assert!((1..32).contains(&closed(&h)));
     let is_written = |i| matches!(h.call(3, put(&format!("key {i}"))), Reply::Changed { .. });
     assert!((0..30).any(is_written));
