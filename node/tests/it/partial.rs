@@ -71,13 +71,13 @@ fn what_is_left_is_delivered_and_never_taken_for_the_whole() {
     );
     run("backup verify left.backup").fails(8, "incomplete");
 
-    for (command, option) in [("restore", ""), ("import", " --dry-run"), ("import", "")] {
+    for (command, option, exit) in [("restore", "", 0), ("import", " --dry-run", 8), ("import", "", 8)] {
         let target = launch::node();
         let run = |line: &str| folder.run_as("", &target, line);
         let refused = run(&format!("{command} left.backup{option}"));
         assert!(refused.code != Some(0) && refused.err.contains("KV-BAK-014"), "{refused:?}");
         assert_eq!(run("ls k/").ok(), "");
-        run(&format!("{command} left.backup --partial")).ok();
+        run(&format!("{command} left.backup --partial")).fails(exit, "without a quorum");
         assert_eq!([run("ls k/").ok(), run("ls").ok()], [left.as_str(); 2]);
     }
 }
