@@ -73,7 +73,10 @@ fn last_copies_move_first_and_nodes_that_run_out_of_time_give_up_in_turn() {
     let is_last = |m: &&&paxos::Membership| !staying.iter().any(|id| m.contains(*id));
     let last_copies = h.cluster.memberships().values().filter(is_last).count();
     assert!(last_copies >= 8, "only {last_copies} last copies");
-    h.limit_rate(&[4, 5, 6], &[1, 2, 3], last_copies * LARGE_VALUE_BYTES / 7);
+    // Each node orders only its own transfers, so each has its own link.
+    for host in 4..=6 {
+        h.limit_rate(&[host], &[1, 2, 3], last_copies * LARGE_VALUE_BYTES / 6);
+    }
     let (took, unfinished) = stop(&mut h, &[4, 5, 6]);
     assert!(took < Duration::from_secs(17) && !unfinished.is_empty(), "{took:?}");
     h.time_to_read(1, &keys);
