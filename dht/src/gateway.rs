@@ -161,7 +161,7 @@ impl Gateway {
             seq: None,
             attempt: 0,
             early_attempts: 0,
-            has_overtaken: false,
+            awaits_opening: false,
             unanswered: SmallVec::new(),
             target: None,
             backoffs: 0,
@@ -238,6 +238,11 @@ impl Gateway {
         };
         let Some(target) = self.pick_target(ctx, op_id) else { return self.back_off(ctx, op_id) };
         let Some(o) = self.get(op_id) else { return };
+        if o.early_attempts > o.attempt && !o.awaits_opening && !ctx.member(target.id).is_responsive() {
+            // As long as only the opening was sent, the write is certainly not applied.
+            o.awaits_opening = true;
+            return self.send_attempt(ctx, op_id);
+        }
         if let PartitionOp::TxnReadUpTo(key, _) = &op
             && !ctx.peer_has(target.id, Capability::TxnQueries)
         {

@@ -46,13 +46,13 @@ impl Gateway {
                     generation,
                 });
             }
-            (o.seq, o.has_overtaken) = (session.next_seq(op_id), false);
+            (o.seq, o.awaits_opening) = (session.next_seq(op_id), false);
         }
         let seq = o.seq.map(|seq| SessionSeq { acked_up_to: session.acked_up_to(seq.session), ..seq });
         if seq.is_some_and(|seq| !session.is_unconfirmed(seq.session)) {
             return seq;
         }
-        let early = seq.filter(|_| !o.has_overtaken);
+        let early = seq.filter(|_| !o.awaits_opening);
         if early.is_some() {
             o.early_attempts = o.attempt + 1;
         } else {
@@ -71,7 +71,7 @@ impl Gateway {
         let session = self.sessions.get(SessionKey { partition: o.partition, for_decisions: false });
         let is_early =
             attempt <= o.early_attempts && o.seq.is_some_and(|seq| session.is_open_as(seq.session));
-        o.has_overtaken |= is_early;
+        o.awaits_opening |= is_early;
         if is_early && attempt == o.attempt {
             self.send_attempt(ctx, op_id);
         }

@@ -32,8 +32,8 @@ pub(super) struct PendingOperation {
     pub(super) attempt: u32,
     /// The attempts up to this one were sent before their session was known to be open.
     pub(super) early_attempts: u32,
-    /// Whether one of those has overtaken the opening. The next attempt then waits for it.
-    pub(super) has_overtaken: bool,
+    /// Whether the next attempt waits for the opening, because one has overtaken it or the leader is silent.
+    pub(super) awaits_opening: bool,
     /// Attempts that were sent and not rejected. A list instead of a count, because replies can be
     /// duplicated.
     pub(super) unanswered: SmallVec<[u32; 2]>,
