@@ -238,7 +238,11 @@ impl Gateway {
         };
         let Some(target) = self.pick_target(ctx, op_id) else { return self.back_off(ctx, op_id) };
         let Some(o) = self.get(op_id) else { return };
-        if o.early_attempts > o.attempt && !o.awaits_opening && !ctx.member(target.id).is_responsive() {
+        let is_silent = |n: &NodeRef| !ctx.member(n.id).is_responsive();
+        if o.early_attempts > o.attempt
+            && !o.awaits_opening
+            && (is_silent(&target) || ctx.target_members(o.partition).iter().any(is_silent))
+        {
             // As long as only the opening was sent, the write is certainly not applied.
             o.awaits_opening = true;
             return self.send_attempt(ctx, op_id);

@@ -32,7 +32,7 @@ pub(super) struct PendingOperation {
     pub(super) attempt: u32,
     /// The attempts up to this one were sent before their session was known to be open.
     pub(super) early_attempts: u32,
-    /// Whether the next attempt waits for the opening, because one has overtaken it or the leader is silent.
+    /// Whether the next attempt waits for the opening, because one has overtaken it or a member is silent.
     pub(super) awaits_opening: bool,
     /// Attempts that were sent and not rejected. A list instead of a count, because replies can be
     /// duplicated.
