@@ -198,5 +198,5 @@ fn has_durable_takers(ctx: &Context) -> bool {
     let is_draining = durable.clone().any(|m| m.state == MemberState::Leaving);
     let others = durable.filter(|m| m.state == MemberState::Alive && m.node.id != ctx.me.id);
     let willing = others.clone().filter(|m| !ctx.member(m.node.id).avoids_leading).count();
-    willing >= ctx.copies() || is_draining && willing > 0 && others.count() >= ctx.copies()
+    willing >= ctx.copies() || is_draining && others.count() >= ctx.copies()
 }

@@ -4,7 +4,7 @@ use crate::nodes::room::{config, fill};
 use core::time::Duration;
 use dht::Config;
 use messages::api::UnfinishedHandover;
-use messages::{Reply, Request, RequestId};
+use messages::{Event, Reply, Request, RequestId};
 use ring::members::MemberState;
 use sim::hosts::Hosts;
 use sim::workload::key_per_partition;
@@ -61,6 +61,22 @@ fn nodes_stay_for_as_long_as_a_slow_link_needs_for_their_quorums() {
         h.time_to_read(1, &keys);
         h.until("the rest is copied", |h| h.is_fully_replicated(3));
     }
+}
+
+#[test]
+#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+fn durable_nodes_do_not_take_the_stalled_disks_of_the_others_for_a_stop_of_the_whole_ring() {
+    let (mut h, keys) = loaded_ring(Config::default(), true);
+    h.limit_rate(&[4, 5, 6], &[1, 2, 3], 100_000);
+    (4..=6).for_each(|host| _ = h.submit(host, Request::Stop));
+    h.advance_ms(500);
+    (1..=3).for_each(|volume| h.cluster.stall_disk(volume, true));
+    h.until("all three disks have stalled", |h| {
+        (1..=3).all(|host| h.events(host).contains(&Event::DiskStalled(true)))
+    });
+    (1..=3).for_each(|volume| h.cluster.stall_disk(volume, false));
+    h.until("the nodes exit", |h| !(4..=6).any(|host| h.is_running(host)));
+    h.time_to_read(1, &keys);
 }
 
 /// The time suffices only for the last copies. The other partitions keep their quorums by dropping one member after another.
