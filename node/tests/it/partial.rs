@@ -78,6 +78,8 @@ fn what_is_left_is_delivered_and_never_taken_for_the_whole() {
         assert!(refused.code != Some(0) && refused.err.contains("KV-BAK-014"), "{refused:?}");
         assert_eq!(run("ls k/").ok(), "");
         run(&format!("{command} left.backup --partial")).fails(exit, "without a quorum");
-        assert_eq!([run("ls k/").ok(), run("ls").ok()], [left.as_str(); 2]);
+        assert_eq!(run("ls k/").ok(), left);
+        // Without --collection, an import takes only the plain keys of a backup.
+        assert_eq!(run("ls").ok(), if command == "restore" { left.as_str() } else { "" });
     }
 }
