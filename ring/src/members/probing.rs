@@ -137,6 +137,11 @@ impl Members {
         }
     }
 
+    /// Whether this node pings a member whenever it is silent. In a large ring, only its neighbours do.
+    pub fn is_monitored(&self, id: NodeId) -> bool {
+        self.schedule.monitored.contains(&id)
+    }
+
     /// Whether the distance to some monitored member is unknown, although that member may answer pings.
     pub fn is_measuring(&self) -> bool {
         let is_reachable = |id: NodeId| self.is_live(id) && self.relay_to(id).is_none();

@@ -180,10 +180,11 @@ impl Joining {
         // A single-node ring with data reports two members, because it stays as a larger ring would.
         let least = if may_abandon_ring(ctx, replicas) { 1 } else { 2 };
         let members = u32::try_from(live.len().max(least)).unwrap_or(u32::MAX);
-        // Few members know of a suspicion, so the probing of suspects cannot be shared.
+        // Few members know of a suspicion or of a neighbour's silence, so that probing cannot be shared.
         let suspects = ctx.members.iter().filter(|m| m.is_suspected).map(|m| m.info.node.addr);
+        let neighbours = silent.iter().filter(|m| ctx.members.is_monitored(m.node.id)).map(|m| m.node.addr);
         let mut chosen: BTreeSet<SocketAddr> =
-            suspects.filter(|a| addresses.contains(a)).take(PROBERS_PER_ADDRESS).collect();
+            suspects.chain(neighbours).filter(|a| addresses.contains(a)).take(PROBERS_PER_ADDRESS).collect();
         chosen.extend(addresses.iter().cycle().skip(first).take(count));
         for addr in chosen {
             let to = NodeRef { id: NodeId::ANY, addr };

@@ -106,7 +106,8 @@ fn replies_that_a_pause_has_delayed_do_not_delay_an_election() {
             h.member(candidate, voter).round_trip > Some(Duration::from_millis(500))
         });
         assert!(!h.leads(candidate));
-        h.advance_ms(RECOVERY_MS);
-        assert!(h.leads(candidate));
+        // The voter's own attempts, of which the candidate hears nothing, may depose it again.
+        let took = h.until("the candidate leads", |h| h.leads(candidate));
+        assert!(took <= Duration::from_millis(RECOVERY_MS), "{took:?}");
     }
 }
