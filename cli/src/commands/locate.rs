@@ -6,7 +6,7 @@ use crate::outage;
 use crate::output::{Output, columns, is_piped, rows};
 use clap::Args;
 use errors::Diagnostic;
-use formats::status::{self, address_of, id_of};
+use formats::status::{address_of, id_of};
 use proto::v1;
 use serde_json::json;
 
@@ -46,7 +46,7 @@ impl Locate {
         let place = if is_piped() { "POSITION" } else { "PARTITION" };
         let table =
             rows(&["SLOT", place, "NODE", "OVERLAY", ""], location.replicas.iter().map(row).collect());
-        let mut json = status::location(name, &location);
+        let mut json = formats::location::to_json(name, &location);
         if let Some(collection) = &self.collection {
             (json["key"], json["collection"]) = (json!(self.key), json!(collection));
         }

@@ -1,7 +1,8 @@
-//! Says in words where a key is, and why.
+//! Where a key is, and why, in words and as JSON.
 
-use crate::status::address_of;
+use crate::status::{address_of, id_of, nodes, placement_name};
 use proto::v1;
+use serde_json::{Value as Json, json};
 
 /// The leading digits of a position that are shown.
 const POSITION_DIGITS: usize = 8;
@@ -52,6 +53,21 @@ pub fn explanation(l: &v1::LocateResponse) -> Vec<String> {
         .chain(risk)
         .chain([lookup])
         .collect()
+}
+
+/// The replicas of a key.
+pub fn to_json(key: &str, l: &v1::LocateResponse) -> Json {
+    let one = |r: &v1::Replica| {
+        json!({
+            "slot": r.slot, "position": r.position, "node": id_of(r.owner.as_ref()),
+            "overlay_address": address_of(r.owner.as_ref()), "home": r.slot == l.home_slot, "node_position": r.owner_position,
+        })
+    };
+    let replicas: Vec<Json> = l.replicas.iter().map(one).collect();
+    json!({
+        "key": key, "partition": l.partition, "home_slot": l.home_slot, "replicas": replicas, "position": l.position,
+        "placement": placement_name(l.placement()), "lookup_path": nodes(&l.lookup_path), "explanation": explanation(l),
+    })
 }
 
 #[cfg(test)]

@@ -232,18 +232,3 @@ pub fn placement_name(placement: v1::Placement) -> &'static str {
         v1::Placement::Successors => "successors",
     }
 }
-
-/// The replicas of a key.
-pub fn location(key: &str, l: &v1::LocateResponse) -> Json {
-    let one = |r: &v1::Replica| {
-        json!({
-            "slot": r.slot, "position": r.position, "node": id_of(r.owner.as_ref()),
-            "overlay_address": address_of(r.owner.as_ref()), "home": r.slot == l.home_slot, "node_position": r.owner_position,
-        })
-    };
-    let replicas: Vec<Json> = l.replicas.iter().map(one).collect();
-    json!({
-        "key": key, "partition": l.partition, "home_slot": l.home_slot, "replicas": replicas, "position": l.position,
-        "placement": placement_name(l.placement()), "lookup_path": nodes(&l.lookup_path), "explanation": crate::location::explanation(l),
-    })
-}

@@ -324,7 +324,7 @@ impl Dashboard {
     }
 
     async fn locate(&self, key: &str) -> Answer {
-        Ok(status::location(key, &self.api.locate(key).await.map_err(|e| api_error_json(&e))?))
+        Ok(formats::location::to_json(key, &self.api.locate(key).await.map_err(|e| api_error_json(&e))?))
     }
 
     async fn leave(&self) -> Answer {
