@@ -23,7 +23,6 @@ pub use residue::Residue;
 
 use crate::coverage::Coverage;
 use crate::invariants::{InvariantChecker, Violation, violated};
-use crate::layout::Layout;
 use crate::levels::LevelChecker;
 use crate::machine::Machine;
 use crate::names;
@@ -36,6 +35,7 @@ use crate::rng::{RngStream, SimRng};
 use crate::settings::Settings;
 use crate::stale::StaleChecker;
 use crate::sync_rules::SyncChecker;
+use crate::topology::Topology;
 use crate::transcript::Transcript;
 use crate::volume::{Exit, Volume, VolumeId};
 use bandwidth::Bandwidth;
@@ -248,8 +248,8 @@ impl<M: Machine> Cluster<M> {
     }
 
     /// Sets the zones and memory limits of processes that are started from now on.
-    pub fn set_layout(&mut self, layout: Layout) {
-        self.settings.layout = layout;
+    pub fn set_topology(&mut self, topology: Topology) {
+        self.settings.topology = topology;
     }
 
     /// The coverage counters.

@@ -11,13 +11,13 @@ pub use durable::{durable_config, replay};
 
 use crate::cluster::{Cluster, SimTimer};
 use crate::invariants::Violation;
-use crate::layout::Layout;
 use crate::machine::Machine;
 use crate::mutant::MutantNode;
 use crate::mutation::Mutation;
 use crate::network::address;
 use crate::run_kind::{Profile, Scenario};
 use crate::settings::Settings;
+use crate::topology::Topology;
 use crate::volume::DiskSettings;
 use core::time::Duration;
 use dht::{Config, DhtNode};
@@ -77,7 +77,7 @@ impl Hosts<MutantNode> {
 impl<M: Machine> Hosts<M> {
     fn of(seed: u64, config: Config, disk: DiskSettings, broken: Option<&'static Mutation>) -> Hosts<M> {
         let drawn = Settings::draw(seed, Profile::Steady, Scenario::Load, 5, 0);
-        let settings = Settings { config, layout: Layout::default(), disk, mutation: broken, ..drawn };
+        let settings = Settings { config, topology: Topology::default(), disk, mutation: broken, ..drawn };
         let mut cluster = Cluster::new(&settings, std::env::var_os("TRACE").is_some());
         cluster.record_events();
         Hosts { cluster, done: BTreeMap::new() }

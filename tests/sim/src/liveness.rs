@@ -18,9 +18,9 @@ pub mod faults;
 pub mod leases;
 pub mod status;
 
-use crate::layout::AMPLE_BYTES;
 use crate::rng::{RngStream, SimRng};
 use crate::settings::Settings;
+use crate::topology::AMPLE_BYTES;
 
 /// The rounds of a run, unless `--rounds` says otherwise.
 pub const ROUNDS_DEFAULT: u32 = 4;

@@ -83,7 +83,7 @@ impl Settings {
         // A slow network or disk alone would use up the second for which a partition may stall.
         self.network.delay = self.network.delay.min(Duration::from_millis(1));
         self.disk.sync_latency = self.disk.sync_latency.min(Duration::from_millis(4));
-        self.layout.sizes.clear();
+        self.topology.sizes.clear();
         self.records_check_interval = 128;
         self.has_resources = true;
         self

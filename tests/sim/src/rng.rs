@@ -34,7 +34,7 @@ pub enum RngStream {
     /// The client that makes stale reads.
     StaleReads,
     /// Zones, memory limits and the thresholds of load balancing.
-    Layout,
+    Topology,
     /// Lasting faults, and the clients that probe the ring under them.
     Liveness,
     /// Bursts of large and expensive requests.
@@ -73,7 +73,7 @@ impl SimRng {
             RngStream::DurableSettings => 9,
             RngStream::Operator => 10,
             RngStream::StaleReads => 11,
-            RngStream::Layout => 12,
+            RngStream::Topology => 12,
             RngStream::Liveness => 13,
             RngStream::Resources => 14,
             RngStream::ConsulLocks => 15,

@@ -10,11 +10,11 @@ pub mod swarm;
 
 use crate::fault::Fault;
 use crate::key_spaces::TenantClients;
-use crate::layout::Layout;
 use crate::mutation;
 use crate::network::NetworkConditions;
 use crate::rng::{RngStream, SimRng};
 use crate::run_kind::{Profile, Scenario};
+use crate::topology::Topology;
 use crate::volume::DiskSettings;
 use autoscaler::Scaling;
 use core::time::Duration;
@@ -51,7 +51,7 @@ pub struct Settings {
     /// The settings of every node.
     pub config: Config,
     /// How the hosts differ from those settings.
-    pub layout: Layout,
+    pub topology: Topology,
     /// The disks of durable nodes.
     pub disk: DiskSettings,
     /// Network conditions during the safety phase.
@@ -119,7 +119,7 @@ impl Settings {
             nodes: nodes.max(1),
             ops,
             config: config(&mut d),
-            layout: Layout::default(),
+            topology: Topology::default(),
             disk: DiskSettings::default(),
             network: draw_network(&mut d, profile, delay),
             has_faults_at_start: profile != Profile::Steady && d.chance(250),
@@ -161,7 +161,7 @@ impl Settings {
                 s.config.memory_bytes_max += TenantClients::DATA_BYTES_MAX;
             }
         }
-        s.layout = Layout::draw(seed, &mut s.config);
+        s.topology = Topology::draw(seed, &mut s.config);
         if scenario == Scenario::Autoscaler {
             autoscaler::apply(&mut s);
         }
@@ -170,7 +170,7 @@ impl Settings {
 
     /// The settings of the process at an address.
     pub fn at(&self, addr: SocketAddr) -> Settings {
-        Settings { config: self.layout.config_at(addr, &self.config), ..self.clone() }
+        Settings { config: self.topology.config_at(addr, &self.config), ..self.clone() }
     }
 
     /// Overrides the replication factor.

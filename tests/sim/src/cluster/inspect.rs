@@ -99,7 +99,7 @@ impl<M: Machine> Cluster<M> {
     pub fn crowded_partition(&self) -> Option<String> {
         let zone = |n: &NodeRef| {
             let addr = self.processes.get(&n.id).map_or(n.addr, |p| p.me.addr);
-            self.settings.layout.zone_at(addr).ok_or(n.id)
+            self.settings.topology.zone_at(addr).ok_or(n.id)
         };
         let replicas = || self.processes.values().flat_map(|p| p.machine.partitions());
         let in_use = replicas().flat_map(|p| &p.log.members().nodes).map(zone).collect::<BTreeSet<_>>().len();

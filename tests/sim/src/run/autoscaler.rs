@@ -362,7 +362,7 @@ impl<M: Machine> Run<M> {
         for (written, (key, value)) in self.values(a).into_iter().enumerate() {
             let is_full = |p: &Process<M>| {
                 let limit_bytes =
-                    self.settings.layout.config_at(p.me.addr, &self.settings.config).memory_bytes_max;
+                    self.settings.topology.config_at(p.me.addr, &self.settings.config).memory_bytes_max;
                 p.machine.memory_usage().live_bytes + VALUE_BYTES > limit_bytes / 5 * 4
             };
             if self.cluster.processes().any(is_full) {

@@ -71,7 +71,7 @@ impl<M: Machine> Run<M> {
     /// After healing, waits until every partition is spread over the zones.
     pub(super) fn check_zones(&mut self) -> Result<(), Violation> {
         let is_spread = |r: &mut Run<M>| r.cluster.crowded_partition().is_none();
-        if self.settings.layout.zones.is_empty()
+        if self.settings.topology.zones.is_empty()
             || self.is_in_time(self.settings.scaled(HEAL_TIME), is_spread)?
         {
             return Ok(());

@@ -1,9 +1,9 @@
 //! The settings of the scenario `autoscaler`.
 
 use super::Settings;
-use crate::layout::Layout;
 use crate::rng::{RngStream, SimRng};
 use crate::run_kind::{Profile, Storage};
+use crate::topology::Topology;
 use core::time::Duration;
 use dht::Config;
 
@@ -72,8 +72,8 @@ pub(super) fn apply(s: &mut Settings) {
     let has_five_copies = strain == Strain::None && s.nodes > 6 && d.chance(250);
     let replication_factor = if has_five_copies { 5 } else { 3 };
     let sizes = if d.chance(500) { (0..5).map(|_| d.index(3) + 1).collect() } else { Vec::new() };
-    s.layout = Layout { sizes, zones: core::mem::take(&mut s.layout.zones) };
-    let size = |host: usize| s.layout.sizes.get(host % 5).copied().unwrap_or(1);
+    s.topology = Topology { sizes, zones: core::mem::take(&mut s.topology.zones) };
+    let size = |host: usize| s.topology.sizes.get(host % 5).copied().unwrap_or(1);
     let full_bytes =
         values * VALUE_BYTES * 3 * 100 / 75 / (1..=usize::from(s.nodes)).map(size).sum::<usize>();
     s.config = Config {

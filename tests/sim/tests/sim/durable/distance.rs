@@ -9,9 +9,9 @@ use messages::{Event, Reply, Request};
 use ring::Zone;
 use ring::members::Handicap;
 use sim::hosts::{Hosts, PARTITIONS, get};
-use sim::layout::Layout;
 use sim::network::NetworkConditions;
 use sim::process::Release;
+use sim::topology::Topology;
 use store::{Change, Condition, Key, Value};
 
 /// Half of the longest round trip that the defaults support.
@@ -173,7 +173,7 @@ fn a_far_node_joins_without_leading_or_delaying_the_others() {
 fn the_leader_zone_leads_while_it_is_fit_even_if_it_is_far() {
     let leader_zone = Zone::try_from("zone-0".to_owned()).ok();
     let mut h = Hosts::with(1, Config { partitions: PARTITIONS, leader_zone, ..Config::default() });
-    h.cluster.set_layout(Layout { zones: vec![Some(0), Some(1), None], sizes: Vec::new() });
+    h.cluster.set_topology(Topology { zones: vec![Some(0), Some(1), None], sizes: Vec::new() });
     move_away(&mut h, 3);
     let mut h = ring(h, 3);
     h.until("the zone leads", |h| led(h, 3) == 16);
@@ -224,7 +224,7 @@ fn steady_hosts(seed: u64, config: Config) -> Hosts {
 fn a_new_member_that_should_lead_waits_until_it_is_asked() {
     let leader_zone = Zone::try_from("zone-0".to_owned()).ok();
     let mut h = steady_hosts(1, Config { partitions: PARTITIONS, leader_zone, ..Config::default() });
-    h.cluster.set_layout(Layout { zones: vec![Some(0), Some(1), None], sizes: Vec::new() });
+    h.cluster.set_topology(Topology { zones: vec![Some(0), Some(1), None], sizes: Vec::new() });
     let mut h = h.formed_durable(2);
     h.advance_ms(5000);
     let transfers = h.mute(&[1, 2], &[3], "TransferLeadership");

@@ -8,7 +8,7 @@ use messages::collections::Query;
 use messages::{Event, Reply, Request};
 use ring::PartitionId;
 use sim::hosts::Hosts;
-use sim::layout::Layout;
+use sim::topology::Topology;
 use std::collections::BTreeSet;
 use store::Key;
 
@@ -22,9 +22,9 @@ fn config() -> Config {
 }
 
 /// Every second host has twice the limit.
-fn unequal(seed: u64, config: Config, layout: Layout) -> Hosts {
+fn unequal(seed: u64, config: Config, topology: Topology) -> Hosts {
     let mut h = Hosts::with(seed, config);
-    h.cluster.set_layout(Layout { sizes: vec![1, 2], ..layout });
+    h.cluster.set_topology(Topology { sizes: vec![1, 2], ..topology });
     h
 }
 
@@ -64,7 +64,7 @@ fn twenty_large_collections_fill_most_of_six_unequal_nodes() {
     for seed in 0..2 {
         let has_zones = seed % 2 == 1;
         let mut h =
-            unequal(seed, config(), if has_zones { three_zones() } else { Layout::default() }).formed(6);
+            unequal(seed, config(), if has_zones { three_zones() } else { Topology::default() }).formed(6);
         settle(&mut h, &SIX);
         let percent = fill(&mut h, 100);
         println!("seed {seed}: {percent} % full after {} moves", moves(&h).len());
@@ -75,7 +75,7 @@ fn twenty_large_collections_fill_most_of_six_unequal_nodes() {
 
 #[test]
 fn shedding_ends_and_is_undone_when_the_data_is_deleted() {
-    let mut h = unequal(2, config(), Layout::default()).formed(6);
+    let mut h = unequal(2, config(), Topology::default()).formed(6);
     settle(&mut h, &SIX);
     fill(&mut h, 70);
     settle(&mut h, &SIX);

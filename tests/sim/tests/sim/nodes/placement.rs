@@ -5,19 +5,19 @@ use messages::compat::Level;
 use messages::{Reply, Request};
 use ring::{NodeRef, PartitionId};
 use sim::hosts::Hosts;
-use sim::layout::Layout;
+use sim::topology::Topology;
 use std::collections::{BTreeMap, BTreeSet};
 
 const PARTITIONS: u32 = 64;
 
 /// Host n is in zone n mod 3.
-pub(crate) fn three_zones() -> Layout {
-    Layout { zones: vec![Some(0), Some(1), Some(2)], sizes: Vec::new() }
+pub(crate) fn three_zones() -> Topology {
+    Topology { zones: vec![Some(0), Some(1), Some(2)], sizes: Vec::new() }
 }
 
-fn hosts(seed: u64, layout: Layout) -> Hosts {
+fn hosts(seed: u64, topology: Topology) -> Hosts {
     let mut h = Hosts::with(seed, Config { partitions: PARTITIONS, ..Config::default() });
-    h.cluster.set_layout(layout);
+    h.cluster.set_topology(topology);
     h
 }
 
@@ -36,9 +36,9 @@ pub(crate) fn memberships(h: &Hosts) -> BTreeMap<PartitionId, (u64, BTreeSet<Nod
 
 /// Whether the members of every partition are in three zones of [`three_zones`].
 pub(crate) fn spans_three_zones(h: &Hosts) -> bool {
-    let layout = three_zones();
+    let topology = three_zones();
     let zones =
-        |nodes: &BTreeSet<NodeRef>| nodes.iter().map(|n| layout.zone_at(n.addr)).collect::<BTreeSet<_>>();
+        |nodes: &BTreeSet<NodeRef>| nodes.iter().map(|n| topology.zone_at(n.addr)).collect::<BTreeSet<_>>();
     memberships(h).values().all(|(_, nodes)| nodes.len() == 3 && zones(nodes).len() == 3)
 }
 
@@ -107,7 +107,7 @@ fn nine_nodes_in_three_zones_lose_any_one_zone() {
 
 #[test]
 fn founders_create_their_replicas_at_the_target_placement() {
-    let mut h = hosts(1, Layout { sizes: vec![1, 2], ..three_zones() });
+    let mut h = hosts(1, Topology { sizes: vec![1, 2], ..three_zones() });
     h.cluster.config_mut().memory_bytes_max = 1 << 30;
     (1..=9).for_each(|host| _ = h.start(host, &[1], false));
     settle(&mut h, &up_to(9));
@@ -134,7 +134,7 @@ fn no_step_of_a_move_puts_two_replicas_into_one_zone() {
 #[test]
 fn a_node_without_a_zone_voids_the_zone_tolerance() {
     let mut h =
-        hosts(1, Layout { zones: vec![None, Some(1), Some(2), Some(3)], sizes: Vec::new() }).formed(3);
+        hosts(1, Topology { zones: vec![None, Some(1), Some(2), Some(3)], sizes: Vec::new() }).formed(3);
     assert_eq!(h.status(1).zones.tolerated_failures, Some(1));
     h.start(4, &[1], false);
     settle(&mut h, &up_to(4));
@@ -144,7 +144,7 @@ fn a_node_without_a_zone_voids_the_zone_tolerance() {
 
 #[test]
 fn a_process_with_virtual_nodes_can_be_lost() {
-    let mut h = hosts(1, Layout::default()).formed(3);
+    let mut h = hosts(1, Topology::default()).formed(3);
     h.cluster.config_mut().process = Some(h.at(1));
     (4..=6).for_each(|host| _ = h.start(host, &[1], false));
     settle(&mut h, &up_to(6));
@@ -156,7 +156,7 @@ fn a_process_with_virtual_nodes_can_be_lost() {
 
 #[test]
 fn the_placement_converges_after_views_have_diverged() {
-    let mut h = hosts(2, Layout::default()).formed(7);
+    let mut h = hosts(2, Topology::default()).formed(7);
     settle(&mut h, &up_to(7));
     let keys = write_keys(&mut h, 1);
     let members = |h: &Hosts| memberships(h).into_values().map(|m| m.1).collect::<Vec<_>>();

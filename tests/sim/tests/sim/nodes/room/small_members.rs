@@ -3,7 +3,7 @@
 use dht::Config;
 use messages::{Failure, Reply, Request};
 use sim::hosts::Hosts;
-use sim::layout::Layout;
+use sim::topology::Topology;
 use store::{Change, Condition, Key, Value};
 
 const SMALL_BYTES: usize = 1 << 20;
@@ -13,7 +13,7 @@ const VALUE_BYTES: usize = 8 << 10;
 fn ring(count: u16) -> Hosts {
     let config = Config { memory_bytes_max: SMALL_BYTES, shed_above_per_mille: 1000, ..Config::default() };
     let mut h = Hosts::with(1, Config { partitions: 32, ..config });
-    h.cluster.set_layout(Layout { zones: Vec::new(), sizes: vec![8, 1, 8, 8, 8, 8] });
+    h.cluster.set_topology(Topology { zones: Vec::new(), sizes: vec![8, 1, 8, 8, 8, 8] });
     h.cluster.set_records_check_interval(4096);
     let mut h = h.formed(count);
     h.advance_ms(3000);

@@ -11,32 +11,32 @@ pub const AMPLE_BYTES: usize = 256 << 10;
 
 /// How the hosts differ. Host n has element n of each list, which repeats. By default they are all alike.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Layout {
+pub struct Topology {
     /// The number of each host's zone, if it has one.
     pub zones: Vec<Option<u64>>,
     /// Each host's memory limit, as a multiple of the configured one.
     pub sizes: Vec<usize>,
 }
 
-impl Layout {
-    /// Draws the layout of a run. In half of the runs, it also lowers the thresholds of load balancing so far that the
+impl Topology {
+    /// Draws the topology of a run. In half of the runs, it also lowers the thresholds of load balancing so far that the
     /// little data and traffic of a simulation move replicas and leaders.
-    pub fn draw(seed: u64, config: &mut Config) -> Layout {
-        let mut d = SimRng::new(seed, RngStream::Layout);
+    pub fn draw(seed: u64, config: &mut Config) -> Topology {
+        let mut d = SimRng::new(seed, RngStream::Topology);
         let zones = match d.below(4) {
             0 => (0..d.between(2, 5)).map(Some).collect(),
             1 => (0..7).map(|_| d.below(4).checked_sub(1)).collect(),
             _ => Vec::new(),
         };
         if d.chance(500) {
-            return Layout { zones, sizes: Vec::new() };
+            return Topology { zones, sizes: Vec::new() };
         }
         if config.memory_bytes_max == usize::MAX {
             (config.memory_bytes_max, config.shed_above_per_mille) = (AMPLE_BYTES, d.between(1, 12));
         }
         config.spread_bytes_min = 1 << 10;
         (config.busy_operations_per_second, config.override_hold) = (d.between(1, 4), d.millis(1000, 20_000));
-        Layout { zones, sizes: (0..5).map(|_| d.index(3) + 1).collect() }
+        Topology { zones, sizes: (0..5).map(|_| d.index(3) + 1).collect() }
     }
 
     /// The zone of the host at an address.
