@@ -2112,7 +2112,7 @@ type Member struct {
 	Version string `protobuf:"bytes,11,opt,name=version,proto3" json:"version,omitempty"`
 	// Whether its release predates feature levels, and so reports no version.
 	IsOld bool `protobuf:"varint,12,opt,name=is_old,json=isOld,proto3" json:"is_old,omitempty"`
-	// Whether it is a durable member that is down and was not removed.
+	// Whether it is a durable member that is down, and was neither removed nor replaced by other nodes.
 	IsAbsent bool `protobuf:"varint,13,opt,name=is_absent,json=isAbsent,proto3" json:"is_absent,omitempty"`
 	// Its zone; empty if it is unknown.
 	Zone string `protobuf:"bytes,14,opt,name=zone,proto3" json:"zone,omitempty"`

@@ -2739,7 +2739,7 @@ pub struct Member {
     /// Whether its release predates feature levels, and so reports no version.
     #[prost(bool, tag = "12")]
     pub is_old: bool,
-    /// Whether it is a durable member that is down and was not removed.
+    /// Whether it is a durable member that is down, and was neither removed nor replaced by other nodes.
     #[prost(bool, tag = "13")]
     pub is_absent: bool,
     /// Its zone; empty if it is unknown.
