@@ -245,15 +245,19 @@ impl Running {
 fn settings(options: &Options, seed: u64) -> Settings {
     let scenario = options.scenario;
     let is_scaling = scenario == Scenario::Autoscaler;
-    let profile = options.profile.unwrap_or(match scenario {
-        _ if is_scaling => autoscaler::profile(seed),
-        _ if matches!(scenario, Scenario::GrowShrink | Scenario::Salvage) => Profile::Steady,
-        _ => Profile::All,
+    let profile = options.profile.unwrap_or(if is_scaling {
+        autoscaler::profile(seed)
+    } else if matches!(scenario, Scenario::GrowShrink | Scenario::Salvage) {
+        Profile::Steady
+    } else {
+        Profile::All
     });
-    let storage = options.storage.unwrap_or(match scenario {
-        _ if is_scaling => autoscaler::storage(seed),
-        _ if scenario == Scenario::Commits => sim::settings::commits::storage(seed),
-        _ => Storage::Memory,
+    let storage = options.storage.unwrap_or(if is_scaling {
+        autoscaler::storage(seed)
+    } else if scenario == Scenario::Commits {
+        sim::settings::commits::storage(seed)
+    } else {
+        Storage::Memory
     });
     let nodes = options.nodes.unwrap_or_else(|| match profile {
         _ if is_scaling => autoscaler::nodes(seed),

@@ -191,10 +191,9 @@ impl<M: Machine> Hosts<M> {
 
     /// Runs `kvnode replicas` or `kvnode placement` at a host. The default change only reports the progress.
     pub fn change_layout(&mut self, host: u16, change: LayoutChange) -> LayoutReport {
-        match self.call(host, Request::ChangeLayout { change, is_dry_run: false }) {
-            Reply::Layout(report) => *report,
-            other => panic!("host {host} answered {other:?}"),
-        }
+        let reply = self.call(host, Request::ChangeLayout { change, is_dry_run: false });
+        let Reply::Layout(report) = reply else { panic!("host {host} answered {reply:?}") };
+        *report
     }
 
     /// The status of a host.
