@@ -296,6 +296,8 @@ impl Subscriber {
                 }
             } else {
                 heads.remove(&report.partition);
+                // This replica remembers the changes, even if their watcher is between two requests and must ask again.
+                route.sought_since.take_if(|_| report.after < route.floor.min(report.up_to));
                 if route.leader.take_if(|leader| *leader == from).is_some() {
                     (route.floor, route.sought_since) = (0, None);
                 }

@@ -84,6 +84,23 @@ fn a_watch_that_keeps_up_outlasts_a_crash_and_moved_replicas() {
 }
 
 #[test]
+fn a_slow_watcher_keeps_a_position_that_only_followers_remember() {
+    for seed in 1..=4 {
+        let mut h = Hosts::ring(seed, 3);
+        let (mut watch, mut seen) = (watch(&mut h, 2), 0);
+        (0..60).for_each(|n| h.write(1, &format!("w/{n}")));
+        (4..=5).for_each(|host| _ = h.start(host, &[1], false));
+        h.advance_ms(15_000);
+        // The first node that replies ends a request, so the replies of the others find no watcher.
+        for _ in 0..20 {
+            seen += follow(&mut h, 2, &mut watch).len();
+            h.advance_ms(2000);
+        }
+        assert_eq!(seen, 60);
+    }
+}
+
+#[test]
 fn a_watch_names_the_partitions_that_it_cannot_reach() {
     let mut h = Hosts::ring(1, 3);
     let request = Request::WatchKeys(Box::new(watch(&mut h, 1)));
