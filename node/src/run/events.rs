@@ -76,10 +76,8 @@ impl NodeProcess {
             }
             Event::FeatureLevelUnsupported { level } => return Err(load::unsupported_level(level)),
             Event::FeatureLevelRaised { level } => {
-                info!(
-                    level = level.number(),
-                    "the ring's feature level was raised: its nodes can no longer be rolled back"
-                )
+                let level = level.number();
+                info!(level, "the ring's feature level was raised: its nodes can no longer be rolled back")
             }
             Event::LayoutChanged(layout) => {
                 info!(replicas = layout.copies.get(), placement = %layout.rule, "the ring's layout has changed")
@@ -98,10 +96,8 @@ impl NodeProcess {
             }
             Event::AwaitingSeeds(seeds) => self.on_awaiting_seeds(&seeds),
             Event::DiskStalled(true) => {
-                warn!(
-                    fix = "check the disk and its load",
-                    "the disk has stalled: this node gives up leadership"
-                )
+                let fix = "check the disk and its load";
+                warn!(fix, "the disk has stalled: this node gives up leadership")
             }
             Event::DiskStalled(false) => info!("the disk is responsive again"),
             Event::PlacementOverridden(partition, why) => info!("partition {partition} {why}"),
