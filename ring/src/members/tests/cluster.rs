@@ -288,6 +288,8 @@ fn frequent_load_updates_spread_with_few_messages() {
 fn a_member_receives_new_figures_about_once() {
     for n in [8, 16, 40] {
         let mut net = Net::new(n, n);
+        // A node's first change confirms its join, and spreads faster.
+        net.nodes.values_mut().for_each(|m| m.update_me(net.now, |me| me.keys += 1));
         net.run(Duration::from_secs(10));
         let before = net.entries_sent;
         sent_while(&mut net, |m| m.keys += 1);

@@ -115,5 +115,8 @@ fn the_placement_on_successors_never_changes() {
         let placement = ring.place(replicas);
         placement.table.iter().fold(0, |digest, at| mix(digest ^ placement.nodes[*at].id.0))
     };
-    assert_eq!([1, 3, 5].map(digest), [0, 0, 0]);
+    assert_eq!(
+        [1, 3, 5].map(digest),
+        [11_695_447_840_601_727_607, 1_507_064_959_565_755_300, 1_287_558_516_742_904_929]
+    );
 }

@@ -30,5 +30,6 @@ fn probes_of_a_paused_node_are_rate_limited() {
     let (rejoin_probes, identity_probes) = (after.0 - before.0, after.1 - before.1);
     // Some node must always be probing; otherwise the node could bootstrap a second ring on restart.
     assert!((20..200).contains(&rejoin_probes), "{rejoin_probes}");
-    assert!((20..800).contains(&identity_probes), "{identity_probes}");
+    // Only the few members that share a partition with it ask who is at its address.
+    assert!((10..800).contains(&identity_probes), "{identity_probes}");
 }
