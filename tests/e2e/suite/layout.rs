@@ -151,7 +151,7 @@ pub(crate) fn switch_after_an_upgrade() -> Res<()> {
 
 /// A ring that is too full keeps its layout, and says why.
 pub(crate) fn too_full() -> Res<()> {
-    let flags = ["--max-memory", "24MiB", "--value-bytes-max", "100KiB"];
+    let flags = ["--max-memory", "24MiB", "--value-bytes-max", "2MiB"];
     let ring = Ring::processes(4).flags(&flags).timeout(TIMEOUT).start()?;
     let status = ring.query(0, &["status"])?;
     let room = status["memory"]["data_bytes_max"]
