@@ -88,6 +88,8 @@ fn a_commit_that_cannot_reach_a_participant_keeps_few_later_decisions() {
     let is_elsewhere = |key: &str| place(1, key) != place(1, decider);
     let healthy = keys[30..].iter().find(|key| !is_lost(key) && is_elsewhere(key)).expect("one stays");
     let lost = keys[30..].iter().find(|key| is_lost(key)).expect("both have some key");
+    // The first commit has opened an ordinary session in each partition but its own decision partition.
+    let ordinary_sessions = usize::from(is_elsewhere(&keys[0]));
     let state = |h: &Hosts| {
         let records = &replica(h, 1, decider).expect("the replica has not moved").records;
         (records.bytes(), records.sessions().iter().filter(|(_, s)| s.gateway == h.at(1)).count())
@@ -108,6 +110,6 @@ fn a_commit_that_cannot_reach_a_participant_keeps_few_later_decisions() {
         h.until("nothing is left", |h| h.cluster.transaction_residue().is_none());
         assert_eq!(value(&mut h, lost), Some(Value::int(outage)));
         assert_eq!(value(&mut h, healthy), Some(Value::int(401 * outage)));
-        assert_eq!(state(&h).1, 2, "the two sessions take turns");
+        assert_eq!(state(&h).1, ordinary_sessions + 2, "the two sessions take turns");
     }
 }
