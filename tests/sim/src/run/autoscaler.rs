@@ -135,7 +135,8 @@ impl<M: Machine> Run<M> {
             }
             Step::Replace => {
                 let (old, count) = (self.cluster.serving(), up_to(self.size().min(room.max(3))));
-                self.grow(a, count)?;
+                // The number of copies may have been raised beyond the running nodes.
+                self.grow(a, count + self.size_min().saturating_sub(self.size()))?;
                 self.shrink(a, &old, count, false)
             }
         }
