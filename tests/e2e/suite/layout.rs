@@ -159,7 +159,8 @@ pub(crate) fn too_full() -> Res<()> {
         .and_then(|n| usize::try_from(n).ok())
         .ok_or("no limit")?;
     // Each node has three quarters of the keys, and is filled to about 87 %.
-    fill(&ring, room * 87 / 75 / KEYS - 200)?;
+    // The import stops when so small a node has no memory for its batches, and continues where it was.
+    until("the ring is filled", TIMEOUT, || fill(&ring, room * 87 / 75 / KEYS - 200))?;
     for args in [["placement", "scattered"], ["replicas", "4"]] {
         let refusal = until("the change is refused", Duration::from_secs(15), || {
             let out = cli::run(&[&args[..], &["--endpoint", &ring.endpoint(0)]].concat())?;
