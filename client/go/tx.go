@@ -209,7 +209,8 @@ func (tx *Tx) fetchPlain(keys []string) error {
 	if err != nil {
 		return err
 	}
-	tx.isConsistent = together || isFirst && len(ops) == 1
+	// A retry reserves its keys, so it validates even a single one in order to release it.
+	tx.isConsistent = together || isFirst && len(ops) == 1 && tx.log.conflicts == 0
 	for i, result := range results {
 		switch failure := result.GetError(); {
 		case failure == nil || failure.Metadata["code"] == codeKeyNotFound:

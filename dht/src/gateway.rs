@@ -34,6 +34,7 @@ use core::time::Duration;
 use decisions::UnackedDecisions;
 use messages::compat::Capability;
 use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
+use messages::tx::ReservingRead;
 pub(crate) use operation::{GatewayOp, OperationResult, Waiter};
 use paxos::Index;
 use pending::PendingOperation;
@@ -198,6 +199,10 @@ impl Gateway {
         };
         let needs_seq = o.seq.is_none();
         let mut op = match &o.operation {
+            GatewayOp::TxnRead { key, value_bytes_max, turn: Some(turn), .. } => {
+                let value_bytes_max = ring::to_u64(*value_bytes_max);
+                PartitionOp::Reserve(ReservingRead { key: key.clone(), value_bytes_max, turn: *turn })
+            }
             GatewayOp::TxnRead { key, value_bytes_max, .. } if ctx.ring_has(Capability::SharedLocks) => {
                 PartitionOp::TxnReadUpTo(key.clone(), ring::to_u64(*value_bytes_max))
             }

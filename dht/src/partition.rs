@@ -23,6 +23,7 @@ mod proposals;
 mod query;
 mod quota;
 mod reads;
+mod reservations;
 mod results;
 mod retention;
 mod settle;
@@ -51,6 +52,7 @@ use proposals::Proposals;
 pub(crate) use query::summary;
 pub(crate) use quota::SERVICE_REGISTRY;
 use reads::{PendingRead, ReadTarget};
+use reservations::Reservations;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::VecDeque;
 use store::change_log::ChangeLog;
@@ -160,6 +162,7 @@ struct PendingRequests {
     proposals: Proposals,
     blocked: Vec<BlockedRead>,
     locks: LockQueue,
+    reservations: Reservations,
     watches: Vec<ParkedWatch>,
     large_watches: VecDeque<LargeWatch>,
     finds: VecDeque<(Caller, RunningFind)>,
@@ -183,6 +186,7 @@ pub(crate) struct ReplicaUsage {
     pub(crate) index_bytes: usize,
     /// The pins of snapshots for clients.
     pub(crate) cut_bytes: usize,
+    pub(crate) reservation_bytes: usize,
     /// What the records take beyond `bytes`, see [`Records::overhead_bytes`].
     pub(crate) overhead_bytes: usize,
     /// The replicas that have work left for later slices.
@@ -316,6 +320,7 @@ impl Partition {
             change_log_bytes: self.records.change_log.bytes(),
             index_bytes: self.indexes.bytes(),
             cut_bytes: self.records.cut_bytes(),
+            reservation_bytes: self.pending.reservations.bytes,
             overhead_bytes: self.records.overhead_bytes(),
             unsettled: usize::from(!self.is_settled()),
             restoring: usize::from(self.records.is_restoring()),
@@ -364,18 +369,19 @@ impl Partition {
         ));
         match op {
             PartitionOp::Read(key) => {
-                let read = KeyRead { key, wants_point: false, value_bytes_max: u64::MAX };
+                let read = KeyRead { key, wants_point: false, value_bytes_max: u64::MAX, started_us: None };
                 self.handle_read(ctx, caller, ReadTarget::Key(read))
             }
             PartitionOp::TxnRead(key) => {
-                let read = KeyRead { key, wants_point: true, value_bytes_max: u64::MAX };
+                let read = KeyRead { key, wants_point: true, value_bytes_max: u64::MAX, started_us: None };
                 self.handle_read(ctx, caller, ReadTarget::Key(read))
             }
             PartitionOp::TxnReadUpTo(key, value_bytes_max) => self.handle_read(
                 ctx,
                 caller,
-                ReadTarget::Key(KeyRead { key, wants_point: true, value_bytes_max }),
+                ReadTarget::Key(KeyRead { key, wants_point: true, value_bytes_max, started_us: None }),
             ),
+            PartitionOp::Reserve(read) => self.reserve(ctx, caller, read),
             PartitionOp::CommitStatus(id) => self.handle_read(ctx, caller, ReadTarget::CommitStatus(id)),
             PartitionOp::Keys(query) => self.handle_read(ctx, caller, ReadTarget::Keys(query)),
             PartitionOp::Find(query) => self.handle_read(ctx, caller, ReadTarget::Find(query)),
@@ -560,7 +566,7 @@ impl Partition {
         pending.holds.reject(ctx);
         let refused =
             pending.reads.into_iter().map(|r| r.caller).chain(pending.blocked.into_iter().map(|b| b.caller));
-        let refused = refused.chain(pending.locks.into_callers());
+        let refused = refused.chain(pending.locks.into_callers()).chain(pending.reservations.into_callers());
         let refused = refused.chain(pending.watches.into_iter().map(|f| f.caller));
         let refused = refused.chain(pending.large_watches.into_iter().map(|watch| watch.caller));
         let refused = refused.chain(pending.finds.into_iter().map(|(caller, _)| caller));

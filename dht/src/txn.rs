@@ -12,10 +12,11 @@ mod clock;
 mod coordinator;
 mod inquiry;
 mod progress;
+mod queue;
 mod quota;
 pub(crate) mod recovery;
+mod reservations;
 mod results;
-mod turns;
 
 use crate::context::Context;
 use crate::context::memory::MemoryUsage;
@@ -25,7 +26,7 @@ use clock::TxnClock;
 use coordinator::{Coordinator, CoordinatorOutput, TxCall};
 use core::time::Duration;
 use inquiry::Inquiry;
-use messages::api::{Failure, Reply, RequestId, TxRequest};
+use messages::api::{Failure, Reply, RequestId, TxOutcome, TxRequest};
 use messages::message::Rejection;
 use messages::trace::Trace;
 use messages::tx_report::{TxRecorder, TxReport};
@@ -154,9 +155,11 @@ impl Transactions {
         }
         let is_contended = admission::is_contended(ctx, replicas, &request);
         let overwritten = admission::overwritten_keys(ctx, replicas, &request);
+        let started_us = self.clock.next_us(ctx.now);
         let call = TxCall {
+            turn: reservations::turn(ctx, &request, started_us),
             request,
-            started_us: self.clock.next_us(ctx.now),
+            started_us,
             round_trip: ctx.distance(),
             locks_decider: false,
             overwritten,
@@ -214,7 +217,7 @@ impl Transactions {
     ) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
         if let Some(inquiry) = job.inquiry.take_if(|inquiry| inquiry.on_result(result)) {
-            self.reply(ctx, id, inquiry.reply);
+            self.reply(ctx, gateway, id, inquiry.reply);
             self.process_outputs(ctx, gateway, id);
             self.start_waiting(ctx, gateway);
         }
@@ -240,7 +243,7 @@ impl Transactions {
                 CoordinatorOutput::Reserve(value_bytes) => job.reserve(ctx, &mut self.quota, value_bytes),
                 CoordinatorOutput::Inquire(inquiry) => job.inquiry.insert(inquiry).begin(ctx, gateway, id),
                 CoordinatorOutput::AllocateId => self.allocate_id(ctx, gateway, id),
-                CoordinatorOutput::Reply(reply) => self.reply(ctx, id, reply),
+                CoordinatorOutput::Reply(reply) => self.reply(ctx, gateway, id, reply),
                 CoordinatorOutput::Retry(keys) => self.retry(ctx, id, keys),
                 CoordinatorOutput::Restart => self.schedule_attempt(ctx, id, ctx.now, 0),
                 CoordinatorOutput::ReleaseId(tx) => gateway.release_decision(ctx, &tx),
@@ -294,12 +297,15 @@ impl Transactions {
         self.wakes.insert((at, self.last_wake), wake);
     }
 
-    fn reply(&mut self, ctx: &mut Context, id: u64, reply: Reply) {
+    fn reply(&mut self, ctx: &mut Context, gateway: &Gateway, id: u64, reply: Reply) {
         let Some(TxJob { coordinator, client, .. }) = self.jobs.get_mut(&id) else { return };
         let Some(TxClient { request, began, recorder, .. }) = client.take() else { return };
         if let Some(mut recorder) = recorder.filter(|_| self.reports.len() < REPORTS_MAX) {
             let conflicts = coordinator.call().request.conflicts;
             self.reports.extend(recorder.report(began, ctx.now, conflicts, coordinator.log(), &reply));
+        }
+        if !matches!(&reply, Reply::Transacted(response) if response.outcome == TxOutcome::Open) {
+            reservations::release(ctx, gateway, &coordinator.call().request, coordinator.call().turn);
         }
         ctx.reply(request, reply);
     }

@@ -62,8 +62,9 @@ pub fn decode(bytes: &[u8]) -> Result<TxLog, PeerWireError> {
     if !rest.is_empty() && !log.entries.is_empty() {
         let (ring, rest) = postcard::take_from_bytes(rest)?;
         let (read_points, rest) = postcard::take_from_bytes(bounded_map(rest, log.entries.len())?)?;
-        let ttls = postcard::from_bytes(bounded_map(rest, log.entries.len())?)?;
-        log.trailer = TxLogTrailer { ring, read_points, ttls };
+        let (ttls, rest) = postcard::take_from_bytes(bounded_map(rest, log.entries.len())?)?;
+        let started_us = if rest.is_empty() { None } else { postcard::from_bytes(rest)? };
+        log.trailer = TxLogTrailer { ring, read_points, ttls, started_us };
     }
     normalize(&mut log);
     if log.entries.keys().chain(&log.failed).any(store::Key::is_reserved) {
@@ -128,7 +129,12 @@ mod tests {
             ring: Some(ring::RingId(9)),
             read_points: [(ring::PartitionId(4), ReadPoint { lineage: 5, version: 6 })].into(),
             ttls: [(Key::new(b"k"), WriteTtl::Set(7))].into(),
+            started_us: None,
         };
+        let reserving =
+            TxLog { trailer: TxLogTrailer { started_us: Some(8), ..trailer.clone() }, ..log.clone() };
+        assert_eq!(encode(&reserving), [&extended[..], &[1, 8]].concat());
+        assert_eq!(decode(&encode(&reserving)), Ok(reserving));
         assert_eq!(postcard::from_bytes(&extended[1..]), Ok(log.clone()), "as an earlier release reads it");
         for (bytes, log) in [(&released[..], log.clone()), (&extended, TxLog { trailer, ..log })] {
             assert_eq!(encode(&log), bytes);

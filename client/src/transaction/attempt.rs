@@ -69,7 +69,7 @@ impl Attempt {
         keys.retain(|key| !self.reads.contains_key(key) && !self.written.contains(key));
         let listed: Vec<String> = keys.iter().cloned().collect();
         if self.calls.is_empty() && self.log.size_bytes() > CARRIED_LOG_BYTES_MAX {
-            self.reads.extend(self.log.separate().read(listed, false).await?);
+            self.reads.extend(self.log.separate_for_reads().read(listed, false).await?);
             self.unlogged.extend(keys);
         } else if together && keys.len() <= OPERATIONS_PER_CALL_MAX {
             self.reads.extend(self.log.read(listed, true).await?);
@@ -115,17 +115,25 @@ impl Attempt {
         self.used.len() <= 1 || self.used.is_subset(&self.consistent)
     }
 
+    /// Whether other clients may be waiting for the commit of this log.
+    fn has_reservations(&self) -> bool {
+        self.log.is_retried() && self.consistent.is_empty()
+    }
+
     pub(super) async fn commit(&mut self, deadline: Instant) -> Result<(), Error> {
         self.complete_log().await?;
         if self.written.is_empty() {
-            return if self.is_known_consistent() { Ok(()) } else { self.log.validate().await };
+            let is_done = self.is_known_consistent() && !self.has_reservations();
+            return if is_done { Ok(()) } else { self.log.validate().await };
         }
         self.log.commit(&[], deadline).await.map(drop)
     }
 
     /// Fails with a conflict unless one state explains every result that the closure has seen. It commits no write.
     pub(super) async fn validate(&self) -> Result<(), Error> {
-        if self.is_known_consistent() {
+        if self.has_reservations() && self.written.is_empty() && self.unlogged.is_empty() {
+            return self.log.validate().await;
+        } else if self.is_known_consistent() {
             return Ok(());
         }
         let (mut log, keys) = (self.log.separate(), self.used.iter().cloned().collect());

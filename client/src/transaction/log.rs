@@ -50,6 +50,16 @@ impl Log {
         Log::new(&self.client, self.conflicts)
     }
 
+    /// The same for reads that are no snapshot. They reserve nothing, because no commit would end that.
+    pub(super) fn separate_for_reads(&self) -> Log {
+        Log::new(&self.client, 0)
+    }
+
+    /// Whether it has read for a retry, which reserves the keys unless they were read from one state.
+    pub(super) fn is_retried(&self) -> bool {
+        self.conflicts > 0 && !self.encoded.is_empty()
+    }
+
     pub(super) fn size_bytes(&self) -> usize {
         self.encoded.len()
     }

@@ -337,6 +337,8 @@ pub struct TxRequest {
     pub conflicts: u32,
     /// Whether the transaction is expected to be read-only. Its first call then reads a consistent snapshot.
     pub is_read_only: bool,
+    /// The keys that its reads reserve until the commit. See [`TxRequest::reserve`].
+    pub reserved_keys: std::collections::BTreeSet<Key>,
 }
 
 /// The result of a [`TxRequest`].

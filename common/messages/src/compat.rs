@@ -118,6 +118,8 @@ pub enum Capability {
     TtlChanges,
     /// A gateway chooses the ID of a client session, so its first writes travel with the opening.
     NamedSessions,
+    /// A transaction that has conflicted reserves the keys that it reads.
+    Reservations,
 }
 
 /// What a capability depends on.
@@ -169,7 +171,9 @@ impl Capability {
             | Self::RangePermissions
             | Self::ExpiringCounters
             | Self::SharedLocks => Need::Level(Level::L4),
-            Self::Layouts | Self::TtlChanges | Self::NamedSessions => Need::Level(Level::L5),
+            Self::Layouts | Self::TtlChanges | Self::NamedSessions | Self::Reservations => {
+                Need::Level(Level::L5)
+            }
         }
     }
 

@@ -196,9 +196,10 @@ impl MessageKind {
                 MessageKind::LeadershipCheck
             }
             Message::Sweep(_) | Message::SweepReply(_) | Message::Cut(_) => MessageKind::Operation,
-            Message::Attempt { .. } | Message::TxnProgress(_) | Message::AttemptReply { .. } => {
-                MessageKind::Operation
-            }
+            Message::Attempt { .. }
+            | Message::TxnProgress(_)
+            | Message::EndTurn { .. }
+            | Message::AttemptReply { .. } => MessageKind::Operation,
             Message::ChangePoll(_) | Message::ChangePollReply(_) => MessageKind::Operation,
             Message::SnapshotRequest { .. }
             | Message::SnapshotChunk { .. }

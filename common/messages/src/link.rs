@@ -80,6 +80,7 @@ impl Lane {
             | Message::IdentityProbe { .. }
             | Message::IdentityReply { .. }
             | Message::TxnProgress(_)
+            | Message::EndTurn { .. }
             | Message::LeadershipCheck { .. }
             | Message::LeadershipCheckReply { .. } => Lane::Control,
             Message::FreshnessCheck { .. }

@@ -31,6 +31,7 @@ use crate::key_watch::{ChangePoll, ChangePollReply};
 use crate::keys::{KeyPage, KeyQuery};
 use crate::stale::{StaleAnswer, StaleTarget, VotesDigest};
 use crate::sweep::{SweepReply, SweepRequest};
+use crate::tx::{ReservingRead, TurnEnd};
 use crate::verify::VerifyMessage;
 use core::time::Duration;
 use paxos::{Ballot, Index, Membership, PaxosBody, PaxosMessage};
@@ -124,6 +125,8 @@ pub enum PartitionOp {
     CommitStatus(CommitId),
     /// Open a client session with this name for the sender. Needs feature level 5.
     OpenNamedSession(SessionName),
+    /// Like `TxnReadUpTo`, after the older transactions that have reserved the key. Needs feature level 5.
+    Reserve(ReservingRead),
 }
 
 /// Asks a leader about a write that it may have already.
@@ -503,6 +506,13 @@ pub enum Message {
     },
     /// Like `JoinAcceptedAtLevel`, with the ring's founding layout. Needs feature level 5.
     JoinAcceptedWithLayout(Box<JoinGrant>, Level, Vec<(NodeId, Profile)>, Layout),
+    /// Ends a transaction's reservations at a leader. Needs feature level 5.
+    EndTurn {
+        /// The age of the transaction.
+        started_us: u64,
+        /// The partitions of its keys that the receiver leads.
+        partitions: Vec<(PartitionId, TurnEnd)>,
+    },
 }
 
 impl From<VerifyMessage> for Message {

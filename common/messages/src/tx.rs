@@ -67,7 +67,7 @@ pub struct TxLog {
     pub trailer: TxLogTrailer,
 }
 
-/// The part of a log that release 0.6 has added.
+/// The part of a log that releases since 0.6 have added.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct TxLogTrailer {
     /// The ring in which the keys were read.
@@ -76,6 +76,40 @@ pub struct TxLogTrailer {
     pub read_points: BTreeMap<PartitionId, ReadPoint>,
     /// The buffered writes that do not clear their key's TTL. Empty below feature level 4.
     pub ttls: BTreeMap<Key, WriteTtl>,
+    /// The [`Turn::started_us`] of its reservations. It follows the other fields, and only from feature level 5 on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub started_us: Option<u64>,
+}
+
+/// The place of a retried transaction among those that want the same keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Turn {
+    /// Its age, by the coordinators' clock. This also identifies its reservations.
+    pub started_us: u64,
+    /// The present time of that clock.
+    pub clock_us: u64,
+    /// How long a key stays reserved after it was read.
+    pub duration_ms: u64,
+}
+
+/// A transaction's read that also reserves its key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReservingRead {
+    /// The key.
+    pub key: Key,
+    /// A larger value is omitted.
+    pub value_bytes_max: u64,
+    /// The transaction's turn.
+    pub turn: Turn,
+}
+
+/// What a transaction has turned out to be in a partition where it has reserved keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TurnEnd {
+    /// It has only read there.
+    Reader,
+    /// It has written there, or has tried to.
+    Writer,
 }
 
 /// The TTL that a buffered write gives its key.

@@ -8,6 +8,7 @@ use messages::collections::Query;
 use messages::find::FindQuery;
 use messages::keys::KeyQuery;
 use messages::message::{AttemptResult, Rejection};
+use messages::tx::Turn;
 use ring::{NodeRef, PartitionId, Time};
 use store::{Action, CommitId, Key, SessionSeq, TxId};
 
@@ -48,6 +49,8 @@ pub(crate) enum GatewayOp {
         waits_for_locks: bool,
         /// A leader that can do so omits a larger value.
         value_bytes_max: usize,
+        /// If set, the read reserves the key.
+        turn: Option<Turn>,
     },
     TxnStatus(TxId),
     CommitStatus(CommitId),

@@ -103,6 +103,11 @@ impl DhtNode {
                 }
             }
             Message::TxnProgress(tx) => self.tx_recovery.on_progress(ctx, &tx),
+            Message::EndTurn { started_us, partitions } => {
+                for (id, end) in partitions {
+                    self.replicas.change(id, |p| p.end_turn(ctx, started_us, end));
+                }
+            }
             Message::LeadershipCheck { check_id } => {
                 let promise_count = ctx.process.promise_count(from.id);
                 ctx.send(from, Message::LeadershipCheckReply { check_id, promise_count });

@@ -8,7 +8,7 @@ use crate::context::Context;
 use core::time::Duration;
 use messages::message::{AttemptResult, Rejection};
 use ring::Time;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use store::{Key, TxId, TxnStatus};
 
 /// A read of a plain key.
@@ -19,6 +19,8 @@ pub(super) struct KeyRead {
     pub(super) wants_point: bool,
     /// Such a reply omits a value that is larger than this.
     pub(super) value_bytes_max: u64,
+    /// The age of the transaction that has reserved the key with this read.
+    pub(super) started_us: Option<u64>,
 }
 
 /// A read whose leadership check has succeeded, and that waits for the status of a transaction.
@@ -66,9 +68,14 @@ impl Partition {
         }
     }
 
-    /// The transactions that keep a read waiting.
-    pub(crate) fn blockers_of_reads(&self) -> BTreeSet<TxId> {
-        self.pending.blocked.iter().map(|blocked| blocked.tx).collect()
+    /// The transactions that keep a read waiting, and for each whether an older reservation is among those.
+    pub(crate) fn blockers_of_reads(&self) -> BTreeMap<TxId, bool> {
+        let mut blockers = BTreeMap::new();
+        for BlockedRead { read, tx, .. } in &self.pending.blocked {
+            let is_older = read.started_us.is_some() && read.started_us < self.records.started_us(tx);
+            *blockers.entry(*tx).or_default() |= is_older;
+        }
+        blockers
     }
 
     /// Handles the result of a transaction status check, and answers the reads that arrived before the check.

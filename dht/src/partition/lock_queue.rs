@@ -4,8 +4,8 @@
 //! meets a lock.
 //!
 //! Invariants:
-//! 1. A request waits only for holders, for requests that are in the log, and for older requests. Transaction recovery
-//!    aborts a holder that keeps an older request waiting, so there is no deadlock.
+//! 1. A request waits only for holders, for requests that are in the log, and for older requests and reservations.
+//!    Transaction recovery aborts a holder that keeps an older request waiting, so there is no deadlock.
 //! 2. A request without an age of its own is younger than all that arrived before it.
 //!
 //! Source: Rosenkrantz et al. 1978, System level concurrency control for distributed database systems (wound-wait).
@@ -32,6 +32,13 @@ struct LockRequest {
     since: Time,
     /// When its gateway last asked for it.
     renewed_at: Time,
+}
+
+impl LockRequest {
+    /// Whether it no longer waits for reservations.
+    fn is_overdue(&self, ctx: &Context) -> bool {
+        ctx.now.since(self.since) >= ctx.config.lock_age_max
+    }
 }
 
 /// The locks that an undecided entry asks for.
@@ -64,6 +71,20 @@ impl LockQueue {
         Some(position)
     }
 
+    pub(super) fn raise_clock(&mut self, clock_us: u64) {
+        self.clock_us = self.clock_us.max(clock_us);
+    }
+
+    /// Whether a request that is older than this waits to write the key.
+    pub(super) fn has_older_write(&self, key: &Key, started_us: u64) -> bool {
+        let older = self.waiting.iter().take_while(|request| request.seniority.0 < started_us);
+        older.flat_map(|request| request.action.locks()).any(|lock| lock == (key, LockMode::Exclusive))
+    }
+
+    pub(super) fn has_overdue_request(&self, ctx: &Context) -> bool {
+        self.waiting.iter().any(|request| request.is_overdue(ctx))
+    }
+
     fn proposed_locks(&self) -> impl Iterator<Item = (&Key, LockMode)> {
         self.proposed.iter().flat_map(|(_, locks)| locks).map(|(key, mode)| (key, *mode))
     }
@@ -79,7 +100,10 @@ impl Partition {
         action: Action,
     ) -> AttemptEffect {
         let queue = &mut self.pending.locks;
-        let is_idle = queue.waiting.is_empty() && queue.proposed.is_empty() && self.records.has_no_locks();
+        let is_idle = queue.waiting.is_empty()
+            && queue.proposed.is_empty()
+            && self.records.has_no_locks()
+            && self.pending.reservations.is_empty();
         if is_idle && matches!(action, Action::Change { .. }) || action.locks().next().is_none() {
             return self.propose(ctx, caller, Command::Execute { seq, action });
         }
@@ -109,7 +133,7 @@ impl Partition {
             let older = queue.waiting[..position].iter().flat_map(|other| other.action.locks());
             queue.proposed_locks().chain(older).any(|claim| claim.1.excludes(mode) && claim.0 == key)
         };
-        if !self.must_wait(&request, is_claimed) {
+        if !self.must_wait(ctx, &request, is_claimed) {
             return self.grant(ctx, request);
         } else if caller.waits_for_locks {
             self.pending.locks.waiting.insert(position, request);
@@ -146,10 +170,23 @@ impl Partition {
         self.pending.proposals.contains(&ProposalKey::FinishTxn(tx))
     }
 
-    fn must_wait(&self, request: &LockRequest, is_claimed: impl Fn(&Key, LockMode) -> bool) -> bool {
+    fn must_wait(
+        &self,
+        ctx: &Context,
+        request: &LockRequest,
+        is_claimed: impl Fn(&Key, LockMode) -> bool,
+    ) -> bool {
+        let is_reserved = |key, mode| {
+            mode == LockMode::Exclusive
+                && self.pending.reservations.has_older(key, request.seniority.0)
+                && !request.is_overdue(ctx)
+        };
         let mut needed = self.records.needed_locks(&request.action);
-        needed.any(|(key, mode)| self.lasting_blockers(key, mode).next().is_some() || is_claimed(key, mode))
-            && self.is_unapplied(request.seq)
+        needed.any(|(key, mode)| {
+            self.lasting_blockers(key, mode).next().is_some()
+                || is_claimed(key, mode)
+                || is_reserved(key, mode)
+        }) && self.is_unapplied(request.seq)
     }
 
     fn grant(&mut self, ctx: &mut Context, request: LockRequest) -> AttemptEffect {
@@ -180,8 +217,13 @@ impl Partition {
         effect
     }
 
-    /// Proposes the waiting requests whose locks have become free, the oldest first.
+    /// Serves the requests and the reservations whose keys have become free, the oldest first.
     pub(super) fn grant_locks(&mut self, ctx: &mut Context) {
+        self.propose_unblocked(ctx);
+        self.begin_turns(ctx, &BTreeSet::new());
+    }
+
+    fn propose_unblocked(&mut self, ctx: &mut Context) {
         let (queue, proposals) = (&mut self.pending.locks, &self.pending.proposals);
         queue.proposed.retain(|(name, _)| proposals.contains(name));
         if queue.waiting.is_empty() {
@@ -193,7 +235,7 @@ impl Partition {
             if self.answer_if_overwritten(ctx, &request) {
                 continue;
             }
-            let must_wait = self.must_wait(&request, |key, mode| claims.excludes(key, mode));
+            let must_wait = self.must_wait(ctx, &request, |key, mode| claims.excludes(key, mode));
             if must_wait || request.action.keeps_locks() {
                 claims.add(request.action.locks());
             }

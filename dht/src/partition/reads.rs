@@ -41,6 +41,8 @@ pub(super) enum LeadershipProof {
 #[derive(Clone, Debug)]
 pub(super) enum ReadTarget {
     Key(KeyRead),
+    /// A key that is read when its transaction has its turn.
+    ReservedKey(KeyRead),
     Keys(Box<KeyQuery>),
     Find(Box<FindQuery>),
     TxnStatus(TxId),
@@ -196,6 +198,7 @@ impl Partition {
                 return caller.respond(ctx, AttemptResult::Keys(page));
             }
             ReadTarget::Find(query) => return self.begin_find(ctx, caller, *query),
+            ReadTarget::ReservedKey(read) => return self.read_in_turn(ctx, caller, read),
             ReadTarget::Key(read) => read,
         };
         self.read_key(ctx, caller, read);

@@ -1,7 +1,7 @@
 //! Decides whether an input to a partition runs now, waits in the backlog, or is turned away.
 
-use super::Replicas;
 use super::backlog::Input;
+use super::{PartitionNotice, Replicas};
 use crate::context::Context;
 use crate::context::disk::space;
 use crate::partition::{Caller, Partition};
@@ -30,14 +30,27 @@ fn work_bytes<'a>(p: &'a Partition, new: impl Iterator<Item = &'a Entry<Command>
 }
 
 impl Replicas {
-    /// Bytes of the inputs that wait for a time slice.
-    pub(crate) fn backlog_bytes(&self) -> usize {
-        self.backlog.bytes()
+    /// Bytes of the inputs that wait for a time slice, and of reservations.
+    pub(crate) fn waiting_bytes(&self) -> usize {
+        self.backlog.bytes() + self.usage.reservation_bytes
     }
 
     /// Handles an attempt from a gateway.
     pub(crate) fn on_attempt(&mut self, ctx: &mut Context, id: PartitionId, caller: Caller, op: PartitionOp) {
-        self.admit_attempt(ctx, id, caller, op, false);
+        let PartitionOp::Reserve(read) = op else { return self.admit_attempt(ctx, id, caller, op, false) };
+        if !self.has_room_to_reserve(ctx) {
+            return self.handle_attempt(
+                ctx,
+                id,
+                caller,
+                PartitionOp::TxnReadUpTo(read.key, read.value_bytes_max),
+            );
+        }
+        self.handle_attempt(ctx, id, caller, PartitionOp::Reserve(read));
+        if let Some(p) = self.all.get_mut(id).filter(|p| p.has_reservations()) {
+            self.usage.recount(p);
+            self.notices.push(PartitionNotice::Transactions(id));
+        }
     }
 
     fn admit_attempt(

@@ -17,6 +17,8 @@ use store::{Action, CollectionEdit, Command, Key, Records, SessionSeq};
 
 /// A write of tiny keys takes up to this many times its own size in memory.
 const OVERHEAD_FACTOR: usize = 9;
+/// Reservations take at most this fraction of the unused memory.
+const RESERVATIONS_DIVISOR: usize = 16;
 /// One pass over the logs ends when it has dropped this many entries.
 const TRIMMED_ENTRIES_MAX: u64 = 8192;
 
@@ -36,6 +38,7 @@ impl ReplicaUsage {
         self.change_log_bytes = self.change_log_bytes + now.change_log_bytes - before.change_log_bytes;
         self.index_bytes = self.index_bytes + now.index_bytes - before.index_bytes;
         self.cut_bytes = self.cut_bytes + now.cut_bytes - before.cut_bytes;
+        self.reservation_bytes = self.reservation_bytes + now.reservation_bytes - before.reservation_bytes;
         self.overhead_bytes = self.overhead_bytes + now.overhead_bytes - before.overhead_bytes;
         self.restoring = self.restoring + now.restoring - before.restoring;
         self.unsettled = self.unsettled + now.unsettled - before.unsettled;
@@ -88,6 +91,11 @@ impl Replicas {
     pub(crate) fn cut_bytes_max(&self, ctx: &Context) -> usize {
         let partitions = usize::try_from(ctx.partitions.count()).unwrap_or(0);
         (self.unused_bytes(ctx).saturating_sub(self.usage.index_bytes) / 2).max(partitions * store::PIN_BYTES)
+    }
+
+    /// Whether a transaction may reserve a further key.
+    pub(super) fn has_room_to_reserve(&self, ctx: &Context) -> bool {
+        self.usage.reservation_bytes < self.unused_bytes(ctx) / RESERVATIONS_DIVISOR
     }
 
     /// The headroom that calls have not borrowed, and no write waits for.

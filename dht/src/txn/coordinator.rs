@@ -26,7 +26,7 @@ use core::time::Duration;
 use fetching::{Fetch, Fetched};
 use messages::api::{Failure, Reply, TxOutcome, TxRequest, TxResponse};
 use messages::compat::Capability;
-use messages::tx::TxLog;
+use messages::tx::{Turn, TxLog};
 use messages::tx_report::TxPhase;
 use plan::Participant;
 use resolving::OtherSendings;
@@ -89,6 +89,8 @@ pub(super) struct TxCall {
     pub(super) request: TxRequest,
     /// When the call arrived, by the coordinators' clock.
     pub(super) started_us: u64,
+    /// Its turn, if it reserves keys.
+    pub(super) turn: Option<Turn>,
     /// The round trip to half of the ring at that time. It sets the head start, which must be the same in every attempt.
     pub(super) round_trip: Duration,
     /// Whether the decision partition must be locked too, because the coordinator has to compute its writes.
@@ -355,6 +357,7 @@ impl Coordinator {
         if outcome == TxOutcome::Open {
             log = core::mem::take(&mut self.log);
             log.trailer.ring = self.ring.filter(|_| !log.entries.is_empty());
+            log.trailer.started_us = log.trailer.started_us.or(self.call.turn.map(|turn| turn.started_us));
             log.omit_earlier_values(&self.call.request.steps);
         }
         let results =

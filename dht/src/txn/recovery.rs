@@ -1,5 +1,5 @@
 //! Transaction recovery in the partitions that this node leads. It resolves locks whose coordinator is slow
-//! or gone, finishes committed transactions without a coordinator (orphans), and expires old commit ids.
+//! or gone, finishes committed transactions without a coordinator (orphans), and expires old commit ids and reservations.
 //!
 //! Invariants:
 //! 1. A lock's write intent is applied or dropped only as the transaction's decision says.
@@ -12,6 +12,7 @@
 use crate::context::Context;
 use crate::context::timing::Timing;
 use crate::gateway::{Gateway, GatewayOp, OperationResult, Waiter};
+use crate::partition::Partition;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::message::AttemptResult;
@@ -171,6 +172,9 @@ impl TxnRecovery {
         id: PartitionId,
         holders: &mut BTreeMap<TxId, TrackedTxn>,
     ) -> bool {
+        if replicas.get(id).is_some_and(Partition::has_reservations) {
+            replicas.change(id, |p| p.expire_reservations(ctx));
+        }
         let Some(p) = replicas.get_mut(id).filter(|p| p.log.is_leader()) else { return false };
         if !self.expiring_ids.contains(&id)
             && let Some(up_to) = p.records.commits_up_to()
@@ -185,10 +189,10 @@ impl TxnRecovery {
         p.reject_late_writes(ctx, wait_max, lock_age_max);
         let (of_reads, of_writes) = (p.blockers_of_reads(), p.blockers_of_writes());
         for tx in current {
-            let blocked = match of_writes.get(&tx) {
-                Some(true) => Some(Blocked::OlderTxn),
-                _ if of_reads.contains(&tx) => Some(Blocked::Read),
-                other => other.map(|_| Blocked::Write),
+            let blocked = match (of_reads.get(&tx), of_writes.get(&tx)) {
+                (Some(true), _) | (_, Some(true)) => Some(Blocked::OlderTxn),
+                (Some(false), _) => Some(Blocked::Read),
+                (None, write) => write.map(|_| Blocked::Write),
             };
             let holder = holders.entry(tx).or_insert_with(|| TrackedTxn::new(ctx.now));
             if !p.is_finishing(tx)
@@ -201,7 +205,7 @@ impl TxnRecovery {
             replicas.mark_unsent(id);
         }
         self.adopt_orphans(ctx, replicas, gateway, id);
-        !holders.is_empty()
+        !holders.is_empty() || replicas.get(id).is_some_and(Partition::has_reservations)
     }
 
     /// The leader of the decision partition finishes committed transactions whose coordinator is gone.

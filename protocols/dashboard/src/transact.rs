@@ -87,9 +87,8 @@ pub(super) async fn handle(api: &Api, body: &Json) -> Answer {
         steps,
         commit,
         op: if is_idempotent { Some(random_op_id()?) } else { None },
-        is_retry: false,
         conflicts: u32::try_from(conflicts).unwrap_or(u32::MAX),
-        is_read_only: false,
+        ..TxRequest::default()
     };
     let (mut tries, began) = (0, Instant::now());
     loop {

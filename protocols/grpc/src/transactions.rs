@@ -100,6 +100,7 @@ impl GrpcApi {
             is_retry: r.repeated_commit,
             conflicts: r.conflicts,
             is_read_only: r.only_reads,
+            ..TxRequest::default()
         };
         let done = self.0.transact(parent, tx_request, Instant::now()).await?;
         let (committed, failed_key) = match &done.outcome {

@@ -258,7 +258,9 @@ impl Caller {
             Request::Transact(t) => {
                 // The log comes from the client, too, and can name any key.
                 let logged = t.log.entries.iter().map(|(key, e)| (key, e.write.is_some()));
-                for (key, writes) in t.steps.iter().map(|s| (&s.key, s.change.is_some())).chain(logged) {
+                let steps =
+                    t.steps.iter().map(|s| (&s.key, s.change.is_some() || t.reserved_keys.contains(&s.key)));
+                for (key, writes) in steps.chain(logged) {
                     let key = key.as_bytes();
                     self.authorize(if writes { Permission::Write(key) } else { Permission::Read(key) })?;
                 }

@@ -4,6 +4,7 @@
 
 use crate::Api;
 use crate::error::{closed, explain, failure};
+use auth::Permission;
 use messages::api::{TxRequest, TxResponse};
 use messages::compat::Capability;
 use messages::{Failure, Reply, Request};
@@ -16,7 +17,7 @@ impl Api {
     pub async fn transact(
         &self,
         parent: Option<TraceParent>,
-        txn: TxRequest,
+        mut txn: TxRequest,
         began: Instant,
     ) -> Result<TxResponse, ApiError> {
         let key = txn.steps.first().map(|s| String::from_utf8_lossy(s.key.as_bytes()).into_owned());
@@ -26,6 +27,7 @@ impl Api {
             // Without an ID, a retry could apply it twice.
             return Err(unknown());
         }
+        txn.reserve(|key| self.handle.caller().may(Permission::Write(key.as_bytes())));
         let is_one_call = txn.log.entries.is_empty();
         let request = Request::Transact(Box::new(txn));
         let reply = async { self.handle.submit_in(parent, request).await?.answer().await };

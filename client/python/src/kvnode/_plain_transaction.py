@@ -37,6 +37,8 @@ class PlainTransaction(Transaction):
         self._operations: dict[str, list[Operation]] = {}
         # Whether all that was read so far is known to have held at one instant.
         self._is_consistent = True
+        # Whether the log has reserved keys and has no writes yet, so that validating it releases them.
+        self._must_release = False
         self._has_failed = False
 
     def put(self, key: str, value: object, *, ttl: float | None = None, keep_ttl: bool = False) -> Buffered:
@@ -82,7 +84,8 @@ class PlainTransaction(Transaction):
         return after["get"]["value"]
 
     def _new_log(self) -> Log:
-        return Log(self._transport, self._conflicts)
+        """A log that reserves no keys, because no commit would release them."""
+        return Log(self._transport, 0)
 
     async def _read(self, keys: list[str]) -> dict[str, Message | None]:
         if any(key in self._expected for key in keys):
@@ -91,6 +94,7 @@ class PlainTransaction(Transaction):
         together = is_first and self._reads_together and len(keys) <= OPERATIONS_PER_CALL_MAX
         if len(self._log.encoded) <= CARRIED_LOG_BYTES_MAX:
             found = await self._log.read(keys, together)
+            self._must_release |= self._conflicts > 0 and not together
         else:
             found = await self._new_log().read(keys)
             self._unlogged += keys
@@ -103,8 +107,11 @@ class PlainTransaction(Transaction):
 
     async def _validate(self) -> None:
         self._has_failed = True
+        if self._must_release:
+            await self._log.validate()
+            self._is_consistent = not self._unlogged
         if not self._is_consistent:
-            log = self._new_log()
+            log = Log(self._transport, self._conflicts)
             self._check_unchanged(await log.read(list(self._used), together=True))
             if len(self._used) > OPERATIONS_PER_CALL_MAX:
                 await log.validate()
@@ -112,8 +119,9 @@ class PlainTransaction(Transaction):
     async def _commit(self) -> None:
         self._check_unchanged(await self._log.read(self._unlogged))
         operations = [operation for of_key in self._operations.values() for operation in of_key]
+        must_release, self._must_release = self._must_release, False
         if not operations:
-            if not self._is_consistent:
+            if must_release or not self._is_consistent:
                 await self._log.validate()
         elif len(operations) <= OPERATIONS_PER_CALL_MAX and all(map(self._may_go_with_commit, operations)):
             await self._log.commit(operations)

@@ -8,6 +8,14 @@ use store::{Change, ChangeOutcome, Key, ObservedState, Record, Value};
 const EDITED_BYTES_MAX: usize = 64 << 20;
 
 impl TxRequest {
+    /// Reserves the keys that its client may write, if the transaction has conflicted and is to write in a later call.
+    pub fn reserve(&mut self, may_write: impl Fn(&Key) -> bool) {
+        if self.conflicts > 0 && !self.commit && !self.is_read_only {
+            let keys = self.steps.iter().map(|step| &step.key);
+            self.reserved_keys.extend(keys.filter(|key| may_write(key)).cloned());
+        }
+    }
+
     /// The keys that its log writes or that its steps may write, with repetitions.
     pub fn possible_writes(&self) -> impl Iterator<Item = &Key> {
         let changes = self.steps.iter().filter(|step| step.change.is_some());

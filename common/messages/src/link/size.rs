@@ -36,12 +36,14 @@ pub fn size_estimate(message: &Message) -> usize {
                 | PaxosBody::Removed { .. }
                 | PaxosBody::TransferLeadership => 0,
             },
+            Message::EndTurn { partitions, .. } => 3 * partitions.len(),
             Message::Attempt { op: work, .. } => match work {
                 PartitionOp::Execute(_, action) => action.size_bytes(),
                 PartitionOp::Read(key) | PartitionOp::TxnRead(key) | PartitionOp::TxnReadUpTo(key, _) => {
                     key.as_bytes().len()
                 }
                 PartitionOp::Query(collection, _) => collection.as_bytes().len(),
+                PartitionOp::Reserve(read) => read.key.as_bytes().len(),
                 PartitionOp::Keys(query) => query.size_bytes(),
                 PartitionOp::Find(query) => query.size_bytes(),
                 PartitionOp::TxnStatus(_)

@@ -102,6 +102,7 @@ impl Wire for Message {
             Self::Sweep(request) => request.query.target.capability().protocol(),
             Self::SweepReply(_) | Self::Cut(_) => Capability::Sweeps.protocol(),
             Self::Verify(message) => message.needs(),
+            Self::EndTurn { .. } => Capability::Reservations.protocol(),
             Self::TxnProgress(_) => Capability::SharedLocks.protocol(),
             Self::ChangePoll(_) | Self::ChangePollReply(_) => Capability::Documents.protocol(),
         }
@@ -144,6 +145,7 @@ impl Wire for PartitionOp {
             Self::TxnRead(_) => Capability::SharedLocks.protocol(),
             Self::TxnReadUpTo(..) | Self::CommitStatus(_) => Capability::TxnQueries.protocol(),
             Self::OpenNamedSession(_) => Capability::NamedSessions.protocol(),
+            Self::Reserve(_) => Capability::Reservations.protocol(),
             Self::Probe(_) => Capability::FlowControl.protocol(),
             Self::Find(query) => query.scope.needs().and(query.span.level_min().protocol_min()),
         }

@@ -154,8 +154,13 @@ impl Coordinator {
         {
             let Read { key, value_bytes_max, .. } = &fetch.reads[index];
             let partition = self.partitions.locate(key.as_bytes()).0;
-            let read =
-                GatewayOp::TxnRead { key: key.clone(), waits_for_locks, value_bytes_max: *value_bytes_max };
+            let turn = self.call.turn.filter(|_| self.call.request.reserved_keys.contains(key));
+            let read = GatewayOp::TxnRead {
+                key: key.clone(),
+                waits_for_locks,
+                value_bytes_max: *value_bytes_max,
+                turn,
+            };
             self.outputs.push_back(CoordinatorOutput::Submit(index, partition, read));
             fetch.in_flight += 1;
         }

@@ -104,9 +104,11 @@ impl Coordinator {
     pub(super) fn accesses(&self, keys: Vec<KeyAccess>) -> Accesses {
         let head_start_us = u64::try_from((HEAD_START + self.call.round_trip).as_micros()).unwrap_or(0)
             * ring::to_u64(self.participants.len().min(HEAD_START_PARTITIONS_MAX));
+        // A client can forge its log, and must not gain priority without the permission to write.
+        let reserved_us = self.log.trailer.started_us.filter(|_| self.call.request.may_write());
         Accesses {
             keys,
-            started_us: self.call.started_us.saturating_sub(head_start_us),
+            started_us: reserved_us.unwrap_or(self.call.started_us.saturating_sub(head_start_us)),
             clock_us: self.call.started_us,
             value_bytes_max: ring::to_u64(self.value_bytes_max),
         }

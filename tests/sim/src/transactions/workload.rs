@@ -188,7 +188,7 @@ impl TxnClients {
         let tries_id = self.is_varied && !open.is_id_refused && !open.txn.writes.is_empty();
         let op = (commit && (has_log || tries_id)).then_some(open.op);
         open.is_retryable = op.is_some();
-        Request::Transact(Box::new(TxRequest {
+        let mut request = TxRequest {
             log: open.log.clone(),
             steps: open.steps.clone(),
             commit,
@@ -196,7 +196,10 @@ impl TxnClients {
             is_retry: open.is_in_doubt,
             conflicts: open.conflicts,
             is_read_only: open.is_read_only,
-        }))
+            ..TxRequest::default()
+        };
+        request.reserve(|_| true);
+        Request::Transact(Box::new(request))
     }
 
     /// Handles a reply and returns the client's follow-up request, if any.

@@ -1,0 +1,165 @@
+//! The keys that retried transactions have reserved at a leader, so that they take turns instead of conflicting again.
+//!
+//! A reservation is a hint in the leader's memory. It decides when a request is handled, and never its result.
+//!
+//! Invariants:
+//! 1. A reservation delays only younger reservations and younger writes of its key, as wound-wait requires.
+//! 2. It delays each of them for at most `lock_age_max`, and lasts at most that long once its read is answered.
+//! 3. After a turn that has not written the key, all waiting reads are answered together. Readers of a common key, and
+//!    clients that have vanished, therefore form no queue.
+//!
+//! Source: `docs/design/transactions.md`, "Reservations".
+
+use super::blocked::KeyRead;
+use super::{AttemptEffect, Caller, Partition, ReadTarget};
+use crate::context::Context;
+use core::time::Duration;
+use messages::tx::{ReservingRead, TurnEnd};
+use paxos::EntryPayload;
+use ring::Time;
+use std::collections::{BTreeMap, BTreeSet};
+use store::transaction::access::LockMode;
+use store::{Command, Key};
+
+/// The most reservations in a partition, and the most reads that wait for their turns. The end of a turn visits them all.
+const RESERVATIONS_MAX: usize = 1024;
+/// The memory of a reservation and its waiting read, without the key.
+const RESERVATION_BYTES: usize = 256;
+
+#[derive(Debug)]
+struct Reservation {
+    /// How long its turn may take.
+    duration: Duration,
+    /// The end of its turn, or of its wait for that.
+    until: Time,
+    has_turn: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Reservations {
+    /// By key, and then by the start of the transaction.
+    all: BTreeMap<(Key, u64), Reservation>,
+    /// The reads that have passed their leadership checks.
+    waiting: Vec<(Caller, KeyRead)>,
+    pub(super) bytes: usize,
+}
+
+fn size_bytes(key: &Key) -> usize {
+    RESERVATION_BYTES + key.as_bytes().len()
+}
+
+impl Reservations {
+    pub(super) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    /// Whether a transaction that started before this time has reserved the key.
+    pub(super) fn has_older(&self, key: &Key, started_us: u64) -> bool {
+        !self.is_empty() && self.all.range((key.clone(), 0)..(key.clone(), started_us)).next().is_some()
+    }
+
+    pub(super) fn into_callers(self) -> impl Iterator<Item = Caller> {
+        self.waiting.into_iter().map(|(caller, _)| caller)
+    }
+
+    /// Removes reservations, and returns the keys of those that had their turns.
+    fn remove(&mut self, has_ended: impl Fn(u64, &Reservation) -> bool) -> BTreeSet<Key> {
+        let mut keys = BTreeSet::new();
+        for ((key, _), ended) in self.all.extract_if(.., |(_, started_us), r| has_ended(*started_us, r)) {
+            self.bytes -= size_bytes(&key);
+            keys.extend(ended.has_turn.then_some(key));
+        }
+        keys
+    }
+}
+
+impl Partition {
+    pub(crate) fn has_reservations(&self) -> bool {
+        !self.pending.reservations.is_empty()
+    }
+
+    /// Reserves a key if there is room for that, and begins its read.
+    pub(super) fn reserve(
+        &mut self,
+        ctx: &mut Context,
+        caller: Caller,
+        read: ReservingRead,
+    ) -> AttemptEffect {
+        let ReservingRead { key, value_bytes_max, turn } = read;
+        let (reservations, wait_max) = (&mut self.pending.reservations, ctx.config.lock_age_max);
+        if reservations.all.len() < RESERVATIONS_MAX {
+            self.pending.locks.raise_clock(turn.clock_us);
+            reservations.all.entry((key.clone(), turn.started_us)).or_insert_with(|| {
+                reservations.bytes += size_bytes(&key);
+                let duration = Duration::from_millis(turn.duration_ms).min(wait_max);
+                Reservation { duration, until: ctx.now + wait_max, has_turn: false }
+            });
+        }
+        let read = KeyRead { key, wants_point: true, value_bytes_max, started_us: Some(turn.started_us) };
+        self.handle_read(ctx, caller, ReadTarget::ReservedKey(read))
+    }
+
+    /// Answers a confirmed read when its transaction has its turn.
+    pub(super) fn read_in_turn(&mut self, ctx: &mut Context, caller: Caller, read: KeyRead) {
+        if self.awaits_turn(&read) && self.pending.reservations.waiting.len() < RESERVATIONS_MAX {
+            self.pending.reservations.waiting.push((caller, read));
+        } else {
+            self.begin_turn(ctx, caller, read);
+        }
+    }
+
+    fn awaits_turn(&self, read: &KeyRead) -> bool {
+        let (reservations, key) = (&self.pending.reservations, &read.key);
+        read.started_us.is_some_and(|started_us| {
+            reservations.all.get(&(key.clone(), started_us)).is_some_and(|own| !own.has_turn)
+                && (reservations.has_older(key, started_us)
+                    || self.pending.locks.has_older_write(key, started_us))
+        })
+    }
+
+    fn begin_turn(&mut self, ctx: &mut Context, caller: Caller, read: KeyRead) {
+        let own =
+            read.started_us.and_then(|at| self.pending.reservations.all.get_mut(&(read.key.clone(), at)));
+        if let Some(own) = own.filter(|own| !own.has_turn) {
+            (own.has_turn, own.until) = (true, ctx.now + own.duration);
+        }
+        let writes = self.log.undecided().filter(|(_, entry)| {
+            matches!(&entry.command, EntryPayload::Apply(Command::Execute { action, .. })
+                if action.locks().any(|lock| lock == (&read.key, LockMode::Exclusive)))
+        });
+        match writes.last() {
+            Some((index, _)) => self.defer_read(caller, ReadTarget::Key(read), index),
+            None => self.read_key(ctx, caller, read),
+        }
+    }
+
+    /// Answers the reads whose turns have come, and all that wait for one of the `unwritten` keys.
+    pub(super) fn begin_turns(&mut self, ctx: &mut Context, unwritten: &BTreeSet<Key>) {
+        for (caller, read) in core::mem::take(&mut self.pending.reservations.waiting) {
+            if unwritten.contains(&read.key) {
+                self.begin_turn(ctx, caller, read);
+            } else {
+                self.read_in_turn(ctx, caller, read);
+            }
+        }
+    }
+
+    /// Ends the reservations of a transaction that has its outcome.
+    pub(crate) fn end_turn(&mut self, ctx: &mut Context, started_us: u64, end: TurnEnd) {
+        let keys = self.pending.reservations.remove(|at, _| at == started_us);
+        self.grant_locks(ctx);
+        if end == TurnEnd::Reader {
+            self.begin_turns(ctx, &keys);
+        }
+    }
+
+    /// Ends the reservations and the waits that have taken too long.
+    pub(crate) fn expire_reservations(&mut self, ctx: &mut Context) {
+        let (now, count) = (ctx.now, self.pending.reservations.all.len());
+        let keys = self.pending.reservations.remove(|_, reservation| reservation.until <= now);
+        if self.pending.reservations.all.len() < count || self.pending.locks.has_overdue_request(ctx) {
+            self.grant_locks(ctx);
+            self.begin_turns(ctx, &keys);
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! A coordinator's part in reservations: it gives a retried transaction its turn, and tells the leaders when that ends.
+//!
+//! Invariant: all calls of one attempt have the age of its first reservation, which the client's log carries.
+
+use crate::context::Context;
+use crate::gateway::Gateway;
+use core::time::Duration;
+use messages::api::TxRequest;
+use messages::compat::Capability;
+use messages::message::Message;
+use messages::tx::{Turn, TurnEnd};
+use ring::{NodeRef, PartitionId};
+use std::collections::BTreeMap;
+
+/// A transaction counts as older by this time and a round trip for each key, so that it precedes the smaller commits
+/// that are under way.
+const HEAD_START: Duration = Duration::from_millis(3);
+/// The time in which a client is expected to commit, and the further time for each key.
+const TURN_DURATION: Duration = Duration::from_millis(200);
+const TURN_DURATION_PER_KEY: Duration = Duration::from_millis(1);
+/// A turn includes the wait for the transaction's other keys, during which a few other transactions commit.
+const TURN_ROUNDS: u32 = 16;
+
+/// The turn of a call that reserves keys. `clock_us` is its arrival by the coordinators' clock.
+pub(super) fn turn(ctx: &Context, request: &TxRequest, clock_us: u64) -> Option<Turn> {
+    if request.reserved_keys.is_empty() || !ctx.ring_has(Capability::Reservations) {
+        return None;
+    }
+    let keys = u32::try_from(request.keys_len()).unwrap_or(u32::MAX);
+    // A transaction that overtakes others makes them conflict. If a second conflict earned a head start, they would do the same.
+    let factor = request.conflicts.saturating_sub(1).max(1).saturating_mul(keys);
+    let head_start = (HEAD_START + ctx.distance()).saturating_mul(factor).min(ctx.config.lock_age_max / 2);
+    let started_us = clock_us.saturating_sub(u64::try_from(head_start.as_micros()).unwrap_or(0));
+    let round = ctx.distance() + ctx.journal.as_ref().map_or(Duration::ZERO, |journal| journal.sync_latency);
+    let duration = TURN_DURATION + TURN_DURATION_PER_KEY * keys + round * TURN_ROUNDS;
+    Some(Turn {
+        started_us: request.log.trailer.started_us.unwrap_or(started_us),
+        clock_us,
+        duration_ms: u64::try_from(duration.as_millis()).unwrap_or(u64::MAX),
+    })
+}
+
+/// Ends the reservations of a transaction, if it has any. They expire at a leader that this does not reach.
+pub(super) fn release(ctx: &mut Context, gateway: &Gateway, request: &TxRequest, turn: Option<Turn>) {
+    let started_us = request.log.trailer.started_us.or(turn.map(|turn| turn.started_us));
+    let Some(started_us) = started_us.filter(|_| ctx.ring_has(Capability::Reservations)) else { return };
+    let mut ends = BTreeMap::new();
+    ends.extend(request.keys().map(|key| (ctx.partition(key), TurnEnd::Reader)));
+    ends.extend(request.possible_writes().map(|key| (ctx.partition(key), TurnEnd::Writer)));
+    let mut by_leader: BTreeMap<NodeRef, Vec<(PartitionId, TurnEnd)>> = BTreeMap::new();
+    for (id, end) in ends {
+        if let Some(leader) = gateway.cached_leader(id).or_else(|| ctx.claimant(id)) {
+            by_leader.entry(leader).or_default().push((id, end));
+        }
+    }
+    for (leader, partitions) in by_leader {
+        ctx.send(leader, Message::EndTurn { started_us, partitions });
+    }
+}
