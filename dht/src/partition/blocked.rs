@@ -7,9 +7,10 @@ use super::{Caller, Partition};
 use crate::context::Context;
 use core::time::Duration;
 use messages::message::{AttemptResult, Rejection};
+use paxos::EntryPayload;
 use ring::Time;
 use std::collections::BTreeMap;
-use store::{Key, TxId, TxnStatus};
+use store::{Command, Key, TxId, TxnStatus};
 
 /// A read of a plain key.
 #[derive(Clone, Debug)]
@@ -37,6 +38,7 @@ impl Partition {
     pub(super) fn read_key(&mut self, ctx: &mut Context, caller: Caller, read: KeyRead) {
         let state = self.records.lookup(&read.key);
         let status = match state.lock.filter(|_| state.is_write_locked()).map(|lock| lock.tx) {
+            Some(tx) if self.is_committing(tx) => TxnStatus::Committed,
             Some(tx) if tx.partition != self.id => {
                 return self.pending.blocked.push(BlockedRead { caller, read, tx, since: ctx.now });
             }
@@ -44,6 +46,12 @@ impl Partition {
             None => TxnStatus::Pending,
         };
         caller.respond(ctx, self.read_result(&read, &state, status));
+    }
+
+    /// Whether this leader has proposed to apply a transaction's writes, which it does only after the commit.
+    fn is_committing(&self, tx: TxId) -> bool {
+        let finish = EntryPayload::Apply(Command::FinishTxn { tx, commits: true });
+        self.is_finishing(tx) && self.log.undecided().any(|(_, entry)| entry.command == finish)
     }
 
     /// The result of a read, given the status of the transaction that has a write intent on the key, if there is one.
@@ -106,8 +114,8 @@ impl Partition {
         }
     }
 
-    /// Answers the reads that waited for a transaction which has just released its locks. That happened after they
-    /// arrived, so they need no further leadership check, during which the next transaction would block them again.
+    /// Answers the reads that waited for a transaction which has committed or has released its locks. It had them when
+    /// they arrived, so they need no further leadership check, during which the next transaction would block them again.
     pub(super) fn unblock_reads(&mut self, ctx: &mut Context, tx: TxId) {
         for blocked in self.pending.blocked.extract_if(.., |b| b.tx == tx).collect::<Vec<_>>() {
             self.read_key(ctx, blocked.caller, blocked.read);

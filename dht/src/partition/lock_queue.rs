@@ -212,6 +212,9 @@ impl Partition {
     ) -> AttemptEffect {
         let effect = self.propose(ctx, caller, Command::FinishTxn { tx, commits });
         if effect == AttemptEffect::Proposed {
+            if commits {
+                self.unblock_reads(ctx, tx);
+            }
             self.grant_locks(ctx);
         }
         effect
