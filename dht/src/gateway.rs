@@ -133,11 +133,12 @@ impl Gateway {
         operation: GatewayOp,
     ) -> u64 {
         // A query of a collection may be a long poll.
-        let poll_timeout = if matches!(operation, GatewayOp::Query(..)) {
-            ctx.config.watch_poll_timeout
-        } else {
-            Duration::ZERO
-        };
+        let poll_timeout =
+            if matches!(operation, GatewayOp::Query(..)) && !matches!(waiter, Waiter::ReadOnlyEdit(_)) {
+                ctx.config.watch_poll_timeout
+            } else {
+                Duration::ZERO
+            };
         let timeout = ctx.config.operation_deadline.saturating_sub(ctx.waited) + poll_timeout;
         self.generation = self.generation.checked_add(1).unwrap_or(1);
         let slot_index = self.free.pop().unwrap_or_else(|| {

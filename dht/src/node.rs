@@ -602,7 +602,13 @@ impl DhtNode {
         }
         let partition = self.ctx.partition(&collection);
         self.rates.count(&collection);
-        if self.ctx.ring_has(Capability::LiveKeyLimits) {
+        if let CollectionEdit::Txn(txn) = &mut edit
+            && txn.is_read_only()
+            && self.ctx.ring_has(Capability::ReadOnlyTxns)
+        {
+            let query = Query::Txn(Box::new(core::mem::take(txn)));
+            return self.begin_operation(id, invalid, partition, GatewayOp::Query(collection, query));
+        } else if self.ctx.ring_has(Capability::LiveKeyLimits) {
             edit.ignore_deleted_keys();
         }
         self.begin_operation(id, invalid, partition, GatewayOp::Execute(Action::Edit { collection, edit }));
@@ -718,7 +724,9 @@ impl DhtNode {
                 if !matches!(operation, GatewayOp::Find(_)) {
                     self.finds.on_other_operation(ctx.now);
                 }
-                self.gateway.begin(ctx, Waiter::Client(id), partition, operation);
+                let is_edit = matches!(operation, GatewayOp::Query(_, Query::Txn(_)));
+                let waiter = if is_edit { Waiter::ReadOnlyEdit(id) } else { Waiter::Client(id) };
+                self.gateway.begin(ctx, waiter, partition, operation);
             }
         }
     }

@@ -49,7 +49,7 @@ use messages::trace::Trace;
 use messages::verify::Provenance;
 use paxos::{Index, Outbox, Replica};
 use proposals::Proposals;
-pub(crate) use query::summary;
+pub(crate) use query::{lease_page, summary};
 pub(crate) use quota::SERVICE_REGISTRY;
 use reads::{PendingRead, ReadTarget};
 use reservations::Reservations;
@@ -159,6 +159,8 @@ impl ProposalKey {
 #[derive(Debug, Default)]
 struct PendingRequests {
     reads: Vec<PendingRead>,
+    /// The size and the work of the transactions among those reads.
+    read_cost_bytes: usize,
     proposals: Proposals,
     blocked: Vec<BlockedRead>,
     locks: LockQueue,

@@ -14,6 +14,7 @@
 
 mod admission;
 mod backlog;
+mod compares;
 mod election;
 mod expiry;
 mod flush;

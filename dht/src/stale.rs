@@ -118,6 +118,9 @@ impl PendingRead {
         let operation = match self.target.clone() {
             StaleTarget::Key(key) => GatewayOp::Read(key),
             StaleTarget::Keys(query) => GatewayOp::Keys(Box::new(query)),
+            StaleTarget::LeasesAfter(collection, after) => {
+                GatewayOp::Query(collection, Query::LeasesAfter(after))
+            }
             StaleTarget::Leases(collection) => GatewayOp::Query(collection, Query::Leases),
             StaleTarget::Page(collection, range, budget) => {
                 let query = Query::Page(range, budget);

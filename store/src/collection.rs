@@ -11,6 +11,7 @@
 //! Source: etcd's data model.
 
 mod backup;
+mod compare;
 pub mod condition;
 mod deletion;
 mod digest;
@@ -35,6 +36,7 @@ mod versions;
 mod work;
 mod write;
 
+pub use compare::{Compare, CompareNote, CompareOperand, Relation};
 pub use events::LargeRevision;
 use history::{Histories, KeyHistory, KeyTotals};
 pub use history::{KeyVersion, VersionRef};
@@ -43,9 +45,7 @@ pub use item::{CollectionItem, KeyEvent, KeyRange, LeaseId, RangeEnd, RevisionEv
 pub use lease::Lease;
 pub use query::{OrderBy, PageBudget, Projection, RangeOrder, RangePage, RangeQuery, RangeResult};
 pub use snapshot::{CollectionMetadata, KeyHistoryChunk};
-pub use txn::{
-    Compare, CompareOperand, KEYS_MAX, Op, Put, RESULT_BYTES_MAX, Relation, Txn, TxnOpResult, TxnResult,
-};
+pub use txn::{KEYS_MAX, Op, Put, RESULT_BYTES_MAX, Txn, TxnOpResult, TxnResult};
 pub use update::Update;
 pub use versions::VersionPage;
 pub(crate) use write::Observer;

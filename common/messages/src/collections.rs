@@ -5,8 +5,13 @@
 use paxos::Index;
 use ring::NodeRef;
 use serde::{Deserialize, Serialize};
-use store::collection::{CollectionItem, PageBudget, RangePage, RangeQuery, RevisionEvents, VersionPage};
+use store::collection::{
+    CollectionItem, PageBudget, RangePage, RangeQuery, RevisionEvents, Txn, TxnResult, VersionPage,
+};
 use store::{Key, LeaseId};
+
+/// The length of a full page of leases, or of the keys of one.
+pub const LEASE_PAGE_LEN: usize = 8192;
 
 /// A query of a collection, normally served by the leader of its partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,9 +38,20 @@ pub enum Query {
     LeaseOutside(LeaseId, Vec<Key>),
     /// The versions of a key before a revision. Needs protocol 5.
     Versions(Key, Index, PageBudget),
+    /// A transaction that only reads. Needs feature level 5.
+    Txn(Box<Txn>),
+    /// One page of [`Query::Leases`]. Below protocol 7 it is sent as that query.
+    LeasesAfter(Option<LeaseId>),
+    /// Like [`Query::Lease`], with one page of its keys. Below protocol 7 it is sent as that query.
+    LeaseKeysAfter(LeaseId, Option<Key>),
 }
 
 impl Query {
+    /// The size of its transaction. Other queries are small.
+    pub fn size_bytes(&self) -> usize {
+        if let Query::Txn(txn) = self { txn.size_bytes() } else { 0 }
+    }
+
     /// The query of one lease, whose cost depends on its keys only if they are needed.
     pub fn lease(lease: LeaseId, needs_keys: bool) -> Query {
         if needs_keys { Query::Lease(lease) } else { Query::LeaseOutside(lease, vec![Key::new(b"")]) }
@@ -64,6 +80,8 @@ pub enum QueryData {
     Summary(Box<CollectionSummary>),
     /// To [`Query::Versions`].
     Versions(VersionPage),
+    /// To [`Query::Txn`].
+    Txn(TxnResult),
 }
 
 impl QueryResult {
@@ -77,6 +95,7 @@ impl QueryResult {
                 lease.iter().flat_map(|l| &l.keys).map(|k| 8 + k.as_bytes().len()).sum()
             }
             QueryData::Renewed(leases) => 16 * leases.len(),
+            QueryData::Txn(result) => result.size_bytes(),
             QueryData::Summary(summary) => summary.size_bytes(),
             QueryData::Versions(page) => page.versions.iter().map(CollectionItem::size_bytes).sum(),
         }

@@ -120,6 +120,12 @@ pub enum Capability {
     NamedSessions,
     /// A transaction that has conflicted reserves the keys that it reads.
     Reservations,
+    /// A collection's read-only transactions are queries.
+    ReadOnlyTxns,
+    /// A leader checks comparisons of many keys in slices.
+    CompareNotes,
+    /// Leases and their keys are listed in pages.
+    LeasePages,
 }
 
 /// What a capability depends on.
@@ -152,9 +158,11 @@ impl Capability {
             Self::Sweeps | Self::Comparisons | Self::FrameChecksums | Self::FreshnessDigests => {
                 Need::Protocol(Protocol::V6)
             }
-            Self::TxnQueries | Self::ReverseListings | Self::Witnesses | Self::DiskChecks => {
-                Need::Protocol(Protocol::V7)
-            }
+            Self::TxnQueries
+            | Self::ReverseListings
+            | Self::Witnesses
+            | Self::DiskChecks
+            | Self::LeasePages => Need::Protocol(Protocol::V7),
 
             Self::DurableNodes | Self::BalancedPlacement | Self::Patches | Self::Backups => {
                 Need::Level(Level::L1)
@@ -171,9 +179,12 @@ impl Capability {
             | Self::RangePermissions
             | Self::ExpiringCounters
             | Self::SharedLocks => Need::Level(Level::L4),
-            Self::Layouts | Self::TtlChanges | Self::NamedSessions | Self::Reservations => {
-                Need::Level(Level::L5)
-            }
+            Self::Layouts
+            | Self::TtlChanges
+            | Self::NamedSessions
+            | Self::Reservations
+            | Self::ReadOnlyTxns
+            | Self::CompareNotes => Need::Level(Level::L5),
         }
     }
 

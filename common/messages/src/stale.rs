@@ -13,7 +13,7 @@ use ring::PartitionId;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use store::collection::{PageBudget, RangeQuery};
-use store::{Key, StoreError, Value};
+use store::{Key, LeaseId, StoreError, Value};
 
 /// What a stale read asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,13 +26,18 @@ pub enum StaleTarget {
     Leases(Key),
     /// Plain keys with their TTLs. Needs protocol 4.
     Keys(KeyQuery),
+    /// One page of `Leases`. Below protocol 7 it is sent as that target.
+    LeasesAfter(Key, Option<LeaseId>),
 }
 
 impl StaleTarget {
     /// The plain key, the prefix or the collection's name, which determines the permission.
     pub fn name(&self) -> &Key {
         match self {
-            StaleTarget::Key(name) | StaleTarget::Page(name, ..) | StaleTarget::Leases(name) => name,
+            StaleTarget::Key(name)
+            | StaleTarget::Page(name, ..)
+            | StaleTarget::Leases(name)
+            | StaleTarget::LeasesAfter(name, _) => name,
             StaleTarget::Keys(query) => query.prefix(),
         }
     }

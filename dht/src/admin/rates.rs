@@ -38,6 +38,9 @@ impl CollectionRates {
             Query::Leases
             | Query::Lease(_)
             | Query::LeaseOutside(..)
+            | Query::LeasesAfter(_)
+            | Query::LeaseKeysAfter(..)
+            | Query::Txn(_)
             | Query::Renew(_)
             | Query::Versions(..) => self.count(name),
             Query::Changes { .. } | Query::Summary => {}

@@ -17,6 +17,8 @@ use store::{Action, CommitId, Key, SessionSeq, TxId};
 pub(crate) enum Waiter {
     /// A client's request.
     Client(messages::api::RequestId),
+    /// A client's edit of a collection that only reads, and runs as a query.
+    ReadOnlyEdit(messages::api::RequestId),
     /// A transaction coordinator on this node: the id of its job, and the index of the operation in it.
     Coordinator(u64, usize),
     /// The job with this id, which asks whether another sending of its commit was applied.
@@ -94,9 +96,13 @@ impl GatewayOp {
         }
     }
 
-    /// Bytes of keys and values that the operation writes.
+    /// Bytes of keys and values that the operation carries.
     pub(crate) fn size_bytes(&self) -> usize {
-        self.action().map_or(0, Action::size_bytes)
+        if let GatewayOp::Query(_, query) = self {
+            query.size_bytes()
+        } else {
+            self.action().map_or(0, Action::size_bytes)
+        }
     }
 }
 

@@ -19,13 +19,14 @@ use crate::stale::{self, Components, freshness};
 use crate::sweep::scan;
 use core::time::Duration;
 use messages::api::{Event, Failure, Phase, Reply};
+use messages::collections::{QueryData, QueryResult};
 use messages::compat::Capability;
 use messages::greeting::Greeting;
 use messages::message::{AttemptResult, JoinGrant, Message, PartitionOp, Rejection};
 use messages::sweep::SweepReply;
 use ring::members::{GONE_AFTER, Member, MemberEvent, MembersOutput};
 use ring::{Load, NodeId, NodeRef};
-use store::CommandResult;
+use store::{CommandResult, EditResult};
 
 /// The most queued items handled in one call. A single node runs whole transactions through these queues,
 /// which would starve its other clients. The remainder waits for the next loop iteration.
@@ -298,6 +299,7 @@ impl DhtNode {
                 }
                 ctx.reply(id, client_reply(result));
             }
+            Waiter::ReadOnlyEdit(id) => ctx.reply(id, edit_reply(result)),
             Waiter::Coordinator(job, op_index) => {
                 self.tx.on_result(ctx, &mut self.gateway, job, op_index, result)
             }
@@ -524,6 +526,17 @@ fn is_acknowledged_write(result: &OperationResult) -> bool {
     let OperationResult::Answered(AttemptResult::Applied(answer)) = result else { return false };
     matches!(answer, CommandResult::Done { .. })
         || matches!(answer, CommandResult::Edited(edited) if edited.is_ok())
+}
+
+/// Converts the result of a read-only transaction into the reply to an edit.
+fn edit_reply(result: OperationResult) -> Reply {
+    let OperationResult::Answered(AttemptResult::Queried(queried)) = result else {
+        return client_reply(result);
+    };
+    Reply::Edited(Box::new(queried.map(|QueryResult { revision, data }| EditResult {
+        revision,
+        txn: if let QueryData::Txn(txn) = data { Some(txn) } else { None },
+    })))
 }
 
 /// Converts the result of an operation into the client's reply.

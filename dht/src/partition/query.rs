@@ -4,14 +4,18 @@
 
 use super::{AttemptEffect, Caller, Partition, ReadTarget};
 use crate::context::Context;
-use messages::collections::{CollectionSummary, LeaseView, Query, QueryData, QueryResult};
-use messages::message::AttemptResult;
+use messages::collections::{CollectionSummary, LEASE_PAGE_LEN, LeaseView, Query, QueryData, QueryResult};
+use messages::message::{AttemptResult, Rejection};
 use ring::{NodeRef, to_u64};
 use store::collection::{KeyRange, PageBudget, RangeEnd};
 use store::{Key, LeaseId, StoreError};
 
 /// The keys of a lease that a query asks for. Those with a prefix are skipped in one step.
 fn selected_keys(collection: &store::Collection, lease: LeaseId, query: &Query) -> Vec<Key> {
+    if let Query::LeaseKeysAfter(_, after) = query {
+        let keys = collection.lease_keys(lease, after.clone().unwrap_or_else(|| Key::new(b"")));
+        return keys.skip_while(|key| Some(*key) == after.as_ref()).take(LEASE_PAGE_LEN).cloned().collect();
+    }
     let mut keys = collection.lease_keys(lease, Key::new(b""));
     let Query::LeaseOutside(_, prefixes) = query else { return keys.cloned().collect() };
     let mut first = keys.next();
@@ -22,6 +26,11 @@ fn selected_keys(collection: &store::Collection, lease: LeaseId, query: &Query) 
         }
     }
     first.into_iter().cloned().collect()
+}
+
+/// One page of a collection's leases.
+pub(crate) fn lease_page(collection: &store::Collection, after: Option<LeaseId>) -> QueryData {
+    QueryData::Leases(collection.leases_after(after).take(LEASE_PAGE_LEN).map(|(id, _)| id).collect())
 }
 
 impl Partition {
@@ -38,6 +47,16 @@ impl Partition {
         {
             self.park_watch(ctx, caller, collection, after, include_previous);
             return AttemptEffect::Nothing;
+        } else if let Query::Txn(txn) = &query {
+            // One leadership check answers all of these at once, so they have the bound of undecided entries.
+            let cost_bytes =
+                txn.size_bytes() + self.records.collections().get(&collection).txn_work_bytes(txn, 0);
+            if self.pending.read_cost_bytes >= ctx.config.undecided_bytes_max {
+                caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
+                return AttemptEffect::Nothing;
+            }
+            self.pending.read_cost_bytes += cost_bytes;
+            return self.handle_read(ctx, caller, ReadTarget::Txn(collection, Box::new(query), cost_bytes));
         }
         self.handle_read(ctx, caller, ReadTarget::Query(collection, Box::new(query)))
     }
@@ -46,11 +65,13 @@ impl Partition {
     pub(super) fn answer_query(&mut self, ctx: &mut Context, caller: Caller, name: Key, query: Query) {
         let is_expiring = |id| self.lease_remaining(ctx, &name, id).is_none();
         let waits = match &query {
-            Query::Lease(id) | Query::LeaseOutside(id, _) => is_expiring(*id),
+            Query::Lease(id) | Query::LeaseOutside(id, _) | Query::LeaseKeysAfter(id, _) => is_expiring(*id),
             Query::Renew(ids) => ids.iter().copied().any(is_expiring),
             Query::Page(..)
             | Query::Changes { .. }
             | Query::Leases
+            | Query::LeasesAfter(_)
+            | Query::Txn(_)
             | Query::Summary
             | Query::Versions(..) => false,
         };
@@ -84,9 +105,11 @@ impl Partition {
             Query::Changes { after, include_previous } => {
                 return self.answer_watch(ctx, caller, name, *after, *include_previous);
             }
+            Query::Txn(txn) => collection.read_txn(txn).map(QueryData::Txn),
+            Query::LeasesAfter(after) => Ok(lease_page(&collection, *after)),
             Query::Leases => Ok(QueryData::Leases(collection.leases().map(|(id, _)| id).collect())),
             Query::Summary => Ok(QueryData::Summary(Box::new(summary(&name, &collection, Some(ctx.me))))),
-            Query::Lease(id) | Query::LeaseOutside(id, _) => {
+            Query::Lease(id) | Query::LeaseOutside(id, _) | Query::LeaseKeysAfter(id, _) => {
                 let lease = collection.lease(*id).zip(self.lease_remaining(ctx, &name, *id));
                 Ok(QueryData::Lease(lease.map(|(lease, left)| LeaseView {
                     ttl_s: lease.ttl_s,
@@ -98,8 +121,11 @@ impl Partition {
                 ids.iter().map(|id| (*id, collection.lease(*id).map(|l| l.ttl_s))).collect(),
             )),
         };
-        // These have no pages. An ID encodes to a quarter more than it counts.
-        let is_list = matches!(query, Query::Leases | Query::Lease(_) | Query::Renew(_));
+        // These have no budget in bytes. An ID encodes to a quarter more than it counts.
+        let is_list = matches!(
+            query,
+            Query::Leases | Query::Lease(_) | Query::LeaseKeysAfter(..) | Query::Renew(_) | Query::Txn(_)
+        );
         let result =
             data.map(|data| QueryResult { revision: collection.revision(), data }).and_then(|result| {
                 if is_list && result.size_bytes() > bytes_max / 4 * 3 {

@@ -48,6 +48,8 @@ pub(super) enum ReadTarget {
     TxnStatus(TxId),
     CommitStatus(CommitId),
     Query(Key, Box<Query>),
+    /// A query that is a transaction, and its cost.
+    Txn(Key, Box<Query>, usize),
     ReadIndex,
     Pin(PinId),
     /// The end of the log when a backup's second read arrived.
@@ -175,6 +177,10 @@ impl Partition {
             ReadTarget::RestoreState => {
                 let (is_in_use, restore) = (self.records.is_in_use(), self.records.restore_state());
                 return caller.respond(ctx, backup(BackupOpResult::Inspected { is_in_use, restore }));
+            }
+            ReadTarget::Txn(collection, query, cost_bytes) => {
+                self.pending.read_cost_bytes -= cost_bytes;
+                return self.answer_read(ctx, caller, ReadTarget::Query(collection, query));
             }
             ReadTarget::Expiry(began) => return self.on_expiry_confirmed(ctx, began),
             ReadTarget::Query(collection, query) if !self.records.is_closed(&collection) => {

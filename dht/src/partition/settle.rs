@@ -40,10 +40,16 @@ impl Partition {
         } else if self.records.is_settled() {
             return false;
         }
+        self.scan_awaits_deletions(ctx, collection, work_bytes)
+            || matches!(edit, CollectionEdit::Grant { lease, .. }
+                if self.records.collections().get(collection).is_deleting_keys_of(*lease))
+    }
+
+    /// The same for a transaction with this much work.
+    pub(crate) fn scan_awaits_deletions(&self, ctx: &Context, collection: &Key, work_bytes: usize) -> bool {
         let collection = self.records.collections().get(collection);
         collection.is_deleting() && work_bytes >= ctx.config.slice_work_bytes
             || collection.has_many_deletions() && work_bytes > 0
-            || matches!(edit, CollectionEdit::Grant { lease, .. } if collection.is_deleting_keys_of(*lease))
     }
 
     /// Gives up the records and the indexes, to be freed in slices.

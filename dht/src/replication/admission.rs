@@ -1,13 +1,15 @@
 //! Decides whether an input to a partition runs now, waits in the backlog, or is turned away.
 
 use super::backlog::Input;
-use super::{PartitionNotice, Replicas};
+use super::{PartitionNotice, Replicas, compares};
+use crate::config::Config;
 use crate::context::Context;
 use crate::context::disk::space;
 use crate::partition::{Caller, Partition};
+use messages::collections::Query;
 use messages::message::{AttemptResult, PartitionOp, Rejection};
 use paxos::{Entry, EntryPayload, PaxosBody, PaxosMessage, SyncPoint};
-use ring::{NodeRef, PartitionId};
+use ring::{NodeRef, PartitionId, Time};
 use store::Command;
 
 /// The entries that a message carries.
@@ -29,6 +31,33 @@ fn work_bytes<'a>(p: &'a Partition, new: impl Iterator<Item = &'a Entry<Command>
     p.log.undecided().map(|(_, entry)| entry).chain(new).map(work).sum()
 }
 
+/// The size and the work of a write, or of a transaction that only reads.
+fn cost_bytes(p: &Partition, op: &PartitionOp) -> (usize, usize) {
+    if let PartitionOp::Execute(_, action) = op {
+        (action.size_bytes(), p.expected_work_bytes(action))
+    } else if let PartitionOp::Query(name, Query::Txn(txn)) = op {
+        (txn.size_bytes(), p.records.collections().get(name).txn_work_bytes(txn, 0))
+    } else {
+        (0, 0)
+    }
+}
+
+fn is_overloaded(
+    ctx: &Context,
+    p: &Partition,
+    op: &PartitionOp,
+    size_bytes: usize,
+    work_bytes: usize,
+) -> bool {
+    if let PartitionOp::Execute(_, action) = op {
+        p.is_overloaded(ctx, size_bytes, work_bytes)
+            || p.awaits_deletions(ctx, action, work_bytes)
+            || ctx.is_batch_full(size_bytes)
+    } else {
+        matches!(op, PartitionOp::Query(name, _) if p.scan_awaits_deletions(ctx, name, work_bytes))
+    }
+}
+
 impl Replicas {
     /// Bytes of the inputs that wait for a time slice, and of reservations.
     pub(crate) fn waiting_bytes(&self) -> usize {
@@ -37,7 +66,7 @@ impl Replicas {
 
     /// Handles an attempt from a gateway.
     pub(crate) fn on_attempt(&mut self, ctx: &mut Context, id: PartitionId, caller: Caller, op: PartitionOp) {
-        let PartitionOp::Reserve(read) = op else { return self.admit_attempt(ctx, id, caller, op, false) };
+        let PartitionOp::Reserve(read) = op else { return self.admit_attempt(ctx, id, caller, op, None) };
         if !self.has_room_to_reserve(ctx) {
             return self.handle_attempt(
                 ctx,
@@ -53,31 +82,36 @@ impl Replicas {
         }
     }
 
+    /// `arrived` is set if the attempt has waited in the backlog.
     fn admit_attempt(
         &mut self,
         ctx: &mut Context,
         id: PartitionId,
         caller: Caller,
-        op: PartitionOp,
-        has_waited: bool,
+        mut op: PartitionOp,
+        arrived: Option<Time>,
     ) {
-        let (PartitionOp::Execute(seq, action), Some(p)) =
-            (&op, self.all.get_mut(id).filter(|p| p.log.is_leader()))
-        else {
+        let may_be_expensive = matches!(op, PartitionOp::Execute(..) | PartitionOp::Query(_, Query::Txn(_)));
+        let Some(p) = self.all.get_mut(id).filter(|p| may_be_expensive && p.log.is_leader()) else {
             return self.handle_attempt(ctx, id, caller, op);
         };
-        if p.join_proposal(caller, *seq) {
+        if matches!(op, PartitionOp::Execute(seq, _) if p.join_proposal(caller, seq)) {
             return;
         }
-        let (size_bytes, work_bytes) = (action.size_bytes(), p.expected_work_bytes(action));
         let overloaded = AttemptResult::Rejected(Rejection::Overloaded);
-        if p.is_overloaded(ctx, size_bytes, work_bytes)
-            || p.awaits_deletions(ctx, action, work_bytes)
-            || ctx.is_batch_full(size_bytes)
-        {
-            caller.respond(ctx, overloaded);
-        } else if !has_waited && self.backlog.is_paused(&ctx.config, work_bytes) {
-            let input = Input::Attempt(caller, op, ctx.now);
+        let is_long = compares::is_long(ctx, p, &mut op);
+        if is_long && arrived.is_none() && caller.attempt > 1 && self.backlog.has_attempt(id, caller) {
+            return caller.respond(ctx, overloaded);
+        }
+        let is_comparing = is_long && !compares::run_slice(ctx, p, &mut self.backlog, &mut op);
+        let (size_bytes, mut work_bytes) = cost_bytes(p, &op);
+        if is_comparing {
+            work_bytes = ctx.config.slice_work_bytes;
+        } else if is_overloaded(ctx, p, &op, size_bytes, work_bytes) {
+            return caller.respond(ctx, overloaded);
+        }
+        if is_comparing || arrived.is_none() && self.backlog.is_paused(&ctx.config, work_bytes) {
+            let input = Input::Attempt(caller, op, arrived.unwrap_or(ctx.now));
             if self.backlog.push(&ctx.config, id, input, size_bytes, work_bytes).is_some() {
                 caller.respond(ctx, overloaded);
             }
@@ -167,11 +201,17 @@ impl Replicas {
             match input {
                 Input::Log(from, message) => self.admit_log(ctx, from, id, message),
                 Input::Synced(point) => self.handle_synced(ctx, id, point),
-                // Its gateway has sent it again by now, or has given up.
-                Input::Attempt(caller, _, since) if ctx.now.since(since) >= ctx.config.attempt_timeout => {
-                    caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
+                Input::Attempt(caller, mut op, arrived) => {
+                    // Its gateway sends it again after the first of these times, and gives up after the second.
+                    let Config { attempt_timeout, operation_deadline, .. } = ctx.config;
+                    let timeout =
+                        if compares::has_begun(&mut op) { operation_deadline } else { attempt_timeout };
+                    if ctx.now.since(arrived) < timeout {
+                        self.admit_attempt(ctx, id, caller, op, Some(arrived));
+                    } else {
+                        caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
+                    }
                 }
-                Input::Attempt(caller, op, _) => self.admit_attempt(ctx, id, caller, op, true),
             }
         }
     }

@@ -83,6 +83,14 @@ impl Backlog {
         self.queues.contains_key(&id)
     }
 
+    /// Whether an attempt at this caller's operation is waiting.
+    pub(super) fn has_attempt(&self, id: PartitionId, caller: Caller) -> bool {
+        self.queues.get(&id).into_iter().flatten().any(|waiting| {
+            matches!(waiting.input, Input::Attempt(other, ..)
+                if other.node.id == caller.node.id && other.operation == caller.operation)
+        })
+    }
+
     /// Whether an input with this much work has to wait for the next slice.
     pub(super) fn is_paused(&self, config: &Config, work_bytes: usize) -> bool {
         work_bytes > 0 && self.slices[slice_of(config, work_bytes)].is_used_up

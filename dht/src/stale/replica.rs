@@ -4,7 +4,7 @@
 //! replica that has never seen a leader do not. Damaged replicas and incomplete snapshots are not in [`Replicas::get`].
 
 use crate::context::Context;
-use crate::partition::Partition;
+use crate::partition::{Partition, lease_page};
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::collections::{QueryData, QueryResult};
@@ -55,7 +55,7 @@ fn oldest_write_lock(records: &Records, target: &StaleTarget) -> Option<Index> {
         StaleTarget::Keys(KeyQuery::Page { .. } | KeyQuery::ReversePage { .. }) => {
             records.locks().filter_map(|(_, lock)| version(lock)).min()
         }
-        StaleTarget::Page(..) | StaleTarget::Leases(_) => None,
+        StaleTarget::Page(..) | StaleTarget::Leases(_) | StaleTarget::LeasesAfter(..) => None,
     }
 }
 
@@ -69,6 +69,7 @@ fn read(ctx: &Context, replica: &Partition, target: &StaleTarget) -> StaleData {
         }
         StaleTarget::Keys(query) => return StaleData::Keys(replica.query_keys(ctx, query)),
         StaleTarget::Page(_, range, budget) => collection().page(range, *budget).map(QueryData::Page),
+        StaleTarget::LeasesAfter(_, after) => Ok(lease_page(&collection(), *after)),
         StaleTarget::Leases(_) => Ok(QueryData::Leases(collection().leases().map(|(id, _)| id).collect())),
     };
     StaleData::Queried(Box::new(data.map(|data| QueryResult { revision: collection().revision(), data })))

@@ -189,6 +189,7 @@ impl Service for GrpcApi {
             | QueryData::Changes { .. }
             | QueryData::Renewed(_)
             | QueryData::Versions(_)
+            | QueryData::Txn(_)
             | QueryData::Summary(_) => {
                 return Err(collection_error(&name, CollectionError::UnexpectedReply).into());
             }

@@ -310,7 +310,9 @@ impl Caller {
                 StaleTarget::Page(collection, range, _) => {
                     Permission::ReadIn(collection, Scope::Range(&range.span))
                 }
-                StaleTarget::Leases(collection) => Permission::ReadIn(collection, Scope::All),
+                StaleTarget::Leases(collection) | StaleTarget::LeasesAfter(collection, _) => {
+                    Permission::ReadIn(collection, Scope::All)
+                }
             },
             Request::Keys(query) => Permission::Read(query.prefix().as_bytes()),
             Request::Backup(step) => return self.authorize_backup(step),

@@ -8,6 +8,7 @@ mod access;
 mod changes;
 mod cursor;
 mod hub;
+mod lease_lists;
 mod list;
 mod lock_queue;
 mod range;
@@ -245,11 +246,24 @@ impl Collections {
         }
     }
 
-    /// Runs a single query, without paging.
+    /// Runs a query. Of a range it returns one page, and of leases and their keys the whole list.
     pub async fn query(&self, collection: &Key, query: Query) -> Result<QueryResult, CollectionError> {
         if self.depends_on_lease_keys(collection, &query) {
             return self.query_leases(collection, query).await;
         }
+        self.query_whole(collection, query).await
+    }
+
+    async fn query_whole(&self, collection: &Key, query: Query) -> Result<QueryResult, CollectionError> {
+        let lease = if let Query::Lease(id) = query { Some(id) } else { None };
+        if lease.is_some() || query == Query::Leases {
+            Box::pin(self.list_leases(collection, lease)).await
+        } else {
+            self.query_once(collection, query).await
+        }
+    }
+
+    async fn query_once(&self, collection: &Key, query: Query) -> Result<QueryResult, CollectionError> {
         let _slot = if needs_slot(&query) { Some(self.enter(Work::Page, collection).await?) } else { None };
         let reply = self.handle.request(query_request(collection.clone(), query, self.staleness)).await?;
         if let (Reply::Stale { age, .. }, Some(oldest)) = (&reply, &self.oldest) {

@@ -18,7 +18,8 @@ impl Collection {
         self.leases_after(None)
     }
 
-    pub(crate) fn leases_after(&self, after: Option<LeaseId>) -> impl Iterator<Item = (LeaseId, &Lease)> {
+    /// The leases with a higher ID than this.
+    pub fn leases_after(&self, after: Option<LeaseId>) -> impl Iterator<Item = (LeaseId, &Lease)> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.leases.range((start, Bound::Unbounded)).map(|(id, lease)| (*id, lease))
     }

@@ -11,11 +11,10 @@ use super::item::{CollectionItem, KeyRange, LeaseId, RangeEnd};
 use super::query::{PageBudget, Projection, RangeQuery, RangeResult};
 use super::update::{PlannedUpdate, PlannedUpdates, Update};
 use super::write::{Observer, PendingRevision};
-use super::{Collection, KeyVersion, StoreError, VersionRef};
+use super::{Collection, Compare, KeyVersion, StoreError};
 use crate::key::Key;
 use crate::record::Index;
 use crate::value::{Value, ValueRef};
-use core::cmp::Ordering;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -23,78 +22,6 @@ use std::collections::BTreeSet;
 pub const KEYS_MAX: u64 = 200_000;
 /// Bytes that one transaction may return.
 pub const RESULT_BYTES_MAX: u64 = 16 << 20;
-
-/// The field of a key that is compared, and the value that it is compared with.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum CompareOperand {
-    /// The number of writes to the key; 0 if it does not exist.
-    Version(i64),
-    /// The revision that created the key; 0 if it does not exist.
-    CreateRevision(i64),
-    /// The revision that last modified the key; 0 if it does not exist.
-    ModRevision(i64),
-    /// The key's lease; 0 if it has none.
-    Lease(i64),
-    /// The key's value, compared bytewise. The comparison is always false for a missing key.
-    Value(Value),
-    /// Like `Value` with a text, which also equals the typed value that is written as this text. Needs feature level 3.
-    Text {
-        /// The text.
-        text: Value,
-        /// The typed value.
-        typed: Value,
-    },
-}
-
-impl CompareOperand {
-    /// Bytes of its values.
-    pub(super) fn size_bytes(&self) -> usize {
-        match self {
-            CompareOperand::Value(value) => value.as_bytes().len(),
-            CompareOperand::Text { text, typed } => text.as_bytes().len() + typed.as_bytes().len(),
-            CompareOperand::Version(_)
-            | CompareOperand::CreateRevision(_)
-            | CompareOperand::ModRevision(_)
-            | CompareOperand::Lease(_) => 0,
-        }
-    }
-}
-
-/// A comparison operator. The key's field is the left operand.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Relation {
-    /// `==`
-    #[default]
-    Equal,
-    /// `!=`
-    NotEqual,
-    /// `>`
-    Greater,
-    /// `<`
-    Less,
-}
-
-impl Relation {
-    fn holds(self, order: Ordering) -> bool {
-        match self {
-            Relation::Equal => order.is_eq(),
-            Relation::NotEqual => order.is_ne(),
-            Relation::Greater => order.is_gt(),
-            Relation::Less => order.is_lt(),
-        }
-    }
-}
-
-/// A comparison that must hold for every key of a range.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Compare {
-    /// The keys to compare. If the range has no live key, the comparison is evaluated for a missing key.
-    pub span: KeyRange,
-    /// The operator.
-    pub relation: Relation,
-    /// The field and the right operand.
-    pub target: CompareOperand,
-}
 
 /// Writes a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -323,6 +250,11 @@ struct TxnCheck<'a> {
 }
 
 impl TxnCheck<'_> {
+    fn new(txn: &Txn, limit: ScanLimit) -> TxnCheck<'_> {
+        let left = PageBudget { keys_max: KEYS_MAX, bytes_max: RESULT_BYTES_MAX };
+        TxnCheck { txn, limit, left, has_too_many_stored: false, updates: PlannedUpdates::default() }
+    }
+
     fn spend(&mut self, keys: u64, result_bytes: usize) -> Result<(), StoreError> {
         let left = &mut self.left;
         left.keys_max = left.keys_max.saturating_sub(keys);
@@ -340,9 +272,7 @@ impl Collection {
         observer: &mut dyn Observer,
     ) -> Result<TxnResult, StoreError> {
         let plan = self.plan(txn);
-        let left = PageBudget { keys_max: KEYS_MAX, bytes_max: RESULT_BYTES_MAX };
-        let mut check =
-            TxnCheck { txn, limit, left, has_too_many_stored: false, updates: PlannedUpdates::default() };
+        let mut check = TxnCheck::new(txn, limit);
         let checked = self.check(&plan, &mut check);
         if check.has_too_many_stored && !self.purges.is_empty() {
             // The result must not depend on how much this replica has freed.
@@ -360,41 +290,30 @@ impl Collection {
         done
     }
 
+    /// The result that a read-only transaction would have as a log entry.
+    pub fn read_txn(&self, txn: &Txn) -> Result<TxnResult, StoreError> {
+        let plan = self.plan(txn);
+        self.check(&plan, &mut TxnCheck::new(txn, ScanLimit::LiveKeys))?;
+        self.read(&plan)
+    }
+
+    fn read(&self, plan: &TxnPlan<'_>) -> Result<TxnResult, StoreError> {
+        let mut results = Vec::with_capacity(plan.steps.len());
+        for (op, nested) in &plan.steps {
+            if let Op::Range(range) = op {
+                results.push(TxnOpResult::Range(self.range(range)?));
+            } else if let Some(plan) = nested {
+                results.push(TxnOpResult::Txn(self.read(plan)?));
+            }
+        }
+        Ok(TxnResult { succeeded: plan.succeeded, results })
+    }
+
     fn plan<'a>(&self, txn: &'a Txn) -> TxnPlan<'a> {
-        let succeeded = txn.compares.iter().all(|c| self.holds(c));
+        let succeeded = txn.noted_compares().all(|(compare, note)| self.holds(compare, note));
         let ops = if succeeded { &txn.success } else { &txn.failure };
         let nested = |op: &'a Op| if let Op::Txn(t) = op { Some(self.plan(t)) } else { None };
         TxnPlan { succeeded, steps: ops.iter().map(|op| (op, nested(op))).collect() }
-    }
-
-    fn holds(&self, compare: &Compare) -> bool {
-        let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
-        let holds = |v: Option<VersionRef<'_>>| {
-            let stored = v.and_then(|v| v.value);
-            let order = match &compare.target {
-                CompareOperand::Version(n) => v.map_or(0, |v| i64::from(v.version)).cmp(n),
-                CompareOperand::CreateRevision(n) => v.map_or(0, |v| signed(v.create_revision)).cmp(n),
-                CompareOperand::ModRevision(n) => v.map_or(0, |v| signed(v.mod_revision)).cmp(n),
-                CompareOperand::Lease(n) => v.map_or(0, |v| v.lease.0).cmp(n),
-                CompareOperand::Text { typed, .. } if stored == Some(typed.into()) => Ordering::Equal,
-                CompareOperand::Value(value) | CompareOperand::Text { text: value, .. } => match stored {
-                    Some(stored) => stored.comparable_bytes().cmp(ValueRef::from(value).comparable_bytes()),
-                    None => return false,
-                },
-            };
-            compare.relation.holds(order)
-        };
-        let mut live = self.live_versions(&compare.span).map(|(_, version)| version).peekable();
-        if live.peek().is_none() {
-            holds(None)
-        } else if let (CompareOperand::ModRevision(bound), Relation::Less) =
-            (&compare.target, compare.relation)
-        {
-            // Clients check in this way that nothing has changed under a prefix, however large it is.
-            self.modified_since(&compare.span, Index::try_from(*bound).unwrap_or(0)).all(|v| holds(Some(v)))
-        } else {
-            live.all(|v| holds(Some(v)))
-        }
     }
 
     /// Checks, before anything is written, that every operation will succeed within the limits.

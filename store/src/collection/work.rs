@@ -1,7 +1,7 @@
 //! The cost of editing a collection, in the unit of `records::work`.
 
 use super::purge::PURGE_BATCH_MAX;
-use super::{Collection, KEYS_MAX, KeyRange, LeaseId, Op, OrderBy, RangeEnd, RangeOrder, Txn};
+use super::{Collection, Compare, KEYS_MAX, KeyRange, LeaseId, Op, OrderBy, RangeEnd, RangeOrder, Txn};
 use crate::record::Index;
 
 /// The work of comparing one key of a range.
@@ -20,6 +20,13 @@ const ADDED_KEYS_MAX: usize = 4096;
 const RUN_KEYS: usize = 64;
 /// The least that a put adds to the size of an entry.
 const PUT_BYTES_MIN: usize = 24;
+
+impl Compare {
+    /// The work of comparing one key.
+    pub(super) fn key_work_bytes(&self) -> usize {
+        COMPARE_BYTES + self.target.size_bytes() / COMPARED_PER_BYTE
+    }
+}
 
 impl Txn {
     /// Whether it costs no more than its own size: it names no range, and computes no value.
@@ -71,9 +78,13 @@ impl Estimate<'_> {
 
     fn txn(&self, txn: &Txn) -> usize {
         let mut bytes = 0_usize;
-        for compare in &txn.compares {
-            let per_key = COMPARE_BYTES + compare.target.size_bytes() / COMPARED_PER_BYTE;
-            bytes = bytes.saturating_add(self.keys(&compare.span).saturating_mul(per_key));
+        for (compare, note) in txn.noted_compares() {
+            let mut keys = self.keys(&compare.span);
+            if let Some(note) = note.filter(|_| !self.collection.is_deleting()) {
+                let changed = self.collection.changes.since(note.revision.saturating_add(1));
+                keys = keys.min(RUN_KEYS * (1 + self.added + changed.take(ADDED_KEYS_MAX).count()));
+            }
+            bytes = bytes.saturating_add(keys.saturating_mul(compare.key_work_bytes()));
         }
         bytes.saturating_add(self.branch(&txn.success).max(self.branch(&txn.failure)))
     }
@@ -106,10 +117,18 @@ impl Estimate<'_> {
 
 impl Collection {
     /// The work of a transaction, if the entries before it may write up to `pending_bytes`.
-    pub(crate) fn txn_work_bytes(&self, txn: &Txn, pending_bytes: usize) -> usize {
+    pub fn txn_work_bytes(&self, txn: &Txn, pending_bytes: usize) -> usize {
         // Large pending entries are mostly values, so their share is limited.
         let added = txn.put_count() + (pending_bytes / PUT_BYTES_MIN).min(ADDED_KEYS_MAX);
         Estimate { collection: self, added, pending_bytes }.txn(txn)
+    }
+
+    /// The work of [`Collection::check_compares`] from its start.
+    pub fn compare_work_bytes(&self, txn: &Txn) -> usize {
+        let estimate = Estimate { collection: self, added: 0, pending_bytes: 0 };
+        txn.sum_compares(&|c| {
+            if c.scans() { estimate.keys(&c.span).saturating_mul(c.key_work_bytes()) } else { 0 }
+        })
     }
 
     /// About how many versions of keys it holds.

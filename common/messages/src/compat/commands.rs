@@ -174,6 +174,7 @@ impl LevelMin for CompareOperand {
             | Self::ModRevision(_)
             | Self::Lease(_)
             | Self::Value(_) => Level::L0,
+            Self::Note(_) => Capability::CompareNotes.level(),
             Self::Text { .. } => Capability::CollectionUpdates.level(),
         }
     }

@@ -42,7 +42,7 @@ pub fn size_estimate(message: &Message) -> usize {
                 PartitionOp::Read(key) | PartitionOp::TxnRead(key) | PartitionOp::TxnReadUpTo(key, _) => {
                     key.as_bytes().len()
                 }
-                PartitionOp::Query(collection, _) => collection.as_bytes().len(),
+                PartitionOp::Query(collection, query) => collection.as_bytes().len() + query.size_bytes(),
                 PartitionOp::Reserve(read) => read.key.as_bytes().len(),
                 PartitionOp::Keys(query) => query.size_bytes(),
                 PartitionOp::Find(query) => query.size_bytes(),

@@ -3,6 +3,7 @@
 use super::{AttemptResult, Message, PartitionOp, Rejection};
 use crate::collections::{LegacyListing, Query};
 use crate::compat::{Capability, Protocol};
+use crate::stale::StaleTarget;
 use ring::members::MemberInfo;
 
 impl Message {
@@ -18,9 +19,19 @@ impl Message {
         match self {
             // A joining node cannot know the receiver's release.
             Message::Join { info, .. } if lacks(Capability::Profiles) => info.profile = None,
-            Message::Attempt { op: PartitionOp::Query(_, query), .. } if lacks(Capability::LeaseFilters) => {
-                if let Query::LeaseOutside(lease, _) = *query {
-                    *query = Query::Lease(lease);
+            Message::Attempt { op: PartitionOp::Query(_, query), .. } => match *query {
+                Query::LeaseOutside(lease, _) if lacks(Capability::LeaseFilters) => {
+                    *query = Query::Lease(lease)
+                }
+                Query::LeaseKeysAfter(lease, _) if lacks(Capability::LeasePages) => {
+                    *query = Query::Lease(lease)
+                }
+                Query::LeasesAfter(_) if lacks(Capability::LeasePages) => *query = Query::Leases,
+                _ => {}
+            },
+            Message::StaleRead { target, .. } if lacks(Capability::LeasePages) => {
+                if let StaleTarget::LeasesAfter(name, _) = &**target {
+                    **target = StaleTarget::Leases(name.clone());
                 }
             }
             Message::AttemptReply { result: AttemptResult::Rejected(r @ Rejection::Overloaded), .. }

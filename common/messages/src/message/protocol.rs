@@ -284,6 +284,8 @@ impl Wire for Query {
             Self::Changes { .. } | Self::Leases | Self::Lease(_) | Self::Renew(_) => Protocol::OLDEST,
             Self::Summary => Capability::CollectionSummaries.protocol(),
             Self::LeaseOutside(..) => Capability::LeaseFilters.protocol(),
+            Self::Txn(_) => Capability::ReadOnlyTxns.protocol(),
+            Self::LeasesAfter(_) | Self::LeaseKeysAfter(..) => Capability::LeasePages.protocol(),
             Self::Versions(..) => Capability::Documents.protocol(),
         }
     }
@@ -298,6 +300,7 @@ impl Wire for QueryResult {
             | QueryData::Lease(_)
             | QueryData::Renewed(_) => Protocol::OLDEST,
             QueryData::Summary(_) => Capability::CollectionSummaries.protocol(),
+            QueryData::Txn(_) => Capability::ReadOnlyTxns.protocol(),
             QueryData::Versions(_) => Capability::Documents.protocol(),
         }
     }
@@ -364,6 +367,7 @@ impl Wire for StaleTarget {
     fn needs(&self) -> Protocol {
         match self {
             Self::Key(_) | Self::Leases(_) => Capability::StaleReads.protocol(),
+            Self::LeasesAfter(..) => Capability::LeasePages.protocol(),
             Self::Page(_, range, _) => {
                 Capability::StaleReads.protocol().and(range.level_min().protocol_min())
             }

@@ -2,15 +2,13 @@
 
 use crate::fallback::Fallback;
 use core::time::Duration;
-use messages::Reply;
-use messages::collections::{LeaseView, Query, QueryData};
-use messages::stale::Staleness;
+use messages::collections::LeaseView;
 use proto::error::ApiError;
 use serde_json::Value as Json;
 use service::Api;
-use service::collections::{CollectionError, Collections, KeyListing, query_request};
+use service::collections::{CollectionError, Collections, KeyListing};
 use service::discovery::View;
-use service::error::{closed, collection_error, unexpected};
+use service::error::{closed, collection_error};
 use store::collection::{CollectionItem, KeyRange, RangeQuery, RangeResult};
 use store::{Key, LeaseId};
 
@@ -100,21 +98,9 @@ impl<'a> Reader<'a> {
         if let Some((_, ids)) = self.linearizable(self.api.collections().leases(&self.collection)).await? {
             return Ok(ids);
         }
-        let request = query_request(self.collection.clone(), Query::Leases, Some(Staleness::default()));
-        let reply = self.api.handle().request(request).await.map_err(closed)?;
-        if let Reply::Stale { age, .. } = &reply {
-            self.fallback.record(*age);
-        }
-        if let Reply::Failed(failure) = reply {
-            return Err(self.error(CollectionError::Failure(failure)));
-        }
-        if let Reply::Queried(result) = reply.without_age()
-            && let Ok(result) = result.as_ref()
-            && let QueryData::Leases(ids) = &result.data
-        {
-            return Ok(ids.clone());
-        }
-        Err(unexpected(&reply))
+        let stale = self.api.collections().leases_stale(&self.collection).await.map_err(|e| self.error(e))?;
+        self.fallback.record(stale.age);
+        Ok(stale.value)
     }
 
     pub(super) async fn lease(&mut self, id: LeaseId) -> Result<LeaseState, ApiError> {

@@ -39,7 +39,7 @@ pub(super) fn listing(request: &Request) -> Option<Entry<'_>> {
         Request::ReadStale { target, .. } => match &**target {
             StaleTarget::Page(collection, range, _) => range_listing(Some(collection), &range.span),
             StaleTarget::Keys(query) => plain_listing(query),
-            StaleTarget::Key(_) | StaleTarget::Leases(_) => None,
+            StaleTarget::Key(_) | StaleTarget::Leases(_) | StaleTarget::LeasesAfter(..) => None,
         },
         _ => None,
     }

@@ -38,7 +38,9 @@ pub(super) fn key_space_of(request: &Request) -> Option<u64> {
         Request::Edit { collection, .. } | Request::Query { collection, .. } => of(collection),
         Request::Find(query) => query.collection().map_or(PLAIN_KEYS, of),
         Request::ReadStale { target, .. } => match &**target {
-            StaleTarget::Page(collection, ..) | StaleTarget::Leases(collection) => of(collection),
+            StaleTarget::Page(collection, ..)
+            | StaleTarget::Leases(collection)
+            | StaleTarget::LeasesAfter(collection, _) => of(collection),
             StaleTarget::Key(_) | StaleTarget::Keys(_) => PLAIN_KEYS,
         },
         Request::Get { .. }

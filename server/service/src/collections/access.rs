@@ -8,7 +8,7 @@
 //! 2. No key or collection that the caller may not read is returned, or named in an error.
 //! 3. A caller with permission for the whole collection causes no additional read, except in the registry.
 
-use super::{CollectionError, Collections, query_result};
+use super::{CollectionError, Collections};
 use auth::denial::foreign_lease;
 use auth::{Caller, Permission, Scope};
 use errors::Diagnostic;
@@ -115,13 +115,15 @@ impl Collections {
     /// Whether a query is about single leases, and the caller lacks the permission for the whole collection.
     pub(super) fn depends_on_lease_keys(&self, collection: &Key, query: &Query) -> bool {
         match query {
-            Query::Lease(_) | Query::LeaseOutside(..) => {
+            Query::Lease(_) | Query::LeaseOutside(..) | Query::LeaseKeysAfter(..) => {
                 !self.handle.caller().may(Permission::ReadIn(collection, Scope::All))
             }
             Query::Renew(_) => !self.handle.caller().may(Permission::WriteIn(collection, Scope::All)),
             Query::Page(..)
             | Query::Changes { .. }
             | Query::Leases
+            | Query::LeasesAfter(_)
+            | Query::Txn(_)
             | Query::Summary
             | Query::Versions(..) => false,
         }
@@ -188,8 +190,6 @@ impl Collections {
     }
 
     async fn query_as_node(&self, collection: &Key, query: Query) -> Result<QueryResult, CollectionError> {
-        query_result(
-            self.node_handle().request(Request::Query { collection: collection.clone(), query }).await?,
-        )
+        Box::pin(self.with_handle(self.node_handle()).query_whole(collection, query)).await
     }
 }

@@ -143,7 +143,7 @@ impl Collections {
         }
     }
 
-    /// Runs a read-only transaction that is too large for one log entry. The log evaluates only its compares, and the ranges
+    /// Runs a read-only transaction that is too large for one step. The leader evaluates only its compares, and the ranges
     /// of the chosen branches are then read at that revision.
     pub async fn read_large_txn(&self, collection: &Key, txn: &Txn) -> Result<EditResult, CollectionError> {
         let mut tries = 0;

@@ -9,8 +9,8 @@ use messages::Request;
 use messages::collections::Query;
 use messages::stale::{StaleTarget, Staleness};
 use std::sync::Arc;
-use store::Key;
 use store::collection::{RangeQuery, RangeResult};
+use store::{Key, LeaseId};
 
 /// The result of a stale read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +42,9 @@ pub fn query_request(collection: Key, query: Query, staleness: Option<Staleness>
         (Query::Page(range, budget), Some(staleness)) => {
             (StaleTarget::Page(collection, range, budget), staleness)
         }
-        (Query::Leases, Some(staleness)) => (StaleTarget::Leases(collection), staleness),
+        (Query::LeasesAfter(after), Some(staleness)) => {
+            (StaleTarget::LeasesAfter(collection, after), staleness)
+        }
         (query, _) => return Request::Query { collection, query },
     };
     Request::ReadStale { target: Box::new(target), staleness }
@@ -70,6 +72,13 @@ impl Collections {
     ) -> Result<Stale<KeyListing>, CollectionError> {
         let (stale, oldest) = self.for_stale_read(age_max);
         let value = stale.list(collection, range).await?;
+        Ok(Stale { value, age: oldest.get() })
+    }
+
+    /// Like [`Collections::leases`], as a stale read of any age.
+    pub async fn leases_stale(&self, collection: &Key) -> Result<Stale<Vec<LeaseId>>, CollectionError> {
+        let (stale, oldest) = self.for_stale_read(None);
+        let (_, value) = stale.leases(collection).await?;
         Ok(Stale { value, age: oldest.get() })
     }
 

@@ -1,0 +1,52 @@
+//! Checks a transaction's comparisons of many keys in time slices, before the leader proposes or answers it.
+//!
+//! The attempt waits in the backlog between the slices, and its transaction has the progress (`store::collection::CompareNote`).
+
+use super::backlog::Backlog;
+use crate::context::Context;
+use crate::partition::Partition;
+use messages::collections::Query;
+use messages::compat::Capability;
+use messages::message::PartitionOp;
+use store::collection::Txn;
+use store::{Action, CollectionEdit, Key};
+
+/// An upper bound of an encoded note, without its key.
+const NOTE_BYTES: usize = 32;
+
+/// The collection and the transaction of an attempt that may compare ranges.
+fn txn_of(op: &mut PartitionOp) -> Option<(&Key, &mut Txn)> {
+    if let PartitionOp::Execute(_, Action::Edit { collection, edit: CollectionEdit::LiveTxn(txn) }) = op {
+        return Some((collection, txn));
+    }
+    if let PartitionOp::Query(collection, Query::Txn(txn)) = op { Some((collection, txn)) } else { None }
+}
+
+/// Whether an attempt has had its first slice.
+pub(super) fn has_begun(op: &mut PartitionOp) -> bool {
+    txn_of(op).is_some_and(|(_, txn)| txn.has_notes())
+}
+
+/// Whether the comparisons of an attempt take more than one slice, and its entry has room for their notes.
+#[inline]
+pub(super) fn is_long(ctx: &Context, p: &Partition, op: &mut PartitionOp) -> bool {
+    let Some((name, txn)) = txn_of(op).filter(|_| ctx.ring_has(Capability::CompareNotes)) else {
+        return false;
+    };
+    let notes_bytes = || txn.scanning_compares().saturating_mul(NOTE_BYTES + ctx.config.key_bytes_max);
+    txn.has_notes()
+        || p.records.collections().get(name).compare_work_bytes(txn) > ctx.config.slice_work_bytes
+            && name.as_bytes().len() + txn.size_bytes() + notes_bytes() <= ctx.config.payload_bytes_max()
+}
+
+/// Continues the comparisons, unless the node pauses such work. Returns whether they are complete.
+pub(super) fn run_slice(ctx: &Context, p: &Partition, backlog: &mut Backlog, op: &mut PartitionOp) -> bool {
+    let slice_bytes = ctx.config.slice_work_bytes;
+    let Some((name, txn)) = txn_of(op).filter(|_| !backlog.is_paused(&ctx.config, slice_bytes)) else {
+        return false;
+    };
+    let mut left_bytes = slice_bytes;
+    let is_done = p.records.collections().get(name).check_compares(txn, &mut left_bytes);
+    backlog.charge(&ctx.config, ctx.now, slice_bytes - left_bytes);
+    is_done
+}
