@@ -235,3 +235,53 @@ async fn ten_thousand_keys_commit_together() {
     let e = kv.put_if("many 0", Value::int(1), Condition::Absent).await.unwrap_err();
     assert!(matches!(e, Error::Conflict { .. }));
 }
+
+/// The response without its log, which names the ring.
+async fn execute(
+    (node, log): &mut (TransactionsClient<Channel>, bytes::Bytes),
+    request: &v1::ExecuteRequest,
+    is_fast: bool,
+) -> Result<v1::ExecuteResponse, (Code, String)> {
+    let mut request =
+        tonic::Request::new(v1::ExecuteRequest { log: core::mem::take(log), ..request.clone() });
+    if !is_fast {
+        request.metadata_mut().insert("grpc-encoding", "identity".parse().unwrap());
+    }
+    let mut response =
+        node.execute(request).await.map_err(|s| (s.code(), s.message().to_owned()))?.into_inner();
+    *log = core::mem::take(&mut response.log);
+    Ok(response)
+}
+
+#[tokio::test]
+async fn random_calls_get_the_same_response_on_and_off_the_fast_path() {
+    use proptest::prelude::*;
+    use proptest::strategy::ValueTree;
+    let nodes = [launch::node_without_history(), launch::node_without_history()];
+    let mut fast = (service(&nodes[0]).await, bytes::Bytes::new());
+    let mut general = (service(&nodes[1]).await, bytes::Bytes::new());
+    let long = v1::PutRequest {
+        key: "k".into(),
+        value: Some(proto::client_api::value_to_wire(&Value::string(&"x".repeat(20_000)))),
+        ..Default::default()
+    };
+    let by = Some(proto::client_api::value_to_wire(&Value::int(1)));
+    // One key takes one entry for each commit, so both nodes give it the same versions.
+    let operation = prop_oneof![
+        8 => Just(get("k")),
+        4 => (0..3_i64).prop_map(|n| put("k", n)),
+        4 => Just(Op::AddOnNumber(v1::AddOnNumberRequest { key: "k".into(), by }).into()),
+        2 => Just(Op::Put(long).into()),
+        1 => Just(v1::Operation::default()),
+    ];
+    let calls = (prop::collection::vec(operation, 0..4), any::<bool>(), any::<bool>());
+    let (mut runner, mut seen) = (proptest::test_runner::TestRunner::deterministic(), [0; 3]);
+    for _ in 0..200 {
+        let (operations, commit, only_reads) = calls.new_tree(&mut runner).unwrap().current();
+        let request = v1::ExecuteRequest { operations, commit, only_reads, ..Default::default() };
+        let answer = execute(&mut fast, &request, true).await;
+        assert_eq!(answer, execute(&mut general, &request, false).await);
+        seen[answer.map_or(0, |response| 1 + usize::from(response.failed_key.is_some()))] += 1;
+    }
+    assert!(!seen.contains(&0), "errors, successes and failed operations: {seen:?}");
+}

@@ -1,14 +1,20 @@
 //! Samples of the messages that version 7 adds.
 
 use messages::Message;
+use messages::collections::{Query, QueryData, QueryResult};
 use messages::keys::KeyQuery;
 use messages::message::{AttemptResult, PartitionOp};
+use messages::stale::StaleTarget;
 use messages::sweep::{SweepQuery, SweepRequest, SweepTarget};
+use messages::tx::{ReservingRead, Turn, TurnEnd};
 use ring::PartitionId;
-use store::collection::PageBudget;
+use store::collection::{
+    Compare, CompareNote, CompareOperand, KeyRange, PageBudget, Relation, Txn, TxnResult,
+};
 use store::transaction::commit_id::ReadPoint;
 use store::{
-    Action, Change, CommandResult, CommitId, CommitSessionId, Condition, Key, SessionName, SessionSeq,
+    Action, Change, CommandResult, CommitId, CommitSessionId, Condition, Key, LeaseId, SessionName,
+    SessionSeq,
 };
 
 fn transactions() -> [(&'static str, Message); 3] {
@@ -74,8 +80,32 @@ fn named_sessions() -> [(&'static str, Message); 2] {
     ]
 }
 
+fn reservations_and_queries() -> [(&'static str, Message); 7] {
+    let (partition, operation, attempt, key) = (PartitionId(1), 2, 3, || Key::new(b"k"));
+    let of =
+        |op| Message::Attempt { partition, operation, attempt, waits_for_locks: true, promise_count: 4, op };
+    let query = |query| of(PartitionOp::Query(Key::new(b"c"), query));
+    let turn = Turn { started_us: 6, clock_us: 7, duration_ms: 8 };
+    let partitions = vec![(partition, TurnEnd::Reader), (PartitionId(2), TurnEnd::Writer)];
+    let target = CompareOperand::Note(CompareNote { revision: 5, rest: Some(key()) });
+    let compares = vec![Compare { span: KeyRange::one(key()), relation: Relation::Equal, target }];
+    let data = QueryData::Txn(TxnResult { succeeded: true, results: Vec::new() });
+    let result = AttemptResult::Queried(Box::new(Ok(QueryResult { revision: 5, data })));
+    let target = Box::new(StaleTarget::LeasesAfter(key(), Some(LeaseId(5))));
+    [
+        ("reserve", of(PartitionOp::Reserve(ReservingRead { key: key(), value_bytes_max: 5, turn }))),
+        ("end-turn", Message::EndTurn { started_us: 6, partitions }),
+        ("query-txn", query(Query::Txn(Box::new(Txn { compares, ..Txn::default() })))),
+        ("queried-txn", Message::AttemptReply { operation, attempt, result }),
+        ("leases-after", query(Query::LeasesAfter(Some(LeaseId(5))))),
+        ("lease-keys-after", query(Query::LeaseKeysAfter(LeaseId(5), Some(key())))),
+        ("stale-leases-after", Message::StaleRead { read: 2, partition, age_max: None, target }),
+    ]
+}
+
 pub(crate) fn all() -> Vec<(String, Message)> {
     let samples = transactions().into_iter().chain(keys()).chain(named_sessions());
-    let samples = samples.chain(crate::witnesses::all()).chain(crate::layouts::all());
+    let samples =
+        samples.chain(crate::witnesses::all()).chain(crate::layouts::all()).chain(reservations_and_queries());
     samples.map(|(label, message)| (label.to_owned(), message)).collect()
 }

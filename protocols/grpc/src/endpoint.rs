@@ -207,6 +207,10 @@ impl Protocol for GrpcEndpoint {
         account.charge_to_plain_keys();
     }
 
+    fn declines(&self, path: &str, message: &[u8]) -> bool {
+        fast_path::declines(path, message)
+    }
+
     fn serve_unary(&self, call: FastCall<'_, Bytes>) {
         self.api.serve_fast_path(call);
     }

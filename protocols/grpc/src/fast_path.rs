@@ -1,25 +1,27 @@
-//! The fast path for `kvnode.v1.Kv`: calls are decoded, submitted and answered on the connection's thread.
+//! The fast path for `kvnode.v1.Kv` and small transactions: calls are decoded, submitted and answered on the connection's thread.
 //!
-//! [`super::kv`] defines their semantics. Nothing here blocks: large responses are built on another runtime.
+//! [`super::kv`] and [`super::transactions`] define their semantics. Nothing here blocks: large responses are built on another runtime.
 
 use super::get_response::{encode_copied, encode_shared};
 use super::kv::{BatchResults, Finisher, Prepared, PreparedOperation, fits};
 use crate::GrpcApi;
-use crate::limits::{BATCH, check_counts, check_operations};
+use crate::limits::{BATCH, EXECUTE, check_counts, check_operations, is_repeated_commit};
+use crate::transactions;
 use auth::Caller;
 use bytes::Bytes;
 use core::cell::RefCell;
 use http_server::unary::{FastCall, Responder};
-use messages::Reply;
+use messages::{Reply, Request};
 use prost::Message;
 use proto::codec;
 use proto::error::ApiError;
-use proto::v1::{BatchRequest, BatchResponse, GetResponse, Operation, Staleness};
+use proto::scan::SCANNED_BYTES_MIN;
+use proto::v1::{BatchRequest, BatchResponse, ExecuteRequest, GetResponse, Operation, Staleness};
 use runtime::budget::{Account, Class, Grant};
 use runtime::event_loop::{CoreHandle, DeadlineExpired, ReplyCallback};
 use runtime::offload::{self, value_bytes};
 use runtime::value_trees;
-use service::error::deadline_exceeded;
+use service::error::{deadline_exceeded, explain};
 use service::limits::VALUES_BYTES_MAX;
 use std::rc::Rc;
 use tonic::Status;
@@ -29,6 +31,9 @@ const OPERATION_BYTES: usize = 512;
 
 /// What serves the method at a path, if it has a fast path.
 pub(crate) fn method(path: &str) -> Option<fn(KvCall<'_>)> {
+    if path == EXECUTE {
+        return Some(|call| call.execute());
+    }
     Some(match path.strip_prefix("/kvnode.v1.Kv/")? {
         "Get" => |call| call.unary(GrpcApi::prepare_get),
         "Put" => |call| call.unary(GrpcApi::prepare_put),
@@ -42,6 +47,11 @@ pub(crate) fn method(path: &str) -> Option<fn(KvCall<'_>)> {
         "Batch" => |call| call.batch(),
         _ => return None,
     })
+}
+
+/// Whether a message needs the general path: that of a large transaction, or of a repeated commit, whose errors differ.
+pub(crate) fn declines(path: &str, message: &[u8]) -> bool {
+    path == EXECUTE && (message.len() >= SCANNED_BYTES_MIN || is_repeated_commit(message))
 }
 
 /// The state that every method needs to handle one call.
@@ -127,6 +137,37 @@ impl KvCall<'_> {
         });
     }
 
+    fn execute(self) {
+        let KvCall { api, core, caller, message, responder } = self;
+        responder.account().charge_to_plain_keys();
+        let prepared = match ExecuteRequest::decode(message) {
+            Ok(request) => api.prepare_execute(responder.account(), request),
+            Err(e) => return responder.send_status(codec::malformed(&e)),
+        };
+        let (mut txn, finishers) = match prepared {
+            Ok(prepared) => prepared,
+            Err(error) => return responder.send_status(error.into()),
+        };
+        caller.reserve_keys(&mut txn);
+        let first_key = txn.steps.first().map(|step| step.key.clone());
+        let request = Request::Transact(Box::new(txn));
+        if let Err(report) = caller.authorize_request(&request) {
+            return responder.refuse(report);
+        }
+        responder.submit(core, request, move |reply, responder| {
+            let bytes = offload::reply_bytes(&reply) + written_bytes(&reply);
+            let account = (bytes > offload::INLINE_PARSE_BYTES_MAX).then(|| responder.account().clone());
+            responder.build_and_send(account.is_some(), bytes, move || {
+                account.map_or(Ok(()), |a| a.hold(Class::Responses, value_trees::reply_bytes(&reply)))?;
+                let Reply::Transacted(done) = reply else {
+                    let key = first_key.as_ref().map(|key| String::from_utf8_lossy(key.as_bytes()));
+                    return Err(explain(&key.unwrap_or_default(), &reply));
+                };
+                transactions::response(*done, finishers)
+            });
+        });
+    }
+
     fn batch(self) {
         let KvCall { api, core, caller, message, responder } = self;
         let (account, parent, timeout) = (responder.account().clone(), responder.parent, responder.timeout);
@@ -153,6 +194,17 @@ impl KvCall<'_> {
         });
         core.submit_all(&account, requests, parent, timeout);
     }
+}
+
+/// The bytes of the writes in a transaction's log. A small patch can put a large value there.
+fn written_bytes(reply: &Reply) -> usize {
+    let Reply::Transacted(done) = reply else { return 0 };
+    done.log
+        .entries
+        .values()
+        .filter_map(|entry| entry.write.as_ref()?.as_ref())
+        .map(|v| v.as_bytes().len())
+        .sum()
 }
 
 /// The state of one operation of a batch.

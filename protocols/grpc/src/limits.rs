@@ -59,6 +59,11 @@ struct RetryFlag {
     repeated_commit: bool,
 }
 
+/// Whether an encoded `ExecuteRequest` has that flag.
+pub(crate) fn is_repeated_commit(message: &[u8]) -> bool {
+    RetryFlag::decode(message).is_ok_and(|flag| flag.repeated_commit)
+}
+
 /// The request extension that has [`admit`] called before a message is decoded.
 pub(crate) fn request_check(api: &Api) -> RequestCheck {
     let (account, operations_max) = (api.account().clone(), api.info().batch_operations_max);
@@ -67,11 +72,9 @@ pub(crate) fn request_check(api: &Api) -> RequestCheck {
 
 /// Checks the counts, and holds the decoded size.
 pub fn admit(account: &Account, path: &str, message: &[u8], operations_max: usize) -> Result<(), Status> {
-    account.hold(Class::Requests, check_counts(path, message, operations_max)?).map_err(|report| {
-        let is_repeated =
-            path == EXECUTE && RetryFlag::decode(message).is_ok_and(|flag| flag.repeated_commit);
-        refusal_of_unread(is_repeated, report).into()
-    })
+    account
+        .hold(Class::Requests, check_counts(path, message, operations_max)?)
+        .map_err(|report| refusal_of_unread(path == EXECUTE && is_repeated_commit(message), report).into())
 }
 
 #[cfg(test)]

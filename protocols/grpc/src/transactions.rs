@@ -8,7 +8,7 @@ use crate::{GrpcApi, RpcResult};
 use errors::{Diagnostic, LOG_MALFORMED, REQUEST_MALFORMED};
 use http_server::protocol::OverConnectionLimit;
 use messages::Request as CoreRequest;
-use messages::api::{TxOutcome, TxRequest};
+use messages::api::{TxOutcome, TxRequest, TxResponse};
 use messages::tx::{Step, TxLog};
 use proto::client_api::WireError;
 use proto::error::ApiError;
@@ -20,7 +20,6 @@ use service::error::{failure, transaction_conflict};
 use service::limits::check_log_keys;
 use sha2::{Digest, Sha256};
 use store::{CommitId, CommitSessionId};
-use telemetry::traces::TraceParent;
 use tokio::time::Instant;
 use tonic::{Request, Response, async_trait};
 
@@ -75,13 +74,14 @@ fn decode_log(account: &Account, r: &ExecuteRequest) -> Result<TxLog, ApiError> 
 }
 
 impl GrpcApi {
-    async fn transact(
+    /// Converts a call to the core's request, and to what builds the result of each operation.
+    pub(crate) fn prepare_execute(
         &self,
-        parent: Option<TraceParent>,
+        account: &Account,
         r: ExecuteRequest,
-    ) -> Result<ExecuteResponse, ApiError> {
+    ) -> Result<(TxRequest, Vec<Finisher>), ApiError> {
         check_operations(EXECUTE, r.operations.len(), self.info().batch_operations_max)?;
-        let log = decode_log(self.account(), &r)?;
+        let log = decode_log(account, &r)?;
         let is_empty = log.entries.is_empty() && r.operations.is_empty();
         let op = if is_empty { None } else { commit_id(&r.commit_id)? };
         let (mut steps, mut finishes) = (Vec::new(), Vec::new());
@@ -102,19 +102,22 @@ impl GrpcApi {
             is_read_only: r.only_reads,
             ..TxRequest::default()
         };
-        let done = self.0.transact(parent, tx_request, Instant::now()).await?;
-        let (committed, failed_key) = match &done.outcome {
-            TxOutcome::Conflict(keys) => return Err(transaction_conflict(keys)),
-            TxOutcome::Open => (false, None),
-            TxOutcome::Committed(_) => (true, None),
-            TxOutcome::Failed(key) => (false, Some(String::from_utf8_lossy(key.as_bytes()).into_owned())),
-        };
-        // An oversized value is omitted, so that the client still learns the outcome.
-        let mut batch = BatchResults::new(finishes.len());
-        finishes.into_iter().zip(done.results).for_each(|(finish, reply)| batch.add_reply(finish, reply));
-        let log = transaction_log::encode(&done.log).into();
-        Ok(ExecuteResponse { log, results: batch.results, committed, failed_key })
+        Ok((tx_request, finishes))
     }
+}
+
+pub(crate) fn response(done: TxResponse, finishes: Vec<Finisher>) -> Result<ExecuteResponse, ApiError> {
+    let (committed, failed_key) = match &done.outcome {
+        TxOutcome::Conflict(keys) => return Err(transaction_conflict(keys)),
+        TxOutcome::Open => (false, None),
+        TxOutcome::Committed(_) => (true, None),
+        TxOutcome::Failed(key) => (false, Some(String::from_utf8_lossy(key.as_bytes()).into_owned())),
+    };
+    // An oversized value is omitted, so that the client still learns the outcome.
+    let mut batch = BatchResults::new(finishes.len());
+    finishes.into_iter().zip(done.results).for_each(|(finish, reply)| batch.add_reply(finish, reply));
+    let log = transaction_log::encode(&done.log).into();
+    Ok(ExecuteResponse { log, results: batch.results, committed, failed_key })
 }
 
 #[async_trait]
@@ -123,7 +126,9 @@ impl Transactions for GrpcApi {
         if let Some(over_limit) = r.extensions().get::<OverConnectionLimit>() {
             return Err(refusal_of_unread(r.get_ref().repeated_commit, over_limit.diagnostic()).into());
         }
-        Ok(Response::new(self.transact(self.parent(&r), r.into_inner()).await?))
+        let parent = self.parent(&r);
+        let (request, finishes) = self.prepare_execute(self.account(), r.into_inner())?;
+        Ok(Response::new(response(self.0.transact(parent, request, Instant::now()).await?, finishes)?))
     }
 }
 

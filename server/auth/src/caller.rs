@@ -246,6 +246,11 @@ impl Caller {
         prefixes
     }
 
+    /// Lets a retried transaction reserve those of its keys that the caller may write.
+    pub fn reserve_keys(&self, txn: &mut messages::api::TxRequest) {
+        txn.reserve(|key| self.may(Permission::Write(key.as_bytes())));
+    }
+
     /// Checks that the caller may submit this request to the core. A request does not show the keys of a lease, so one that uses a
     /// lease needs permission for the whole collection here.
     pub fn authorize_request(&self, request: &Request) -> Result<(), Diagnostic> {

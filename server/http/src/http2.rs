@@ -187,7 +187,9 @@ fn accept_call(calls: &Rc<Http2Connection>, request: Request<RecvStream>, respon
         if fast_path == FastPath::Stream {
             return calls.serve_stream(protocol, call, body);
         }
-        if let Some(message) = reader.read_arrived(&mut body) {
+        if let Some(message) =
+            reader.read_arrived(&mut body, &|message| calls.declines(protocol, &call, message))
+        {
             return calls.serve_unary(protocol, call, message);
         }
         calls.router.server.protocols[protocol].identify(&call.request, &call.account);
@@ -202,7 +204,9 @@ fn accept_call(calls: &Rc<Http2Connection>, request: Request<RecvStream>, respon
     };
     let calls = Rc::clone(calls);
     task::spawn_local(async move {
-        match reader.read_rest(&mut body, &call).await {
+        let read =
+            reader.read_rest(&mut body, &call, &|message| calls.declines(protocol, &call, message)).await;
+        match read {
             Ok(Some(message)) => calls.serve_unary(protocol, call, message),
             Ok(None) => calls.relay(call, reader.bytes.freeze(), body),
             Err(error) => calls.responder(call.respond, call.account).send_status(error.into()),
@@ -233,6 +237,10 @@ impl Http2Connection {
         let (body, pump) = RequestStream::new(body, account);
         self.pumps.borrow_mut().extend(pump);
         body
+    }
+
+    fn declines(&self, protocol: usize, call: &Call, message: &[u8]) -> bool {
+        self.router.server.protocols[protocol].declines(call.request.uri().path(), message)
     }
 
     fn serve_unary(&self, protocol: usize, Call { request, respond, account }: Call, body: Bytes) {
@@ -291,6 +299,9 @@ struct MessageReader {
     bytes: BytesMut,
 }
 
+/// Whether a complete message needs the slow path.
+type Declines<'a> = &'a dyn Fn(&[u8]) -> bool;
+
 /// How much of a fast-path message some bytes are.
 #[derive(PartialEq, Eq)]
 enum Progress {
@@ -313,27 +324,30 @@ fn progress(bytes: &[u8]) -> Progress {
 }
 
 impl MessageReader {
+    /// A complete message stays in the reader only if it was declined.
     fn is_irregular(&self) -> bool {
-        progress(&self.bytes) == Progress::Irregular
+        progress(&self.bytes) != Progress::Partial
     }
 
     /// Returns the message if `data` completes it.
-    fn push(&mut self, mut data: Bytes) -> Option<Bytes> {
-        if self.bytes.is_empty() && progress(&data) == Progress::Complete {
+    fn push(&mut self, mut data: Bytes, declines: Declines<'_>) -> Option<Bytes> {
+        let is_taken =
+            |bytes: &[u8]| progress(bytes) == Progress::Complete && !declines(&bytes[PREFIX_BYTES..]);
+        if self.bytes.is_empty() && is_taken(&data) {
             return Some(data.split_off(PREFIX_BYTES));
         }
         self.bytes.extend_from_slice(&data);
-        (progress(&self.bytes) == Progress::Complete).then(|| self.bytes.split_off(PREFIX_BYTES).freeze())
+        is_taken(&self.bytes).then(|| self.bytes.split_off(PREFIX_BYTES).freeze())
     }
 
     /// Reads the frames that arrived together with the headers.
-    fn read_arrived(&mut self, body: &mut RecvStream) -> Option<Bytes> {
+    fn read_arrived(&mut self, body: &mut RecvStream, declines: Declines<'_>) -> Option<Bytes> {
         while !self.is_irregular()
             && let Poll::Ready(Some(Ok(data))) = body.poll_data(&mut Context::from_waker(Waker::noop()))
         {
             // Fails only if the call was cancelled.
             let _ = body.flow_control().release_capacity(data.len());
-            if let Some(message) = self.push(data) {
+            if let Some(message) = self.push(data, declines) {
                 return Some(message);
             }
         }
@@ -341,13 +355,18 @@ impl MessageReader {
     }
 
     /// Waits for the message. `None` if the call needs the slow path, which also reports a body that ends early.
-    async fn read_rest(&mut self, body: &mut RequestStream, call: &Call) -> Result<Option<Bytes>, BodyError> {
+    async fn read_rest(
+        &mut self,
+        body: &mut RequestStream,
+        call: &Call,
+        declines: Declines<'_>,
+    ) -> Result<Option<Bytes>, BodyError> {
         let (mut grant, head_bytes) =
             (call.account.grant(Class::Requests), uncounted_head_bytes(&call.request));
         while !self.is_irregular() {
             grant.resize(head_bytes + self.bytes.len()).map_err(BodyError::OverBudget)?;
             let Some(data) = body.data().await else { break };
-            if let Some(message) = self.push(data?) {
+            if let Some(message) = self.push(data?, declines) {
                 return Ok(Some(message));
             }
         }

@@ -63,6 +63,11 @@ pub trait Protocol: Send + Sync {
     /// Names the tenant of such a call whose message is still arriving.
     fn identify(&self, _request: &Request<()>, _account: &Account) {}
 
+    /// Whether the message of such a call needs [`Protocol::call`] after all.
+    fn declines(&self, _path: &str, _message: &[u8]) -> bool {
+        false
+    }
+
     /// Authenticates and answers a call for which [`Protocol::fast_path`] returned [`FastPath::Unary`].
     fn serve_unary(&self, call: FastCall<'_, Bytes>) {
         call.responder.send_status(tonic::Status::unimplemented(call.request.uri().path()));

@@ -78,7 +78,7 @@ pub fn conversion_bytes(reply: &Reply) -> usize {
 }
 
 /// The bytes of all values in a core reply.
-pub(crate) fn reply_bytes(reply: &Reply) -> usize {
+pub fn reply_bytes(reply: &Reply) -> usize {
     sum_values(reply, |value| value.as_bytes().len())
 }
 

@@ -4,7 +4,6 @@
 
 use crate::Api;
 use crate::error::{closed, explain, failure};
-use auth::Permission;
 use messages::api::{TxRequest, TxResponse};
 use messages::compat::Capability;
 use messages::{Failure, Reply, Request};
@@ -27,7 +26,7 @@ impl Api {
             // Without an ID, a retry could apply it twice.
             return Err(unknown());
         }
-        txn.reserve(|key| self.handle.caller().may(Permission::Write(key.as_bytes())));
+        self.handle.caller().reserve_keys(&mut txn);
         let is_one_call = txn.log.entries.is_empty();
         let request = Request::Transact(Box::new(txn));
         let reply = async { self.handle.submit_in(parent, request).await?.answer().await };

@@ -208,3 +208,34 @@ impl Collection {
         true
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{TestLog, key, put_op, txn};
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn notes_never_change_the_result(steps in prop::collection::vec((0..12_u8, 0..8_u8, 0..40_usize), 1..40)) {
+            let (good, mut log) = (Value::string("good"), TestLog::new());
+            log.execute(txn((0..12).map(|name| put_op(&name.to_string(), good.clone())).collect()));
+            let target = CompareOperand::Value(good.clone());
+            let compares = vec![Compare { span: KeyRange::all(), relation: Relation::Equal, target }];
+            let plain = Txn::unconditional(Op::Txn(Box::new(Txn { compares, ..Txn::default() })));
+            let mut noted = plain.clone();
+            for (name, kind, mut work_bytes) in steps {
+                let name = name.to_string();
+                log.execute(txn(vec![match kind {
+                    0 => put_op(&name, Value::string("bad")),
+                    1 => Op::Delete { span: KeyRange { from: key(&name), ..KeyRange::all() }, include_previous: false },
+                    _ => put_op(&name, good.clone()),
+                }]));
+                let (_, collection) = log.records.collections().iter().next().unwrap();
+                prop_assert_eq!(collection.read_txn(&noted), collection.read_txn(&plain));
+                collection.check_compares(&mut noted, &mut work_bytes);
+                prop_assert!(noted.has_notes());
+            }
+        }
+    }
+}

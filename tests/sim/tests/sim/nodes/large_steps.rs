@@ -6,7 +6,7 @@ use messages::collections::{Query, QueryData};
 use messages::find::{FindPage, FindQuery, FindScope, IndexDefinition};
 use messages::{Reply, Request};
 use sim::hosts::Hosts;
-use store::collection::{KeyRange, Op, PageBudget, Put, Txn};
+use store::collection::{Compare, CompareOperand, KeyRange, Op, PageBudget, Put, Relation, Txn};
 use store::{CollectionEdit, Key, LeaseId, Records, Value};
 
 const LEASE: LeaseId = LeaseId(7);
@@ -135,4 +135,28 @@ fn a_compaction_waits_for_the_watcher_of_a_large_deletion() {
     h.step_until("the tombstones are stored", |h| records(h, leader).is_settled());
     assert!(compacted(&h) < revision);
     h.until("it is compacted", |h| compacted(h) == revision);
+}
+
+#[test]
+fn a_long_comparison_runs_in_slices_and_sees_the_writes_between_them() {
+    // A slice compares 64 keys.
+    let mut h =
+        Hosts::with(1, Config { partitions: 1, slice_work_bytes: 1024, ..Config::default() }).formed(3);
+    edit(&mut h, CollectionEdit::Grant { lease: LEASE, ttl_s: 3600 });
+    put(&mut h, 0..4000, "v");
+    let target = CompareOperand::Value(Value::string("v"));
+    let compares = vec![Compare { span: KeyRange::all(), relation: Relation::Equal, target }];
+    let write = Op::Delete { span: KeyRange::one(key(9999)), include_previous: false };
+    for success in [Vec::new(), vec![write]] {
+        for (meanwhile, holds) in [("v", true), ("other", false)] {
+            put(&mut h, 0..1, "v");
+            let txn = Txn { compares: compares.clone(), success: success.clone(), failure: Vec::new() };
+            let id = h.submit(2, Request::Edit { collection: collection(), edit: CollectionEdit::Txn(txn) });
+            h.advance_ms(10);
+            put(&mut h, 0..1, meanwhile);
+            assert_eq!(h.take(id), None, "the comparison has not reached the last key yet");
+            let Some(Reply::Edited(edited)) = h.reply(id) else { panic!("the transaction has failed") };
+            assert_eq!(edited.expect("it applies").txn.map(|txn| txn.succeeded), Some(holds));
+        }
+    }
 }

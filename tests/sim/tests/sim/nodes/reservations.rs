@@ -1,0 +1,114 @@
+//! A transaction that has conflicted reserves the keys that it reads.
+
+use super::txn_support::{add, call, commit, get, is_committed, is_conflict, one_call, put, value};
+use core::time::Duration;
+use messages::api::TxRequest;
+use messages::tx::TxLog;
+use messages::{Reply, Request, RequestId};
+use sim::hosts::Hosts;
+use store::Value;
+
+/// Far less than a reservation lasts, and far more than a request takes.
+const MOMENT_MS: u64 = 50;
+
+fn ring() -> Hosts {
+    let mut h = Hosts::ring(1, 3);
+    (1..=3).for_each(|host| commit(&mut h, host, one_call(vec![add("a", 0), add("b", 0)])));
+    h.advance_ms(1000);
+    h
+}
+
+fn retry(h: &mut Hosts, host: u16, keys: &[&str]) -> RequestId {
+    let mut request =
+        TxRequest { steps: keys.iter().map(|k| get(k)).collect(), conflicts: 1, ..TxRequest::default() };
+    request.reserve(|_| true);
+    h.submit(host, Request::Transact(Box::new(request)))
+}
+
+/// The log of a call, if it is answered within a moment.
+fn log_of(h: &mut Hosts, id: RequestId) -> Option<TxLog> {
+    h.advance_ms(MOMENT_MS);
+    let Some(Reply::Transacted(response)) = h.take(id)? else { panic!("the read has failed") };
+    Some(response.log)
+}
+
+fn reserve(h: &mut Hosts, host: u16, keys: &[&str]) -> TxLog {
+    let id = retry(h, host, keys);
+    log_of(h, id).expect("the keys are free")
+}
+
+#[test]
+fn retries_take_turns_and_delay_no_plain_read() {
+    let mut h = ring();
+    let log = reserve(&mut h, 1, &["a", "b"]);
+    let second = retry(&mut h, 2, &["b"]);
+    assert_eq!(log_of(&mut h, second), None);
+    let began = h.cluster.now();
+    assert_eq!(value(&mut h, "b"), Some(Value::int(0)));
+    assert!(h.cluster.now().since(began) < Duration::from_millis(MOMENT_MS));
+    // The commit may go to another node than the reads.
+    commit(&mut h, 3, TxRequest { log, ..one_call(vec![add("a", 1), add("b", 1)]) });
+    let log = log_of(&mut h, second).expect("the commit has ended the first turn");
+    commit(&mut h, 2, TxRequest { log, ..one_call(vec![add("b", 1)]) });
+    assert_eq!(value(&mut h, "b"), Some(Value::int(2)));
+}
+
+#[test]
+fn clients_that_vanish_delay_a_writer_only_briefly() {
+    let mut h = ring();
+    let log = reserve(&mut h, 1, &["a"]);
+    (0..20).for_each(|_| _ = retry(&mut h, 2, &["a"]));
+    h.advance_ms(MOMENT_MS);
+    let began = h.cluster.now();
+    assert!(matches!(h.call(3, sim::hosts::put("a")), Reply::Changed { .. }));
+    let waited_ms = h.cluster.now().since(began).as_millis();
+    assert!((100..700).contains(&waited_ms), "the write has waited for {waited_ms} ms");
+    assert!(is_conflict(&call(&mut h, 1, TxRequest { log, ..one_call(vec![add("a", 1)]) })));
+    assert!((1..=3).all(|host| h.node(host).memory_usage().in_flight_bytes == 0));
+}
+
+#[test]
+fn a_client_that_keeps_reserving_with_a_forged_age_cannot_make_a_write_fail() {
+    let mut h = ring();
+    let mut write = None;
+    for started_us in (1..=15).rev() {
+        let mut request = TxRequest { steps: vec![get("a")], conflicts: 1, ..TxRequest::default() };
+        request.log.trailer.started_us = Some(started_us);
+        request.reserve(|_| true);
+        h.submit(1, Request::Transact(Box::new(request)));
+        h.advance_ms(100);
+        write = write.or_else(|| Some(h.put(2, "a")));
+    }
+    assert!(matches!(write.and_then(|id| h.take(id)), Some(Some(Reply::Changed { .. }))));
+}
+
+#[test]
+fn readers_of_a_common_key_form_no_queue() {
+    let mut h = ring();
+    let log = reserve(&mut h, 1, &["a", "b"]);
+    let waiting = ["c", "d", "e"].map(|own| retry(&mut h, 2, &["a", own]));
+    assert_eq!(log_of(&mut h, waiting[0]), None);
+    commit(&mut h, 1, TxRequest { log, ..one_call(vec![add("b", 1)]) });
+    h.advance_ms(MOMENT_MS);
+    assert!(waiting.into_iter().all(|id| h.take(id).is_some()));
+}
+
+#[test]
+fn a_younger_commit_that_holds_one_key_and_waits_for_the_other_gives_way() {
+    let mut h = ring();
+    let log = reserve(&mut h, 1, &["a"]);
+    // It locks "b", and waits for "a".
+    let younger = h.submit(2, Request::Transact(Box::new(one_call(vec![add("a", 1), add("b", 1)]))));
+    h.advance_ms(20);
+    let mut request = TxRequest { log, steps: vec![get("b")], conflicts: 1, ..TxRequest::default() };
+    request.reserve(|_| true);
+    let read = h.submit(1, Request::Transact(Box::new(request)));
+    let log = log_of(&mut h, read).expect("the younger transaction was aborted");
+    commit(
+        &mut h,
+        1,
+        TxRequest { log, ..one_call(vec![put("a", Value::int(10)), put("b", Value::int(10))]) },
+    );
+    assert!(h.reply(younger).is_some_and(|reply| is_committed(&reply)));
+    assert_eq!(value(&mut h, "b"), Some(Value::int(11)));
+}
