@@ -66,10 +66,14 @@ fn send(ctx: &mut Context, to: NodeRef, message: BalanceMessage) {
     ctx.send(to, Message::Balance(Box::new(message)));
 }
 
-/// Whether this node has exactly the replicas that it should have, so that its memory use is not about to change.
+/// Whether this node's memory use is not about to change: it has exactly the replicas that it should have, or has no room for
+/// those that it lacks.
 fn is_settled(ctx: &Context, replicas: &Replicas) -> bool {
+    let is_refusing = ctx.members.me().health.as_ref().is_some_and(|health| health.replicas_refused > 0);
     let is_target = |id| ctx.target_members(id).iter().any(|n| n.id == ctx.me.id);
-    ctx.partitions.all().all(|id| replicas.get(id).is_some() == is_target(id))
+    ctx.partitions
+        .all()
+        .all(|id| if replicas.get(id).is_some() { is_target(id) } else { is_refusing || !is_target(id) })
 }
 
 /// Whether large collections would be spread at least as evenly in their computed placement. Otherwise they would move again.

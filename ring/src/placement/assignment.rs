@@ -80,7 +80,6 @@ pub(super) fn assign(
         PlacementRule::Scattered => assignment.take_turns(nodes, &domains, &shares, partitions.count()),
         PlacementRule::Successors => assignment.take_successors(nodes, &domains, &shares, partitions),
     }
-    assignment.fill_remaining(&domains, &shares);
     assignment.choose_leaders();
     assignment.members
 }
@@ -111,14 +110,19 @@ impl Assignment {
         shares: &[u64],
         partitions: &Partitions,
     ) {
-        let bounds = bounds(shares, SUCCESSORS_BOUND_PERCENT);
+        let (bounds, replicas) = (bounds(shares, SUCCESSORS_BOUND_PERCENT), self.replicas);
         let mut clockwise: Vec<usize> = (0..nodes.len()).collect();
         clockwise.sort_by_key(|node| nodes[*node].1);
-        for turn in 0..partitions.count() {
-            // With reversed bits, the turns go round the circle evenly, so all nodes fill up at the same pace.
-            let id = PartitionId(turn.reverse_bits().unbounded_shr(32 - partitions.count().trailing_zeros()));
+        let successors = |id| {
             let first = clockwise.partition_point(|node| nodes[*node].1 < partitions.chord_position(id));
-            for node in clockwise[first..].iter().chain(&clockwise[..first]) {
+            clockwise[first..].iter().chain(&clockwise[..first])
+        };
+        // With reversed bits, the turns go round the circle evenly, so all nodes fill up at the same pace.
+        let turns = (0..partitions.count()).map(|turn| {
+            PartitionId(turn.reverse_bits().unbounded_shr(32 - partitions.count().trailing_zeros()))
+        });
+        for id in turns.clone() {
+            for node in successors(id) {
                 if self.filled[id.index()] == self.replicas {
                     break;
                 } else if self.held[*node] < bounds[*node]
@@ -126,6 +130,23 @@ impl Assignment {
                 {
                     self.add(id.index(), *node);
                 }
+            }
+        }
+        self.fill_remaining(domains, shares);
+        // Early partitions may have used up small zones, without which the later ones cannot be completed.
+        for (id, place) in turns.rev().flat_map(|id| (0..replicas).map(move |place| (id, place))) {
+            let old = self.members_of(id.index())[place];
+            if self.held[old] <= bounds[old] {
+                continue;
+            }
+            let others: Vec<usize> =
+                self.members_of(id.index()).iter().copied().filter(|n| *n != old).collect();
+            if let Some(new) =
+                successors(id).find(|n| self.held[**n] < bounds[**n] && domains.admits(&others, **n))
+            {
+                self.members[id.index() * replicas + place] = *new;
+                self.held[old] -= 1;
+                self.held[*new] += 1;
             }
         }
     }
@@ -159,6 +180,7 @@ impl Assignment {
                 PeekMut::pop(turn);
             }
         }
+        self.fill_remaining(domains, shares);
     }
 
     /// Completes the few partitions that admit only nodes which have reached their bounds.

@@ -106,6 +106,19 @@ fn no_node_exceeds_its_share_of_the_memory_by_more_than_a_tenth() {
     }
 }
 
+/// Every partition needs one of the two small zones, so hardly any may take both.
+#[test]
+fn small_zones_beside_large_ones_keep_their_bounds() {
+    for seed in 0..8 {
+        let zones = [0, 0, 0, 0, 1, 1, 1, 1, 2, 3];
+        let profiles: Nodes =
+            (0..).zip(zones).map(|(nth, zone)| node(seed << 32 | nth, Some(zone), 1)).collect();
+        let fullest =
+            held(&Ring { positions: super::hash_ring(&profiles), profiles }.place(3)).into_values().max();
+        assert!(fullest <= Some(512 * 11 / 10), "{fullest:?}");
+    }
+}
+
 /// Nodes of different releases must compute the same placement.
 #[test]
 fn the_placement_on_successors_never_changes() {
