@@ -30,6 +30,8 @@ const DRAINING_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a node hands over if no partition needs it, and how long it waits for progress if one does. The process needs
 /// the rest of ten seconds for its clients and its last messages.
 const PATIENCE: Duration = Duration::from_secs(8);
+/// How long a node that is no longer needed waits for the leaders of its former partitions, however slow the links are.
+const ELECTION_WAIT_MAX: Duration = Duration::from_secs(6);
 /// The last part of `stop_timeout`, in which memory-only nodes give up in turn. It is at most a quarter of that time.
 const TURNS_TIME_MAX: Duration = Duration::from_secs(10);
 
@@ -122,8 +124,7 @@ impl Stopping {
         }
         let (elapsed, timeout) = (ctx.now.since(self.since), ctx.config.stop_timeout);
         let turns_time = TURNS_TIME_MAX.min(timeout / 4);
-        let is_at_risk = replicas.iter().any(|p| risk::lacks_staying_quorum(ctx, p));
-        let is_needed = self.is_needed(ctx, replicas, is_at_risk);
+        let is_needed = self.is_needed(ctx, replicas, |p, how| risk::lacks_staying_quorum(ctx, p, how));
         let is_worthwhile = is_needed && self.is_advancing(ctx) && elapsed < timeout - turns_time;
         // Nodes that were stopped together and still wait for their turns must not reach their limits together.
         let limit = || timeout - risk::lead_in_turns(ctx, turns_time / 2);
@@ -139,9 +140,9 @@ impl Stopping {
 
     /// Whether a durable node may exit.
     fn check_durable(&mut self, ctx: &mut Context, replicas: &Replicas, is_idle: bool) -> bool {
-        let is_at_risk = |p: &Partition| risk::lacks_staying_quorum(ctx, p) && risk::can_be_saved(ctx, p);
-        let must_drain =
-            has_durable_takers(ctx) && self.is_needed(ctx, replicas, replicas.iter().any(is_at_risk));
+        let is_at_risk =
+            |p: &Partition, how| risk::lacks_staying_quorum(ctx, p, how) && risk::can_be_saved(ctx, p);
+        let must_drain = has_durable_takers(ctx) && self.is_needed(ctx, replicas, is_at_risk);
         if must_drain && ctx.members.me().state == MemberState::Alive {
             ctx.members.update_me(ctx.now, |m| m.state = MemberState::Leaving);
             ctx.refresh_placement();
@@ -160,9 +161,7 @@ impl Stopping {
         let elapsed = ctx.now.since(self.since);
         let is_done = self.drained_at.is_some_and(has_lingered)
             && (is_idle && is_announced() || elapsed >= ctx.config.operation_deadline);
-        let was_just_needed =
-            self.needed_at.is_some_and(|at| ctx.now.since(at) < ctx.timeout(Timing::Failover));
-        let is_worthwhile = (must_drain || was_just_needed) && self.is_advancing(ctx);
+        let is_worthwhile = (must_drain || self.was_just_needed(ctx)) && self.is_advancing(ctx);
         is_done
             || elapsed >= PATIENCE && !is_worthwhile
             || elapsed >= ctx.config.stop_timeout
@@ -171,13 +170,23 @@ impl Stopping {
     }
 
     /// Whether a partition needs this node. After a change of members it does until the new ones have a leader.
-    fn is_needed(&mut self, ctx: &Context, replicas: &Replicas, is_at_risk: bool) -> bool {
-        if is_at_risk {
+    fn is_needed(
+        &mut self,
+        ctx: &Context,
+        replicas: &Replicas,
+        is_at_risk: impl Fn(&Partition, Vote) -> bool,
+    ) -> bool {
+        // Behind a busy link, members are silent again and again. That keeps this node only while it lasts.
+        if replicas.iter().any(|p| is_at_risk(p, Vote::Now)) {
             self.needed_at = Some(ctx.now);
         }
-        is_at_risk
-            || self.needed_at.is_some_and(|at| ctx.now.since(at) < ctx.timeout(Timing::Failover))
-                && !replicas.iter().all(|p| risk::is_settled(ctx, p))
+        replicas.iter().any(|p| is_at_risk(p, Vote::Promptly))
+            || self.was_just_needed(ctx) && !replicas.iter().all(|p| risk::is_settled(ctx, p))
+    }
+
+    fn was_just_needed(&self, ctx: &Context) -> bool {
+        self.needed_at
+            .is_some_and(|at| ctx.now.since(at) < ctx.timeout(Timing::Failover).min(ELECTION_WAIT_MAX))
     }
 
     fn is_advancing(&self, ctx: &Context) -> bool {

@@ -10,8 +10,8 @@ use ring::members::{MemberState, Vote};
 use ring::{NodeId, NodeRef};
 
 /// How many of these nodes vote, and are neither leaving nor stopping.
-fn staying_count(ctx: &Context, nodes: &[NodeRef]) -> usize {
-    nodes.iter().map(|n| ctx.member(n.id)).filter(|m| m.stays() && m.votes(Vote::Reliably)).count()
+fn staying_count(ctx: &Context, nodes: &[NodeRef], how: Vote) -> usize {
+    nodes.iter().map(|n| ctx.member(n.id)).filter(|m| m.stays() && m.votes(how) && !m.avoids_leading).count()
 }
 
 /// The members of a reconfiguration that may already be decided.
@@ -22,9 +22,9 @@ fn proposed_members(p: &Partition) -> Option<&[NodeRef]> {
     })
 }
 
-/// Whether the members that stay are no quorum, now or after a pending reconfiguration.
-pub(super) fn lacks_staying_quorum(ctx: &Context, p: &Partition) -> bool {
-    let is_short = |nodes: &[NodeRef]| staying_count(ctx, nodes) <= nodes.len() / 2;
+/// Whether the members that stay and vote in this way are no quorum, now or after a pending reconfiguration.
+pub(super) fn lacks_staying_quorum(ctx: &Context, p: &Partition, how: Vote) -> bool {
+    let is_short = |nodes: &[NodeRef]| staying_count(ctx, nodes, how) <= nodes.len() / 2;
     is_short(&p.log.members().nodes) || proposed_members(p).is_some_and(is_short)
 }
 
@@ -48,7 +48,7 @@ pub(super) fn awaits_turn(ctx: &Context, p: &Partition) -> bool {
         member.is_proved_dead || n.id < ctx.me.id && !n.id.is_durable() && member.is_live() && !member.stays()
     };
     p.log.is_member(&ctx.process)
-        && lacks_staying_quorum(ctx, p)
+        && lacks_staying_quorum(ctx, p, Vote::Promptly)
         && nodes.iter().any(|n| ctx.member(n.id).stays())
         && ctx.has_quorum(&p.log, Vote::Possibly)
         && (nodes.iter().any(goes_first) || !is_settled(ctx, p))

@@ -127,6 +127,25 @@ fn a_node_that_no_quorum_needs_exits_within_ten_seconds_and_is_proved_dead() {
 }
 
 #[test]
+fn a_member_that_is_silent_now_and_then_keeps_no_durable_node_beyond_ten_seconds() {
+    let mut h = ring(Config { partitions: 32, ..Config::default() }, 4, true);
+    write_values(&mut h, 2 * LARGE_VALUE_BYTES);
+    h.advance_ms(2000);
+    h.limit_rate(&[1, 2, 3, 4], &[1, 2, 3], 60_000);
+    for second in 0..10 {
+        let cut = h.cut(&[1], &[2, 3, 4]);
+        h.advance_ms(400);
+        if second == 0 {
+            h.submit(4, Request::Stop);
+        }
+        h.advance_ms(20);
+        h.reconnect(cut);
+        h.advance_ms(580);
+    }
+    assert!(!h.is_running(4));
+}
+
+#[test]
 fn a_last_copy_that_no_member_takes_is_reported_by_its_node_and_by_the_ring() {
     let mut h = ring(Config { partitions: 8, replication_factor: 1, ..Config::default() }, 2, false);
     write_values(&mut h, 10);
