@@ -364,7 +364,10 @@ impl<M: Machine> Run<M> {
             let is_full = |p: &Process<M>| {
                 let limit_bytes =
                     self.settings.topology.config_at(p.me.addr, &self.settings.config).memory_bytes_max;
-                p.machine.memory_usage().live_bytes + VALUE_BYTES > limit_bytes / 5 * 4
+                // A durable follower applies its entries only when it learns that they are decided.
+                let undecided = p.machine.partitions().flat_map(|p| p.log.undecided());
+                let undecided_bytes: usize = undecided.map(|(_, entry)| entry.size_bytes()).sum();
+                p.machine.memory_usage().live_bytes + undecided_bytes + VALUE_BYTES > limit_bytes / 5 * 4
             };
             if self.cluster.processes().any(is_full) {
                 a.plan.values = written;
