@@ -49,6 +49,8 @@ enum BankWorkload {
     ReadAll,
     /// One client overwrites all 1,000 accounts while 16 transfer
     WriteAll,
+    /// One client reads all 1,000 accounts and then changes them, while 16 transfer
+    RewriteAll,
     /// One client lists 11 keys
     List,
 }
@@ -72,7 +74,7 @@ impl BankWorkload {
             Self::Transfer | Self::OneCall => (CLIENTS_MAX, ACCOUNTS_MAX),
             Self::TransferHot | Self::OneCallHot => (CLIENTS_MAX, 10),
             Self::SharedRead => (16, 17),
-            Self::ReadAll | Self::WriteAll => (16, ACCOUNTS_MAX),
+            Self::ReadAll | Self::WriteAll | Self::RewriteAll => (16, ACCOUNTS_MAX),
             Self::List => (1, 11),
         }
     }
@@ -85,6 +87,9 @@ impl BankWorkload {
             }
             Self::ReadAll | Self::WriteAll => {
                 vec![("time for all accounts, ms", |f| f.bulk_ms), ("p99 of the transfers, ms", P99.1)]
+            }
+            Self::RewriteAll => {
+                vec![("attempts for all accounts", |f| f.bulk_attempts), ("their time, ms", |f| f.bulk_ms)]
             }
             Self::List => vec![("CPU per listing, ms", CPU.1)],
         }

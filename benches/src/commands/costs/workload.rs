@@ -99,7 +99,7 @@ impl CountedOperation {
             }
             Self::Transfer => {
                 let postings = [(2 * number, -1), (2 * number + 1, 1)];
-                teller(node).read_then_commit(postings, 0).await.map_err(|status| status.to_string())
+                teller(node).read_then_commit(&postings, 0).await.map_err(|status| status.to_string())
             }
         }
     }

@@ -45,23 +45,20 @@ impl Teller {
         format!("{}/{account:04}", self.bank)
     }
 
-    pub(crate) async fn read_then_commit(
-        &self,
-        postings: [Posting; 2],
-        conflicts: u32,
-    ) -> Result<(), Status> {
-        let keys = postings.map(|(account, _)| self.key(account));
+    pub(crate) async fn read_then_commit(&self, postings: &[Posting], conflicts: u32) -> Result<(), Status> {
+        let keys = postings.iter().map(|(account, _)| self.key(*account)).collect::<Vec<_>>();
         let writes = |balances: Vec<i64>| {
-            let written = postings.into_iter().zip(balances).filter(|((_, amount), _)| *amount != 0);
+            let written = postings.iter().copied().zip(balances).filter(|((_, amount), _)| *amount != 0);
             written.map(|((account, amount), balance)| (self.key(account), balance + amount))
         };
         if matches!(self.api, BankApi::Etcd) {
-            let (balances, unchanged) = self.etcd_read(keys.to_vec()).await?;
+            let (balances, unchanged) = self.etcd_read(keys).await?;
             return self.etcd_txn(unchanged, writes(balances).map(etcd_put).collect()).await.map(drop);
         }
         let request = ExecuteRequest { conflicts, ..Default::default() };
-        let read =
-            self.execute(ExecuteRequest { operations: keys.map(get).to_vec(), ..request.clone() }).await?;
+        let read = self
+            .execute(ExecuteRequest { operations: keys.into_iter().map(get).collect(), ..request.clone() })
+            .await?;
         let (operations, commit_id) = (writes(balances(&read)?).map(put).collect(), commit_id().into());
         self.execute(ExecuteRequest { log: read.log, operations, commit: true, commit_id, ..request })
             .await
@@ -71,7 +68,7 @@ impl Teller {
     /// etcd cannot add, so its client reads first.
     pub(crate) async fn add(&self, postings: [Posting; 2], conflicts: u32) -> Result<(), Status> {
         let BankApi::Kvnode { has_one_call_ids } = self.api else {
-            return self.read_then_commit(postings, conflicts).await;
+            return self.read_then_commit(&postings, conflicts).await;
         };
         let additions = postings.map(|(account, amount)| {
             let request = v1::AddOnNumberRequest { key: self.key(account), by: Some(integer(amount)) };

@@ -43,6 +43,8 @@ pub(super) struct RoundFigures {
     pub(super) p99_ms: f64,
     /// The median time of a transaction over all accounts, or NaN without any.
     pub(super) bulk_ms: f64,
+    /// The most attempts of such a transaction. If it starves, the last one follows the end of the transfers.
+    pub(super) bulk_attempts: f64,
 }
 
 /// What the clients of a round share.
@@ -89,7 +91,7 @@ async fn call(teller: &Teller, work: BankWorkload, postings: [Posting; 2], books
         if matches!(work, BankWorkload::OneCall | BankWorkload::OneCallHot) {
             teller.add(postings, conflicts).await
         } else {
-            teller.read_then_commit(postings, conflicts).await
+            teller.read_then_commit(&postings, conflicts).await
         }
     };
     retry(attempt).await?;
@@ -104,10 +106,16 @@ fn check_total(balances: &[i64], accounts: u32) -> Res<()> {
     ensure(total == i64::from(accounts) * BALANCE, || format!("{accounts} accounts have the total {total}"))
 }
 
-/// Lets `time` pass, with the workload's transactions over all accounts. Returns how many milliseconds each took.
-async fn run_bulk(teller: &Teller, work: BankWorkload, time: Duration) -> Res<Vec<f64>> {
+/// Lets `time` pass, with the workload's transactions over all accounts. Returns how many milliseconds each took, and the most attempts.
+async fn run_bulk(
+    teller: &Teller,
+    work: BankWorkload,
+    time: Duration,
+    books: &Mutex<Books>,
+) -> Res<(Vec<f64>, u32)> {
     let (until, (_, accounts), mut times_ms) =
         (Instant::now() + time, work.clients_and_accounts(), Vec::new());
+    let mut attempts_max = 1;
     while Instant::now() < until {
         sleep(BULK_PAUSE).await;
         let began = Instant::now();
@@ -115,12 +123,19 @@ async fn run_bulk(teller: &Teller, work: BankWorkload, time: Duration) -> Res<Ve
             check_total(&retry(|conflicts| teller.read_all(accounts, conflicts)).await?, accounts)?;
         } else if work == BankWorkload::WriteAll {
             retry(|conflicts| teller.write_all(accounts, BALANCE, conflicts)).await?;
+        } else if work == BankWorkload::RewriteAll {
+            let interest = &Vec::from_iter((0..accounts).map(|account| (account, 1)));
+            let attempt = |conflicts| async move {
+                teller.read_then_commit(interest, conflicts).await.map(|()| conflicts + 1)
+            };
+            attempts_max = attempts_max.max(retry(attempt).await?);
+            lock(books).balances.values_mut().for_each(|balance| *balance += 1);
         } else {
             continue;
         }
         times_ms.push(began.elapsed().as_secs_f64() * 1e3);
     }
-    Ok(times_ms)
+    Ok((times_ms, attempts_max))
 }
 
 pub(super) async fn measure(
@@ -152,7 +167,7 @@ pub(super) async fn measure(
             result
         });
     }
-    let bulk_ms = median(run_bulk(&auditor, work, time).await?);
+    let (bulk_times_ms, bulk_attempts) = run_bulk(&auditor, work, time, &books).await?;
     let (commits, aborts, elapsed) = {
         let mut books = lock(&books);
         books.ends_at = books.ends_at.min(Instant::now());
@@ -175,6 +190,7 @@ pub(super) async fn measure(
         aborts_each: aborts / commits,
         cpu_ms: cpu.as_secs_f64() * 1e3 / commits,
         p99_ms: result.latency(990).as_secs_f64() * 1e3,
-        bulk_ms,
+        bulk_ms: median(bulk_times_ms),
+        bulk_attempts: bulk_attempts.into(),
     })
 }
