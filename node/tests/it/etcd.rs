@@ -6,6 +6,7 @@ mod fast_path;
 mod key_spaces;
 mod large;
 mod leader;
+mod lease_lists;
 mod passwords;
 mod prefixes;
 mod ranges;

@@ -751,6 +751,18 @@ mod tests {
     }
 
     #[test]
+    fn a_retry_reserves_only_the_keys_that_its_user_may_write() {
+        let u =
+            caller(UserEntry { read: vec!["r/".into()], write: vec!["w/".into()], ..UserEntry::default() });
+        let steps = [b"r/1", b"w/1"].map(|key| Step { key: Key::new(key), change: None }).to_vec();
+        let mut txn = TxRequest { steps, conflicts: 1, ..TxRequest::default() };
+        u.reserve_keys(&mut txn);
+        assert_eq!(txn.reserved_keys, [Key::new(b"w/1")].into());
+        txn.reserve(|_| true);
+        assert!(u.authorize_request(&Request::Transact(Box::new(txn))).is_err());
+    }
+
+    #[test]
     fn a_forged_transaction_log_grants_no_access() {
         let u =
             caller(UserEntry { read: vec!["r/".into()], write: vec!["w/".into()], ..UserEntry::default() });
