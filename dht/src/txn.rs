@@ -182,7 +182,7 @@ impl Transactions {
         self.jobs.insert(self.last_job, job);
         self.process_outputs(ctx, gateway, self.last_job);
         // Sessions open during the reads. They are requested second, because a read waits for earlier entries.
-        gateway.open_sessions(ctx, sessions);
+        gateway.open_sessions(ctx, &sessions);
     }
 
     /// Handles the result of an operation that a job submitted.
@@ -278,7 +278,7 @@ impl Transactions {
     fn allocate_id(&mut self, ctx: &mut Context, gateway: &mut Gateway, id: u64) {
         let Some(TxJob { coordinator, client: Some(client), .. }) = self.jobs.get_mut(&id) else { return };
         let waited = ctx.now.since(client.began);
-        if gateway.open_sessions(ctx, coordinator.sessions())
+        if gateway.open_sessions(ctx, &coordinator.sessions())
             && let Some(tx) = gateway.allocate_txn_id(coordinator.decider())
         {
             coordinator.on_id_allocated(tx);

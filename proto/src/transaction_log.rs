@@ -10,11 +10,14 @@
 
 use crate::peer::PeerWireError;
 use messages::tx::{TxLog, TxLogTrailer};
+use std::borrow::Cow;
 
 /// The first byte: the version of the format.
 const VERSION: u8 = 2;
 /// Larger values that were only read are omitted from the log.
 const READ_BYTES_MAX: usize = 1024;
+/// The log of a few small keys fits into this.
+const USUAL_BYTES: usize = 256;
 /// An entry has at least a key length, the observed state, and two option tags.
 const ENTRY_BYTES_MIN: usize = 4;
 
@@ -23,9 +26,12 @@ pub fn encode(log: &TxLog) -> Vec<u8> {
     if log.entries.is_empty() && log.failed.is_none() {
         return Vec::new();
     }
-    let mut carried = log.clone();
-    normalize(&mut carried);
-    let header = vec![VERSION];
+    let mut carried = Cow::Borrowed(log);
+    if log.entries.is_empty() || log.entries.values().filter_map(|e| e.value.as_ref()).any(is_omitted) {
+        normalize(carried.to_mut());
+    }
+    let mut header = Vec::with_capacity(USUAL_BYTES);
+    header.push(VERSION);
     let encoded = if log.trailer == TxLogTrailer::default() {
         postcard::to_extend(&carried, header)
     } else {
@@ -34,11 +40,15 @@ pub fn encode(log: &TxLog) -> Vec<u8> {
     encoded.unwrap_or_default()
 }
 
+fn is_omitted(read: &Option<store::Value>) -> bool {
+    read.as_ref().is_some_and(|value| value.as_bytes().len() > READ_BYTES_MAX)
+}
+
 /// Removes large values that were only read, and clears the consistent-snapshot flag of an empty log.
 fn normalize(log: &mut TxLog) {
     log.is_consistent_snapshot &= !log.entries.is_empty();
     for e in log.entries.values_mut() {
-        e.value.take_if(|v| v.as_ref().is_some_and(|v| v.as_bytes().len() > READ_BYTES_MAX));
+        e.value.take_if(|v| is_omitted(v));
     }
 }
 

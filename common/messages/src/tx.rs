@@ -226,7 +226,10 @@ impl TxLog {
 
     /// Limits the values read before the call with these steps. A snapshot keeps them, since it cannot read them again.
     pub fn omit_earlier_values(&mut self, steps: &[Step]) {
-        if self.is_consistent_snapshot {
+        let values = self.entries.values().filter_map(|entry| entry.value.as_ref()?.as_ref());
+        if self.is_consistent_snapshot
+            || values.map(|v| v.as_bytes().len()).sum::<usize>() <= EARLIER_VALUES_BYTES_MAX
+        {
             return;
         }
         let (latest, mut bytes) = (steps.iter().map(|step| &step.key).collect::<BTreeSet<_>>(), 0);

@@ -15,9 +15,9 @@ use store::{CommandResult, SessionName, SessionSeq};
 
 impl Gateway {
     /// Starts to open sessions, and returns whether all of them are open.
-    pub(crate) fn open_sessions(&mut self, ctx: &mut Context, sessions: Vec<SessionKey>) -> bool {
+    pub(crate) fn open_sessions(&mut self, ctx: &mut Context, sessions: &[SessionKey]) -> bool {
         sessions.iter().for_each(|session| self.open_session(ctx, *session));
-        sessions.into_iter().all(|session| self.sessions.get(session).is_usable())
+        sessions.iter().all(|session| self.sessions.get(*session).is_usable())
     }
 
     /// Starts to open a session, unless it is open or opening.

@@ -26,9 +26,10 @@ pub(super) fn check(ctx: &Context, request: &TxRequest) -> Option<Failure> {
             return Some(Failure::ValueTooLong { size_bytes, limit_bytes: config.value_bytes_max });
         }
     }
-    let new: BTreeSet<&Key> =
-        request.steps.iter().map(|s| &s.key).filter(|key| !log.entries.contains_key(*key)).collect();
-    let (keys, keys_max) = (log.entries.len() + new.len(), config.transaction_keys_max);
+    let (mut keys, keys_max) = (request.keys_len(), config.transaction_keys_max);
+    if keys > keys_max {
+        keys = request.keys().collect::<BTreeSet<_>>().len();
+    }
     check_level(ctx, request).or((keys > keys_max).then_some(Failure::TooManyKeys { keys, keys_max }))
 }
 

@@ -31,6 +31,7 @@ use messages::tx_report::TxPhase;
 use plan::Participant;
 use resolving::OtherSendings;
 use ring::{PartitionId, Partitions, RingId};
+use smallvec::SmallVec;
 use std::collections::{BTreeMap, VecDeque};
 use store::{Key, ObservedState, TxId};
 
@@ -80,8 +81,11 @@ enum Stage {
     Done,
 }
 
+/// The operations of a round, each with its index.
+type Operations = SmallVec<[(usize, PartitionId, GatewayOp); 2]>;
+
 /// The results of a round, each with the index of its operation.
-type Round = Vec<(usize, OperationResult)>;
+type Round = SmallVec<[(usize, OperationResult); 2]>;
 
 /// A call, with what its attempts pass on to each other.
 #[derive(Clone, Debug)]
@@ -148,7 +152,7 @@ impl Coordinator {
             large_bytes_min: ctx.config.large_bytes_min(),
             stage: Stage::Reading,
             outputs: VecDeque::new(),
-            round: Vec::new(),
+            round: Round::new(),
             round_len: 0,
             results: None,
             fetch: None,
@@ -234,12 +238,12 @@ impl Coordinator {
     }
 
     /// Starts a round.
-    fn submit(&mut self, stage: Stage, operations: Vec<(usize, PartitionId, GatewayOp)>) {
+    fn submit(&mut self, stage: Stage, operations: Operations) {
         (self.stage, self.round_len) = (stage, operations.len());
         self.outputs
             .extend(operations.into_iter().map(|(index, id, op)| CoordinatorOutput::Submit(index, id, op)));
         if self.round_len == 0 {
-            self.on_round(Vec::new());
+            self.on_round(Round::new());
         }
     }
 

@@ -15,6 +15,10 @@ use crate::record::{Index, Record, RecordRef};
 use crate::transaction::access::{Access, Accesses, Conclusion, EVALUATED_BYTES_MAX, Evaluated, Evaluation};
 use crate::transaction::commit_id::{CommitTicket, LINEAGE_SHIFT, ReadPoint};
 use crate::transaction::{CommitId, Decision, Intent, Lock, ObservedState, TxId};
+use smallvec::SmallVec;
+
+/// A transaction usually has one key in a partition.
+pub(super) type PerKey<T> = SmallVec<[T; 1]>;
 
 impl Records {
     /// The read point of this state, whose last log entry is `index`.
@@ -111,10 +115,10 @@ impl Records {
     }
 
     /// Computes the write intent of each key, or returns the keys that are not in their expected states.
-    fn evaluate(&mut self, accesses: &Accesses) -> Result<(Box<Evaluated>, Vec<Intent>), Vec<Key>> {
+    fn evaluate(&mut self, accesses: &Accesses) -> Result<(Box<Evaluated>, PerKey<Intent>), Vec<Key>> {
         let clock_us = self.clock_us().max(accesses.clock_us);
         self.txn.get_or_insert_default().clock_us = clock_us;
-        let keys: Vec<_> = accesses.keys.iter().map(|k| (k, self.record(&k.key))).collect();
+        let keys: PerKey<_> = accesses.keys.iter().map(|k| (k, self.record(&k.key))).collect();
         let changed: Vec<Key> =
             keys.iter().filter(|(k, record)| !k.seen.matches(*record)).map(|(k, _)| k.key.clone()).collect();
         if !changed.is_empty() {
@@ -124,7 +128,7 @@ impl Records {
             keys.iter().filter(|(k, _)| k.wants_value).filter_map(|(_, record)| record.as_ref()?.value);
         let fits = wanted.map(|value| value.as_bytes().len()).sum::<usize>() <= EVALUATED_BYTES_MAX;
         let mut evaluation = if fits { Evaluation::Complete } else { Evaluation::TooLarge };
-        let (mut reads, mut intents) = (Vec::new(), Vec::with_capacity(keys.len()));
+        let (mut reads, mut intents) = (Vec::new(), PerKey::with_capacity(keys.len()));
         for (k, record) in keys {
             let missing = Record { version: self.removed, value: None };
             let read = (fits && k.wants_value).then(|| record.map_or(missing, RecordRef::to_record));

@@ -6,6 +6,7 @@
 //! 3. A key that expires under a lock gets no new holder, and is deleted when the last one releases it.
 
 use super::Records;
+use super::commit::PerKey;
 use crate::command::{Action, CommandResult};
 use crate::key::Key;
 use crate::record::Index;
@@ -106,7 +107,7 @@ impl Records {
 
     /// Releases a transaction's locks, and installs its write intents if it `commits`.
     pub(super) fn finish_txn(&mut self, index: Index, tx: &TxId, commits: bool) {
-        let exclusive: Vec<(Key, Lock)> = self.locks.extract_if(.., |_, lock| lock.tx == *tx).collect();
+        let exclusive: PerKey<(Key, Lock)> = self.locks.extract_if(.., |_, lock| lock.tx == *tx).collect();
         for (key, lock) in exclusive {
             self.release_bytes(exclusive_bytes(&key, &lock));
             let intent = if commits { self.unless_expired(&key, lock.intent) } else { Intent::Keep };

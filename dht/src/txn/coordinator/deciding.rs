@@ -3,10 +3,11 @@
 //! Invariant: locks are released only when the decision is known, or if none was proposed.
 
 use super::plan::legacy_keys;
-use super::{Coordinator, CoordinatorOutput, Round, Stage, applied, not_applied};
+use super::{Coordinator, CoordinatorOutput, Operations, Round, Stage, applied, not_applied};
 use crate::gateway::{GatewayOp, OperationResult};
 use messages::api::{Failure, Reply, TxOutcome};
 use messages::message::{AttemptResult, Rejection};
+use smallvec::smallvec;
 use store::transaction::access::{Conclusion, Evaluated, Evaluation};
 use store::transaction::commit_id::CommitTicket;
 use store::{Action, CommandResult, SessionSeq, TxnStatus};
@@ -19,7 +20,7 @@ impl Coordinator {
     /// Others release a transaction's locks only after they have aborted it, so a pending one still holds all of them.
     pub(super) fn confirm(&mut self) {
         let tx = self.tx.expect("it holds locks");
-        self.submit(Stage::Confirming, vec![(0, self.decider, GatewayOp::TxnStatus(tx))]);
+        self.submit(Stage::Confirming, smallvec![(0, self.decider, GatewayOp::TxnStatus(tx))]);
     }
 
     pub(super) fn on_confirmed(&mut self, result: &OperationResult) -> Result<(), Failure> {
@@ -60,7 +61,7 @@ impl Coordinator {
             ),
             None => GatewayOp::Execute(action),
         };
-        self.submit(Stage::Deciding, vec![(0, self.decider, operation)]);
+        self.submit(Stage::Deciding, smallvec![(0, self.decider, operation)]);
     }
 
     pub(super) fn on_decided(&mut self, result: OperationResult) -> Result<(), Failure> {
@@ -139,7 +140,7 @@ impl Coordinator {
 
     fn abort(&mut self) {
         let Some(tx) = self.tx else { return self.unlock() };
-        self.submit(Stage::Aborting, vec![(0, self.decider, GatewayOp::Execute(Action::Abort { tx }))]);
+        self.submit(Stage::Aborting, smallvec![(0, self.decider, GatewayOp::Execute(Action::Abort { tx }))]);
     }
 
     pub(super) fn on_aborted(&mut self, result: &OperationResult) {
@@ -151,7 +152,7 @@ impl Coordinator {
     /// Releases the remaining locks, and then the id.
     pub(super) fn unlock(&mut self) {
         let holders = self.participants.iter().enumerate().filter(|(_, p)| p.may_hold_locks);
-        let releases: Vec<_> = holders
+        let releases: Operations = holders
             .filter_map(|(i, p)| Some((i, p.id, GatewayOp::FinishTxn(self.tx?, self.is_committed))))
             .collect();
         if releases.is_empty() {

@@ -92,6 +92,7 @@ impl Coordinator {
     pub(super) fn read(&mut self, stage: Stage, keys: Vec<Key>) {
         // A validation needs no values, unless it replaces the first round of a reader that will not take locks yet.
         let needs_values = self.results.is_none()
+            && !keys.is_empty()
             && stage != Stage::Rereading
             && (stage != Stage::Validating || self.is_legacy);
         // Later steps on a key see what its first step has read or written.

@@ -6,7 +6,7 @@
 //! Invariant: below feature level 4, a transaction that waits for locks takes them in ascending partition order.
 
 use super::plan::{Participant, legacy_keys};
-use super::{Coordinator, CoordinatorOutput, Fetched, Round, Stage, applied, not_applied};
+use super::{Coordinator, CoordinatorOutput, Fetched, Operations, Round, Stage, applied, not_applied};
 use crate::gateway::{GatewayOp, OperationResult};
 use messages::api::Failure;
 use messages::message::{AttemptResult, Rejection};
@@ -65,7 +65,7 @@ impl Coordinator {
         // Keys that were not read cannot conflict, so they stay free for others while large values are sent.
         let is_large = |p: &Participant| !self.is_legacy && p.size_bytes() >= self.large_bytes_min;
         let has_large = unlocked.clone().any(|(_, p)| is_large(p));
-        let mut requests: Vec<_> = unlocked
+        let mut requests: Operations = unlocked
             .filter(|(_, p)| !has_large || is_large(p) || p.keys.iter().any(|k| k.seen != ObservedState::Any))
             .take(if takes_one { 1 } else { usize::MAX })
             .map(|(i, p)| (i, p.id, self.lock_request(p)))

@@ -10,6 +10,7 @@ use crate::gateway::{SessionKey, limits};
 use core::time::Duration;
 use messages::api::Failure;
 use ring::PartitionId;
+use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use store::transaction::access::{Access, Accesses, EVALUATED_BYTES_MAX, Evaluation, KeyAccess};
 use store::{Change, Condition, Intent, Key, ObservedState};
@@ -79,8 +80,11 @@ impl Coordinator {
                 },
             )
         });
+        if self.results.is_some() {
+            return logged.map(|(_, access)| access).collect();
+        }
         let mut keys: BTreeMap<&Key, KeyAccess> = logged.collect();
-        for step in self.call.request.steps.iter().filter(|_| self.results.is_none()) {
+        for step in &self.call.request.steps {
             let k = keys.entry(&step.key).or_insert_with(|| KeyAccess {
                 key: step.key.clone(),
                 seen: ObservedState::Any,
@@ -115,7 +119,7 @@ impl Coordinator {
     }
 
     /// The client sessions that the commit needs. While the keys are being read, these are a guess.
-    pub(in crate::txn) fn sessions(&self) -> Vec<SessionKey> {
+    pub(in crate::txn) fn sessions(&self) -> SmallVec<[SessionKey; 4]> {
         let ordinary = |partition| SessionKey { partition, for_decisions: false };
         let decisions = |partition| SessionKey { partition, for_decisions: true };
         if self.is_allocating_id() {
@@ -124,9 +128,9 @@ impl Coordinator {
         }
         let request = &self.call.request;
         if !request.commit || !self.participants.is_empty() || self.is_done() {
-            return Vec::new();
+            return SmallVec::new();
         }
-        let Some(first) = request.possible_writes().min() else { return Vec::new() };
+        let Some(first) = request.possible_writes().min() else { return SmallVec::new() };
         let partitions: BTreeSet<PartitionId> = request.keys().map(|key| self.partition(key)).collect();
         let decider = (partitions.len() > 1).then(|| decisions(self.partition(first)));
         partitions.into_iter().map(ordinary).chain(decider).collect()
