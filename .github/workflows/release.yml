@@ -29,12 +29,13 @@ jobs:
       - name: Run ${{ matrix.script }}
         run: sudo env "PATH=$PATH" "HOME=$HOME" ${{ matrix.script }}
 
-  release:
+  build:
     needs: check
-    runs-on: ubuntu-24.04
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 150
-    permissions:
-      contents: write
     steps:
       - uses: actions/checkout@v4
         with:
@@ -60,7 +61,51 @@ jobs:
           docker save "kvnode:$VERSION" | gzip >"target/packages/kvnode-$VERSION-image-$(uname -m).tar.gz"
       - name: Start the packages and the image
         run: sudo .ci/start-packages target/packages "kvnode:$VERSION"
-      - name: Attach them to the release
+      # The symbols of x86-64 keep their released name.
+      - name: Name the symbols after the architecture
+        if: runner.arch != 'X64'
+        run: mv target/packages/kvnode.debug "target/packages/kvnode-$(uname -m).debug"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.runner }}
+          path: target/packages/kvnode*
+          if-no-files-found: error
+
+  publish:
+    needs: build
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    permissions:
+      contents: write
+      packages: write
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v4
+        with:
+          path: target/packages
+          merge-multiple: true
+      - name: Build the Python wheel, and check its version
+        run: |
+          echo "VERSION=${GITHUB_REF_NAME#v}" >>"$GITHUB_ENV"
+          python3 -m pip wheel --no-deps --wheel-dir target/packages ./client/python
+          PYTHONPATH=target/packages/kvnode-${GITHUB_REF_NAME#v}-py3-none-any.whl python3 -c 'import kvnode'
+      - name: Publish one image for both architectures
+        env:
+          REGISTRY: ${{ vars.IMAGE_REGISTRY }}
+          TOKEN: ${{ github.token }}
+        run: |
+          image=${REGISTRY:?set the repository variable IMAGE_REGISTRY}/${GITHUB_REPOSITORY,,}:$VERSION
+          docker login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+          for architecture in x86_64 aarch64; do
+            docker load --input "target/packages/kvnode-$VERSION-image-$architecture.tar.gz"
+            docker tag "kvnode:$VERSION" "$image-$architecture"
+            docker push "$image-$architecture"
+          done
+          docker manifest create "$image" "$image-x86_64" "$image-aarch64"
+          docker manifest push "$image"
+      - name: Attach the files to the release
         env:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
