@@ -209,8 +209,7 @@ func (tx *Tx) fetchPlain(keys []string) error {
 	if err != nil {
 		return err
 	}
-	// A retry reserves its keys, so it validates even a single one in order to release it.
-	tx.isConsistent = together || isFirst && len(ops) == 1 && tx.log.conflicts == 0
+	tx.isConsistent = together || isFirst && len(ops) == 1
 	for i, result := range results {
 		switch failure := result.GetError(); {
 		case failure == nil || failure.Metadata["code"] == codeKeyNotFound:
@@ -241,6 +240,9 @@ func (tx *Tx) finish(bodyErr error) (err error) {
 	case bodyErr != nil || isReadOnly:
 		if !tx.isConsistent {
 			err = tx.log.validate(tx.ctx)
+		} else if tx.log.conflicts > 0 && !tx.readsTogether && len(tx.log.encoded) > 0 {
+			// This only releases the key that the retry has reserved. Otherwise the reservation expires.
+			_ = tx.log.validate(tx.ctx)
 		}
 	case tx.mayWriteWithCommit():
 		_, err = tx.log.commit(tx.ctx, tx.writes)

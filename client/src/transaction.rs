@@ -200,6 +200,7 @@ impl Client {
                 },
                 Err(e) => e,
             };
+            attempt.release().await;
             let has_failed = needs_validation(&error);
             let error = if has_failed { attempt.validate().await.err().unwrap_or(error) } else { error };
             prefetch = attempt.into_prefetch(has_failed);

@@ -22,6 +22,8 @@ pub(super) struct Prefetch {
 #[derive(Debug)]
 pub(super) struct Attempt {
     log: Log,
+    /// The log before its first write, if it has reserved keys.
+    reserving: Option<Log>,
     prefetch: Prefetch,
     reads: Reads,
     /// The keys that were read without the log.
@@ -40,6 +42,7 @@ impl Attempt {
     pub(super) fn new(log: Log, prefetch: Prefetch) -> Attempt {
         Attempt {
             log,
+            reserving: None,
             prefetch,
             reads: Reads::new(),
             unlogged: Vec::new(),
@@ -76,6 +79,9 @@ impl Attempt {
             self.consistent = keys;
         } else {
             self.reads.extend(self.log.read(listed, false).await?);
+            if self.log.is_retried() && self.calls.is_empty() && !keys.is_empty() {
+                self.reserving = Some(self.log.clone());
+            }
         }
         Ok(())
     }
@@ -115,25 +121,30 @@ impl Attempt {
         self.used.len() <= 1 || self.used.is_subset(&self.consistent)
     }
 
-    /// Whether other clients may be waiting for the commit of this log.
-    fn has_reservations(&self) -> bool {
-        self.log.is_retried() && self.consistent.is_empty()
+    /// Releases the keys that a retry has reserved, by committing its reads. Otherwise the reservations expire.
+    pub(super) async fn release(&mut self) {
+        if let Some(log) = self.reserving.take() {
+            _ = log.validate().await;
+        }
     }
 
     pub(super) async fn commit(&mut self, deadline: Instant) -> Result<(), Error> {
         self.complete_log().await?;
-        if self.written.is_empty() {
-            let is_done = self.is_known_consistent() && !self.has_reservations();
-            return if is_done { Ok(()) } else { self.log.validate().await };
+        if self.written.is_empty() && self.is_known_consistent() {
+            self.release().await;
+            return Ok(());
         }
-        self.log.commit(&[], deadline).await.map(drop)
+        self.reserving = None;
+        if self.written.is_empty() {
+            self.log.validate().await
+        } else {
+            self.log.commit(&[], deadline).await.map(drop)
+        }
     }
 
     /// Fails with a conflict unless one state explains every result that the closure has seen. It commits no write.
     pub(super) async fn validate(&self) -> Result<(), Error> {
-        if self.has_reservations() && self.written.is_empty() && self.unlogged.is_empty() {
-            return self.log.validate().await;
-        } else if self.is_known_consistent() {
+        if self.is_known_consistent() {
             return Ok(());
         }
         let (mut log, keys) = (self.log.separate(), self.used.iter().cloned().collect());

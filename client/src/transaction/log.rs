@@ -31,7 +31,7 @@ pub(super) type Reads = BTreeMap<String, Result<Answer, Error>>;
 type Response = (v1::ExecuteResponse, String);
 
 /// What the ring has read and prepared for one attempt of a transaction.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Log {
     client: Client,
     conflicts: u32,
@@ -55,9 +55,9 @@ impl Log {
         Log::new(&self.client, 0)
     }
 
-    /// Whether it has read for a retry, which reserves the keys unless they were read from one state.
+    /// Whether its reads reserve their keys, unless they are of one state.
     pub(super) fn is_retried(&self) -> bool {
-        self.conflicts > 0 && !self.encoded.is_empty()
+        self.conflicts > 0
     }
 
     pub(super) fn size_bytes(&self) -> usize {

@@ -6,6 +6,7 @@ Invariants:
 """
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 from ._keys import Patch
@@ -14,6 +15,7 @@ from ._operation import Operation
 from ._transaction import Buffered, Transaction, reads_have_changed
 from ._transport import Transport
 from ._wire import Message
+from .errors import Error
 
 # A longer log is not sent with further reads, because their traffic would grow quadratically.
 CARRIED_LOG_BYTES_MAX = 2048
@@ -105,11 +107,16 @@ class PlainTransaction(Transaction):
         if any(self._reads[key] != state for key, state in found.items()):
             raise reads_have_changed()
 
+    async def _release(self) -> None:
+        """Releases the keys that a retry has reserved. If that fails, the reservations expire."""
+        if self._must_release:
+            self._must_release = False
+            with suppress(Error):
+                await self._log.validate()
+
     async def _validate(self) -> None:
         self._has_failed = True
-        if self._must_release:
-            await self._log.validate()
-            self._is_consistent = not self._unlogged
+        await self._release()
         if not self._is_consistent:
             log = Log(self._transport, self._conflicts)
             self._check_unchanged(await log.read(list(self._used), together=True))
@@ -119,10 +126,12 @@ class PlainTransaction(Transaction):
     async def _commit(self) -> None:
         self._check_unchanged(await self._log.read(self._unlogged))
         operations = [operation for of_key in self._operations.values() for operation in of_key]
-        must_release, self._must_release = self._must_release, False
+        if not operations and self._is_consistent:
+            await self._release()
+            return
+        self._must_release = False
         if not operations:
-            if must_release or not self._is_consistent:
-                await self._log.validate()
+            await self._log.validate()
         elif len(operations) <= OPERATIONS_PER_CALL_MAX and all(map(self._may_go_with_commit, operations)):
             await self._log.commit(operations)
         else:
