@@ -100,7 +100,8 @@ impl Replicas {
         }
         let overloaded = AttemptResult::Rejected(Rejection::Overloaded);
         let is_long = compares::is_long(ctx, p, &mut op);
-        if is_long && arrived.is_none() && caller.attempt > 1 && self.backlog.has_attempt(id, caller) {
+        // Comparisons that took turns could all miss their deadlines.
+        if is_long && !compares::has_begun(&op) && self.backlog.has_attempt(id, compares::has_begun) {
             return caller.respond(ctx, overloaded);
         }
         let is_comparing = is_long && !compares::run_slice(ctx, p, &mut self.backlog, &mut op);
@@ -201,11 +202,10 @@ impl Replicas {
             match input {
                 Input::Log(from, message) => self.admit_log(ctx, from, id, message),
                 Input::Synced(point) => self.handle_synced(ctx, id, point),
-                Input::Attempt(caller, mut op, arrived) => {
+                Input::Attempt(caller, op, arrived) => {
                     // Its gateway sends it again after the first of these times, and gives up after the second.
                     let Config { attempt_timeout, operation_deadline, .. } = ctx.config;
-                    let timeout =
-                        if compares::has_begun(&mut op) { operation_deadline } else { attempt_timeout };
+                    let timeout = if compares::has_begun(&op) { operation_deadline } else { attempt_timeout };
                     if ctx.now.since(arrived) < timeout {
                         self.admit_attempt(ctx, id, caller, op, Some(arrived));
                     } else {

@@ -83,12 +83,10 @@ impl Backlog {
         self.queues.contains_key(&id)
     }
 
-    /// Whether an attempt at this caller's operation is waiting.
-    pub(super) fn has_attempt(&self, id: PartitionId, caller: Caller) -> bool {
-        self.queues.get(&id).into_iter().flatten().any(|waiting| {
-            matches!(waiting.input, Input::Attempt(other, ..)
-                if other.node.id == caller.node.id && other.operation == caller.operation)
-        })
+    /// Whether an attempt that passes the test is waiting.
+    pub(super) fn has_attempt(&self, id: PartitionId, test: fn(&PartitionOp) -> bool) -> bool {
+        let mut queue = self.queues.get(&id).into_iter().flatten();
+        queue.any(|waiting| matches!(&waiting.input, Input::Attempt(_, op, _) if test(op)))
     }
 
     /// Whether an input with this much work has to wait for the next slice.

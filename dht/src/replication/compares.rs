@@ -23,8 +23,9 @@ fn txn_of(op: &mut PartitionOp) -> Option<(&Key, &mut Txn)> {
 }
 
 /// Whether an attempt has had its first slice.
-pub(super) fn has_begun(op: &mut PartitionOp) -> bool {
-    txn_of(op).is_some_and(|(_, txn)| txn.has_notes())
+pub(super) fn has_begun(op: &PartitionOp) -> bool {
+    matches!(op, PartitionOp::Query(_, Query::Txn(txn)) if txn.has_notes())
+        || matches!(op, PartitionOp::Execute(_, Action::Edit { edit, .. }) if edit.txn().is_some_and(Txn::has_notes))
 }
 
 /// Whether the comparisons of an attempt take more than one slice, and its entry has room for their notes.

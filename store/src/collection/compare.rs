@@ -174,27 +174,32 @@ impl Collection {
     }
 
     /// Checks a transaction's comparisons of ranges until the work is used up, and notes how far they hold. Returns whether
-    /// each has reached its end, or a key that violates it.
+    /// the branches that it would take now are known.
     pub fn check_compares(&self, txn: &mut Txn, work_bytes: &mut usize) -> bool {
-        let (mut compares, mut is_done) = (Vec::new(), true);
+        // `None` once the work is used up.
+        let (mut compares, mut all_hold) = (Vec::new(), Some(true));
         for (compare, note) in txn.noted_compares() {
-            if compare.scans() {
-                let first = || CompareNote { revision: self.revision, rest: Some(compare.span.from.clone()) };
-                let mut note = note.cloned().unwrap_or_else(first);
-                is_done = is_done && self.advance(compare, &mut note, work_bytes);
-                let (span, target) = (KeyRange::one(Key::new(b"")), CompareOperand::Note(note));
-                compares.push(Compare { span, relation: Relation::Equal, target });
+            let first = || CompareNote { revision: self.revision, rest: Some(compare.span.from.clone()) };
+            let mut note = compare.scans().then(|| note.cloned().unwrap_or_else(first));
+            if all_hold == Some(true) {
+                let is_known = note.as_mut().is_none_or(|note| self.advance(compare, note, work_bytes));
+                all_hold = is_known.then(|| self.holds(compare, note.as_ref()));
             }
+            let span = KeyRange::one(Key::new(b""));
+            compares.extend(note.map(|note| Compare {
+                span,
+                relation: Relation::Equal,
+                target: CompareOperand::Note(note),
+            }));
             compares.push(compare.clone());
         }
         txn.compares = compares;
-        let mut ops = txn.success.iter_mut().chain(&mut txn.failure);
-        is_done
-            && ops.all(
-                |op| if let Op::Txn(nested) = op { self.check_compares(nested, work_bytes) } else { true },
-            )
+        let Some(all_hold) = all_hold else { return false };
+        let mut ops = if all_hold { &mut txn.success } else { &mut txn.failure }.iter_mut();
+        ops.all(|op| if let Op::Txn(nested) = op { self.check_compares(nested, work_bytes) } else { true })
     }
 
+    /// Returns whether the note has reached the end of the range, or a key that violates the comparison.
     fn advance(&self, compare: &Compare, note: &mut CompareNote, work_bytes: &mut usize) -> bool {
         let Some(from) = note.rest.take() else { return true };
         for (key, version) in self.versions_at(&KeyRange { from, ..compare.span.clone() }, Index::MAX) {

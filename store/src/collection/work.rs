@@ -82,7 +82,10 @@ impl Estimate<'_> {
             let mut keys = self.keys(&compare.span);
             if let Some(note) = note.filter(|_| !self.collection.is_deleting()) {
                 let changed = self.collection.changes.since(note.revision.saturating_add(1));
-                keys = keys.min(RUN_KEYS * (1 + self.added + changed.take(ADDED_KEYS_MAX).count()));
+                // The key that violates the comparison may change.
+                let rest =
+                    note.rest.clone().map_or(0, |from| self.keys(&KeyRange { from, ..compare.span.clone() }));
+                keys = keys.min(rest + RUN_KEYS * (1 + self.added + changed.take(ADDED_KEYS_MAX).count()));
             }
             bytes = bytes.saturating_add(keys.saturating_mul(compare.key_work_bytes()));
         }

@@ -159,4 +159,12 @@ fn a_long_comparison_runs_in_slices_and_sees_the_writes_between_them() {
             assert_eq!(edited.expect("it applies").txn.map(|txn| txn.succeeded), Some(holds));
         }
     }
+    // Concurrent comparisons run one after another. If they took turns, all could miss their deadlines.
+    put(&mut h, 0..1, "v");
+    let edit = CollectionEdit::Txn(Txn { compares, ..Txn::default() });
+    let ids: Vec<_> = (0..20)
+        .map(|_| h.submit(2, Request::Edit { collection: collection(), edit: edit.clone() }))
+        .collect();
+    h.advance_ms(300);
+    assert!(ids.into_iter().any(|id| matches!(h.take(id), Some(Some(Reply::Edited(_))))));
 }
