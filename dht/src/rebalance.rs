@@ -162,7 +162,7 @@ impl Rebalancer {
             overrides::announce(ctx, replicas);
         }
         if self.pending.is_empty() {
-            self.throttle.on_settled(ctx);
+            self.throttle.on_settled(ctx, replicas);
         } else {
             self.send_leader_hints(ctx, replicas, transfers);
             self.schedule(if self.unswept.is_empty() {

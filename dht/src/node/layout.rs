@@ -73,11 +73,11 @@ fn plan(ctx: &Context, wanted: Layout, configurations: &[Configuration]) -> Layo
     }
 }
 
-/// Why the members cannot take what a change requires. Fewer copies always fit.
+/// Why the members cannot take what a change requires. Fewer copies under the same rule always fit.
 fn lack_of_room(ctx: &Context, report: &LayoutReport) -> Option<LayoutRefusal> {
     let (before, wanted) = (report.before.copies, report.wanted.copies);
     let durable = ctx.hash_ring().iter().filter(|(_, n)| n.id.is_durable()).count();
-    if wanted < before {
+    if wanted < before && report.wanted.rule == report.before.rule {
         return None;
     } else if wanted > before && (1..wanted.count()).contains(&durable) {
         return Some(LayoutRefusal::TooFewDurable(durable));

@@ -2,6 +2,8 @@
 
 use super::snapshot_sender::SnapshotSender;
 use crate::context::Context;
+use crate::partition::Partition;
+use crate::replication::Replicas;
 use ring::NodeRef;
 use ring::layout::Layout;
 
@@ -32,9 +34,14 @@ impl Throttle {
         !is_complete || core::mem::replace(left, left.saturating_sub(1)) > 0
     }
 
-    /// Ends the limit, because no partition of this leader has to move.
-    pub(super) fn on_settled(&mut self, ctx: &Context) {
-        if !ctx.is_placement_provisional() {
+    /// Ends the limit of a leader whose partitions are in place, unless it may still come to lead one that is not.
+    pub(super) fn on_settled(&mut self, ctx: &Context, replicas: &Replicas) {
+        let is_placed =
+            |p: &Partition| ctx.target_members(p.id).iter().all(|n| p.log.members().contains(n.id));
+        if self.reached != Some(ctx.layout())
+            && !ctx.is_placement_provisional()
+            && replicas.iter().all(is_placed)
+        {
             self.reached = Some(ctx.layout());
         }
     }
