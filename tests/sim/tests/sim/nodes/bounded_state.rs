@@ -29,8 +29,10 @@ fn txn(success: Vec<Op>) -> Request {
     Request::Edit { collection: key("c"), edit: CollectionEdit::Txn(Txn { success, ..Txn::default() }) }
 }
 
+/// The deletion makes it a log entry, whose result the session caches.
 fn read_all() -> Request {
-    txn(vec![Op::Range(RangeQuery::of(KeyRange::all()))])
+    let delete = Op::Delete { span: KeyRange::one(key("missing")), include_previous: false };
+    txn(vec![Op::Range(RangeQuery::of(KeyRange::all())), delete])
 }
 
 fn one_partition() -> Config {

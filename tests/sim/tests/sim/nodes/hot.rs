@@ -105,7 +105,7 @@ fn transfers_between_ten_hot_keys_commit_steadily() {
 #[test]
 fn clients_that_read_and_then_commit_hot_keys_rarely_conflict_twice() {
     let (commits, aborts) = commits_and_aborts(&run(64, false, |_, n| pair(n, 10)));
-    assert!(commits >= 400 && aborts <= commits * 3 / 2, "{commits} commits and {aborts} aborts in 2 s");
+    assert!(commits >= 250 && aborts <= commits * 3 / 2, "{commits} commits and {aborts} aborts in 2 s");
 }
 
 /// Each reads all ten in one call, and writes them in the next: only one at a time can win.

@@ -14,6 +14,8 @@ const MOMENT_MS: u64 = 50;
 fn ring() -> Hosts {
     let mut h = Hosts::ring(1, 3);
     (1..=3).for_each(|host| commit(&mut h, host, one_call(vec![add("a", 0), add("b", 0)])));
+    // A write that opens its client session waits in no queue.
+    (1..=3).for_each(|host| commit(&mut h, host, one_call(vec![add("a", 0)])));
     h.advance_ms(1000);
     h
 }

@@ -4,6 +4,7 @@ use dht::Config;
 use messages::{Failure, Reply, Request};
 use sim::hosts::Hosts;
 use sim::topology::Topology;
+use sim::workload::keys_in;
 use store::{Change, Condition, Key, Value};
 
 const SMALL_BYTES: usize = 1 << 20;
@@ -39,9 +40,15 @@ fn load(h: &mut Hosts, keys: &[String]) -> usize {
 #[test]
 #[cfg_attr(not(feature = "gate"), ignore = "slow")]
 fn a_bulk_load_fills_a_small_node_up_to_its_limit_and_no_further() {
-    for (count, keys) in [(3, 400), (5, 1600)] {
+    for count in [3, 5] {
         let mut h = ring(count);
-        let refused = load(&mut h, &Vec::from_iter((0..keys).map(|n| format!("key {n}"))));
+        // With keys in all partitions, a large node could be full first.
+        let (held, config) = (Vec::from_iter(h.node(1).partitions().map(|p| p.id)), &*h.cluster.config_mut());
+        let keys = (0..400)
+            .zip(held.iter().cycle())
+            .filter_map(|(n, id)| keys_in(config, *id, format!("key {n}")).next());
+        let keys = Vec::from_iter(keys.map(|key| String::from_utf8_lossy(key.as_bytes()).into_owned()));
+        let refused = load(&mut h, &keys);
         let bytes = h.node(1).memory_usage().live_bytes;
         let expected = SMALL_BYTES * 9 / 10..SMALL_BYTES + 8 * VALUE_BYTES;
         assert!(refused > 0 && expected.contains(&bytes), "{count} nodes: {bytes} bytes, {refused} refusals");
