@@ -16,7 +16,9 @@ use crate::operator::Operator;
 use crate::rng::{RngStream, SimRng};
 use crate::workload::key_per_partition;
 use core::time::Duration;
+use messages::api::layout::LayoutChange;
 use messages::{Reply, Request, RequestId};
+use ring::layout::PlacementRule;
 use ring::members::MemberState;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +32,8 @@ const TICKS_PER_SWEEP: u32 = 40;
 /// The TTL of the leases, in failover times.
 const TTL_FAILOVERS: u32 = 2;
 const LEASE_HOLDERS: usize = 6;
+/// One round in this many begins with a switch of the placement rule.
+const ROUNDS_PER_SWITCH: u64 = 7;
 /// So many restarts outlast the bound of an abandoned lease.
 const RING_RESTARTS: u32 = 8;
 /// How many failover times a replacement may take after `replace_after`.
@@ -77,6 +81,9 @@ impl<M: Machine> Run<M> {
         let mut draw = SimRng::new(self.settings.seed, RngStream::Liveness);
         for number in 0..self.settings.liveness_rounds {
             self.await_core(number > 0 && draw.chance(600))?;
+            if (self.settings.seed + u64::from(number)).is_multiple_of(ROUNDS_PER_SWITCH) {
+                self.switch_placement()?;
+            }
             let mut round = self.new_round(number, draw.bits());
             let operator = self.operator.take();
             self.cluster.set_records_check_interval(RECORDS_CHECK_INTERVAL);
@@ -99,6 +106,20 @@ impl<M: Machine> Run<M> {
                 self.operator.iter_mut().for_each(|operator| operator.discard(&mut self.cluster, volume));
             }
             self.operate(Operator::heal)?;
+        }
+        Ok(())
+    }
+
+    /// Asks for the other placement rule, so that the faults meet a ring whose replicas are about to move.
+    fn switch_placement(&mut self) -> Result<(), Violation> {
+        let first = self.cluster.processes().find_map(|p| Some((p.me.id, p.machine.core()?.layout().rule)));
+        let Some((node, rule)) = first else { return Ok(()) };
+        let rule =
+            [PlacementRule::Scattered, PlacementRule::Successors].into_iter().find(|other| *other != rule);
+        let change = LayoutChange { rule, copies: None };
+        let id = self.call(node, Request::ChangeLayout { change, is_dry_run: false })?;
+        if matches!(self.take_reply(id), Some(Some(Reply::Layout(report))) if report.is_changed) {
+            self.cluster.coverage().count("placement rule changed");
         }
         Ok(())
     }
