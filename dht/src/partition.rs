@@ -459,7 +459,7 @@ impl Partition {
         ctx.count_for_batch(bytes);
         self.trace = self.trace.or(ctx.trace);
         if let Some(name) = name {
-            self.pending.proposals.begin(name, caller);
+            self.pending.proposals.begin(name, index, caller);
         }
         AttemptEffect::Proposed
     }
@@ -527,8 +527,8 @@ impl Partition {
             } else if let Some(own) = self.own_entry(ctx.me.id, command, &answer) {
                 ctx.local_results.push_back((self.id, own, answer.clone()));
             }
-            let Some(callers) = ProposalKey::of(command).and_then(|key| self.pending.proposals.end(key))
-            else {
+            let end = |key| self.pending.proposals.end(key, index, is_final(&answer));
+            let Some(callers) = ProposalKey::of(command).and_then(end) else {
                 continue;
             };
             for &caller in &callers {

@@ -3,15 +3,22 @@
 //! Most partitions have at most one proposal at a time, so one is stored without allocating a tree.
 
 use super::{Caller, ProposalKey};
+use paxos::Index;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 
 type Callers = SmallVec<[Caller; 1]>;
 
+#[derive(Debug)]
+struct Proposal {
+    index: Index,
+    callers: Callers,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Proposals {
-    inline: Option<(ProposalKey, Callers)>,
-    others: BTreeMap<ProposalKey, Callers>,
+    inline: Option<(ProposalKey, Proposal)>,
+    others: BTreeMap<ProposalKey, Proposal>,
 }
 
 impl Proposals {
@@ -32,19 +39,23 @@ impl Proposals {
 
     /// Adds a proposal that [`Proposals::join`] has not found.
     #[inline]
-    pub(super) fn begin(&mut self, key: ProposalKey, caller: Caller) {
-        let callers = Callers::from_buf([caller]);
+    pub(super) fn begin(&mut self, key: ProposalKey, index: Index, caller: Caller) {
+        let proposal = Proposal { index, callers: Callers::from_buf([caller]) };
         if self.inline.is_none() {
-            self.inline = Some((key, callers));
+            self.inline = Some((key, proposal));
         } else {
-            self.others.insert(key, callers);
+            self.others.insert(key, proposal);
         }
+    }
+
+    fn get_mut(&mut self, key: ProposalKey) -> Option<&mut Proposal> {
+        let inline = self.inline.as_mut().filter(|(own, _)| *own == key).map(|(_, proposal)| proposal);
+        inline.or_else(|| self.others.get_mut(&key))
     }
 
     /// Adds a caller to a pending proposal. Returns false if there is none.
     pub(super) fn join(&mut self, key: ProposalKey, caller: Caller) -> bool {
-        let inline = self.inline.as_mut().filter(|(own, _)| *own == key).map(|(_, callers)| callers);
-        let Some(callers) = inline.or_else(|| self.others.get_mut(&key)) else { return false };
+        let Some(Proposal { callers, .. }) = self.get_mut(key) else { return false };
         // A later attempt of the same operation replaces the earlier one.
         match callers.iter_mut().find(|c| c.node.id == caller.node.id && c.operation == caller.operation) {
             Some(earlier) if earlier.attempt < caller.attempt => *earlier = caller,
@@ -54,13 +65,18 @@ impl Proposals {
         true
     }
 
-    /// Removes a proposal, and returns its callers.
+    /// Removes the proposal that the entry at `index` has answered, and returns its callers.
+    ///
+    /// An election may have recovered an earlier entry of the same operation. Unless its result `is_final`, that entry says
+    /// nothing about the proposal, which can still be applied.
     #[inline]
-    pub(super) fn end(&mut self, key: ProposalKey) -> Option<Callers> {
-        if let Some((_, callers)) = self.inline.take_if(|(own, _)| *own == key) {
+    pub(super) fn end(&mut self, key: ProposalKey, index: Index, is_final: bool) -> Option<Callers> {
+        if !is_final && self.get_mut(key)?.index > index {
+            return None;
+        } else if let Some((_, Proposal { callers, .. })) = self.inline.take_if(|(own, _)| *own == key) {
             return Some(callers);
         }
-        let callers = self.others.remove(&key)?;
+        let callers = self.others.remove(&key)?.callers;
         if self.others.is_empty() {
             // An emptied tree keeps its root, which would be a kilobyte of cold memory in each partition.
             self.others.clear();
@@ -71,6 +87,6 @@ impl Proposals {
     /// All callers, in the order of their proposals' keys.
     pub(super) fn into_callers(mut self) -> impl Iterator<Item = Caller> {
         self.others.extend(self.inline);
-        self.others.into_values().flatten()
+        self.others.into_values().flat_map(|proposal| proposal.callers)
     }
 }

@@ -161,3 +161,32 @@ fn a_new_gateway_writes_after_more_have_gone_than_a_partition_remembers() {
     h.write(4, "last");
     assert_eq!(h.log(leader).chosen(), before + 4, "its first generation is refused, and its second is not");
 }
+
+/// The first attempt precedes the opening in the log, and the second follows it.
+#[test]
+fn a_new_leader_does_not_answer_a_write_with_the_refusal_of_its_earlier_attempt() {
+    let mut h = Hosts::with(1, Config { partitions: 1, ..durable_config() }).formed_durable(3);
+    h.start_gateway(4, &[1]);
+    h.advance_ms(5000);
+    let [leader, one, other] = h.roles();
+    let is_vote = |m: &Message| matches!(m, Message::Log { message, .. } if matches!(message.body, paxos::PaxosBody::Accepted { .. }));
+    let opening =
+        h.hold(&[4], &ALL, |m| matches!(m, Message::Attempt { op: PartitionOp::OpenNamedSession(_), .. }));
+    let (old_votes, new_votes) = (h.hold(&ALL, &[leader], is_vote), h.hold(&ALL, &[one, other], is_vote));
+    let replies = h.hold(&[leader], &[4], |m| matches!(m, Message::AttemptReply { .. }));
+    let id = h.submit(4, increment());
+    h.advance_ms(20);
+    h.cluster.release(opening);
+    h.advance_ms(20);
+    // Only the old leader learns that both entries are decided.
+    h.hold(&[leader], &[one, other], |m| matches!(m, Message::Log { .. }));
+    h.cluster.release(old_votes);
+    h.advance_ms(20);
+    (0..8).for_each(|random| h.cluster.suspect_wrongly(h.at(one), random).expect("no invariant is violated"));
+    h.until("another member leads", |h| h.log(one).is_leader());
+    h.cluster.release(replies);
+    h.until("it has proposed the second attempt", |h| h.log(one).undecided().count() == 4);
+    h.cluster.release(new_votes);
+    assert!(matches!(h.reply(id), Some(Reply::Changed { .. })));
+    assert_count(&mut h, one, 1);
+}
