@@ -47,23 +47,27 @@ impl Members {
         self.relay_candidates = candidates;
     }
 
-    /// Records that a message from `member` has arrived through `via`. A slow relay keeps delivering its backlog
-    /// after it was replaced, so it returns only if the better one has fallen silent.
+    /// Records that a message or an ack from `member` has arrived through `via`. A slow relay keeps delivering its backlog
+    /// after it was replaced, and its acks overtake that backlog. So it returns only if the better one has fallen silent.
     pub fn record_detour(&mut self, now: Time, member: NodeId, via: NodeId) {
         let has_better = self.detours.get(&member).is_some_and(|d| {
-            self.is_better_relay(d.via, via) && now.since(d.heard_at) < self.config.ping_interval
+            self.is_better_relay(d.via, via) && now.since(d.heard_at) < self.config.suspect_after
         });
-        if !has_better {
-            self.set_relay(now, member, via);
+        if has_better {
+            return;
         }
-    }
-
-    pub(super) fn set_relay(&mut self, now: Time, member: NodeId, via: NodeId) {
         if let Some(detour) = self.detours.get_mut(&member) {
             (detour.via, detour.heard_at) = (via, now);
         } else if member != via && self.detours.len() < DETOURS_MAX && self.get(member).is_some() {
             self.detours.insert(member, Detour { via, heard_at: now, since: now, pings: 0 });
         }
+    }
+
+    /// Like [`Members::record_detour`] for an ack. The next probe begins with the relay that results.
+    pub(super) fn record_indirect_ack(&mut self, now: Time, member: NodeId, via: NodeId) {
+        self.record_detour(now, member, via);
+        let relay = self.detours.get(&member).map_or(via, |detour| detour.via);
+        self.table.others.entry(member).and_modify(|m| m.last_relay = Some(relay));
     }
 
     fn is_better_relay(&self, id: NodeId, other: NodeId) -> bool {

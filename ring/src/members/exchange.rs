@@ -99,9 +99,10 @@ impl Members {
     }
 
     fn on_indirect_ack(&mut self, now: Time, from: NodeRef, probe: u64, target: NodeId) {
-        if self.improves_detour(target, from.id) {
-            self.set_relay(now, target, from.id);
-            self.table.others.entry(target).and_modify(|m| m.last_relay = Some(from.id));
+        if self.improves_detour(target, from.id)
+            || self.detour_via(target).is_some_and(|via| via.id == from.id)
+        {
+            self.record_indirect_ack(now, target, from.id);
         }
         let Some(m) = self.table.others.get_mut(&target) else { return };
         if m.probe_state.as_ref().is_none_or(|p| probe < p.first_probe) {
@@ -111,11 +112,10 @@ impl Members {
         m.last_contact = now;
         m.is_contact_first_hand = true;
         m.unanswered_since = None;
-        m.last_relay = Some(from.id);
         if core::mem::take(&mut m.is_suspected) {
             self.event(MemberEvent::Refuted(target));
         }
-        self.set_relay(now, target, from.id);
+        self.record_indirect_ack(now, target, from.id);
     }
 
     /// Push-pull anti-entropy: sends the entries that are newer here, and a digest if this node is behind.

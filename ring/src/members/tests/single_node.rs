@@ -347,6 +347,23 @@ fn a_detour_outlasts_a_death_only_if_that_is_soon_refuted() {
     assert_eq!([500, 5000].map(relay_after_death_of), [Some(node(3)), None]);
 }
 
+#[test]
+fn a_slow_relay_that_acks_first_replaces_a_better_one_only_if_that_is_silent() {
+    let mut m = lone(DetectorConfig::default(), 1, 2..=4);
+    for id in [3, 4] {
+        let mut leadership = crate::members::Leadership::default();
+        leadership.fitness.standing.is_slow = id == 4;
+        m.table.others.entry(NodeId(id)).and_modify(|relay| relay.info.leadership = Some(leadership.into()));
+    }
+    m.record_detour(Time::from_millis(1000), NodeId(2), NodeId(3));
+    let relays = [1300, 1600].map(Time::from_millis).map(|now| {
+        m.probe(now, NodeId(2));
+        m.handle_gossip(now, node(4), Gossip::IndirectAck { probe: u64::MAX, target: NodeId(2) });
+        m.detour_via(NodeId(2))
+    });
+    assert_eq!(relays, [Some(node(3)), Some(node(4))]);
+}
+
 /// A table whose link to node 2 had congested before it broke.
 fn after_congestion() -> Members {
     let mut m = lone(DetectorConfig::default(), 1, 2..=3);
