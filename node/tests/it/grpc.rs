@@ -462,7 +462,12 @@ async fn a_retried_commit_at_a_stopped_node_has_an_unknown_outcome() {
     for (repeated_commit, code, outcome) in
         [(false, Code::Unavailable, "not_done"), (true, Code::DeadlineExceeded, "unknown")]
     {
-        let commit = v1::ExecuteRequest { commit: true, repeated_commit, ..Default::default() };
+        let mut commit =
+            tonic::Request::new(v1::ExecuteRequest { commit: true, repeated_commit, ..Default::default() });
+        if !repeated_commit {
+            // The fast path does not use the queue that this node has closed.
+            commit.metadata_mut().insert("grpc-encoding", "identity".parse().unwrap());
+        }
         let e = transactions.execute(commit).await.unwrap_err();
         assert_eq!((e.code(), metadata_field(&e, "outcome").as_str()), (code, outcome));
     }
