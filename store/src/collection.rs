@@ -12,6 +12,7 @@
 
 mod backup;
 mod compare;
+mod compare_scan;
 pub mod condition;
 mod deletion;
 mod digest;

@@ -1,0 +1,113 @@
+//! Checking comparisons of ranges in slices.
+//!
+//! A leader checks a comparison of many keys in slices, and notes the result in the transaction. Applying that then visits
+//! only the keys that have changed since.
+//!
+//! Invariant: such a note changes the work of a transaction, and never its result.
+
+use super::{Collection, Compare, CompareNote, CompareOperand, KeyRange, Op, Relation, Txn};
+use crate::key::Key;
+use crate::record::Index;
+
+impl Txn {
+    /// Its own comparisons, each with the note that precedes it.
+    pub(super) fn noted_compares(&self) -> impl Iterator<Item = (&Compare, Option<&CompareNote>)> {
+        let mut note = None;
+        self.compares.iter().filter_map(move |compare| {
+            let CompareOperand::Note(next) = &compare.target else { return Some((compare, note.take())) };
+            note = Some(next);
+            None
+        })
+    }
+
+    /// The sum of a measure over its comparisons and those of nested transactions.
+    pub(super) fn sum_compares(&self, measure: &dyn Fn(&Compare) -> usize) -> usize {
+        let ops = self.success.iter().chain(&self.failure);
+        let nested = ops.map(|op| if let Op::Txn(txn) = op { txn.sum_compares(measure) } else { 0 });
+        self.compares.iter().map(measure).chain(nested).fold(0, usize::saturating_add)
+    }
+
+    /// Whether [`Collection::check_compares`] has begun with it.
+    pub fn has_notes(&self) -> bool {
+        self.sum_compares(&|compare| usize::from(matches!(compare.target, CompareOperand::Note(_)))) > 0
+    }
+
+    /// The number of comparisons that would get a note.
+    pub fn scanning_compares(&self) -> usize {
+        self.sum_compares(&|compare| usize::from(compare.scans()))
+    }
+}
+
+impl Collection {
+    /// Checks a transaction's comparisons of ranges until the work is used up, and notes how far they hold. Returns whether
+    /// the branches that it would take now are known.
+    pub fn check_compares(&self, txn: &mut Txn, work_bytes: &mut usize) -> bool {
+        // `None` once the work is used up.
+        let (mut compares, mut all_hold) = (Vec::new(), Some(true));
+        for (compare, note) in txn.noted_compares() {
+            let first = || CompareNote { revision: self.revision, rest: Some(compare.span.from.clone()) };
+            let mut note = compare.scans().then(|| note.cloned().unwrap_or_else(first));
+            if all_hold == Some(true) {
+                let is_known = note.as_mut().is_none_or(|note| self.advance(compare, note, work_bytes));
+                all_hold = is_known.then(|| self.holds(compare, note.as_ref()));
+            }
+            let span = KeyRange::one(Key::new(b""));
+            compares.extend(note.map(|note| Compare {
+                span,
+                relation: Relation::Equal,
+                target: CompareOperand::Note(note),
+            }));
+            compares.push(compare.clone());
+        }
+        txn.compares = compares;
+        let Some(all_hold) = all_hold else { return false };
+        let mut ops = if all_hold { &mut txn.success } else { &mut txn.failure }.iter_mut();
+        ops.all(|op| if let Op::Txn(nested) = op { self.check_compares(nested, work_bytes) } else { true })
+    }
+
+    /// Returns whether the note has reached the end of the range, or a key that violates the comparison.
+    fn advance(&self, compare: &Compare, note: &mut CompareNote, work_bytes: &mut usize) -> bool {
+        let Some(from) = note.rest.take() else { return true };
+        for (key, version) in self.versions_at(&KeyRange { from, ..compare.span.clone() }, Index::MAX) {
+            let is_violated = version.is_some() && !compare.holds_for(version);
+            if is_violated || *work_bytes == 0 {
+                note.rest = Some(key.clone());
+                return is_violated;
+            }
+            *work_bytes = work_bytes.saturating_sub(compare.key_work_bytes());
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{TestLog, key, put_op, txn};
+    use crate::value::Value;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn notes_never_change_the_result(steps in prop::collection::vec((0..12_u8, 0..8_u8, 0..40_usize), 1..40)) {
+            let (good, mut log) = (Value::string("good"), TestLog::new());
+            log.execute(txn((0..12).map(|name| put_op(&name.to_string(), good.clone())).collect()));
+            let target = CompareOperand::Value(good.clone());
+            let compares = vec![Compare { span: KeyRange::all(), relation: Relation::Equal, target }];
+            let plain = Txn::unconditional(Op::Txn(Box::new(Txn { compares, ..Txn::default() })));
+            let mut noted = plain.clone();
+            for (name, kind, mut work_bytes) in steps {
+                let name = name.to_string();
+                log.execute(txn(vec![match kind {
+                    0 => put_op(&name, Value::string("bad")),
+                    1 => Op::Delete { span: KeyRange { from: key(&name), ..KeyRange::all() }, include_previous: false },
+                    _ => put_op(&name, good.clone()),
+                }]));
+                let (_, collection) = log.records.collections().iter().next().unwrap();
+                prop_assert_eq!(collection.read_txn(&noted), collection.read_txn(&plain));
+                collection.check_compares(&mut noted, &mut work_bytes);
+                prop_assert!(noted.has_notes());
+            }
+        }
+    }
+}
