@@ -19,7 +19,7 @@ async fn lists_of_several_pages_are_complete() {
     for part in ids.chunks(100) {
         let grant =
             async |id: &i64| leases.clone().lease_grant(LeaseGrantRequest { id: *id, ttl: 3600 }).await;
-        try_join_all(part.iter().map(|id| grant(id))).await.unwrap();
+        try_join_all(part.iter().map(grant)).await.unwrap();
         let put = |id| Op::RequestPut(PutRequest { key: key(id), lease: 1, ..Default::default() });
         let success = part.iter().map(|id| RequestOp { request: Some(put(id)) }).collect();
         kv.txn(TxnRequest { success, ..Default::default() }).await.unwrap();
