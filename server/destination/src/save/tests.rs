@@ -18,10 +18,12 @@ fn new_key() -> String {
 }
 
 pub(super) fn file(ring: u64, version: u64) -> Vec<u8> {
+    file_with(ring, version, Value::int(1))
+}
+
+fn file_with(ring: u64, version: u64, value: Value) -> Vec<u8> {
     let mut writer = Writer::new(&Header { ring, ..Header::default() }, 1);
-    writer
-        .write(&[BackupEntry::Key { key: Key::new(b"k"), value: Value::int(1), version, ttl_ms: None }])
-        .unwrap();
+    writer.write(&[BackupEntry::Key { key: Key::new(b"k"), value, version, ttl_ms: None }]).unwrap();
     writer.finish().concat()
 }
 
@@ -149,6 +151,9 @@ fn a_requested_backup_relies_on_no_file_that_it_has_not_read() {
 #[test]
 fn thinning_spares_other_rings_and_what_it_cannot_decrypt() {
     let (mut f, [lost, retired, current]) = (Fixture::new(), [(); 3].map(|()| new_key()));
+    // The header of age has a random length. In a tiny file, that could look like a loss of data, whose backup would stay.
+    let padding: Vec<u8> = (0..1000_u16).flat_map(u16::to_le_bytes).collect();
+    let file = |ring, version| file_with(ring, version, Value::bytes(&padding));
     for sequence in 1..=18 {
         let keys = match sequence {
             1..=4 => vec![],
