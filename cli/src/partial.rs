@@ -20,6 +20,8 @@ const NAMED_MAX: usize = 32;
 pub(crate) struct Missing {
     partitions: Vec<u32>,
     pub(crate) collections: Vec<String>,
+    /// Whether the list of collections was incomplete, although all partitions have answered for the plain keys.
+    pub(crate) has_unlisted_collections: bool,
     undecided_keys: Vec<String>,
     undecided_transactions: u64,
 }
@@ -52,7 +54,7 @@ impl Missing {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.partitions.is_empty() && self.collections.is_empty()
+        self.partitions.is_empty() && self.collections.is_empty() && !self.has_unlisted_collections
     }
 
     /// Adds the collections that a replica still knows, but that have no leader.
@@ -65,7 +67,13 @@ impl Missing {
 
     /// One sentence for each kind of thing that is missing.
     pub(crate) fn sentences(&self) -> Vec<String> {
-        let Missing { partitions, collections, undecided_keys, undecided_transactions } = self;
+        let Missing {
+            partitions,
+            collections,
+            has_unlisted_collections,
+            undecided_keys,
+            undecided_transactions,
+        } = self;
         let numbers = listed(partitions.iter().map(u32::to_string));
         let all = [
             (!partitions.is_empty()).then(|| {
@@ -76,6 +84,9 @@ impl Missing {
             }),
             (!collections.is_empty())
                 .then(|| format!("at least these collections are missing: {}", quoted(collections))),
+            has_unlisted_collections.then(|| {
+                "incomplete: a member did not list its collections, so some may be missing".to_owned()
+            }),
             (!undecided_keys.is_empty()).then(|| {
                 format!(
                     "these keys are missing, because the outcome of their transaction is unknown: {}",

@@ -253,9 +253,7 @@ impl Export {
         }
         counts.missing = Missing::of_listing(&pages);
         let all = client.list_collections().await.map_err(diagnose)?;
-        if !all.is_whole && counts.missing.is_empty() {
-            counts.warnings.push(COLLECTIONS_INCOMPLETE.to_owned());
-        }
+        counts.missing.has_unlisted_collections = !all.is_whole && counts.missing.is_empty();
         for collection in all.collections {
             // Waiting for each collection that has no leader would take a deadline.
             if collection.leader_id.is_empty() && pages.partitions_missing > 0 {
