@@ -72,7 +72,11 @@ impl PendingOperation {
         );
         let waits_behind_replies =
             || ctx.target_members(self.partition).iter().any(|member| ctx.links.is_reply_arriving(member.id));
-        if self.unanswered.is_empty() && self.is_overloaded || is_reading && waits_behind_replies() {
+        // While a leader checks a long comparison, it refuses the repetitions and leaves the first attempt unanswered.
+        let is_comparing = matches!(self.operation, GatewayOp::Query(_, Query::Txn(_)));
+        if (self.unanswered.is_empty() || is_comparing) && self.is_overloaded
+            || is_reading && waits_behind_replies()
+        {
             OperationResult::Rejected(Rejection::Overloaded)
         } else if self.unanswered.is_empty() || is_reading {
             OperationResult::Unavailable(waited)

@@ -108,7 +108,9 @@ impl Replicas {
         let (size_bytes, mut work_bytes) = cost_bytes(p, &op);
         if is_comparing {
             work_bytes = ctx.config.slice_work_bytes;
-        } else if is_overloaded(ctx, p, &op, size_bytes, work_bytes) {
+        } else if is_overloaded(ctx, p, &op, size_bytes, work_bytes)
+            || is_long && compares::is_too_large(ctx, &mut op)
+        {
             return caller.respond(ctx, overloaded);
         }
         if is_comparing || arrived.is_none() && self.backlog.is_paused(&ctx.config, work_bytes) {

@@ -34,10 +34,17 @@ pub(super) fn is_long(ctx: &Context, p: &Partition, op: &mut PartitionOp) -> boo
     let Some((name, txn)) = txn_of(op).filter(|_| ctx.ring_has(Capability::CompareNotes)) else {
         return false;
     };
-    let notes_bytes = || txn.scanning_compares().saturating_mul(NOTE_BYTES + ctx.config.key_bytes_max);
+    // A note has the start of its range, until its comparison has run. It then has a key only if that violates the comparison.
+    let notes_bytes = || txn.size_bytes() + txn.scanning_compares() * NOTE_BYTES + ctx.config.key_bytes_max;
     txn.has_notes()
         || p.records.collections().get(name).compare_work_bytes(txn) > ctx.config.slice_work_bytes
             && name.as_bytes().len() + txn.size_bytes() + notes_bytes() <= ctx.config.payload_bytes_max()
+}
+
+/// Whether the notes have made an attempt too large for a message. That takes hundreds of violations by the longest keys.
+pub(super) fn is_too_large(ctx: &Context, op: &mut PartitionOp) -> bool {
+    txn_of(op)
+        .is_some_and(|(name, txn)| name.as_bytes().len() + txn.size_bytes() > ctx.config.payload_bytes_max())
 }
 
 /// Continues the comparisons, unless the node pauses such work. Returns whether they are complete.

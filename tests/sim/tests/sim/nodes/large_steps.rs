@@ -168,3 +168,25 @@ fn a_long_comparison_runs_in_slices_and_sees_the_writes_between_them() {
     h.advance_ms(300);
     assert!(ids.into_iter().any(|id| matches!(h.take(id), Some(Some(Reply::Edited(_))))));
 }
+
+#[test]
+fn a_thousand_comparisons_run_in_slices_and_are_an_overload_if_they_miss_the_deadline() {
+    let mut h =
+        Hosts::with(1, Config { partitions: 1, slice_work_bytes: 1024, ..Config::default() }).formed(3);
+    edit(&mut h, CollectionEdit::Grant { lease: LEASE, ttl_s: 3600 });
+    let target = CompareOperand::Value(Value::string("v"));
+    let compare = Compare { span: KeyRange::all(), relation: Relation::Equal, target };
+    let request = |count| {
+        let txn = Txn { compares: vec![compare.clone(); count], ..Txn::default() };
+        Request::Edit { collection: collection(), edit: CollectionEdit::Txn(txn) }
+    };
+    put(&mut h, 0..4, "v");
+    let id = h.submit(2, request(1000));
+    h.advance_ms(20);
+    assert_eq!(h.take(id), None, "the comparisons have run in one step");
+    assert!(matches!(h.reply(id), Some(Reply::Edited(edited)) if edited.is_ok()));
+
+    put(&mut h, 0..10_000, "v");
+    let reply = h.call(2, request(50));
+    assert!(format!("{reply:?}").contains("Overloaded"), "{reply:?}");
+}
