@@ -42,7 +42,8 @@ type ExecuteRequest struct {
 	// operations. In JSON, it may also be a UUID.
 	CommitId []byte `protobuf:"bytes,4,opt,name=commit_id,json=commitId,proto3" json:"commit_id,omitempty"`
 	// How often this transaction has been retried after ABORTED. If at least 1, its
-	// reads wait for transactions that are about to write their keys.
+	// reads wait for transactions that are about to write their keys, and reserve
+	// the keys for a short time.
 	Conflicts uint32 `protobuf:"varint,5,opt,name=conflicts,proto3" json:"conflicts,omitempty"`
 	// Whether a call with this commit_id was sent before, to any node. With this
 	// flag a repetition is safe however late it is, and an error says that nothing

@@ -11212,7 +11212,8 @@ pub struct ExecuteRequest {
     #[prost(bytes = "bytes", tag = "4")]
     pub commit_id: ::prost::bytes::Bytes,
     /// How often this transaction has been retried after ABORTED. If at least 1, its
-    /// reads wait for transactions that are about to write their keys.
+    /// reads wait for transactions that are about to write their keys, and reserve
+    /// the keys for a short time.
     #[prost(uint32, tag = "5")]
     pub conflicts: u32,
     /// Whether a call with this commit_id was sent before, to any node. With this
@@ -11264,7 +11265,7 @@ pub mod transactions_client {
     /// appears to run alone, at one point between its first request and its last
     /// response.
     ///
-    /// Concurrency control is optimistic, and the server keeps no state between
+    /// Concurrency control is optimistic, and the server needs no state between
     /// calls. The client carries the transaction's log, any node accepts any log,
     /// and an abandoned transaction needs no rollback. Reads before the commit may
     /// see an inconsistent state; such a transaction does not commit.
@@ -11418,7 +11419,7 @@ pub mod transactions_server {
     /// appears to run alone, at one point between its first request and its last
     /// response.
     ///
-    /// Concurrency control is optimistic, and the server keeps no state between
+    /// Concurrency control is optimistic, and the server needs no state between
     /// calls. The client carries the transaction's log, any node accepts any log,
     /// and an abandoned transaction needs no rollback. Reads before the commit may
     /// see an inconsistent state; such a transaction does not commit.
