@@ -49,7 +49,7 @@ use messages::trace::Trace;
 use messages::verify::Provenance;
 use paxos::{Index, Outbox, Replica};
 use proposals::Proposals;
-pub(crate) use query::{lease_page, summary};
+pub(crate) use query::summary;
 pub(crate) use quota::SERVICE_REGISTRY;
 use reads::{PendingRead, ReadTarget};
 use reservations::Reservations;

@@ -346,8 +346,7 @@ fn is_heard_since_deaths(ctx: &Context, present: &[NodeRef], id: NodeId) -> bool
 fn targets_with_absent(ctx: &Context, id: PartitionId, present: &[NodeRef]) -> Vec<NodeRef> {
     let mut targets = ctx.target_members(id);
     let may_return = |n: &&NodeRef| {
-        ctx.members.get(n.id).is_some_and(Member::is_absent)
-            || is_leaving(ctx, n.id) && n.id.is_durable() && ctx.member(n.id).avoids_leading
+        ctx.members.get(n.id).is_some_and(Member::is_absent) || is_leaving(ctx, n.id) && ctx.is_stopping(n.id)
     };
     for node in present.iter().filter(may_return) {
         if targets.len() < ctx.copies() && targets.iter().all(|t| t.id != node.id) {

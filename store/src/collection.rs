@@ -21,6 +21,7 @@ mod history;
 mod incoming;
 mod item;
 mod lease;
+mod lease_pages;
 mod leases;
 mod purge;
 mod query;
@@ -44,6 +45,8 @@ pub use history::{KeyVersion, VersionRef};
 pub(crate) use incoming::IncomingCollection;
 pub use item::{CollectionItem, KeyEvent, KeyRange, LeaseId, RangeEnd, RevisionEvents};
 pub use lease::Lease;
+use lease_pages::EndedLeases;
+pub use lease_pages::LEASE_PAGE_LEN;
 pub use query::{OrderBy, PageBudget, Projection, RangeOrder, RangePage, RangeQuery, RangeResult};
 pub use snapshot::{CollectionMetadata, KeyHistoryChunk};
 pub use txn::{KEYS_MAX, Op, Put, RESULT_BYTES_MAX, Txn, TxnOpResult, TxnResult};
@@ -205,6 +208,7 @@ pub struct Collection {
     histories: Histories,
     changes: RevisionLog,
     leases: BTreeMap<LeaseId, Lease>,
+    ended_leases: EndedLeases,
     /// The keys whose last stored version has a lease.
     attachments: BTreeSet<(LeaseId, Key)>,
     revision: Index,
@@ -281,6 +285,7 @@ impl Collection {
         COLLECTION_BYTES
             + self.histories.rounding_bytes()
             + LEASE_OVERHEAD_BYTES * self.leases.len()
+            + EndedLeases::bytes_max(self.leases.len())
             + ATTACHMENT_BYTES * self.attachments.len()
             + if self.leases.is_empty() { 0 } else { LEASE_ROOTS_BYTES }
     }

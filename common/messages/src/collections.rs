@@ -10,9 +10,6 @@ use store::collection::{
 };
 use store::{Key, LeaseId};
 
-/// The length of a full page of leases, or of the keys of one.
-pub const LEASE_PAGE_LEN: usize = 8192;
-
 /// A query of a collection, normally served by the leader of its partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Query {
@@ -40,10 +37,12 @@ pub enum Query {
     Versions(Key, Index, PageBudget),
     /// A transaction that only reads. Needs feature level 5.
     Txn(Box<Txn>),
-    /// One page of [`Query::Leases`]. Below protocol 7 it is sent as that query.
-    LeasesAfter(Option<LeaseId>),
-    /// Like [`Query::Lease`], with one page of its keys. Below protocol 7 it is sent as that query.
-    LeaseKeysAfter(LeaseId, Option<Key>),
+    /// One page of [`Query::Leases`]. Below protocol 7 it is sent as that query. Later pages name the `index` of the first,
+    /// and the last lease so far.
+    LeasesAfter(Option<(Index, LeaseId)>),
+    /// Like [`Query::Lease`], with one page of its keys. Below protocol 7 it is sent as that query. Later pages name the revision
+    /// of the first, and the last key so far.
+    LeaseKeysAfter(LeaseId, Option<(Index, Key)>),
 }
 
 impl Query {
@@ -82,6 +81,22 @@ pub enum QueryData {
     Versions(VersionPage),
     /// To [`Query::Txn`].
     Txn(TxnResult),
+    /// To [`Query::LeasesAfter`].
+    LeasePage {
+        /// The version of the last log entry that the replica has applied.
+        index: Index,
+        /// The number of leases after that entry.
+        total: u64,
+        /// The page.
+        leases: Vec<LeaseId>,
+    },
+    /// To [`Query::LeaseKeysAfter`], if the lease exists.
+    LeaseKeyPage {
+        /// The current number of its keys.
+        total: u64,
+        /// The lease, with one page of keys.
+        view: LeaseView,
+    },
 }
 
 impl QueryResult {
@@ -90,9 +105,10 @@ impl QueryResult {
         match &self.data {
             QueryData::Page(page) => page.items.iter().map(CollectionItem::size_bytes).sum(),
             QueryData::Changes { revisions, .. } => revisions.iter().map(RevisionEvents::size_bytes).sum(),
-            QueryData::Leases(leases) => 8 * leases.len(),
-            QueryData::Lease(lease) => {
-                lease.iter().flat_map(|l| &l.keys).map(|k| 8 + k.as_bytes().len()).sum()
+            QueryData::Leases(leases) | QueryData::LeasePage { leases, .. } => 8 * leases.len(),
+            QueryData::Lease(None) => 0,
+            QueryData::Lease(Some(view)) | QueryData::LeaseKeyPage { view, .. } => {
+                view.keys.iter().map(|k| 8 + k.as_bytes().len()).sum()
             }
             QueryData::Renewed(leases) => 16 * leases.len(),
             QueryData::Txn(result) => result.size_bytes(),

@@ -126,6 +126,8 @@ pub enum Capability {
     CompareNotes,
     /// Leases and their keys are listed in pages.
     LeasePages,
+    /// A greeting tells a slow disk from a stop.
+    SlowDiskGreetings,
 }
 
 /// What a capability depends on.
@@ -162,6 +164,7 @@ impl Capability {
             | Self::ReverseListings
             | Self::Witnesses
             | Self::DiskChecks
+            | Self::SlowDiskGreetings
             | Self::LeasePages => Need::Protocol(Protocol::V7),
 
             Self::DurableNodes | Self::BalancedPlacement | Self::Patches | Self::Backups => {

@@ -16,6 +16,17 @@ pub struct BootMark {
     pub batch: u64,
 }
 
+/// Whether a member is willing to lead, or why it is not. The first two encode like the flag of protocols 3 to 6.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Willingness {
+    /// It is willing.
+    Willing,
+    /// Its process is about to exit. Below protocol 7, this also stands for a faulty disk.
+    Stopping,
+    /// It keeps running, but its disk has stalled recently.
+    SlowDisk,
+}
+
 /// The sender's state, and what it knows about the receiver. Part of peer protocol 3.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Greeting {
@@ -30,10 +41,10 @@ pub struct Greeting {
     /// Its boot, and its last synced batch.
     pub mark: BootMark,
     /// Whether it is stopping or has a stalled disk.
-    pub avoids_leading: bool,
+    pub willingness: Willingness,
     /// The nodes that have left or were removed.
     pub retired: Vec<NodeId>,
-    /// Incremented whenever the level, `avoids_leading` or `retired` changes.
+    /// Incremented whenever the level, `willingness` or `retired` changes.
     pub revision: u64,
     /// Whether the sender has found that the receiver's `remembered` mark is in its history.
     pub is_verified: bool,

@@ -27,7 +27,7 @@ pub enum StaleTarget {
     /// Plain keys with their TTLs. Needs protocol 4.
     Keys(KeyQuery),
     /// One page of `Leases`. Below protocol 7 it is sent as that target.
-    LeasesAfter(Key, Option<LeaseId>),
+    LeasesAfter(Key, Option<(Index, LeaseId)>),
 }
 
 impl StaleTarget {

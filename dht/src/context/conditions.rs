@@ -6,6 +6,7 @@
 
 use super::Context;
 use messages::api::{Degradation, Event};
+use messages::greeting::Willingness;
 use paxos::Replica;
 use ring::backoff::Backoff;
 use ring::hold_down::HoldDown;
@@ -70,13 +71,24 @@ impl Context {
             is_proved_dead: self.process.is_dead(id),
             avoids_leading: match is_me {
                 true => self.peers.is_stopping || self.peers.has_slow_disk,
-                false => id.is_durable() && self.peers.report(id).is_some_and(|r| r.avoids_leading),
+                false => {
+                    id.is_durable()
+                        && self.peers.report(id).is_some_and(|r| r.willingness != Willingness::Willing)
+                }
             },
             is_catching_up: self.ranking.is_in_force && fitness.is_some_and(|f| !f.is_caught_up),
             has_restarted: self.ranking.restarts.values().any(|(node, delay)| *node == id && delay.holds),
             is_degraded: self.ranking.degraded.iter().any(|(node, _)| node.id == id),
             outranked: self.ranking.outranked.get(&id).copied(),
         }
+    }
+
+    /// Whether a durable member's process is about to exit.
+    pub(crate) fn is_stopping(&self, id: NodeId) -> bool {
+        if id == self.me.id {
+            return self.peers.is_stopping;
+        }
+        id.is_durable() && self.peers.report(id).is_some_and(|r| r.willingness == Willingness::Stopping)
     }
 
     /// The conditions of a partition's members.

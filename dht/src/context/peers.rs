@@ -2,7 +2,7 @@
 //! `membership::greetings` has the protocol.
 
 use messages::compat::{Capability, Level, Protocol};
-use messages::greeting::BootMark;
+use messages::greeting::{BootMark, Willingness};
 use ring::{NodeId, NodeRef, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ pub(crate) struct PeerReport {
     pub(crate) revision: u64,
     pub(crate) version: String,
     pub(crate) feature_level_max: Level,
-    pub(crate) avoids_leading: bool,
+    pub(crate) willingness: Willingness,
     /// Whether this boot of the member began before this node's last shutdown.
     pub(crate) has_kept_running: bool,
 }

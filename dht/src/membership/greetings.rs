@@ -16,7 +16,7 @@ use crate::context::timing::Timing;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::compat::{Capability, Level};
-use messages::greeting::Greeting;
+use messages::greeting::{Greeting, Willingness};
 use messages::{Event, Message};
 use ring::members::Gossip;
 use ring::{NodeId, NodeRef, Time};
@@ -116,6 +116,17 @@ pub(crate) fn is_displaced(ctx: &Context, node: NodeRef) -> bool {
     node.id.is_durable() && ctx.members.get(node.id).is_some_and(|m| m.info.node.addr != node.addr)
 }
 
+fn willingness(ctx: &Context, receiver: NodeId) -> Willingness {
+    // An older protocol has no other way to say that the disk is full.
+    if ctx.peers.is_stopping || ctx.disk.is_full() && !ctx.peer_has(receiver, Capability::HealthReports) {
+        Willingness::Stopping
+    } else if ctx.peers.has_slow_disk {
+        Willingness::SlowDisk
+    } else {
+        Willingness::Willing
+    }
+}
+
 fn greet(ctx: &mut Context, to: NodeRef) {
     let is_settled = ctx.peers.is_up_to_date(to.id) && !is_displaced(ctx, to);
     let wants_reply = !is_settled && !ctx.peers.retired.contains(&to.id);
@@ -132,9 +143,7 @@ fn greet(ctx: &mut Context, to: NodeRef) {
         feature_level: ctx.peers.feature_level,
         feature_level_max: ctx.config.feature_level_max(),
         mark: ctx.boots.current(),
-        // An older protocol has no other way to say that the disk is full.
-        avoids_leading: ctx.member(ctx.me.id).avoids_leading
-            || ctx.disk.is_full() && !ctx.peer_has(to.id, Capability::HealthReports),
+        willingness: willingness(ctx, to.id),
         retired: ctx.peers.retired.iter().copied().collect(),
         revision: ctx.peers.revision,
     };
@@ -185,7 +194,7 @@ pub(crate) fn on_greeting(ctx: &mut Context, replicas: &mut Replicas, from: Node
 
 /// Records a member's state. Returns whether this is the first report from a boot that followed a restart.
 fn apply_report(ctx: &mut Context, replicas: &mut Replicas, greeting: Greeting) -> bool {
-    let Greeting { info, version, feature_level_max, mark, avoids_leading, revision, .. } = greeting;
+    let Greeting { info, version, feature_level_max, mark, willingness, revision, .. } = greeting;
     let from = info.node;
     if ctx.peers.report(from.id).is_none_or(|r| r.token != mark.token) {
         // To be verified in this boot, it must have received a greeting.
@@ -203,7 +212,7 @@ fn apply_report(ctx: &mut Context, replicas: &mut Replicas, greeting: Greeting) 
         revision,
         version,
         feature_level_max,
-        avoids_leading,
+        willingness,
         has_kept_running,
     };
     let before = peer.report.replace(report);
@@ -217,7 +226,7 @@ fn apply_report(ctx: &mut Context, replicas: &mut Replicas, greeting: Greeting) 
         // It may have been back before it was suspected, and it no longer leads anything.
         replicas.on_node_lost(ctx, from.id);
     }
-    if is_new_boot || before.is_some_and(|b| b.avoids_leading) != avoids_leading {
+    if is_new_boot || before.map_or(Willingness::Willing, |b| b.willingness) != willingness {
         ctx.recheck_placement();
     }
     is_new_boot

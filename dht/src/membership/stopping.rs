@@ -5,7 +5,7 @@
 //! this node are replaced. A ring can therefore be scaled down by stopping nodes.
 //!
 //! Invariants:
-//! 1. A stop ends after [`PATIENCE`], unless a partition needs this node and the handover makes progress.
+//! 1. A stop ends after [`PATIENCE`], unless a partition needs this node and the handover makes progress or waits for a disk.
 //! 2. It ends within `stop_timeout`, and at once when it is requested a second time.
 //! 3. A memory-only node that gives up announces that it has left. A durable node never does.
 //! 4. Memory-only members of a partition give up one after another, so that it can drop each of them and keep its quorum.
@@ -21,7 +21,7 @@ use crate::partition::Partition;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::{Phase, Reply, RequestId};
-use ring::members::{MemberState, Vote};
+use ring::members::{Impairment, MemberState, Vote};
 use ring::{PartitionId, Time};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -40,7 +40,7 @@ const TURNS_TIME_MAX: Duration = Duration::from_secs(10);
 pub(crate) struct Stopping {
     requests: Vec<RequestId>,
     since: Time,
-    /// When a replica was last seen to move.
+    /// When a replica was last seen to move, or a disk to stall.
     progress_at: Time,
     /// The number of replicas and the sum of their memberships' indexes, which change with each step of a handover.
     memberships: (usize, u64),
@@ -90,7 +90,9 @@ impl Stopping {
         }
         let indexes = replicas.iter().map(|p| p.log.members().index).fold(0, u64::wrapping_add);
         let memberships = (replicas.iter().count(), indexes);
-        if core::mem::replace(&mut self.memberships, memberships) != memberships {
+        // A handover can itself stall a disk, and continues when that recovers.
+        let awaits_disk = ctx.live_members().any(|m| ctx.impairment(m) == Some(Impairment::DiskStalled));
+        if core::mem::replace(&mut self.memberships, memberships) != memberships || awaits_disk {
             self.progress_at = ctx.now;
         }
         let unfinished = if ctx.me.id.is_durable() {
@@ -199,13 +201,7 @@ impl Stopping {
 }
 
 /// Whether enough durable members stay to hold all copies.
-///
-/// A member that avoids leading is stopping, or its disk has stalled, as it may under a handover. Once a handover is under way,
-/// such a member counts for as long as it does not say that it is leaving.
 fn has_durable_takers(ctx: &Context) -> bool {
-    let durable = ctx.members.in_ring().filter(|m| m.node.id.is_durable());
-    let is_draining = durable.clone().any(|m| m.state == MemberState::Leaving);
-    let others = durable.filter(|m| m.state == MemberState::Alive && m.node.id != ctx.me.id);
-    let willing = others.clone().filter(|m| !ctx.member(m.node.id).avoids_leading).count();
-    willing >= ctx.copies() || is_draining && others.count() >= ctx.copies()
+    let alive = ctx.members.in_ring().filter(|m| m.state == MemberState::Alive).map(|m| m.node.id);
+    alive.filter(|id| id.is_durable() && !ctx.is_stopping(*id)).count() >= ctx.copies()
 }

@@ -4,17 +4,17 @@
 
 use super::{AttemptEffect, Caller, Partition, ReadTarget};
 use crate::context::Context;
-use messages::collections::{CollectionSummary, LEASE_PAGE_LEN, LeaseView, Query, QueryData, QueryResult};
+use messages::collections::{CollectionSummary, LeaseView, Query, QueryData, QueryResult};
 use messages::message::{AttemptResult, Rejection};
 use ring::{NodeRef, to_u64};
-use store::collection::{KeyRange, PageBudget, RangeEnd};
-use store::{Key, LeaseId, StoreError};
+use store::collection::{KeyRange, LEASE_PAGE_LEN, PageBudget, RangeEnd};
+use store::{Index, Key, LeaseId, StoreError};
 
 /// The keys of a lease that a query asks for. Those with a prefix are skipped in one step.
 fn selected_keys(collection: &store::Collection, lease: LeaseId, query: &Query) -> Vec<Key> {
     if let Query::LeaseKeysAfter(_, after) = query {
-        let keys = collection.lease_keys(lease, after.clone().unwrap_or_else(|| Key::new(b"")));
-        return keys.skip_while(|key| Some(*key) == after.as_ref()).take(LEASE_PAGE_LEN).cloned().collect();
+        let revision = after.as_ref().map_or(collection.revision(), |(revision, _)| *revision);
+        return collection.lease_keys_at(lease, revision, after.as_ref().map(|(_, key)| key));
     }
     let mut keys = collection.lease_keys(lease, Key::new(b""));
     let Query::LeaseOutside(_, prefixes) = query else { return keys.cloned().collect() };
@@ -28,12 +28,19 @@ fn selected_keys(collection: &store::Collection, lease: LeaseId, query: &Query) 
     first.into_iter().cloned().collect()
 }
 
-/// One page of a collection's leases.
-pub(crate) fn lease_page(collection: &store::Collection, after: Option<LeaseId>) -> QueryData {
-    QueryData::Leases(collection.leases_after(after).take(LEASE_PAGE_LEN).map(|(id, _)| id).collect())
-}
-
 impl Partition {
+    /// One page of a collection's leases. It is empty if this replica is behind the one that sent the first page.
+    pub(crate) fn lease_page(&self, name: &Key, after: Option<(Index, LeaseId)>) -> QueryData {
+        let (collection, index) =
+            (self.records.collections().get(name), self.records.version_at(self.log.chosen()));
+        let leases = match after {
+            None => collection.leases_after(None).take(LEASE_PAGE_LEN).map(|(id, _)| id).collect(),
+            Some((first, last)) if first <= index => collection.leases_at(first, Some(last)),
+            Some(_) => Vec::new(),
+        };
+        QueryData::LeasePage { index, total: to_u64(collection.lease_count()), leases }
+    }
+
     /// Handles a query of a collection. A watch query without changes to report is parked.
     pub(super) fn handle_query(
         &mut self,
@@ -106,16 +113,22 @@ impl Partition {
                 return self.answer_watch(ctx, caller, name, *after, *include_previous);
             }
             Query::Txn(txn) => collection.read_txn(txn).map(QueryData::Txn),
-            Query::LeasesAfter(after) => Ok(lease_page(&collection, *after)),
+            Query::LeasesAfter(after) => Ok(self.lease_page(&name, *after)),
             Query::Leases => Ok(QueryData::Leases(collection.leases().map(|(id, _)| id).collect())),
             Query::Summary => Ok(QueryData::Summary(Box::new(summary(&name, &collection, Some(ctx.me))))),
             Query::Lease(id) | Query::LeaseOutside(id, _) | Query::LeaseKeysAfter(id, _) => {
                 let lease = collection.lease(*id).zip(self.lease_remaining(ctx, &name, *id));
-                Ok(QueryData::Lease(lease.map(|(lease, left)| LeaseView {
+                let view = lease.map(|(lease, left)| LeaseView {
                     ttl_s: lease.ttl_s,
                     remaining_ms: u64::try_from(left.as_millis()).unwrap_or(u64::MAX),
                     keys: selected_keys(&collection, *id, &query),
-                })))
+                });
+                Ok(match view {
+                    Some(view) if matches!(query, Query::LeaseKeysAfter(..)) => {
+                        QueryData::LeaseKeyPage { total: to_u64(collection.lease_key_count(*id)), view }
+                    }
+                    view => QueryData::Lease(view),
+                })
             }
             Query::Renew(ids) => Ok(QueryData::Renewed(
                 ids.iter().map(|id| (*id, collection.lease(*id).map(|l| l.ttl_s))).collect(),

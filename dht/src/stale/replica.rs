@@ -4,7 +4,7 @@
 //! replica that has never seen a leader do not. Damaged replicas and incomplete snapshots are not in [`Replicas::get`].
 
 use crate::context::Context;
-use crate::partition::{Partition, lease_page};
+use crate::partition::Partition;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::collections::{QueryData, QueryResult};
@@ -69,7 +69,7 @@ fn read(ctx: &Context, replica: &Partition, target: &StaleTarget) -> StaleData {
         }
         StaleTarget::Keys(query) => return StaleData::Keys(replica.query_keys(ctx, query)),
         StaleTarget::Page(_, range, budget) => collection().page(range, *budget).map(QueryData::Page),
-        StaleTarget::LeasesAfter(_, after) => Ok(lease_page(&collection(), *after)),
+        StaleTarget::LeasesAfter(name, after) => Ok(replica.lease_page(name, *after)),
         StaleTarget::Leases(_) => Ok(QueryData::Leases(collection().leases().map(|(id, _)| id).collect())),
     };
     StaleData::Queried(Box::new(data.map(|data| QueryResult { revision: collection().revision(), data })))

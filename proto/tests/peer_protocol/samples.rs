@@ -7,7 +7,7 @@ use messages::balance::{BalanceMessage, PlacementOverride};
 use messages::collections::LegacyListing;
 use messages::collections::{LeaseView, Query, QueryData, QueryResult};
 use messages::compat::Level;
-use messages::greeting::{BootMark, Greeting};
+use messages::greeting::{BootMark, Greeting, Willingness};
 use messages::message::{
     AttemptResult, JoinGrant, JoinRefusal, PartitionOp, Rejection, ReplicaKeyState, ReplicaSummary, RingInfo,
 };
@@ -136,7 +136,7 @@ pub(crate) fn version_3() -> Vec<(String, Message)> {
             feature_level: Level::from_number(8),
             feature_level_max: Level::from_number(9),
             mark: BootMark { boot: 10, token: 11, batch: 12 },
-            avoids_leading: flag == 0,
+            willingness: if flag == 0 { Willingness::Stopping } else { Willingness::Willing },
             retired: vec![NodeId(13), NodeId(14)],
             revision: 15,
             is_verified: flag == 1,

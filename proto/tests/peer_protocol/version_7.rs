@@ -1,7 +1,8 @@
 //! Samples of the messages that version 7 adds.
 
 use messages::Message;
-use messages::collections::{Query, QueryData, QueryResult};
+use messages::collections::{LeaseView, Query, QueryData, QueryResult};
+use messages::greeting::Willingness;
 use messages::keys::KeyQuery;
 use messages::message::{AttemptResult, PartitionOp};
 use messages::stale::StaleTarget;
@@ -80,7 +81,7 @@ fn named_sessions() -> [(&'static str, Message); 2] {
     ]
 }
 
-fn reservations_and_queries() -> [(&'static str, Message); 7] {
+fn reservations_and_queries() -> [(&'static str, Message); 9] {
     let (partition, operation, attempt, key) = (PartitionId(1), 2, 3, || Key::new(b"k"));
     let of =
         |op| Message::Attempt { partition, operation, attempt, waits_for_locks: true, promise_count: 4, op };
@@ -90,21 +91,36 @@ fn reservations_and_queries() -> [(&'static str, Message); 7] {
     let target = CompareOperand::Note(CompareNote { revision: 5, rest: Some(key()) });
     let compares = vec![Compare { span: KeyRange::one(key()), relation: Relation::Equal, target }];
     let data = QueryData::Txn(TxnResult { succeeded: true, results: Vec::new() });
-    let result = AttemptResult::Queried(Box::new(Ok(QueryResult { revision: 5, data })));
-    let target = Box::new(StaleTarget::LeasesAfter(key(), Some(LeaseId(5))));
+    let reply = |data| {
+        let result = AttemptResult::Queried(Box::new(Ok(QueryResult { revision: 5, data })));
+        Message::AttemptReply { operation, attempt, result }
+    };
+    let view = LeaseView { ttl_s: 7, remaining_ms: 8, keys: vec![key()] };
+    let target = Box::new(StaleTarget::LeasesAfter(key(), Some((6, LeaseId(5)))));
     [
         ("reserve", of(PartitionOp::Reserve(ReservingRead { key: key(), value_bytes_max: 5, turn }))),
         ("end-turn", Message::EndTurn { started_us: 6, partitions }),
         ("query-txn", query(Query::Txn(Box::new(Txn { compares, ..Txn::default() })))),
-        ("queried-txn", Message::AttemptReply { operation, attempt, result }),
-        ("leases-after", query(Query::LeasesAfter(Some(LeaseId(5))))),
-        ("lease-keys-after", query(Query::LeaseKeysAfter(LeaseId(5), Some(key())))),
+        ("queried-txn", reply(data)),
+        ("lease-page", reply(QueryData::LeasePage { index: 6, total: 7, leases: vec![LeaseId(8)] })),
+        ("lease-key-page", reply(QueryData::LeaseKeyPage { total: 6, view })),
+        ("leases-after", query(Query::LeasesAfter(Some((6, LeaseId(5)))))),
+        ("lease-keys-after", query(Query::LeaseKeysAfter(LeaseId(5), Some((6, key()))))),
         ("stale-leases-after", Message::StaleRead { read: 2, partition, age_max: None, target }),
     ]
 }
 
+fn slow_disk_greeting() -> Option<(&'static str, Message)> {
+    crate::samples::version_3().into_iter().find_map(|(_, message)| {
+        let Message::Greeting(mut greeting) = message else { return None };
+        greeting.willingness = Willingness::SlowDisk;
+        Some(("slow-disk-greeting", Message::Greeting(greeting)))
+    })
+}
+
 pub(crate) fn all() -> Vec<(String, Message)> {
-    let samples = transactions().into_iter().chain(keys()).chain(named_sessions());
+    let samples =
+        transactions().into_iter().chain(keys()).chain(named_sessions()).chain(slow_disk_greeting());
     let samples =
         samples.chain(crate::witnesses::all()).chain(crate::layouts::all()).chain(reservations_and_queries());
     samples.map(|(label, message)| (label.to_owned(), message)).collect()

@@ -190,6 +190,8 @@ impl Service for GrpcApi {
             | QueryData::Renewed(_)
             | QueryData::Versions(_)
             | QueryData::Txn(_)
+            | QueryData::LeasePage { .. }
+            | QueryData::LeaseKeyPage { .. }
             | QueryData::Summary(_) => {
                 return Err(collection_error(&name, CollectionError::UnexpectedReply).into());
             }

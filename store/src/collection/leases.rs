@@ -62,6 +62,7 @@ impl Collection {
     pub(super) fn revoke_lease(&mut self, index: Index, id: LeaseId, observer: &mut dyn Observer) -> bool {
         let Some(lease) = self.leases.remove(&id) else { return false };
         observer.on_lease_changed(id, Some(&lease));
+        self.record_ended_lease(id, lease.granted, index);
         let mut pending = PendingRevision::new(index, observer);
         if lease.attached.keys <= IMMEDIATE_KEYS_MAX {
             for key in self.lease_keys(id, Key::new(b"")).cloned().collect::<Vec<_>>() {

@@ -3,6 +3,7 @@
 use super::{AttemptResult, Message, PartitionOp, Rejection};
 use crate::collections::{LegacyListing, Query};
 use crate::compat::{Capability, Protocol};
+use crate::greeting::Willingness;
 use crate::stale::StaleTarget;
 use ring::members::MemberInfo;
 
@@ -29,6 +30,11 @@ impl Message {
                 Query::LeasesAfter(_) if lacks(Capability::LeasePages) => *query = Query::Leases,
                 _ => {}
             },
+            Message::Greeting(greeting)
+                if greeting.willingness == Willingness::SlowDisk && lacks(Capability::SlowDiskGreetings) =>
+            {
+                greeting.willingness = Willingness::Stopping;
+            }
             Message::StaleRead { target, .. } if lacks(Capability::LeasePages) => {
                 if let StaleTarget::LeasesAfter(name, _) = &**target {
                     **target = StaleTarget::Leases(name.clone());

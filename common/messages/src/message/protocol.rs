@@ -8,6 +8,7 @@ use crate::balance::BalanceMessage;
 use crate::collections::{Query, QueryData, QueryResult};
 use crate::compat::{Capability, LevelMin, Protocol};
 use crate::find::FindScope;
+use crate::greeting::Willingness;
 use crate::keys::KeyQuery;
 use crate::stale::{StaleAnswer, StaleData, StaleTarget};
 use crate::verify::VerifyMessage;
@@ -85,7 +86,7 @@ impl Wire for Message {
             | Self::ForceRecovery { .. } => Protocol::OLDEST,
             Self::JoinAcceptedAtLevel(grant, ..) => Capability::Profiles.protocol().and(all(&grant.members)),
             Self::JoinAcceptedWithLayout(..) => Capability::Layouts.protocol(),
-            Self::Greeting(greeting) => Capability::Greetings.protocol().and(greeting.info.needs()),
+            Self::Greeting(greeting) => greeting.willingness.needs().and(greeting.info.needs()),
             Self::FreshnessCheck { .. } | Self::FreshnessCheckReply { .. } => {
                 Capability::StaleReads.protocol()
             }
@@ -105,6 +106,15 @@ impl Wire for Message {
             Self::EndTurn { .. } => Capability::Reservations.protocol(),
             Self::TxnProgress(_) => Capability::SharedLocks.protocol(),
             Self::ChangePoll(_) | Self::ChangePollReply(_) => Capability::Documents.protocol(),
+        }
+    }
+}
+
+impl Wire for Willingness {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::Willing | Self::Stopping => Capability::Greetings.protocol(),
+            Self::SlowDisk => Capability::SlowDiskGreetings.protocol(),
         }
     }
 }
@@ -300,6 +310,7 @@ impl Wire for QueryResult {
             | QueryData::Lease(_)
             | QueryData::Renewed(_) => Protocol::OLDEST,
             QueryData::Summary(_) => Capability::CollectionSummaries.protocol(),
+            QueryData::LeasePage { .. } | QueryData::LeaseKeyPage { .. } => Capability::LeasePages.protocol(),
             QueryData::Txn(_) => Capability::ReadOnlyTxns.protocol(),
             QueryData::Versions(_) => Capability::Documents.protocol(),
         }

@@ -11,7 +11,8 @@ use ring::{NodeId, NodeRef};
 
 /// How many of these nodes vote, and are neither leaving nor stopping.
 fn staying_count(ctx: &Context, nodes: &[NodeRef], how: Vote) -> usize {
-    nodes.iter().map(|n| ctx.member(n.id)).filter(|m| m.stays() && m.votes(how) && !m.avoids_leading).count()
+    let running = nodes.iter().filter(|n| !ctx.is_stopping(n.id));
+    running.map(|n| ctx.member(n.id)).filter(|m| m.stays() && m.votes(how)).count()
 }
 
 /// The members of a reconfiguration that may already be decided.

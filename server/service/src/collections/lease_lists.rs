@@ -1,20 +1,55 @@
 //! The list of a collection's leases and that of a lease's keys, assembled from pages.
 //!
-//! Invariant: a list is sorted, and has every item that existed throughout the call. Leases have no history, so its pages
-//! are read at different revisions.
+//! Invariant: a list shows one instant, normally that of its first page. If the replica can no longer reconstruct that instant,
+//! the pages fall short of the length that the first one announced, and the list is read again in one step.
 
 use super::{CollectionError, Collections, RANGE_BYTES_MAX};
-use messages::collections::{LEASE_PAGE_LEN, Query, QueryData, QueryResult};
+use messages::collections::{Query, QueryData, QueryResult};
+use ring::to_u64;
 use runtime::budget::Class;
 use runtime::handle::HandleError;
 use store::{Key, LeaseId, StoreError};
 
-/// Appends a page, and returns the item after which the next one begins. A node below protocol 7 sends the whole list instead.
-fn append<T: Clone + Ord>(all: &mut Vec<T>, mut page: Vec<T>) -> Option<T> {
-    page.retain(|item| Some(item) > all.last());
-    let last = page.last().filter(|_| page.len() == LEASE_PAGE_LEN).cloned();
-    all.append(&mut page);
-    last
+/// The query for the next page of a list that is still incomplete.
+fn next_query(list: &QueryResult, lease: Option<LeaseId>) -> Option<Query> {
+    match (&list.data, lease) {
+        (QueryData::LeasePage { index, total, leases }, None) if to_u64(leases.len()) < *total => {
+            Some(Query::LeasesAfter(Some((*index, *leases.last()?))))
+        }
+        (QueryData::LeaseKeyPage { total, view }, Some(id)) if to_u64(view.keys.len()) < *total => {
+            Some(Query::LeaseKeysAfter(id, Some((list.revision, view.keys.last()?.clone()))))
+        }
+        _ => None,
+    }
+}
+
+/// Appends a page, and returns whether it had any items.
+fn append(list: &mut QueryData, page: QueryData) -> bool {
+    match (list, page) {
+        (QueryData::LeasePage { leases, .. }, QueryData::LeasePage { leases: more, .. })
+            if !more.is_empty() =>
+        {
+            leases.extend(more);
+        }
+        (QueryData::LeaseKeyPage { view, .. }, QueryData::LeaseKeyPage { view: more, .. })
+            if !more.keys.is_empty() =>
+        {
+            view.keys.extend(more.keys);
+        }
+        _ => return false,
+    }
+    true
+}
+
+/// The whole list, unless items are missing. A node below protocol 7 sends it in place of the first page.
+fn complete(list: QueryData) -> Option<QueryData> {
+    if let QueryData::LeasePage { total, leases, .. } = list {
+        (to_u64(leases.len()) == total).then_some(QueryData::Leases(leases))
+    } else if let QueryData::LeaseKeyPage { total, view } = list {
+        (to_u64(view.keys.len()) == total).then_some(QueryData::Lease(Some(view)))
+    } else {
+        Some(list)
+    }
 }
 
 impl Collections {
@@ -24,31 +59,23 @@ impl Collections {
         collection: &Key,
         lease: Option<LeaseId>,
     ) -> Result<QueryResult, CollectionError> {
-        let mut query = lease.map_or(Query::LeasesAfter(None), |id| Query::LeaseKeysAfter(id, None));
-        let (mut ids, mut keys, mut bytes) = (Vec::new(), Vec::new(), 0);
-        let mut grant = self.account().grant(Class::Responses);
-        loop {
-            let mut result = self.query_once(collection, query).await?;
-            bytes += result.size_bytes();
-            query = if let QueryData::Leases(page) = &mut result.data {
-                let Some(last) = append(&mut ids, core::mem::take(page)) else {
-                    *page = ids;
-                    return Ok(result);
-                };
-                Query::LeasesAfter(Some(last))
-            } else if let (QueryData::Lease(Some(view)), Some(id)) = (&mut result.data, lease) {
-                let Some(last) = append(&mut keys, core::mem::take(&mut view.keys)) else {
-                    view.keys = keys;
-                    return Ok(result);
-                };
-                Query::LeaseKeysAfter(id, Some(last))
-            } else {
-                return Ok(result);
-            };
+        let first = lease.map_or(Query::LeasesAfter(None), |id| Query::LeaseKeysAfter(id, None));
+        let mut list = self.query_once(collection, first).await?;
+        let (mut bytes, mut grant) = (list.size_bytes(), self.account().grant(Class::Responses));
+        while let Some(query) = next_query(&list, lease) {
             if bytes > RANGE_BYTES_MAX {
                 return Err(StoreError::TooLarge.into());
             }
             grant.resize(bytes).map_err(HandleError::over_budget)?;
+            let page = self.query_once(collection, query).await?;
+            bytes += page.size_bytes();
+            if !append(&mut list.data, page.data) {
+                break;
+            }
+        }
+        match complete(list.data) {
+            Some(data) => Ok(QueryResult { revision: list.revision, data }),
+            None => self.query_once(collection, lease.map_or(Query::Leases, Query::Lease)).await,
         }
     }
 }
@@ -58,12 +85,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_whole_list_of_an_older_node_ends_the_paging_without_duplicates() {
-        for len in [LEASE_PAGE_LEN, LEASE_PAGE_LEN + 5] {
-            let mut all = Vec::new();
-            assert_eq!(append(&mut all, (0..LEASE_PAGE_LEN).collect()), Some(LEASE_PAGE_LEN - 1));
-            assert_eq!(append(&mut all, (0..len).collect()), None);
-            assert!(all.into_iter().eq(0..len));
-        }
+    fn a_list_is_complete_only_with_the_length_that_its_first_page_announced() {
+        let ids = |ids: &[i64]| ids.iter().copied().map(LeaseId).collect();
+        let page = |total, leases| QueryData::LeasePage { index: 9, total, leases };
+        let mut list = QueryResult { revision: 1, data: page(3, ids(&[1, 2])) };
+        assert_eq!(next_query(&list, None), Some(Query::LeasesAfter(Some((9, LeaseId(2))))));
+        assert!(!append(&mut list.data, page(2, Vec::new())));
+        assert!(!append(&mut list.data, QueryData::Leases(ids(&[1]))));
+        assert_eq!(complete(list.data.clone()), None);
+
+        assert!(append(&mut list.data, page(7, ids(&[3]))));
+        assert_eq!(next_query(&list, None), None);
+        assert_eq!(complete(list.data), Some(QueryData::Leases(ids(&[1, 2, 3]))));
     }
 }

@@ -42,6 +42,7 @@ pub fn query_request(collection: Key, query: Query, staleness: Option<Staleness>
         (Query::Page(range, budget), Some(staleness)) => {
             (StaleTarget::Page(collection, range, budget), staleness)
         }
+        (Query::Leases, Some(staleness)) => (StaleTarget::Leases(collection), staleness),
         (Query::LeasesAfter(after), Some(staleness)) => {
             (StaleTarget::LeasesAfter(collection, after), staleness)
         }

@@ -170,6 +170,7 @@ impl Run {
         assert!(c.leases().map(|(id, _)| id).eq(self.model.leases.iter().copied()));
         for lease in (1..=3).map(LeaseId) {
             let expected = self.model.state.values().filter(|item| item.lease == lease).map(|item| &item.key);
+            assert_eq!(c.lease_key_count(lease), expected.clone().count());
             assert!(c.lease_keys(lease, key("")).eq(expected));
         }
         let earlier =

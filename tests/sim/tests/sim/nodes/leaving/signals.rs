@@ -79,6 +79,26 @@ fn durable_nodes_do_not_take_the_stalled_disks_of_the_others_for_a_stop_of_the_w
     h.time_to_read(1, &keys);
 }
 
+#[test]
+#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+fn durable_nodes_hand_over_to_members_whose_disks_stalled_before_the_signal() {
+    for (stalled, stall_ms) in [(1..=3, 0), (1..=3, 12_000), (1..=6, 12_000)] {
+        let (mut h, keys) = loaded_ring(Config::default(), true);
+        stalled.clone().for_each(|volume| h.cluster.stall_disk(volume, true));
+        keys.iter().for_each(|key| _ = h.put(4, key));
+        h.until("all three disks have stalled", |h| {
+            (1..=3).all(|host| h.events(host).contains(&Event::DiskStalled(true)))
+        });
+        h.advance_ms(100);
+        (4..=6).for_each(|host| _ = h.submit(host, Request::Stop));
+        h.advance_ms(stall_ms);
+        assert!((4..=6).all(|host| h.is_running(host)), "a node exited during the stall of {stalled:?}");
+        stalled.for_each(|volume| h.cluster.stall_disk(volume, false));
+        h.until("the nodes exit", |h| !(4..=6).any(|host| h.is_running(host)));
+        h.time_to_read(1, &keys);
+    }
+}
+
 /// The time suffices only for the last copies. The other partitions keep their quorums by dropping one member after another.
 #[test]
 #[cfg_attr(not(feature = "gate"), ignore = "slow")]

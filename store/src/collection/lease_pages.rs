@@ -1,0 +1,152 @@
+//! Pages of a collection's leases, and of one lease's keys, as they were at an earlier instant.
+//!
+//! Invariants:
+//! 1. A page is sorted, and has only items that existed at that instant.
+//! 2. A page lacks items if too much has changed since. The reader notices that, because it knows the length of the list.
+
+use super::{Collection, LeaseId};
+use crate::key::Key;
+use crate::record::Index;
+use std::collections::VecDeque;
+
+/// The length of a full page of leases, or of the keys of one.
+pub const LEASE_PAGE_LEN: usize = if cfg!(test) { 4 } else { 8192 };
+/// With fewer leases, a collection keeps no record of those that end.
+const LEASES_MIN: usize = LEASE_PAGE_LEN * 7 / 8;
+/// The most changes that one page searches for keys that have left their lease.
+const CHANGES_MAX: usize = 8 * LEASE_PAGE_LEN;
+
+#[derive(Clone, Debug)]
+struct EndedLease {
+    id: LeaseId,
+    granted: Index,
+    ended: Index,
+}
+
+/// The leases that ended last, while a collection has many. Local, so not in snapshots.
+#[derive(Clone, Debug, Default)]
+pub(super) struct EndedLeases(VecDeque<EndedLease>);
+
+impl EndedLeases {
+    /// The most memory that they take in a collection with this many leases.
+    pub(super) fn bytes_max(leases: usize) -> usize {
+        if leases < LEASES_MIN { 0 } else { LEASE_PAGE_LEN * size_of::<EndedLease>() }
+    }
+}
+
+/// Adds the items that were removed meanwhile to a page of those that are left.
+fn merge<T: Ord + Clone>(
+    mut page: Vec<T>,
+    after: Option<T>,
+    candidates: impl Iterator<Item = T>,
+    has_existed: impl Fn(&T) -> bool,
+) -> Vec<T> {
+    let last = page.get(LEASE_PAGE_LEN - 1).cloned();
+    let is_within = |item: &T| Some(item) > after.as_ref() && last.as_ref().is_none_or(|last| item < last);
+    page.extend(candidates.filter(|item| is_within(item) && has_existed(item)));
+    page.sort_unstable();
+    page.dedup();
+    page.truncate(LEASE_PAGE_LEN);
+    page
+}
+
+impl Collection {
+    pub(super) fn record_ended_lease(&mut self, id: LeaseId, granted: Index, ended: Index) {
+        let recent = &mut self.ended_leases.0;
+        if self.leases.len() < LEASES_MIN {
+            *recent = VecDeque::new();
+            return;
+        } else if recent.len() == LEASE_PAGE_LEN {
+            recent.pop_front();
+        }
+        recent.push_back(EndedLease { id, granted, ended });
+    }
+
+    /// A page of the leases that existed after the log entry with the version `index`, which this replica has applied.
+    pub fn leases_at(&self, index: Index, after: Option<LeaseId>) -> Vec<LeaseId> {
+        let left = self.leases_after(after).filter(|(_, lease)| lease.granted <= index);
+        let ended = self.ended_leases.0.iter().filter(|lease| (lease.granted..lease.ended).contains(&index));
+        let page = left.take(LEASE_PAGE_LEN).map(|(id, _)| id).collect();
+        merge(page, after, ended.map(|lease| lease.id), |_| true)
+    }
+
+    /// A page of the keys that a lease had at a revision.
+    pub fn lease_keys_at(&self, lease: LeaseId, revision: Index, after: Option<&Key>) -> Vec<Key> {
+        let had_lease = |key: &&Key| {
+            self.histories.get(key).and_then(|h| h.live_at(revision)).is_some_and(|v| v.lease == lease)
+        };
+        let attached = self.attached_keys(lease, after.cloned().unwrap_or_else(|| Key::new(b"")));
+        let page = attached.skip_while(|key| Some(*key) == after).filter(had_lease).take(LEASE_PAGE_LEN);
+        let changed = self.changes.since(revision.saturating_add(1)).take(CHANGES_MAX);
+        merge(page.collect(), after, changed.map(|change| &change.key), had_lease)
+            .into_iter()
+            .cloned()
+            .collect()
+    }
+
+    /// The number of a lease's keys.
+    pub fn lease_key_count(&self, id: LeaseId) -> usize {
+        self.lease(id).map_or(0, |lease| {
+            lease.attached.without(self.histories.in_deleted_ranges(id, lease.granted)).keys
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::CollectionEdit;
+    use crate::collection::{KeyRange, Op, Put};
+    use crate::testing::{TestLog, blob, edit, key, txn};
+
+    fn all_pages<T: Clone>(page: impl Fn(Option<&T>) -> Vec<T>) -> Vec<T> {
+        core::iter::successors(Some(page(None)), |last| Some(page(Some(last.last()?)))).flatten().collect()
+    }
+
+    fn grant(log: &mut TestLog, id: i64) {
+        log.execute(edit(CollectionEdit::Grant { lease: LeaseId(id), ttl_s: 1 }));
+    }
+
+    fn revoke(log: &mut TestLog, id: i64) {
+        log.execute(edit(CollectionEdit::Revoke { lease: LeaseId(id) }));
+    }
+
+    fn attach(log: &mut TestLog, number: u32, lease: i64) {
+        let (key, lease) = (key(&number.to_string()), Some(LeaseId(lease)));
+        log.execute(txn(vec![Op::Put(Put { key, value: Some(blob(1)), lease, include_previous: false })]));
+    }
+
+    #[test]
+    fn pages_of_leases_ignore_later_grants_and_revocations() {
+        let mut log = TestLog::new();
+        (1..=11).for_each(|id| grant(&mut log, id));
+        revoke(&mut log, 11);
+        let index = log.index;
+        [2, 6, 10].into_iter().for_each(|id| revoke(&mut log, id));
+        [6, 11, 12].into_iter().for_each(|id| grant(&mut log, id));
+        let c = log.records.collections().get(&key("c"));
+        assert_eq!(
+            all_pages(|after| c.leases_at(index, after.copied())),
+            Vec::from_iter((1..=10).map(LeaseId))
+        );
+    }
+
+    #[test]
+    fn pages_of_keys_ignore_later_writes_and_deferred_deletions() {
+        let mut log = TestLog::new();
+        (1..=2).for_each(|id| grant(&mut log, id));
+        (10..40).for_each(|number| attach(&mut log, number, 1));
+        let revision = log.index;
+        for (number, lease) in [(11, 2), (15, 1), (39, 0), (155, 1)] {
+            attach(&mut log, number, lease);
+        }
+        log.execute(txn(vec![Op::Delete { span: KeyRange::prefix(b"2"), include_previous: false }]));
+        let expected = Vec::from_iter((10..40).map(|number| key(&number.to_string())));
+        for is_settled in [false, true] {
+            let c = log.records.collections().get(&key("c"));
+            assert_eq!((c.is_settled(), c.lease_key_count(LeaseId(1))), (is_settled, 19));
+            assert_eq!(all_pages(|after| c.lease_keys_at(LeaseId(1), revision, after)), expected);
+            log.records.settle_fully();
+        }
+    }
+}
