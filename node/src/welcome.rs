@@ -91,7 +91,7 @@ fn screen(f: &WelcomeInfo) -> String {
         (None, None) => "Ctrl-C stops it. Data is in memory only: to keep it, start with --data-dir DIR.",
     };
     let data = if f.data_dir.is_some() { " --data-dir DIR" } else { "" };
-    let build = if cfg!(debug_assertions) {
+    let build = if platform::IS_DEBUG_BUILD {
         "This is a debug build. For real load, build it with cargo's release profile.\n"
     } else {
         ""

@@ -19,3 +19,6 @@ pub mod types;
 pub use linux::*;
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 pub use portable::*;
+
+/// Whether the program was built with cargo's `dev` profile, which keeps debug assertions on only for this crate.
+pub const IS_DEBUG_BUILD: bool = cfg!(debug_assertions);

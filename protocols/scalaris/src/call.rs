@@ -12,7 +12,7 @@ use crate::json::Json;
 use crate::token::log_of_token;
 use crate::value::{is_typed, kind, value_of_json, value_of_typed};
 use auth::Permission;
-use store::{Data, Value};
+use store::Value;
 
 /// The default timeout of `get_ring_size`.
 const RING_SIZE_TIMEOUT_MS: u64 = 2000;
@@ -361,9 +361,7 @@ fn add_del(add: &Json, del: &Json) -> Result<Edit, CallError> {
 
 fn add_on_nr(by: &Json) -> Result<Edit, CallError> {
     let Json::Number(_) = by else { return Ok(Edit::AddOnNumber(None)) };
-    let by = value_of_json(by)?;
-    debug_assert!(matches!(by.decode(), Data::Int(_) | Data::Double(_)), "a number");
-    Ok(Edit::AddOnNumber(Some(by)))
+    Ok(Edit::AddOnNumber(Some(value_of_json(by)?)))
 }
 
 fn requests(list: &Json) -> Result<Vec<Request>, CallError> {

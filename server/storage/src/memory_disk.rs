@@ -105,7 +105,7 @@ impl State {
             if self.quota_bytes.is_some_and(|quota| to_u64(self.volume.used_bytes()) + growth > quota) {
                 return Err(io::ErrorKind::QuotaExceeded.into());
             }
-            self.volume.file(inode)?.cached.resize(to_usize(size), 0);
+            self.volume.file(inode)?.cached.append(&mut vec![0; to_usize(growth)]);
         }
         Ok(())
     }

@@ -164,13 +164,12 @@ fn check_membership_agreement(
     violated("membership agreement", text)
 }
 
-/// A hash of a partition's state (FNV-1a).
+/// A hash of a partition's state: FNV-1a over each field's length and checksum.
 fn state_hash(p: &Partition) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     let mut add = |bytes: &[u8]| {
-        for b in bytes {
-            hash = (hash ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3);
-        }
+        let field = ring::to_u64(bytes.len()) << 32 | u64::from(crc32fast::hash(bytes));
+        hash = (hash ^ field).wrapping_mul(0x0100_0000_01b3);
     };
     for (key, record) in p.records.iter() {
         add(key.as_bytes());

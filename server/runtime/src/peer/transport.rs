@@ -44,7 +44,7 @@ impl Transport {
 
     /// The same for a message that may be part of a trace.
     pub fn stage_traced(&mut self, to: NodeRef, message: Message, trace: Option<Trace>) {
-        debug_assert!(to.id != self.peers.me.id, "a node does not send to itself");
+        assert!(!platform::IS_DEBUG_BUILD || to.id != self.peers.me.id, "a node does not send to itself");
         // Only `IdentityProbe` is sent to the node's own address, to check that it is reachable there.
         let is_own = to.id == NodeId::ANY && to.addr == self.peers.me.addr;
         if is_own && !matches!(message, Message::IdentityProbe { .. }) {
