@@ -187,6 +187,5 @@ fn a_thousand_comparisons_run_in_slices_and_are_an_overload_if_they_miss_the_dea
     assert!(matches!(h.reply(id), Some(Reply::Edited(edited)) if edited.is_ok()));
 
     put(&mut h, 0..10_000, "v");
-    let reply = h.call(2, request(50));
-    assert!(format!("{reply:?}").contains("Overloaded"), "{reply:?}");
+    assert_eq!(h.call(2, request(50)), Reply::Failed(messages::api::Failure::Busy));
 }
