@@ -70,10 +70,10 @@ fn in_pieces(
     range: Range<u64>,
     mut action: impl FnMut(u64, &mut [u8]) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let mut buffer = Vec::new();
+    let piece_bytes = |offset| to_usize(to_u64(IO_BYTES_MAX).min(range.end.saturating_sub(offset)));
+    let mut buffer = vec![0; piece_bytes(range.start)];
     for offset in range.clone().step_by(IO_BYTES_MAX) {
-        buffer.resize(to_usize(to_u64(IO_BYTES_MAX).min(range.end - offset)), 0);
-        action(offset, &mut buffer)?;
+        action(offset, &mut buffer[..piece_bytes(offset)])?;
     }
     Ok(())
 }

@@ -142,7 +142,11 @@ impl<'a> FrameReader<'a> {
     /// The sector at `offset`, which is aligned and below `end`.
     fn bytes(&mut self, offset: u64) -> Result<&[u8], Error> {
         if !(self.buffer_offset..self.buffer_offset + to_u64(self.buffer.len())).contains(&offset) {
-            self.buffer.resize(IO_BYTES_MAX.min(to_usize(self.end - offset)), 0);
+            let len = IO_BYTES_MAX.min(to_usize(self.end - offset));
+            if len != self.buffer.len() {
+                // In the debug build, `Vec::resize` would write one byte at a time.
+                self.buffer = vec![0; len];
+            }
             self.buffer_offset = offset;
             self.file.read_at(offset, &mut self.buffer)?;
         }
