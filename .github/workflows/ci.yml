@@ -51,7 +51,7 @@ jobs:
           rustup toolchain install 1.95 --profile minimal
           rustup default 1.95
       - name: Test the fallbacks and the data directory
-        run: cargo test --locked -p kvnode-platform -p kvnode-storage --features kvnode-storage/memory-disk
+        run: cargo test --locked -p kvnode-platform && cargo test --locked -p kvnode-core-tests --test wal
       - name: Build the program and run a node
         run: |
           cargo build --locked -p kvnode

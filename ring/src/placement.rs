@@ -190,7 +190,7 @@ mod tests {
         (ratio(|h| h.0), ratio(|h| h.1))
     }
 
-    /// `cargo test -p kvnode-ring --lib placement -- --nocapture` prints the replica and leader imbalance.
+    /// `cargo test --workspace --test ring_units placement -- --nocapture` prints the replica and leader imbalance.
     #[test]
     fn load_stays_even_while_nodes_come_and_go() {
         let p = partitions(3);

@@ -120,7 +120,8 @@ fn test(suite: &str, filters: &[&str]) -> Result {
         "quick" => run(cargo_test("--workspace --").args(filters)),
         "slow" => run(cargo_test("--workspace --lib --test it --test wal -- --ignored").args(filters)),
         "core" => {
-            run(cargo_test("--release -p kvnode-sim-tests -p kvnode-paxos --tests -- --include-ignored")
+            run(cargo_test("--release -p kvnode-sim-tests -p kvnode-core-tests --test sim --test paxos")
+                .args(["--", "--include-ignored"])
                 // It can take more than an hour. docs/design/testing.md has its command.
                 .args(["--skip", "a_thousand_nodes_join"])
                 .args(filters)

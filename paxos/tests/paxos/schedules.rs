@@ -14,7 +14,9 @@ fn random_schedules_preserve_safety_and_liveness() {
         world.cx.trace = traced.is_some();
         match world.run() {
             Ok(stats) => println!("seed {seed}: {stats:?}"),
-            Err(why) => panic!("{why}\nrerun: SEED={seed} cargo test -p kvnode-paxos schedules::random"),
+            Err(why) => {
+                panic!("{why}\nrerun: SEED={seed} cargo test --workspace --test paxos schedules::random")
+            }
         }
     }
 }

@@ -105,15 +105,16 @@ impl Net {
         self.stopped.get(&id).copied().unwrap_or(Time(0))
     }
 
+    fn timer(&self, id: NodeId) -> (Time, NodeId) {
+        (self.nodes[&id].next_timeout().unwrap_or(NEVER).max(self.stopped_until(id)), id)
+    }
+
     /// Runs for `d`. Messages to a paused node are delivered when it resumes.
     fn run(&mut self, d: Duration) {
         let end = self.now + d;
+        let mut timers: BTreeSet<_> = self.nodes.keys().map(|id| self.timer(*id)).collect();
         loop {
-            let timer = self
-                .nodes
-                .iter()
-                .filter_map(|(id, m)| m.next_timeout().map(|t| (t.max(self.stopped_until(*id)), *id)))
-                .min();
+            let timer = timers.first().copied();
             let arrival = self.wire.keys().next().copied();
             let next_timer = timer.map_or(NEVER, |t| t.0);
             let next_arrival = arrival.map_or(NEVER, |a| a.0);
@@ -121,10 +122,11 @@ impl Net {
                 break;
             }
             if next_timer <= next_arrival {
-                let Some((at, id)) = timer else { break };
+                let Some((at, id)) = timers.pop_first() else { break };
                 self.now = self.now.max(at);
                 self.nodes.get_mut(&id).expect("known").handle_timeout(self.now);
                 self.flush(id);
+                timers.insert(self.timer(id));
             } else if let Some(key) = arrival
                 && let Some((from, to, gossip)) = self.wire.remove(&key)
             {
@@ -140,8 +142,10 @@ impl Net {
                 if self.is_recorded {
                     self.transcript.push(format!("{} {from} -> {to} {gossip:?}", self.now));
                 }
+                timers.remove(&self.timer(to.id));
                 self.nodes.get_mut(&to.id).expect("known").handle_gossip(self.now, from, gossip);
                 self.flush(to.id);
+                timers.insert(self.timer(to.id));
             }
         }
         self.now = end;

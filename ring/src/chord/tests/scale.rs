@@ -1,6 +1,6 @@
 //! Rings of up to a thousand nodes that join within a minute.
 //!
-//! `cargo test -p kvnode-ring --lib chord::tests::scale -- --nocapture` prints the figures.
+//! `cargo test --workspace --test ring_units chord::tests::scale -- --nocapture` prints the figures.
 
 use super::net::Net;
 use crate::chord::ChordConfig;

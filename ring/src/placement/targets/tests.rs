@@ -104,7 +104,7 @@ fn churn(seed: u64, size: usize, zones: usize, rounds: usize) -> Churn {
     Churn { movement: moves * 1000 / least, ..result }
 }
 
-/// `cargo test -p kvnode-ring --lib every_ring_size -- --nocapture` prints the worst figures.
+/// `cargo test --workspace --test ring_units every_ring_size -- --nocapture` prints the worst figures.
 #[test]
 fn every_ring_size_is_balanced_and_moves_little() {
     println!("| nodes | fullest / mean | most leaders / mean | moved / minimum |  (in thousandths)");

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use storage::{DataDir, OsDisk, codec};
 use store::{Command, Data, Key, Records, SessionSeq, Value};
 
-const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/format-1");
+const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../server/storage/tests/format-1");
 const SEGMENT_BYTES: u64 = 2560;
 
 /// Every kind of record. Then a replica with a snapshot at index 2, a decided entry and an undecided one.

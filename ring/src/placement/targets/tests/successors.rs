@@ -66,7 +66,7 @@ fn measure(size: usize, zones: usize) -> [usize; 5] {
     sums.map(|sum| sum / RINGS)
 }
 
-/// `cargo test --workspace --lib few_nodes_share -- --nocapture` prints the figures.
+/// `cargo test --workspace --test ring_units few_nodes_share -- --nocapture` prints the figures.
 #[test]
 fn few_nodes_share_partitions_and_few_replicas_move() {
     println!("| nodes | zones | pairs | fullest | most leaders | join | leave |  (in thousandths)");
