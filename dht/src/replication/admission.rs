@@ -108,6 +108,7 @@ impl Replicas {
         let (size_bytes, mut work_bytes) = cost_bytes(p, &op);
         if is_comparing {
             work_bytes = ctx.config.slice_work_bytes;
+            self.backlog.record_unfinished(&ctx.config, ctx.now.since(arrived.unwrap_or(ctx.now)));
         } else if is_overloaded(ctx, p, &op, size_bytes, work_bytes)
             || is_long && compares::is_too_large(ctx, &mut op)
         {

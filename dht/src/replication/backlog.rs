@@ -24,6 +24,8 @@ const SLICE_DURATION: Duration = Duration::from_millis(20);
 /// The bounds of the pause after a slice.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
+/// An attempt of several slices is urgent once it has taken this fraction of its deadline.
+const URGENT_DEADLINE_DIVISOR: u32 = 10;
 /// Work is light if this many inputs like it fit into a slice.
 const LIGHT_INPUTS_PER_SLICE: usize = 16;
 
@@ -48,6 +50,8 @@ struct Slice {
     began: Time,
     work_bytes: usize,
     is_used_up: bool,
+    /// Only the shortest pause follows it.
+    is_urgent: bool,
     /// The end of the pause. It is set at the first timeout after the slice, which shows how long the slice took.
     resume_at: Option<Time>,
 }
@@ -104,6 +108,12 @@ impl Backlog {
         slice.is_used_up = slice.work_bytes >= config.slice_work_bytes;
     }
 
+    /// Records that an attempt of this age needs another slice. With full pauses, it could use only half of its deadline.
+    pub(super) fn record_unfinished(&mut self, config: &Config, age: Duration) {
+        self.slices[slice_of(config, config.slice_work_bytes)].is_urgent |=
+            age >= config.operation_deadline / URGENT_DEADLINE_DIVISOR;
+    }
+
     /// Queues an input, or returns it if too much is waiting.
     pub(super) fn push(
         &mut self,
@@ -145,7 +155,8 @@ impl Backlog {
     /// Starts and ends the pauses.
     pub(super) fn handle_timeout(&mut self, now: Time) {
         for slice in self.slices.iter_mut().filter(|s| s.is_used_up) {
-            let pause = now.since(slice.began).clamp(PAUSE_MIN, PAUSE_MAX);
+            let pause_max = if slice.is_urgent { PAUSE_MIN } else { PAUSE_MAX };
+            let pause = now.since(slice.began).clamp(PAUSE_MIN, pause_max);
             if *slice.resume_at.get_or_insert(now + pause) <= now {
                 *slice = Slice::default();
             }
@@ -154,5 +165,27 @@ impl Backlog {
 
     pub(super) fn next_timeout(&self, now: Time) -> Option<Time> {
         self.slices.iter().filter(|s| s.is_used_up).map(|s| s.resume_at.unwrap_or(now)).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_attempt_of_many_slices_can_use_most_of_its_deadline() {
+        let (config, slice_time) = (Config::default(), Duration::from_millis(30));
+        let (mut backlog, mut now, mut pauses) = (Backlog::default(), Time(0), Vec::new());
+        while now.since(Time(0)) < config.operation_deadline {
+            backlog.charge(&config, now, config.slice_work_bytes);
+            backlog.record_unfinished(&config, now.since(Time(0)));
+            let ended = now + slice_time;
+            backlog.handle_timeout(ended);
+            now = backlog.next_timeout(ended).expect("every slice has a pause");
+            backlog.handle_timeout(now);
+            pauses.push(now.since(ended));
+        }
+        assert_eq!(pauses[0], slice_time);
+        assert!(pauses.iter().sum::<Duration>() < config.operation_deadline / 10, "{pauses:?}");
     }
 }
