@@ -146,13 +146,14 @@ pub(crate) fn clients() -> Res<()> {
     ensure(added == 0, || format!("a node was suspected {added} times for being busy"))
 }
 
-/// Six nodes in three zones are two thirds full when one dies. No other takes more replicas than fit, so some partitions
+/// Six nodes in three zones are more than half full when one dies. No other takes more replicas than fit, so some partitions
 /// stay under-replicated, and every node keeps serving.
 pub(crate) fn replacement() -> Res<()> {
     const LIMIT_BYTES: u64 = 60 << 20;
-    const VALUE_BYTES: usize = 32 << 10;
-    /// Each node holds half of them.
-    const KEYS: usize = 2600;
+    /// The allocator would round a value of 32 KiB with its header up to 40 KiB.
+    const VALUE_BYTES: usize = 32_000;
+    /// Each node holds half of them, and all of them would exceed its limit.
+    const KEYS: usize = 2200;
     const WATCHED: Duration = Duration::from_secs(8);
     let mut ring = Ring::namespaces(6)?
         .flags(&["--max-memory", &LIMIT_BYTES.to_string(), "--zone", "{zone}"])
