@@ -35,7 +35,8 @@ const AGENT: u8 = 215;
 const HTTP_PORT: u16 = 8500;
 const NXDOMAIN: u8 = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// In an empty ring, a service may be complete only when the last of all agents has returned.
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct Settings {
