@@ -3,7 +3,7 @@
 //! A patch of a few bytes may process megabytes at every replica. When such work has used up its slice, the inputs
 //! that would cause more of it wait here, in one queue per partition. The node turns to its other inputs for as long
 //! as the slice took, and then serves the queues in turn. Inputs wait instead of decided entries, so a replica's
-//! records always match its log.
+//! records always match its log. The pauses are shorter while a long comparison is at risk of missing its deadline.
 //!
 //! Invariants:
 //! 1. A partition's waiting inputs keep their order.
