@@ -89,6 +89,7 @@ jobs:
       - name: Build the Python wheel, and check its version
         run: |
           echo "VERSION=${GITHUB_REF_NAME#v}" >>"$GITHUB_ENV"
+          cp LICENSE client/python/
           python3 -m pip wheel --no-deps --wheel-dir target/packages ./client/python
           PYTHONPATH=target/packages/kvnode-${GITHUB_REF_NAME#v}-py3-none-any.whl python3 -c 'import kvnode'
       - name: Publish one image for both architectures
