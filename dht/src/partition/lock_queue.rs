@@ -14,6 +14,7 @@ use super::{AttemptEffect, Caller, Partition, ProposalKey};
 use crate::context::Context;
 use core::time::Duration;
 use messages::message::{AttemptResult, Rejection};
+use paxos::EntryPayload;
 use ring::Time;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
@@ -151,6 +152,15 @@ impl Partition {
             .is_some_and(|s| seq.seq > s.acked_up_to && !s.has_result(seq.seq))
     }
 
+    /// Whether the entry that opens this operation's session is still undecided.
+    fn is_opening(&self, seq: SessionSeq) -> bool {
+        self.records.sessions().get(seq.session).is_none()
+            && self.log.undecided().any(|(_, entry)| {
+                matches!(entry.command, EntryPayload::Apply(Command::OpenNamedSession { name, .. })
+                    if name.session == seq.session)
+            })
+    }
+
     /// Reports a conflict that is already certain, without a log entry.
     fn answer_if_overwritten(&self, ctx: &mut Context, request: &LockRequest) -> bool {
         let keys = self.records.overwritten_keys(&request.action);
@@ -186,7 +196,7 @@ impl Partition {
             self.lasting_blockers(key, mode).next().is_some()
                 || is_claimed(key, mode)
                 || is_reserved(key, mode)
-        }) && self.is_unapplied(request.seq)
+        }) && (self.is_unapplied(request.seq) || self.is_opening(request.seq))
     }
 
     fn grant(&mut self, ctx: &mut Context, request: LockRequest) -> AttemptEffect {

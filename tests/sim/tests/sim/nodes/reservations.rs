@@ -14,8 +14,6 @@ const MOMENT_MS: u64 = 50;
 fn ring() -> Hosts {
     let mut h = Hosts::ring(1, 3);
     (1..=3).for_each(|host| commit(&mut h, host, one_call(vec![add("a", 0), add("b", 0)])));
-    // A write that opens its client session waits in no queue.
-    (1..=3).for_each(|host| commit(&mut h, host, one_call(vec![add("a", 0)])));
     h.advance_ms(1000);
     h
 }
@@ -53,6 +51,16 @@ fn retries_take_turns_and_delay_no_plain_read() {
     let log = log_of(&mut h, second).expect("the commit has ended the first turn");
     commit(&mut h, 2, TxRequest { log, ..one_call(vec![add("b", 1)]) });
     assert_eq!(value(&mut h, "b"), Some(Value::int(2)));
+}
+
+#[test]
+fn a_write_that_opens_its_client_session_waits_for_a_reservation() {
+    let mut h = Hosts::ring(1, 3);
+    let log = reserve(&mut h, 1, &["a"]);
+    let write = h.put(2, "a");
+    h.advance_ms(MOMENT_MS);
+    commit(&mut h, 1, TxRequest { log, ..one_call(vec![add("a", 1)]) });
+    assert!(matches!(h.reply(write), Some(Reply::Changed { .. })));
 }
 
 #[test]
