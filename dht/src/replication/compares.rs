@@ -34,6 +34,10 @@ pub(super) fn is_long(ctx: &Context, p: &Partition, op: &mut PartitionOp) -> boo
     let Some((name, txn)) = txn_of(op).filter(|_| ctx.ring_has(Capability::CompareNotes)) else {
         return false;
     };
+    // A restore loads keys with their old revisions, which a note would count as checked. The partition refuses the attempt.
+    if p.records.is_closed(name) {
+        return false;
+    }
     // A note has the start of its range, until its comparison has run. It then has a key only if that violates the comparison.
     let notes_bytes = || txn.size_bytes() + txn.scanning_compares() * NOTE_BYTES + ctx.config.key_bytes_max;
     txn.has_notes()

@@ -14,10 +14,12 @@ use sim::hosts::{Hosts, durable_config, get, put};
 use sim::process::Release;
 use std::sync::LazyLock;
 use store::backup::BackupEntry;
-use store::collection::{KeyRange, PageBudget, RangeQuery};
+use store::collection::{
+    CollectionItem, Compare, CompareOperand, KeyRange, PageBudget, RangeQuery, Relation, Txn,
+};
 use store::key::RING_COLLECTION;
 use store::restore::RestoreState;
-use store::{Key, StoreError, Value};
+use store::{CollectionEdit, Key, LeaseId, StoreError, Value};
 
 static BACKUP: LazyLock<Vec<BackupEntry>> = LazyLock::new(|| {
     let mut h = empty_ring(1, 3, 3);
@@ -323,4 +325,35 @@ fn a_stray_ring_that_awaits_a_restore_gives_way_to_the_ring_with_data() {
     assert_eq!(h.call(1, put("early")), Reply::Failed(Failure::AwaitingRestore));
     h.until("there is one ring", |h| h.rings().len() == 1 && h.is_fully_replicated(3));
     assert!(h.has(1, "key 000"));
+}
+
+#[test]
+fn a_long_comparison_that_arrives_during_a_restore_sees_all_restored_keys() {
+    // A slice compares 64 keys.
+    let config = Config { partitions: 1, slice_work_bytes: 1024, ..Config::default() };
+    let (mut h, collection) = (Hosts::with(1, config).formed(3), Key::new(b"c"));
+    let item = |number: u32, version| BackupEntry::Item {
+        collection: collection.clone(),
+        item: CollectionItem {
+            key: Key::new(&number.to_be_bytes()),
+            value: Some(Value::int(0)),
+            create_revision: 2,
+            mod_revision: 3,
+            version,
+            lease: LeaseId::NONE,
+        },
+    };
+    let (restore, _) = begin_restore(&mut h, 1, 1).expect("the ring is empty");
+    let entries = (1..20_000).map(|number| item(number, 1)).collect();
+    backup_step(&mut h, 1, BackupRequest::Load { restore, entries }).expect("it loads");
+
+    let target = CompareOperand::Version(1);
+    let compares = vec![Compare { span: KeyRange::all(), relation: Relation::Equal, target }];
+    let edit = CollectionEdit::Txn(Txn { compares, ..Txn::default() });
+    let id = h.submit(2, Request::Edit { collection: collection.clone(), edit });
+    h.advance_ms(20);
+    load(&mut h, 1, restore, &[item(0, 2)]).expect("it loads");
+    backup_step(&mut h, 1, BackupRequest::FinishRestore { restore }).expect("it finishes");
+    let Some(Reply::Edited(edited)) = h.reply(id) else { panic!("the transaction has failed") };
+    assert_eq!(edited.expect("it applies").txn.map(|txn| txn.succeeded), Some(false));
 }
