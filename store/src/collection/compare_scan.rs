@@ -46,10 +46,15 @@ impl Collection {
         let (mut compares, mut all_hold) = (Vec::new(), Some(true));
         for (compare, note) in txn.noted_compares() {
             let first = || CompareNote { revision: self.revision, rest: Some(compare.span.from.clone()) };
-            let mut note = compare.scans().then(|| note.cloned().unwrap_or_else(first));
+            let begun = note.filter(|note| note.rest.as_ref() != Some(&compare.span.from));
+            let mut note = compare.scans().then(|| begun.cloned().unwrap_or_else(first));
             if all_hold == Some(true) {
                 let is_known = note.as_mut().is_none_or(|note| self.advance(compare, note, work_bytes));
                 all_hold = is_known.then(|| self.holds(compare, note.as_ref()));
+            }
+            // Otherwise each slice would visit all keys that have changed since the first one.
+            if let Some(note) = note.as_mut().filter(|_| all_hold == Some(true)) {
+                note.revision = self.revision;
             }
             let span = KeyRange::one(Key::new(b""));
             compares.extend(note.map(|note| Compare {
@@ -87,13 +92,29 @@ mod tests {
     use crate::value::Value;
     use proptest::prelude::*;
 
+    #[test]
+    fn a_slice_leaves_no_earlier_write_to_finished_and_unstarted_comparisons() {
+        let (good, mut log) = (Value::string("good"), TestLog::new());
+        let target = CompareOperand::Value(good.clone());
+        let compare = Compare { span: KeyRange::all(), relation: Relation::Equal, target };
+        let mut noted = Txn { compares: vec![compare.clone(); 3], ..Txn::default() };
+        let [first, second] = [15, 1].map(|keys| {
+            log.execute(txn((0..12).map(|name| put_op(&name.to_string(), good.clone())).collect()));
+            let (_, collection) = log.records.collections().iter().next().unwrap();
+            assert!(!collection.check_compares(&mut noted, &mut (keys * compare.key_work_bytes())));
+            collection.revision()
+        });
+        let revisions = Vec::from_iter(noted.noted_compares().map(|(_, note)| note.unwrap().revision));
+        assert_eq!(revisions, [second, first, second]);
+    }
+
     proptest! {
         #[test]
-        fn notes_never_change_the_result(steps in prop::collection::vec((0..12_u8, 0..8_u8, 0..40_usize), 1..40)) {
+        fn notes_never_change_the_result(steps in prop::collection::vec((0..12_u8, 0..8_u8, 0..120_usize), 1..40)) {
             let (good, mut log) = (Value::string("good"), TestLog::new());
             log.execute(txn((0..12).map(|name| put_op(&name.to_string(), good.clone())).collect()));
             let target = CompareOperand::Value(good.clone());
-            let compares = vec![Compare { span: KeyRange::all(), relation: Relation::Equal, target }];
+            let compares = vec![Compare { span: KeyRange::all(), relation: Relation::Equal, target }; 2];
             let plain = Txn::unconditional(Op::Txn(Box::new(Txn { compares, ..Txn::default() })));
             let mut noted = plain.clone();
             for (name, kind, mut work_bytes) in steps {
