@@ -2,7 +2,6 @@
 
 use super::backlog::Input;
 use super::{PartitionNotice, Replicas, compares};
-use crate::config::Config;
 use crate::context::Context;
 use crate::context::disk::space;
 use crate::partition::{Caller, Partition};
@@ -100,22 +99,28 @@ impl Replicas {
         }
         let overloaded = AttemptResult::Rejected(Rejection::Overloaded);
         let is_long = compares::is_long(ctx, p, &mut op);
-        // Comparisons that took turns could all miss their deadlines.
-        if is_long && !compares::has_begun(&op) && self.backlog.has_attempt(id, compares::has_begun) {
+        if is_long && arrived.is_none() && !compares::may_wait(ctx, &self.backlog, id, caller, &mut op) {
             return caller.respond(ctx, overloaded);
         }
-        let is_comparing = is_long && !compares::run_slice(ctx, p, &mut self.backlog, &mut op);
+        let since = arrived.unwrap_or(ctx.now);
+        let is_comparing = is_long
+            && !(compares::is_next(&self.backlog, id, &op, since)
+                && compares::run_slice(ctx, p, &mut self.backlog, &mut op));
         let (size_bytes, mut work_bytes) = cost_bytes(p, &op);
         if is_comparing {
             work_bytes = ctx.config.slice_work_bytes;
-            self.backlog.record_unfinished(&ctx.config, ctx.now.since(arrived.unwrap_or(ctx.now)));
+            self.backlog.record_unfinished(&ctx.config, ctx.now.since(since));
         } else if is_overloaded(ctx, p, &op, size_bytes, work_bytes)
             || is_long && compares::is_too_large(ctx, &mut op)
         {
             return caller.respond(ctx, overloaded);
         }
         if is_comparing || arrived.is_none() && self.backlog.is_paused(&ctx.config, work_bytes) {
-            let input = Input::Attempt(caller, op, arrived.unwrap_or(ctx.now));
+            let input = if is_long {
+                Input::Comparison(caller, op, since)
+            } else {
+                Input::Attempt(caller, op, since)
+            };
             if self.backlog.push(&ctx.config, id, input, size_bytes, work_bytes).is_some() {
                 caller.respond(ctx, overloaded);
             }
@@ -205,15 +210,15 @@ impl Replicas {
             match input {
                 Input::Log(from, message) => self.admit_log(ctx, from, id, message),
                 Input::Synced(point) => self.handle_synced(ctx, id, point),
-                Input::Attempt(caller, op, arrived) => {
-                    // Its gateway sends it again after the first of these times, and gives up after the second.
-                    let Config { attempt_timeout, operation_deadline, .. } = ctx.config;
-                    let timeout = if compares::has_begun(&op) { operation_deadline } else { attempt_timeout };
-                    if ctx.now.since(arrived) < timeout {
-                        self.admit_attempt(ctx, id, caller, op, Some(arrived));
-                    } else {
-                        caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
-                    }
+                // Its gateway sends it again after this time.
+                Input::Attempt(caller, op, at) if ctx.now.since(at) < ctx.config.attempt_timeout => {
+                    self.admit_attempt(ctx, id, caller, op, Some(at));
+                }
+                Input::Comparison(caller, op, at) if ctx.now.since(at) < compares::timeout(ctx, &op) => {
+                    self.admit_attempt(ctx, id, caller, op, Some(at));
+                }
+                Input::Attempt(caller, ..) | Input::Comparison(caller, ..) => {
+                    caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
                 }
             }
         }

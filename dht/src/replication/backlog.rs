@@ -35,6 +35,8 @@ pub(super) enum Input {
     Log(NodeRef, PaxosMessage<Command>),
     /// An attempt, and when it arrived.
     Attempt(Caller, PartitionOp, Time),
+    /// The same for an attempt whose comparisons need further slices.
+    Comparison(Caller, PartitionOp, Time),
     Synced(SyncPoint),
 }
 
@@ -87,10 +89,12 @@ impl Backlog {
         self.queues.contains_key(&id)
     }
 
-    /// Whether an attempt that passes the test is waiting.
-    pub(super) fn has_attempt(&self, id: PartitionId, test: fn(&PartitionOp) -> bool) -> bool {
-        let mut queue = self.queues.get(&id).into_iter().flatten();
-        queue.any(|waiting| matches!(&waiting.input, Input::Attempt(_, op, _) if test(op)))
+    /// The long comparisons that wait in a partition.
+    pub(super) fn comparisons(&self, id: PartitionId) -> impl Iterator<Item = (Caller, &PartitionOp, Time)> {
+        self.queues.get(&id).into_iter().flatten().filter_map(|waiting| {
+            let Input::Comparison(caller, op, arrived) = &waiting.input else { return None };
+            Some((*caller, op, *arrived))
+        })
     }
 
     /// Whether an input with this much work has to wait for the next slice.

@@ -1,18 +1,24 @@
 //! Checks a transaction's comparisons of many keys in time slices, before the leader proposes or answers it.
 //!
 //! The attempt waits in the backlog between the slices, and its transaction has the progress (`store::collection::CompareNote`).
+//!
+//! Invariant: a partition checks one attempt at a time, the oldest first. If they shared the slices, all could miss their deadlines.
 
 use super::backlog::Backlog;
 use crate::context::Context;
-use crate::partition::Partition;
+use crate::partition::{Caller, Partition};
+use core::time::Duration;
 use messages::collections::Query;
 use messages::compat::Capability;
 use messages::message::PartitionOp;
+use ring::{PartitionId, Time};
 use store::collection::Txn;
 use store::{Action, CollectionEdit, Key};
 
 /// An upper bound of an encoded note, without its key.
 const NOTE_BYTES: usize = 32;
+/// The most long comparisons that wait in a partition. Each slice visits them all.
+const WAITING_MAX: usize = 16;
 
 /// The collection and the transaction of an attempt that may compare ranges.
 fn txn_of(op: &mut PartitionOp) -> Option<(&Key, &mut Txn)> {
@@ -23,7 +29,7 @@ fn txn_of(op: &mut PartitionOp) -> Option<(&Key, &mut Txn)> {
 }
 
 /// Whether an attempt has had its first slice.
-pub(super) fn has_begun(op: &PartitionOp) -> bool {
+fn has_begun(op: &PartitionOp) -> bool {
     matches!(op, PartitionOp::Query(_, Query::Txn(txn)) if txn.has_notes())
         || matches!(op, PartitionOp::Execute(_, Action::Edit { edit, .. }) if edit.txn().is_some_and(Txn::has_notes))
 }
@@ -49,6 +55,33 @@ pub(super) fn is_long(ctx: &Context, p: &Partition, op: &mut PartitionOp) -> boo
 pub(super) fn is_too_large(ctx: &Context, op: &mut PartitionOp) -> bool {
     txn_of(op)
         .is_some_and(|(name, txn)| name.as_bytes().len() + txn.size_bytes() > ctx.config.payload_bytes_max())
+}
+
+/// Whether a new attempt may join the waiting ones. A repetition of one may not, and half of the backlog stays free for other inputs.
+pub(super) fn may_wait(
+    ctx: &Context,
+    backlog: &Backlog,
+    id: PartitionId,
+    caller: Caller,
+    op: &mut PartitionOp,
+) -> bool {
+    let size_bytes = txn_of(op).map_or(0, |(_, txn)| txn.size_bytes());
+    let is_repeated = |other: Caller| other.node.id == caller.node.id && other.operation == caller.operation;
+    let count = backlog.comparisons(id).count();
+    count == 0
+        || count < WAITING_MAX
+            && backlog.bytes() + size_bytes <= ctx.config.undecided_bytes_max / 2
+            && !backlog.comparisons(id).any(|(other, ..)| is_repeated(other))
+}
+
+/// Whether an attempt that arrived at this time precedes all that wait in its partition.
+pub(super) fn is_next(backlog: &Backlog, id: PartitionId, op: &PartitionOp, arrived: Time) -> bool {
+    has_begun(op) || backlog.comparisons(id).all(|(_, other, at)| arrived <= at && !has_begun(other))
+}
+
+/// How long an attempt may stay in the backlog. One that has not begun is refused while its gateway can still report that.
+pub(super) fn timeout(ctx: &Context, op: &PartitionOp) -> Duration {
+    if has_begun(op) { ctx.config.operation_deadline } else { ctx.config.operation_deadline / 2 }
 }
 
 /// Continues the comparisons, unless the node pauses such work. Returns whether they are complete.

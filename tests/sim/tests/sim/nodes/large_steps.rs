@@ -189,3 +189,27 @@ fn a_thousand_comparisons_run_in_slices_and_are_an_overload_if_they_miss_the_dea
     put(&mut h, 0..10_000, "v");
     assert_eq!(h.call(2, request(50)), Reply::Failed(messages::api::Failure::Busy));
 }
+
+#[test]
+fn clients_that_repeat_long_comparisons_are_served_in_turn() {
+    let mut h =
+        Hosts::with(1, Config { partitions: 1, slice_work_bytes: 1024, ..Config::default() }).formed(3);
+    edit(&mut h, CollectionEdit::Grant { lease: LEASE, ttl_s: 3600 });
+    put(&mut h, 0..4000, "v");
+    let target = CompareOperand::Value(Value::string("v"));
+    let compares = vec![Compare { span: KeyRange::all(), relation: Relation::Equal, target }; 8];
+    let edit = CollectionEdit::Txn(Txn { compares, ..Txn::default() });
+    let request = Request::Edit { collection: collection(), edit };
+    let mut calls = [1, 2, 3].map(|host| (host, h.submit(host, request.clone())));
+    let mut served = Vec::new();
+    while served.len() < 9 {
+        h.step();
+        for (host, id) in &mut calls {
+            let Some(reply) = h.take(*id) else { continue };
+            assert!(matches!(reply, Some(Reply::Edited(_))), "{reply:?} after {served:?}");
+            served.push(*host);
+            *id = h.submit(*host, request.clone());
+        }
+    }
+    assert!(served.chunks(3).all(|round| (1..=3).all(|host| round.contains(&host))), "{served:?}");
+}
