@@ -413,6 +413,10 @@ fn the_picture_gets_shares_leaders_successors_and_all_members_transfers() {
 fn in_an_outage_the_shares_stay_with_the_nodes_that_hold_the_replicas() {
     let nodes: [Node; 4] = launch::ring();
     let holders = |node: &Node| event(node, "/events?chord", "chord")["holders"].clone();
+    launch::wait_fully_replicated(&nodes);
+    launch::wait("every partition is in place", || {
+        nodes.iter().all(|node| crate::routing::count(node, "kvnode_partitions_misplaced", "") == 0)
+    });
     let before = launch::wait_for("all nodes agree on the shares", || {
         let all = nodes.each_ref().map(holders);
         let is_settled = all[0].as_array().unwrap().len() == 4 && all.iter().all(|other| *other == all[0]);
