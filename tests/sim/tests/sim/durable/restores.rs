@@ -357,3 +357,27 @@ fn a_long_comparison_that_arrives_during_a_restore_sees_all_restored_keys() {
     let Some(Reply::Edited(edited)) = h.reply(id) else { panic!("the transaction has failed") };
     assert_eq!(edited.expect("it applies").txn.map(|txn| txn.succeeded), Some(false));
 }
+
+#[test]
+fn later_pages_of_leases_show_the_instant_of_the_first_in_a_restored_ring() {
+    let (mut h, collection) = (empty_ring(2, 3, 3), Key::new(b"c"));
+    let restored = |id| BackupEntry::Lease { collection: collection.clone(), lease: LeaseId(id), ttl_s: 60 };
+    restore(&mut h, 1, &[restored(1), restored(2)]);
+    let grant = |h: &mut Hosts, id| {
+        let edit = CollectionEdit::Grant { lease: LeaseId(id), ttl_s: 60 };
+        revision(h.call(1, Request::Edit { collection: collection.clone(), edit }));
+    };
+    let page = |h: &mut Hosts, after| {
+        let reply =
+            h.call(2, Request::Query { collection: collection.clone(), query: Query::LeasesAfter(after) });
+        let Reply::Queried(result) = reply else { panic!("{reply:?}") };
+        let Ok(QueryResult { data: QueryData::LeasePage { index, leases, .. }, .. }) = *result else {
+            panic!("{result:?}")
+        };
+        (index, leases)
+    };
+    grant(&mut h, 3);
+    let (index, _) = page(&mut h, None);
+    grant(&mut h, 4);
+    assert_eq!(page(&mut h, Some((index, LeaseId(1)))).1, [LeaseId(2), LeaseId(3)]);
+}
