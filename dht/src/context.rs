@@ -13,6 +13,7 @@ pub(crate) mod peers;
 mod placement;
 pub(crate) mod restore_wait;
 pub(crate) mod timing;
+mod txn_clock;
 
 use crate::config::Config;
 use boots::Boots;
@@ -38,6 +39,7 @@ use ring::{NodeId, NodeRef, PartitionId, Partitions, RingId, Time};
 use std::collections::VecDeque;
 use store::garbage::Garbage;
 use store::{CommandResult, Key, SessionSeq};
+use txn_clock::TxnClock;
 
 /// A log entry that this node's gateway has asked for.
 #[derive(Clone, Copy, Debug)]
@@ -56,6 +58,7 @@ pub(crate) struct Context {
     pub(crate) now: Time,
     /// The time during which this node was running, without stalls and clock jumps. Expiry is based on it.
     pub(crate) running_time: Time,
+    pub(crate) txn_clock: TxnClock,
     pub(crate) phase: Phase,
     pub(crate) partitions: Partitions,
     pub(crate) ring: Option<RingId>,
@@ -108,6 +111,7 @@ impl Context {
             config,
             now,
             running_time: Time(0),
+            txn_clock: TxnClock::default(),
             phase: Phase::Idle,
             partitions,
             ring: None,

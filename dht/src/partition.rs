@@ -515,6 +515,10 @@ impl Partition {
             }
             let ttl_writes = self.ttl_writes(index, command);
             let answer = self.indexes.apply(&mut self.records, index, command, &mut index_steps);
+            // Otherwise the first transactions that this node coordinates could count as older than all that are under way.
+            if let CommandResult::Evaluated(evaluated) = &answer {
+                ctx.txn_clock.observe(ctx.now, evaluated.clock_us);
+            }
             if let Command::FinishTxn { tx, .. } = command {
                 self.unblock_reads(ctx, *tx);
                 have_locks_changed = true;

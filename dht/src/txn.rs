@@ -8,7 +8,6 @@
 //!    have sent another commit, and without a read point the fence is forgotten with the id.
 
 mod admission;
-mod clock;
 mod coordinator;
 mod inquiry;
 mod progress;
@@ -22,7 +21,6 @@ use crate::context::Context;
 use crate::context::memory::MemoryUsage;
 use crate::gateway::{Gateway, GatewayOp, OperationResult, Waiter};
 use crate::replication::Replicas;
-use clock::TxnClock;
 use coordinator::{Coordinator, CoordinatorOutput, TxCall};
 use core::time::Duration;
 use inquiry::Inquiry;
@@ -106,7 +104,6 @@ pub(crate) struct Transactions {
     stalled_until: Option<Time>,
     wakes: BTreeMap<(Time, u64), TxWakeup>,
     last_wake: u64,
-    clock: TxnClock,
     reports: VecDeque<TxReport>,
 }
 
@@ -155,7 +152,7 @@ impl Transactions {
         }
         let is_contended = admission::is_contended(ctx, replicas, &request);
         let overwritten = admission::overwritten_keys(ctx, replicas, &request);
-        let started_us = self.clock.next_us(ctx.now);
+        let started_us = ctx.txn_clock.next_us(ctx.now);
         let call = TxCall {
             turn: reservations::turn(ctx, &request, started_us),
             request,
@@ -196,7 +193,7 @@ impl Transactions {
     ) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
         if let Some(CommandResult::Evaluated(evaluated)) = applied(&result) {
-            self.clock.observe(ctx.now, evaluated.clock_us);
+            ctx.txn_clock.observe(ctx.now, evaluated.clock_us);
         }
         let is_answered = matches!(result, OperationResult::Answered(_));
         job.coordinator.on_result(op_index, result);

@@ -64,6 +64,21 @@ fn a_write_that_opens_its_client_session_waits_for_a_reservation() {
 }
 
 #[test]
+fn the_first_transaction_of_a_node_with_a_late_clock_overtakes_no_older_one() {
+    let mut h = Hosts::ring(1, 3);
+    h.cluster.jump_clock(h.at(1), Duration::from_hours(24 * 365), true).expect("it runs");
+    h.advance_ms(3000);
+    commit(&mut h, 1, one_call(vec![add("a", 0), add("b", 0)]));
+    h.advance_ms(1000);
+    let log = reserve(&mut h, 1, &["a"]);
+    let later = h.submit(2, Request::Transact(Box::new(one_call(vec![add("a", 1), add("b", 1)]))));
+    h.advance_ms(MOMENT_MS);
+    commit(&mut h, 1, TxRequest { log, ..one_call(vec![add("a", 1)]) });
+    assert!(matches!(h.reply(later), Some(Reply::Transacted(_))));
+    assert_eq!(value(&mut h, "a"), Some(Value::int(2)));
+}
+
+#[test]
 fn clients_that_vanish_delay_a_writer_only_briefly() {
     let mut h = ring();
     let log = reserve(&mut h, 1, &["a"]);

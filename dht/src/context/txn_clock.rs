@@ -1,7 +1,7 @@
 //! The clock that gives transactions their ages.
 //!
-//! It runs with the node's own clock, and jumps ahead when a partition reports a later time. Coordinators that contend
-//! for keys therefore agree on it, whatever their system clocks say. It affects only fairness.
+//! It runs with the node's own clock, and jumps ahead when a partition reports a later time or a local replica applies one.
+//! Coordinators that contend for keys therefore agree on it, whatever their system clocks say. It affects only fairness.
 //!
 //! Source: Lamport 1978, Time, clocks, and the ordering of events in a distributed system.
 
@@ -11,20 +11,20 @@ use ring::Time;
 const ORIGIN_US: u64 = 1 << 24;
 
 #[derive(Debug, Default)]
-pub(super) struct TxnClock {
+pub(crate) struct TxnClock {
     offset_us: u64,
     last_us: u64,
 }
 
 impl TxnClock {
     /// A time that is later than all earlier ones.
-    pub(super) fn next_us(&mut self, now: Time) -> u64 {
+    pub(crate) fn next_us(&mut self, now: Time) -> u64 {
         self.last_us =
             self.last_us.saturating_add(1).max(now.0.saturating_add(self.offset_us.max(ORIGIN_US)));
         self.last_us
     }
 
-    pub(super) fn observe(&mut self, now: Time, other_us: u64) {
+    pub(crate) fn observe(&mut self, now: Time, other_us: u64) {
         self.offset_us = self.offset_us.max(other_us.saturating_sub(now.0));
     }
 }
