@@ -110,6 +110,7 @@ impl Partition {
         }
         let accesses = action.accesses();
         queue.clock_us = queue.clock_us.max(self.records.clock_us()).max(accesses.map_or(0, |a| a.clock_us));
+        ctx.txn_clock.observe(ctx.now, queue.clock_us);
         let seniority =
             (accesses.map_or(queue.clock_us.saturating_add(1), |a| a.started_us), action.lock_holder());
         let mut request = LockRequest { caller, seq, action, seniority, since: ctx.now, renewed_at: ctx.now };
@@ -201,8 +202,8 @@ impl Partition {
 
     fn grant(&mut self, ctx: &mut Context, request: LockRequest) -> AttemptEffect {
         let LockRequest { caller, seq, mut action, .. } = request;
-        // The result tells the coordinator the time, or a request from a faster clock would stay the youngest.
-        action.raise_clock(self.pending.locks.clock_us);
+        // The entry tells its replicas and the coordinator the present time, or a request from a faster clock would stay the youngest.
+        action.raise_clock(self.pending.locks.clock_us.max(ctx.txn_clock.next_us(ctx.now)));
         let locks: ProposedLocks =
             action.locks().filter(|_| action.keeps_locks()).map(|(key, mode)| (key.clone(), mode)).collect();
         let effect = self.propose(ctx, caller, Command::Execute { seq, action });

@@ -2,6 +2,7 @@
 
 use super::txn_support::{add, call, commit, get, is_committed, is_conflict, one_call, put, value};
 use core::time::Duration;
+use dht::Config;
 use messages::api::TxRequest;
 use messages::tx::TxLog;
 use messages::{Reply, Request, RequestId};
@@ -63,19 +64,32 @@ fn a_write_that_opens_its_client_session_waits_for_a_reservation() {
     assert!(matches!(h.reply(write), Some(Reply::Changed { .. })));
 }
 
-#[test]
-fn the_first_transaction_of_a_node_with_a_late_clock_overtakes_no_older_one() {
-    let mut h = Hosts::ring(1, 3);
-    h.cluster.jump_clock(h.at(1), Duration::from_hours(24 * 365), true).expect("it runs");
+/// Puts one node's clock far ahead, and commits through `coordinator`. The first transaction of `late` must then wait for an older one.
+fn assert_clock_spreads(h: &mut Hosts, [ahead, coordinator, late]: [u16; 3]) {
+    h.cluster.jump_clock(h.at(ahead), Duration::from_hours(24 * 365), true).expect("it runs");
     h.advance_ms(3000);
-    commit(&mut h, 1, one_call(vec![add("a", 0), add("b", 0)]));
+    commit(h, coordinator, one_call(vec![add("a", 0), add("b", 0)]));
     h.advance_ms(1000);
-    let log = reserve(&mut h, 1, &["a"]);
-    let later = h.submit(2, Request::Transact(Box::new(one_call(vec![add("a", 1), add("b", 1)]))));
+    let log = reserve(h, ahead, &["a"]);
+    let younger = h.submit(late, Request::Transact(Box::new(one_call(vec![add("a", 1), add("b", 1)]))));
     h.advance_ms(MOMENT_MS);
-    commit(&mut h, 1, TxRequest { log, ..one_call(vec![add("a", 1)]) });
-    assert!(matches!(h.reply(later), Some(Reply::Transacted(_))));
-    assert_eq!(value(&mut h, "a"), Some(Value::int(2)));
+    commit(h, ahead, TxRequest { log, ..one_call(vec![add("a", 1)]) });
+    assert!(matches!(h.reply(younger), Some(Reply::Transacted(_))));
+    assert_eq!(value(h, "a"), Some(Value::int(2)));
+}
+
+#[test]
+fn a_node_learns_the_clock_from_the_transactions_of_others() {
+    assert_clock_spreads(&mut Hosts::ring(1, 3), [1, 1, 2]);
+}
+
+#[test]
+fn a_node_learns_the_clock_of_a_leader_that_coordinates_nothing() {
+    let mut h = Hosts::with(1, Config { partitions: 1, ..Config::default() }).formed(3);
+    h.advance_ms(3000);
+    let roles = h.roles();
+    assert_clock_spreads(&mut h, roles);
+    assert!(h.leads(roles[0]));
 }
 
 #[test]
