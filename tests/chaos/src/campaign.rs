@@ -228,7 +228,7 @@ impl Campaign {
     fn wait_for_recovery(&mut self) -> Res<()> {
         let took = self.fleet.wait_fully_replicated(RECOVERY_TIMEOUT)?;
         let replicas_max =
-            (0..self.fleet.len()).filter_map(|p| self.fleet.status(p).ok()).map(|s| s.pieces).max();
+            (0..self.fleet.len()).filter_map(|p| self.fleet.poll_status(p).ok()).map(|s| s.pieces).max();
         self.log_event(format!(
             "fully replicated after {took:?}, at most {replicas_max:?} partitions per node"
         ));

@@ -167,7 +167,7 @@ impl Campaign {
         self.fleet.limit_packet_size(victim, size)?;
         let (name, other) = (self.fleet.address(victim).to_string(), (victim + 1) % self.fleet.len());
         loop {
-            let findings = self.fleet.status(other).map(|s| s.findings).unwrap_or_default();
+            let findings = self.fleet.poll_status(other).map(|s| s.findings).unwrap_or_default();
             if findings.iter().any(|f| f.contains("only packets up to") && f.contains(&name)) {
                 break;
             }
@@ -287,7 +287,7 @@ impl Campaign {
         }
         let limit = Duration::from_secs(30);
         loop {
-            let status = self.fleet.status(0);
+            let status = self.fleet.poll_status(0);
             if let Ok(s) = &status
                 && s.phase() == Phase::Member
                 && seen.insert(s.ring.clone())

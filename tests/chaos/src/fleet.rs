@@ -21,6 +21,7 @@ const POLL_INTERVAL_LARGE_RING: Duration = Duration::from_secs(2);
 /// Leaves room for a new address for every start.
 const PREFIX_BITS: u8 = 16;
 const EXIT_TIMEOUT: Duration = Duration::from_secs(15);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Short enough that some faults end before a durable node is replaced, and others after.
 const REPLACE_AFTER: &str = "3s";
 
@@ -296,8 +297,13 @@ impl Fleet {
         self.node_endpoints.all().get(slot).cloned().ok_or_else(|| format!("there is no slot {slot}"))
     }
 
-    /// Fetches a node's status.
+    /// Fetches a node's status. A busy node may miss the short deadline of one request.
     pub(crate) fn status(&self, slot: usize) -> Res<StatusResponse> {
+        until("the status arrives", STATUS_TIMEOUT, || self.poll_status(slot))
+    }
+
+    /// Asks once for a node's status, for a caller that repeats the request or can do without the answer.
+    pub(crate) fn poll_status(&self, slot: usize) -> Res<StatusResponse> {
         let node = self.node_endpoint(slot)?;
         self.runtime.block_on(async {
             // Many nodes on one machine respond slowly, and quick retries would add to their load.
@@ -330,7 +336,7 @@ impl Fleet {
         let mut rings = Vec::new();
         let mut first = None;
         for slot in &running {
-            let s = match self.status(*slot) {
+            let s = match self.poll_status(*slot) {
                 Ok(s) => s,
                 Err(e) => {
                     first.get_or_insert(e);

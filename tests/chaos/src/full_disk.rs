@@ -129,7 +129,7 @@ impl Campaign {
 
     fn wait_until_reported(&self) -> Res<()> {
         until("status reports the full disk", RECOVERY_TIMEOUT, || {
-            let findings = self.fleet.status(0)?.findings;
+            let findings = self.fleet.poll_status(0)?.findings;
             let is_named = |f: &String| f.contains("disk is nearly full") || f.contains("disk is full");
             ensure(findings.iter().any(is_named), || format!("its findings are {findings:?}"))
         })
