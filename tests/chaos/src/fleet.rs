@@ -61,6 +61,8 @@ impl Fleet {
     /// Creates slots for the nodes, without starting any.
     pub(crate) fn new(options: &Options, runtime: Arc<Runtime>, logs: PathBuf) -> Res<Fleet> {
         let n = options.nodes;
+        // The logs of an earlier run would look like those of this one.
+        crate::volume::remove(&logs)?;
         std::fs::create_dir_all(&logs).map_err(|e| format!("cannot make {}: {e}", logs.display()))?;
         let mut fleet = Fleet {
             node_endpoints: NodeEndpoints::default(),

@@ -42,7 +42,8 @@ impl Volume {
     }
 }
 
-fn remove(directory: &Path) -> Res<()> {
+/// Removes a directory with its contents, if it exists.
+pub(crate) fn remove(directory: &Path) -> Res<()> {
     match std::fs::remove_dir_all(directory) {
         Err(e) if e.kind() != ErrorKind::NotFound => {
             Err(format!("cannot remove {}: {e}", directory.display()))
