@@ -1,7 +1,7 @@
 //! Coordinates backups and restores. Each request is a series of phases, and a phase runs one operation on each of
 //! several partitions and waits for all results.
 //!
-//! Source: `docs/design/protocol.md`, "Backup and restore".
+//! Source: `docs/design/cuts.md`, "Backup and restore".
 
 mod collection;
 mod cut;

@@ -3,7 +3,7 @@
 //! Every node has three roles: it forwards its clients' requests (`opening`), takes the cuts if the gateways choose it
 //! (`coordinator`), and keeps the pins of the partitions that it led (`participant`). A read is a sweep, and needs only the pins.
 //!
-//! Source: `docs/design/protocol.md`, "Snapshots for clients".
+//! Source: `docs/design/cuts.md`, "Snapshots for clients".
 
 mod coordinator;
 mod opening;

@@ -8,7 +8,7 @@
 //! 2. A batch is declared obsolete only when all that it holds is stored again by a later one.
 //! 3. A node that has stopped for good writes one last batch, which changes no replica.
 //!
-//! Source: `docs/design/protocol.md`, "Durability".
+//! Source: `docs/design/durability.md`.
 
 mod checkpoints;
 pub(crate) mod replay;

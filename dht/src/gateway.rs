@@ -13,7 +13,7 @@
 //!    None of them is ever retried.
 //! 4. A large write is sent again only to a leader that a probe has found to lack it.
 //!
-//! Source: Lee et al. 2015 (RIFL); `docs/design/protocol.md`, on client sessions.
+//! Source: Lee et al. 2015 (RIFL); `docs/design/log.md`, "Client sessions".
 
 mod acks;
 mod decisions;

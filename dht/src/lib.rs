@@ -1,7 +1,7 @@
 //! The core of a node as a sans-IO state machine: messages, requests and time go in, and effects come out.
 //!
 //! [`DhtNode`] consists of components that each own their state, and routes results between them. It builds
-//! on the crates `ring`, `paxos` and `store`; `docs/design/protocol.md` describes how they work together.
+//! on the crates `ring`, `paxos` and `store`; `docs/design` describes how they work together.
 
 mod admin;
 mod backup;

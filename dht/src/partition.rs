@@ -6,7 +6,7 @@
 //!    entry.
 //! 2. A caller either gets a reply from here, or learns the result from its own replica.
 //!
-//! Source: `docs/design/protocol.md`, "A partition's log".
+//! Source: `docs/design/log.md`.
 
 mod backup;
 mod blocked;

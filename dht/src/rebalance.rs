@@ -11,7 +11,7 @@
 //! 4. While all members respond, no step makes them share more failure domains than before or after the move.
 //! 5. No snapshot is sent to a node that has no room for it, unless it is the last copy.
 //!
-//! Source: Glendenning et al. 2011 (Scatter); `docs/design/protocol.md`, "Reconfiguration".
+//! Source: Glendenning et al. 2011 (Scatter); `docs/design/reconfiguration.md`.
 
 mod arrivals;
 mod blocked;

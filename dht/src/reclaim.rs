@@ -9,7 +9,7 @@
 //! 2. The largest histories are compacted first, from their oldest revisions: a busy collection does not cost
 //!    a quiet one its history.
 //!
-//! Source: `docs/design/protocol.md`, "Memory".
+//! Source: `docs/design/memory.md`.
 
 use crate::config::CHANGE_LOG_BYTES_MIN;
 use crate::context::Context;

@@ -10,7 +10,7 @@
 //! 3. A replica neither leads nor campaigns while its unsuspected members are no quorum.
 //! 4. A replica that has violated an invariant sends nothing more.
 //!
-//! Source: `docs/design/protocol.md`, "A partition's log".
+//! Source: `docs/design/log.md`.
 
 mod admission;
 mod backlog;

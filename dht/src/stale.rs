@@ -8,7 +8,7 @@
 //! 1. Every answer, "not found" included, comes from a replica or from a linearizable read. Otherwise the read fails.
 //! 2. A read gets one reply, within the operation deadline, and its linearizable read ends with it.
 //!
-//! Source: `docs/design/protocol.md`, "Stale reads".
+//! Source: `docs/design/reads.md`, "Stale reads".
 
 pub(crate) mod freshness;
 pub(crate) mod replica;

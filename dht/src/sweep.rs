@@ -6,7 +6,7 @@
 //! 3. A sweep of the current state waits for no election. Its caller reads the missing partitions one by one, with the
 //!    gateway's retries.
 //!
-//! Source: `docs/design/protocol.md`, "Listing plain keys".
+//! Source: `docs/design/reads.md`, "Listing plain keys".
 
 mod lookup;
 pub(crate) mod scan;

@@ -9,7 +9,7 @@
 //! 3. Without such a majority, a difference is reported and nothing changes until an operator chooses a replica.
 //! 4. The items that differ are reported to all nodes before a replica is discarded.
 //!
-//! Source: `docs/design/protocol.md`, "Comparison of replicas".
+//! Source: `docs/design/comparison.md`.
 
 mod alarms;
 mod comparison;

@@ -5,7 +5,7 @@
 //! when to start an election and when to retransmit.
 //!
 //! Source: Lamport 2001, Paxos made simple; van Renesse and Altinbuken 2015, Paxos made moderately complex;
-//! Lamport, Malkhi, Zhou 2010, Reconfiguring a state machine; `docs/design/protocol.md`.
+//! Lamport, Malkhi, Zhou 2010, Reconfiguring a state machine; `docs/design/log.md`.
 
 mod entries;
 pub mod entry;

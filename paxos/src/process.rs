@@ -12,7 +12,7 @@
 //! 2. A promise count is incremented before the corresponding promise is sent.
 //! 3. A proof of death is never revoked: no timeout creates one, and a dead process never returns.
 //!
-//! Source: `docs/design/protocol.md`, "Reads".
+//! Source: `docs/design/reads.md`.
 
 use ring::{NodeId, NodeRef};
 use std::collections::{BTreeMap, BTreeSet};

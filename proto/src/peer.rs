@@ -11,7 +11,7 @@
 //! 1. Decoding a frame returns the messages that were encoded.
 //! 2. Any input decodes to messages or a [`PeerWireError`]. Values are validated here.
 //!
-//! Source: `proto/kvnode/peer/v1/peer.proto`; `docs/design/protocol.md`.
+//! Source: `proto/kvnode/peer/v1/peer.proto`; `docs/design/network.md`.
 
 mod address;
 mod handshake;

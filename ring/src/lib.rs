@@ -1,7 +1,7 @@
 //! The ring: key partitioning, replica placement, Chord routing, and SWIM membership with failure detection.
 //!
 //! Nothing here does IO, reads a clock or uses unseeded randomness. The ring provides only routing and
-//! placement hints. A partition's log is the authority on which nodes hold it (`docs/design/protocol.md`).
+//! placement hints. A partition's log is the authority on which nodes hold it (`docs/design/placement.md`).
 
 pub mod backoff;
 pub mod chord;

@@ -16,7 +16,7 @@
 //!
 //! Assumes: inputs arrive in time order, and live nodes lose at most a few consecutive messages.
 //!
-//! Source: Das, Gupta, Motivala 2002, SWIM; Dadgar, Phillips, Currey 2018, Lifeguard; `docs/design/protocol.md`.
+//! Source: Das, Gupta, Motivala 2002, SWIM; Dadgar, Phillips, Currey 2018, Lifeguard; `docs/design/health.md`.
 //! Unlike Scalaris, which runs one heartbeat process per monitored node, this is one detector with indirect
 //! probes.
 

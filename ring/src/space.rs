@@ -8,7 +8,7 @@
 //! 1. `position(slot, offset)` increases with the lexicographic order of (slot, offset).
 //! 2. `locate` depends only on the key's bytes and R.
 //!
-//! Source: Ghodsi 2006, symmetric replication; `docs/design/protocol.md`.
+//! Source: Ghodsi 2006, symmetric replication; `docs/design/placement.md`.
 
 use core::fmt;
 use sha2::{Digest, Sha256};

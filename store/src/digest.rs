@@ -8,7 +8,7 @@
 //! 1. At one log index, the same cursor and size give the same hash and the same next cursor at every replica.
 //! 2. The hashes are part of the peer protocol. State that a later release adds must be hashed only where it exists.
 //!
-//! Source: `docs/design/protocol.md`, "Comparison of replicas".
+//! Source: `docs/design/comparison.md`.
 
 #[cfg(test)]
 mod tests;

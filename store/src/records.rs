@@ -11,7 +11,7 @@
 //! A command or a snapshot that breaks an invariant of this crate never panics, since it would do so at every replica
 //! and at every start. It sets [`Records::violation`].
 //!
-//! Source: `docs/design/protocol.md`, on client sessions and transactions.
+//! Source: `docs/design/log.md`, "Client sessions"; `docs/design/transactions.md`.
 
 mod admin;
 mod backup;

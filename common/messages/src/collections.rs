@@ -1,6 +1,6 @@
 //! Queries of collections, and their results.
 //!
-//! Source: `docs/design/protocol.md`, "Collections".
+//! Source: `docs/design/collections.md`.
 
 use paxos::Index;
 use ring::NodeRef;

@@ -5,7 +5,7 @@
 //! 2. Every variant of a message or a command is classified, in `message::protocol` or `commands`, or the crate does not compile.
 //! 3. What a released capability needs never changes.
 //!
-//! Source: `docs/design/protocol.md`, "Feature levels".
+//! Source: `docs/design/older-releases.md`, "Feature levels".
 
 mod commands;
 

@@ -1,6 +1,6 @@
 //! Snapshots for clients, and the cuts that they read. Between nodes they need peer protocol 6.
 //!
-//! Source: `docs/design/protocol.md`, "Snapshots for clients".
+//! Source: `docs/design/cuts.md`, "Snapshots for clients".
 
 use crate::partition_set::PartitionSet;
 use core::time::Duration;

@@ -1,6 +1,6 @@
 //! Queries of plain keys and their TTLs in one partition. Between nodes they need peer protocol 4.
 //!
-//! Source: `docs/design/protocol.md`, "Listing plain keys".
+//! Source: `docs/design/reads.md`, "Listing plain keys".
 
 use crate::compat::Capability;
 use core::time::Duration;

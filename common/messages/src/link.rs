@@ -1,7 +1,7 @@
 //! The contract between the core and the links to its peers: which messages keep their order, how they share a link, and
 //! what a link reports.
 //!
-//! Source: `docs/design/protocol.md`, "Flow control".
+//! Source: `docs/design/network.md`, "Flow control".
 
 pub mod queue;
 mod repeats;

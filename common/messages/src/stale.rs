@@ -3,7 +3,7 @@
 //! The *age* of an answer bounds its staleness: it reflects every write that was acknowledged more than that long before
 //! the request was sent. An age of `None` is unknown, and exceeds every limit.
 //!
-//! Source: `docs/design/protocol.md`, "Stale reads".
+//! Source: `docs/design/reads.md`, "Stale reads".
 
 use crate::collections::QueryResult;
 use crate::keys::{KeyPage, KeyQuery};

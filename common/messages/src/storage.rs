@@ -7,7 +7,7 @@
 //! 1. A batch is atomic: after a crash, all of its records exist or none.
 //! 2. Batches are numbered from 1 without gaps, and the next one is issued only when the last is synced.
 //!
-//! Source: `docs/design/protocol.md`, "Durability".
+//! Source: `docs/design/durability.md`.
 
 use crate::compat::Level;
 use crate::greeting::BootMark;

@@ -1,6 +1,6 @@
 //! A *sweep* reads many partitions with one request to each node. Between nodes it needs peer protocol 6.
 //!
-//! Source: `docs/design/protocol.md`, "Listing plain keys".
+//! Source: `docs/design/reads.md`, "Listing plain keys".
 
 use crate::compat::Capability;
 use crate::cut::SnapshotId;

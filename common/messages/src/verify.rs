@@ -1,6 +1,6 @@
 //! The messages with which replicas compare their states, and the report of `kvnode verify`.
 //!
-//! Source: `docs/design/protocol.md`, "Comparison of replicas".
+//! Source: `docs/design/comparison.md`.
 
 use crate::partition_set::PartitionSet;
 use core::time::Duration;

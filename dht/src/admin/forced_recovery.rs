@@ -11,7 +11,7 @@
 //! 3. Nothing is recovered while a silent durable member could return to a partition that lacks a quorum. A
 //!    member whose removal is pending is retired first, so it cannot.
 //!
-//! Source: `docs/design/protocol.md`, on forced recovery.
+//! Source: `docs/design/reconfiguration.md`, "Forced recovery".
 
 use crate::admin::removal;
 use crate::admin::survey::{Survey, SurveyReply};

@@ -5,7 +5,7 @@
 //!    [`BACKLOG_TIME`] of each class, and one message more.
 //! 2. A backlog that is no longer reported is forgotten, so nothing waits for a connection that has ended.
 //!
-//! Source: `docs/design/protocol.md`, "Flow control".
+//! Source: `docs/design/network.md`, "Flow control".
 
 use super::Context;
 use core::time::Duration;

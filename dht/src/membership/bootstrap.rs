@@ -14,7 +14,7 @@
 //!    holder that has been silent for a long time, in a ring of which no live node knows a key. A ring
 //!    with an absent durable member is never bootstrapped again.
 //!
-//! Source: `docs/design/protocol.md`, on bootstrap and rejoin.
+//! Source: `docs/design/bootstrap.md`.
 
 use crate::context::Context;
 use crate::context::restore_wait;

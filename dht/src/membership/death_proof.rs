@@ -7,7 +7,7 @@
 //!    there, it is this process that has been replaced.
 //! 3. Nothing proves that a durable member is dead, since it can return at any address.
 //!
-//! Source: `docs/design/protocol.md`, "Proof of death".
+//! Source: `docs/design/reconfiguration.md`, "Proof of death".
 
 use crate::context::Context;
 use core::time::Duration;

@@ -10,7 +10,7 @@
 //! 3. A memory-only node that gives up announces that it has left. A durable node never does.
 //! 4. Memory-only members of a partition give up one after another, so that it can drop each of them and keep its quorum.
 //!
-//! Source: `docs/design/protocol.md`, "Stopping".
+//! Source: `docs/design/stopping.md`.
 
 mod risk;
 

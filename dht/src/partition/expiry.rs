@@ -6,7 +6,7 @@
 //! 2. One round of expiries is in the log at a time, because that check also waits for the entries before it.
 //! 3. Remaining times are logged only at feature level 2.
 //!
-//! Source: `docs/design/protocol.md`, "Collections".
+//! Source: `docs/design/collections.md`, "Leases and TTLs".
 
 use super::{Caller, Partition, ReadTarget};
 use crate::config::Config;

@@ -3,7 +3,7 @@
 //! Invariant: while memory allows it, a log is retained for as long as it is smaller than its replica. A member
 //! therefore gets a snapshot only if it has missed about as much as that snapshot holds.
 //!
-//! Source: `docs/design/protocol.md`, "Catching up".
+//! Source: `docs/design/durability.md`, "Catching up".
 
 use super::{Partition, ReplicaUsage};
 use crate::config::{Config, SURPLUS_LOG_BYTES_MAX};

@@ -11,7 +11,7 @@
 //! 3. An override is removed only if the computed members would stay well below the load at which they shed, and large
 //!    collections would be spread no less evenly.
 //!
-//! Source: `docs/design/protocol.md`, "Placement".
+//! Source: `docs/design/placement.md`, "Balance".
 
 use super::rules::{
     busy_rate, evens_data, evens_leaders, has_capacity, is_placed_by_size, leader_load, share_with,

@@ -8,7 +8,7 @@
 //! 2. Time in which a chunk waits in the send queue, or behind others that are being acknowledged, is not silence.
 //! 3. A transfer that writes outrun ends and backs off, unless it has the last copy. Those writes are throttled.
 //!
-//! Source: `docs/design/protocol.md`, "Flow control".
+//! Source: `docs/design/network.md`, "Flow control".
 
 mod transfer;
 

@@ -10,7 +10,7 @@
 //! 3. A durable receiver writes each chunk to its WAL, and acknowledges it when that is synced.
 //! 4. A learner refuses a snapshot for which it has no room, unless that is the last copy. A member never refuses.
 //!
-//! Source: `docs/design/protocol.md`, "Reconfiguration".
+//! Source: `docs/design/reconfiguration.md`.
 
 use crate::context::Context;
 use crate::context::disk::space;

@@ -1,7 +1,7 @@
 //! The memory of a node's replicas: what is used, whether a write fits, and how much history and retained log
 //! may stay.
 //!
-//! Source: `docs/design/protocol.md`, "Memory".
+//! Source: `docs/design/memory.md`.
 
 use super::Replicas;
 use super::smaller_members::Fit;

@@ -1,6 +1,6 @@
 //! The slices in which replicas settle and garbage is freed. At most one runs in each loop iteration, and replicas take turns.
 //!
-//! Source: `docs/design/protocol.md`, "Large steps".
+//! Source: `docs/design/bounded-work.md`, "Large steps".
 
 use super::Replicas;
 use crate::context::Context;

@@ -14,7 +14,7 @@
 //!    confirmation from before the lock.
 //! 4. The follow-up is due one interval after the previous check began, so a silent peer makes no replica older.
 //!
-//! Source: `docs/design/protocol.md`, "Stale reads".
+//! Source: `docs/design/reads.md`, "Stale reads".
 
 use crate::context::Context;
 use crate::context::timing::Timing;

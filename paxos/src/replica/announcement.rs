@@ -9,7 +9,7 @@
 //! 2. A follower counts its own vote only up to what it has synced under that ballot and membership.
 //! 3. [`Replica::highest_sent`] covers every announcement of this leader, also one to a member that has since restarted.
 //!
-//! Source: `docs/design/protocol.md`, "Writes".
+//! Source: `docs/design/log.md`, "Writes".
 
 use super::persistence::Vote;
 use super::{Outbox, Replica, Role};

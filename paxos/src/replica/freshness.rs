@@ -3,7 +3,7 @@
 //! A decided entry was accepted by a quorum. If the votes of another quorum all end at or before an index, no later
 //! entry was decided before the earliest of those reports.
 //!
-//! Source: `docs/design/protocol.md`, "Stale reads".
+//! Source: `docs/design/reads.md`, "Stale reads".
 
 use super::Replica;
 use crate::entry::{Index, Payload};

@@ -1,6 +1,6 @@
 //! One node's view of a member, and what follows from it: whether the member votes, takes replicas, should lead or is gone.
 //!
-//! Source: `docs/design/protocol.md`, "Health".
+//! Source: `docs/design/health.md`, "Health".
 
 use super::leadership::Standing;
 

@@ -1,6 +1,6 @@
 //! Opens and releases snapshots of the plain keys, and reads in them. A find takes its snapshot in [`Find`].
 //!
-//! Source: `docs/design/protocol.md`, "Snapshots for clients".
+//! Source: `docs/design/cuts.md`, "Snapshots for clients".
 
 use crate::Api;
 use crate::documents::{Find, FindResult};

@@ -8,7 +8,7 @@
 //! 2. After a restore or a deletion, every earlier revision is compacted.
 //! 3. The modification revision of a restored key is above every earlier revision, so no condition on one holds.
 //!
-//! Source: `docs/design/protocol.md`, "Operations on one collection".
+//! Source: `docs/design/cuts.md`, "Operations on one collection".
 
 #[cfg(test)]
 mod tests;

@@ -7,7 +7,7 @@
 //! 1. The pages of a pin hold each key and lease of the pinned state exactly once.
 //! 2. A locked key has the lock's write and version if the caller names its transaction as committed.
 //!
-//! Source: `docs/design/protocol.md`, "Backup and restore".
+//! Source: `docs/design/cuts.md`, "Backup and restore".
 
 pub(super) mod cut;
 

@@ -10,7 +10,7 @@
 //! 4. No step changes the ring's own collection, which stays open. Releases that would clear it never meet it, because it is
 //!    written only from feature level 3 on.
 //!
-//! Source: `docs/design/protocol.md`, "Backup and restore".
+//! Source: `docs/design/cuts.md`, "Backup and restore".
 
 use super::Records;
 use crate::backup::BackupEntry;

@@ -4,7 +4,7 @@
 //! 1. A node is checked after every input.
 //! 2. Only nodes that have announced their ring are checked: a founder on probation may discard its ring.
 //!
-//! Source: one file of invariants, each named by its source, as in openraft; `docs/design/protocol.md`.
+//! Source: one file of invariants, each named by its source, as in openraft; `docs/design`.
 
 use core::fmt;
 use dht::partition::Partition;

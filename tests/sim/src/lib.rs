@@ -1,7 +1,7 @@
 //! Deterministic simulation of a kvnode cluster.
 //!
 //! One seed determines a run's configuration, faults and workload. The run checks the invariants of
-//! `docs/design/protocol.md` as it goes, then heals all faults, requires progress, and checks the client histories.
+//! `docs/design` as it goes, then heals all faults, requires progress, and checks the client histories.
 //! It may also hold lasting faults ([`liveness`]) and overload the ring ([`resources`]) before it heals.
 //! The same seed gives the same run on every machine.
 //!

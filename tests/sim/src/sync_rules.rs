@@ -11,7 +11,7 @@
 //! 4. "boot counters": the counters that peers remember never repeat or regress over a restart.
 //! 5. "lost files": a node does not vote for anything that it synced after its files were deleted.
 //!
-//! Source: `docs/design/protocol.md`, "Durability".
+//! Source: `docs/design/durability.md`.
 
 #![allow(clippy::wildcard_enum_match_arm, reason = "few of the messages depend on a sync")]
 

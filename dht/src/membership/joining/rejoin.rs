@@ -3,7 +3,7 @@
 //! A member probes the addresses of lost members, and the join addresses that have no member. A node whose
 //! ring has no data abandons it for a ring with data. Of two rings without data, the higher id gives way.
 //!
-//! Source: `docs/design/protocol.md`, on bootstrap and rejoin.
+//! Source: `docs/design/bootstrap.md`.
 
 use super::{FOREIGN_RING_TTL, ForeignRing, Joining, may_abandon_ring, probation_period};
 use crate::context::Context;

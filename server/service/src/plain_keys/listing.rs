@@ -9,7 +9,7 @@
 //! 2. The work, messages and memory of a page do not depend on the number of keys in the ring.
 //! 3. The ring is asked only for prefixes that the caller may read, so not even the end of a page reveals another key.
 //!
-//! Source: `docs/design/protocol.md`, "Listing plain keys".
+//! Source: `docs/design/reads.md`, "Listing plain keys".
 
 use super::{LOCKED_READS_MAX, PAGE_BYTES_MAX, PARTITION_BYTES_MAX, READS_MAX, listing_failure, page_keys};
 use crate::Api;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: after its locks are resolved, a pin gives the same state of each key whenever it is read.
 //!
-//! Source: `docs/design/protocol.md`, "Snapshots for clients".
+//! Source: `docs/design/cuts.md`, "Snapshots for clients".
 
 use super::{Pin, Records};
 use crate::backup::{BackupEntry, BackupPosition, PinId, PinSummary};

@@ -15,7 +15,7 @@ use storage::memory_disk::Loss;
 
 /// How many nodes a run may have beyond its initial ones.
 const JOINS_MAX: usize = 4;
-/// Peers cannot recognise a younger copy of a directory (`docs/design/protocol.md`, "Greetings"), so none is restored.
+/// Peers cannot recognise a younger copy of a directory (`docs/design/durability.md`, "Greetings"), so none is restored.
 const COPY_AGE_MIN: Duration = Duration::from_secs(2);
 
 impl Operator {
