@@ -26,10 +26,11 @@ pub(crate) mod snapshot_transfer;
 mod throttle;
 
 use crate::context::Context;
+use crate::partition::Partition;
 use crate::rebalance::arrivals::Arrivals;
 use crate::rebalance::history::HistoryShortages;
 use crate::rebalance::leadership::LeaderBalancer;
-use crate::rebalance::room::{has_room, is_last_copy, is_leaving};
+use crate::rebalance::room::{has_room, is_last_copy, is_leaving, reported_load};
 use crate::rebalance::snapshot_sender::{Purpose, SnapshotSender};
 use crate::rebalance::throttle::Throttle;
 use crate::replication::Replicas;
@@ -124,13 +125,15 @@ impl Rebalancer {
         transfers: &mut SnapshotSender,
     ) {
         if self.next_stray_check.is_some_and(|t| t <= ctx.now) {
-            self.next_stray_check = replicas.check_strays(ctx).then(|| ctx.now + ctx.config.snapshot_timeout);
+            let has_strays = replicas.check_strays(ctx);
+            self.next_stray_check = has_strays.then_some(ctx.now + ctx.config.snapshot_timeout);
         }
         if self.next_check.is_none_or(|t| t > ctx.now) {
             return;
         }
         self.next_check = None;
         let stable_at = ctx.placement.changed_at() + ctx.config.rebalance_delay;
+        // Members often change in bursts, and a move for an intermediate placement would be undone.
         if stable_at > ctx.now && self.checked_version > 0 {
             return self.schedule(stable_at);
         }
@@ -139,12 +142,13 @@ impl Rebalancer {
             self.pending.extend(replicas.iter().filter(|p| p.log.is_leader()).map(|p| p.id));
             self.changed.clone_from(&self.pending);
             (self.next_hint, self.next_sweep) = (ctx.now, ctx.now + ctx.config.rebalance_interval);
-            // There may be a new node, which knows none.
+            // A node may have joined, and it knows no overrides yet.
             self.has_new_override = true;
         }
         if self.next_sweep <= ctx.now && self.unswept.is_empty() {
             self.next_sweep = ctx.now + ctx.config.rebalance_interval;
             self.unswept.extend(&self.pending);
+            // The slices are taken from the end.
             self.unswept.sort_unstable_by_key(|id| Reverse(turn(*id)));
         }
         let slice = self.unswept.drain(self.unswept.len().saturating_sub(SWEEP_SLICE_PARTITIONS)..);
@@ -154,11 +158,13 @@ impl Rebalancer {
         changed.sort_unstable_by_key(|id| turn(*id));
         for id in changed {
             self.unplaced.remove(&id);
-            if self.rebalance(ctx, replicas, transfers, id) == RebalanceProgress::Done {
+            let progress = self.rebalance(ctx, replicas, transfers, id);
+            if progress == RebalanceProgress::Done {
                 self.pending.remove(&id);
             }
         }
-        if core::mem::take(&mut self.has_new_override) {
+        if self.has_new_override {
+            self.has_new_override = false;
             overrides::announce(ctx, replicas);
         }
         if self.pending.is_empty() {
@@ -195,12 +201,14 @@ impl Rebalancer {
                 |id: &PartitionId| self.unplaced.get(id).is_some_and(|nodes| nodes.contains(&to));
             let unplaced: Vec<PartitionId> = partitions.iter().copied().filter(lacks_room).collect();
             ctx.send(to, Message::LeaderHint { partitions });
+            // The target gets no snapshot that it could refuse. Without this notice, it would wait for one and stay unready.
             if !unplaced.is_empty() && ctx.peer_has(to.id, Capability::SnapshotNotices) {
                 ctx.send(to, Message::NoRoom { partitions: unplaced });
             }
         }
     }
 
+    /// Takes the next step towards a partition's target members.
     fn rebalance(
         &mut self,
         ctx: &mut Context,
@@ -212,68 +220,48 @@ impl Rebalancer {
         if !p.log.is_leader() {
             return RebalanceProgress::Done;
         }
+        // An undecided override is about to change the targets.
         if !p.log.is_serving() || overrides::is_proposed(p) {
             return RebalanceProgress::Pending;
         }
-        self.has_new_override |= overrides::refresh(ctx, p);
+        let has_new_override = overrides::refresh(ctx, p);
+        self.has_new_override |= has_new_override;
         let present = p.log.members().nodes.clone();
         let mut targets = targets_with_absent(ctx, id, &present);
         blocked::substitute(ctx, p, transfers, &mut targets);
-        let is_in = |list: &[NodeRef], n: &NodeRef| list.iter().any(|m| m.id == n.id);
-        let has_dead = present.iter().any(|n| ctx.process.is_dead(n.id));
-        let can_wait = || {
-            let holds = |n: &NodeRef| ctx.placement.computed().holder(n.id).is_some();
-            !has_dead
-                && (present.len() == targets.len() || ctx.is_disputed_size(present.len()))
-                && present.iter().all(holds)
-                && !ctx.member(ctx.me.id).avoids_leading
-        };
-        if targets.is_empty() || ctx.is_placement_provisional() && can_wait() {
+        // When the holders agree again, the placement gets a new version, which queues the partition again.
+        if targets.is_empty() || ctx.is_placement_provisional() && can_wait(ctx, &present, &targets) {
             return RebalanceProgress::Done;
         }
         let awaits_arrivals = self.arrivals.are_expected(ctx.now)
-            && can_wait()
+            && can_wait(ctx, &present, &targets)
             && present.iter().all(|n| ctx.member(n.id).takes_replicas());
         let learners: Vec<NodeRef> = p.log.ready_learners().collect();
+        // The log is retained for each learner, so one that is no longer a target must not stay.
         for n in learners.iter().filter(|n| !is_in(&targets, n)) {
             p.log.remove_learner(n.id);
         }
         // A node that is to be the only member proposes that change itself, which proves that it is alive.
         let needs_only_transfer =
             targets.len() == present.len() || targets.len() == 1 && !is_in(&targets, &ctx.me);
-        if !has_dead && needs_only_transfer && targets.iter().all(|n| is_in(&present, n)) {
+        if !has_dead(ctx, &present) && needs_only_transfer && targets.iter().all(|n| is_in(&present, n)) {
             let is_placed = self.leadership.balance(ctx, replicas, id, &targets);
             return if is_placed { RebalanceProgress::Done } else { RebalanceProgress::Pending };
         }
-        // A successor would send these snapshots again.
+        // A leaving leader keeps a partition that has learners, because a successor would send their snapshots again.
         let has_learners = transfers.has_transfer(id) || learners.iter().any(|n| is_in(&targets, n));
         if !has_learners || !is_leaving(ctx, ctx.me.id) || ctx.is_disk_stalled() {
             self.leadership.hand_over_early(ctx, replicas, id, &present, &targets);
         }
-        if awaits_arrivals || is_leaving(ctx, ctx.me.id) && self.leadership.has_just_handed_over(ctx, id) {
+        // For the same reason, it starts no snapshot while a successor is about to take over.
+        let awaits_successor = is_leaving(ctx, ctx.me.id) && self.leadership.has_just_handed_over(ctx, id);
+        if awaits_arrivals || awaits_successor {
             return RebalanceProgress::Pending;
         }
         self.send_snapshots(ctx, replicas, transfers, id, &targets);
         replicas.checkpoint_for_handover(ctx, id);
         let Some(p) = replicas.get_mut(id) else { return RebalanceProgress::Done };
-        // A node that is still receiving its snapshot cannot become a member.
-        let is_healthy = |n: NodeId| {
-            ctx.member(n).votes(Vote::Promptly)
-                && is_heard_since_deaths(ctx, &present, n)
-                && !transfers.is_sending(id, n)
-        };
-        let shrunk =
-            || self.unplaced.get(&id).and_then(|_| blocked::without_surplus(ctx, &present, &targets));
-        let steps = zone_preserving_steps(ctx, &present, &targets).or_else(|| Some(vec![shrunk()?]));
-        let is_proposed = match steps.filter(|_| !has_dead) {
-            Some(mut steps) => {
-                // The leader goes last, so that each snapshot is sent once.
-                steps.retain(|next| is_in(next, &ctx.me) || !transfers.has_transfer(id));
-                steps.sort_by_key(|next| !is_in(next, &ctx.me));
-                steps.into_iter().any(|next| p.log.propose_members(&ctx.process, next, is_healthy).is_ok())
-            }
-            None => p.log.reconfigure_towards(&ctx.process, &targets, is_healthy).is_some(),
-        };
+        let is_proposed = self.propose_step(ctx, p, transfers, &present, &targets);
         if is_proposed {
             ctx.rounds.record(RoundKind::Reconfigure);
             self.leadership.on_reconfiguration(ctx);
@@ -281,6 +269,59 @@ impl Rebalancer {
             replicas.mark_unsent(id);
         }
         RebalanceProgress::Pending
+    }
+
+    /// Proposes the next membership on the way to `targets`. Returns false if the log allows none yet.
+    fn propose_step(
+        &self,
+        ctx: &Context,
+        p: &mut Partition,
+        transfers: &SnapshotSender,
+        present: &[NodeRef],
+        targets: &[NodeRef],
+    ) -> bool {
+        let id = p.id;
+        // A node that is still receiving its snapshot cannot become a member.
+        let is_healthy = |n: NodeId| {
+            ctx.member(n).votes(Vote::Promptly)
+                && is_heard_since_deaths(ctx, present, n)
+                && !transfers.is_sending(id, n)
+        };
+        let Some(mut steps) = self.required_steps(ctx, id, present, targets) else {
+            return p.log.reconfigure_towards(&ctx.process, targets, is_healthy).is_some();
+        };
+        // The leader goes last, so that each snapshot is sent once.
+        steps.retain(|next| is_in(next, &ctx.me) || !transfers.has_transfer(id));
+        steps.sort_by_key(|next| !is_in(next, &ctx.me));
+        for next in steps {
+            let proposal = p.log.propose_members(&ctx.process, next, is_healthy);
+            if proposal.is_ok() {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// The memberships of which one has to come next. `None` leaves the choice to the log, which knows neither zones nor memory.
+    fn required_steps(
+        &self,
+        ctx: &Context,
+        id: PartitionId,
+        present: &[NodeRef],
+        targets: &[NodeRef],
+    ) -> Option<Vec<Vec<NodeRef>>> {
+        // The log removes a dead member first, and nothing is more urgent.
+        if has_dead(ctx, present) {
+            return None;
+        }
+        if let Some(steps) = zone_preserving_steps(ctx, present, targets) {
+            return Some(steps);
+        }
+        // The log would drop a surplus member only together with adding the learner that has no room.
+        if self.unplaced.contains_key(&id) {
+            return blocked::without_surplus(ctx, present, targets).map(|next| vec![next]);
+        }
+        None
     }
 
     /// Starts a snapshot transfer to each target member that needs one and can take it.
@@ -293,7 +334,7 @@ impl Rebalancer {
         targets: &[NodeRef],
     ) {
         let Some(p) = replicas.get(id) else { return };
-        let load = |n: &NodeRef| ctx.member_info(n.id).map(|m| m.load).unwrap_or_default();
+        let load = |n: &NodeRef| reported_load(ctx, n.id);
         let has_copy = |n: &NodeRef| {
             p.log.members().contains(n.id)
                 || p.log.ready_learners().any(|learner| learner.id == n.id)
@@ -308,24 +349,44 @@ impl Rebalancer {
         for to in missing {
             let (load, is_healthy) = (load(to), ctx.member(to.id).takes_replicas());
             if is_healthy && (has_room(load, p.records.bytes()) || copies == 0 && is_last_copy(ctx, p)) {
-                if self.throttle.admits(ctx, &p.log.members().nodes) {
-                    transfers.request(
-                        ctx,
-                        id,
-                        *to,
-                        Purpose::Learner { other_copies: copies.min(ctx.copies()) },
-                    );
+                let may_start = self.throttle.try_start(ctx, &p.log.members().nodes);
+                if may_start {
+                    let purpose = Purpose::Learner { other_copies: copies.min(ctx.copies()) };
+                    transfers.request(ctx, id, *to, purpose);
                 }
                 copies += 1;
-            } else if !is_healthy || !self.shortages.record(ctx.now, to.id, load, p) {
-                self.unplaced.entry(id).or_default().push(*to);
+                continue;
             }
+            if is_healthy {
+                // A replica that fits once its history is compacted is only late, so it is not reported as refused.
+                let awaits_compaction = self.shortages.record(ctx.now, to.id, load, p);
+                if awaits_compaction {
+                    continue;
+                }
+            }
+            self.unplaced.entry(id).or_default().push(*to);
         }
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Time> {
         self.next_check.into_iter().chain(self.next_stray_check).min()
     }
+}
+
+fn is_in(list: &[NodeRef], node: &NodeRef) -> bool {
+    list.iter().any(|n| n.id == node.id)
+}
+
+fn has_dead(ctx: &Context, members: &[NodeRef]) -> bool {
+    members.iter().any(|n| ctx.process.is_dead(n.id))
+}
+
+/// Whether a move is no repair, so that a delay costs the partition no replica. A leader that is about to stop has no time.
+fn can_wait(ctx: &Context, present: &[NodeRef], targets: &[NodeRef]) -> bool {
+    !has_dead(ctx, present)
+        && (present.len() == targets.len() || ctx.is_disputed_size(present.len()))
+        && present.iter().all(|n| ctx.placement.computed().holder(n.id).is_some())
+        && !ctx.member(ctx.me.id).avoids_leading
 }
 
 /// The order in which partitions move. Adjacent partitions have the same members, so their own order would fill one node before
@@ -366,7 +427,6 @@ fn zone_preserving_steps(
     if present.len() != targets.len() || !present.iter().all(|n| ctx.member(n.id).votes(Vote::Promptly)) {
         return None;
     }
-    let is_in = |list: &[NodeRef], n: &NodeRef| list.iter().any(|m| m.id == n.id);
     let limit = ctx.overlap(present).max(ctx.overlap(targets));
     let steps = targets.iter().filter(|n| !is_in(present, n)).flat_map(|new| {
         let replace = move |old: &NodeRef| present.iter().map(|n| if n == old { *new } else { *n }).collect();

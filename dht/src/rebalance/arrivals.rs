@@ -21,9 +21,12 @@ impl Arrivals {
     /// Notices whether the placement has gained a node.
     pub(super) fn on_placement_change(&mut self, ctx: &Context) {
         let (holders, delay) = (ctx.hash_ring().len(), ctx.config.rebalance_delay);
-        if core::mem::replace(&mut self.holders, holders) >= holders {
+        let has_grown = holders > self.holders;
+        self.holders = holders;
+        if !has_grown {
             return;
         }
+        // A single join is the usual case, and waits only briefly. A second one soon after it suggests that more will follow.
         let (first, wait) = match self.series {
             Some((first, last)) if ctx.now.since(last) < delay * NEXT_WAIT => (first, NEXT_WAIT),
             Some(_) | None => (ctx.now, FIRST_WAIT),

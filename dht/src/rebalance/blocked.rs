@@ -5,21 +5,19 @@
 //!    waits for its target members.
 //! 2. A partition with too many members gives one up without waiting, which may make the room.
 
-use super::room::has_room;
+use super::is_in;
+use super::room::{has_room, reported_load};
 use super::snapshot_sender::SnapshotSender;
 use crate::context::Context;
 use crate::partition::Partition;
 use ring::NodeRef;
 use ring::members::{Disk, Vote};
 
-fn is_in(list: &[NodeRef], node: &NodeRef) -> bool {
-    list.iter().any(|n| n.id == node.id)
-}
-
 /// Replaces the target members that block the repair of a partition.
 pub(super) fn substitute(ctx: &Context, p: &Partition, transfers: &SnapshotSender, targets: &mut [NodeRef]) {
     let placement = ctx.placement.computed();
     let staying = p.log.members().nodes.iter().filter(|n| placement.holder(n.id).is_some());
+    // At level 0, nodes report no loads. A complete partition loses nothing by waiting, and saves a second move.
     if !ctx.is_balanced() || staying.count() >= targets.len() {
         return;
     }
@@ -30,8 +28,7 @@ pub(super) fn substitute(ctx: &Context, p: &Partition, transfers: &SnapshotSende
     };
     // History gives way, so only live data counts.
     let can_take = |n: &NodeRef| {
-        let load = ctx.member_info(n.id).map(|m| m.load).unwrap_or_default();
-        ctx.member(n.id).disk == Disk::Ok && has_room(load, p.counted.live_bytes())
+        ctx.member(n.id).disk == Disk::Ok && has_room(reported_load(ctx, n.id), p.counted.live_bytes())
     };
     for slot in 0..targets.len() {
         if has_replica(&targets[slot]) || can_take(&targets[slot]) {
@@ -41,6 +38,7 @@ pub(super) fn substitute(ctx: &Context, p: &Partition, transfers: &SnapshotSende
         let nearest = ctx.hash_ring().successors(ctx.partitions.chord_position(p.id)).map(|(_, n)| n);
         let is_usable = |n: &NodeRef| ctx.member(n.id).is_responsive() && (has_replica(n) || can_take(n));
         let candidates = nearest.filter(|n| !is_in(targets, n) && is_usable(n));
+        // Each check chooses anew. Preferring a node that has the replica keeps the choice from changing during a transfer.
         if let Some(best) =
             candidates.min_by_key(|n| (!has_replica(n), placement.overlap(others().chain([n]))))
         {
@@ -60,5 +58,6 @@ pub(super) fn without_surplus(
     }
     let without = |old: &NodeRef| present.iter().copied().filter(|n| n != old).collect::<Vec<_>>();
     let surplus = present.iter().filter(|n| !is_in(targets, n));
+    // A leaving member goes first, because it is waiting for that.
     surplus.min_by_key(|old| (ctx.member(old.id).stays(), ctx.overlap(&without(old)))).map(without)
 }

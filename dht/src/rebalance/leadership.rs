@@ -42,6 +42,7 @@ impl LeaderBalancer {
         targets: &[NodeRef],
     ) {
         let own_rank = ctx.member(ctx.me.id).rank();
+        // A handover interrupts the move, because the successor knows no learners. A degraded leader is merely slower.
         if own_rank == LeaderRank::Fit || own_rank == LeaderRank::Degraded {
             return;
         }
@@ -81,6 +82,7 @@ impl LeaderBalancer {
             let first = present.map(|n| ctx.member(n.id)).min_by_key(|m| m.outranked);
             return first.is_none_or(|m| m.is_responsive());
         }
+        // A member that is catching up would delay the writes. Only a leader that is to be removed hands over to it anyway.
         let next = if ctx.member(leader.id).is_catching_up && targets.iter().any(|n| n.id == ctx.me.id) {
             successor(ctx, candidates)
         } else {
@@ -88,9 +90,17 @@ impl LeaderBalancer {
         };
         let Some(next) = next else { return false };
         let is_needed = ctx.member(next.id).rank() < own_rank || targets.iter().all(|n| n.id != ctx.me.id);
-        if self.can_transfer(ctx, replicas, id, next.id) && (is_needed || self.take_turn(ctx, id, next.id)) {
-            self.transfer_leadership(ctx, replicas, id, next.id);
+        if !self.can_transfer(ctx, replicas, id, next.id) {
+            return false;
         }
+        if !is_needed {
+            // A transfer between equally fit members only spreads the leaders, so it can wait for its turn.
+            let has_turn = self.take_turn(ctx, id, next.id);
+            if !has_turn {
+                return false;
+            }
+        }
+        self.transfer_leadership(ctx, replicas, id, next.id);
         false
     }
 
@@ -100,6 +110,7 @@ impl LeaderBalancer {
         if self.turns.get(&id).is_some_and(|t| ctx.now.since(*t) < turn) {
             return true;
         }
+        // A check gives out only the turns that fit into the time until the next one.
         if self.paced_until >= ctx.now + ctx.config.rebalance_interval {
             return false;
         }
@@ -124,7 +135,13 @@ impl LeaderBalancer {
         id: PartitionId,
         to: NodeId,
     ) {
-        if replicas.checkpoint_for_handover(ctx, id) && replicas.transfer_leadership(ctx, id, to) {
+        // Without the checkpoint, the successor would start the partition's TTLs again. The next check retries.
+        let is_checkpointed = replicas.checkpoint_for_handover(ctx, id);
+        if !is_checkpointed {
+            return;
+        }
+        let has_started = replicas.transfer_leadership(ctx, id, to);
+        if has_started {
             self.transfer_started.insert(id, ctx.now);
         }
     }

@@ -5,6 +5,19 @@
 //! node picks a receiver by its gossiped load and makes an offer. The receiver checks the offer against its exact
 //! load, and the partition's leader records the move as an override ([`super::overrides`]).
 //!
+//! For example, let each node have 100 MB for data, and let partition 7 have 4 MB on A, B and C, with B as its leader:
+//!
+//! ```text
+//!        A      D
+//! 1.   72 MB  50 MB   A is above 60 %. It sends OfferReplica to D, which would stay more than 5 points emptier.
+//! 2.   72 MB  50 MB   D finds that its exact load allows that too, and sends MoveReplica to B.
+//! 3.   72 MB  50 MB   B logs the override [D, B, C], and announces it. These are now the target members.
+//! 4.   72 MB  54 MB   The rebalancer sends D a snapshot, and then replaces A with D.
+//! 5.   68 MB  54 MB   A drops its replica. Only now does it make its next offer, from its true load.
+//! ```
+//!
+//! An offer gets no reply, and any of these messages may be lost. A then simply makes an offer again in its next round.
+//!
 //! Invariants:
 //! 1. A node sheds and accepts one partition at a time, and at most one per round.
 //! 2. Each move makes the load more even, as [`super::rules`] defines.
@@ -13,6 +26,7 @@
 //!
 //! Source: `docs/design/placement.md`, "Balance".
 
+use super::room::reported_load;
 use super::rules::{
     busy_rate, evens_data, evens_leaders, has_capacity, is_placed_by_size, leader_load, share_with,
 };
@@ -79,8 +93,7 @@ fn is_settled(ctx: &Context, replicas: &Replicas) -> bool {
 /// Whether large collections would be spread at least as evenly in their computed placement. Otherwise they would move again.
 fn returns_evenly(ctx: &Context, p: &Partition) -> bool {
     let (computed, present) = (ctx.placement.computed().members(p.id), p.log.members());
-    let share =
-        |n: &NodeRef, bytes| share_with(ctx.member_info(n.id).map(|m| m.load).unwrap_or_default(), bytes);
+    let share = |n: &NodeRef, bytes| share_with(reported_load(ctx, n.id), bytes);
     let leaving = present.nodes.iter().filter(|n| !computed.contains(n)).map(|n| share(n, 0)).min();
     let returning = computed.iter().filter(|n| !present.contains(n.id));
     let returning = returning.map(|n| share(n, to_u64(p.counted.live_bytes()))).max();
@@ -127,7 +140,8 @@ impl LoadBalancer {
         }
         self.measure(ctx, replicas);
         for p in replicas.iter().filter(|p| p.log.is_serving()) {
-            if overrides::refresh(ctx, p) {
+            let has_changed = overrides::refresh(ctx, p);
+            if has_changed {
                 rebalancer.enqueue(ctx, p.id);
                 self.next_announcement = ctx.now;
             }
@@ -148,8 +162,10 @@ impl LoadBalancer {
     }
 
     fn measure(&mut self, ctx: &Context, replicas: &mut Replicas) {
-        let elapsed = ctx.now.since(core::mem::replace(&mut self.last_round, ctx.now));
+        let elapsed = ctx.now.since(self.last_round);
+        self.last_round = ctx.now;
         let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX).max(1);
+        // An idle partition with an override is tracked too, because its quiet time decides when the override is removed.
         let is_tracked = |p: &&Partition| {
             p.collection_operations > 0 || p.log.is_leader() && !p.records.placement_override().is_empty()
         };
@@ -158,7 +174,8 @@ impl LoadBalancer {
         }
         self.activity.retain(|id, activity| {
             let Some(p) = replicas.get_mut(*id) else { return false };
-            let rate = core::mem::take(&mut p.collection_operations).saturating_mul(1000) / elapsed_ms;
+            let operations = core::mem::take(&mut p.collection_operations);
+            let rate = operations.saturating_mul(1000) / elapsed_ms;
             let sum = activity.rate.saturating_mul(3).saturating_add(rate);
             // Rounding towards the new rate lets the average reach it.
             activity.rate = if rate > activity.rate { sum.div_ceil(4) } else { sum / 4 };
@@ -174,13 +191,19 @@ impl LoadBalancer {
     fn offer_replica(&mut self, ctx: &mut Context, replicas: &Replicas, own: Load) {
         let used_per_mille = own.per_mille_with(0);
         let is_short = used_per_mille > ctx.config.shed_above_per_mille;
-        let can_take = |load: Load, bytes| match is_short {
-            true => has_capacity(ctx, load, bytes, used_per_mille),
-            false => evens_data(ctx, own, load, bytes),
+        let can_take = |load: Load, bytes| {
+            if is_short {
+                has_capacity(ctx, load, bytes, used_per_mille)
+            } else {
+                evens_data(ctx, own, load, bytes)
+            }
         };
-        let is_worth_moving = |p: &&Partition| match is_short {
-            true => to_u64(p.counted.live_bytes()) > own.data_bytes_max / SHED_FRACTION_MIN,
-            false => is_placed_by_size(ctx, p, 1),
+        let is_worth_moving = |p: &&Partition| {
+            if is_short {
+                to_u64(p.counted.live_bytes()) > own.data_bytes_max / SHED_FRACTION_MIN
+            } else {
+                is_placed_by_size(ctx, p, 1)
+            }
         };
         let is_receiver = |m: &&MemberInfo| {
             let id = m.node.id;
@@ -192,6 +215,7 @@ impl LoadBalancer {
             return;
         }
         let receivers: Vec<&MemberInfo> = ctx.members.in_ring().filter(is_receiver).collect();
+        // A move that is under way may already be all the relief that this node needs.
         if receivers.is_empty() || !is_settled(ctx, replicas) {
             return;
         }
@@ -214,9 +238,10 @@ impl LoadBalancer {
         }
         if let Some((_, to, partition, leader, bytes)) = offers.into_iter().min() {
             self.last_receiver = Some(to.id);
-            let offer = match is_short {
-                true => BalanceMessage::OfferReplica { partition, leader, bytes, used_per_mille },
-                false => BalanceMessage::OfferCollections { partition, leader, bytes, load: own },
+            let offer = if is_short {
+                BalanceMessage::OfferReplica { partition, leader, bytes, used_per_mille }
+            } else {
+                BalanceMessage::OfferCollections { partition, leader, bytes, load: own }
             };
             send(ctx, to, offer);
         }
@@ -270,7 +295,8 @@ impl LoadBalancer {
         let is_needless = |p: &&Partition| {
             let bytes = to_u64(p.counted.live_bytes());
             let can_take = |n: &NodeRef| {
-                let load = ctx.member_info(n.id).map(|m| m.load).unwrap_or_default();
+                let load = reported_load(ctx, n.id);
+                // Both limits are well below those at which a node sheds, so the partition does not move away again.
                 let fits = load.per_mille_with(bytes) <= ctx.config.shed_above_per_mille * 2 / 3
                     || bytes < load.data_bytes_max / SHED_FRACTION_MIN / 2;
                 ctx.member(n.id).is_responsive() && (fits || p.log.members().contains(n.id))
@@ -285,7 +311,8 @@ impl LoadBalancer {
         let Some(id) = quiet.filter_map(|(id, _)| replicas.get(*id)).find(is_needless).map(|p| p.id) else {
             return;
         };
-        if replicas.propose(id, Command::OverridePlacement { members: Vec::new() }) {
+        let is_proposed = replicas.propose(id, Command::OverridePlacement { members: Vec::new() });
+        if is_proposed {
             self.on_proposed(ctx, rebalancer, id, OverrideReason::Removed);
         }
     }
@@ -317,9 +344,11 @@ impl LoadBalancer {
                 all.retain(|o| {
                     ctx.partitions.contains(o.partition) && o.members.len() <= Copies::MAX.count()
                 });
-                all.into_iter()
-                    .for_each(|announced| ctx.placement.overrides_mut().on_announced(ctx.now, announced));
+                for announced in all {
+                    ctx.placement.overrides_mut().on_announced(ctx.now, announced);
+                }
             }
+            // The sender has learnt of the finished upgrade before this node, and will repeat its offer.
             _ if !ctx.is_balanced() => {}
             BalanceMessage::OfferReplica { partition, leader, bytes, used_per_mille } => {
                 if has_capacity(ctx, self.load(ctx, replicas), bytes, used_per_mille) {
@@ -343,9 +372,12 @@ impl LoadBalancer {
             }
             BalanceMessage::MoveReplica { partition, from: sender } => {
                 let replace = |members: &mut [NodeRef]| {
-                    members.iter_mut().filter(|n| n.id == sender).for_each(|n| *n = from);
+                    for member in members.iter_mut().filter(|n| n.id == sender) {
+                        *member = from;
+                    }
                 };
-                if overrides::propose(ctx, replicas, partition, replace) {
+                let is_proposed = overrides::propose(ctx, replicas, partition, replace);
+                if is_proposed {
                     self.on_proposed(
                         ctx,
                         rebalancer,
@@ -358,11 +390,13 @@ impl LoadBalancer {
                 let is_better = evens_leaders(ctx, leader_load, self.load(ctx, replicas).leader_load, rate);
                 if is_better && self.next_leadership_move <= ctx.now && replicas.get(partition).is_some() {
                     self.next_leadership_move = ctx.now + LEADERSHIP_PAUSE;
+                    // A follower has measured no rate. Without the sender's, it would look idle and accept more.
                     self.activity.insert(partition, Activity { rate, quiet_since: ctx.now });
                     send(ctx, from, BalanceMessage::MoveLeadership { partition });
                 }
             }
             BalanceMessage::MoveLeadership { partition } => {
+                // The order of the members determines the preferred leader, so the override only reorders them.
                 let promote = |members: &mut [NodeRef]| {
                     let place = |node| members.iter().position(|n| Some(*n) == node);
                     if let Some((a, b)) =
@@ -371,7 +405,8 @@ impl LoadBalancer {
                         members.swap(a, b);
                     }
                 };
-                if overrides::propose(ctx, replicas, partition, promote) {
+                let is_proposed = overrides::propose(ctx, replicas, partition, promote);
+                if is_proposed {
                     self.on_proposed(ctx, rebalancer, partition, OverrideReason::Leadership { to: from.id });
                 }
             }

@@ -17,6 +17,7 @@ use store::Command;
 pub(super) fn refresh(ctx: &mut Context, p: &Partition) -> bool {
     let members = p.records.placement_override();
     let has_changed = ctx.placement.overrides().members(p.id) != members;
+    // An unchanged override is set again, or it would expire like one whose leader has stopped announcing it.
     if has_changed || !members.is_empty() {
         let new = PlacementOverride { partition: p.id, index: p.log.chosen(), members: members.to_vec() };
         ctx.placement.overrides_mut().set(ctx.now, new);

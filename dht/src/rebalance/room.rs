@@ -41,6 +41,7 @@ pub(crate) struct Room {
 impl Room {
     /// This node's load as [`has_room`] is to see it, here and at the senders.
     pub(crate) fn reported(&self, ctx: &Context, mut load: Load, overhead_bytes: usize) -> Load {
+        // Release 0.5 did not count the overhead, and what fitted then has to fit again (invariant 3).
         if self.is_reserve_open || !ctx.ring_has(Capability::OverheadInLoad) {
             load.data_bytes = load.data_bytes.saturating_sub(ring::to_u64(overhead_bytes));
         }
@@ -56,6 +57,11 @@ impl Room {
 /// Whether a node with this load has room for a replica. One that has not reported its load is assumed to.
 pub(crate) fn has_room(load: Load, replica_bytes: usize) -> bool {
     load == Load::default() || load.per_mille_with(ring::to_u64(replica_bytes)) <= REPLICA_ROOM_PER_MILLE
+}
+
+/// The load that a node has last reported, or the default if it has not.
+pub(super) fn reported_load(ctx: &Context, id: NodeId) -> Load {
+    ctx.member_info(id).map(|m| m.load).unwrap_or_default()
 }
 
 /// Whether a member has said that its replicas are to be replaced.

@@ -59,6 +59,7 @@ pub(super) fn leader_load(ctx: &Context, rate: u64) -> u32 {
 /// Whether moving the leadership of a partition with this rate evens out the leader loads of two nodes.
 pub(super) fn evens_leaders(ctx: &Context, sender: u32, receiver: u32, rate: u64) -> bool {
     let (sender, after) = (u128::from(sender), u128::from(receiver) + u128::from(leader_load(ctx, rate)));
+    // Rates fluctuate, so they need a margin. At feature level 1 the loads are counts, which do not.
     if ctx.ring_has(Capability::BalanceBySize) {
         after * 100 <= sender * LEADER_RECEIVER_PERCENT_MAX
     } else {

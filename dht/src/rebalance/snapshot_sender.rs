@@ -119,14 +119,14 @@ impl Destination {
             usize::try_from(1 + ctx.round_trip(to).as_millis() / WINDOW_ROUND_TRIP_MS).unwrap_or(usize::MAX);
         let window_bytes = ctx.config.snapshot_in_flight_bytes_max * factor.min(WINDOW_FACTOR_MAX);
         while ctx.links.has_room(to, Class::Snapshot) {
+            // A lost chunk still takes its part of the window, so it can be sent again when no new one may be built.
             let may_build = self.lane.window_used_bytes < window_bytes;
             if may_build && self.turns.len() < INTERLEAVED_MAX {
                 self.start_next(ctx, replicas, has_first_copies);
             }
             let can_send = |id: &PartitionId| self.running.get(id).is_some_and(|t| t.can_send(may_build));
-            let Some(id) = self.turns.iter().position(can_send).and_then(|i| self.turns.remove(i)) else {
-                return;
-            };
+            let Some(turn) = self.turns.iter().position(can_send) else { return };
+            let Some(id) = self.turns.remove(turn) else { return };
             let Some(transfer) = self.running.get_mut(&id) else { return };
             match transfer.send_chunk(ctx, replicas, &mut self.lane) {
                 Err(fault) => self.fail(ctx, replicas, id, fault),
@@ -140,6 +140,7 @@ impl Destination {
         while let Some((id, purpose)) = self.most_wanted(has_first_copies) {
             self.wanted.remove(&id);
             let to = self.lane.to;
+            // While the request has waited, this node may have lost the leadership, or the learner may have become a member.
             if let Some(p) = replicas.get_mut(id).filter(|p| !p.is_stopped)
                 && (purpose == Purpose::CatchUp || p.log.is_leader() && !p.log.members().contains(to.id))
             {
@@ -152,6 +153,7 @@ impl Destination {
 
     fn most_wanted(&self, has_first_copies: bool) -> Option<(PartitionId, Purpose)> {
         let in_turn = self.wanted.range(self.last_started..).chain(self.wanted.range(..self.last_started));
+        // A lagging member is not held back by first copies, because its partition's quorum may depend on it.
         let may_start =
             |purpose| !has_first_copies || purpose == Purpose::FIRST_COPY || purpose == Purpose::CatchUp;
         let all = in_turn.map(|(id, wanted)| (*id, wanted.purpose));
@@ -174,6 +176,7 @@ impl Destination {
 
     fn fail(&mut self, ctx: &mut Context, replicas: &mut Replicas, id: PartitionId, fault: TransferFault) {
         let Some(transfer) = self.running.get(&id).map(|t| t.id) else { return };
+        // A receiver that has refused the transfer has dropped it already.
         if fault != TransferFault::Refused && aborts_explicitly(ctx, self.lane.to.id) {
             self.lane.send(ctx, Message::SnapshotAbort { partition: id, transfer });
         }
@@ -184,6 +187,7 @@ impl Destination {
         if fault != TransferFault::Interrupted {
             let backoff = self.backoffs.entry(id).or_default();
             let pauses = Backoff::doubling(ctx.config.snapshot_timeout, BACKOFF_DOUBLINGS_MAX);
+            // A refusal costs little, and the receiver may have room soon, so the pause after it does not grow.
             backoff.failures = if fault == TransferFault::Refused { 0 } else { backoff.failures + 1 };
             backoff.is_outrun = fault == TransferFault::Outrun;
             backoff.until = ctx.now + pauses.delay(backoff.failures);
@@ -219,10 +223,13 @@ impl Destination {
     }
 
     fn check(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
-        let check = |(id, t): (&PartitionId, &mut OutgoingTransfer)| {
-            Some((*id, t.check(ctx, replicas, &mut self.lane).err()?))
-        };
-        for (id, fault) in self.running.iter_mut().filter_map(check).collect::<Vec<_>>() {
+        let mut faults = Vec::new();
+        for (id, transfer) in &mut self.running {
+            if let Err(fault) = transfer.check(ctx, replicas, &mut self.lane) {
+                faults.push((*id, fault));
+            }
+        }
+        for (id, fault) in faults {
             self.fail(ctx, replicas, id, fault);
         }
         // The rebalancer asks at every check, and a member at every probe of its leader.
@@ -231,6 +238,7 @@ impl Destination {
             if w.purpose == Purpose::CatchUp { request_valid_for } else { 3 * ctx.config.rebalance_interval }
         };
         self.wanted.retain(|_, wanted| now.since(wanted.asked_at) < valid_for(wanted));
+        // A backoff outlasts its pause, so that the next failure of the same transfer doubles it.
         self.backoffs.retain(|id, backoff| {
             now.since(backoff.until) < request_valid_for
                 || self.running.contains_key(id)
@@ -245,7 +253,7 @@ pub(crate) struct SnapshotSender {
     destinations: BTreeMap<NodeId, Destination>,
     /// When a receiver last acknowledged a chunk.
     acked_at: Option<Time>,
-    /// Whether some destination takes a partition's first copy on a node that stays.
+    /// Whether some partition that has no copy on a staying node is waiting for one, or being sent. Other learners then wait.
     has_first_copies: bool,
     next_check: Option<Time>,
 }
@@ -306,7 +314,9 @@ impl SnapshotSender {
     /// Sends the chunks for which there is room.
     #[inline]
     pub(crate) fn flush(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
-        self.destinations.values_mut().for_each(|d| d.send_chunks(ctx, replicas, self.has_first_copies));
+        for destination in self.destinations.values_mut() {
+            destination.send_chunks(ctx, replicas, self.has_first_copies);
+        }
     }
 
     /// Handles an ack. Returns whether the receiver has installed the snapshot.
@@ -381,10 +391,11 @@ impl SnapshotSender {
         if self.next_check.is_none_or(|t| t > ctx.now) {
             return;
         }
-        self.destinations.retain(|_, d| {
-            d.check(ctx, replicas);
-            !(d.running.is_empty() && d.wanted.is_empty() && d.backoffs.is_empty())
-        });
+        for destination in self.destinations.values_mut() {
+            destination.check(ctx, replicas);
+        }
+        self.destinations
+            .retain(|_, d| !(d.running.is_empty() && d.wanted.is_empty() && d.backoffs.is_empty()));
         self.check_first_copies(ctx);
         self.next_check = (!self.destinations.is_empty()).then(|| ctx.now + CHECK_INTERVAL);
     }

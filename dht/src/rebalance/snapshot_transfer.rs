@@ -110,7 +110,11 @@ impl SnapshotTransfers {
             return send_ack(ctx, from, ack(*chunks, Some(*index)));
         }
         // A node that has left has forgotten its votes, and may still be listed in the snapshot's membership.
-        if ctx.phase == Phase::Left || !self.admits(ctx, replicas, from, (id, transfer), &chunk) {
+        if ctx.phase == Phase::Left {
+            return;
+        }
+        let is_admitted = self.admit(ctx, replicas, from, (id, transfer), &chunk);
+        if !is_admitted {
             return;
         }
         if self.incoming.get(&id).is_none_or(|t| t.id != transfer || t.from != from) {
@@ -133,7 +137,8 @@ impl SnapshotTransfers {
             self.next_check.get_or_insert(ctx.now + CHECK_INTERVAL);
         }
         let bytes = chunk.size_bytes();
-        if !self.make_room(ctx, replicas, id, bytes) {
+        let fits = self.make_room(ctx, replicas, id, bytes);
+        if !fits {
             return refuse(ctx, from, (id, transfer));
         }
         let Some(t) = self.incoming.get_mut(&id) else { return };
@@ -154,7 +159,8 @@ impl SnapshotTransfers {
         self.requested.remove(&id);
         self.refused.remove(&id);
         let index = snapshot.index;
-        if replicas.install(ctx, id, (snapshot, records), from.id, stream) {
+        let is_installed = replicas.install(ctx, id, (snapshot, records), from.id, stream);
+        if is_installed {
             ctx.totals.snapshots_installed += 1;
             self.completed.insert(id, (transfer, chunks, index));
             self.last_completed = ctx.now;
@@ -166,7 +172,7 @@ impl SnapshotTransfers {
     }
 
     /// Whether a chunk is the next of its transfer, and can be stored now. Answers it otherwise, if that helps its sender.
-    fn admits(
+    fn admit(
         &mut self,
         ctx: &mut Context,
         replicas: &Replicas,
@@ -179,12 +185,14 @@ impl SnapshotTransfers {
                 t.last_chunk = ctx.now;
                 t.receiver.chunks_received()
             }
+            // Two senders would otherwise replace each other's transfers, and neither would finish.
             Some(t) if t.from != from && t.is_active(ctx) => {
                 refuse(ctx, from, (id, transfer));
                 return false;
             }
             Some(_) | None => 0,
         };
+        // Chunks would pile up in memory while the disk is behind. The sender's probe finds this one missing later.
         if ctx.is_disk_stalled() || ctx.is_batch_full(chunk.size_bytes()) {
             return false;
         } else if chunk.number != chunks {
@@ -220,7 +228,10 @@ impl SnapshotTransfers {
                 used_bytes - replicas.overhead_bytes() + bytes > limit_bytes && is_member(ctx, replicas, id);
             // A snapshot that this member has not asked for may be older than its records.
             let is_lagging = self.requested.contains_key(&id);
-            return !(needs_room && is_lagging) || replicas.drop_records(ctx, id);
+            if needs_room && is_lagging {
+                return replicas.drop_records(ctx, id);
+            }
+            return true;
         }
         let load =
             Load { data_bytes: to_u64(used_bytes), data_bytes_max: to_u64(limit_bytes), leader_load: 0 };
@@ -282,7 +293,7 @@ impl SnapshotTransfers {
         self.retain_transfers(|other, _| other != id);
     }
 
-    fn retain_transfers(&mut self, mut keeps: impl FnMut(PartitionId, &mut IncomingTransfer) -> bool) {
+    fn retain_transfers(&mut self, keeps: impl Fn(PartitionId, &IncomingTransfer) -> bool) {
         for (_, dropped) in self.incoming.extract_if(.., |id, t| !keeps(*id, t)) {
             dropped.receiver.discard(&mut self.garbage);
         }
@@ -296,10 +307,13 @@ impl SnapshotTransfers {
             return;
         }
         let (now, timeout) = (ctx.now, ctx.config.snapshot_timeout);
-        self.retain_transfers(|_, t| {
-            if ctx.links.is_arriving(t.from.id, Lane::Snapshots) {
-                t.last_chunk = now;
+        for transfer in self.incoming.values_mut() {
+            // On a slow link, one large chunk can take longer than the timeout.
+            if ctx.links.is_arriving(transfer.from.id, Lane::Snapshots) {
+                transfer.last_chunk = now;
             }
+        }
+        self.retain_transfers(|_, t| {
             now.since(t.last_chunk) < silence_max(ctx, t.from.id) + timeout
                 && !ctx.member(t.from.id).is_gone()
         });

@@ -21,17 +21,25 @@ pub(super) struct Throttle {
 
 impl Throttle {
     pub(super) fn begin_check(&mut self, ctx: &Context, transfers: &SnapshotSender) {
-        let is_limited = *self.reached.get_or_insert(ctx.layout()) != ctx.layout();
+        let reached = *self.reached.get_or_insert(ctx.layout());
+        let is_limited = reached != ctx.layout();
         self.left = is_limited.then(|| TRANSFERS_MAX.saturating_sub(transfers.count()));
     }
 
-    /// Whether a partition with these members may start a transfer. One that has lost a member, or is about to, always may.
-    pub(super) fn admits(&mut self, ctx: &Context, members: &[NodeRef]) -> bool {
+    /// Counts a transfer of a partition with these members, and returns whether it may start. That of a partition which has
+    /// lost a member, or is about to, always may.
+    pub(super) fn try_start(&mut self, ctx: &Context, members: &[NodeRef]) -> bool {
         let (Some(left), Some(reached)) = (&mut self.left, self.reached) else { return true };
         let holds = |n: &NodeRef| ctx.placement.computed().holder(n.id).is_some();
+        // A partition that lacks only the copies which the new layout adds is as safe as it was before.
         let is_complete =
             members.len() >= reached.copies.count().min(ctx.copies()) && members.iter().all(holds);
-        !is_complete || core::mem::replace(left, left.saturating_sub(1)) > 0
+        if !is_complete {
+            return true;
+        }
+        let may_start = *left > 0;
+        *left = left.saturating_sub(1);
+        may_start
     }
 
     /// Ends the limit of a leader whose partitions are in place, unless it may still come to lead one that is not.

@@ -162,7 +162,9 @@ impl OutgoingTransfer {
     }
 
     pub(super) fn end(self, replicas: &mut Replicas, lane: &mut SnapshotLane) {
-        self.unacked.iter().for_each(|chunk| lane.release(chunk));
+        for chunk in &self.unacked {
+            lane.release(chunk);
+        }
         if let Some(p) = replicas.get_mut(self.partition) {
             p.records.end_snapshot(self.id);
             p.write_credit_bytes = None;
@@ -200,6 +202,7 @@ impl OutgoingTransfer {
             self.build_chunk(ctx, replicas, lane).ok_or(TransferFault::Interrupted)?;
         }
         let partition = self.partition;
+        // The notice precedes the first chunk whenever that is sent, because the two may have been lost together.
         if self.is_last_copy && self.sent == 0 && ctx.peer_has(lane.to.id, Capability::SnapshotNotices) {
             lane.send(ctx, Message::LastCopy { partition });
         }
@@ -208,7 +211,8 @@ impl OutgoingTransfer {
             .iter_mut()
             .rfind(|c| c.chunk.number == self.sent)
             .ok_or(TransferFault::Interrupted)?;
-        let (chunk, snapshot) = (next.chunk.clone(), self.snapshot.clone().filter(|_| next.chunk.is_last()));
+        let chunk = next.chunk.clone();
+        let snapshot = if chunk.is_last() { self.snapshot.clone() } else { None };
         next.position =
             lane.send(ctx, Message::SnapshotChunk { partition, transfer: self.id, chunk, snapshot });
         if self.sent == self.acked {
@@ -227,6 +231,7 @@ impl OutgoingTransfer {
             .next_chunk(self.id, if is_opening { 0 } else { ctx.config.snapshot_chunk_bytes_max })?;
         let size_bytes = chunk.size_bytes();
         self.unbuilt_bytes = self.unbuilt_bytes.saturating_sub(size_bytes);
+        // Throttled writes get half of the transfer's rate, so that its remainder shrinks.
         p.write_credit_bytes = p.write_credit_bytes.map(|bytes| bytes + size_bytes / 2);
         if chunk.is_last() {
             // Retain the entries decided from here on, so that the receiver can catch up from the log.
@@ -255,7 +260,9 @@ impl OutgoingTransfer {
         }
         let now = ctx.now;
         self.silent_since = now;
-        if self.probe.take().is_some_and(|(_, chunks_ahead)| chunks == self.acked && chunks < chunks_ahead) {
+        let probe = self.probe.take();
+        // The probe travelled behind the chunks. If its answer acknowledges nothing new, the first of them is lost.
+        if probe.is_some_and(|(_, chunks_ahead)| chunks == self.acked && chunks < chunks_ahead) {
             if chunks == 0 && self.is_recovering && now.since(self.began) >= silence_max(ctx, lane.to.id) {
                 // An older receiver silently drops a snapshot that is too old for it, and only a newer one helps.
                 return Err(TransferFault::Interrupted);
@@ -291,6 +298,7 @@ impl OutgoingTransfer {
         }
         self.check_remainder(ctx, p)?;
         let oldest = self.unacked.front().map_or(self.position, |first| first.position);
+        // The receiver cannot answer a chunk that has not left this node, or that waits behind those of other transfers.
         if self.sent == 0 || lane.is_queued(ctx, oldest) {
             self.silent_since = now;
         } else if lane.last_acked.0 < oldest {
@@ -338,6 +346,7 @@ impl OutgoingTransfer {
         self.measured =
             RemainderSample { at: ctx.now, bytes, least_bytes, times_above_least, partition_bytes };
         self.unbuilt_bytes = bytes;
+        // A last copy has to arrive, so the writes give way to it. Any other transfer gives way to the writes.
         if times_above_least > 0 && is_last_copy(ctx, p) {
             p.write_credit_bytes.get_or_insert(0);
         } else if times_above_least >= MEASUREMENTS_WITHOUT_PROGRESS_MAX && bytes >= last.bytes {
