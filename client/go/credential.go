@@ -1,9 +1,11 @@
 package kvnode
 
 import (
+	"bytes"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/base64"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -12,6 +14,7 @@ import (
 	"strings"
 	"sync"
 	"time"
+	"unicode/utf16"
 )
 
 const tokenFileAgeMax = time.Second
@@ -62,7 +65,27 @@ func readLogin(path string) (login, error) {
 	if err != nil {
 		return login{}, err
 	}
-	return parseLogin(string(text))
+	return parseLogin(decodeText(text))
+}
+
+// decodeText follows a byte order mark, because Windows PowerShell redirects output into files of UTF-16.
+func decodeText(data []byte) string {
+	var order binary.ByteOrder
+	switch {
+	case len(data)%2 != 0:
+		return string(data)
+	case bytes.HasPrefix(data, []byte{0xff, 0xfe}):
+		order = binary.LittleEndian
+	case bytes.HasPrefix(data, []byte{0xfe, 0xff}):
+		order = binary.BigEndian
+	default:
+		return string(data)
+	}
+	units := make([]uint16, len(data)/2)
+	for i := range units {
+		units[i] = order.Uint16(data[2*i:])
+	}
+	return string(utf16.Decode(units))
 }
 
 // identity is how a client proves who it is, and whom it trusts.

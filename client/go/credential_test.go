@@ -4,9 +4,23 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 )
+
+func TestATokenFileMayHaveAByteOrderMark(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "token")
+	for _, content := range []string{
+		"\xef\xbb\xbfab\r\n", "\xff\xfea\x00b\x00\r\x00\n\x00", "\xfe\xff\x00a\x00b\x00\r\x00\n",
+	} {
+		ok(os.WriteFile(path, []byte(content), 0o600))
+		equal(t, must(readLogin(path)).token, "ab")
+	}
+	// A file that ends within a character is still being written.
+	ok(os.WriteFile(path, []byte("\xff\xfea\x00b"), 0o600))
+	fails(t, errorOf(New(Config{Endpoints: "node", TokenFile: path})), codeSettingInvalid)
+}
 
 func TestACredentialIsAllThatAClientNeeds(t *testing.T) {
 	t.Parallel()
