@@ -7,7 +7,34 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"google.golang.org/grpc/credentials"
 )
+
+// From 1.75 on, gRPC takes the name for a handshake from the authority. Older versions do so without a ServerName.
+func init() {
+	newTLS = func(config *tls.Config) credentials.TransportCredentials {
+		config = config.Clone()
+		config.ServerName = ""
+		return credentials.NewTLS(config)
+	}
+}
+
+func TestServerNameIsTheNameThatIsVerified(t *testing.T) {
+	t.Parallel()
+	r := securedRing(t, 1)
+	token := strings.Split(readText(r.path("app.credential")), ".")[1]
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM([]byte(must(r.run("secret", "ca"))))
+	put := func(endpoint, name string) error {
+		config := Config{Endpoints: endpoint, Token: token, TLS: &tls.Config{RootCAs: roots, ServerName: name}, DisableRouting: true}
+		return errorOf(connect(t, config).Put(ctx, "bank/k", 1))
+	}
+	tunnel := newTunnel(t, r, subnet+".254:0", 0).String()
+	fails(t, put(tunnel, ""), codeCertificateName)
+	ok(put(tunnel, r.addresses[0]))
+	fails(t, put(r.endpoints(), "other.name"), codeCertificateName)
+}
 
 func TestATokenFileMayHaveAByteOrderMark(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "token")

@@ -30,6 +30,9 @@ const (
 // after the ring has forgotten its ID.
 var pings = keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 20 * time.Second}
 
+// Tests replace it, to get the behaviour of a current gRPC from an old one.
+var newTLS = credentials.NewTLS
+
 type health int
 
 const (
@@ -145,14 +148,16 @@ type handshaker struct {
 	id   *identity
 }
 
-func (h handshaker) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (
+func (h handshaker) ClientHandshake(ctx context.Context, _ string, raw net.Conn) (
 	net.Conn, credentials.AuthInfo, error,
 ) {
 	observed := observedConn{raw, h.link}
 	if !h.to.isTLS {
 		return observed, plaintext{}, nil
 	}
-	conn, info, err := credentials.NewTLS(h.id.tlsConfig(h.to.host)).ClientHandshake(ctx, authority, observed)
+	config := h.id.tlsConfig(h.to.host)
+	// From 1.75 on, gRPC replaces ServerName with the host of this authority.
+	conn, info, err := newTLS(config).ClientHandshake(ctx, net.JoinHostPort(config.ServerName, h.to.port), observed)
 	h.link.mutex.Lock()
 	defer h.link.mutex.Unlock()
 	h.link.handshakeErr = err

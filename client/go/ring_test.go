@@ -366,7 +366,12 @@ func (p *proxy) handle(_ any, stream grpc.ServerStream) error {
 
 // newSlowLink forwards connections to a node with a delay in each direction, and returns its endpoint.
 func newSlowLink(t *testing.T, r *ring, delay time.Duration) string {
-	listener := must(net.Listen("tcp", "127.0.0.1:0"))
+	return fmt.Sprint("localhost:", newTunnel(t, r, "127.0.0.1:0", delay).Port)
+}
+
+// newTunnel forwards the connections to an address to the ring's first node.
+func newTunnel(t *testing.T, r *ring, address string, delay time.Duration) *net.TCPAddr {
+	listener := must(net.Listen("tcp", address))
 	t.Cleanup(func() { listener.Close() })
 	go func() {
 		for {
@@ -380,7 +385,7 @@ func newSlowLink(t *testing.T, r *ring, delay time.Duration) string {
 			}
 		}
 	}()
-	return fmt.Sprint("localhost:", listener.Addr().(*net.TCPAddr).Port)
+	return listener.Addr().(*net.TCPAddr)
 }
 
 func copyLate(to, from net.Conn, delay time.Duration) {
