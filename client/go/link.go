@@ -72,6 +72,8 @@ func dial(to target, id *identity) (*link, error) {
 	var err error
 	l.conn, err = grpc.Dial("passthrough:///"+to.address,
 		grpc.WithAuthority(to.authority()),
+		// NO_PROXY lists names, and so would not exempt the addresses of the nodes from HTTPS_PROXY.
+		grpc.WithNoProxy(),
 		grpc.WithTransportCredentials(handshaker{credentials.NewTLS(nil), l, to, id}),
 		grpc.WithKeepaliveParams(pings),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))

@@ -48,6 +48,9 @@ func TestMain(m *testing.M) {
 		subnet = fmt.Sprintf("127.%d.%d", i%0xff00/256+1, i%256)
 		reservation, _ = net.ListenPacket("unixgram", "@kvnode-tests-"+subnet)
 	}
+	// Go reads these only once. No proxy listens there, so a connection that obeys them fails.
+	ok(os.Setenv("HTTPS_PROXY", "http://"+subnet+".253:3128"))
+	ok(os.Setenv("NO_PROXY", "localhost"))
 	scratch = must(os.MkdirTemp("", "kvnode-go-"))
 	status := m.Run()
 	if shared != nil {
