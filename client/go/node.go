@@ -19,6 +19,8 @@ const (
 	checkInterval = time.Second
 	// For how long other nodes are tried first after a failure.
 	avoidFor = 5 * time.Second
+	// A node refuses a call in which this header names another ring, and answers with its own. Releases before 0.6 ignore it.
+	ringHeader = "x-kvnode-ring"
 )
 
 // node sends single attempts of calls to one address.
@@ -29,6 +31,10 @@ type node struct {
 	identity *identity
 	// Ends all calls.
 	closed <-chan struct{}
+	// The ring that its calls name, if the address was discovered. An endpoint may lead to any ring.
+	ring string
+	// Whether a node of another ring has answered at the address.
+	hasOtherRing atomic.Bool
 
 	mutex     sync.Mutex
 	link      *link
@@ -57,6 +63,8 @@ type exchange struct {
 	close  context.CancelFunc
 	// Why the client has abandoned it.
 	leftBecause atomic.Pointer[string]
+	// The ring of a node that has refused it for naming another one.
+	otherRing string
 }
 
 func (n *node) avoid() {
@@ -117,6 +125,9 @@ func (n *node) send(ctx context.Context, a attempt) (*exchange, *Error) {
 	}
 	if a.token != "" {
 		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+a.token)
+	}
+	if n.ring != "" {
+		ctx = metadata.AppendToOutgoingContext(ctx, ringHeader, n.ring)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	e := &exchange{node: n, close: cancel}
@@ -227,6 +238,11 @@ func (e *exchange) receive(response proto.Message) *Error {
 		return nil
 	}
 	e.close()
+	if rings := e.stream.Trailer().Get(ringHeader); len(rings) > 0 {
+		e.otherRing = rings[0]
+		e.node.hasOtherRing.Store(true)
+		return e.node.cannotConnect(errors.New("its address has passed to another ring"))
+	}
 	failure := afterSending(e.node.address, err)
 	if reason := e.leftBecause.Load(); reason != nil && failure.isUnknown {
 		failure.Cause = e.node.address + ": " + *reason

@@ -11,9 +11,14 @@ import (
 	pb "kvnode/v1"
 )
 
-const refreshInterval = 3 * time.Second
+const (
+	refreshInterval = 3 * time.Second
+	// No ring has this ID.
+	unknownRing = "unknown"
+)
 
-// routes maps keys to the leaders of their partitions. An outdated route only costs a hop, since any node serves any key.
+// routes maps keys to the leaders of their partitions. An outdated route only costs a hop, since any node of the ring
+// serves any key, and those of other rings refuse the call.
 type routes struct {
 	// The members that this client can reach, by ID.
 	members map[string]*node
@@ -103,15 +108,19 @@ func (t *transport) fetchRoutes(endpoints []*node, old *routes) *routes {
 		to, err := parseTarget(member.ClientAddress, t.pool.endpoints[0].isTLS)
 		switch {
 		case err != nil || member.State != pb.Member_STATE_ALIVE:
-		case old != nil && old.members[id] != nil && old.members[id].target == to:
+		case old != nil && old.members[id] != nil && old.members[id].target == to && !old.members[id].hasOtherRing.Load():
 			reached[i] = old.members[id]
 		default:
 			connecting.Add(1)
 			go func(i int, n *node) {
 				defer connecting.Done()
+				isEndpoint := contains(endpoints, n)
+				if !isEndpoint {
+					n.ring = unknownRing
+				}
 				if t.hasID(n, id) {
 					reached[i] = n
-				} else if !contains(endpoints, n) {
+				} else if !isEndpoint {
 					n.remove()
 				}
 			}(i, t.pool.nodeAt(to, endpoints))
@@ -129,7 +138,26 @@ func (t *transport) fetchRoutes(endpoints []*node, old *routes) *routes {
 
 // hasID verifies a member's address, which may lead elsewhere from the client's network.
 // It asks for the members, because most users may not read the status.
+//
+// A discovered node also learns its ring's ID, from the refusal of a call that names an unknown ring.
+// A node before 0.6 does not refuse that, so its calls go on naming no real ring, and newer nodes refuse them.
 func (t *transport) hasID(n *node, id string) bool {
+	members, ring := t.membersAt(n)
+	if ring != "" && n.ring == unknownRing {
+		n.ring = ring
+		n.hasOtherRing.Store(false)
+		members, _ = t.membersAt(n)
+	}
+	for _, member := range members {
+		if member.IsSelf {
+			return member.Node.GetId() == id
+		}
+	}
+	return false
+}
+
+// membersAt asks one node for the members. If the node is not in the ring that the call names, it returns the node's ring.
+func (t *transport) membersAt(n *node) (members []*pb.Member, otherRing string) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*checkTimeout)
 	defer cancel()
 	e, failure := n.send(ctx, attempt{
@@ -138,15 +166,13 @@ func (t *transport) hasID(n *node, id string) bool {
 		token:          t.pool.identity.current(tokenFileAgeMax).token,
 		connectTimeout: 2 * checkTimeout,
 	})
+	if failure != nil {
+		return nil, ""
+	}
 	table := &pb.MembersResponse{}
-	if failure != nil || e.receive(table) != nil {
-		return false
+	if e.receive(table) != nil {
+		return nil, e.otherRing
 	}
 	e.close()
-	for _, member := range table.Members {
-		if member.IsSelf {
-			return member.Node.GetId() == id
-		}
-	}
-	return false
+	return table.Members, ""
 }
