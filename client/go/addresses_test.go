@@ -3,7 +3,11 @@ package kvnode
 // Where the client's connections lead.
 
 import (
+	"context"
 	"fmt"
+	"net"
+	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -77,4 +81,32 @@ func TestAMembersAddressThatHasPassedToAnotherRingGetsNoCall(t *testing.T) {
 	r.startAll(t)
 	must(kv.Put(ctx, key, "new", IfAbsent()))
 	equal(t, valueOf(stranger.KeySpace, key), "other")
+}
+
+// testNames has the addresses of names that only the tests know.
+var testNames sync.Map
+
+func init() {
+	lookUpHost = func(ctx context.Context, host string) ([]string, error) {
+		if addresses, isKnown := testNames.Load(host); isKnown {
+			return append([]string{}, addresses.([]string)...), nil
+		}
+		return net.DefaultResolver.LookupHost(ctx, host)
+	}
+}
+
+func TestAnAddressThatItsNameHasLostGetsNoCall(t *testing.T) {
+	r, former := sharedRing(t), newRing(2).addresses
+	testNames.Store("ring.test", former)
+	kv := connect(t, Config{Endpoints: "ring.test", DisableRouting: true})
+	freeze(t, kv)
+	kv.transport.refresh()
+	nodes, _, _ := kv.transport.pool.state()
+	kv.transport.pool.preferred = nodes[0]
+
+	testNames.Store("ring.test", r.addresses)
+	stranger := strangerAt(t, strings.TrimSuffix(nodes[0].address, ":8000"))
+	must(kv.Put(ctx, t.Name(), 1))
+	fails(t, stranger.Get(ctx, t.Name(), new(int)), codeKeyNotFound)
+	equal(t, valueOf(sharedClient(t).KeySpace, t.Name()), int64(1))
 }

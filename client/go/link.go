@@ -72,8 +72,10 @@ func dial(to target, id *identity) (*link, error) {
 	var err error
 	l.conn, err = grpc.Dial("passthrough:///"+to.address,
 		grpc.WithAuthority(to.authority()),
-		// NO_PROXY lists names, and so would not exempt the addresses of the nodes from HTTPS_PROXY.
-		grpc.WithNoProxy(),
+		// A dialer also turns off HTTPS_PROXY. NO_PROXY lists names, and so would not exempt the addresses of the nodes.
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "tcp", to.currentAddress(ctx))
+		}),
 		grpc.WithTransportCredentials(handshaker{credentials.NewTLS(nil), l, to, id}),
 		grpc.WithKeepaliveParams(pings),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))

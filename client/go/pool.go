@@ -10,12 +10,20 @@ import (
 	"sort"
 	"strings"
 	"sync"
+	"time"
 )
 
 const (
 	defaultPort     = "8000"
 	nodesPerNameMax = 64
+	// How long a new connection waits for its name to confirm the address.
+	lookupTimeout = time.Second
 )
+
+// Tests replace it.
+var lookUpHost = func(ctx context.Context, host string) ([]string, error) {
+	return net.DefaultResolver.LookupHost(ctx, host)
+}
 
 // target is where a node is. The address has the host itself, or one of the several addresses of that name.
 type target struct {
@@ -24,6 +32,26 @@ type target struct {
 }
 
 func (t target) authority() string { return net.JoinHostPort(t.host, t.port) }
+
+// currentAddress returns the address to connect to. One that the name has lost may belong to another ring by now.
+func (t target) currentAddress(ctx context.Context) string {
+	if t.address == t.authority() {
+		return t.address
+	}
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	hosts, _ := lookUpHost(ctx, t.host)
+	// The nodes stay usable while DNS is down.
+	if len(hosts) == 0 {
+		return t.address
+	}
+	for _, host := range hosts {
+		if net.JoinHostPort(host, t.port) == t.address {
+			return t.address
+		}
+	}
+	return net.JoinHostPort(hosts[randomBelow(int64(len(hosts)))], t.port)
+}
 
 func parseTarget(endpoint string, isTLSDefault bool) (target, error) {
 	text := strings.TrimSpace(endpoint)
@@ -134,7 +162,7 @@ func (p *pool) others(except *node) []*node {
 func (p *pool) resolve(ctx context.Context) (nodes []*node) {
 	known, _, _ := p.state()
 	for _, endpoint := range p.endpoints {
-		addresses, _ := net.DefaultResolver.LookupHost(ctx, endpoint.host)
+		addresses, _ := lookUpHost(ctx, endpoint.host)
 		if len(addresses) < 2 {
 			addresses = []string{endpoint.host}
 		}
