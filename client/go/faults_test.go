@@ -140,6 +140,17 @@ func TestCallsGoToTheLeaderOfTheirKey(t *testing.T) {
 	})
 }
 
+func TestACommitWithoutOperationsGoesToTheLeaderOfItsFirstWrite(t *testing.T) {
+	log, p := &txLog{transport: sharedClient(t).transport}, t.Name()
+	validation := &pb.ExecuteRequest{Commit: true}
+	must(log.prepare(ctx, []Op{OpGet(p + "read")}, false))
+	equal(t, log.keyFor(validation), p+"read")
+	must(log.prepare(ctx, []Op{OpGet(p + "other"), OpPut(p+"first", 1)}, false))
+	must(log.prepare(ctx, []Op{OpPut(p+"second", 1)}, false))
+	equal(t, log.keyFor(validation), p+"first")
+	equal(t, log.keyFor(&pb.ExecuteRequest{Operations: must(plainOps([]Op{OpGet("next")}))}), "next")
+}
+
 func awaitRoutes(t *testing.T, kv *Client, members int) (r *routes) {
 	until(t, "the client knows all members and leaders", func() bool {
 		kv.transport.refreshIfDue()

@@ -71,6 +71,8 @@ type call struct {
 	request, response proto.Message
 	effect            effect
 	isStream          bool
+	// The key whose leader gets the call. By default, the request decides.
+	key string
 	// If set, the exchange lasts until this ends, and the call's own context only limits the retries.
 	lifetime context.Context
 }
@@ -87,9 +89,14 @@ func (t *transport) NewStream(context.Context, *grpc.StreamDesc, string, ...grpc
 }
 
 func (t *transport) unary(ctx context.Context, method string, request, response proto.Message, effect effect) error {
+	return t.complete(ctx, call{method: method, request: request, response: response, effect: effect})
+}
+
+// complete makes a call that has one response.
+func (t *transport) complete(ctx context.Context, c call) error {
 	ctx, cancel := withDefaultTimeout(ctx, t.timeout)
 	defer cancel()
-	_, err := t.run(ctx, call{method: method, request: request, response: response, effect: effect})
+	_, err := t.run(ctx, c)
 	return err
 }
 
@@ -103,9 +110,12 @@ func (t *transport) open(ctx context.Context, c call) (*exchange, error) {
 
 func (t *transport) run(ctx context.Context, c call) (*exchange, error) {
 	t.refreshIfDue()
+	if c.key == "" {
+		c.key = routingKey(c.request)
+	}
 	r := retries{call: c}
 	for ; ; r.round++ {
-		nodes, mayPass := []*node{t.pool.first(routingKey(c.request))}, false
+		nodes, mayPass := []*node{t.pool.first(c.key)}, false
 		for i := 0; i < len(nodes); i++ {
 			if isClosed(t.pool.closed) {
 				r.record(clientClosed())

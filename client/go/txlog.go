@@ -23,12 +23,25 @@ type txLog struct {
 	transport *transport
 	conflicts uint32
 	encoded   []byte
+	// The key of its first write, or else of its first read.
+	firstKey  string
+	hasWrites bool
+}
+
+// keyFor returns the key whose leader should get a request. A commit may have no operations of its own.
+func (l *txLog) keyFor(request *pb.ExecuteRequest) string {
+	if len(request.Operations) == 0 {
+		return l.firstKey
+	}
+	return routingKey(request)
 }
 
 func (l *txLog) execute(ctx context.Context, request *pb.ExecuteRequest, effect effect) (*pb.ExecuteResponse, error) {
 	request.Log, request.Conflicts = l.encoded, l.conflicts
 	response := &pb.ExecuteResponse{}
-	return response, l.transport.unary(ctx, "/kvnode.v1.Transactions/Execute", request, response, effect)
+	return response, l.transport.complete(ctx, call{
+		method: "/kvnode.v1.Transactions/Execute", request: request, response: response, effect: effect, key: l.keyFor(request),
+	})
 }
 
 // prepare runs operations without committing them. With together, the first call of a log reads one state.
@@ -36,6 +49,9 @@ func (l *txLog) prepare(ctx context.Context, ops []Op, together bool) (results [
 	wire, err := plainOps(ops)
 	if err != nil {
 		return nil, err
+	}
+	if !l.hasWrites && (l.firstKey == "" || !onlyReads(ops)) {
+		l.firstKey, l.hasWrites = routingKey(&pb.ExecuteRequest{Operations: wire}), !onlyReads(ops)
 	}
 	for len(wire) > 0 {
 		part := wire
