@@ -5,8 +5,9 @@
 //
 // # Values
 //
-// nil, bool, int, int64, float64, string, []byte, []any and map[string]any are stored as they are. Any other value,
-// such as a struct, is stored as the document that [encoding/json] makes of it.
+// nil, bool, int, int64, float64, string, []byte, []any and map[string]any are stored as they are. So are pointers to
+// the last three, and types that are defined as one of them and have no marshaler. Any other value, such as a struct,
+// is stored as the document that [encoding/json] makes of it, with its bytes in base64. Strings must be UTF-8.
 //
 // # Contexts and errors
 //

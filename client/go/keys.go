@@ -127,7 +127,7 @@ func (k KeySpace) filter(q Query) (filter *pb.Filter, err error) {
 	}
 	filter = &pb.Filter{Expression: q.Where, Parameters: map[string]*pb.Value{}}
 	for name, value := range q.Params {
-		if filter.Parameters[name], err = encode(value); err != nil {
+		if filter.Parameters[name], err = encodeParameter(value); err != nil {
 			return nil, err
 		}
 	}

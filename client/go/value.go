@@ -3,6 +3,7 @@ package kvnode
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"math/big"
 	"reflect"
@@ -64,16 +65,28 @@ func isText(t reflect.Type) bool {
 }
 
 func encode(value any) (*pb.Value, error) {
-	encoded, err := encodeAt(value, 0)
+	return explained(encodeAt(value, 0))
+}
+
+// encodeParameter keeps a program's own type of bytes in base64, so that it equals a struct's field of that type.
+func encodeParameter(value any) (*pb.Value, error) {
+	_, isPlain := value.([]byte)
+	if _, isBytes := underlying(value).([]byte); isBytes && !isPlain {
+		return explained(encodeAsJSON(value, 0))
+	}
+	return encode(value)
+}
+
+func explained(encoded *pb.Value, err error) (*pb.Value, error) {
 	if err != nil {
 		return nil, notApplied(nil, codeValueMalformed, "the value cannot be stored", err.Error(),
-			"pass a value that encoding/json can marshal")
+			"pass a value that encoding/json can marshal, with UTF-8 in its strings")
 	}
 	return encoded, nil
 }
 
 func encodeAt(value any, depth int) (*pb.Value, error) {
-	switch v := value.(type) {
+	switch v := underlying(value).(type) {
 	case nil:
 		return &pb.Value{Kind: &pb.Value_NullValue{}}, nil
 	case bool:
@@ -94,10 +107,20 @@ func encodeAt(value any, depth int) (*pb.Value, error) {
 		return encodeNumber(v)
 	case []any, map[string]any:
 		return encodeContainer(v, depth)
+	case big.Int:
+		// Only the pointer has MarshalJSON.
+		return encodeAsJSON(&v, depth)
 	}
+	return encodeAsJSON(value, depth)
+}
+
+func encodeAsJSON(value any, depth int) (*pb.Value, error) {
 	text, err := json.Marshal(value)
 	if err != nil {
 		return nil, err
+	}
+	if bytes.Contains(text, []byte(`\ufffd`)) && hasInvalidText(reflect.ValueOf(value), 0) {
+		return nil, errors.New("it has a string that is not UTF-8")
 	}
 	decoder := json.NewDecoder(bytes.NewReader(text))
 	decoder.UseNumber()
@@ -131,7 +154,7 @@ func encodeContainer(container any, depth int) (encoded *pb.Value, err error) {
 }
 
 func encodeNumber(number json.Number) (*pb.Value, error) {
-	if strings.ContainsAny(string(number), ".eE") {
+	if strings.ContainsAny(string(number), ".eE") || number == "-0" {
 		float, err := number.Float64()
 		return &pb.Value{Kind: &pb.Value_DoubleValue{DoubleValue: float}}, err
 	}
