@@ -29,6 +29,9 @@ class Log:
         self.encoded = ""
         self._transport = transport
         self._conflicts = conflicts
+        # A commit without operations goes to the leader of the log's first write, or else of its first read.
+        self._first_key: str | None = None
+        self._has_writes = False
 
     def _request(self, operations: Sequence[Operation], **flags: object) -> Message:
         listed = [{operation._kind: operation._fields} for operation in operations]
@@ -36,7 +39,7 @@ class Log:
 
     async def _call(self, request: Message, effect: Effect) -> Message:
         try:
-            return await self._transport.call(METHOD, request, effect)
+            return await self._transport.call(METHOD, request, effect, self._first_key)
         except RejectedError as error:
             if "unknown field" in error.cause:
                 message = "the node does not support this use of patches or TTLs in a transaction"
@@ -47,6 +50,10 @@ class Log:
     async def _execute(self, operations: Sequence[Operation], only_reads: bool = False) -> list[Message]:
         response = await self._call(self._request(operations, only_reads=only_reads), Effect.READ)
         self.encoded = response["log"]
+        for operation in operations:
+            is_write = operation._kind != "get"
+            if self._first_key is None or (is_write and not self._has_writes):
+                self._first_key, self._has_writes = operation._key, is_write
         results: list[Message] = response["results"]
         return results
 

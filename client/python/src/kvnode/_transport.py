@@ -82,9 +82,10 @@ class Transport:
         if self._is_closing:
             raise RuntimeError("the client is closed")
 
-    async def call(self, method: str, request: Message, effect: Effect) -> Message:
-        """Returns the response to a call."""
-        return (await self.timed_call(method, request, effect, self.timeout_s))[0]
+    async def call(self, method: str, request: Message, effect: Effect, default_key: str | None = None) -> Message:
+        """Returns the response to a call. If the request names no key, it goes to the leader of `default_key`."""
+        key = (routing_key(request) or default_key) if self.nodes.members else None
+        return (await self._run(method, request, key, effect, self.timeout_s, None, False, Attempt.finish))[0]
 
     async def timed_call(
         self,
