@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
 import kvnode
+from kvnode import _nodes
 from support import TIMEOUT_S, Case, Proxy, address, shared_ring, slow, take, until
 
 
@@ -238,6 +239,60 @@ class Network(Case):
 
         with mock.patch("socket.getaddrinfo", resolve_ring):
             self.assertEqual(self.client(f"ring.test:{port}").incr(self.name), 1)
+
+    def name_with(self, hosts):
+        """Returns a client of a name that follows this list of addresses, and has looked it up."""
+        resolve = socket.getaddrinfo
+
+        def resolve_ring(name, *args, **kwargs):
+            return [info for each in (hosts if name == "ring.test" else [name]) for info in resolve(each, *args, **kwargs)]
+
+        for patch in mock.patch("socket.getaddrinfo", resolve_ring), mock.patch.object(_nodes, "LOOKUP_INTERVAL_S", 3600):
+            self.addCleanup(patch.stop)
+            patch.start()
+        kv = self.client("ring.test", timeout=30, route_to_leader=False)
+        until(lambda: kv.get(self.name, True) and len(kv._inner._transport.nodes.given()) == len(hosts))
+        kv.get(self.name)
+        return kv
+
+    def proxies_at(self, hosts, endpoint):
+        return [self.closing(Proxy(endpoint, listen=(host, 8000))) for host in hosts]
+
+    def test_a_name_is_looked_up_again_after_a_failure(self):
+        hosts = [address(), address()]
+        proxies = self.proxies_at(hosts, shared_ring().endpoints[0])
+        kv = self.name_with(hosts)
+        hosts[:] = shared_ring().addresses
+        for proxy in proxies:
+            proxy.close()
+        self.assertEqual(kv.incr(self.name), 1)
+
+    def test_an_address_that_its_name_has_lost_gets_no_call(self):
+        stranger, hosts = self.own_ring(1), [address(), address()]
+        proxies = self.proxies_at(hosts, shared_ring().endpoints[0])
+        kv = self.name_with(hosts)
+        for proxy in proxies:
+            proxy.close()
+        self.proxies_at(hosts, stranger.endpoints[0])
+        hosts[:] = shared_ring().addresses
+        time.sleep(1)
+        kv.put(self.name, "own")
+        self.assertEqual([self.client(each.endpoints).get(self.name) for each in (shared_ring(), stranger)], ["own", None])
+
+    def test_a_new_connection_waits_only_briefly_for_a_lookup(self):
+        kv, answered, resolve = self.name_with(shared_ring().addresses), threading.Event(), socket.getaddrinfo
+        self.addCleanup(answered.set)
+
+        def hang(name, *args, **kwargs):
+            if name == "ring.test":
+                answered.wait()
+            return resolve(name, *args, **kwargs)
+
+        time.sleep(1)
+        with mock.patch("socket.getaddrinfo", hang):
+            for node in kv._inner._transport.nodes.given():
+                node.disconnect()
+            self.assertEqual(kv.incr(self.name), 1)
 
     def test_an_error_page_of_a_proxy_leaves_the_outcome_unknown(self):
         posts = []

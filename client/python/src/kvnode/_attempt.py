@@ -67,7 +67,7 @@ class Attempt:
 
     async def connect(self, timeout_s: float) -> None:
         with _before_sending(self.node):
-            self.connection: Connection = await self.node.take(timeout_s)
+            self.connection: Connection = await self.nodes.take(self.node, timeout_s)
         self._has_connection = True
         await self._identify_if_discovered()
 
@@ -107,7 +107,7 @@ class Attempt:
                     raise ConnectionError("it is not ready")
                 if not self.connection.is_reusable():
                     self.connection.close()
-                    self.connection = await self.node.connect(self.connection.socket.timeout_s)
+                    self.connection = await self.nodes.connect(self.node, self.connection.socket.timeout_s)
                     await self._identify_if_discovered()
 
     async def exchange(self, method: str, body: bytes, timeout_s: float, receive: Callable[["Attempt"], Work[T]]) -> T:

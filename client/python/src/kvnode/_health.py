@@ -45,7 +45,7 @@ async def _check(nodes: Nodes, node: Node, timeout_s: float) -> None:
     began = time.monotonic()
     try:
         with contextlib.ExitStack() as unless_ready:
-            connection = await node.take(timeout_s)
+            connection = await nodes.take(node, timeout_s)
             unless_ready.callback(connection.close)
             was_ready, node.was_ready = node.was_ready, await is_ready(connection)
             if node.was_ready:

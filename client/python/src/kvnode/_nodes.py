@@ -1,6 +1,7 @@
 """The nodes that a client knows, the connections to them, and the order in which a call tries them."""
 
 import contextlib
+import functools
 import math
 import random
 import socket
@@ -24,6 +25,8 @@ IDLE_MAX_S = 300
 # How many idle connections to a node are kept, and how many calls of tasks it gets at a time.
 CONNECTIONS_MAX = 64
 LOOKUP_INTERVAL_S = 10
+# A failure or a new connection starts a lookup if the last one is this old. The connection waits as long for it.
+LOOKUP_RECENT_S = 1.0
 NODES_PER_NAME_MAX = 64
 # The members share this many connections for routed calls. Further calls go to the preferred node, which forwards them.
 ROUTED_CONNECTIONS = 128
@@ -87,8 +90,7 @@ class Node:
         self._idle: deque[Connection] = deque()
         self.is_open = True
 
-    async def take(self, timeout_s: float) -> Connection:
-        """Returns an idle connection, or opens one."""
+    def take_idle(self, timeout_s: float) -> Connection | None:
         with contextlib.suppress(IndexError):
             while True:
                 connection = self._idle.pop()
@@ -96,7 +98,7 @@ class Node:
                     connection.socket.timeout_s = timeout_s
                     return connection
                 connection.close()
-        return await self.connect(timeout_s)
+        return None
 
     async def connect(self, timeout_s: float) -> Connection:
         target = self.target
@@ -152,7 +154,7 @@ class Nodes:
         self._by_endpoint = {target: [Node(target, runtime, credentials)] for target in targets}
         self._names = [target for target in self._by_endpoint if is_name(target.host)]
         self._lookup: threading.Thread | None = None
-        self._lookup_due = 0.0
+        self._looked_up_at = -math.inf
         self.members: dict[str, Node] = {}
         self._leaders: Leaders | None = None
         self._near: set[Node] = set()
@@ -185,11 +187,7 @@ class Nodes:
 
     def in_order(self, key: str | None = None) -> list[Node]:
         """Returns the nodes, starting with the leader of a key or else with the preferred one."""
-        if self._names and time.monotonic() >= self._lookup_due and not (self._lookup and self._lookup.is_alive()):
-            # In the background, because a lookup has no timeout.
-            self._lookup_due = time.monotonic() + LOOKUP_INTERVAL_S
-            self._lookup = threading.Thread(target=self._look_up, name="kvnode-lookup", daemon=True)
-            self._lookup.start()
+        self._start_lookup(LOOKUP_INTERVAL_S)
         nodes, preferred = self._all(), self.preferred
         start = nodes.index(preferred) if preferred in nodes else 0
         nodes, members, leaders = nodes[start:] + nodes[:start], self.members, self._leaders
@@ -204,11 +202,38 @@ class Nodes:
         nodes, node.has_failed = self.in_order(), True
         if nodes[0] is node:
             self.preferred = nodes[1 % len(nodes)]
+        self._start_lookup(LOOKUP_RECENT_S)
+
+    async def take(self, node: Node, timeout_s: float) -> Connection:
+        """Returns an idle connection, or opens one."""
+        return node.take_idle(timeout_s) or await self.connect(node, timeout_s)
+
+    async def connect(self, node: Node, timeout_s: float) -> Connection:
+        """Opens a connection. An address that its name has lost gets none, because another ring may have it by now."""
+        if node.target.address != node.target.host:
+            self._start_lookup(LOOKUP_RECENT_S)
+            lookup, left_s = self._lookup, self._looked_up_at + LOOKUP_RECENT_S - time.monotonic()
+            # The nodes stay usable while DNS is down.
+            if lookup is not None and lookup.is_alive() and left_s > 0:
+                await self.runtime.offload(functools.partial(lookup.join, min(left_s, timeout_s)))
+            if node not in self.given():
+                raise ConnectionError(f"{node.target.host} no longer has this address")
+        return await node.connect(timeout_s)
 
     def close(self) -> None:
         self.is_closed = True
         for node in self._all():
             node.close()
+
+    def _start_lookup(self, age_max_s: float) -> None:
+        """It runs in the background, because a lookup has no timeout."""
+        now = time.monotonic()
+        if self._names and now >= self._looked_up_at + age_max_s and not (self._lookup and self._lookup.is_alive()):
+            lookup = threading.Thread(target=self._look_up, name="kvnode-lookup", daemon=True)
+            # No thread can start while the interpreter exits, which must not fail the call.
+            with contextlib.suppress(RuntimeError):
+                lookup.start()
+            self._lookup, self._looked_up_at = lookup, now
 
     def _look_up(self) -> None:
         for name in self._names:
