@@ -1,4 +1,4 @@
-//! A gRPC channel that adds the `Authorization` header to each call, and for an agent the ID of its ring.
+//! A gRPC channel that adds the `Authorization` header to each call, and for an agent or a discovered member the ID of its ring.
 
 use crate::authorization::Authorization;
 use core::task::{Context, Poll};
@@ -7,6 +7,7 @@ use http::{Request, Response};
 use ring::RingId;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::Error;
 use tower_service::Service;
@@ -14,6 +15,14 @@ use tower_service::Service;
 /// The only ring that may serve a client's calls, if there is one. No ring has the ID 0.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PinnedRing(Arc<AtomicU64>);
+
+/// Stands for a ring whose ID is not known. Its calls are refused by every node from 0.6 on, and by no older one.
+pub(crate) const UNKNOWN_RING: RingId = RingId(u64::MAX);
+
+/// The ring of a node that has refused a call for naming another one.
+pub(crate) fn refusing_ring(status: &Status) -> Option<RingId> {
+    status.metadata().get(proto::RING_HEADER)?.to_str().ok()?.parse().ok()
+}
 
 impl PinnedRing {
     pub(crate) fn get(&self) -> Option<RingId> {

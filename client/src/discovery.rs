@@ -3,6 +3,8 @@
 //! Invariants:
 //! 1. A member is used only after the node at its advertised address has answered with that member's ID.
 //! 2. A refresh that no node answers, or that finds no reachable member, forgets no member.
+//! 3. Each call to a discovered address names the ring in which the member has answered, so that a node of another ring
+//!    refuses it. A given endpoint may lead to any ring, such as a restored one.
 
 use crate::Client;
 use crate::pool::Node;
@@ -124,8 +126,8 @@ impl Client {
             let (id, address) = (member.node?.id, member.client_address);
             let known = self.0.discovered.read().get(&id).filter(|node| node.address == address).cloned();
             let node = match known {
-                Some(node) => node,
-                None => self.connect_member(&id, &address).await?,
+                Some(node) if !node.has_other_ring() => node,
+                Some(_) | None => self.connect_member(&id, &address).await?,
             };
             Some((id, node))
         };
@@ -143,12 +145,16 @@ impl Client {
     /// Connects to a member at its advertised address and verifies its node ID.
     pub(crate) async fn connect_member(&self, id: &str, address: &str) -> Option<Arc<Node>> {
         let given = self.0.endpoints.nodes().iter().find(|n| n.address == address).cloned();
-        let node = given.unwrap_or_else(|| Arc::new(self.0.new_member_node(address)));
+        let node = given.unwrap_or_else(|| Arc::new(self.0.new_member_node(address).pinned()));
         let mut cluster = ClusterClient::new(node.channel().await.ok()?);
-        // `Status` would need the permission to monitor.
-        let answer =
-            timeout(node.answer_timeout(), cluster.members(v1::MembersRequest {})).await.ok()?.ok()?;
-        let own = answer.into_inner().members.into_iter().find(|member| member.is_self)?;
+        // `Status` has the IDs of both the node and its ring, but would need the permission to monitor.
+        let mut answer = timeout(node.answer_timeout(), cluster.members(v1::MembersRequest {})).await.ok()?;
+        if let Err(refusal) = &answer
+            && node.learn_ring(refusal)
+        {
+            answer = timeout(node.answer_timeout(), cluster.members(v1::MembersRequest {})).await.ok()?;
+        }
+        let own = answer.ok()?.into_inner().members.into_iter().find(|member| member.is_self)?;
         (own.node?.id == id).then_some(node)
     }
 }

@@ -4,7 +4,7 @@ pub(crate) mod probe;
 
 use crate::Builder;
 use crate::authorization::Authorization;
-use crate::channel::Channel;
+use crate::channel::{Channel, PinnedRing, UNKNOWN_RING, refusing_ring};
 use crate::connector::{self, Connector, LastTlsError, STEP_TIMEOUT, Scheme};
 use crate::error::{Error, FailedAttempt, failed};
 use crate::link::Link;
@@ -52,6 +52,9 @@ pub(crate) struct Node {
     probe: Mutex<Weak<Probe>>,
     /// Whether [`Node::confirm`] has passed since the last failure.
     is_confirmed: AtomicBool,
+    /// See [`Node::pinned`].
+    is_pinned: bool,
+    has_other_ring: AtomicBool,
 }
 
 impl Node {
@@ -109,7 +112,32 @@ impl Node {
             last_answer: Mutex::default(),
             probe: Mutex::default(),
             is_confirmed: AtomicBool::new(false),
+            is_pinned: false,
+            has_other_ring: AtomicBool::new(false),
         }
+    }
+
+    /// Makes the calls of an unconnected node name a ring of their own, which is unknown until [`Node::learn_ring`].
+    pub(crate) fn pinned(mut self) -> Node {
+        self.connector.ring = PinnedRing::default();
+        self.connector.ring.set(UNKNOWN_RING);
+        Node { is_pinned: true, ..self }
+    }
+
+    /// Takes the ID of a pinned node's ring from the refusal of its first call. Returns whether that had one.
+    pub(crate) fn learn_ring(&self, refusal: &Status) -> bool {
+        match refusing_ring(refusal) {
+            Some(ring) if self.is_pinned => {
+                self.connector.ring.set(ring);
+                true
+            }
+            Some(_) | None => false,
+        }
+    }
+
+    /// Whether a node of another ring has answered at the address of a pinned node.
+    pub(crate) fn has_other_ring(&self) -> bool {
+        self.has_other_ring.load(Ordering::Relaxed)
     }
 
     pub(crate) fn scheme(&self) -> Scheme {
@@ -283,6 +311,11 @@ impl Node {
 
     /// Classifies a gRPC status, recognizing TLS failures. `is_read` says that the operation is safe to repeat.
     pub(crate) fn failed(&self, status: &Status, is_read: bool) -> FailedAttempt {
+        if self.is_pinned && refusing_ring(status).is_some() {
+            self.has_other_ring.store(true, Ordering::Relaxed);
+            let error = self.cannot_connect("its address has passed to another ring".to_owned());
+            return FailedAttempt { error, is_safe_to_retry: true, is_connection: true };
+        }
         // The excluded errors can also occur mid-call, when the outcome is unknown.
         let is_refused = |p: &tls::Error| !matches!(p, tls::Error::NoTls | tls::Error::Other(_));
         // Only transport errors have a source; a status sent by the server has none.

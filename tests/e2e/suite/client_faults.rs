@@ -10,6 +10,7 @@ mod lossy_proxy;
 mod retrying_proxy;
 mod rust_driver;
 pub(crate) mod site;
+pub(crate) mod taken_address;
 
 use driver::{Driver, Language, Reply};
 use harness::Res;

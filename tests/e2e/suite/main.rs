@@ -303,6 +303,11 @@ const CASES: &[Case] = &[
         client_faults::lost_messages,
         Need::Go,
     ),
+    concurrent(
+        "client_faults::another_ring_at_a_members_address_gets_no_call",
+        client_faults::taken_address::run,
+        Need::Go,
+    ),
     concurrent("client_faults::clients_carry_on_after_a_restore", client_faults::restore, Need::Go),
     concurrent(
         "client_faults::a_rotated_credential_needs_no_restart",

@@ -5,7 +5,7 @@ use harness::address::loopback;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{sleep, spawn};
 use std::time::Duration;
 
@@ -29,18 +29,32 @@ struct Trap {
 pub(super) struct LossyProxy {
     address: SocketAddr,
     trap: Arc<Mutex<Option<Trap>>>,
+    route: Arc<Mutex<Route>>,
+}
+
+struct Route {
+    node: SocketAddr,
+    clients: Vec<Weak<TcpStream>>,
 }
 
 impl LossyProxy {
     /// It runs until the process ends.
     pub(super) fn start(node: SocketAddr) -> Res<LossyProxy> {
+        LossyProxy::start_at((loopback(1), 0).into(), node)
+    }
+
+    pub(super) fn start_at(address: SocketAddr, node: SocketAddr) -> Res<LossyProxy> {
         let failed = |e: io::Error| format!("cannot start a proxy: {e}");
-        let listener = TcpListener::bind((loopback(1), 0)).map_err(failed)?;
-        let proxy = LossyProxy { address: listener.local_addr().map_err(failed)?, trap: Arc::default() };
+        let listener = TcpListener::bind(address).map_err(failed)?;
+        let route = Arc::new(Mutex::new(Route { node, clients: Vec::new() }));
+        let proxy =
+            LossyProxy { address: listener.local_addr().map_err(failed)?, trap: Arc::default(), route };
         let shared = proxy.clone();
         spawn(move || {
             for client in listener.incoming().map_while(Result::ok) {
-                let proxy = shared.clone();
+                let (proxy, client, mut route) = (shared.clone(), Arc::new(client), shared.route());
+                route.clients.push(Arc::downgrade(&client));
+                let node = route.node;
                 spawn(move || proxy.serve(&client, &TcpStream::connect(node)?));
             }
         });
@@ -51,6 +65,20 @@ impl LossyProxy {
         self.address.to_string()
     }
 
+    fn route(&self) -> MutexGuard<'_, Route> {
+        self.route.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Closes the connections, and leads later ones to another node.
+    pub(super) fn redirect(&self, node: SocketAddr) {
+        let mut route = self.route();
+        route.node = node;
+        for client in route.clients.drain(..).filter_map(|client| client.upgrade()) {
+            // It may have ended already.
+            let _ = client.shutdown(Shutdown::Both);
+        }
+    }
+
     fn trap(&self) -> MutexGuard<'_, Option<Trap>> {
         self.trap.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -58,6 +86,11 @@ impl LossyProxy {
     /// The loss hits a request that contains `marker`, after `passing` such requests.
     pub(super) fn arm(&self, loss: Loss, marker: &str, passing: usize) {
         *self.trap() = Some(Trap { loss, marker: marker.to_owned(), passing });
+    }
+
+    /// How many requests with the marker still pass.
+    pub(super) fn passing(&self) -> usize {
+        self.trap().as_ref().map_or(0, |trap| trap.passing)
     }
 
     /// Returns whether the loss has happened.
