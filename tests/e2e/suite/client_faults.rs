@@ -11,6 +11,7 @@ mod retrying_proxy;
 mod rust_driver;
 pub(crate) mod site;
 pub(crate) mod taken_address;
+pub(crate) mod values;
 
 use driver::{Driver, Language, Reply};
 use harness::Res;

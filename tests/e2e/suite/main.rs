@@ -308,6 +308,11 @@ const CASES: &[Case] = &[
         client_faults::taken_address::run,
         Need::Go,
     ),
+    concurrent(
+        "client_faults::every_client_reads_what_another_has_written",
+        client_faults::values::run,
+        Need::Go,
+    ),
     concurrent("client_faults::clients_carry_on_after_a_restore", client_faults::restore, Need::Go),
     concurrent(
         "client_faults::a_rotated_credential_needs_no_restart",

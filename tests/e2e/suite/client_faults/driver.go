@@ -4,10 +4,14 @@ package main
 import (
 	"bufio"
 	"context"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"log"
+	"math"
+	"math/big"
 	"os"
+	"sort"
 	"strconv"
 	"strings"
 	"time"
@@ -22,15 +26,96 @@ type state struct {
 }
 
 func duration(text string, unit time.Duration) time.Duration {
-	count, err := strconv.Atoi(text)
+	return time.Duration(must(strconv.Atoi(text))) * unit
+}
+
+func must[T any](value T, err error) T {
 	if err != nil {
 		log.Fatal(err)
 	}
-	return time.Duration(count) * unit
+	return value
+}
+
+type (
+	digest   []byte
+	document map[string]any
+)
+
+// fromWords consumes a value. It varies the types of bytes and objects as programs do.
+func fromWords(words *[]string) any {
+	kind, rest := (*words)[0][0], (*words)[0][1:]
+	*words = (*words)[1:]
+	switch kind {
+	case 't', 'f':
+		return kind == 't'
+	case 'i':
+		number, _ := new(big.Int).SetString(rest, 10)
+		if number.IsInt64() {
+			return number.Int64()
+		}
+		return number
+	case 'd':
+		return math.Float64frombits(must(strconv.ParseUint(rest, 10, 64)))
+	case 's':
+		return string(must(hex.DecodeString(rest)))
+	case 'b':
+		bytes := append([]byte{}, must(hex.DecodeString(rest))...)
+		return []any{bytes, digest(bytes), &bytes}[len(bytes)%3]
+	case 'l':
+		list := make([]any, must(strconv.Atoi(rest)))
+		for i := range list {
+			list[i] = fromWords(words)
+		}
+		return list
+	case 'o':
+		object := map[string]any{}
+		for left := must(strconv.Atoi(rest)); left > 0; left-- {
+			name := fromWords(words).(string)
+			object[name] = fromWords(words)
+		}
+		return []any{object, document(object), &object}[len(object)%3]
+	}
+	return nil
+}
+
+func toWords(value any) string {
+	switch v := value.(type) {
+	case nil:
+		return "null"
+	case int64, *big.Int:
+		return fmt.Sprintf("i%d", v)
+	case float64:
+		return fmt.Sprintf("d%d", math.Float64bits(v))
+	case string:
+		return fmt.Sprintf("s%x", v)
+	case []byte:
+		return fmt.Sprintf("b%x", v)
+	case []any:
+		words := fmt.Sprintf("l%d", len(v))
+		for _, element := range v {
+			words += " " + toWords(element)
+		}
+		return words
+	case map[string]any:
+		// A space sorts before the digits of a longer name.
+		var members []string
+		for name, member := range v {
+			members = append(members, " "+toWords(name)+" "+toWords(member))
+		}
+		sort.Strings(members)
+		return fmt.Sprintf("o%d", len(v)) + strings.Join(members, "")
+	}
+	return fmt.Sprint(value)
 }
 
 func (s *state) execute(ctx context.Context, command string, args []string) (value any, err error) {
 	switch command {
+	case "put":
+		words := args[1:]
+		_, err = s.kv.Put(ctx, args[0], fromWords(&words))
+	case "value":
+		err = s.kv.Get(ctx, args[0], &value)
+		return toWords(value), err
 	case "get":
 		var number int
 		if err = s.kv.Get(ctx, args[0], &number); errors.Is(err, kvnode.ErrNotFound) {

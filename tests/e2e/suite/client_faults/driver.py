@@ -6,9 +6,11 @@ It cancels a blocking call with an exception from a signal handler, and an async
 import asyncio
 import contextlib
 import inspect
+import json
 import logging
 import os
 import signal
+import struct
 import sys
 
 import kvnode
@@ -64,8 +66,47 @@ def fork():
         assert os.waitpid(child, 0)[1] == 0
 
 
+def from_words(words):
+    word = next(words)
+    match word[0], word[1:]:
+        case "i", digits:
+            return int(digits)
+        case "d", bits:
+            return struct.unpack(">d", int(bits).to_bytes(8, "big"))[0]
+        case "s", text:
+            return bytes.fromhex(text).decode()
+        case "b", text:
+            return bytes.fromhex(text)
+        case "l", count:
+            return [from_words(words) for _ in range(int(count))]
+        case "o", count:
+            return {from_words(words): from_words(words) for _ in range(int(count))}
+    return json.loads(word)
+
+
+def to_words(value):
+    match value:
+        case None | bool():
+            return json.dumps(value)
+        case int():
+            return f"i{value}"
+        case float():
+            return f"d{int.from_bytes(struct.pack('>d', value), 'big')}"
+        case str():
+            return f"s{value.encode().hex()}"
+        case bytes():
+            return f"b{value.hex()}"
+        case list():
+            return " ".join([f"l{len(value)}", *map(to_words, value)])
+    return " ".join([f"o{len(value)}", *(f"{to_words(name)} {to_words(value[name])}" for name in sorted(value))])
+
+
 async def execute(words):
     match words:
+        case ["put", key, *value]:
+            await result(kv.put(key, from_words(iter(value))))
+        case ["value", key]:
+            return to_words(await result(kv.get(key)))
         case ["get", key]:
             return await result(kv.get(key, 0))
         case ["add", key]:

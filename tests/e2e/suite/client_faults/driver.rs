@@ -3,6 +3,7 @@
 //! | command | what it does |
 //! |---|---|
 //! | `get KEY` | Answers with a number, which is 0 for a missing key |
+//! | `put KEY WORDS`, `value KEY` | Writes a [value](super::values), and answers with it |
 //! | `add KEY` | Adds 1 with a single write |
 //! | `transfer FROM TO` | Moves 1 in a transaction that reads both keys first |
 //! | `commit FROM TO RECEIPT` | Moves 1 in one call, which also creates a key that must not exist |

@@ -1,5 +1,6 @@
 //! The [driver](super::driver) of the Rust client. It cancels a call by dropping its future.
 
+use super::values::{from_words, to_words};
 use client::{Client, Condition, Data, Entry, Error, Lock, Operation, Outcome, Span, Value, Watch};
 use harness::Res;
 use std::io::{BufRead, BufReader, PipeReader, PipeWriter, Write};
@@ -26,6 +27,13 @@ impl State {
         let (kv, locks) = (&self.kv, self.kv.collection("locks"));
         match *words {
             ["get", key] => return Ok(number(kv.get(key).await?.as_ref()).to_string()),
+            ["put", key, ref words @ ..] => {
+                let data = from_words(&mut words.iter()).expect("the scenario sends a value");
+                kv.put(key, Value::encode(&data)).await?;
+            }
+            ["value", key] => {
+                return Ok(to_words(&kv.get(key).await?.expect("it was written").value.decode()));
+            }
             ["add", key] => drop(kv.add_on_number(key, Value::int(1)).await?),
             ["transfer", from, to] => {
                 kv.transaction(|tx| async move {
