@@ -25,6 +25,7 @@ import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.security.SecureRandom;
+import java.security.Security;
 import java.util.Base64;
 import java.util.Map;
 import java.util.concurrent.TimeUnit;
@@ -40,6 +41,9 @@ public class GrpcTransaction {
     private static final SecureRandom RANDOM = new SecureRandom();
 
     public static void main(String[] args) throws IOException {
+        // Replaced nodes return at new addresses. By default, gRPC and the JVM each keep those of a name for 30 s.
+        System.setProperty("networkaddress.cache.ttl", "1");
+        Security.setProperty("networkaddress.cache.ttl", "1");
         ManagedChannel channel = connect(args.length > 0 ? args[0] : "127.0.0.1:8000", System.getenv("KVNODE_TOKEN_FILE"));
         try {
             for (int left = args.length > 1 ? Integer.parseInt(args[1]) : 1; left > 0; left--) {

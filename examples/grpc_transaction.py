@@ -31,6 +31,8 @@ OPTIONS = [
     ("grpc.keepalive_timeout_ms", 5000),
     ("grpc.http2.ping_timeout_ms", 5000),
     ("grpc.http2.max_pings_without_data", 0),
+    # Replaced nodes return at new addresses. By default, a name is resolved at most once in 30 s.
+    ("grpc.dns_min_time_between_resolutions_ms", 1000),
     ("grpc.max_receive_message_length", 128 << 20),
 ]
 
@@ -72,6 +74,12 @@ def transfer(channel: grpc.Channel, source: str, target: str, amount: int) -> No
         return
 
 
-with connect(sys.argv[1] if len(sys.argv) > 1 else "127.0.0.1:8000", os.environ.get("KVNODE_TOKEN_FILE")) as opened:
-    for _ in range(int(sys.argv[2]) if len(sys.argv) > 2 else 1):
-        transfer(opened, "savings", "cash", 10)
+def main() -> None:
+    target = sys.argv[1] if len(sys.argv) > 1 else "127.0.0.1:8000"
+    with connect(target, os.environ.get("KVNODE_TOKEN_FILE")) as channel:
+        for _ in range(int(sys.argv[2]) if len(sys.argv) > 2 else 1):
+            transfer(channel, "savings", "cash", 10)
+
+
+if __name__ == "__main__":
+    main()

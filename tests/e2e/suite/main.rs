@@ -331,6 +331,7 @@ const CASES: &[Case] = &[
         Need::Haproxy,
     ),
     concurrent("stubs::python_fails_over_with_the_service_configuration", stubs::python, Need::Stubs),
+    concurrent("stubs::pythons_channel_follows_a_name_and_repeats_calls", stubs::python_channel, Need::Stubs),
     case("stubs::java_fails_over_with_the_service_configuration", stubs::java, Need::Stubs),
     concurrent("stubs::fetch_fails_over_with_commit_ids", stubs::fetch, Need::Stubs),
     concurrent("languages::java_classes_keep_their_names", languages::java_names, Need::Protoc),

@@ -6,7 +6,7 @@ use crate::languages::generate;
 use harness::binary::{scratch, workspace};
 use harness::daemon::{Daemon, output};
 use harness::poll::{ensure, until};
-use harness::python::{GRPC, interpreter};
+use harness::python::{GRPC, interpreter, run};
 use harness::{Res, machines};
 use std::path::Path;
 use std::process::Command;
@@ -82,6 +82,13 @@ pub(crate) fn python() -> Res<()> {
         secured()?,
         python.args(["-B", "examples/grpc_transaction.py", &format!("{NAME}:8000")]),
     )
+}
+
+/// Proxies stand for nodes that move, and lose responses.
+pub(crate) fn python_channel() -> Res<()> {
+    let site = named(Site::start(&[])?)?;
+    let script = workspace().join("tests/e2e/suite/stub_channel.py");
+    run(&interpreter(GRPC)?, &script, &[&site.node(0)?.endpoint(), &site.path("hosts")]).map(drop)
 }
 
 /// The ring has no TLS, because Debian builds Netty without ALPN, which gRPC needs for that.

@@ -1,0 +1,36 @@
+"""Checks the channel of examples/grpc_transaction.py. Arguments: ENDPOINT HOSTS_FILE, which is mounted as /etc/hosts."""
+
+import sys
+import unittest
+from pathlib import Path
+
+REPOSITORY = Path(__file__).resolve().parents[3]
+sys.path += [str(REPOSITORY / folder) for folder in ("examples", "client/python/src", "client/python/tests")]
+
+import grpc_transaction as example
+from support import Proxy, address
+
+ENDPOINT, HOSTS = sys.argv[1], Path(sys.argv[2])
+
+
+class Channel(unittest.TestCase):
+    def proxy(self):
+        proxy = Proxy(ENDPOINT, listen=(address(), 8000))
+        self.addCleanup(proxy.close)
+        return proxy
+
+    def connect(self, target):
+        channel = example.connect(target, None)
+        self.addCleanup(channel.close)
+        return channel
+
+    def test_it_follows_its_name_to_new_addresses(self):
+        channel = self.connect("moving.test:8000")
+        for _ in range(3):
+            proxy = self.proxy()
+            HOSTS.write_text(f"{proxy.endpoint.removesuffix(':8000')} moving.test\n")
+            example.transfer(channel, "from", "to", 1)
+            proxy.close()
+
+
+unittest.main(argv=sys.argv[:1])
