@@ -73,6 +73,9 @@ public class GrpcTransaction {
         return Grpc.newChannelBuilder(target, security)
                 .defaultServiceConfig(config)
                 .enableRetry()
+                // A request is retried only if it fits into both buffers, which have 1 MiB and 16 MiB by default.
+                .perRpcBufferLimit(128 << 20)
+                .retryBufferSize(256 << 20)
                 // Pings close the connection to a silent node, so that its calls are retried at another one.
                 .keepAliveTime(10, TimeUnit.SECONDS)
                 .keepAliveTimeout(5, TimeUnit.SECONDS)

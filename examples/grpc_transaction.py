@@ -33,6 +33,8 @@ OPTIONS = [
     ("grpc.http2.max_pings_without_data", 0),
     # Replaced nodes return at new addresses. By default, a name is resolved at most once in 30 s.
     ("grpc.dns_min_time_between_resolutions_ms", 1000),
+    # A request is retried only if it fits into this buffer, which has 256 KiB by default.
+    ("grpc.per_rpc_retry_buffer_size", 128 << 20),
     ("grpc.max_receive_message_length", 128 << 20),
 ]
 

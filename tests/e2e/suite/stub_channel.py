@@ -11,6 +11,7 @@ import grpc_transaction as example
 from support import Proxy, address
 
 ENDPOINT, HOSTS = sys.argv[1], Path(sys.argv[2])
+MARKER = b"a commit's id..."
 
 
 class Channel(unittest.TestCase):
@@ -31,6 +32,20 @@ class Channel(unittest.TestCase):
             HOSTS.write_text(f"{proxy.endpoint.removesuffix(':8000')} moving.test\n")
             example.transfer(channel, "from", "to", 1)
             proxy.close()
+
+    def after_a_lost_response(self, stub, method, request):
+        """The request ends with MARKER."""
+        proxy = self.proxy()
+        proxy.lose_response_to = MARKER
+        try:
+            return getattr(stub(self.connect(proxy.endpoint)), method)(request)
+        finally:
+            self.assertEqual(proxy.losses, 1)
+
+    def test_a_large_commit_is_retried(self):
+        large = example.kv.PutRequest(key="large", value=example.values.Value(bytes_value=bytes(2 << 20)))
+        request = example.tx.ExecuteRequest(operations=[example.kv.Operation(put=large)], commit=True, commit_id=MARKER)
+        self.assertTrue(self.after_a_lost_response(example.services.TransactionsStub, "Execute", request).committed)
 
 
 unittest.main(argv=sys.argv[:1])
