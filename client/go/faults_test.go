@@ -32,6 +32,15 @@ func TestALostWriteIsUnknownAndALostReadIsRepeated(t *testing.T) {
 	equal(t, valueOf(keys.KeySpace, "b"), int64(1))
 }
 
+func TestALostGrantIsRepeatedOnlyIfTheNodeChoosesItsID(t *testing.T) {
+	p := newProxy(t, sharedRing(t))
+	collections := pb.NewCollectionsClient(p.client(t).Conn())
+	p.inject("Collections/Grant", loseResponse, nil, loseResponse)
+	must(collections.Grant(ctx, &pb.GrantRequest{Collection: t.Name(), TtlSeconds: 60}))
+	_, err := collections.Grant(ctx, &pb.GrantRequest{Collection: t.Name(), TtlSeconds: 60, Lease: 7})
+	fails(t, err, codeConnectionLost, ErrOutcomeUnknown)
+}
+
 func TestALostCommitIsAppliedExactlyOnce(t *testing.T) {
 	p := newProxy(t, sharedRing(t))
 	kv, a, b := p.client(t), t.Name()+"a", t.Name()+"b"

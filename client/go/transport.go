@@ -79,8 +79,12 @@ type call struct {
 
 // Invoke implements [grpc.ClientConnInterface].
 func (t *transport) Invoke(ctx context.Context, method string, request, response any, _ ...grpc.CallOption) error {
-	return t.unary(ctx, method, request.(proto.Message), response.(proto.Message),
-		effects[strings.TrimPrefix(method, "/kvnode.v1.")])
+	effect := effects[strings.TrimPrefix(method, "/kvnode.v1.")]
+	// A repetition would find the lease of the first attempt, and report that nothing was applied.
+	if grant, isGrant := request.(*pb.GrantRequest); isGrant && grant.Lease != 0 {
+		effect = write
+	}
+	return t.unary(ctx, method, request.(proto.Message), response.(proto.Message), effect)
 }
 
 // NewStream implements [grpc.ClientConnInterface].

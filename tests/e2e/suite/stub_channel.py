@@ -7,6 +7,7 @@ from pathlib import Path
 REPOSITORY = Path(__file__).resolve().parents[3]
 sys.path += [str(REPOSITORY / folder) for folder in ("examples", "client/python/src", "client/python/tests")]
 
+import grpc
 import grpc_transaction as example
 from support import Proxy, address
 
@@ -46,6 +47,15 @@ class Channel(unittest.TestCase):
         large = example.kv.PutRequest(key="large", value=example.values.Value(bytes_value=bytes(2 << 20)))
         request = example.tx.ExecuteRequest(operations=[example.kv.Operation(put=large)], commit=True, commit_id=MARKER)
         self.assertTrue(self.after_a_lost_response(example.services.TransactionsStub, "Execute", request).committed)
+
+    def test_a_retried_grant_succeeds_unless_it_has_chosen_its_id(self):
+        messages, services = grpc.protos_and_services("kvnode/v1/collections.proto")
+        request = messages.GrantRequest(collection=MARKER.decode(), ttl_seconds=60)
+        self.assertNotEqual(self.after_a_lost_response(services.CollectionsStub, "Grant", request).lease, 0)
+        request.lease = 7
+        with self.assertRaises(grpc.RpcError) as caught:
+            self.after_a_lost_response(services.CollectionsStub, "Grant", request)
+        self.assertEqual(caught.exception.code(), grpc.StatusCode.ABORTED)
 
 
 unittest.main(argv=sys.argv[:1])
