@@ -15,9 +15,10 @@ spec:
             - { name: KVNODE_SECRET_FILE, value: /secrets/ring.secret }
             - name: NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
-            # The names of the Service, for clients that verify the host name.
+            # The names of both Services, for clients that verify the host name. gRPC stubs use the headless one.
             - name: KVNODE_TLS_NAMES
-              value: kvnode,kvnode.$(NAMESPACE),kvnode.$(NAMESPACE).svc,kvnode.$(NAMESPACE).svc.cluster.local
+              value: "kvnode,kvnode.$(NAMESPACE),kvnode.$(NAMESPACE).svc,kvnode.$(NAMESPACE).svc.cluster.local,\
+                kvnode-ring,kvnode-ring.$(NAMESPACE),kvnode-ring.$(NAMESPACE).svc,kvnode-ring.$(NAMESPACE).svc.cluster.local"
             - { name: KVNODE_CA_FILE, $patch: delete }
             - { name: KVNODE_CERT_FILE, $patch: delete }
             - { name: KVNODE_KEY_FILE, $patch: delete }

@@ -227,7 +227,9 @@ pub(crate) fn kubernetes() -> Res<()> {
         Ok(node)
     };
     let lost = start(empty_scratch("lost-volume")?, false)?;
-    operator.check_login_at("kvnode.shop.svc")?;
+    for name in ["kvnode.shop.svc", "kvnode-ring", "kvnode-ring.shop.svc.cluster.local"] {
+        operator.check_login_at(name)?;
+    }
     let application = operator.fill()?;
     drop(lost);
     let _node = start(empty_scratch("new-volume")?, true)?;
