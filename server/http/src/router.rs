@@ -139,8 +139,8 @@ impl Router {
     fn refuse_for_other_ring(&self, request: Request<ClientBody>) -> ResponseFuture {
         let report = Diagnostic::new(
             errors::NODE_NOT_READY,
-            "the node is not in the agent's ring; nothing was applied",
-            "an agent moves to a new ring only when no node of its former ring answers",
+            "the node is not in the caller's ring; nothing was applied",
+            "it is still joining, or is in another ring, to which an agent moves only when no node of its former ring answers",
             "wait, or stop the remaining nodes of the former ring",
         );
         let mut answer = self.error_response(request.uri().path(), is_grpc(&request), report.into());
