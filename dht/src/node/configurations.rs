@@ -50,7 +50,8 @@ impl ClaimHistory {
         }
     }
 
-    /// Marks the absent members as replaced that have no place, while all partitions are claimed without them.
+    /// While all partitions are claimed, takes the place of the absent members that no claim names, and marks them as replaced
+    /// once no local replica names them either.
     pub(super) fn mark_replaced(&self, ctx: &mut Context, replicas: &Replicas) {
         if ctx.members.absent().next().is_none() {
             return;
@@ -61,10 +62,15 @@ impl ClaimHistory {
                 .last
                 .iter()
                 .all(|(members, at)| members.is_some() && ctx.running_time.since(*at) < failover_time);
-        let claimed = self.last.iter().filter_map(|(members, _)| members.as_deref()).flatten().copied();
+        let claimed: BTreeSet<NodeId> =
+            self.last.iter().filter_map(|(members, _)| members.as_deref()).flatten().copied().collect();
+        if are_all_claimed {
+            // A node that returns with an old directory finds such a member dead long after the others have replaced it.
+            ctx.members.end_grace_periods(|id| !claimed.contains(&id));
+        }
         let own = replicas.iter().flat_map(|p| &p.log.members().nodes).map(|n| n.id);
         let needed: BTreeSet<NodeId> =
-            claimed.chain(own).chain(ctx.hash_ring().iter().map(|(_, n)| n.id)).collect();
+            claimed.into_iter().chain(own).chain(ctx.hash_ring().iter().map(|(_, n)| n.id)).collect();
         ctx.members.set_replaced(|id| are_all_claimed && !needed.contains(&id));
     }
 

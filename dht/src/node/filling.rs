@@ -2,6 +2,7 @@
 //!
 //! A memory-only node returns with a new id, and so with another placement. Some replicas of its former process come back to
 //! it, and the rest go to other members. It cannot tell which those were, so it waits for all under-replicated partitions.
+//! So does a durable node with an empty directory, which may have taken the place of any absent member.
 //!
 //! Invariants:
 //! 1. Until a node is filled, lack of room does not excuse the replica of an under-replicated partition.
@@ -76,10 +77,10 @@ impl DhtNode {
         let expects_news = do_all_claim(ctx)
             || self.claim_history.is_recent(ctx) && ctx.members.iter().any(|m| is_quiet(m.info.node.id));
         let (mut endangered, mut has_loss) = (BTreeSet::new(), false);
+        // Beside durable members, a memory-only node can have held only the replicas that the placement leaves to it.
+        let awaits_only_targets = ctx.placement.has_durable() && !ctx.me.id.is_durable();
         for c in self.configurations() {
-            if self.is_member_of(c.partition)
-                || ctx.placement.has_durable() && !targets.contains(&c.partition)
-            {
+            if self.is_member_of(c.partition) || awaits_only_targets && !targets.contains(&c.partition) {
                 continue;
             }
             let (is_lost, is_doubtful) = match c.is_presumed {

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! 1. A durable member that is *absent*, that is, declared dead, keeps its place for `replace_after`. That time starts
-//!    again whenever it gets further in reading its data directory. It ends for good when a durable member is leaving.
+//!    again whenever it gets further in reading its data directory. It ends for good when a durable member is leaving,
+//!    or when no partition has the absent one as a member.
 //! 2. Memory-only nodes hold replicas only while the ring has fewer than R durable members. Until then, absent
 //!    members keep their places for good, because only a durable node may replace a durable one.
 //! 3. Gateways hold no replicas.
@@ -64,6 +65,13 @@ impl Members {
     /// The durable members that are declared dead. They are never forgotten, because they can return.
     pub fn absent(&self) -> impl Iterator<Item = &Member> + Clone {
         self.iter().filter(|m| m.is_absent())
+    }
+
+    /// Ends the grace period of the absent members that have no replicas to return to.
+    pub fn end_grace_periods(&mut self, has_no_replicas: impl Fn(NodeId) -> bool) {
+        for m in self.table.others.values_mut() {
+            m.has_lost_place |= m.is_absent() && has_no_replicas(m.info.node.id);
+        }
     }
 
     /// Says which absent members are replaced.

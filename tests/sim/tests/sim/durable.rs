@@ -21,6 +21,7 @@ mod removal;
 mod replaced;
 mod restarts;
 mod restores;
+mod returning;
 mod rot;
 mod sick_nodes;
 mod slow_disks;
