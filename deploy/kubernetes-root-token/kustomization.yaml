@@ -1,4 +1,4 @@
-# The ring of ../kubernetes with TLS and a root token: kubectl apply -k deploy/kubernetes-root-token
+# The ring of ../kubernetes with TLS and a root token: kubectl apply --server-side -k deploy/kubernetes-root-token
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [../kubernetes]

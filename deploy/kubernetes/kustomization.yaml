@@ -1,4 +1,4 @@
-# The ring of kvnode.yaml with TLS and a users file: kubectl apply -k deploy/kubernetes
+# The ring of kvnode.yaml with TLS and a users file: kubectl apply --server-side -k deploy/kubernetes
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [kvnode.yaml]

@@ -42,6 +42,7 @@ metadata:
   labels: { app.kubernetes.io/name: kvnode }
 spec:
   serviceName: kvnode-ring
+  # After `kubectl scale`, set this to the ring's size. A plain `kubectl apply` would scale the ring back; with --server-side it refuses.
   replicas: 3
   # A restarted pod is ready only with a quorum, so under OrderedReady the second pod would never be created.
   podManagementPolicy: Parallel
@@ -57,8 +58,8 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # Ten seconds more than --stop-timeout.
-      terminationGracePeriodSeconds: 120
+      # Ten seconds more than --stop-timeout, after the three of preStop.
+      terminationGracePeriodSeconds: 123
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname

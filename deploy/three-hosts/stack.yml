@@ -25,6 +25,8 @@ services:
     cap_drop: [ALL]
     # Ten seconds more than --stop-timeout.
     stop_grace_period: 120s
+    # An engine that shuts down signals a task twice. A second SIGTERM would end the handover, but a second SIGPWR is ignored.
+    stop_signal: SIGPWR
     healthcheck:
       test: ["CMD", "/kvnode", "healthcheck", "--or-awaiting-names"]
       interval: 2s
