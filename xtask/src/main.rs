@@ -23,7 +23,7 @@ const USAGE: &str = "Usage: cargo xtask TASK [ARGUMENTS]
   sim [ARGS]       run a simulator campaign; see cargo xtask sim --help
   chaos [ARGS]     run a fault injection campaign on real processes; see cargo xtask chaos --help
   mixed-versions [COMMIT]
-                   upgrade rings of the last release, or of a commit that CHANGELOG.md lists, and roll them back; inject faults
+                   upgrade rings of the last release, or of a commit that tests/releases lists, and roll them back; inject faults
                    into mixed rings; and follow the upgrade steps of the Compose, three-host and Debian deployments
   lasting-faults [PART]...
                    run kube-apiserver through each lasting fault, on kvnode and on etcd, and print one table. A PART selects

@@ -39,5 +39,5 @@ runs:
       uses: actions/cache/restore@v4
       with:
         path: ${{ env.CACHE_PATHS }}
-        key: build-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'tests/build-previous', '.github/actions/setup/action.yml') }}
+        key: build-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'tests/build-previous', 'tests/releases', '.github/actions/setup/action.yml') }}
         restore-keys: build-

@@ -8,7 +8,7 @@ use crate::context::timing::Timing;
 use crate::membership::greetings;
 use core::time::Duration;
 use messages::api::{Failure, Phase, Reply, RequestId, UpgradeReport};
-use messages::compat::Level;
+use messages::compat::{Capability, Level};
 use ring::{NodeRef, Time};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
@@ -53,9 +53,10 @@ impl Upgrade {
         let (old, silent) = if is_due { obstacles(ctx) } else { Default::default() };
         if is_due && old.is_empty() && silent.is_empty() && !u.is_dry_run && ctx.phase == Phase::Member {
             u.deadline = ctx.now + ctx.timeout(Timing::AdminRound);
+            let could_choose_rule = ctx.ring_has(Capability::Layouts);
             greetings::raise_feature_level(ctx, ctx.config.feature_level_max());
-            // While every node holds every partition, the new rule moves nothing.
-            if ctx.hash_ring().len() <= ctx.copies() {
+            // While every node holds every partition, the new rule moves nothing. A rule that an operator may have chosen stays.
+            if !could_choose_rule && ctx.hash_ring().len() <= ctx.copies() {
                 ctx.raise_layout(ctx.layout().with(ctx.layout().copies, ctx.default_layout().rule));
                 ctx.refresh_placement();
             }

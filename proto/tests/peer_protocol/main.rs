@@ -1,4 +1,4 @@
-//! Pins the peer protocol: version 2, which release 3b00043 speaks, and the messages that versions 3 to 6 add.
+//! Pins the peer protocol: version 2, which release 3b00043 speaks, and the messages that later versions add.
 //!
 //! `postcard` encodes variants and fields by position, so reordering or adding one silently breaks a ring of mixed
 //! versions. `version-N.txt` holds the bytes of each sample. A released file is never regenerated: a

@@ -4,11 +4,12 @@ use crate::samples::key;
 use messages::compat::{Capability, Level, LevelMin, Protocol};
 use ring::{NodeId, PartitionId};
 use std::collections::HashSet;
+use store::collection::{Compare, CompareNote, CompareOperand, KeyRange, Op, Put, Relation, Txn};
 use store::transaction::access::{Access, Accesses, Conclusion, KeyAccess};
 use store::transaction::commit_id::{CommitTicket, ReadPoint};
 use store::{
-    Action, Change, Command, CommitId, CommitSessionId, Condition, Intent, ObservedState, Records,
-    SessionSeq, TxId, Value,
+    Action, Change, CollectionEdit, Command, CommitId, CommitSessionId, Condition, Intent, LeaseId,
+    ObservedState, Records, SessionName, SessionSeq, TxId, Value,
 };
 
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
@@ -32,7 +33,8 @@ fn each_release_keeps_its_capabilities() {
     ];
     let of_0_5 = [FlowControl, LeadershipReports, Documents, LeaseFilters, RegistryQuotaAtGateway];
     let of_0_6 = [Sweeps, Comparisons, FrameChecksums, FreshnessDigests];
-    let releases: [(u32, u32, &[Capability], &[Capability]); 4] = [
+    let of_0_7 = [TxnQueries, ReverseListings, Witnesses, DiskChecks, SlowDiskGreetings, LeasePages];
+    let releases: [(u32, u32, &[Capability], &[Capability]); 5] = [
         (3, 1, &of_0_3, &[DurableNodes, BalancedPlacement, Patches, Backups]),
         (
             4,
@@ -49,6 +51,7 @@ fn each_release_keeps_its_capabilities() {
         ),
         (5, 3, &of_0_5, &[RingCollection, CollectionUpdates, Agents]),
         (6, 4, &of_0_6, &[LiveKeyLimits, OverheadInLoad, RangePermissions, ExpiringCounters, SharedLocks]),
+        (7, 5, &of_0_7, &[Layouts, TtlChanges, NamedSessions, Reservations, ReadOnlyTxns, CompareNotes]),
     ];
     for (protocol, level, at_once, after_finish) in releases {
         let protocol = Protocol::from_number(protocol);
@@ -69,6 +72,7 @@ fn each_release_keeps_its_capabilities() {
 struct Generator {
     state: u64,
     index: u64,
+    level: Level,
 }
 
 impl Generator {
@@ -80,6 +84,11 @@ impl Generator {
     fn pick<T, const N: usize>(&mut self, choices: [T; N]) -> T {
         let position = usize::try_from(self.below(ring::to_u64(N))).expect("it is small");
         choices.into_iter().nth(position).expect("it is in range")
+    }
+
+    /// Whether to make something that level 5 has added. Below that level it draws nothing, so the earlier logs stay the same.
+    fn picks_level_5(&mut self, one_in: u64) -> bool {
+        self.level.includes(Level::L5) && self.below(one_in) == 0
     }
 
     fn recent_index(&mut self) -> u64 {
@@ -113,11 +122,22 @@ impl Generator {
 
     fn intent(&mut self) -> Intent {
         let value = self.value();
+        if self.picks_level_5(3) {
+            return Intent::PutKeepingTtl(value);
+        }
         self.pick([Intent::Keep, Intent::Delete, Intent::Put(value.clone()), Intent::PutFor(value, 9000)])
     }
 
     fn change(&mut self) -> Change {
         let (value, condition) = (self.value(), self.pick([Condition::Always, Condition::Absent]));
+        if self.picks_level_5(2) {
+            let ttl_ms = self.pick([None, Some(7000)]);
+            return self.pick([
+                Change::SetTtl { ttl_ms, condition },
+                Change::Put { value, condition }.keeping_ttl(),
+                Change::AddOnNumber { by: Value::int(1) }.keeping_ttl(),
+            ]);
+        }
         self.pick([
             Change::AddOnNumber { by: Value::int(1) },
             Change::Delete { condition: Condition::Always },
@@ -156,10 +176,38 @@ impl Generator {
         }
     }
 
-    /// The commands of earlier levels are still in flight when a ring reaches level 4.
+    /// Its notes are arbitrary, so that it shows which keys a replica does not compare again.
+    fn edit_with_note(&mut self) -> Action {
+        let rest = key(self.pick(KEYS));
+        let note = CompareNote { revision: self.below(self.index), rest: self.pick([None, Some(rest)]) };
+        let compare = |target| Compare { span: KeyRange::all(), relation: Relation::NotEqual, target };
+        let compares =
+            vec![compare(CompareOperand::Note(note)), compare(CompareOperand::Value(Value::int(1)))];
+        let (name, value) = (key(self.pick(KEYS)), Some(self.value()));
+        let put =
+            vec![Op::Put(Put { key: name, value, lease: Some(LeaseId::NONE), include_previous: false })];
+        let edit = CollectionEdit::LiveTxn(Txn { compares, success: put.clone(), failure: put });
+        Action::Edit { collection: key("jobs"), edit }
+    }
+
+    fn named_session(&mut self) -> Command {
+        let name =
+            SessionName { session: 100_000 + self.below(3), nonce: 4, generation: self.recent_index() };
+        self.pick([
+            Command::OpenNamedSession { gateway: NodeId(3), name },
+            Command::CloseSession { session: name.session },
+        ])
+    }
+
+    /// The commands of earlier levels are still in flight when a ring reaches a level.
     fn command(&mut self) -> Command {
         let (name, tx, id) = (key(self.pick(KEYS)), self.tx(), self.commit_id());
+        if self.picks_level_5(20) {
+            return self.named_session();
+        }
+        let is_edit = self.picks_level_5(10);
         let action = match self.below(20) {
+            _ if is_edit => self.edit_with_note(),
             0..=3 => return Command::FinishTxn { tx, commits: self.below(2) == 0 },
             4 => {
                 return Command::FinishTxn {
@@ -197,18 +245,17 @@ fn extend_hash(hash: u64, bytes: &[u8]) -> u64 {
     bytes.iter().fold(hash, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
-/// Each line has a seed, and the hash of every result and every state of its log, as release 0.6 computes them.
-#[test]
-fn interleaved_transactions_of_level_4_keep_their_effects() {
+/// Each line of the text has a seed, and the hash of every result and every state of its log. The number counts the kinds of results.
+fn effects(level: Level) -> (String, usize) {
     let (mut text, mut kinds_of_results) = (String::new(), HashSet::new());
     for seed in 0..8 {
         let (mut records, mut hash) = (Records::default(), 0xcbf2_9ce4_8422_2325);
-        let mut generator = Generator { state: seed, index: 1 };
+        let mut generator = Generator { state: seed, index: 1, level };
         records.apply(1, &Command::OpenSession { gateway: NodeId(2), nonce: 3 });
         for index in 2..ENTRIES {
             generator.index = index;
             let command = generator.command();
-            assert!(Level::L4.includes(command.level_min()), "{command:?}");
+            assert!(level.includes(command.level_min()), "{command:?}");
             let result = records.apply(index, &command);
             let state = records.digest(None, usize::MAX).expect("there is no history").hash;
             hash = extend_hash(hash, &postcard::to_allocvec(&(&result, state)).expect("it can be encoded"));
@@ -216,6 +263,21 @@ fn interleaved_transactions_of_level_4_keep_their_effects() {
         }
         text += &format!("{seed} {hash:016x}\n");
     }
-    assert_eq!(kinds_of_results.len(), 8, "all but the results of collections and of closed sessions");
+    (text, kinds_of_results.len())
+}
+
+/// The golden hashes are those that release 0.7 computes.
+#[test]
+fn interleaved_commands_of_level_5_keep_their_effects() {
+    let (text, kinds_of_results) = effects(Level::L5);
+    assert!(text == include_str!("level-5-effects.txt"), "these differ from their golden hashes:\n{text}");
+    assert_eq!(kinds_of_results, 11, "every kind of result occurs");
+}
+
+/// The golden hashes are those that release 0.6 computes.
+#[test]
+fn interleaved_transactions_of_level_4_keep_their_effects() {
+    let (text, kinds_of_results) = effects(Level::L4);
+    assert_eq!(kinds_of_results, 8, "all but the results of collections and of closed sessions");
     assert!(text == include_str!("level-4-effects.txt"), "these differ from their golden hashes:\n{text}");
 }

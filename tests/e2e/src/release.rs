@@ -16,31 +16,43 @@ const BINARY_VARIABLE: &str = "WIRE_TEST_PREVIOUS_BINARY";
 /// An earlier release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Release {
+    /// Its version, such as `0.6`.
+    pub version: &'static str,
     /// Its commit.
     pub commit: &'static str,
     /// The feature level of the rings that it creates.
     pub feature_level: u32,
 }
 
-/// Release 0.2. Its nodes are memory-only.
-pub const RELEASE_0_2: Release = Release { commit: "3b00043", feature_level: 0 };
-/// Release 0.3.
-pub const RELEASE_0_3: Release = Release { commit: "1bafff40", feature_level: 1 };
-/// Release 0.4.
-pub const RELEASE_0_4: Release = Release { commit: "15e8c948", feature_level: 2 };
-/// Release 0.5.
-pub const RELEASE_0_5: Release = Release { commit: "b71e8aa5", feature_level: 3 };
-/// Release 0.6, which is also the default of `tests/build-previous`.
-pub const RELEASE_0_6: Release = Release { commit: "42909a30", feature_level: 4 };
-
 impl Release {
+    /// The releases in `tests/releases`, newest first.
+    fn all() -> impl Iterator<Item = Release> {
+        include_str!("../../releases").lines().filter(|line| !line.starts_with('#')).map(|line| {
+            let fields: Vec<&str> = line.split_whitespace().collect();
+            let [version, commit, level] = fields[..] else { panic!("tests/releases has the line '{line}'") };
+            Release { version, commit, feature_level: level.parse().expect("a feature level is a number") }
+        })
+    }
+
+    /// The release with a version such as `0.6`.
+    pub fn named(version: &str) -> Res<Release> {
+        let found = Release::all().find(|release| release.version == version);
+        found.ok_or_else(|| format!("tests/releases has no version {version}"))
+    }
+
     /// The release that the tests upgrade from: the last one, unless `WIRE_TEST_PREVIOUS_RELEASE` names another.
     pub fn previous() -> Res<Release> {
-        let Ok(commit) = std::env::var(RELEASE_VARIABLE) else { return Ok(RELEASE_0_6) };
-        let known = [RELEASE_0_6, RELEASE_0_5, RELEASE_0_4, RELEASE_0_3, RELEASE_0_2];
-        known.into_iter().find(|release| release.commit == commit).ok_or_else(|| {
-            format!("{RELEASE_VARIABLE} is {commit}, and not one of {:?}", known.map(|r| r.commit))
-        })
+        match std::env::var(RELEASE_VARIABLE) {
+            Ok(commit) => Release::all()
+                .find(|release| release.commit == commit)
+                .ok_or_else(|| format!("{RELEASE_VARIABLE} is {commit}, which tests/releases does not list")),
+            Err(_) => Release::all().next().ok_or_else(|| "tests/releases is empty".to_owned()),
+        }
+    }
+
+    /// Whether its rings can change their layout.
+    pub fn has_layouts(self) -> bool {
+        Level::from_number(self.feature_level).has(Capability::Layouts)
     }
 
     /// Whether its nodes can have a data directory. Its deployments then have one.
@@ -75,10 +87,10 @@ pub fn durable_missing() -> Option<String> {
     }
 }
 
-/// Why a test that needs exactly this release cannot run, if so.
-pub fn missing(release: Release) -> Option<String> {
+/// Why a test that needs exactly the release with this version cannot run, if so.
+pub fn missing(version: &str) -> Option<String> {
     match Release::previous() {
-        Ok(previous) if previous != release => Some(format!("it upgrades only from {}", release.commit)),
+        Ok(previous) if previous.version != version => Some(format!("it upgrades only from {version}")),
         _ => previous_program().err(),
     }
 }

@@ -8,7 +8,7 @@ use compare::{Outcome, Precision};
 use harness::address::loopback;
 use harness::binary::{empty_scratch, kvnode, workspace};
 use harness::poll::ensure;
-use harness::release::{RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, Release, previous_program};
+use harness::release::{Release, previous_program};
 use harness::{Res, Ring};
 use std::os::unix::fs::symlink;
 use std::path::Path;
@@ -22,9 +22,6 @@ const PAIRS: [&str; 4] = [
     "new command line, old ring",
     "new command line, new ring",
 ];
-/// The tags of the steps that an earlier release does not have.
-const SINCE: [(&str, Release); 3] =
-    [("since-0.4", RELEASE_0_4), ("since-0.5", RELEASE_0_5), ("since-0.6", RELEASE_0_6)];
 
 struct Step<'a> {
     code: i32,
@@ -46,13 +43,10 @@ fn parse(script: &str, previous: Release) -> Res<Vec<Step<'_>>> {
             [code, "~", tags @ ..] => (code, Precision::Shape, tags),
             _ => return Err(invalid()),
         };
-        let since = SINCE.iter().find(|(tag, _)| tags.contains(tag));
-        ensure(
-            tags.iter().all(|tag| *tag == "broken-in-0.4" || since.is_some_and(|since| since.0 == *tag)),
-            invalid,
-        )?;
-        if since.is_none_or(|(_, release)| previous.feature_level >= release.feature_level) {
-            let was_broken = previous == RELEASE_0_4 && tags.contains(&"broken-in-0.4");
+        ensure(tags.iter().all(|tag| *tag == "broken-in-0.4" || tag.starts_with("since-")), invalid)?;
+        let since = tags.iter().find_map(|tag| tag.strip_prefix("since-")).map(Release::named).transpose()?;
+        if since.is_none_or(|release| previous.feature_level >= release.feature_level) {
+            let was_broken = previous.version == "0.4" && tags.contains(&"broken-in-0.4");
             steps.push(Step { code: code.parse().map_err(|_| invalid())?, precision, was_broken, command });
         }
     }

@@ -5,7 +5,7 @@ use harness::grpc::{Grpc, by_grpc};
 use harness::load::{Client, Load, WriteOutcome};
 use harness::poll::{ensure, until};
 use harness::process::Node;
-use harness::release::{RELEASE_0_2, Release, previous_program};
+use harness::release::{Release, previous_program};
 use harness::{Res, Ring, cli};
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use proto::etcd::etcdserverpb::lease_client::LeaseClient;
@@ -240,7 +240,7 @@ pub(crate) fn last_release() -> Res<()> {
     let (from, to) = (&source[0], &target[0]);
     populate(from)?;
     let out = cli::run(&["copy", "--from", &from.endpoint(), "--to", &to.endpoint()])?;
-    let is_expected = if Release::previous()? == RELEASE_0_2 {
+    let is_expected = if Release::previous()?.version == "0.2" {
         out.code == Some(8) && out.stderr.contains("does not report TTLs")
     } else {
         out.code == Some(0)

@@ -1,8 +1,8 @@
-//! `kvnode replicas` and `kvnode placement` on real processes, under load, and with the command line of 0.6.
+//! `kvnode replicas` and `kvnode placement` on real processes, under load, and with the previous release's command line.
 
 use harness::load::{Load, LoadReport};
 use harness::poll::{ensure, until};
-use harness::release::previous_program;
+use harness::release::{Release, previous_program};
 use harness::ring::faults::Fault;
 use harness::{Res, Ring, binary, cli, grpc};
 use serde_json::Value;
@@ -117,11 +117,15 @@ fn sharing_pairs(ring: &Ring) -> Res<usize> {
     Ok(pairs.filter(|(a, b)| a < b).collect::<BTreeSet<_>>().len())
 }
 
-/// Nine durable nodes of the previous release are upgraded, and move their keys to the successors.
+/// Nine durable nodes of the previous release with scattered replicas are upgraded, and move their keys to the successors.
 pub(crate) fn switch_after_an_upgrade() -> Res<()> {
     let nodes = Ring::processes(9).program(&previous_program()?).timeout(TIMEOUT);
     let mut ring = nodes.start_durable(&binary::empty_scratch("data")?)?;
     fill(&ring, 1000)?;
+    let has_layouts = Release::previous()?.has_layouts();
+    if has_layouts {
+        run_previous(&["placement", "scattered", "--yes", "--endpoint", &ring.endpoint(0)])?;
+    }
     let load = start_load("switch", &ring);
     ring.use_program(binary::kvnode()?);
     for index in 0..ring.size() {
@@ -131,8 +135,10 @@ pub(crate) fn switch_after_an_upgrade() -> Res<()> {
         ring.start_node(index)?;
     }
     load.use_endpoints(&ring.endpoints());
-    let early = cli::run(&["placement", "successors", "--yes", "--endpoint", &ring.endpoint(0)])?;
-    ensure(early.stderr.contains("upgrade finish"), || format!("{early:?}"))?;
+    if !has_layouts {
+        let early = cli::run(&["placement", "successors", "--yes", "--endpoint", &ring.endpoint(0)])?;
+        ensure(early.stderr.contains("upgrade finish"), || format!("{early:?}"))?;
+    }
     ring.finish_upgrade()?;
     let (status, before) = (ring.query(0, &["status"])?, sharing_pairs(&ring)?);
     ensure(

@@ -67,7 +67,6 @@ mod users_file;
 mod watches;
 
 use harness::python::{BROWSER, GRPC, MANIFESTS, interpreter};
-use harness::release::{RELEASE_0_3, Release};
 use harness::{binary, docker, machines, network, release};
 use runner::{Case, case, concurrent};
 use std::process::ExitCode;
@@ -94,7 +93,7 @@ enum Need {
     /// A network with faults.
     Faults,
     /// The same, and the program of exactly this release.
-    FaultsAndRelease(Release),
+    FaultsAndRelease(&'static str),
     /// A container engine.
     Engine,
     /// A container engine with Docker Compose.
@@ -585,7 +584,7 @@ const CASES: &[Case] = &[
     case(
         "backlog::a_ring_that_release_0_3_has_blocked_serves_after_the_upgrade",
         backlog::upgraded,
-        Need::FaultsAndRelease(RELEASE_0_3),
+        Need::FaultsAndRelease("0.3"),
     ),
     case("overload::expensive_patches_delay_no_other_key", overload::patches, Need::Nothing),
     case("overload::a_node_with_too_many_clients_is_not_suspected", overload::clients, Need::Nothing),
@@ -672,7 +671,7 @@ fn unmet(need: Need) -> Option<String> {
         }
         Need::FileSystems => file_systems::missing(),
         Need::Faults => network::missing(),
-        Need::FaultsAndRelease(release) => network::missing().or_else(|| release::missing(release)),
+        Need::FaultsAndRelease(version) => network::missing().or_else(|| release::missing(version)),
         Need::Engine => docker::missing(),
         Need::Compose => docker::compose_missing(),
         Need::Engines => machines::engine_missing(),

@@ -28,6 +28,8 @@ pub enum Release {
     V0_5,
     /// Release 0.6, with peer protocol 6 and feature level 4.
     V0_6,
+    /// Release 0.7, with peer protocol 7 and feature level 5.
+    V0_7,
     /// This release.
     Current,
 }
@@ -40,6 +42,7 @@ impl Release {
             Release::V0_4 => Protocol::V4,
             Release::V0_5 => Protocol::V5,
             Release::V0_6 => Protocol::V6,
+            Release::V0_7 => Protocol::V7,
             Release::Current => Protocol::NEWEST,
         }
     }

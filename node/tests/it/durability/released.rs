@@ -4,7 +4,7 @@ use super::process::Process;
 use crate::common::folder::Folder;
 use crate::common::launch::{Requests, wait_for};
 use harness::address::addresses;
-use harness::release::{FEATURE_LEVEL, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, Release};
+use harness::release::{FEATURE_LEVEL, Release};
 use messages::storage::WalRecord;
 use paxos::{EntryPayload, Index};
 use ring::PartitionId;
@@ -109,7 +109,7 @@ fn assert_leases_and_ttls_run(node: &Process<'_>) {
     }
 }
 
-fn serve_and_upgrade(version: &str, release: Release) {
+fn serve_and_upgrade(version: &str) {
     let (folder, ips) = (Folder::new("released"), addresses::<3>());
     let mut tar = std::process::Command::new("tar");
     tar.args(["-xzf", &format!("{ARCHIVES}/{version}.tar.gz")]).current_dir(folder.path(""));
@@ -131,7 +131,7 @@ fn serve_and_upgrade(version: &str, release: Release) {
     third.wait_fully_replicated();
     let level =
         |node: &Process<'_>| node.wait_status("it answers", |_| true)["durability"]["feature_level"].clone();
-    assert_eq!(level(&third), release.feature_level);
+    assert_eq!(level(&third), Release::named(version).unwrap().feature_level);
     assert_eq!(json_of(&first, &["upgrade", "finish"])["feature_level"], FEATURE_LEVEL);
     write_all_accounts(&third, acknowledged.len());
     assert_eq!(plain_keys(&third), keys, "the entries that only the third node had are discarded");
@@ -145,23 +145,29 @@ fn serve_and_upgrade(version: &str, release: Release) {
 }
 
 #[test]
-fn a_killed_ring_of_0_6_serves_without_one_member_and_finishes_its_upgrade() {
-    serve_and_upgrade("0.6", RELEASE_0_6);
+fn a_killed_ring_of_0_7_serves_without_one_member_and_finishes_its_upgrade() {
+    serve_and_upgrade("0.7");
 }
 
 #[test]
+fn a_killed_ring_of_0_6_serves_without_one_member_and_finishes_its_upgrade() {
+    serve_and_upgrade("0.6");
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_killed_ring_of_0_5_serves_without_one_member_and_finishes_its_upgrade() {
-    serve_and_upgrade("0.5", RELEASE_0_5);
+    serve_and_upgrade("0.5");
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_killed_ring_of_0_4_serves_without_one_member_and_finishes_its_upgrade() {
-    serve_and_upgrade("0.4", RELEASE_0_4);
+    serve_and_upgrade("0.4");
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_killed_ring_of_0_3_serves_without_one_member_and_finishes_its_upgrade() {
-    serve_and_upgrade("0.3", RELEASE_0_3);
+    serve_and_upgrade("0.3");
 }

@@ -7,7 +7,7 @@ use crate::common::launch::{self, wait};
 use crate::common::rooted::ROOT_TOKEN;
 use harness::address::address;
 use harness::process::Node;
-use harness::release::{self, RELEASE_0_5};
+use harness::release;
 use proto::etcd::etcdserverpb::auth_client::AuthClient;
 use proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use proto::etcd::{authpb, etcdserverpb as pb};
@@ -71,7 +71,7 @@ async fn a_key_or_a_range_allows_no_other_key_also_through_a_lease() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn ranges_and_colons_wait_until_no_node_of_release_0_5_can_read_them() {
-    if let Some(reason) = release::missing(RELEASE_0_5) {
+    if let Some(reason) = release::missing("0.5") {
         return println!("skipped: {reason}");
     }
     let (folder, ips) = (Folder::new("etcd-ranges-upgrade"), [address()]);

@@ -64,11 +64,13 @@ impl UpgradeFrom {
             UpgradeFrom::Memory0_3
             | UpgradeFrom::Memory0_4
             | UpgradeFrom::Memory0_5
-            | UpgradeFrom::Memory0_6 => Some(ProcessKind::Memory),
+            | UpgradeFrom::Memory0_6
+            | UpgradeFrom::Memory0_7 => Some(ProcessKind::Memory),
             UpgradeFrom::Durable0_3
             | UpgradeFrom::Durable0_4
             | UpgradeFrom::Durable0_5
-            | UpgradeFrom::Durable0_6 => None,
+            | UpgradeFrom::Durable0_6
+            | UpgradeFrom::Durable0_7 => None,
         }
     }
 
@@ -79,6 +81,7 @@ impl UpgradeFrom {
             UpgradeFrom::Memory0_4 | UpgradeFrom::Durable0_4 => Release::V0_4,
             UpgradeFrom::Memory0_5 | UpgradeFrom::Durable0_5 => Release::V0_5,
             UpgradeFrom::Memory0_6 | UpgradeFrom::Durable0_6 => Release::V0_6,
+            UpgradeFrom::Memory0_7 | UpgradeFrom::Durable0_7 => Release::V0_7,
         }
     }
 }

@@ -29,6 +29,10 @@ pub enum UpgradeFrom {
     Memory0_6,
     /// Release 0.6 with disks.
     Durable0_6,
+    /// Release 0.7 without disks.
+    Memory0_7,
+    /// Release 0.7 with disks.
+    Durable0_7,
 }
 
 /// A fault that the operator can inject.
@@ -140,15 +144,20 @@ impl Settings {
             Profile::Swarm => all.into_iter().filter(|_| d.chance(500)).collect(),
         };
         let moves_addresses = self.profile != Profile::Steady && d.chance(400);
-        // The seed shows the release.
-        let (memory, durable) = match self.seed % 4 {
-            0 => (UpgradeFrom::Memory0_3, UpgradeFrom::Durable0_3),
+        // The seed shows the release. Half of the seeds have the last one.
+        let (memory, durable) = match self.seed % 8 {
             1 => (UpgradeFrom::Memory0_4, UpgradeFrom::Durable0_4),
             2 => (UpgradeFrom::Memory0_5, UpgradeFrom::Durable0_5),
-            _ => (UpgradeFrom::Memory0_6, UpgradeFrom::Durable0_6),
+            3 => (UpgradeFrom::Memory0_6, UpgradeFrom::Durable0_6),
+            4 => (UpgradeFrom::Memory0_3, UpgradeFrom::Durable0_3),
+            _ => (UpgradeFrom::Memory0_7, UpgradeFrom::Durable0_7),
         };
         let origins = if self.scenario == Scenario::Commits {
-            [if self.seed % 8 < 4 { UpgradeFrom::Durable0_6 } else { UpgradeFrom::Durable0_5 }; 4]
+            match self.seed % 16 {
+                0..4 => [UpgradeFrom::Durable0_6; 4],
+                8..12 => [UpgradeFrom::Durable0_7; 4],
+                _ => [UpgradeFrom::Durable0_5; 4],
+            }
         } else {
             [UpgradeFrom::Old, memory, durable, durable]
         };

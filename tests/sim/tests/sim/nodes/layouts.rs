@@ -51,19 +51,24 @@ fn fill(h: &mut Hosts, keys: usize, value_bytes: usize) {
     h.advance_ms(12_000);
 }
 
+/// Restarts some hosts of a durable ring of `count` with this release.
+fn upgrade(h: &mut Hosts, hosts: &[u16], count: u16) {
+    h.install(hosts, Release::Current);
+    for &host in hosts {
+        h.stop(host);
+        h.restart(&[host]);
+        h.until("it is back", |h| h.is_fully_replicated(count.into()));
+    }
+    h.advance_ms(3000);
+}
+
 /// A durable ring that release 0.6 has created, and whose upgrade is finished.
 fn upgraded_ring(count: u16) -> Hosts {
     let mut h = Hosts::with(1, Config { partitions: 64, ..durable_config() });
     h.install(&up_to(count), Release::V0_6);
     let mut h = h.formed_durable(count);
     h.write(1, "first");
-    h.install(&up_to(count), Release::Current);
-    for host in up_to(count) {
-        h.stop(host);
-        h.restart(&[host]);
-        h.until("it is back", |h| h.is_fully_replicated(count.into()));
-    }
-    h.advance_ms(3000);
+    upgrade(&mut h, &up_to(count), count);
     let refused = h.call(1, Request::ChangeLayout { change: copies(1), is_dry_run: false });
     assert_eq!(refused, Reply::Failed(Failure::UpgradeNotFinished));
     assert_eq!(h.finish_upgrade(1, false).level, Level::NEWEST);
@@ -191,6 +196,19 @@ fn a_small_ring_takes_the_new_rule_with_its_upgrade() {
     let mut h = upgraded_ring(3);
     h.advance_ms(1000);
     assert_eq!(h.status(3).placement_rule, PlacementRule::Successors);
+}
+
+#[test]
+fn a_small_ring_keeps_a_chosen_rule_through_an_upgrade() {
+    let mut h = Hosts::with(1, durable_config());
+    h.install(&up_to(3), Release::V0_7);
+    let mut h = h.formed_durable(3);
+    h.write(1, "first");
+    assert!(h.change_layout(1, rule(PlacementRule::Scattered)).is_changed);
+    upgrade(&mut h, &up_to(3), 3);
+    assert_eq!(h.finish_upgrade(1, false).level, Level::NEWEST);
+    h.advance_ms(1000);
+    assert_eq!(h.status(3).placement_rule, PlacementRule::Scattered);
 }
 
 #[test]

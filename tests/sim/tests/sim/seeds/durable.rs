@@ -67,7 +67,7 @@ fn swarms_of_faults_lose_nothing() {
     }
 }
 
-const ORIGINS: [UpgradeFrom; 9] = [
+const ORIGINS: [UpgradeFrom; 11] = [
     UpgradeFrom::Old,
     UpgradeFrom::Memory0_3,
     UpgradeFrom::Durable0_3,
@@ -77,6 +77,8 @@ const ORIGINS: [UpgradeFrom; 9] = [
     UpgradeFrom::Durable0_5,
     UpgradeFrom::Memory0_6,
     UpgradeFrom::Durable0_6,
+    UpgradeFrom::Memory0_7,
+    UpgradeFrom::Durable0_7,
 ];
 
 #[test]
@@ -86,7 +88,7 @@ fn a_campaign_of_upgrades_starts_from_every_release() {
         settings.with_storage(Storage::Upgrade).with_liveness(1).plan?.upgrade_from
     };
     for from in ORIGINS {
-        assert!((1..=100).any(|seed| origin(seed) == Some(from)), "{from:?}");
+        assert!((1..=200).any(|seed| origin(seed) == Some(from)), "{from:?}");
     }
 }
 
