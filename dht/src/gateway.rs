@@ -32,6 +32,7 @@ use crate::replication::Replicas;
 use acks::Acks;
 use core::time::Duration;
 use decisions::UnackedDecisions;
+use messages::collections::Query;
 use messages::compat::Capability;
 use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
 use messages::tx::ReservingRead;
@@ -132,13 +133,13 @@ impl Gateway {
         partition: PartitionId,
         operation: GatewayOp,
     ) -> u64 {
-        // A query of a collection may be a long poll.
-        let poll_timeout =
-            if matches!(operation, GatewayOp::Query(..)) && !matches!(waiter, Waiter::ReadOnlyEdit(_)) {
-                ctx.config.watch_poll_timeout
-            } else {
-                Duration::ZERO
-            };
+        // A query of a collection may be a long poll, unless it is a transaction.
+        let poll_timeout = if matches!(&operation, GatewayOp::Query(_, query) if !matches!(query, Query::Txn(_)))
+        {
+            ctx.config.watch_poll_timeout
+        } else {
+            Duration::ZERO
+        };
         let timeout = ctx.config.operation_deadline.saturating_sub(ctx.waited) + poll_timeout;
         self.generation = self.generation.checked_add(1).unwrap_or(1);
         let slot_index = self.free.pop().unwrap_or_else(|| {

@@ -46,6 +46,7 @@ use crate::membership::relay;
 use crate::membership::routing::Routing;
 use crate::membership::stopping::Stopping;
 use crate::node::configurations::ClaimHistory;
+use crate::node::layout::LayoutStep;
 use crate::node::monitor::Monitor;
 use crate::node::stalls::{LATE_AFTER, Stalls};
 use crate::rebalance::Rebalancer;
@@ -80,6 +81,7 @@ use rand_core::{RngCore, SeedableRng};
 use ring::layout::Layout;
 use ring::members::{DetectorConfig, MemberInfo, Members};
 use ring::{NodeRef, PartitionId, Partitions, RingId, Space, Time};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use store::{Action, CollectionEdit, Key, StoreError};
@@ -99,6 +101,7 @@ pub struct DhtNode {
     stopping: Stopping,
     greetings: Greetings,
     upgrade: Upgrade,
+    layout_requests: BTreeMap<RequestId, LayoutStep>,
     backups: Backups,
     wal: WalWriter,
     death_proofs: DeathProofs,
@@ -177,6 +180,7 @@ impl DhtNode {
             stopping: Stopping::default(),
             greetings: Greetings::default(),
             upgrade: Upgrade::default(),
+            layout_requests: BTreeMap::new(),
             backups: Backups::default(),
             wal: WalWriter::default(),
             death_proofs: DeathProofs::default(),
@@ -427,10 +431,7 @@ impl DhtNode {
             Request::Stop => self.stopping.begin(ctx, &mut self.leaving, id),
             Request::Remove { node } => self.removals.begin(ctx, &mut self.replicas, id, node),
             Request::FinishUpgrade { is_dry_run } => self.upgrade.begin(ctx, id, is_dry_run),
-            Request::ChangeLayout { change, is_dry_run } => {
-                let reply = self.change_layout(change, is_dry_run);
-                self.ctx.reply(id, reply);
-            }
+            Request::ChangeLayout { change, is_dry_run } => self.change_layout(id, change, is_dry_run),
             Request::Backup(request) => self.begin_backup_step(id, *request),
         }
     }

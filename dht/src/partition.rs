@@ -30,6 +30,7 @@ mod settle;
 mod undecided;
 mod watches;
 
+use crate::admin::layout_record;
 use crate::context::{Context, OwnEntry};
 pub(crate) use backup::HOLD_MAX;
 use backup::Holds;
@@ -305,9 +306,7 @@ impl Partition {
 
     /// Whether the replica holds client data, decided or not.
     pub(crate) fn may_have_data(&self) -> bool {
-        let is_client_command = |c: &paxos::EntryPayload<Command>| {
-            matches!(c, paxos::EntryPayload::Apply(Command::Execute { .. }))
-        };
+        let is_client_command = |c: &paxos::EntryPayload<Command>| matches!(c, paxos::EntryPayload::Apply(Command::Execute { action, .. }) if !layout_record::is_written_by(action));
         !self.records.is_empty() || self.log.undecided().any(|(_, e)| is_client_command(&e.command))
     }
 

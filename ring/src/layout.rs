@@ -2,12 +2,16 @@
 //!
 //! Invariants:
 //! 1. Layouts are totally ordered, and a change makes a higher one. Nodes that keep the highest that they have seen
-//!    therefore agree, even if two changes were made at once.
+//!    therefore agree, in whatever order they learn of the changes.
 //! 2. The layout never affects a key's partition, which depends on the ring's [`Space`].
 
 use crate::space::Space;
 use core::fmt;
 use serde::{Deserialize, Serialize};
+
+/// The versions of decided layouts are multiples of this. Release 0.7 changes the layout without consensus, in steps of one,
+/// so a change that it has failed to spread is below every layout that is decided later.
+const DECIDED_VERSION_STEP: u64 = 1 << 16;
 
 /// The number of replicas that each partition should have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -82,7 +86,7 @@ impl fmt::Display for PlacementRule {
 /// The settings from which, together with the members, a ring's placement is computed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Layout {
-    /// Counts the changes.
+    /// Rises with each change. It is 0 until the first.
     pub version: u64,
     /// The number of copies.
     pub copies: Copies,
@@ -100,5 +104,42 @@ impl Layout {
     pub fn with(self, copies: Copies, rule: PlacementRule) -> Layout {
         let is_changed = (copies, rule) != (self.copies, self.rule);
         Layout { version: self.version.saturating_add(is_changed.into()), copies, rule }
+    }
+
+    /// The layout with the settings of `wanted` that consensus may decide after this one.
+    pub fn followed_by(self, wanted: Layout) -> Layout {
+        Layout {
+            version: (self.version / DECIDED_VERSION_STEP + 1).saturating_mul(DECIDED_VERSION_STEP),
+            ..wanted
+        }
+    }
+
+    /// Whether the two differ at most in their versions.
+    pub fn has_settings_of(self, other: Layout) -> bool {
+        (self.copies, self.rule) == (other.copies, other.rule)
+    }
+
+    /// Its bytes in the ring's own collection: the version in big-endian order, the number of copies and the rule.
+    pub fn to_record(self) -> Vec<u8> {
+        let rule = match self.rule {
+            PlacementRule::Scattered => 0,
+            PlacementRule::Successors => 1,
+        };
+        [&self.version.to_be_bytes()[..], &[self.copies.get(), rule]].concat()
+    }
+
+    /// The inverse of [`Layout::to_record`].
+    pub fn from_record(bytes: &[u8]) -> Option<Layout> {
+        let (version, &[copies, rule]) = bytes.split_first_chunk()? else { return None };
+        let rule = match rule {
+            0 => PlacementRule::Scattered,
+            1 => PlacementRule::Successors,
+            _ => return None,
+        };
+        Some(Layout {
+            version: u64::from_be_bytes(*version),
+            copies: u32::from(copies).try_into().ok()?,
+            rule,
+        })
     }
 }

@@ -5,10 +5,13 @@
 //! 2. The staged copy of a restore counts towards memory, but its keys and leases are neither listed nor counted.
 //! 3. The ring's own collection is not counted either, and is not part of a backup's entries. A restore of the ring spares it.
 
-use crate::collection::{Collection, CollectionMetadata, Lease, LeaseId, Observer};
-use crate::key::{Key, RESERVED, RING_COLLECTION};
+use crate::collection::{
+    Collection, CollectionMetadata, KeyRange, Lease, LeaseId, Observer, PageBudget, RangeQuery,
+};
+use crate::key::{Key, LAYOUT_KEY, RESERVED, RING_COLLECTION};
 use crate::record::Index;
 use crate::ttl::LeaseCheckpoint;
+use crate::value::Value;
 use core::ops::Bound;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -119,6 +122,20 @@ impl Collections {
     /// Like [`Collections::iter`], without the ring's own collection.
     pub fn of_clients(&self) -> impl Iterator<Item = (&Key, &Collection)> {
         self.iter().filter(|(name, _)| is_of_clients(name))
+    }
+
+    /// The value of [`LAYOUT_KEY`] in the ring's own collection.
+    pub fn layout_record(&self) -> Option<Value> {
+        let own = self.all.get(&Key::new(RING_COLLECTION))?;
+        let range = RangeQuery::of(KeyRange::one(Key::new(LAYOUT_KEY)));
+        own.page(&range, PageBudget { keys_max: u64::MAX, bytes_max: u64::MAX }).ok()?.items.pop()?.value
+    }
+
+    /// Whether there is a collection with anything but the ring's layout.
+    pub(crate) fn has_data(&self) -> bool {
+        let has_only_layout =
+            |collection: &Collection| collection.len() == 1 && self.layout_record().is_some();
+        !self.all.iter().all(|(name, collection)| name.is_ring_collection() && has_only_layout(collection))
     }
 
     /// Whether there is no collection.

@@ -182,10 +182,10 @@ impl Records {
     }
 
     /// Whether there is no client data: no key, no collection (which may hold only leases or history), and no locked key whose
-    /// transaction may have committed.
+    /// transaction may have committed. The ring's layout does not count.
     pub fn is_empty(&self) -> bool {
         self.records.is_empty()
-            && self.collections.is_empty()
+            && !self.collections.has_data()
             && self.locks.is_empty()
             && !self.is_restoring()
     }

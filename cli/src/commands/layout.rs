@@ -87,16 +87,19 @@ async fn run(target: &ClientOptions, request: ChangeLayoutRequest, how: &How) ->
     if request == ChangeLayoutRequest::default() {
         return Ok(output(&r, false));
     }
-    if (r.replicas, r.placement) != (r.replicas_before, r.placement_before) {
-        if !how.yes {
-            confirm(&warning(&r))?;
-            // The connection has not been served during the question.
-            client = target.connect().await?;
-        }
-        r = client
-            .change_layout(ChangeLayoutRequest { execute: true, ..request })
-            .await
-            .map_err(diagnose_new_call)?;
+    let is_change = (r.replicas, r.placement) != (r.replicas_before, r.placement_before);
+    if is_change && !how.yes {
+        confirm(&warning(&r))?;
+        // The connection has not been served during the question.
+        client = target.connect().await?;
+    }
+    // Executing the present layout cancels an earlier change whose outcome was unknown.
+    let executed = client.change_layout(ChangeLayoutRequest { execute: true, ..request }).await;
+    match executed.map_err(diagnose_new_call) {
+        Ok(executed) => r = executed,
+        // Following a change needs no permission to administer the ring.
+        Err(error) if !is_change && error.code == errors::PERMISSION_DENIED => {}
+        Err(error) => return Err(error),
     }
     if how.no_wait {
         return Ok(Output { exit: Exit::Done, ..output(&r, r.executed) });

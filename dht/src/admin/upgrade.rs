@@ -57,8 +57,7 @@ impl Upgrade {
             greetings::raise_feature_level(ctx, ctx.config.feature_level_max());
             // While every node holds every partition, the new rule moves nothing. A rule that an operator may have chosen stays.
             if !could_choose_rule && ctx.hash_ring().len() <= ctx.copies() {
-                ctx.raise_layout(ctx.layout().with(ctx.layout().copies, ctx.default_layout().rule));
-                ctx.refresh_placement();
+                ctx.follow_layout(ctx.layout().with(ctx.layout().copies, ctx.default_layout().rule));
             }
             return;
         }

@@ -1,7 +1,7 @@
 //! The ring's layout, as this node knows it.
 //!
-//! Each member publishes the layout that it follows, and adopts any higher one in the member table. No consensus is needed,
-//! because a placement is only a proposal.
+//! A change is decided in the ring's own collection (`admin::layout_record`), and spreads by gossip: each member publishes the
+//! layout that it follows, and adopts any higher one in the member table. That includes the undecided changes of release 0.7.
 //!
 //! Invariants:
 //! 1. Within one ring, a node's layout only rises, and a durable node syncs it before it has any effect.
@@ -44,11 +44,22 @@ impl Context {
     }
 
     /// Follows a layout from now on, if it is higher than the present one.
-    pub(crate) fn raise_layout(&mut self, layout: Layout) {
-        if layout > self.layout() && self.ring_has(Capability::Layouts) {
+    fn raise_layout(&mut self, layout: Layout) {
+        let before = self.layout();
+        if layout > before && self.ring_has(Capability::Layouts) {
             self.enter_layout(self.founding_layout, layout);
             self.barrier();
-            self.emit(Event::LayoutChanged(layout));
+            if !layout.has_settings_of(before) {
+                self.emit(Event::LayoutChanged(layout));
+            }
+        }
+    }
+
+    /// Like [`Context::raise_layout`], and updates the placement at once.
+    pub(crate) fn follow_layout(&mut self, layout: Layout) {
+        if layout > self.layout() {
+            self.raise_layout(layout);
+            self.refresh_placement();
         }
     }
 
@@ -62,7 +73,8 @@ impl Context {
     /// The numbers of copies that the live holders aim at, if some of them follow another layout than this node.
     pub(super) fn find_disagreement(&self) -> Option<RangeInclusive<usize>> {
         let own = self.layout();
-        let others = self.live_holders().map(|m| self.layout_of(m)).filter(|layout| *layout != own);
+        let others =
+            self.live_holders().map(|m| self.layout_of(m)).filter(|layout| !layout.has_settings_of(own));
         let copies = others.map(|layout| layout.copies.count());
         Some(copies.clone().min()?.min(self.copies())..=copies.max()?.max(self.copies()))
     }

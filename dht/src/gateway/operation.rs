@@ -39,6 +39,8 @@ pub(crate) enum Waiter {
     Backup(u64, PartitionId),
     /// The stale read with this id, which also accepts a current answer.
     StaleRead(u64),
+    /// A request that reads or changes the layout.
+    Layout(messages::api::RequestId),
 }
 
 /// An operation on one partition.

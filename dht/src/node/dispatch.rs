@@ -4,6 +4,7 @@ use super::DhtNode;
 use super::monitor::Figures;
 use crate::admin::forced_recovery;
 use crate::admin::inspection;
+use crate::admin::layout_record;
 use crate::admin::survey::{self, SurveyReply};
 use crate::gateway::{OperationResult, Waiter};
 use crate::membership::death_proof::DeathVerdict;
@@ -300,6 +301,7 @@ impl DhtNode {
                 ctx.reply(id, client_reply(result));
             }
             Waiter::ReadOnlyEdit(id) => ctx.reply(id, edit_reply(result)),
+            Waiter::Layout(id) => self.on_layout_record(id, edit_reply(result)),
             Waiter::Coordinator(job, op_index) => {
                 self.tx.on_result(ctx, &mut self.gateway, job, op_index, result)
             }
@@ -482,6 +484,7 @@ impl DhtNode {
             self.replicas.close_all_dead_sessions(ctx);
         }
         self.greetings.maintain(ctx);
+        layout_record::adopt_applied(ctx, &self.replicas);
         self.removals.maintain(ctx, &mut self.replicas);
         self.backups.maintain(ctx, &mut self.gateway);
         self.claim_history.update(ctx);

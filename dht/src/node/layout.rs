@@ -1,17 +1,32 @@
 //! `kvnode replicas` and `kvnode placement`: checks a change of the layout, makes it, and reports its progress.
 //!
-//! Invariant: a node that may be cut off from the ring changes nothing.
+//! The layout is a linearizable register. Each request reads its record, and a change then replaces the record if it is unchanged.
+//!
+//! Invariants:
+//! 1. A node follows a new layout only after it is decided.
+//! 2. A request for the present settings replaces the record too, and a request whose replacement fails is not repeated. So a
+//!    write whose outcome was unknown cannot take effect after a later request has succeeded.
 
 use super::DhtNode;
 use super::configurations::Configuration;
+use crate::admin::layout_record::{self, LayoutRecord};
 use crate::context::Context;
+use crate::gateway::{GatewayOp, Waiter};
 use messages::api::layout::{Forecast, LayoutChange, LayoutRefusal, LayoutReport};
-use messages::api::{Failure, Phase, Reply};
+use messages::api::{Failure, Phase, Reply, RequestId};
 use messages::compat::Capability;
 use ring::layout::Layout;
 use ring::members::{Disk, MemberInfo};
 use ring::{Load, NodeId, Placement, to_u64};
 use std::collections::BTreeMap;
+use store::collection::TxnResult;
+
+/// What a request is waiting for.
+#[derive(Debug)]
+pub(super) enum LayoutStep {
+    Reading { change: LayoutChange, is_dry_run: bool },
+    Writing(Box<LayoutReport>),
+}
 
 /// How the replicas of one node change on the way to a placement.
 #[derive(Clone, Copy, Debug, Default)]
@@ -69,7 +84,11 @@ fn plan(ctx: &Context, wanted: Layout, configurations: &[Configuration]) -> Layo
         replicas_to_copy,
         bytes_to_copy: to_u64(replicas_to_copy).saturating_mul(replica_bytes),
         receivers: ctx.live_holders().filter(|m| of(m).gained > 0).map(forecast).collect(),
-        outdated: ctx.live_holders().filter(|m| ctx.layout_of(m) != before).map(|m| m.node).collect(),
+        outdated: ctx
+            .live_holders()
+            .filter(|m| !ctx.layout_of(m).has_settings_of(before))
+            .map(|m| m.node)
+            .collect(),
     }
 }
 
@@ -92,28 +111,110 @@ fn lack_of_room(ctx: &Context, report: &LayoutReport) -> Option<LayoutRefusal> {
     (per_mille > LayoutReport::USED_PER_MILLE_MAX).then_some(LayoutRefusal::TooFull(node, per_mille))
 }
 
+/// The layout that results from a change.
+fn changed(layout: Layout, change: LayoutChange) -> Layout {
+    layout.with(change.copies.unwrap_or(layout.copies), change.rule.unwrap_or(layout.rule))
+}
+
 impl DhtNode {
-    pub(super) fn change_layout(&mut self, change: LayoutChange, is_dry_run: bool) -> Reply {
-        let (ctx, before) = (&self.ctx, self.ctx.layout());
-        let wanted = before.with(change.copies.unwrap_or(before.copies), change.rule.unwrap_or(before.rule));
-        if ctx.phase != Phase::Member {
-            return Reply::Failed(Failure::NotReady { phase: ctx.phase });
-        } else if wanted != before && !ctx.ring_has(Capability::Layouts) {
-            return Reply::Failed(Failure::UpgradeNotFinished);
+    pub(super) fn change_layout(&mut self, id: RequestId, change: LayoutChange, is_dry_run: bool) {
+        let ctx = &self.ctx;
+        let is_change = changed(ctx.layout(), change) != ctx.layout();
+        let reply = if ctx.phase != Phase::Member {
+            Reply::Failed(Failure::NotReady { phase: ctx.phase })
+        } else if !ctx.ring_has(Capability::Layouts) && is_change {
+            Reply::Failed(Failure::UpgradeNotFinished)
+        } else if !ctx.ring_has(Capability::Layouts) {
+            // The layout cannot change at this level, so there is no record to read.
+            Reply::Layout(self.plan_layout(change))
+        } else if is_change && !self.has_all_quorums(&self.configurations()) {
+            // Those partitions could not follow, and the others would be moved in the middle of an outage.
+            self.refuse_without_quorum(change)
+        } else if let Some(failure) = self.admission_failure() {
+            Reply::Failed(failure)
+        } else {
+            return self.begin_layout_step(
+                id,
+                LayoutStep::Reading { change, is_dry_run },
+                layout_record::read(),
+            );
+        };
+        self.ctx.reply(id, reply);
+    }
+
+    fn plan_layout(&self, change: LayoutChange) -> Box<LayoutReport> {
+        Box::new(plan(&self.ctx, changed(self.ctx.layout(), change), &self.configurations()))
+    }
+
+    fn refuse_without_quorum(&self, change: LayoutChange) -> Reply {
+        let mut report = self.plan_layout(change);
+        report.refusal = Some(LayoutRefusal::NoQuorum);
+        Reply::Layout(report)
+    }
+
+    fn begin_layout_step(&mut self, id: RequestId, step: LayoutStep, operation: GatewayOp) {
+        self.layout_requests.insert(id, step);
+        let partition = layout_record::partition(&self.ctx);
+        self.gateway.begin(&mut self.ctx, Waiter::Layout(id), partition, operation);
+    }
+
+    /// Continues a request with the outcome of its operation on the record.
+    pub(super) fn on_layout_record(&mut self, id: RequestId, outcome: Reply) {
+        let Some(step) = self.layout_requests.remove(&id) else { return };
+        let result = match outcome {
+            Reply::Edited(edited) => (*edited).ok().and_then(|edited| edited.txn).ok_or(Failure::Busy),
+            Reply::Failed(failure) => Err(failure),
+            _ => Err(Failure::Busy),
+        };
+        match (step, result) {
+            (LayoutStep::Reading { change, is_dry_run }, Ok(result)) => {
+                self.on_layout_read(id, change, is_dry_run, LayoutRecord::in_result(&result));
+            }
+            (LayoutStep::Reading { change, .. }, Err(Failure::Unavailable { .. }))
+                if change != LayoutChange::default() =>
+            {
+                let refusal = self.refuse_without_quorum(change);
+                self.ctx.reply(id, refusal);
+            }
+            (LayoutStep::Writing(report), Ok(result)) => self.on_layout_written(id, report, &result),
+            (_, Err(failure)) => self.ctx.reply(id, Reply::Failed(failure)),
         }
-        let configurations = self.configurations();
-        let mut report = plan(ctx, wanted, &configurations);
-        if wanted != before {
-            report.refusal = match self.has_all_quorums(&configurations) {
-                true => lack_of_room(ctx, &report),
-                false => Some(LayoutRefusal::NoQuorum),
-            };
-            report.is_changed = report.refusal.is_none() && !is_dry_run;
+    }
+
+    fn on_layout_read(
+        &mut self,
+        id: RequestId,
+        change: LayoutChange,
+        is_dry_run: bool,
+        record: LayoutRecord,
+    ) {
+        // This node's layout may stay the higher one: release 0.7 does not write the record, and a salvage may have lost it.
+        if let Some(layout) = record.layout {
+            self.ctx.follow_layout(layout);
         }
-        if report.is_changed {
-            self.ctx.raise_layout(wanted);
-            self.ctx.refresh_placement();
+        let mut report = self.plan_layout(change);
+        if report.wanted != report.before {
+            report.refusal = lack_of_room(&self.ctx, &report);
         }
-        Reply::Layout(Box::new(report))
+        if is_dry_run || report.refusal.is_some() || change == LayoutChange::default() {
+            return self.ctx.reply(id, Reply::Layout(report));
+        }
+        report.wanted = report.before.followed_by(report.wanted);
+        let write = record.replace(report.wanted);
+        self.begin_layout_step(id, LayoutStep::Writing(report), write);
+    }
+
+    fn on_layout_written(&mut self, id: RequestId, mut report: Box<LayoutReport>, result: &TxnResult) {
+        let decided =
+            if result.succeeded { Some(report.wanted) } else { LayoutRecord::in_result(result).layout };
+        if let Some(layout) = decided {
+            self.ctx.follow_layout(layout);
+        }
+        // Two requests for the same settings both succeed.
+        if !decided.is_some_and(|layout| layout.has_settings_of(report.wanted)) {
+            report.refusal = Some(LayoutRefusal::Overtaken);
+        }
+        report.is_changed = result.succeeded && !report.wanted.has_settings_of(report.before);
+        self.ctx.reply(id, Reply::Layout(report));
     }
 }

@@ -22,7 +22,7 @@ pub(super) struct Throttle {
 impl Throttle {
     pub(super) fn begin_check(&mut self, ctx: &Context, transfers: &SnapshotSender) {
         let reached = *self.reached.get_or_insert(ctx.layout());
-        let is_limited = reached != ctx.layout();
+        let is_limited = !reached.has_settings_of(ctx.layout());
         self.left = is_limited.then(|| TRANSFERS_MAX.saturating_sub(transfers.count()));
     }
 

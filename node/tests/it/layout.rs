@@ -23,6 +23,7 @@ fn a_change_of_the_layout_needs_permission_and_confirmation_and_moves_no_key() {
     assert_eq!(error_code(&["replicas", "5", &endpoint, &admin]), "KV-CFG-006");
     assert_eq!(run(&["replicas", "2", "--yes", &endpoint, &admin]).0, 2);
     assert_eq!(run(&["replicas", &endpoint, &viewer]).1["replicas"], 3);
+    assert_eq!(run(&["replicas", "3", &endpoint, &viewer]).1["finished"], true);
     for is_first in [true, false] {
         let (exit, changed) = run(&["replicas", "5", "--yes", &endpoint, &admin]);
         assert!(exit == 0 && changed["executed"] == is_first && changed["finished"] == true, "{changed}");

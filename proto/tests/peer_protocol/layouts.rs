@@ -1,4 +1,4 @@
-//! Samples of the messages that carry a ring's layout.
+//! Samples of the messages that carry a ring's layout, and its record in the ring's own collection.
 
 use messages::Message;
 use messages::compat::Level;
@@ -6,6 +6,34 @@ use messages::message::{JoinGrant, RingInfo};
 use ring::layout::{Layout, PlacementRule};
 use ring::members::{Gossip, MemberInfo};
 use ring::{NodeId, NodeRef, RingId};
+
+#[test]
+fn the_record_of_the_layout_keeps_its_bytes() {
+    let layout =
+        |copies: u32, rule| Layout { version: 0x0003_0000, copies: copies.try_into().expect("valid"), rule };
+    for (layout, bytes) in [
+        (layout(5, PlacementRule::Scattered), b"\0\0\0\0\0\x03\0\0\x05\x00"),
+        (layout(3, PlacementRule::Successors), b"\0\0\0\0\0\x03\0\0\x03\x01"),
+    ] {
+        assert_eq!((&layout.to_record()[..], Layout::from_record(bytes)), (&bytes[..], Some(layout)));
+    }
+    assert_eq!(store::key::LAYOUT_KEY, b"layout");
+    for invalid in [&b""[..], b"12345678\x02\x00", b"12345678\x03\x02", b"12345678\x03\x00\x00"] {
+        assert_eq!(Layout::from_record(invalid), None);
+    }
+}
+
+/// Release 0.7 raises the version by one for each change, also at a node that is cut off.
+#[test]
+fn a_decided_layout_replaces_the_changes_that_release_0_7_has_not_spread() {
+    let (three, seven) = (3.try_into().expect("valid"), 7.try_into().expect("valid"));
+    let mut known = Layout { version: 2, copies: three, rule: PlacementRule::Successors };
+    for _ in 0..2 {
+        let unspread = known.with(seven, known.rule).with(seven, PlacementRule::Scattered);
+        known = known.followed_by(known);
+        assert!(known > unspread && known.copies == three);
+    }
+}
 
 pub(crate) fn all() -> [(&'static str, Message); 2] {
     let layout =

@@ -337,7 +337,7 @@ impl Api {
     /// Whether the ring's own collection may have records, and most replicas of its partition do not respond.
     async fn is_ring_collection_lost(&self) -> bool {
         let copy = self.ring_collection.copy();
-        let may_have_records = copy.map_or(self.info.access.has_users(), |records| records.bytes() > 0);
+        let may_have_records = copy.map_or(self.info.access.has_users(), |records| records.has_data());
         let located = self.call_core(Request::Locate { key: Key::new(RING_COLLECTION) }).await;
         let (Ok(Reply::Located(location)), Ok(Reply::Ring(views))) =
             (located, self.call_core(Request::Ring).await)

@@ -57,6 +57,10 @@ fn refusal(why: LayoutRefusal, wanted: Copies) -> ApiError {
             "some partitions have no quorum, so this node may be cut off from the ring".to_owned(),
             "bring back the nodes that 'kvnode status' names, and then try again",
         ),
+        LayoutRefusal::Overtaken => refused(
+            "another change of the replicas or their placement was made at the same time".to_owned(),
+            "see the result with 'kvnode replicas', and run this again if you still need it",
+        ),
         LayoutRefusal::TooFewDurable(count) => refused(
             format!("the ring has only {} for {} replicas", count_text(count, "durable node"), wanted.get()),
             "start more nodes with a data directory first",

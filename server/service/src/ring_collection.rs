@@ -1,10 +1,10 @@
-//! The ring's own collection, which holds users, roles, index definitions and the state of the backups.
+//! The ring's own collection, which holds users, roles, index definitions, the state of the backups and the layout.
 //!
 //! The node reads, writes and follows it with its own permissions. The caller has authorized the client.
 //!
 //! Invariants:
 //! 1. Nothing is written below feature level 3, where the collection reads as empty.
-//! 2. Its records count as data when two rings meet, so nothing may write to it unasked in an empty ring.
+//! 2. Its records, except the layout, count as data when two rings meet, so nothing may write to it unasked in an empty ring.
 //! 3. It is bounded, so that it fits into the header of a backup and can be written when memory is full.
 
 use crate::collections::Collections;
@@ -18,7 +18,7 @@ use runtime::peer::Peers;
 use runtime::task;
 use std::sync::{Arc, Once};
 use store::collection::{CollectionItem, Compare, CompareOperand, KeyRange, Op, Put, Relation, Txn};
-use store::key::RING_COLLECTION;
+use store::key::{LAYOUT_KEY, RING_COLLECTION};
 use store::{Key, LeaseId, Value};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -60,6 +60,11 @@ impl RingRecords {
     /// The size of its keys and values.
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Whether it has any record that counts as data.
+    pub fn has_data(&self) -> bool {
+        self.records.keys().any(|key| key.as_bytes() != LAYOUT_KEY)
     }
 
     /// Looks up a record.

@@ -3,7 +3,7 @@
 use ring::NodeRef;
 use ring::layout::{Copies, Layout, PlacementRule};
 
-/// What to change. The default changes nothing, and only asks for the progress.
+/// What to change. The default changes nothing, and only asks for the layout and the progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LayoutChange {
     /// The new number of copies.
@@ -15,8 +15,10 @@ pub struct LayoutChange {
 /// Why a layout was not changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LayoutRefusal {
-    /// Some partitions have no quorum, so this node may be the one that is cut off.
+    /// Some partitions have no quorum, or this node is cut off from them.
     NoQuorum,
+    /// Another change was decided while this one was under way.
+    Overtaken,
     /// The ring has only this many durable nodes, so memory-only nodes would hold replicas.
     TooFewDurable(usize),
     /// This node would receive replicas, and its disk is full or has failed.
@@ -41,7 +43,7 @@ pub struct LayoutReport {
     pub before: Layout,
     /// The requested layout, which the figures below are about.
     pub wanted: Layout,
-    /// Whether this request has changed the layout.
+    /// Whether this request has changed the number of copies or the rule.
     pub is_changed: bool,
     /// Why it has not, or would not.
     pub refusal: Option<LayoutRefusal>,

@@ -152,7 +152,7 @@ impl Api {
 
     /// A record would make an empty ring count as one with data, which never gives way to another.
     pub(super) async fn has_held_data(&self, records: &RingRecords) -> Result<bool, ApiError> {
-        Ok(records.bytes() > 0 || self.members().await?.iter().any(|member| member.keys > 0))
+        Ok(records.has_data() || self.members().await?.iter().any(|member| member.keys > 0))
     }
 
     /// The age of the last backup that the ring or this node knows of.

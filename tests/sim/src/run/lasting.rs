@@ -118,6 +118,9 @@ impl<M: Machine> Run<M> {
             [PlacementRule::Scattered, PlacementRule::Successors].into_iter().find(|other| *other != rule);
         let change = LayoutChange { rule, copies: None };
         let id = self.call(node, Request::ChangeLayout { change, is_dry_run: false })?;
+        while self.awaited.get(&id) == Some(&None) {
+            self.advance()?;
+        }
         if matches!(self.take_reply(id), Some(Some(Reply::Layout(report))) if report.is_changed) {
             self.cluster.coverage().count("placement rule changed");
         }

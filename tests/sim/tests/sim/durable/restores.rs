@@ -6,6 +6,7 @@ use super::support::{
 };
 use dht::Config;
 use messages::api::backup::{BackupError, BackupReply, BackupRequest};
+use messages::api::layout::LayoutChange;
 use messages::collections::{Query, QueryData, QueryResult};
 use messages::message::PartitionOp;
 use messages::stale::StaleTarget;
@@ -301,6 +302,21 @@ fn a_ring_awaits_its_restore_through_restarts_and_never_afterwards() {
     h.restart(&[1]);
     h.advance_ms(2000);
     assert!(!is_awaiting(&mut h, 1), "a node without a quorum waits again");
+}
+
+#[test]
+fn a_change_of_the_layout_opens_no_awaiting_ring_and_outlasts_its_restore() {
+    let mut h = awaiting_hosts().formed_durable(4);
+    let copies = |number: u32| LayoutChange { copies: number.try_into().ok(), rule: None };
+    assert!(h.change_layout(1, copies(4)).is_changed);
+    h.advance_ms(3000);
+    h.start_gateway(5, &[1]);
+    h.advance_ms(2000);
+    assert!(is_awaiting(&mut h, 5), "the layout is no data, which would be taken for a restored backup");
+    restore(&mut h, 1, &BACKUP);
+    h.advance_ms(2000);
+    assert_eq!(h.change_layout(5, LayoutChange::default()).before.copies.get(), 4);
+    assert!(h.change_layout(5, copies(3)).is_changed);
 }
 
 #[test]

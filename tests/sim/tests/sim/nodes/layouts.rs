@@ -2,14 +2,16 @@
 
 use super::placement::{memberships, settle, write_keys};
 use dht::Config;
-use messages::api::layout::{LayoutChange, LayoutRefusal};
+use messages::api::layout::{LayoutChange, LayoutRefusal, LayoutReport};
 use messages::compat::Level;
-use messages::{Failure, Reply, Request};
+use messages::message::PartitionOp;
+use messages::{Failure, Message, Reply, Request, RequestId};
 use ring::layout::{Copies, PlacementRule};
 use ring::{NodeRef, Position};
 use sim::hosts::{Hosts, durable_config};
 use sim::process::Release;
 use std::collections::BTreeSet;
+use store::key::RING_COLLECTION;
 use store::{Change, Condition, Key, Value};
 
 fn copies(number: u32) -> LayoutChange {
@@ -117,27 +119,145 @@ fn a_scan_of_the_founding_slots_finds_each_copy_once() {
     }
 }
 
+fn submit_change(h: &mut Hosts, host: u16, number: u32) -> RequestId {
+    h.submit(host, Request::ChangeLayout { change: copies(number), is_dry_run: false })
+}
+
+fn report_of(h: &mut Hosts, id: RequestId) -> LayoutReport {
+    let reply = h.reply(id);
+    let Some(Reply::Layout(report)) = reply else { panic!("{reply:?}") };
+    *report
+}
+
+/// The numbers of copies that these hosts follow.
+fn followed(h: &Hosts, hosts: &[u16]) -> BTreeSet<u8> {
+    hosts.iter().map(|host| h.node(*host).layout().copies.get()).collect()
+}
+
+/// The hosts that hold no replica of the layout's record.
+fn hosts_without_record(h: &mut Hosts, count: u16) -> Vec<u16> {
+    let located = h.call(1, Request::Locate { key: Key::new(RING_COLLECTION) });
+    let Reply::Located(location) = located else { panic!("{located:?}") };
+    let (_, members) = &memberships(h)[&location.partition];
+    (1..=count).filter(|host| members.iter().all(|member| member.id != h.at(*host))).collect()
+}
+
+fn is_write(message: &Message) -> bool {
+    matches!(message, Message::Attempt { op: PartitionOp::Execute(..), .. })
+}
+
 #[test]
-fn two_changes_at_once_end_in_one_layout() {
+fn of_two_changes_at_once_one_is_refused_unless_they_agree() {
     let mut h = Hosts::ring(1, 7);
     write_keys(&mut h, 1);
-    for (host, number) in [(1, 5), (2, 1)] {
-        h.submit(host, Request::ChangeLayout { change: copies(number), is_dry_run: false });
-    }
-    assert_eq!([1, 2].map(|host| h.node(host).layout().copies.get()), [5, 1]);
+    let ids = [(1, 5), (2, 1)].map(|(host, number)| submit_change(&mut h, host, number));
+    let mut reports = ids.map(|id| report_of(&mut h, id));
+    reports.sort_by_key(|report| report.is_changed);
+    let [refused, made] = reports;
+    assert_eq!((refused.refusal, made.is_changed), (Some(LayoutRefusal::Overtaken), true));
     settle(&mut h, &up_to(7));
-    assert!(up_to(7).iter().all(|host| h.node(*host).layout().copies.get() == 5));
+    assert_eq!(followed(&h, &up_to(7)), [made.wanted.copies.get()].into());
+    assert_eq!(sizes(&h), [made.wanted.copies.count()].into());
+
+    let ids = [1, 2].map(|host| submit_change(&mut h, host, 4));
+    let [first, second] = ids.map(|id| report_of(&mut h, id));
+    assert!((first.refusal, second.refusal) == (None, None) && first.is_changed != second.is_changed);
+}
+
+#[test]
+fn every_node_reads_a_change_before_gossip_has_brought_it() {
+    let mut h = Hosts::ring(1, 5);
+    write_keys(&mut h, 1);
+    let reader = *hosts_without_record(&mut h, 5).last().unwrap();
+    h.hold(&up_to(5), &[reader], |message| matches!(message, Message::Gossip(_) | Message::Greeting(_)));
+    assert!(h.change_layout(1, copies(5)).is_changed);
+    assert_eq!(followed(&h, &[reader]), [3].into());
+    assert_eq!(h.change_layout(reader, LayoutChange::default()).before.copies.get(), 5);
+}
+
+#[test]
+fn a_node_that_is_cut_off_changes_nothing_and_reads_nothing() {
+    let mut h = Hosts::ring(1, 5);
+    write_keys(&mut h, 1);
+    h.separate(&[1], &[2, 3, 4, 5]);
+    // The first request arrives before the node suspects anyone.
+    for number in [1, 1, 3] {
+        let report = h.change_layout(1, copies(number));
+        assert_eq!((report.is_changed, report.refusal), (false, Some(LayoutRefusal::NoQuorum)));
+    }
+    let read = h.call(1, Request::ChangeLayout { change: LayoutChange::default(), is_dry_run: true });
+    assert!(matches!(read, Reply::Failed(Failure::Unavailable { .. })), "{read:?}");
+    h.heal();
+    settle(&mut h, &up_to(5));
+    assert_eq!(followed(&h, &up_to(5)), [3].into());
+}
+
+#[test]
+fn a_change_at_a_node_that_was_just_cut_off_does_not_return_with_it() {
+    for lost in up_to(4) {
+        let mut h = Hosts::durable_ring(1, 4);
+        write_keys(&mut h, 1);
+        h.isolate(lost);
+        submit_change(&mut h, lost, 1);
+        h.advance_ms(300);
+        h.crash(lost);
+        h.heal();
+        h.advance_ms(3000);
+        assert_eq!(h.change_layout(lost % 4 + 1, copies(3)).refusal, None);
+        h.restart(&[lost]);
+        h.advance_ms(3000);
+        assert_eq!(followed(&h, &up_to(4)), [3].into(), "host {lost} was lost");
+    }
+}
+
+#[test]
+fn confirming_the_layout_cancels_a_write_that_is_still_on_its_way() {
+    for is_confirmed in [false, true] {
+        let mut h = Hosts::ring(1, 5);
+        write_keys(&mut h, 1);
+        let gateway = hosts_without_record(&mut h, 5)[0];
+        let hold = h.hold(&[gateway], &up_to(5), is_write);
+        let id = submit_change(&mut h, gateway, 1);
+        let reply = h.reply(id);
+        assert!(matches!(reply, Some(Reply::Failed(Failure::Unknown { .. }))), "{reply:?}");
+        if is_confirmed {
+            let report = h.change_layout(gateway % 5 + 1, copies(3));
+            assert_eq!((report.is_changed, report.refusal), (false, None));
+        }
+        h.cluster.release(hold);
+        h.advance_ms(4000);
+        // Without the confirmation, only the record's replicas can tell the others of the change.
+        assert_eq!(followed(&h, &up_to(5)), [if is_confirmed { 3 } else { 1 }].into());
+    }
+}
+
+#[test]
+fn a_paused_node_does_not_overwrite_a_later_change() {
+    let mut h = Hosts::ring(1, 5);
+    write_keys(&mut h, 1);
+    let paused = hosts_without_record(&mut h, 5)[0];
+    let hold = h.hold(&[paused], &up_to(5), is_write);
+    let id = submit_change(&mut h, paused, 1);
+    h.advance_ms(100);
+    h.cluster.pause(h.at(paused));
+    assert!(h.change_layout(paused % 5 + 1, copies(5)).is_changed);
+    h.cluster.release(hold);
+    h.cluster.resume(h.at(paused)).unwrap();
+    assert_eq!(report_of(&mut h, id).refusal, Some(LayoutRefusal::Overtaken));
+    settle(&mut h, &up_to(5));
     assert_eq!(sizes(&h), [5].into());
 }
 
 #[test]
-fn a_node_that_is_cut_off_changes_nothing() {
-    let mut h = Hosts::ring(1, 5);
-    write_keys(&mut h, 1);
-    h.separate(&[1], &[2, 3, 4, 5]);
-    h.advance_ms(5000);
-    let report = h.change_layout(1, copies(1));
-    assert_eq!((report.is_changed, report.refusal), (false, Some(LayoutRefusal::NoQuorum)));
+fn a_change_is_decided_before_the_upgrade_is_finished() {
+    let mut h = Hosts::with(1, durable_config());
+    h.install(&up_to(4), Release::V0_7);
+    let mut h = h.formed_durable(4);
+    h.write(1, "first");
+    upgrade(&mut h, &[1], 4);
+    assert!(h.change_layout(1, copies(4)).is_changed);
+    follow(&mut h, 1);
+    assert_eq!((sizes(&h), h.node(1).feature_level()), ([4].into(), Level::L5));
 }
 
 #[test]
@@ -152,6 +272,20 @@ fn copies_that_do_not_fit_are_refused() {
     let mut h = Hosts::durable_ring(1, 4);
     h.advance_ms(2000);
     assert_eq!(h.change_layout(1, copies(5)).refusal, Some(LayoutRefusal::TooFewDurable(4)));
+}
+
+#[test]
+fn a_full_ring_can_decide_on_fewer_copies() {
+    let config = Config { partitions: 16, memory_bytes_max: 2 << 20, ..Config::default() };
+    let mut h = Hosts::with(1, config).formed(3);
+    let is_refused = |i: usize| {
+        let change = Change::Put { value: Value::bytes(&[7; 7000]), condition: Condition::Always };
+        h.advance_ms(5);
+        h.call(1, Request::Change { key: Key::new(&i.to_be_bytes()), change }) == Reply::Failed(Failure::Full)
+    };
+    assert!((0..1000).any(is_refused));
+    h.advance_ms(3000);
+    assert!(h.change_layout(2, copies(1)).is_changed);
 }
 
 #[test]

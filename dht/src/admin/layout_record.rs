@@ -1,0 +1,85 @@
+//! The record in the ring's own collection that decides the layout, and the operations on it.
+
+use crate::context::Context;
+use crate::gateway::GatewayOp;
+use crate::replication::Replicas;
+use messages::collections::Query;
+use ring::PartitionId;
+use ring::layout::Layout;
+use store::collection::{
+    Compare, CompareOperand, KeyRange, Op, Put, RangeQuery, Relation, Txn, TxnOpResult, TxnResult,
+};
+use store::key::{LAYOUT_KEY, RING_COLLECTION};
+use store::{Action, CollectionEdit, Key, LeaseId, Value};
+
+/// The record as an operation has read it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LayoutRecord {
+    /// `None` if no change has been decided.
+    pub(crate) layout: Option<Layout>,
+    /// The revision that wrote it, or 0.
+    revision: u64,
+}
+
+impl LayoutRecord {
+    /// The record in the result of [`read`], or in that of a [`LayoutRecord::replace`] that has not succeeded.
+    pub(crate) fn in_result(result: &TxnResult) -> LayoutRecord {
+        let item = match result.results.first() {
+            Some(TxnOpResult::Range(range)) => range.items.first(),
+            _ => None,
+        };
+        LayoutRecord {
+            layout: item.and_then(|item| decode(item.value.as_ref()?)),
+            revision: item.map_or(0, |item| item.mod_revision),
+        }
+    }
+
+    /// Writes `layout` if the record is still this one, and otherwise reads it.
+    pub(crate) fn replace(self, layout: Layout) -> GatewayOp {
+        let target = CompareOperand::ModRevision(i64::try_from(self.revision).unwrap_or(i64::MAX));
+        let (key, value) = (Key::new(LAYOUT_KEY), Some(Value::bytes(&layout.to_record())));
+        let txn = Txn {
+            compares: vec![Compare { span: KeyRange::one(key.clone()), relation: Relation::Equal, target }],
+            success: vec![Op::Put(Put { key, value, lease: Some(LeaseId::NONE), include_previous: false })],
+            failure: vec![get()],
+        };
+        GatewayOp::Execute(Action::Edit {
+            collection: Key::new(RING_COLLECTION),
+            edit: CollectionEdit::Txn(txn),
+        })
+    }
+}
+
+fn get() -> Op {
+    Op::Range(RangeQuery::of(KeyRange::one(Key::new(LAYOUT_KEY))))
+}
+
+fn decode(value: &Value) -> Option<Layout> {
+    Layout::from_record(value.as_binary()?)
+}
+
+/// The partition that holds the record.
+pub(crate) fn partition(ctx: &Context) -> PartitionId {
+    ctx.partition(&Key::new(RING_COLLECTION))
+}
+
+/// A linearizable read of the record.
+pub(crate) fn read() -> GatewayOp {
+    let txn = Txn { success: vec![get()], ..Txn::default() };
+    GatewayOp::Query(Key::new(RING_COLLECTION), Query::Txn(Box::new(txn)))
+}
+
+/// Whether an action is that of [`LayoutRecord::replace`].
+pub(crate) fn is_written_by(action: &Action) -> bool {
+    let Action::Edit { collection, edit: CollectionEdit::Txn(txn) } = action else { return false };
+    collection.is_ring_collection()
+        && matches!(&txn.success[..], [Op::Put(put)] if put.key.as_bytes() == LAYOUT_KEY)
+}
+
+/// Follows the layout in this node's replica of the record. The node that has written it may have failed before it told anyone.
+pub(crate) fn adopt_applied(ctx: &mut Context, replicas: &Replicas) {
+    let value = replicas.get(partition(ctx)).and_then(|p| p.records.collections().layout_record());
+    if let Some(layout) = value.as_ref().and_then(decode) {
+        ctx.follow_layout(layout);
+    }
+}
