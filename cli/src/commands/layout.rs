@@ -92,6 +92,8 @@ async fn run(target: &ClientOptions, request: ChangeLayoutRequest, how: &How) ->
         confirm(&warning(&r))?;
         // The connection has not been served during the question.
         client = target.connect().await?;
+    } else if let Some(warning) = zone_warning(&r) {
+        print_stderr(format!("warning: {warning}"));
     }
     // Executing the present layout cancels an earlier change whose outcome was unknown.
     let executed = client.change_layout(ChangeLayoutRequest { execute: true, ..request }).await;
@@ -101,10 +103,28 @@ async fn run(target: &ClientOptions, request: ChangeLayoutRequest, how: &How) ->
         Err(error) if !is_change && error.code == errors::PERMISSION_DENIED => {}
         Err(error) => return Err(error),
     }
-    if how.no_wait {
-        return Ok(Output { exit: Exit::Done, ..output(&r, r.executed) });
-    }
-    Ok(output(&follow(&client, &r).await?, r.executed))
+    let mut result = if how.no_wait {
+        Output { exit: Exit::Done, ..output(&r, r.executed) }
+    } else {
+        output(&follow(&client, &r).await?, r.executed)
+    };
+    result.json["tolerated_zone_failures"] = json!(r.tolerated_zone_failures);
+    result.json["tolerated_zone_failures_before"] = json!(r.tolerated_zone_failures_before);
+    Ok(result)
+}
+
+/// Says if the ring will survive the loss of fewer zones than now.
+fn zone_warning(r: &ChangeLayoutResponse) -> Option<String> {
+    let (before, after) = r.tolerated_zone_failures_before.zip(r.tolerated_zone_failures)?;
+    let result = match after {
+        _ if after >= before => return None,
+        0 => "the loss of a single zone can stop some keys".to_owned(),
+        _ => format!("it survives the loss of only {}", count_text(after, "zone")),
+    };
+    Some(format!(
+        "The ring now survives the loss of any {}. After this change, {result}.",
+        count_text(before, "zone")
+    ))
 }
 
 /// What the operator has to confirm.
@@ -125,6 +145,7 @@ fn warning(r: &ChangeLayoutResponse) -> String {
     } else {
         sentences.push(format!("The placement will change to '{}'.", placement_name(r.placement())));
     }
+    sentences.extend(zone_warning(r));
     if r.replicas_to_copy > 0 {
         let (replicas, size) = (count_text(r.replicas_to_copy, "replica"), size_phrase(r.bytes_to_copy));
         sentences.push(format!("The ring will copy {replicas} of partitions, about {size}."));

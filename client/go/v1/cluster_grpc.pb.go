@@ -50,7 +50,8 @@ type ClusterClient interface {
 	// Changes the number of replicas or their placement, or does a dry run. Returns
 	// at once, and the ring moves the replicas while it serves. A request without
 	// a change reports the progress. FAILED_PRECONDITION if the result would not
-	// fit, or if partitions have no quorum. Idempotent.
+	// fit, if partitions have no quorum, or if another change is made at the same
+	// time. Linearizable and idempotent.
 	ChangeLayout(ctx context.Context, in *ChangeLayoutRequest, opts ...grpc.CallOption) (*ChangeLayoutResponse, error)
 	// Makes the ring compare all replicas now, and repair those that differ from a
 	// majority. Durable nodes also check their files. Returns the progress at once:
@@ -261,7 +262,8 @@ type ClusterServer interface {
 	// Changes the number of replicas or their placement, or does a dry run. Returns
 	// at once, and the ring moves the replicas while it serves. A request without
 	// a change reports the progress. FAILED_PRECONDITION if the result would not
-	// fit, or if partitions have no quorum. Idempotent.
+	// fit, if partitions have no quorum, or if another change is made at the same
+	// time. Linearizable and idempotent.
 	ChangeLayout(context.Context, *ChangeLayoutRequest) (*ChangeLayoutResponse, error)
 	// Makes the ring compare all replicas now, and repair those that differ from a
 	// majority. Durable nodes also check their files. Returns the progress at once:

@@ -7,8 +7,8 @@
 //! 2. A request for the present settings replaces the record too, and a request whose replacement fails is not repeated. So a
 //!    write whose outcome was unknown cannot take effect after a later request has succeeded.
 
-use super::DhtNode;
 use super::configurations::Configuration;
+use super::{DhtNode, zones};
 use crate::admin::layout_record::{self, LayoutRecord};
 use crate::context::Context;
 use crate::gateway::{GatewayOp, Waiter};
@@ -78,6 +78,8 @@ fn plan(ctx: &Context, wanted: Layout, configurations: &[Configuration]) -> Layo
         wanted,
         is_changed: false,
         refusal: None,
+        tolerated_zones_before: if changed.is_some() { zones::tolerated_by(ctx, computed) } else { None },
+        tolerated_zones: changed.as_ref().and_then(|placement| zones::tolerated_by(ctx, placement)),
         holders: ctx.hash_ring().len(),
         partitions: configurations.len(),
         partitions_pending,
@@ -112,14 +114,14 @@ fn lack_of_room(ctx: &Context, report: &LayoutReport) -> Option<LayoutRefusal> {
 }
 
 /// The layout that results from a change.
-fn changed(layout: Layout, change: LayoutChange) -> Layout {
+fn after_change(layout: Layout, change: LayoutChange) -> Layout {
     layout.with(change.copies.unwrap_or(layout.copies), change.rule.unwrap_or(layout.rule))
 }
 
 impl DhtNode {
     pub(super) fn change_layout(&mut self, id: RequestId, change: LayoutChange, is_dry_run: bool) {
         let ctx = &self.ctx;
-        let is_change = changed(ctx.layout(), change) != ctx.layout();
+        let is_change = after_change(ctx.layout(), change) != ctx.layout();
         let reply = if ctx.phase != Phase::Member {
             Reply::Failed(Failure::NotReady { phase: ctx.phase })
         } else if !ctx.ring_has(Capability::Layouts) && is_change {
@@ -143,7 +145,7 @@ impl DhtNode {
     }
 
     fn plan_layout(&self, change: LayoutChange) -> Box<LayoutReport> {
-        Box::new(plan(&self.ctx, changed(self.ctx.layout(), change), &self.configurations()))
+        Box::new(plan(&self.ctx, after_change(self.ctx.layout(), change), &self.configurations()))
     }
 
     fn refuse_without_quorum(&self, change: LayoutChange) -> Reply {

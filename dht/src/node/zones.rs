@@ -4,7 +4,7 @@ use super::DhtNode;
 use super::configurations::Configuration;
 use crate::context::Context;
 use messages::api::ZoneStatus;
-use ring::{NodeId, Zone};
+use ring::{NodeId, Placement, Zone};
 use std::collections::BTreeSet;
 
 fn zone_of(ctx: &Context, node: NodeId) -> Option<&Zone> {
@@ -14,6 +14,20 @@ fn zone_of(ctx: &Context, node: NodeId) -> Option<&Zone> {
 /// How many zones may fail before these members lose their quorum; `None` if the zone of a live one is unknown.
 fn tolerated(ctx: &Context, members: &[NodeId]) -> Option<usize> {
     let live = members.iter().copied().filter(|id| ctx.member(*id).takes_replicas());
+    tolerated_among(ctx, live, members.len())
+}
+
+/// How many zones may fail once every partition has its members in this placement, and all of them are live.
+pub(super) fn tolerated_by(ctx: &Context, placement: &Placement) -> Option<usize> {
+    let of_partition = |partition| {
+        let members = placement.members(partition);
+        tolerated_among(ctx, members.iter().map(|n| n.id), members.len())
+    };
+    // `None` is the minimum.
+    ctx.partitions.all().map(of_partition).min().flatten()
+}
+
+fn tolerated_among(ctx: &Context, live: impl Iterator<Item = NodeId>, member_count: usize) -> Option<usize> {
     let mut zones = live.map(|n| zone_of(ctx, n)).collect::<Option<Vec<&Zone>>>()?;
     zones.sort_unstable();
     let mut sizes: Vec<usize> = zones.chunk_by(|a, b| a == b).map(<[_]>::len).collect();
@@ -21,7 +35,7 @@ fn tolerated(ctx: &Context, members: &[NodeId]) -> Option<usize> {
     let mut left = zones.len();
     let keeps_quorum = |size: &&usize| {
         left -= **size;
-        left > members.len() / 2
+        left > member_count / 2
     };
     Some(sizes.iter().rev().take_while(keeps_quorum).count())
 }

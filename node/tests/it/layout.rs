@@ -4,6 +4,7 @@
 use crate::common::folder::Folder;
 use crate::common::launch;
 use crate::data_commands::{error_code, run};
+use harness::address::addresses;
 
 #[test]
 fn a_change_of_the_layout_needs_permission_and_confirmation_and_moves_no_key() {
@@ -36,4 +37,23 @@ fn a_change_of_the_layout_needs_permission_and_confirmation_and_moves_no_key() {
     assert_eq!((&ring["replication_factor"], slots("pieces"), slots("copies")), (&3.into(), 3, 5));
     let after = run(&["locate", "k", &endpoint, &viewer]).1;
     assert_eq!((&after["partition"], after["replicas"].as_array().unwrap().len()), (&before["partition"], 5));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_change_that_costs_the_tolerance_of_a_zone_says_so_beforehand() {
+    let ips = addresses::<4>();
+    let nodes = [0, 1, 2, 3].map(|i| launch::spawn(ips[i], &ips[..1], &["--zone", ["a", "b", "c"][i % 3]]));
+    let nodes = nodes.map(launch::ready);
+    launch::wait_fully_replicated(&nodes);
+    let endpoint = format!("--endpoint={}", ips[0]);
+    let warning = "the loss of a single zone can stop some keys";
+    launch::wait("the question warns", || run(&["replicas", "4", &endpoint]).1.to_string().contains(warning));
+    let (_, harmless) = run(&["placement", "scattered", &endpoint]);
+    assert!(
+        harmless["error"]["code"] == "KV-CFG-006" && !harmless.to_string().contains("zone"),
+        "{harmless}"
+    );
+    let (exit, confirmed) = run(&["replicas", "4", "--yes", "--no-wait", &endpoint]);
+    assert!(exit == 0 && confirmed.to_string().contains(warning), "{confirmed}");
 }

@@ -3126,6 +3126,13 @@ pub struct ChangeLayoutResponse {
     /// The members that have no room for replicas that they should hold.
     #[prost(message, repeated, tag = "12")]
     pub without_room: ::prost::alloc::vec::Vec<Node>,
+    /// How many zones the ring can lose with the requested layout. Set only if the
+    /// layout differs from the present one, and every holder has a zone.
+    #[prost(uint32, optional, tag = "13")]
+    pub tolerated_zone_failures: ::core::option::Option<u32>,
+    /// The same for the layout before this call.
+    #[prost(uint32, optional, tag = "14")]
+    pub tolerated_zone_failures_before: ::core::option::Option<u32>,
 }
 /// The request to compare all replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4121,7 +4128,8 @@ pub mod cluster_client {
         /// Changes the number of replicas or their placement, or does a dry run. Returns
         /// at once, and the ring moves the replicas while it serves. A request without
         /// a change reports the progress. FAILED_PRECONDITION if the result would not
-        /// fit, or if partitions have no quorum. Idempotent.
+        /// fit, if partitions have no quorum, or if another change is made at the same
+        /// time. Linearizable and idempotent.
         pub async fn change_layout(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeLayoutRequest>,
@@ -4351,7 +4359,8 @@ pub mod cluster_server {
         /// Changes the number of replicas or their placement, or does a dry run. Returns
         /// at once, and the ring moves the replicas while it serves. A request without
         /// a change reports the progress. FAILED_PRECONDITION if the result would not
-        /// fit, or if partitions have no quorum. Idempotent.
+        /// fit, if partitions have no quorum, or if another change is made at the same
+        /// time. Linearizable and idempotent.
         async fn change_layout(
             &self,
             request: tonic::Request<super::ChangeLayoutRequest>,

@@ -102,6 +102,8 @@ impl Api {
             placement: placement(report.wanted.rule).into(),
             replicas_before: report.before.copies.into(),
             placement_before: placement(report.before.rule).into(),
+            tolerated_zone_failures: report.tolerated_zones.map(to_u32),
+            tolerated_zone_failures_before: report.tolerated_zones_before.map(to_u32),
             holders: to_u32(report.holders),
             partitions: to_u32(report.partitions),
             partitions_pending: to_u32(report.partitions_pending),

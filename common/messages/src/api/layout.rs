@@ -47,6 +47,10 @@ pub struct LayoutReport {
     pub is_changed: bool,
     /// Why it has not, or would not.
     pub refusal: Option<LayoutRefusal>,
+    /// How many zones the placement of `before` can lose, if `wanted` differs and every holder has a zone.
+    pub tolerated_zones_before: Option<usize>,
+    /// The same for the placement of `wanted`.
+    pub tolerated_zones: Option<usize>,
     /// The nodes that hold replicas.
     pub holders: usize,
     /// The partitions of the ring.

@@ -1,6 +1,6 @@
 //! Changes of the number of copies and of the placement rule.
 
-use super::placement::{memberships, settle, write_keys};
+use super::placement::{memberships, settle, three_zones, write_keys};
 use dht::Config;
 use messages::api::layout::{LayoutChange, LayoutRefusal, LayoutReport};
 use messages::compat::Level;
@@ -258,6 +258,23 @@ fn a_change_is_decided_before_the_upgrade_is_finished() {
     assert!(h.change_layout(1, copies(4)).is_changed);
     follow(&mut h, 1);
     assert_eq!((sizes(&h), h.node(1).feature_level()), ([4].into(), Level::L5));
+}
+
+#[test]
+fn a_dry_run_forecasts_the_tolerance_of_zones_that_the_status_reports_afterwards() {
+    let mut h = Hosts::with(1, Config { partitions: 16, ..Config::default() });
+    h.cluster.set_topology(three_zones());
+    let mut h = h.formed(6);
+    write_keys(&mut h, 1);
+    for (number, before, after) in [(4, 1, 0), (5, 0, 1), (3, 1, 1), (1, 1, 0)] {
+        let id = h.submit(1, Request::ChangeLayout { change: copies(number), is_dry_run: true });
+        let report = report_of(&mut h, id);
+        assert_eq!((report.tolerated_zones_before, report.tolerated_zones), (Some(before), Some(after)));
+        assert!(h.change_layout(1, copies(number)).is_changed);
+        settle(&mut h, &up_to(6));
+        assert_eq!(h.status(1).zones.tolerated_failures, Some(after), "with {number} copies");
+    }
+    assert_eq!(Hosts::ring(1, 3).change_layout(1, copies(1)).tolerated_zones, None, "it has no zones");
 }
 
 #[test]
