@@ -57,3 +57,24 @@ fn a_change_that_costs_the_tolerance_of_a_zone_says_so_beforehand() {
     let (exit, confirmed) = run(&["replicas", "4", "--yes", "--no-wait", &endpoint]);
     assert!(exit == 0 && confirmed.to_string().contains(warning), "{confirmed}");
 }
+
+#[test]
+fn a_restore_keeps_the_number_of_copies_and_says_if_the_source_had_more() {
+    let folder = Folder::new("layout-restore");
+    let file = folder.path("ring.backup").display().to_string();
+    let source = launch::node_without_history();
+    let at_source = format!("--endpoint={}", source.ip());
+    for args in [&["put", "k", "v"][..], &["replicas", "5", "--yes"], &["backup", &file]] {
+        assert_eq!(run(&[args, &[&at_source]].concat()).0, 0, "{args:?}");
+    }
+    for (copies, has_fewer) in [(4, true), (7, false)] {
+        let target = launch::node_without_history();
+        let at_target = format!("--endpoint={}", target.ip());
+        assert_eq!(run(&["replicas", &copies.to_string(), "--yes", &at_target]).0, 0);
+        let restored = launch::kvnode().args(["restore", &file, &at_target]).output().unwrap();
+        let notes = String::from_utf8(restored.stderr).unwrap();
+        assert!(restored.status.success(), "{notes}");
+        assert_eq!(notes.contains("the source had 5 replicas of each key"), has_fewer, "{notes}");
+        assert_eq!(run(&["replicas", &at_target]).1["replicas"], copies);
+    }
+}

@@ -35,6 +35,9 @@ pub struct Header {
     /// In format 3, the number of transactions whose outcome was recorded in those partitions, and which still held locks in others.
     #[prost(uint64, tag = "8")]
     pub undecided_transactions: u64,
+    /// The ring's number of copies of each key, or 0 if it is unknown. Releases before 0.8 skip it.
+    #[prost(uint32, tag = "9")]
+    pub replicas: u32,
 }
 
 impl Header {

@@ -132,6 +132,14 @@ fn the_golden_file_is_read_and_written() {
 }
 
 #[test]
+fn the_number_of_copies_is_one_more_field_of_the_header() {
+    let with_copies = Header { replicas: 5, ..header() };
+    let expected = [prost::Message::encode_to_vec(&header()), vec![9 << 3, 5]].concat();
+    assert_eq!(prost::Message::encode_to_vec(&with_copies), expected);
+    assert_eq!(check(&write_as(&with_copies, 1, &samples())).unwrap().header, Some(with_copies));
+}
+
+#[test]
 fn the_golden_file_of_format_2_is_read_and_written() {
     let header = Header { collection: Some("etcd".into()), ..header() };
     let entries = [

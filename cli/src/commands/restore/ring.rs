@@ -7,7 +7,7 @@ use crate::backups::file;
 use crate::backups::retry::is_transient;
 use crate::output::Output;
 use client::{Client, v1};
-use errors::Diagnostic;
+use errors::{Diagnostic, count_text};
 use messages::compat::{Capability, Level};
 use serde_json::json;
 use std::sync::Arc;
@@ -84,6 +84,24 @@ impl Job<'_> {
         Ok(())
     }
 
+    /// A restore keeps the ring's number of copies, so it says if the source had more.
+    async fn compare_copies(&self, output: &mut Output) {
+        let source = self.summary.header.as_ref().map(|header| header.replicas).filter(|count| *count > 0);
+        // The user may lack the permission for the status.
+        let own = self.client.status().await.ok().map(|status| status.replication_factor);
+        output.json["source_replicas"] = json!(source);
+        output.json["replicas"] = json!(own);
+        let Some(source) = source else { return };
+        let had = format!("the source had {} of each key", count_text(source, "replica"));
+        output.notes.extend(match own {
+            Some(own) if own < source => {
+                Some(format!("{had}, and this ring has {own}; 'kvnode replicas {source}' changes that"))
+            }
+            Some(_) => None,
+            None => Some(format!("{had}; 'kvnode replicas' shows how many this ring has")),
+        });
+    }
+
     pub(super) async fn complete_ring(&self, begun: Begun) -> Result<Output, Diagnostic> {
         let v1::BeginRestoreResponse { restore, is_loaded, is_awaited } = begun.response;
         if !is_loaded {
@@ -111,6 +129,7 @@ impl Job<'_> {
         };
         let mut output = self.output(&headline).await;
         output.json["first_version"] = json!(first_version);
+        self.compare_copies(&mut output).await;
         match early_users {
             Some(loaded) => self.report_users(loaded, &mut output),
             None => self.restore_users(&mut output).await?,

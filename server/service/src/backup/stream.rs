@@ -101,6 +101,7 @@ impl Api {
                 collection: collection.map(|name| String::from_utf8_lossy(name.as_bytes()).into_owned()),
                 missing_partitions: Header::partition_bits(missing.iter().map(|id| id.0)),
                 undecided_transactions,
+                replicas: status.replication_factor.into(),
             };
             let mut format =
                 backup::format_for(status.durability.feature_level.has(Capability::CollectionAdmin));
