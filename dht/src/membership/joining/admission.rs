@@ -40,9 +40,9 @@ impl Joining {
             let refusal = if still_has_data { JoinRefusal::FormerRing } else { JoinRefusal::NotReady };
             return ctx.send(from, Message::JoinDenied(refusal));
         }
-        // A deployment may still have the factor with which the ring was created.
+        // After a change of the layout, a deployment may have any number that the ring has had, and those are not recorded.
         let own = ctx.layout().copies.get();
-        if replication_factor.is_some_and(|r| r != own && r != ctx.partitions.space().factor()) {
+        if ctx.layout().version == 0 && replication_factor.is_some_and(|r| r != own) {
             return ctx.send(from, Message::JoinDenied(JoinRefusal::ReplicationFactor { ring: own }));
         }
         let known = ctx.members.get(from.id).map(|m| (m.info.node.addr, m.info.position));

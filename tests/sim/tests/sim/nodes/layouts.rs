@@ -320,16 +320,23 @@ fn the_layout_outlasts_a_power_cut_and_reaches_a_node_that_was_down() {
 }
 
 #[test]
-fn a_node_joins_with_the_founding_number_or_the_present_one() {
+fn a_node_joins_with_any_number_that_the_ring_has_had() {
     let mut h = Hosts::ring(1, 3);
     h.write(1, "first");
-    h.change_layout(1, copies(5));
+    h.cluster.require_replication_factor(Some(7));
+    h.start(7, &[1], false);
+    h.advance_ms(2000);
+    assert_eq!(h.cluster.serving().len(), 3, "the ring has never changed its number");
+    h.crash(7);
+    for number in [7, 5] {
+        assert!(h.change_layout(1, copies(number)).is_changed);
+    }
     for (host, required) in [(4, 3), (5, 5), (6, 7)] {
         h.cluster.require_replication_factor(Some(required));
         h.start(host, &[1], false);
     }
     h.advance_ms(5000);
-    assert_eq!((h.cluster.serving().len(), sizes(&h)), (5, [5].into()));
+    assert_eq!((h.cluster.serving().len(), sizes(&h)), (6, [5].into()));
 }
 
 #[test]
