@@ -84,6 +84,7 @@ use ring::{NodeRef, PartitionId, Partitions, RingId, Space, Time};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use store::collection::Txn;
 use store::{Action, CollectionEdit, Key, StoreError};
 
 /// The sans-IO core of one node.
@@ -593,17 +594,16 @@ impl DhtNode {
     }
 
     fn begin_edit(&mut self, id: RequestId, collection: Key, mut edit: CollectionEdit) {
-        let too_new =
-            if let CollectionEdit::Txn(txn) = &mut edit { limits::adapt_txn(&self.ctx, txn) } else { None };
+        let too_new = edit.txn_mut().and_then(|txn| limits::adapt_txn(&self.ctx, txn));
         let invalid = too_new
             .or_else(|| limits::check_edit(&self.ctx.config, &collection, Some(&edit)))
             .or_else(|| limits::check_collection_level(self.ctx.peers.feature_level, &collection));
-        if invalid.is_none() && matches!(&edit, CollectionEdit::Txn(txn) if txn.reads_back_too_much()) {
+        if invalid.is_none() && edit.txn().is_some_and(Txn::reads_back_too_much) {
             return self.ctx.reply(id, Reply::Edited(Box::new(Err(StoreError::TooLarge))));
         }
         let partition = self.ctx.partition(&collection);
         self.rates.count(&collection);
-        if let CollectionEdit::Txn(txn) = &mut edit
+        if let Some(txn) = edit.txn_mut()
             && txn.is_read_only()
             && self.ctx.ring_has(Capability::ReadOnlyTxns)
         {

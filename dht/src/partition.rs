@@ -344,19 +344,7 @@ impl Partition {
         caller: Caller,
         op: PartitionOp,
     ) -> AttemptEffect {
-        let is_closed = self.records.is_restoring()
-            && !matches!(
-                op,
-                PartitionOp::Backup(_)
-                    | PartitionOp::OpenSession(_)
-                    | PartitionOp::OpenNamedSession(_)
-                    | PartitionOp::Execute(_, Action::Restore { .. })
-            )
-            && !matches!(
-                &op,
-                PartitionOp::Query(collection, _) | PartitionOp::Execute(_, Action::Edit { collection, .. })
-                    if collection.is_ring_collection()
-            );
+        let is_closed = self.records.is_restoring() && !is_served_during_restore(&op);
         // A backup's second read must get through to a partition that its hold has filled.
         let is_full =
             self.waiting() >= ctx.config.waiting_per_partition_max && !matches!(op, PartitionOp::Backup(_));
@@ -364,10 +352,9 @@ impl Partition {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
             return AttemptEffect::Nothing;
         }
-        self.collection_operations += u64::from(matches!(
-            op,
-            PartitionOp::Query(..) | PartitionOp::ReadIndex | PartitionOp::Execute(_, Action::Edit { .. })
-        ));
+        let is_edit = matches!(&op, PartitionOp::Execute(_, action) if action.edit().is_some());
+        self.collection_operations +=
+            u64::from(is_edit || matches!(op, PartitionOp::Query(..) | PartitionOp::ReadIndex));
         match op {
             PartitionOp::Read(key) => {
                 let read = KeyRead { key, wants_point: false, value_bytes_max: u64::MAX, started_us: None };
@@ -420,7 +407,8 @@ impl Partition {
 
     /// Whether this action may create a collection whose revision 1 would count as compacted.
     fn may_compact_first_revision(&self, action: &Action) -> bool {
-        let (Action::Edit { collection, .. } | Action::Administer { collection, .. }) = action else {
+        let edited = action.edit().map(|(collection, _)| collection);
+        let Some(collection) = edited.or(action.admin_step().map(|(collection, _)| collection)) else {
             return false;
         };
         let dropped = self.records.collections().revision_if_missing(collection);
@@ -608,6 +596,17 @@ impl Partition {
 /// Whether this result ends the operation. One that met a lock or a closed session is retried.
 fn is_final(answer: &CommandResult) -> bool {
     !matches!(answer, CommandResult::Locked(_) | CommandResult::Closed)
+}
+
+/// Whether a partition that a restore has closed still accepts this operation.
+fn is_served_during_restore(op: &PartitionOp) -> bool {
+    if let PartitionOp::Execute(_, action) = op {
+        action.restores_partition() || action.edits_ring_collection()
+    } else if let PartitionOp::Query(collection, _) = op {
+        collection.is_ring_collection()
+    } else {
+        matches!(op, PartitionOp::Backup(_) | PartitionOp::OpenSession(_) | PartitionOp::OpenNamedSession(_))
+    }
 }
 
 /// Whether the caller learns the result of a first attempt from its own replica, and so needs no reply.

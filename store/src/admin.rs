@@ -42,6 +42,17 @@ pub enum AdminStep {
 }
 
 impl AdminStep {
+    /// Whether it may replace or remove the keys of its collection.
+    pub fn replaces_keys(&self) -> bool {
+        match self {
+            AdminStep::Delete | AdminStep::FinishRestore { .. } => true,
+            AdminStep::SetQuota { .. }
+            | AdminStep::BeginRestore { .. }
+            | AdminStep::Load { .. }
+            | AdminStep::CancelRestore { .. } => false,
+        }
+    }
+
     pub(crate) fn size_bytes(&self) -> usize {
         if let AdminStep::Load { entries, .. } = self {
             entries.iter().map(BackupEntry::size_bytes).sum()

@@ -129,6 +129,32 @@ impl ValueChange {
     }
 }
 
+/// What a write does to its key's TTL. The numbers are milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TtlEffect {
+    /// The key no longer expires.
+    Remove,
+    /// The key gets this TTL, whether or not it has one.
+    Start(u64),
+    /// A TTL that the key has starts again.
+    Restart,
+    /// A TTL that the key has keeps running.
+    Keep,
+    /// A TTL that the key has keeps running. Otherwise the key gets this one.
+    KeepOrStart(u64),
+}
+
+impl TtlEffect {
+    /// Whether a TTL may begin to run with the write.
+    #[inline]
+    pub fn may_start(self) -> bool {
+        match self {
+            TtlEffect::Start(_) | TtlEffect::Restart | TtlEffect::KeepOrStart(_) => true,
+            TtlEffect::Remove | TtlEffect::Keep => false,
+        }
+    }
+}
+
 /// The name of a value type.
 pub type TypeName = &'static str;
 
@@ -251,12 +277,39 @@ impl Change {
         }
     }
 
-    /// The TTL that it starts, whether or not the key has one.
-    pub fn new_ttl_ms(&self) -> Option<u64> {
-        if let Change::PutFor { ttl_ms, .. } | Change::SetTtl { ttl_ms: Some(ttl_ms), .. } = self {
-            Some(*ttl_ms)
-        } else {
-            None
+    /// What it does to the key's TTL, if it writes the key.
+    #[inline]
+    pub fn ttl_effect(&self) -> TtlEffect {
+        match self {
+            Change::PutFor { ttl_ms, .. } | Change::SetTtl { ttl_ms: Some(ttl_ms), .. } => {
+                TtlEffect::Start(*ttl_ms)
+            }
+            Change::AddOnNumberFor { ttl_ms, .. } => TtlEffect::KeepOrStart(*ttl_ms),
+            Change::Patch { .. } => TtlEffect::Restart,
+            Change::KeepingTtl(_) => TtlEffect::Keep,
+            Change::Put { .. }
+            | Change::Delete { .. }
+            | Change::TestAndSet { .. }
+            | Change::AddOnNumber { .. }
+            | Change::AddDelOnList { .. }
+            | Change::SetTtl { ttl_ms: None, .. } => TtlEffect::Remove,
+        }
+    }
+
+    /// Whether it leaves the value as it is, and changes only the TTL.
+    #[inline]
+    pub fn changes_only_ttl(&self) -> bool {
+        match self {
+            Change::SetTtl { .. } => true,
+            Change::Put { .. }
+            | Change::PutFor { .. }
+            | Change::Delete { .. }
+            | Change::TestAndSet { .. }
+            | Change::AddOnNumber { .. }
+            | Change::AddDelOnList { .. }
+            | Change::Patch { .. }
+            | Change::AddOnNumberFor { .. }
+            | Change::KeepingTtl(_) => false,
         }
     }
 

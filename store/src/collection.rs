@@ -145,7 +145,47 @@ impl CollectionEdit {
     /// Its transaction, if it is one.
     #[inline]
     pub fn txn(&self) -> Option<&Txn> {
-        if let CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) = self { Some(txn) } else { None }
+        match self {
+            CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) => Some(txn),
+            CollectionEdit::Grant { .. } | CollectionEdit::Revoke { .. } | CollectionEdit::Compact { .. } => {
+                None
+            }
+        }
+    }
+
+    /// Like [`CollectionEdit::txn`], for changing the transaction.
+    #[inline]
+    pub fn txn_mut(&mut self) -> Option<&mut Txn> {
+        match self {
+            CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) => Some(txn),
+            CollectionEdit::Grant { .. } | CollectionEdit::Revoke { .. } | CollectionEdit::Compact { .. } => {
+                None
+            }
+        }
+    }
+
+    /// The lease that it grants, with its TTL in seconds.
+    #[inline]
+    pub fn granted_lease(&self) -> Option<(LeaseId, u64)> {
+        match self {
+            CollectionEdit::Grant { lease, ttl_s } => Some((*lease, *ttl_s)),
+            CollectionEdit::Txn(_)
+            | CollectionEdit::LiveTxn(_)
+            | CollectionEdit::Revoke { .. }
+            | CollectionEdit::Compact { .. } => None,
+        }
+    }
+
+    /// Whether it discards history.
+    #[inline]
+    pub fn compacts(&self) -> bool {
+        match self {
+            CollectionEdit::Compact { .. } => true,
+            CollectionEdit::Txn(_)
+            | CollectionEdit::LiveTxn(_)
+            | CollectionEdit::Grant { .. }
+            | CollectionEdit::Revoke { .. } => false,
+        }
     }
 
     /// Turns a transaction that may scan a range into a [`CollectionEdit::LiveTxn`].

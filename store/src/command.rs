@@ -6,6 +6,7 @@
 mod locks;
 #[cfg(test)]
 mod tests;
+mod touches;
 
 use crate::admin::AdminStep;
 use crate::change::{Change, ChangeRefusal};
@@ -343,7 +344,7 @@ impl CommandResult {
             CommandResult::Refused { version, value, .. } => value.is_none() && *version > 0,
             CommandResult::Edited(edited) => {
                 matches!(**edited, Ok(EditResult { txn: None, .. }))
-                    && matches!(action, Action::Edit { edit, .. } if edit.txn().is_some())
+                    && action.edit().is_some_and(|(_, edit)| edit.txn().is_some())
             }
             CommandResult::Conflict(keys) => keys.is_empty() && !matches!(action, Action::Conclude(_)),
             CommandResult::Locked(_)
@@ -423,16 +424,11 @@ impl Action {
     pub fn amplification_bytes(&self) -> usize {
         if let Action::Change { change, .. } = self {
             change.amplification_bytes()
-        } else if let Action::Edit { edit, .. } = self {
+        } else if let Some((_, edit)) = self.edit() {
             edit.updates().iter().map(|update| update.change.amplification_bytes()).sum()
         } else {
             0
         }
-    }
-
-    /// Whether it is an edit of the ring's own collection.
-    pub fn edits_ring_collection(&self) -> bool {
-        matches!(self, Action::Edit { collection, .. } if collection.is_ring_collection())
     }
 
     /// Whether a node accepts it even when its memory is full, because it adds no live data. The ring's own collection is bounded,

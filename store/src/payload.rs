@@ -1,6 +1,5 @@
 //! Makes a command the payload of a log entry.
 
-use crate::CollectionEdit;
 use crate::collection::{Op, Txn};
 use crate::command::{Action, Command};
 
@@ -20,8 +19,8 @@ impl paxos::Payload for Command {
 /// The memory of an action's lists. With small keys and values, it is several times the encoded size.
 #[inline]
 fn list_bytes(action: &Action) -> usize {
-    if let Action::Edit { edit: CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn), .. } = action {
-        txn_list_bytes(txn)
+    if let Some((_, edit)) = action.edit() {
+        edit.txn().map_or(0, txn_list_bytes)
     } else if let Action::Commit { keys, .. } | Action::Lock { keys, .. } = action {
         size_of_val(keys.as_slice())
     } else {

@@ -28,7 +28,7 @@ mod work;
 pub use backup::cut::{CutView, PIN_BYTES};
 pub use replaced::Replaced;
 
-use crate::change::{Change, ChangeOutcome};
+use crate::change::{Change, ChangeOutcome, TtlEffect};
 use crate::change_log::ChangeLog;
 use crate::collection::Collection;
 use crate::collections::Collections;
@@ -496,24 +496,26 @@ impl Records {
 
     /// Writes the value that a change has computed, and keeps, restarts or removes the key's TTL.
     fn write_changed(&mut self, version: Index, key: &Key, value: Option<crate::Value>, change: &Change) {
-        if let Change::AddOnNumberFor { ttl_ms, .. } = change {
-            self.write_keeping_ttl(version, key, value);
-            self.expiring.entry(key.clone()).or_insert((version, *ttl_ms));
-            return;
-        } else if matches!(change, Change::KeepingTtl(_)) {
-            return self.write_keeping_ttl(version, key, value);
-        }
-        let ttl_ms = self.ttl_after(key, change);
+        let ttl_ms = match change.ttl_effect() {
+            TtlEffect::Remove => None,
+            TtlEffect::Start(ttl_ms) => Some(ttl_ms),
+            TtlEffect::Restart => self.full_ttl_ms(key),
+            TtlEffect::Keep => return self.write_keeping_ttl(version, key, value),
+            TtlEffect::KeepOrStart(ttl_ms) => {
+                self.write_keeping_ttl(version, key, value);
+                self.expiring.entry(key.clone()).or_insert((version, ttl_ms));
+                return;
+            }
+        };
         self.write(version, key, value);
         if let Some(ttl_ms) = ttl_ms {
             self.expiring.insert(key.clone(), (version, ttl_ms));
         }
     }
 
-    /// The TTL that a key has once this change has written it.
-    fn ttl_after(&self, key: &Key, change: &Change) -> Option<u64> {
-        let restarted = matches!(change, Change::Patch { .. }).then(|| self.expiring.get(key)).flatten();
-        change.new_ttl_ms().or(restarted.map(|(_, ttl_ms)| *ttl_ms))
+    /// The TTL with which a key was written.
+    fn full_ttl_ms(&self, key: &Key) -> Option<u64> {
+        self.expiring.get(key).map(|(_, ttl_ms)| *ttl_ms)
     }
 
     pub(crate) fn write(&mut self, version: Index, key: &Key, value: Option<crate::Value>) {

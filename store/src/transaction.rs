@@ -132,7 +132,10 @@ impl Intent {
 
     /// The TTL that it sets.
     pub fn ttl_ms(&self) -> Option<u64> {
-        if let Intent::PutFor(_, ttl_ms) = self { Some(*ttl_ms) } else { None }
+        match self {
+            Intent::PutFor(_, ttl_ms) => Some(*ttl_ms),
+            Intent::Keep | Intent::Delete | Intent::Put(_) | Intent::PutKeepingTtl(_) => None,
+        }
     }
 
     /// Bytes of its value.

@@ -75,7 +75,7 @@ pub(crate) fn check_edit(
     collection: &Key,
     edit: Option<&CollectionEdit>,
 ) -> Option<Failure> {
-    let txn = if let Some(CollectionEdit::Txn(txn)) = edit { Some(txn) } else { None };
+    let txn = edit.and_then(CollectionEdit::txn);
     let is_valid = txn.is_none_or(Txn::has_disjoint_writes);
     check(config, collection, None)
         .or_else(|| txn.and_then(|t| check_ops(config, t)))

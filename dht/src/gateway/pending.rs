@@ -11,7 +11,7 @@ use messages::message::{PartitionOp, Rejection, WriteProbe};
 use messages::trace::Trace;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use smallvec::SmallVec;
-use store::{Action, SessionSeq};
+use store::SessionSeq;
 
 /// The minimum throughput assumed for large operations.
 const BYTES_PER_MS: usize = 4 << 10;
@@ -114,7 +114,7 @@ impl PendingOperation {
         if self.size > LARGE_BYTES {
             timeout += Duration::from_millis(ring::to_u64(self.size / BYTES_PER_MS));
         }
-        if matches!(self.operation, GatewayOp::Execute(Action::Restore { .. } | Action::Administer { .. })) {
+        if self.operation.action().is_some_and(|a| a.restores_partition() || a.admin_step().is_some()) {
             timeout *= RESTORE_TIMEOUT_FACTOR;
         }
         timeout

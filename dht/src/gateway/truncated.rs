@@ -6,7 +6,8 @@
 use super::{Gateway, OperationResult, SLOT_BITS, SessionKey};
 use crate::context::Context;
 use messages::message::AttemptResult;
-use store::{Action, CollectionEdit, CommandResult};
+use store::CommandResult;
+use store::collection::Txn;
 
 impl Gateway {
     /// Ends an operation with the result of its entry, unless it has to run again.
@@ -15,7 +16,7 @@ impl Gateway {
         let Some(action) = o.operation.action().filter(|action| answer.is_truncated(action)) else {
             return self.complete(ctx, op_id, OperationResult::Answered(AttemptResult::Applied(answer)));
         };
-        let is_read_only = matches!(action, Action::Edit { edit: CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn), .. } if txn.is_read_only());
+        let is_read_only = action.edit().and_then(|(_, edit)| edit.txn()).is_some_and(Txn::is_read_only);
         if is_read_only || matches!(answer, CommandResult::Refused { .. } | CommandResult::Conflict(_)) {
             self.run_again(ctx, op_id);
         } else {

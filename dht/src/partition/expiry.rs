@@ -23,7 +23,7 @@ use store::collection::HistoryLimits;
 use store::expiry::{Expiring, ExpiryTimers, RESTORE_IDLE_MAX, lease_checkpoints};
 use store::garbage::Garbage;
 use store::ttl::LeaseCheckpoint;
-use store::{Action, Change, CollectionEdit, Command, Key, LeaseId, Records};
+use store::{Action, Command, Key, LeaseId, Records};
 
 /// The size of one round of expiries, and of one checkpoint entry. All partitions may propose one at the same time.
 const ROUND_BYTES_MAX: usize = 64 << 10;
@@ -155,25 +155,32 @@ impl Partition {
     /// The plain keys to which a command may give a TTL, with their new versions. The command is not applied yet.
     pub(super) fn ttl_writes(&self, index: Index, command: &Command) -> Vec<(Key, Index)> {
         if !self.expiry.is_started {
-            Vec::new()
-        } else if let Command::FinishTxn { tx, commits: true } = command {
-            let locks =
-                self.records.locks().filter(|(_, lock)| lock.tx == *tx && lock.intent.ttl_ms().is_some());
-            locks.map(|(key, lock)| (key.clone(), lock.version)).collect()
-        } else if let Command::Execute { action, .. } = command
-            && let Action::Conclude(_)
-            | Action::Change {
-                change:
-                    Change::PutFor { .. }
-                    | Change::Patch { .. }
-                    | Change::AddOnNumberFor { .. }
-                    | Change::SetTtl { .. },
-                ..
-            } = action
-        {
-            action.locks().map(|(key, _)| (key.clone(), self.records.version_at(index))).collect()
-        } else {
-            Vec::new()
+            return Vec::new();
+        }
+        match command {
+            Command::FinishTxn { tx, commits: true } => {
+                let locks =
+                    self.records.locks().filter(|(_, lock)| lock.tx == *tx && lock.intent.ttl_ms().is_some());
+                locks.map(|(key, lock)| (key.clone(), lock.version)).collect()
+            }
+            Command::Execute { action, .. } if action.may_start_ttl() => {
+                action.locks().map(|(key, _)| (key.clone(), self.records.version_at(index))).collect()
+            }
+            Command::Execute { .. }
+            | Command::FinishTxn { commits: false, .. }
+            | Command::ExpireLease { .. }
+            | Command::Compact { .. }
+            | Command::OpenSession { .. }
+            | Command::OpenNamedSession { .. }
+            | Command::CloseSession { .. }
+            | Command::ForgetDecision { .. }
+            | Command::ForgetCommits { .. }
+            | Command::OverridePlacement { .. }
+            | Command::CheckpointKeyAges { .. }
+            | Command::CheckpointLeases { .. }
+            | Command::ExpireRestore { .. }
+            | Command::KeepFirstRevision
+            | Command::Expire { .. } => Vec::new(),
         }
     }
 
@@ -192,41 +199,15 @@ impl Partition {
         if !self.expiry.is_started {
             return;
         }
-        let collection = match command {
-            Command::Execute { action: Action::Edit { collection, edit }, .. } => {
-                if let CollectionEdit::Grant { lease, ttl_s } = edit
-                    && self
-                        .records
-                        .collections()
-                        .get(collection)
-                        .lease(*lease)
-                        .is_some_and(|l| l.granted == index)
-                {
-                    let (expiring, ttl) =
-                        (Expiring::Lease(collection.clone(), *lease, index), Duration::from_secs(*ttl_s));
-                    self.expiry.timers(&ctx.config).schedule(ctx.running_time, &self.records, expiring, ttl);
-                }
-                collection
+        match command {
+            Command::Execute { action, .. } => self.track_action(ctx, index, action),
+            Command::Compact { collection, .. } | Command::ExpireLease { collection, .. } => {
+                self.track_history(ctx, index, collection);
             }
-            Command::Execute { action: Action::Restore { .. }, .. } => {
-                // A closed partition has no timers. `start_timers` starts them when it opens.
-                if self.records.is_restoring() {
-                    self.expiry = Expiry::default();
-                }
-                return;
-            }
-            Command::Execute { action: Action::Administer { collection, step }, .. } => {
-                self.track_restore(ctx, index, collection, step);
-                collection
-            }
-            Command::Execute { action: Action::RaiseRevision { collection, .. }, .. }
-            | Command::Compact { collection, .. }
-            | Command::ExpireLease { collection, .. } => collection,
-            Command::Execute { .. }
+            Command::FinishTxn { .. }
             | Command::OpenSession { .. }
             | Command::OpenNamedSession { .. }
             | Command::CloseSession { .. }
-            | Command::FinishTxn { .. }
             | Command::ForgetDecision { .. }
             | Command::ForgetCommits { .. }
             | Command::OverridePlacement { .. }
@@ -234,9 +215,32 @@ impl Partition {
             | Command::CheckpointLeases { .. }
             | Command::ExpireRestore { .. }
             | Command::KeepFirstRevision
-            | Command::Expire { .. } => return,
-        };
-        self.track_history(ctx, index, collection);
+            | Command::Expire { .. } => {}
+        }
+    }
+
+    fn track_action(&mut self, ctx: &Context, index: Index, action: &Action) {
+        if let Some((collection, edit)) = action.edit() {
+            if let Some((lease, ttl_s)) = edit.granted_lease() {
+                self.track_lease(ctx, index, collection, lease, Duration::from_secs(ttl_s));
+            }
+        } else if let Some((collection, step)) = action.admin_step() {
+            self.track_restore(ctx, index, collection, step);
+        } else if action.restores_partition() && self.records.is_restoring() {
+            // A closed partition has no timers. `start_timers` starts them when it opens.
+            self.expiry = Expiry::default();
+        }
+        if let Some(collection) = action.collection() {
+            self.track_history(ctx, index, collection);
+        }
+    }
+
+    /// Starts the timer of a lease, unless the entry at `index` was refused or has repeated an earlier grant.
+    fn track_lease(&mut self, ctx: &Context, index: Index, name: &Key, lease: LeaseId, ttl: Duration) {
+        if self.records.collections().get(name).lease(lease).is_some_and(|l| l.granted == index) {
+            let expiring = Expiring::Lease(name.clone(), lease, index);
+            self.expiry.timers(&ctx.config).schedule(ctx.running_time, &self.records, expiring, ttl);
+        }
     }
 
     /// Restarts the timer of a restore in progress, or starts those of the leases that it has restored.

@@ -54,20 +54,20 @@ impl Partition {
     #[inline]
     pub(crate) fn renew_health_room(&mut self, action: &Action, size_bytes: usize) {
         let undecided_bytes = self.proposed_bytes + size_bytes;
-        if let Action::Edit { collection, edit } = action {
+        if let Some((collection, edit)) = action.edit() {
             if let Some((limit, bytes)) = self.health_limit(collection)
                 && (limit.is_none() || !edit.is_allowed_when_full())
             {
                 *limit = Some(bytes + undecided_bytes);
             }
-        } else if matches!(action, Action::Administer { .. } | Action::Restore { .. }) {
+        } else if action.admin_step().is_some() || action.restores_partition() {
             self.pending.health_limits = HealthLimits::default();
         }
     }
 
     /// Why a write that a full ring would refuse does not get the room either.
     pub(crate) fn check_health_room(&mut self, action: &Action, size_bytes: usize) -> Option<Rejection> {
-        let Action::Edit { collection: name, edit } = action else { return Some(Rejection::Full) };
+        let Some((name, edit)) = action.edit() else { return Some(Rejection::Full) };
         let is_serving = self.log.is_serving();
         let Some((limit, bytes)) = self.health_limit(name) else { return Some(Rejection::Full) };
         if !is_serving {

@@ -9,7 +9,6 @@ use messages::find::IndexDefinition;
 use paxos::Index;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
-use store::admin::AdminStep;
 use store::collection::{KeyRange, VersionRef};
 use store::garbage::Garbage;
 use store::{Action, Command, CommandResult, Key, Records, Value, ValueRef};
@@ -274,7 +273,7 @@ impl Indexes {
     fn drop_replaced(&mut self, records: &Records, command: &Command) {
         let action = if let Command::Execute { action, .. } = command { Some(action) } else { None };
         let is_replaced = |index: &mut FieldIndex| {
-            matches!(action, Some(Action::Restore { .. }))
+            action.is_some_and(Action::restores_partition)
                 || index.definition.collection.as_ref().is_some_and(|name| {
                     index.bytes > 0 && records.collections().revision_if_missing(name).is_some()
                         || action.is_some_and(|action| replaces(action, name))
@@ -311,6 +310,5 @@ impl Indexes {
 }
 
 fn replaces(action: &Action, name: &Key) -> bool {
-    let Action::Administer { collection, step } = action else { return false };
-    collection == name && matches!(step, AdminStep::Delete | AdminStep::FinishRestore { .. })
+    action.admin_step().is_some_and(|(collection, step)| collection == name && step.replaces_keys())
 }

@@ -22,14 +22,14 @@ pub(crate) const SERVICE_REGISTRY: &[u8] = b"kvnode/registry";
 impl Partition {
     /// Why a quota keeps this write from being proposed now.
     pub(crate) fn check_quota(&self, ctx: &Context, seq: &SessionSeq, action: &Action) -> Option<Rejection> {
-        let Action::Edit { collection: name, edit } = action else { return None };
+        let (name, edit) = action.edit()?;
         let collection = self.records.collections().get(name);
         if name.as_bytes() == SERVICE_REGISTRY && ctx.all_have(Capability::RegistryQuotaAtGateway) {
             return None;
         } else if !self.log.is_serving() {
             // A new leader has yet to apply the last writes, and perhaps a new quota.
-            let may_have_quota =
-                collection.quota_bytes().is_some() || self.undecided_actions().any(is_admin_step);
+            let may_have_quota = collection.quota_bytes().is_some()
+                || self.undecided_actions().any(|action| action.admin_step().is_some());
             return (may_have_quota && !edit.is_allowed_when_full()).then_some(Rejection::Busy);
         }
         let quota_bytes = usize::try_from(collection.quota_bytes()?).unwrap_or(usize::MAX);
@@ -53,18 +53,17 @@ impl Partition {
     /// Whether a write deletes a key, and frees what it adds to others, like the release of one of Consul's locks.
     /// Replacing a key's TTL adds nothing either.
     pub(crate) fn is_release(&self, action: &Action) -> bool {
-        if let Action::Change { key, change: store::Change::SetTtl { .. }, .. } = action {
-            return self.records.expiring().contains_key(key);
+        if let Action::Change { key, change, .. } = action {
+            return change.changes_only_ttl() && self.records.expiring().contains_key(key);
         }
-        let Action::Edit { collection, edit } = action else { return false };
+        let Some((collection, edit)) = action.edit() else { return false };
         let Some(txn) = edit.txn() else { return false };
         txn.success.iter().any(|op| matches!(op, Op::Delete { .. }))
             && frees_what_it_adds(&self.records.collections().get(collection), edit)
     }
 
     fn undecided_edit_bytes(&self, name: &Key) -> usize {
-        let is_own =
-            |action: &&Action| matches!(action, Action::Edit { collection, .. } if collection == name);
+        let is_own = |action: &&Action| action.edit().is_some_and(|(collection, _)| collection == name);
         self.undecided_actions()
             .filter(is_own)
             .map(|action| action.size_bytes() + action.amplification_bytes())
@@ -111,8 +110,4 @@ fn frees_what_it_adds(collection: &Collection, edit: &CollectionEdit) -> bool {
         }
     }
     added <= freed && txn.failure.iter().all(|op| matches!(op, Op::Range(_)))
-}
-
-fn is_admin_step(action: &Action) -> bool {
-    matches!(action, Action::Administer { .. })
 }

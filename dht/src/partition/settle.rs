@@ -3,7 +3,7 @@
 use super::Partition;
 use crate::context::Context;
 use store::garbage::Garbage;
-use store::{Action, CollectionEdit, Key};
+use store::{Action, Key};
 
 impl Partition {
     /// Whether [`Partition::settle`] has nothing to do.
@@ -34,15 +34,16 @@ impl Partition {
     /// Whether an action should wait for large deletions, because it would visit their keys in one step, or compact their events
     /// before a watcher has them.
     pub(crate) fn awaits_deletions(&self, ctx: &Context, action: &Action, work_bytes: usize) -> bool {
-        let Action::Edit { collection, edit } = action else { return false };
-        if matches!(edit, CollectionEdit::Compact { .. }) {
+        let Some((collection, edit)) = action.edit() else { return false };
+        if edit.compacts() {
             return self.delays_compaction(collection);
         } else if self.records.is_settled() {
             return false;
         }
         self.scan_awaits_deletions(ctx, collection, work_bytes)
-            || matches!(edit, CollectionEdit::Grant { lease, .. }
-                if self.records.collections().get(collection).is_deleting_keys_of(*lease))
+            || edit.granted_lease().is_some_and(|(lease, _)| {
+                self.records.collections().get(collection).is_deleting_keys_of(lease)
+            })
     }
 
     /// The same for a transaction with this much work.

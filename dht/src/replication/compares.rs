@@ -13,7 +13,7 @@ use messages::compat::Capability;
 use messages::message::PartitionOp;
 use ring::{PartitionId, Time};
 use store::collection::Txn;
-use store::{Action, CollectionEdit, Key};
+use store::{CollectionEdit, Key};
 
 /// An upper bound of an encoded note, without its key.
 const NOTE_BYTES: usize = 32;
@@ -22,16 +22,26 @@ const WAITING_MAX: usize = 16;
 
 /// The collection and the transaction of an attempt that may compare ranges.
 fn txn_of(op: &mut PartitionOp) -> Option<(&Key, &mut Txn)> {
-    if let PartitionOp::Execute(_, Action::Edit { collection, edit: CollectionEdit::LiveTxn(txn) }) = op {
-        return Some((collection, txn));
+    if let PartitionOp::Execute(_, action) = op {
+        let (collection, edit) = action.edit_mut()?;
+        return match edit {
+            CollectionEdit::LiveTxn(txn) => Some((collection, txn)),
+            // At the feature level of notes, a gateway turns every transaction that may scan a range into a `LiveTxn`.
+            CollectionEdit::Txn(_) => None,
+            CollectionEdit::Grant { .. } | CollectionEdit::Revoke { .. } | CollectionEdit::Compact { .. } => {
+                None
+            }
+        };
     }
     if let PartitionOp::Query(collection, Query::Txn(txn)) = op { Some((collection, txn)) } else { None }
 }
 
 /// Whether an attempt has had its first slice.
 fn has_begun(op: &PartitionOp) -> bool {
+    if let PartitionOp::Execute(_, action) = op {
+        return action.edit().and_then(|(_, edit)| edit.txn()).is_some_and(Txn::has_notes);
+    }
     matches!(op, PartitionOp::Query(_, Query::Txn(txn)) if txn.has_notes())
-        || matches!(op, PartitionOp::Execute(_, Action::Edit { edit, .. }) if edit.txn().is_some_and(Txn::has_notes))
 }
 
 /// Whether the comparisons of an attempt take more than one slice, and its entry has room for their notes.

@@ -13,7 +13,7 @@ use core::cmp::Reverse;
 use messages::message::Rejection;
 use ring::PartitionId;
 use ring::members::{LeaderRank, MemberCondition, Vote};
-use store::{Action, CollectionEdit, Command, Key, Records, SessionSeq};
+use store::{Action, Command, Key, Records, SessionSeq};
 
 /// A write of tiny keys takes up to this many times its own size in memory.
 const OVERHEAD_FACTOR: usize = 9;
@@ -266,11 +266,9 @@ fn lacks_disk_space(ctx: &Context, p: &Partition) -> bool {
 /// Whether a write frees more than it takes, because its revision lets the tombstones of the previous one be
 /// compacted. Without this exception, deleting many small keys at once would leave a full node full.
 fn unpins_tombstones(p: &Partition, action: &Action) -> bool {
-    let Action::Edit { collection, edit: CollectionEdit::Txn(_) | CollectionEdit::LiveTxn(_) } = action
-    else {
-        return false;
-    };
-    p.log.last() == p.log.chosen()
+    let Some((collection, edit)) = action.edit() else { return false };
+    edit.txn().is_some()
+        && p.log.last() == p.log.chosen()
         && p.records
             .collections()
             .get(collection)

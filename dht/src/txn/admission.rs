@@ -33,24 +33,37 @@ pub(super) fn check(ctx: &Context, request: &TxRequest) -> Option<Failure> {
     check_level(ctx, request).or((keys > keys_max).then_some(Failure::TooManyKeys { keys, keys_max }))
 }
 
+/// What the ring needs for this change to be a step of a transaction. The first commit protocol cannot write a TTL.
+fn step_capability(change: &Change) -> Option<Capability> {
+    match change {
+        Change::PutFor { .. } | Change::Patch { .. } => Some(Capability::SharedLocks),
+        Change::SetTtl { .. } | Change::KeepingTtl(_) => Some(Capability::TtlChanges),
+        Change::Put { .. }
+        | Change::Delete { .. }
+        | Change::TestAndSet { .. }
+        | Change::AddOnNumber { .. }
+        | Change::AddOnNumberFor { .. }
+        | Change::AddDelOnList { .. } => None,
+    }
+}
+
 fn check_level(ctx: &Context, request: &TxRequest) -> Option<Failure> {
     let trailer = &request.log.trailer;
-    let mut changes = request.steps.iter().filter_map(|step| step.change.as_ref());
-    if !ctx.ring_has(Capability::TtlChanges) {
-        if changes.any(|change| matches!(change, Change::SetTtl { .. } | Change::KeepingTtl(_))) {
-            return Some(Failure::UpgradeNotFinished);
-        } else if trailer.ttls.values().any(|ttl| *ttl == WriteTtl::Keep) {
-            // The node that wrote this log has learnt the level earlier.
-            return Some(Failure::Busy);
-        }
+    let needed = || request.steps.iter().filter_map(|step| step_capability(step.change.as_ref()?));
+    // A lack of shared locks is judged below, because this node may be about to learn their level.
+    if needed().any(|capability| capability != Capability::SharedLocks && !ctx.ring_has(capability)) {
+        return Some(Failure::UpgradeNotFinished);
     }
-    let sets_ttl = |change: &Change| matches!(change, Change::PutFor { .. } | Change::Patch { .. });
+    if !ctx.ring_has(Capability::TtlChanges) && trailer.ttls.values().any(|ttl| *ttl == WriteTtl::Keep) {
+        // The node that wrote this log has learnt the level earlier.
+        return Some(Failure::Busy);
+    }
     if ctx.ring_has(Capability::SharedLocks) || trailer.ring.is_some_and(|ring| Some(ring) != ctx.ring) {
         None
     } else if !trailer.read_points.is_empty() || !trailer.ttls.is_empty() {
         // This node is about to learn the level. Until then it would record an id whose expiry leaves no trace.
         Some(Failure::Busy)
-    } else if request.steps.iter().filter_map(|step| step.change.as_ref()).any(sets_ttl) {
+    } else if needed().any(|capability| capability == Capability::SharedLocks) {
         Some(Failure::UpgradeNotFinished)
     } else {
         // A node of an earlier release would answer the repetition of such a commit with "not applied".

@@ -366,7 +366,7 @@ impl Caller {
         edit: &CollectionEdit,
     ) -> Result<Vec<LeaseId>, Diagnostic> {
         let mut leases = Vec::new();
-        let is_read_only = matches!(edit, CollectionEdit::Txn(txn) if txn.is_read_only());
+        let is_read_only = edit.txn().is_some_and(Txn::is_read_only);
         let needed = |scope| match is_read_only {
             true => Permission::ReadIn(collection, scope),
             false => Permission::WriteIn(collection, scope),

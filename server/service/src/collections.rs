@@ -81,7 +81,7 @@ pub fn edit_result(reply: Reply) -> Result<EditResult, CollectionError> {
 
 /// The edit's transaction, if it only reads.
 pub fn read_only_txn(edit: &CollectionEdit) -> Option<&Txn> {
-    if let CollectionEdit::Txn(txn) = edit { txn.is_read_only().then_some(txn) } else { None }
+    edit.txn().filter(|txn| txn.is_read_only())
 }
 
 /// Extracts the result of a query from the core's reply.

@@ -8,7 +8,7 @@
 mod tests;
 
 use super::Records;
-use crate::change::{Change, ChangeOutcome};
+use crate::change::{Change, ChangeOutcome, TtlEffect};
 use crate::command::{Action, CommandResult};
 use crate::key::Key;
 use crate::record::{Index, Record, RecordRef};
@@ -135,9 +135,7 @@ impl Records {
             let intent = match (&k.access, &read) {
                 (Access::Read | Access::Reserve, _) | (Access::Update(_), None) => Some(Intent::Keep),
                 (Access::Write(intent), _) => Some(intent.clone()),
-                (Access::Rewrite(value), _) => {
-                    Some(Intent::put(value.clone(), self.expiring.get(&k.key).map(|(_, ttl_ms)| *ttl_ms)))
-                }
+                (Access::Rewrite(value), _) => Some(Intent::put(value.clone(), self.full_ttl_ms(&k.key))),
                 (Access::Update(change), Some(read)) => {
                     self.update(&k.key, read, change, accesses.value_bytes_max)
                 }
@@ -158,10 +156,13 @@ impl Records {
     /// The write intent of a change, or `None` if it fails the transaction.
     fn update(&self, key: &Key, record: &Record, change: &Change, value_bytes_max: u64) -> Option<Intent> {
         match change.apply(record, usize::try_from(value_bytes_max).unwrap_or(usize::MAX)) {
-            ChangeOutcome::Write(Some(value)) if matches!(change, Change::KeepingTtl(_)) => {
-                Some(Intent::PutKeepingTtl(value))
-            }
-            ChangeOutcome::Write(Some(value)) => Some(Intent::put(value, self.ttl_after(key, change))),
+            ChangeOutcome::Write(Some(value)) => Some(match change.ttl_effect() {
+                // No client can make `Change::AddOnNumberFor` a step of a transaction, and its effect here is frozen.
+                TtlEffect::Remove | TtlEffect::KeepOrStart(_) => Intent::Put(value),
+                TtlEffect::Start(ttl_ms) => Intent::PutFor(value, ttl_ms),
+                TtlEffect::Restart => Intent::put(value, self.full_ttl_ms(key)),
+                TtlEffect::Keep => Intent::PutKeepingTtl(value),
+            }),
             ChangeOutcome::Write(None) => Some(Intent::Delete),
             ChangeOutcome::Unchanged => Some(Intent::Keep),
             ChangeOutcome::Refused(_) => change.is_optional().then_some(Intent::Keep),

@@ -97,7 +97,7 @@ impl Records {
 
     /// The bytes of the values that an action updates in a collection. Each stays in the history, beside its new version.
     pub fn updated_bytes(&self, action: &Action) -> usize {
-        let Action::Edit { collection, edit } = action else { return 0 };
+        let Some((collection, edit)) = action.edit() else { return 0 };
         let stored =
             |key| self.collections.get(collection).value(key).map_or(0, |value| value.as_bytes().len());
         edit.updates().iter().map(|update| stored(&update.key)).sum()

@@ -2,6 +2,7 @@
 
 use super::{Failure, Reply, TxRequest};
 use crate::tx::{Step, TxLog, WriteTtl};
+use store::change::TtlEffect;
 use store::{Change, ChangeOutcome, Key, ObservedState, Record, Value};
 
 /// Bounds the bytes of lists and documents that one call may edit, counted once per edit, because edits block the event loop.
@@ -103,11 +104,12 @@ impl TxLog {
 
 /// What a commit does to a key's TTL after this write, given what it would have done before. `None` removes the TTL.
 fn ttl_after(change: &Change, before: Option<WriteTtl>) -> Option<WriteTtl> {
-    match before {
-        _ if matches!(change, Change::KeepingTtl(_)) => before,
-        _ if !matches!(change, Change::Patch { .. }) => change.new_ttl_ms().map(WriteTtl::Set),
-        Some(WriteTtl::Keep) => Some(WriteTtl::Restart),
-        Some(WriteTtl::Restart | WriteTtl::Set(_)) | None => before,
+    match change.ttl_effect() {
+        // No client can make `Change::AddOnNumberFor` a step of a transaction.
+        TtlEffect::Remove | TtlEffect::KeepOrStart(_) => None,
+        TtlEffect::Start(ttl_ms) => Some(WriteTtl::Set(ttl_ms)),
+        TtlEffect::Restart if before == Some(WriteTtl::Keep) => Some(WriteTtl::Restart),
+        TtlEffect::Restart | TtlEffect::Keep => before,
     }
 }
 

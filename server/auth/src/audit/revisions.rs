@@ -8,7 +8,7 @@ use store::{CollectionEdit, EditResult};
 
 /// Starts both branches of an edit with that read, if the edit has updates. Returns whether it did.
 pub fn add_revision_read(edit: &mut CollectionEdit) -> bool {
-    let CollectionEdit::Txn(txn) = edit else { return false };
+    let Some(txn) = edit.txn_mut() else { return false };
     let Some(key) = txn.updates().first().map(|update| update.key.clone()) else { return false };
     let read = Op::Range(RangeQuery { projection: Projection::Count, ..RangeQuery::of(KeyRange::one(key)) });
     txn.success.insert(0, read.clone());

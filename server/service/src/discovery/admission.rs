@@ -52,8 +52,7 @@ async fn admit_edit(
     edit: &CollectionEdit,
 ) -> Result<(), CollectionError> {
     let registry = catalog.sync_registry().await.map_err(|error| refused(error.diagnostic().clone()))?;
-    let added_bytes =
-        if let CollectionEdit::Txn(txn) = edit { Some(growth_bytes(&registry, txn)) } else { None };
+    let added_bytes = edit.txn().map(|txn| growth_bytes(&registry, txn));
     if added_bytes == Some(0) {
         return Ok(());
     }

@@ -1,0 +1,137 @@
+//! What an action touches, besides its locks.
+//!
+//! Quotas, history limits, work bounds and TTL timers apply only to the actions that they recognise. They ask these accessors, whose
+//! matches name every variant, so that a new action does not compile until it is classified.
+
+use super::Action;
+use crate::admin::AdminStep;
+use crate::collection::CollectionEdit;
+use crate::key::Key;
+
+impl Action {
+    /// The collection that it may change in any way.
+    #[inline]
+    pub fn collection(&self) -> Option<&Key> {
+        match self {
+            Action::Edit { collection, .. }
+            | Action::RaiseRevision { collection, .. }
+            | Action::Administer { collection, .. } => Some(collection),
+            Action::Change { .. }
+            | Action::Commit { .. }
+            | Action::Lock { .. }
+            | Action::Decide { .. }
+            | Action::Abort { .. }
+            | Action::Resolve { .. }
+            | Action::Restore { .. }
+            | Action::Prepare { .. }
+            | Action::Conclude(_)
+            | Action::Fence { .. } => None,
+        }
+    }
+
+    /// The collection and the edit, if it is a client's write to a collection. Only such a write is subject to the collection's quota.
+    #[inline]
+    pub fn edit(&self) -> Option<(&Key, &CollectionEdit)> {
+        match self {
+            Action::Edit { collection, edit } => Some((collection, edit)),
+            Action::Change { .. }
+            | Action::Commit { .. }
+            | Action::Lock { .. }
+            | Action::Decide { .. }
+            | Action::Abort { .. }
+            | Action::Resolve { .. }
+            | Action::Restore { .. }
+            | Action::RaiseRevision { .. }
+            | Action::Administer { .. }
+            | Action::Prepare { .. }
+            | Action::Conclude(_)
+            | Action::Fence { .. } => None,
+        }
+    }
+
+    /// Like [`Action::edit`], for a leader that completes the edit before it proposes it.
+    #[inline]
+    pub fn edit_mut(&mut self) -> Option<(&Key, &mut CollectionEdit)> {
+        match self {
+            Action::Edit { collection, edit } => Some((collection, edit)),
+            Action::Change { .. }
+            | Action::Commit { .. }
+            | Action::Lock { .. }
+            | Action::Decide { .. }
+            | Action::Abort { .. }
+            | Action::Resolve { .. }
+            | Action::Restore { .. }
+            | Action::RaiseRevision { .. }
+            | Action::Administer { .. }
+            | Action::Prepare { .. }
+            | Action::Conclude(_)
+            | Action::Fence { .. } => None,
+        }
+    }
+
+    /// The collection and the step, if it may replace a whole collection or its quota.
+    #[inline]
+    pub fn admin_step(&self) -> Option<(&Key, &AdminStep)> {
+        match self {
+            Action::Administer { collection, step } => Some((collection, step)),
+            Action::Change { .. }
+            | Action::Edit { .. }
+            | Action::Commit { .. }
+            | Action::Lock { .. }
+            | Action::Decide { .. }
+            | Action::Abort { .. }
+            | Action::Resolve { .. }
+            | Action::Restore { .. }
+            | Action::RaiseRevision { .. }
+            | Action::Prepare { .. }
+            | Action::Conclude(_)
+            | Action::Fence { .. } => None,
+        }
+    }
+
+    /// Whether it is a step of a restore of the whole partition, which replaces the plain keys and the collections.
+    #[inline]
+    pub fn restores_partition(&self) -> bool {
+        match self {
+            Action::Restore { .. } => true,
+            Action::Change { .. }
+            | Action::Edit { .. }
+            | Action::Commit { .. }
+            | Action::Lock { .. }
+            | Action::Decide { .. }
+            | Action::Abort { .. }
+            | Action::Resolve { .. }
+            | Action::RaiseRevision { .. }
+            | Action::Administer { .. }
+            | Action::Prepare { .. }
+            | Action::Conclude(_)
+            | Action::Fence { .. } => false,
+        }
+    }
+
+    /// Whether applying it may start the TTL of a key in [`Action::locks`], for which the leader then needs a timer.
+    #[inline]
+    pub fn may_start_ttl(&self) -> bool {
+        match self {
+            Action::Change { change, .. } => change.ttl_effect().may_start(),
+            Action::Conclude(_) => true,
+            // Its writes are installed later, by `Command::FinishTxn`.
+            Action::Prepare { .. } => false,
+            // Gateways send these only below feature level 4, where transactions cannot set a TTL.
+            Action::Commit { .. } | Action::Lock { .. } | Action::Decide { .. } => false,
+            // The leader starts all timers when the restore opens the partition.
+            Action::Restore { .. } => false,
+            Action::Edit { .. }
+            | Action::Abort { .. }
+            | Action::Resolve { .. }
+            | Action::RaiseRevision { .. }
+            | Action::Administer { .. }
+            | Action::Fence { .. } => false,
+        }
+    }
+
+    /// Whether it is an edit of the ring's own collection.
+    pub fn edits_ring_collection(&self) -> bool {
+        self.edit().is_some_and(|(collection, _)| collection.is_ring_collection())
+    }
+}
