@@ -105,7 +105,7 @@ pub(super) enum Command {
     #[command(hide = true)]
     Guard(child::Guard),
     /// Run several operations as one atomic transaction
-    Txn(txn::Txn),
+    Txn(txn::TxnCommand),
     /// Show node and ring status; exit 8 if something needs attention
     Status(status::Status),
     /// List the members of the ring

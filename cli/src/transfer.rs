@@ -72,7 +72,7 @@ impl<R: Read> RecordReader<R> {
 
 /// How an export writes records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Layout {
+pub(crate) enum RecordLayout {
     Jsonl,
     /// CSV for programs, in which only formulas are guarded.
     Csv,
@@ -80,17 +80,19 @@ pub(crate) enum Layout {
     Spreadsheet,
 }
 
-impl Layout {
+impl RecordLayout {
     /// What a file starts with.
     pub(crate) fn header(self) -> &'static str {
-        if self == Layout::Jsonl { "" } else { csv::HEADER }
+        if self == RecordLayout::Jsonl { "" } else { csv::HEADER }
     }
 
     /// A record with its line end.
     pub(crate) fn format(self, record: &Record) -> String {
         match self {
-            Layout::Jsonl => json::format(record),
-            Layout::Csv | Layout::Spreadsheet => csv::format(record, self == Layout::Spreadsheet),
+            RecordLayout::Jsonl => json::format(record),
+            RecordLayout::Csv | RecordLayout::Spreadsheet => {
+                csv::format(record, self == RecordLayout::Spreadsheet)
+            }
         }
     }
 }
@@ -116,7 +118,7 @@ pub fn round_trip(bytes: &[u8], visit: &mut dyn FnMut(&[u8], &Value)) {
         // Neither format has flags.
         let record = Record { flags: None, ..record };
         visit(&record.key, &record.value);
-        for layout in [Layout::Jsonl, Layout::Csv, Layout::Spreadsheet] {
+        for layout in [RecordLayout::Jsonl, RecordLayout::Csv, RecordLayout::Spreadsheet] {
             let written = format!("{}{}", layout.header(), layout.format(&record));
             let again = RecordReader::new(io::Cursor::new(&written), None).and_then(|mut r| r.read());
             assert_eq!(again.ok().flatten().map(|(_, r)| r).as_ref(), Some(&record), "{written}");

@@ -13,7 +13,7 @@ pub(crate) mod peers;
 mod placement;
 pub(crate) mod restore_wait;
 pub(crate) mod timing;
-mod txn_clock;
+mod tx_clock;
 
 use crate::config::Config;
 use boots::Boots;
@@ -39,7 +39,7 @@ use ring::{NodeId, NodeRef, PartitionId, Partitions, RingId, Time};
 use std::collections::VecDeque;
 use store::garbage::Garbage;
 use store::{CommandResult, Key, SessionSeq};
-use txn_clock::TxnClock;
+use tx_clock::TxClock;
 
 /// A log entry that this node's gateway has asked for.
 #[derive(Clone, Copy, Debug)]
@@ -58,7 +58,7 @@ pub(crate) struct Context {
     pub(crate) now: Time,
     /// The time during which this node was running, without stalls and clock jumps. Expiry is based on it.
     pub(crate) running_time: Time,
-    pub(crate) txn_clock: TxnClock,
+    pub(crate) tx_clock: TxClock,
     pub(crate) phase: Phase,
     pub(crate) partitions: Partitions,
     pub(crate) ring: Option<RingId>,
@@ -111,7 +111,7 @@ impl Context {
             config,
             now,
             running_time: Time(0),
-            txn_clock: TxnClock::default(),
+            tx_clock: TxClock::default(),
             phase: Phase::Idle,
             partitions,
             ring: None,

@@ -14,7 +14,7 @@ use crate::replication::Replicas;
 use coordinator::CutCoordinator;
 use core::time::Duration;
 use messages::api::{Reply, RequestId};
-use messages::cut::{CutMessage, SnapshotId, SnapshotRequest};
+use messages::cut::{ClientSnapshotId, ClientSnapshotRequest, CutMessage};
 use messages::message::Message;
 use opening::Openings;
 use participant::CutParticipant;
@@ -44,10 +44,10 @@ pub(crate) struct Cuts {
 }
 
 impl Cuts {
-    pub(crate) fn on_request(&mut self, ctx: &mut Context, id: RequestId, request: SnapshotRequest) {
+    pub(crate) fn on_request(&mut self, ctx: &mut Context, id: RequestId, request: ClientSnapshotRequest) {
         match request {
-            SnapshotRequest::Open(terms) => self.openings.begin(ctx, id, terms),
-            SnapshotRequest::Release(snapshot) => {
+            ClientSnapshotRequest::Open(terms) => self.openings.begin(ctx, id, terms),
+            ClientSnapshotRequest::Release(snapshot) => {
                 ring_members(ctx).into_iter().for_each(|node| send(ctx, node, CutMessage::Release(snapshot)));
                 ctx.reply(id, Reply::Ok);
             }
@@ -85,7 +85,7 @@ impl Cuts {
     }
 
     /// Whether this node's pins may be read for this snapshot.
-    pub(crate) fn is_open(&self, ctx: &Context, snapshot: SnapshotId) -> bool {
+    pub(crate) fn is_open(&self, ctx: &Context, snapshot: ClientSnapshotId) -> bool {
         self.participant.is_open(ctx, snapshot)
     }
 

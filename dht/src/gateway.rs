@@ -201,21 +201,21 @@ impl Gateway {
         };
         let needs_seq = o.seq.is_none();
         let mut op = match &o.operation {
-            GatewayOp::TxnRead { key, value_bytes_max, turn: Some(turn), .. } => {
+            GatewayOp::TxRead { key, value_bytes_max, turn: Some(turn), .. } => {
                 let value_bytes_max = ring::to_u64(*value_bytes_max);
                 PartitionOp::Reserve(ReservingRead { key: key.clone(), value_bytes_max, turn: *turn })
             }
-            GatewayOp::TxnRead { key, value_bytes_max, .. } if ctx.ring_has(Capability::SharedLocks) => {
-                PartitionOp::TxnReadUpTo(key.clone(), ring::to_u64(*value_bytes_max))
+            GatewayOp::TxRead { key, value_bytes_max, .. } if ctx.ring_has(Capability::SharedLocks) => {
+                PartitionOp::TxReadUpTo(key.clone(), ring::to_u64(*value_bytes_max))
             }
-            GatewayOp::Read(key) | GatewayOp::TxnRead { key, .. } => PartitionOp::Read(key.clone()),
-            GatewayOp::TxnStatus(tx) => PartitionOp::TxnStatus(*tx),
+            GatewayOp::Read(key) | GatewayOp::TxRead { key, .. } => PartitionOp::Read(key.clone()),
+            GatewayOp::TxStatus(tx) => PartitionOp::TxStatus(*tx),
             GatewayOp::CommitStatus(id) => PartitionOp::CommitStatus(*id),
             GatewayOp::Query(collection, query) => PartitionOp::Query(collection.clone(), query.clone()),
             GatewayOp::Keys(query) => PartitionOp::Keys(query.clone()),
             GatewayOp::Find(query) => PartitionOp::Find(query.clone()),
             GatewayOp::FollowerRead(..) => PartitionOp::ReadIndex,
-            GatewayOp::FinishTxn(tx, commits) => PartitionOp::FinishTxn(*tx, *commits),
+            GatewayOp::FinishTx(tx, commits) => PartitionOp::FinishTx(*tx, *commits),
             GatewayOp::Backup(_, op) => PartitionOp::Backup(op.clone()),
             GatewayOp::OpenSession(opening) => {
                 let opening = *opening;
@@ -254,10 +254,10 @@ impl Gateway {
             o.awaits_opening = true;
             return self.send_attempt(ctx, op_id);
         }
-        if let PartitionOp::TxnReadUpTo(key, _) = &op
-            && !ctx.peer_has(target.id, Capability::TxnQueries)
+        if let PartitionOp::TxReadUpTo(key, _) = &op
+            && !ctx.peer_has(target.id, Capability::TxQueries)
         {
-            op = PartitionOp::TxnRead(key.clone());
+            op = PartitionOp::TxRead(key.clone());
         }
         if !o.replace_with_probe(ctx, target.id, &mut op) && ctx.is_link_overloaded(target.id, o.size) {
             o.is_overloaded = true;
@@ -271,7 +271,7 @@ impl Gateway {
         let promise_count = ctx.process.promise_count(target.id);
         let waits_for_locks = !matches!(
             o.operation,
-            GatewayOp::TryExecute(_) | GatewayOp::Read(_) | GatewayOp::TxnRead { waits_for_locks: false, .. }
+            GatewayOp::TryExecute(_) | GatewayOp::Read(_) | GatewayOp::TxRead { waits_for_locks: false, .. }
         );
         // Behind the timeout of a long poll, no ordinary one would fit the order.
         let is_ordinary = wake_at <= ctx.now + ctx.config.attempt_timeout;
@@ -420,9 +420,9 @@ impl Gateway {
                 self.on_applied(ctx, op_id, answer);
             }
             AttemptResult::Read { .. }
-            | AttemptResult::TxnRead { .. }
+            | AttemptResult::TxRead { .. }
             | AttemptResult::ValueOmitted { .. }
-            | AttemptResult::TxnStatus(_)
+            | AttemptResult::TxStatus(_)
             | AttemptResult::Queried(_)
             | AttemptResult::Keys(_)
             | AttemptResult::Found(_)

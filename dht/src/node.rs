@@ -59,14 +59,14 @@ use crate::stale::freshness::FreshnessChecks;
 use crate::stale::{Components, StaleReads};
 use crate::sweep::Sweeps;
 use crate::txn::Transactions;
-use crate::txn::recovery::TxnRecovery;
+use crate::txn::recovery::TxRecovery;
 use crate::verify::Verifier;
 use core::time::Duration;
 use messages::api::backup::{BackupError, BackupRequest};
 use messages::api::{AddressReport, Effect, Failure, Phase, Reply, Request, RequestId, TxRequest};
 use messages::collections::Query;
 use messages::compat::{Capability, Level, Protocol};
-use messages::cut::SnapshotRequest;
+use messages::cut::ClientSnapshotRequest;
 use messages::find::FindQuery;
 use messages::key_watch::KeyWatch;
 use messages::keys::KeyQuery;
@@ -108,7 +108,7 @@ pub struct DhtNode {
     death_proofs: DeathProofs,
     pub(crate) routing: Routing,
     pub(crate) tx: Transactions,
-    pub(crate) tx_recovery: TxnRecovery,
+    pub(crate) tx_recovery: TxRecovery,
     inspections: Inspections,
     listings: Listings,
     rates: CollectionRates,
@@ -187,7 +187,7 @@ impl DhtNode {
             death_proofs: DeathProofs::default(),
             routing: Routing::default(),
             tx: Transactions::default(),
-            tx_recovery: TxnRecovery::default(),
+            tx_recovery: TxRecovery::default(),
             inspections: Inspections::default(),
             listings: Listings::default(),
             rates: CollectionRates::default(),
@@ -378,7 +378,7 @@ impl DhtNode {
             Request::Keys(query) => self.begin_key_query(id, query),
             Request::Find(query) => self.begin_find(id, query),
             Request::Sweep(query) => self.begin_sweep(id, *query),
-            Request::Snapshot(request) => self.begin_snapshot_step(id, request),
+            Request::ClientSnapshot(request) => self.begin_snapshot_step(id, request),
             Request::SetIndexes(definitions) => {
                 self.finds.set_definitions(ctx, &mut self.replicas, definitions);
                 ctx.reply(id, Reply::Ok);
@@ -666,9 +666,9 @@ impl DhtNode {
         }
     }
 
-    fn begin_snapshot_step(&mut self, id: RequestId, request: SnapshotRequest) {
+    fn begin_snapshot_step(&mut self, id: RequestId, request: ClientSnapshotRequest) {
         let is_too_new =
-            matches!(request, SnapshotRequest::Open { .. }) && !self.ctx.all_have(Capability::Sweeps);
+            matches!(request, ClientSnapshotRequest::Open { .. }) && !self.ctx.all_have(Capability::Sweeps);
         match self.not_ready().or(is_too_new.then_some(Failure::UpgradeNotFinished)) {
             None => self.cuts.on_request(&mut self.ctx, id, request),
             Some(failure) => self.ctx.reply(id, Reply::Failed(failure)),

@@ -63,7 +63,7 @@ use watches::{LargeWatch, ParkedWatch};
 
 /// The sender of an attempt, to whom the reply goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Caller {
+pub(crate) struct AttemptCaller {
     pub(crate) node: NodeRef,
     pub(crate) operation: u64,
     pub(crate) attempt: u32,
@@ -75,10 +75,10 @@ pub(crate) struct Caller {
     pub(crate) is_traced: bool,
 }
 
-impl Caller {
+impl AttemptCaller {
     /// The caller of a request that the leader makes for itself. No operation has its id, so a reply is dropped.
-    fn internal(me: NodeRef) -> Caller {
-        Caller {
+    fn internal(me: NodeRef) -> AttemptCaller {
+        AttemptCaller {
             node: me,
             operation: 0,
             attempt: 0,
@@ -93,7 +93,7 @@ impl Caller {
         let is_read = matches!(
             outcome,
             AttemptResult::Read { .. }
-                | AttemptResult::TxnRead { .. }
+                | AttemptResult::TxRead { .. }
                 | AttemptResult::Queried(_)
                 | AttemptResult::Keys(_)
                 | AttemptResult::Found(_)
@@ -113,14 +113,6 @@ impl Caller {
     }
 }
 
-/// The recovery epoch is stored in the upper bits of a log index, see `admin::forced_recovery`.
-pub(crate) const RECOVERY_EPOCH_SHIFT: u32 = 52;
-
-/// The recovery epoch of a log index: how many forced recoveries preceded it.
-pub(crate) fn recovery_epoch(index: Index) -> u64 {
-    index >> RECOVERY_EPOCH_SHIFT
-}
-
 /// The limit on a change log during a replay, in which nothing else trims it.
 const REPLAYED_CHANGES_BYTES_MAX: usize = 4 << 10;
 
@@ -129,7 +121,7 @@ const REPLAYED_CHANGES_BYTES_MAX: usize = 4 << 10;
 enum ProposalKey {
     Seq(Index, u64),
     OpenSession(NodeId, u64),
-    FinishTxn(TxId),
+    FinishTx(TxId),
 }
 
 impl ProposalKey {
@@ -140,7 +132,7 @@ impl ProposalKey {
             Command::OpenNamedSession { gateway, name } => {
                 Some(ProposalKey::OpenSession(*gateway, name.nonce))
             }
-            Command::FinishTxn { tx, .. } => Some(ProposalKey::FinishTxn(*tx)),
+            Command::FinishTx { tx, .. } => Some(ProposalKey::FinishTx(*tx)),
             Command::CloseSession { .. }
             | Command::ForgetDecision { .. }
             | Command::ForgetCommits { .. }
@@ -168,7 +160,7 @@ struct PendingRequests {
     reservations: Reservations,
     watches: Vec<ParkedWatch>,
     large_watches: VecDeque<LargeWatch>,
-    finds: VecDeque<(Caller, RunningFind)>,
+    finds: VecDeque<(AttemptCaller, RunningFind)>,
     holds: Holds,
     health_limits: HealthLimits,
 }
@@ -341,7 +333,7 @@ impl Partition {
     pub(crate) fn handle_attempt(
         &mut self,
         ctx: &mut Context,
-        caller: Caller,
+        caller: AttemptCaller,
         op: PartitionOp,
     ) -> AttemptEffect {
         let is_closed = self.records.is_restoring() && !is_served_during_restore(&op);
@@ -360,11 +352,11 @@ impl Partition {
                 let read = KeyRead { key, wants_point: false, value_bytes_max: u64::MAX, started_us: None };
                 self.handle_read(ctx, caller, ReadTarget::Key(read))
             }
-            PartitionOp::TxnRead(key) => {
+            PartitionOp::TxRead(key) => {
                 let read = KeyRead { key, wants_point: true, value_bytes_max: u64::MAX, started_us: None };
                 self.handle_read(ctx, caller, ReadTarget::Key(read))
             }
-            PartitionOp::TxnReadUpTo(key, value_bytes_max) => self.handle_read(
+            PartitionOp::TxReadUpTo(key, value_bytes_max) => self.handle_read(
                 ctx,
                 caller,
                 ReadTarget::Key(KeyRead { key, wants_point: true, value_bytes_max, started_us: None }),
@@ -373,7 +365,7 @@ impl Partition {
             PartitionOp::CommitStatus(id) => self.handle_read(ctx, caller, ReadTarget::CommitStatus(id)),
             PartitionOp::Keys(query) => self.handle_read(ctx, caller, ReadTarget::Keys(query)),
             PartitionOp::Find(query) => self.handle_read(ctx, caller, ReadTarget::Find(query)),
-            PartitionOp::TxnStatus(tx) => self.handle_read(ctx, caller, ReadTarget::TxnStatus(tx)),
+            PartitionOp::TxStatus(tx) => self.handle_read(ctx, caller, ReadTarget::TxStatus(tx)),
             PartitionOp::ReadIndex => self.handle_read(ctx, caller, ReadTarget::ReadIndex),
             PartitionOp::Query(collection, query) => self.handle_query(ctx, caller, collection, query),
             PartitionOp::Backup(op) => match *op {
@@ -395,7 +387,7 @@ impl Partition {
             PartitionOp::OpenNamedSession(name) => {
                 self.propose(ctx, caller, Command::OpenNamedSession { gateway: caller.node.id, name })
             }
-            PartitionOp::FinishTxn(tx, commits) => self.finish_txn(ctx, caller, tx, commits),
+            PartitionOp::FinishTx(tx, commits) => self.finish_tx(ctx, caller, tx, commits),
             PartitionOp::Execute(seq, action) => {
                 if ctx.ring_has(Capability::FirstRevisionKept) && self.may_compact_first_revision(&action) {
                     self.propose_internal(Command::KeepFirstRevision);
@@ -415,7 +407,7 @@ impl Partition {
         dropped == Some(1) || dropped == Some(0) && self.proposed_bytes > 0
     }
 
-    fn propose(&mut self, ctx: &mut Context, caller: Caller, command: Command) -> AttemptEffect {
+    fn propose(&mut self, ctx: &mut Context, caller: AttemptCaller, command: Command) -> AttemptEffect {
         if self.pending.holds.is_active() {
             self.pending.holds.waiting.push((Some(caller), command));
             return AttemptEffect::Nothing;
@@ -504,9 +496,9 @@ impl Partition {
             let answer = self.indexes.apply(&mut self.records, index, command, &mut index_steps);
             // Otherwise the first transactions that this node coordinates could count as older than all that are under way.
             if let CommandResult::Evaluated(evaluated) = &answer {
-                ctx.txn_clock.observe(ctx.now, evaluated.clock_us);
+                ctx.tx_clock.observe(ctx.now, evaluated.clock_us);
             }
-            if let Command::FinishTxn { tx, .. } = command {
+            if let Command::FinishTx { tx, .. } = command {
                 self.unblock_reads(ctx, *tx);
                 have_locks_changed = true;
             } else if let Command::Execute { action, .. } = command {
@@ -612,7 +604,7 @@ fn is_served_during_restore(op: &PartitionOp) -> bool {
 /// Whether the caller learns the result of a first attempt from its own replica, and so needs no reply.
 fn learns_result_locally(
     log: &Replica<Command>,
-    caller: Caller,
+    caller: AttemptCaller,
     index: Index,
     command: &Command,
     answer: &CommandResult,

@@ -29,7 +29,7 @@ mod smaller_members;
 
 use crate::context::Context;
 use crate::context::journal::Stream;
-use crate::partition::{AttemptEffect, Caller, Partition, ReplicaUsage};
+use crate::partition::{AttemptCaller, AttemptEffect, Partition, ReplicaUsage};
 use backlog::Backlog;
 use core::time::Duration;
 use flush::FlushQueue;
@@ -286,16 +286,16 @@ impl Replicas {
     }
 
     /// Passes the result of a transaction status check to a partition.
-    pub(crate) fn on_txn_status(
+    pub(crate) fn on_tx_status(
         &mut self,
         ctx: &mut Context,
         id: PartitionId,
         tx: store::TxId,
-        status: store::TxnStatus,
+        status: store::TxStatus,
         checked_at: Time,
     ) {
         let Some(p) = self.all.get_mut(id) else { return };
-        p.on_txn_status(ctx, tx, status, checked_at);
+        p.on_tx_status(ctx, tx, status, checked_at);
         self.flush_queue.enqueue(p);
     }
 
@@ -317,7 +317,7 @@ impl Replicas {
     }
 
     /// Handles an attempt that need not wait.
-    fn handle_attempt(&mut self, ctx: &mut Context, id: PartitionId, caller: Caller, op: PartitionOp) {
+    fn handle_attempt(&mut self, ctx: &mut Context, id: PartitionId, caller: AttemptCaller, op: PartitionOp) {
         if matches!(&op, PartitionOp::Backup(op) if self.on_pin_operation(ctx, id, caller, op)) {
             return;
         }

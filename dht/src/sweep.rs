@@ -16,7 +16,7 @@ use crate::context::timing::Timing;
 use core::time::Duration;
 use messages::api::{Failure, Reply, RequestId};
 use messages::compat::Capability;
-use messages::cut::SnapshotReply;
+use messages::cut::ClientSnapshotReply;
 use messages::find::Found;
 use messages::link::Lane;
 use messages::message::Message;
@@ -155,7 +155,7 @@ impl PendingSweep {
             let partitions = to_usize(ctx.partitions.count().into());
             Reply::Swept(Box::new(Swept { page: self.draft.finish(), missing: self.missing, partitions }))
         } else if self.asked.is_empty() {
-            Reply::Snapshot(SnapshotReply::Lost)
+            Reply::ClientSnapshot(ClientSnapshotReply::Lost)
         } else if self.asked.values().any(is_busy) {
             Reply::Failed(Failure::Busy)
         } else {

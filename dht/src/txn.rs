@@ -152,7 +152,7 @@ impl Transactions {
         }
         let is_contended = admission::is_contended(ctx, replicas, &request);
         let overwritten = admission::overwritten_keys(ctx, replicas, &request);
-        let started_us = ctx.txn_clock.next_us(ctx.now);
+        let started_us = ctx.tx_clock.next_us(ctx.now);
         let call = TxCall {
             turn: reservations::turn(ctx, &request, started_us),
             request,
@@ -193,7 +193,7 @@ impl Transactions {
     ) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
         if let Some(CommandResult::Evaluated(evaluated)) = applied(&result) {
-            ctx.txn_clock.observe(ctx.now, evaluated.clock_us);
+            ctx.tx_clock.observe(ctx.now, evaluated.clock_us);
         }
         let is_answered = matches!(result, OperationResult::Answered(_));
         job.coordinator.on_result(op_index, result);
@@ -276,7 +276,7 @@ impl Transactions {
         let Some(TxJob { coordinator, client: Some(client), .. }) = self.jobs.get_mut(&id) else { return };
         let waited = ctx.now.since(client.began);
         if gateway.open_sessions(ctx, &coordinator.sessions())
-            && let Some(tx) = gateway.allocate_txn_id(coordinator.decider())
+            && let Some(tx) = gateway.allocate_tx_id(coordinator.decider())
         {
             coordinator.on_id_allocated(tx);
         } else if waited < ctx.config.operation_deadline {

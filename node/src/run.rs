@@ -43,7 +43,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use stop::{Disposal, Restart};
 use storage::DataDir;
-use telemetry::journal::Journal;
+use telemetry::event_feed::EventFeed;
 use telemetry::traces::{TraceSettings, Tracer};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -93,7 +93,7 @@ struct NodeProcess {
     handle: NodeHandle,
     peers: Arc<Peers>,
     events: mpsc::Receiver<Event>,
-    journal: Journal,
+    feed: EventFeed,
     shutdown: CancellationToken,
     drain: Drain,
     joined: watch::Sender<bool>,
@@ -184,7 +184,7 @@ impl NodeProcess {
             info.repair = Some(reason);
             repairing.spawn(repair.run(handle.clone(), settings.core.dead_after, waiting_for));
         }
-        let (drain, recent, journal) = (info.drain.clone(), Arc::clone(&info.recent), info.journal.clone());
+        let (drain, recent, feed) = (info.drain.clone(), Arc::clone(&info.recent), info.feed.clone());
         let join_obstacle = info.join_obstacle.clone();
         let Sockets {
             overlay, clients: client_listener, clients_bound, client_addr, etcd, dns, erlang, ..
@@ -231,7 +231,7 @@ impl NodeProcess {
             handle,
             peers,
             events,
-            journal,
+            feed,
             shutdown,
             drain,
             joined,

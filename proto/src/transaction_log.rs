@@ -46,7 +46,7 @@ fn is_omitted(read: &Option<store::Value>) -> bool {
 
 /// Removes large values that were only read, and clears the consistent-snapshot flag of an empty log.
 fn normalize(log: &mut TxLog) {
-    log.is_consistent_snapshot &= !log.entries.is_empty();
+    log.has_consistent_reads &= !log.entries.is_empty();
     for e in log.entries.values_mut() {
         e.value.take_if(|v| is_omitted(v));
     }
@@ -116,7 +116,7 @@ mod tests {
             let key = |k: String| Key::new(k.as_bytes());
             let entries: BTreeMap<Key, TxLogEntry> = entries.into_iter().map(|(k, e)| (key(k), e)).collect();
             let is_snapshot = is_snapshot && !entries.is_empty();
-            let log = TxLog { entries, failed: failed.map(key), is_consistent_snapshot: is_snapshot, ..TxLog::default() };
+            let log = TxLog { entries, failed: failed.map(key), has_consistent_reads: is_snapshot, ..TxLog::default() };
             prop_assert_eq!(keys(&encode(&log)), log.entries.len());
             prop_assert_eq!(decode(&encode(&log)), Ok(log));
         }
@@ -137,7 +137,7 @@ mod tests {
         let log = TxLog { entries: [(Key::new(b"k"), entry)].into(), ..TxLog::default() };
         let trailer = TxLogTrailer {
             ring: Some(ring::RingId(9)),
-            read_points: [(ring::PartitionId(4), ReadPoint { lineage: 5, version: 6 })].into(),
+            read_points: [(ring::PartitionId(4), ReadPoint { recovery_id: 5, version: 6 })].into(),
             ttls: [(Key::new(b"k"), WriteTtl::Set(7))].into(),
             started_us: None,
         };

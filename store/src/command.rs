@@ -70,7 +70,7 @@ pub enum Command {
         action: Action,
     },
     /// Releases a transaction's locks in this partition, and installs its writes if it committed.
-    FinishTxn {
+    FinishTx {
         /// The transaction.
         tx: TxId,
         /// Whether it was committed.
@@ -383,7 +383,7 @@ impl Command {
                 Command::OpenSession { .. }
                 | Command::OpenNamedSession { .. }
                 | Command::CloseSession { .. }
-                | Command::FinishTxn { .. }
+                | Command::FinishTx { .. }
                 | Command::ForgetDecision { .. }
                 | Command::ForgetCommits { .. }
                 | Command::KeepFirstRevision => 0,

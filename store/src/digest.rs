@@ -145,7 +145,7 @@ fn numbers(tx: &TxId) -> [u64; 3] {
 }
 
 fn partition(records: &Records, _: &DigestCursor, to: &mut DigestWriter) -> Written {
-    let horizon = records.txn.as_ref().map(|txn| txn.horizon).unwrap_or_default();
+    let horizon = records.tx_state.as_ref().map(|tx_state| tx_state.horizon).unwrap_or_default();
     let mut fields = vec![records.removed, records.versioning.version_offset, records.clock_us()];
     fields.extend([horizon.ids, horizon.repeated_ids, horizon.last_repetition]);
     fields.extend(match records.versioning.restore {
@@ -213,25 +213,28 @@ fn ttls(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Writte
 }
 
 fn holders(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
-    let Some(txn) = &records.txn else { return Ok(()) };
+    let Some(tx_state) = &records.tx_state else { return Ok(()) };
     let partition = PartitionId(u32::try_from(from.id[0]).unwrap_or(u32::MAX));
-    for (tx, holder) in txn.holders.range(TxId { partition, session: from.id[1], seq: from.id[2] }..) {
+    for (tx, holder) in tx_state.holders.range(TxId { partition, session: from.id[1], seq: from.id[2] }..) {
         to.item(b"", numbers(tx), &[holder.started_us], b"")?;
     }
     Ok(())
 }
 
 fn shared_locks(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
-    let Some(txn) = &records.txn else { return Ok(()) };
-    for (key, holders) in txn.shared.range::<Key, _>(&from.key..) {
+    let Some(tx_state) = &records.tx_state else { return Ok(()) };
+    for (key, holders) in tx_state.shared.range::<Key, _>(&from.key..) {
         to.item(key.as_bytes(), [0; 3], &holders.iter().flat_map(numbers).collect::<Vec<_>>(), b"")?;
     }
     Ok(())
 }
 
 fn expired_keys(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
-    let Some(txn) = &records.txn else { return Ok(()) };
-    txn.expired.range::<Key, _>(&from.key..).try_for_each(|key| to.item(key.as_bytes(), [0; 3], &[], b""))
+    let Some(tx_state) = &records.tx_state else { return Ok(()) };
+    tx_state
+        .expired
+        .range::<Key, _>(&from.key..)
+        .try_for_each(|key| to.item(key.as_bytes(), [0; 3], &[], b""))
 }
 
 fn plain_keys(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {

@@ -40,7 +40,7 @@ use crate::record::{Index, Record, RecordRef};
 use crate::restore::Versioning;
 use crate::sessions::{ClientSessions, SeqStatus};
 use crate::snapshot_progress::{OutgoingSnapshot, SnapshotCursor};
-use crate::transaction::state::TxnState;
+use crate::transaction::state::TxState;
 use crate::transaction::{CommitId, Decision, Intent, Lock, TxId};
 use crate::ttl::KeyAge;
 use backup::Pin;
@@ -68,7 +68,7 @@ pub struct Records {
     pub(crate) sessions: ClientSessions,
     /// The exclusive locks.
     pub(crate) locks: BTreeMap<Key, Lock>,
-    pub(crate) txn: Option<Box<TxnState>>,
+    pub(crate) tx_state: Option<Box<TxState>>,
     /// The transaction decisions recorded here, by session and sequence number.
     pub(crate) decisions: BTreeMap<(Index, u64), Decision>,
     /// Commit IDs that a client may retry, with the index that recorded each and whether it committed.
@@ -115,7 +115,7 @@ impl KeyView<'_> {
 
 /// The status of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum TxnStatus {
+pub enum TxStatus {
     /// It is committed.
     Committed,
     /// It is aborted and can never commit.
@@ -165,13 +165,13 @@ impl Records {
     }
 
     /// The status of a transaction whose decision is recorded in this partition.
-    pub fn txn_status(&self, tx: &TxId) -> TxnStatus {
+    pub fn tx_status(&self, tx: &TxId) -> TxStatus {
         match self.decisions.get(&(tx.session, tx.seq)) {
-            Some(Decision::Committed(_)) => TxnStatus::Committed,
-            Some(Decision::Aborted) => TxnStatus::Aborted,
+            Some(Decision::Committed(_)) => TxStatus::Committed,
+            Some(Decision::Aborted) => TxStatus::Aborted,
             None => match self.sessions.get(tx.session) {
-                Some(t) if tx.seq > t.acked_up_to => TxnStatus::Pending,
-                Some(_) | None => TxnStatus::Aborted,
+                Some(t) if tx.seq > t.acked_up_to => TxStatus::Pending,
+                Some(_) | None => TxStatus::Aborted,
             },
         }
     }
@@ -357,8 +357,8 @@ impl Records {
                 self.decisions.retain(|(t, _), d| is_kept(*t, d));
                 CommandResult::Closed
             }
-            Command::FinishTxn { tx, commits } => {
-                self.finish_txn(index, tx, *commits);
+            Command::FinishTx { tx, commits } => {
+                self.finish_tx(index, tx, *commits);
                 CommandResult::Done { version: index, value: None }
             }
             Command::ForgetDecision { tx } => {
@@ -483,10 +483,10 @@ impl Records {
                 .or_else(|| self.find_lock(action))
                 .unwrap_or_else(|| self.conclude(index, conclusion)),
             Action::Fence { id, read } => self.fence(index, *id, *read),
-            Action::Abort { tx } => match self.txn_status(tx) {
-                TxnStatus::Committed => CommandResult::Committed,
-                TxnStatus::Aborted => CommandResult::Aborted,
-                TxnStatus::Pending => {
+            Action::Abort { tx } => match self.tx_status(tx) {
+                TxStatus::Committed => CommandResult::Committed,
+                TxStatus::Aborted => CommandResult::Aborted,
+                TxStatus::Pending => {
                     self.decisions.insert((tx.session, tx.seq), Decision::Aborted);
                     CommandResult::Aborted
                 }

@@ -333,7 +333,7 @@ impl Records {
             versioning: self.versioning,
             placement_override: self.placement_override.clone(),
             key_ages: self.key_ages.clone(),
-            txn: self.txn.clone(),
+            tx_state: self.tx_state.clone(),
             spent_names: self.sessions.spent_names.clone(),
         }
     }

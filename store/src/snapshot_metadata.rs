@@ -16,7 +16,7 @@ use crate::restore::Versioning;
 use crate::sessions::ClientSession;
 use crate::sessions::named::SpentNames;
 use crate::transaction::commit_id::CommitHorizon;
-use crate::transaction::state::TxnState;
+use crate::transaction::state::TxState;
 use crate::transaction::{CommitId, Decision, KeyLock, Lock, TxId};
 use crate::ttl::KeyAge;
 use ring::NodeId;
@@ -68,7 +68,7 @@ pub(crate) struct Whole {
     #[serde(skip)]
     pub(crate) key_ages: Vec<KeyAge>,
     #[serde(skip)]
-    pub(crate) txn: Option<Box<TxnState>>,
+    pub(crate) tx_state: Option<Box<TxState>>,
     #[serde(skip)]
     pub(crate) spent_names: Option<Box<SpentNames>>,
 }
@@ -185,7 +185,7 @@ impl Whole {
     /// Whether it has state that only parts can carry.
     pub(crate) fn needs_parts(&self) -> bool {
         !self.key_ages.is_empty()
-            || self.txn.is_some()
+            || self.tx_state.is_some()
             || self.spent_names.is_some()
             || self.collections.iter().any(|c| !c.remaining_ms.is_empty() || c.quota_bytes.is_some())
     }
@@ -232,7 +232,9 @@ impl Whole {
             }
             all.push((ItemName::Collection(name), Item::Collection { revision, compacted }));
         }
-        if let Some(TxnState { holders, shared, expired, clock_us, horizon }) = self.txn.map(|txn| *txn) {
+        if let Some(TxState { holders, shared, expired, clock_us, horizon }) =
+            self.tx_state.map(|tx_state| *tx_state)
+        {
             all.push((ItemName::Transactions, Item::Transactions { clock_us, horizon }));
             all.extend(
                 holders
@@ -305,16 +307,16 @@ impl Whole {
     }
 
     fn add_txn_item(&mut self, named: (ItemName, Item)) -> Option<()> {
-        let txn = self.txn.get_or_insert_default();
+        let tx_state = self.tx_state.get_or_insert_default();
         match named {
             (ItemName::Transactions, Item::Transactions { clock_us, horizon }) => {
-                (txn.clock_us, txn.horizon) = (clock_us, horizon)
+                (tx_state.clock_us, tx_state.horizon) = (clock_us, horizon)
             }
             (ItemName::Holder(tx), Item::Holder { started_us }) => {
-                txn.holders.entry(tx).or_default().started_us = started_us
+                tx_state.holders.entry(tx).or_default().started_us = started_us
             }
-            (ItemName::SharedLock(key, tx), Item::SharedLock) => _ = txn.share(&key, tx),
-            (ItemName::ExpiredKey(key), Item::ExpiredKey) => _ = txn.expired.insert(key),
+            (ItemName::SharedLock(key, tx), Item::SharedLock) => _ = tx_state.share(&key, tx),
+            (ItemName::ExpiredKey(key), Item::ExpiredKey) => _ = tx_state.expired.insert(key),
             _ => return None,
         }
         Some(())

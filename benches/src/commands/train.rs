@@ -10,7 +10,7 @@ use super::churn::clients::Clients;
 use super::churn::gateway::Step;
 use super::churn::ring_of_all_protocols;
 use benches::secure;
-use calls::{Caller, Connections, MIX};
+use calls::{Connections, MIX, TrainingClient};
 use harness::binary::empty_scratch;
 use harness::poll::{ensure, until};
 use harness::ring::NODES;
@@ -63,7 +63,7 @@ async fn load(ring: &Ring, files: Option<&Files>) -> Step<usize> {
     for (callers, passes) in PHASES {
         let numbered = (0..).zip(nodes.iter().cycle().take(callers));
         let tasks: JoinSet<_> =
-            numbered.map(|(seed, node)| repeat(Caller::new(node.clone(), seed), passes)).collect();
+            numbered.map(|(seed, node)| repeat(TrainingClient::new(node.clone(), seed), passes)).collect();
         failures.extend(tasks.join_all().await.concat());
         passes_total += callers * passes;
     }
@@ -80,7 +80,7 @@ async fn load(ring: &Ring, files: Option<&Files>) -> Step<usize> {
 }
 
 /// Returns the name and the error of each call that has failed.
-async fn repeat(mut caller: Caller, passes: usize) -> Vec<(&'static str, String)> {
+async fn repeat(mut caller: TrainingClient, passes: usize) -> Vec<(&'static str, String)> {
     let mut failures = Vec::new();
     for (name, weight, call) in MIX.repeat(passes) {
         for _ in 0..weight {

@@ -17,7 +17,7 @@ use crate::left_behind;
 use crate::options::ClientOptions;
 use crate::output::{Format, Output, rows};
 use crate::partial::{self, Missing};
-use crate::transfer::{Layout, Record};
+use crate::transfer::{Record, RecordLayout};
 use clap::{Args, ValueEnum};
 use client::v1::LeasesRequest;
 use client::{Client, Error, Find, Listed, Listing, Range, Snapshot, Span, Ttl};
@@ -169,23 +169,23 @@ impl Export {
     }
 
     /// The layout, and a note if the file's name suggests another format.
-    fn choose_layout(&self) -> Result<(Layout, Option<String>), Diagnostic> {
+    fn choose_layout(&self) -> Result<(RecordLayout, Option<String>), Diagnostic> {
         let extension = self.file.extension().unwrap_or_default().to_string_lossy().to_lowercase();
         let layout = match self.format {
             Some(ExportFormat::Jsonl) if self.spreadsheet => {
                 let (message, cause) = ("--spreadsheet writes CSV", "it was combined with --format jsonl");
                 return Err(usage(message, cause, "omit one of them"));
             }
-            _ if self.spreadsheet => Layout::Spreadsheet,
-            Some(ExportFormat::Csv) => Layout::Csv,
-            None if extension == "csv" => Layout::Csv,
-            Some(ExportFormat::Jsonl) | None => Layout::Jsonl,
+            _ if self.spreadsheet => RecordLayout::Spreadsheet,
+            Some(ExportFormat::Csv) => RecordLayout::Csv,
+            None if extension == "csv" => RecordLayout::Csv,
+            Some(ExportFormat::Jsonl) | None => RecordLayout::Jsonl,
         };
         let is_misnamed = self.format.is_none() && OTHER_EXTENSIONS.contains(&extension.as_str());
         let note = format!(
             "despite its name, {} is uncompressed {}; for a spreadsheet, export FILE.csv with --spreadsheet",
             self.file.display(),
-            if layout == Layout::Jsonl { "JSON Lines" } else { "CSV" }
+            if layout == RecordLayout::Jsonl { "JSON Lines" } else { "CSV" }
         );
         Ok((layout, is_misnamed.then_some(note)))
     }

@@ -22,7 +22,7 @@ use std::path::PathBuf;
     [\"put\", \"a key\", \" a value \"]     as JSON, for any key and value\n\n\
     Examples:\n  kvnode txn 'incr alice -10' 'incr bob 10'\n  kvnode txn 'get a' 'put b hello world'\n  \
     kvnode txn --file transfer.txt")]
-pub(crate) struct Txn {
+pub(crate) struct TxnCommand {
     /// The operations, executed in order; each sees the effects of earlier ones
     #[arg(required_unless_present = "file", conflicts_with = "file", value_name = "OPERATION")]
     operations: Vec<String>,
@@ -66,7 +66,7 @@ fn output_of(written: &[ParsedOperation], answers: Option<&[Result<Answer, Error
     output
 }
 
-impl Txn {
+impl TxnCommand {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let file = self.file.as_deref().map(read_text).transpose()?;
         let mut written: Vec<ParsedOperation> = match &file {

@@ -21,7 +21,7 @@ pub use status::{
 
 use crate::collections::{CollectionListing, LocalCollections, Query, QueryResult};
 use crate::compat::Level;
-use crate::cut::{SnapshotReply, SnapshotRequest};
+use crate::cut::{ClientSnapshotReply, ClientSnapshotRequest};
 use crate::find::{FindPage, FindQuery, IndexDefinition};
 use crate::key_watch::{KeyChanges, KeyWatch};
 use crate::keys::{KeyPage, KeyQuery};
@@ -94,7 +94,7 @@ pub enum Request {
     /// A read of all partitions, with one request to each node.
     Sweep(Box<SweepQuery>),
     /// Opens or releases a snapshot of the plain keys.
-    Snapshot(SnapshotRequest),
+    ClientSnapshot(ClientSnapshotRequest),
     /// Replaces the definitions of this node's indexes.
     SetIndexes(Vec<IndexDefinition>),
     /// Waits for changes of plain keys.
@@ -231,7 +231,7 @@ pub enum Reply {
     /// To `Sweep`.
     Swept(Box<Swept>),
     /// To the opening of a snapshot, and to a `Sweep` of one that is lost.
-    Snapshot(SnapshotReply),
+    ClientSnapshot(ClientSnapshotReply),
     /// To `WatchKeys`.
     KeyChanges(Box<KeyChanges>),
     /// To `WatchKeys`: the changes after its position are no longer known, so the watcher has to list the keys again.
@@ -335,7 +335,7 @@ pub struct TxRequest {
     pub is_retry: bool,
     /// How often the transaction was retried after a conflict.
     pub conflicts: u32,
-    /// Whether the transaction is expected to be read-only. Its first call then reads a consistent snapshot.
+    /// Whether the transaction is expected to be read-only. The reads of its first call are then valid at one instant.
     pub is_read_only: bool,
     /// The keys that its reads reserve until the commit. See [`TxRequest::reserve`].
     pub reserved_keys: std::collections::BTreeSet<Key>,

@@ -109,7 +109,7 @@ pub enum Capability {
     SharedLocks,
 
     /// A transaction's read can leave out a large value, and a commit id can be looked up without a log entry.
-    TxnQueries,
+    TxQueries,
     /// The number of copies and the placement rule can change, and new rings place partitions on their successors.
     Layouts,
     /// Plain keys can be listed in descending order.
@@ -160,7 +160,7 @@ impl Capability {
             Self::Sweeps | Self::Comparisons | Self::FrameChecksums | Self::FreshnessDigests => {
                 Need::Protocol(Protocol::V6)
             }
-            Self::TxnQueries
+            Self::TxQueries
             | Self::ReverseListings
             | Self::Witnesses
             | Self::DiskChecks

@@ -82,7 +82,7 @@ pub struct Totals {
 
 /// What transactions currently hold at a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct TxnCounts {
+pub struct TxCounts {
     /// The attempts that this node coordinates, including those that only have locks left to release.
     pub coordinated: usize,
     /// The exclusive locks in the partitions that this node leads.
@@ -197,7 +197,7 @@ impl MessageKind {
             }
             Message::Sweep(_) | Message::SweepReply(_) | Message::Cut(_) => MessageKind::Operation,
             Message::Attempt { .. }
-            | Message::TxnProgress(_)
+            | Message::TxProgress(_)
             | Message::EndTurn { .. }
             | Message::AttemptReply { .. } => MessageKind::Operation,
             Message::ChangePoll(_) | Message::ChangePollReply(_) => MessageKind::Operation,

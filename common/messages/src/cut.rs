@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 use store::TxId;
 
 /// The longest life of a snapshot.
-pub const SNAPSHOT_TTL_MAX: Duration = Duration::from_secs(600);
+pub const CLIENT_SNAPSHOT_TTL_MAX: Duration = Duration::from_secs(600);
 /// The most cuts that a node keeps for snapshots. A write saves the former state of its key in each.
 pub const CUTS_MAX: usize = 32;
 
 /// Identifies a snapshot at every node of its ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SnapshotId {
+pub struct ClientSnapshotId {
     /// The cut, which other snapshots may share.
     pub cut: u64,
     /// A random number that tells this snapshot from those others.
@@ -23,8 +23,8 @@ pub struct SnapshotId {
 
 /// What a snapshot is opened with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SnapshotTerms {
-    /// Its life, which is limited to [`SNAPSHOT_TTL_MAX`].
+pub struct ClientSnapshotTerms {
+    /// Its life, which is limited to [`CLIENT_SNAPSHOT_TTL_MAX`].
     pub ttl: Duration,
     /// The user against whose share of the cuts it counts, if the client has logged in.
     pub user: Option<u64>,
@@ -32,18 +32,18 @@ pub struct SnapshotTerms {
 
 /// A client's request about a snapshot. [`crate::sweep`] has the reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SnapshotRequest {
+pub enum ClientSnapshotRequest {
     /// Opens a snapshot that has every write which was acknowledged before this request.
-    Open(SnapshotTerms),
+    Open(ClientSnapshotTerms),
     /// Ends a snapshot early.
-    Release(SnapshotId),
+    Release(ClientSnapshotId),
 }
 
 /// The reply to the opening of a snapshot, or to a read that it cannot serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SnapshotReply {
+pub enum ClientSnapshotReply {
     /// The snapshot is open.
-    Opened(SnapshotId),
+    Opened(ClientSnapshotId),
     /// No cut was taken before the deadline.
     Postponed(CutObstacle),
     /// To a sweep: the snapshot has ended, or no live node has its state of some partition.
@@ -78,7 +78,7 @@ pub struct CutConfirmation {
     /// Those of the transactions with locks at the receiver that have committed.
     pub committed: Vec<TxId>,
     /// The snapshots that share the cut, by reader.
-    pub readers: Vec<(u64, SnapshotTerms)>,
+    pub readers: Vec<(u64, ClientSnapshotTerms)>,
 }
 
 /// What a node has pinned for a cut.
@@ -98,9 +98,9 @@ pub struct CutPins {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CutMessage {
     /// From a gateway to the coordinator, repeatedly: asks for a snapshot with this reader.
-    Open(u64, SnapshotTerms),
+    Open(u64, ClientSnapshotTerms),
     /// Replies to `Open`.
-    Opened(SnapshotId),
+    Opened(ClientSnapshotId),
     /// Tells the gateway why this reader still waits.
     Waiting(u64, CutObstacle),
     /// From the coordinator: holds back proposals for at most this time, and pins the partitions that the receiver leads.
@@ -116,7 +116,7 @@ pub enum CutMessage {
     /// From the coordinator: drops the hold and the pins.
     Abort(u64),
     /// From a gateway: ends a snapshot.
-    Release(SnapshotId),
+    Release(ClientSnapshotId),
 }
 
 impl CutMessage {

@@ -79,7 +79,7 @@ impl Lane {
             | Message::Chord(_)
             | Message::IdentityProbe { .. }
             | Message::IdentityReply { .. }
-            | Message::TxnProgress(_)
+            | Message::TxProgress(_)
             | Message::EndTurn { .. }
             | Message::LeadershipCheck { .. }
             | Message::LeadershipCheckReply { .. } => Lane::Control,

@@ -43,7 +43,7 @@ use std::net::SocketAddr;
 use store::transaction::commit_id::ReadPoint;
 use store::{
     Action, Command, CommandResult, CommitId, Key, SessionName, SessionSeq, SnapshotChunk, StoreError, TxId,
-    TxnStatus, Value,
+    TxStatus, Value,
 };
 
 /// Describes a ring to a node that may join it.
@@ -98,7 +98,7 @@ pub enum PartitionOp {
     /// Read a key.
     Read(Key),
     /// Read the status of a transaction.
-    TxnStatus(TxId),
+    TxStatus(TxId),
     /// Query a collection.
     Query(Key, Query),
     /// Get the index that a replica must have applied to serve a linearizable follower read.
@@ -108,7 +108,7 @@ pub enum PartitionOp {
     /// Apply an action at most once, deduplicated by its sequence number in the client session.
     Execute(SessionSeq, Action),
     /// Release a transaction's locks in this partition, applying its writes if the flag says committed.
-    FinishTxn(TxId, bool),
+    FinishTx(TxId, bool),
     /// A step of a backup, or the check before a restore. Needs feature level 1.
     Backup(Box<BackupOp>),
     /// Query plain keys. Needs protocol 4.
@@ -118,14 +118,14 @@ pub enum PartitionOp {
     /// Find documents. Needs protocol 5.
     Find(Box<FindQuery>),
     /// Read a key for a transaction. Needs protocol 6.
-    TxnRead(Key),
-    /// Like `TxnRead`, but a value of more than this many bytes is omitted. Needs protocol 7.
-    TxnReadUpTo(Key, u64),
+    TxRead(Key),
+    /// Like `TxRead`, but a value of more than this many bytes is omitted. Needs protocol 7.
+    TxReadUpTo(Key, u64),
     /// Read whether a commit with this id is recorded. If not, the status is pending. Needs protocol 7.
     CommitStatus(CommitId),
     /// Open a client session with this name for the sender. Needs feature level 5.
     OpenNamedSession(SessionName),
-    /// Like `TxnReadUpTo`, after the older transactions that have reserved the key. Needs feature level 5.
+    /// Like `TxReadUpTo`, after the older transactions that have reserved the key. Needs feature level 5.
     Reserve(ReservingRead),
 }
 
@@ -167,13 +167,13 @@ pub enum AttemptResult {
         /// The value.
         value: Option<Value>,
     },
-    /// To [`PartitionOp::TxnStatus`] and [`PartitionOp::CommitStatus`].
-    TxnStatus(TxnStatus),
+    /// To [`PartitionOp::TxStatus`] and [`PartitionOp::CommitStatus`].
+    TxStatus(TxStatus),
     /// To [`PartitionOp::Query`].
     Queried(Box<Result<QueryResult, StoreError>>),
     /// To [`PartitionOp::ReadIndex`].
     ReadIndex(Index),
-    /// To `Execute`, `FinishTxn` and the opening of a session: the result of applying the log entry.
+    /// To `Execute`, `FinishTx` and the opening of a session: the result of applying the log entry.
     Applied(CommandResult),
     /// This attempt was rejected.
     Rejected(Rejection),
@@ -185,8 +185,8 @@ pub enum AttemptResult {
     Keys(KeyPage),
     /// To [`PartitionOp::Find`].
     Found(Box<Result<FindPage, StoreError>>),
-    /// To [`PartitionOp::TxnRead`] and [`PartitionOp::TxnReadUpTo`].
-    TxnRead {
+    /// To [`PartitionOp::TxRead`] and [`PartitionOp::TxReadUpTo`].
+    TxRead {
         /// The version, as for a `Read`.
         version: Index,
         /// The value.
@@ -194,7 +194,7 @@ pub enum AttemptResult {
         /// Where in the partition's log the key was read.
         point: ReadPoint,
     },
-    /// To [`PartitionOp::TxnReadUpTo`]: the key exists, and its value is larger than the limit.
+    /// To [`PartitionOp::TxReadUpTo`]: the key exists, and its value is larger than the limit.
     ValueOmitted {
         /// The version.
         version: Index,
@@ -489,7 +489,7 @@ pub enum Message {
     /// Opens or ends a snapshot for a client. Needs protocol 6.
     Cut(Box<CutMessage>),
     /// Tells a participant's leader that a slow transaction is making progress. Needs protocol 6.
-    TxnProgress(TxId),
+    TxProgress(TxId),
     /// Compares replicas. Needs protocol 6.
     Verify(Box<VerifyMessage>),
     /// A `FreshnessCheck` that says which reply the sender expects. Needs protocol 6.

@@ -3,7 +3,7 @@
 //! Source: `docs/design/reads.md`, "Listing plain keys".
 
 use crate::compat::Capability;
-use crate::cut::SnapshotId;
+use crate::cut::ClientSnapshotId;
 use crate::find::{FindPage, Found};
 use crate::partition_set::PartitionSet;
 use filter::FilterSource;
@@ -68,7 +68,7 @@ impl SweepTarget {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SweepQuery {
     /// The snapshot to read. Without one, each partition is read linearizably at its leader.
-    pub snapshot: Option<SnapshotId>,
+    pub snapshot: Option<ClientSnapshotId>,
     /// What to read.
     pub target: SweepTarget,
     /// The limits of the page. Only a page of one key may exceed the limit on bytes.

@@ -61,7 +61,7 @@ pub struct TxLog {
     pub failed: Option<Key>,
     /// Whether all reads were valid at one instant during the transaction. A read-only transaction is
     /// serialized at that instant.
-    pub is_consistent_snapshot: bool,
+    pub has_consistent_reads: bool,
     /// What follows the released encoding. A node of an earlier release ignores and drops it.
     #[serde(skip)]
     pub trailer: TxLogTrailer,
@@ -184,7 +184,7 @@ impl TxLog {
             }
             None => {
                 self.entries.insert(key.clone(), TxLogEntry { seen, value, write: None });
-                self.is_consistent_snapshot = false;
+                self.has_consistent_reads = false;
             }
         }
         true
@@ -224,10 +224,10 @@ impl TxLog {
         }
     }
 
-    /// Limits the values read before the call with these steps. A snapshot keeps them, since it cannot read them again.
+    /// Limits the values read before the call with these steps. A log with consistent reads keeps them, since it cannot read them again.
     pub fn omit_earlier_values(&mut self, steps: &[Step]) {
         let values = self.entries.values().filter_map(|entry| entry.value.as_ref()?.as_ref());
-        if self.is_consistent_snapshot
+        if self.has_consistent_reads
             || values.map(|v| v.as_bytes().len()).sum::<usize>() <= EARLIER_VALUES_BYTES_MAX
         {
             return;

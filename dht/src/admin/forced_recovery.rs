@@ -16,7 +16,6 @@
 use crate::admin::removal;
 use crate::admin::survey::{Survey, SurveyReply};
 use crate::context::Context;
-use crate::partition::{RECOVERY_EPOCH_SHIFT, recovery_epoch};
 use crate::replication::Replicas;
 use messages::api::{Event, Phase, RecoveryReport, Reply, RequestId};
 use messages::message::Message;
@@ -24,7 +23,7 @@ use paxos::Index;
 use rand_core::RngCore;
 use ring::{NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
-use store::transaction::commit_id::LINEAGE_SHIFT;
+use store::recovery::{RECOVERY_EPOCH_SHIFT, RECOVERY_ID_SHIFT, recovery_epoch};
 
 #[derive(Debug)]
 struct PendingRecovery {
@@ -81,7 +80,7 @@ impl ForcedRecovery {
         let mut report =
             RecoveryReport { unresponsive: s.awaited.len(), absent, ..RecoveryReport::default() };
         // One value for all partitions, so two concurrent recoveries differ in all of them or in none.
-        let random_bits = ctx.rng.next_u64() >> (64 - (RECOVERY_EPOCH_SHIFT - LINEAGE_SHIFT));
+        let random_bits = ctx.rng.next_u64() >> (64 - (RECOVERY_EPOCH_SHIFT - RECOVERY_ID_SHIFT));
         for id in ctx.partitions.all() {
             let top = s.newest_members(id).map_or(0, |m| m.index);
             report.recovery_epoch = report.recovery_epoch.max(recovery_epoch(top));
@@ -102,7 +101,7 @@ impl ForcedRecovery {
                 continue;
             };
             let start_index =
-                (recovery_epoch(top) + 1) << RECOVERY_EPOCH_SHIFT | random_bits << LINEAGE_SHIFT;
+                (recovery_epoch(top) + 1) << RECOVERY_EPOCH_SHIFT | random_bits << RECOVERY_ID_SHIFT;
             report.recovery_epoch = report.recovery_epoch.max(recovery_epoch(start_index));
             ctx.send(to, Message::ForceRecovery { partition: id, lost_membership: top, start_index });
         }

@@ -86,7 +86,7 @@ pub(crate) fn refusal(request: &Request, has_data: bool) -> Option<Reply> {
         | Request::Keys(_)
         | Request::Find(_)
         | Request::Sweep(_)
-        | Request::Snapshot(_)
+        | Request::ClientSnapshot(_)
         | Request::WatchKeys(_)
         | Request::ReadStale { .. }
         | Request::Transact(_)

@@ -12,7 +12,9 @@ use crate::context::Context;
 use crate::context::timing::Timing;
 use crate::partition::HOLD_MAX;
 use core::time::Duration;
-use messages::cut::{CutConfirmation, CutMessage, CutObstacle, CutPins, SnapshotId, SnapshotTerms};
+use messages::cut::{
+    ClientSnapshotId, ClientSnapshotTerms, CutConfirmation, CutMessage, CutObstacle, CutPins,
+};
 use messages::partition_set::PartitionSet;
 use rand_core::RngCore;
 use ring::members::Vote;
@@ -26,7 +28,7 @@ const HOLD_MIN: Duration = Duration::from_millis(80);
 #[derive(Debug)]
 struct Reader {
     gateway: NodeRef,
-    terms: SnapshotTerms,
+    terms: ClientSnapshotTerms,
     asked_at: Time,
 }
 
@@ -55,7 +57,7 @@ pub(super) struct CutCoordinator {
     readers: BTreeMap<u64, Reader>,
     attempt: Option<CutAttempt>,
     /// The latest snapshots, for a repeated request that has crossed its reply.
-    opened: VecDeque<SnapshotId>,
+    opened: VecDeque<ClientSnapshotId>,
     paused_until: Time,
     obstacle: CutObstacle,
     /// How long it last took to pin every partition.
@@ -68,7 +70,7 @@ impl CutCoordinator {
         ctx: &mut Context,
         gateway: NodeRef,
         reader: u64,
-        terms: SnapshotTerms,
+        terms: ClientSnapshotTerms,
         has_share: bool,
     ) {
         if let Some(known) = self.readers.get_mut(&reader) {
@@ -162,8 +164,8 @@ impl CutCoordinator {
                 readers.iter().filter_map(|id| self.readers.remove_entry(id))
             {
                 self.opened.truncate(READERS_MAX - 1);
-                self.opened.push_front(SnapshotId { cut, reader });
-                send(ctx, gateway, CutMessage::Opened(SnapshotId { cut, reader }));
+                self.opened.push_front(ClientSnapshotId { cut, reader });
+                send(ctx, gateway, CutMessage::Opened(ClientSnapshotId { cut, reader }));
             }
             (self.attempt, self.obstacle) = (None, CutObstacle::Pause);
         } else if attempt.awaited.is_empty() {

@@ -4,7 +4,7 @@ use super::{READERS_MAX, send};
 use crate::context::Context;
 use core::time::Duration;
 use messages::api::{Failure, Reply, RequestId};
-use messages::cut::{CutMessage, CutObstacle, SnapshotId, SnapshotReply, SnapshotTerms};
+use messages::cut::{ClientSnapshotId, ClientSnapshotReply, ClientSnapshotTerms, CutMessage, CutObstacle};
 use rand_core::RngCore;
 use ring::{NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ pub(super) const REPEAT_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 struct Opening {
     request: RequestId,
-    terms: SnapshotTerms,
+    terms: ClientSnapshotTerms,
     deadline: Time,
     obstacle: CutObstacle,
 }
@@ -34,12 +34,15 @@ fn coordinator(ctx: &Context) -> NodeRef {
 }
 
 impl Openings {
-    pub(super) fn begin(&mut self, ctx: &mut Context, request: RequestId, terms: SnapshotTerms) {
+    pub(super) fn begin(&mut self, ctx: &mut Context, request: RequestId, terms: ClientSnapshotTerms) {
         // Requests that wait for their user's share leave half of the places to others.
         let waits_for_share =
             |o: &Opening| o.terms.user == terms.user && o.obstacle == CutObstacle::ShareUsed;
         if self.waiting.len() >= READERS_MAX / 2 && self.waiting.values().any(waits_for_share) {
-            return ctx.reply(request, Reply::Snapshot(SnapshotReply::Postponed(CutObstacle::ShareUsed)));
+            return ctx.reply(
+                request,
+                Reply::ClientSnapshot(ClientSnapshotReply::Postponed(CutObstacle::ShareUsed)),
+            );
         } else if self.waiting.len() >= READERS_MAX {
             return ctx.reply(request, Reply::Failed(Failure::Busy));
         }
@@ -50,9 +53,9 @@ impl Openings {
         send(ctx, coordinator(ctx), CutMessage::Open(reader, terms));
     }
 
-    pub(super) fn on_opened(&mut self, ctx: &mut Context, snapshot: SnapshotId) {
+    pub(super) fn on_opened(&mut self, ctx: &mut Context, snapshot: ClientSnapshotId) {
         if let Some(opening) = self.waiting.remove(&snapshot.reader) {
-            ctx.reply(opening.request, Reply::Snapshot(SnapshotReply::Opened(snapshot)));
+            ctx.reply(opening.request, Reply::ClientSnapshot(ClientSnapshotReply::Opened(snapshot)));
         }
         self.wake_at.take_if(|_| self.waiting.is_empty());
     }
@@ -67,7 +70,10 @@ impl Openings {
         }
         let (next, to) = (ctx.now + REPEAT_INTERVAL, coordinator(ctx));
         for (_, opening) in self.waiting.extract_if(.., |_, opening| opening.deadline < next) {
-            ctx.reply(opening.request, Reply::Snapshot(SnapshotReply::Postponed(opening.obstacle)));
+            ctx.reply(
+                opening.request,
+                Reply::ClientSnapshot(ClientSnapshotReply::Postponed(opening.obstacle)),
+            );
         }
         for (reader, opening) in &self.waiting {
             send(ctx, to, CutMessage::Open(*reader, opening.terms));

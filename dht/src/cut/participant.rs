@@ -14,7 +14,7 @@ use crate::replication::Replicas;
 use crate::replication::proofs::LeadershipProofs;
 use core::time::Duration;
 use messages::cut::{
-    CUTS_MAX, CutConfirmation, CutMessage, CutObstacle, CutPins, SNAPSHOT_TTL_MAX, SnapshotId,
+    CLIENT_SNAPSHOT_TTL_MAX, CUTS_MAX, ClientSnapshotId, CutConfirmation, CutMessage, CutObstacle, CutPins,
 };
 use messages::partition_set::PartitionSet;
 use paxos::Index;
@@ -230,12 +230,12 @@ impl CutParticipant {
         }
         let readers = readers.into_iter().take(READERS_MAX);
         let readers =
-            readers.map(|(id, terms)| (id, (ctx.now + terms.ttl.min(SNAPSHOT_TTL_MAX), terms.user)));
+            readers.map(|(id, terms)| (id, (ctx.now + terms.ttl.min(CLIENT_SNAPSHOT_TTL_MAX), terms.user)));
         self.open.push(OpenCut::new(ctx.now, cut, readers.collect()));
         send(ctx, coordinator, CutMessage::Confirmed(cut, confirmed, self.paused_until.since(ctx.now)));
     }
 
-    pub(super) fn is_open(&self, ctx: &Context, snapshot: SnapshotId) -> bool {
+    pub(super) fn is_open(&self, ctx: &Context, snapshot: ClientSnapshotId) -> bool {
         let open = self.open.iter().find(|open| open.cut == snapshot.cut);
         open.and_then(|open| open.readers.get(&snapshot.reader)).is_some_and(|(end, _)| *end > ctx.now)
     }
@@ -246,7 +246,7 @@ impl CutParticipant {
         held.count() < CUTS_MAX.saturating_sub(self.open.len()).max(1)
     }
 
-    pub(super) fn release(&mut self, ctx: &Context, snapshot: SnapshotId) {
+    pub(super) fn release(&mut self, ctx: &Context, snapshot: ClientSnapshotId) {
         if let Some(open) = self.open.iter_mut().find(|open| open.cut == snapshot.cut) {
             open.readers.remove(&snapshot.reader);
             *open = OpenCut::new(ctx.now, open.cut, core::mem::take(&mut open.readers));

@@ -30,7 +30,7 @@ fn session_of(partition: PartitionId) -> SessionKey {
 
 impl Gateway {
     /// Reserves the sequence number of a transaction's decision, if the session is open.
-    pub(crate) fn allocate_txn_id(&mut self, partition: PartitionId) -> Option<TxId> {
+    pub(crate) fn allocate_tx_id(&mut self, partition: PartitionId) -> Option<TxId> {
         let SessionSeq { session, seq, .. } = self.sessions.get(session_of(partition)).next_seq(0)?;
         Some(TxId { partition, session, seq })
     }

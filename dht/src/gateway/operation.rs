@@ -26,7 +26,7 @@ pub(crate) enum Waiter {
     /// This gateway, to open a client session.
     Session(SessionKey),
     /// Transaction recovery, for a lock in a partition that this node leads, and the time at which it asked.
-    TxnRecovery(PartitionId, TxId, Time),
+    TxRecovery(PartitionId, TxId, Time),
     /// Transaction recovery, to finish a committed transaction without a coordinator in this partition.
     Orphan(TxId, PartitionId),
     /// This node, which is short of memory, for a compaction in this partition.
@@ -48,7 +48,7 @@ pub(crate) enum Waiter {
 pub(crate) enum GatewayOp {
     Read(Key),
     /// Like `Read`, with a read point from feature level 4 on. It may wait for the decision about a write intent.
-    TxnRead {
+    TxRead {
         key: Key,
         waits_for_locks: bool,
         /// A leader that can do so omits a larger value.
@@ -56,7 +56,7 @@ pub(crate) enum GatewayOp {
         /// If set, the read reserves the key.
         turn: Option<Turn>,
     },
-    TxnStatus(TxId),
+    TxStatus(TxId),
     CommitStatus(CommitId),
     /// Query a collection at its leader.
     Query(Key, Query),
@@ -65,7 +65,7 @@ pub(crate) enum GatewayOp {
     Find(Box<FindQuery>),
     /// Get a read index from the leader, then serve the query from the local replica.
     FollowerRead(Key, Query),
-    FinishTxn(TxId, bool),
+    FinishTx(TxId, bool),
     OpenSession(Opening),
     /// Apply an action at most once.
     Execute(Action),
@@ -85,14 +85,14 @@ impl GatewayOp {
             | GatewayOp::TryExecute(action)
             | GatewayOp::ExecuteWithSeq(_, action) => Some(action),
             GatewayOp::Read(_)
-            | GatewayOp::TxnRead { .. }
-            | GatewayOp::TxnStatus(_)
+            | GatewayOp::TxRead { .. }
+            | GatewayOp::TxStatus(_)
             | GatewayOp::CommitStatus(_)
             | GatewayOp::Query(..)
             | GatewayOp::Keys(_)
             | GatewayOp::Find(_)
             | GatewayOp::FollowerRead(..)
-            | GatewayOp::FinishTxn(..)
+            | GatewayOp::FinishTx(..)
             | GatewayOp::Backup(..)
             | GatewayOp::OpenSession(_) => None,
         }

@@ -61,8 +61,8 @@ impl PendingOperation {
         let is_reading = matches!(
             self.operation,
             GatewayOp::Read(_)
-                | GatewayOp::TxnRead { .. }
-                | GatewayOp::TxnStatus(_)
+                | GatewayOp::TxRead { .. }
+                | GatewayOp::TxStatus(_)
                 | GatewayOp::CommitStatus(_)
                 | GatewayOp::Query(..)
                 | GatewayOp::Keys(_)

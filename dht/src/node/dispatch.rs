@@ -12,7 +12,7 @@ use crate::membership::greetings;
 use crate::membership::joining::JoinTerms;
 use crate::membership::leaving;
 use crate::membership::relay;
-use crate::partition::Caller;
+use crate::partition::AttemptCaller;
 use crate::rebalance::snapshot_sender::{Purpose, SnapshotSender};
 use crate::rebalance::snapshot_transfer::SnapshotTransfers;
 use crate::replication::PartitionNotice;
@@ -104,7 +104,7 @@ impl DhtNode {
                     self.replicas.on_log(ctx, from, partition, message);
                 }
             }
-            Message::TxnProgress(tx) => self.tx_recovery.on_progress(ctx, &tx),
+            Message::TxProgress(tx) => self.tx_recovery.on_progress(ctx, &tx),
             Message::EndTurn { started_us, partitions } => {
                 for (id, end) in partitions {
                     self.replicas.change(id, |p| p.end_turn(ctx, started_us, end));
@@ -122,8 +122,14 @@ impl DhtNode {
                     self.finds.on_other_operation(ctx.now);
                 }
                 let is_traced = ctx.trace.is_some();
-                let caller =
-                    Caller { node: from, operation, attempt, waits_for_locks, promise_count, is_traced };
+                let caller = AttemptCaller {
+                    node: from,
+                    operation,
+                    attempt,
+                    waits_for_locks,
+                    promise_count,
+                    is_traced,
+                };
                 self.replicas.on_attempt(ctx, partition, caller, op);
             }
             Message::AttemptReply { operation, attempt, result } => {
@@ -306,8 +312,8 @@ impl DhtNode {
                 self.tx.on_result(ctx, &mut self.gateway, job, op_index, result)
             }
             Waiter::Inquiry(job) => self.tx.on_inquiry_result(ctx, &mut self.gateway, job, &result),
-            Waiter::TxnRecovery(partition, tx, checked_at) => {
-                self.tx_recovery.on_txn_status(ctx, &mut self.replicas, (partition, tx, checked_at), &result);
+            Waiter::TxRecovery(partition, tx, checked_at) => {
+                self.tx_recovery.on_tx_status(ctx, &mut self.replicas, (partition, tx, checked_at), &result);
             }
             Waiter::Orphan(tx, participant) => {
                 self.tx_recovery.on_orphan_finished(

@@ -4,17 +4,18 @@ use crate::admin::{listing, removal};
 use crate::context::Context;
 use crate::node::configurations::{Configuration, do_all_claim, local_members};
 use crate::node::{DhtNode, health};
-use crate::partition::{Partition, recovery_epoch};
+use crate::partition::Partition;
 use core::time::Duration;
 use messages::api::{
     AvailabilityStatus, DurabilityStatus, MemberView, NodeStats, NodeStatus, ReplicaCounts, RequestId,
 };
 use messages::collections::LocalCollections;
-use messages::counters::TxnCounts;
+use messages::counters::TxCounts;
 use ring::members::{Member, MemberCondition, MemberInfo, Vote};
 use ring::{NodeId, PartitionId};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use store::recovery::recovery_epoch;
 
 /// The fault tolerance of a set of partitions, as one node sees it.
 #[derive(Clone, Copy, Debug, Default)]
@@ -218,7 +219,7 @@ impl DhtNode {
             partitions_led: led().count(),
             rounds: ctx.rounds,
             totals: ctx.totals,
-            transactions: TxnCounts {
+            transactions: TxCounts {
                 coordinated: self.tx.count(),
                 exclusive_locks: led().map(|p| p.records.locks().count()).sum(),
                 shared_locks: led().map(|p| p.records.shared_locks().count()).sum(),

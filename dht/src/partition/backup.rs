@@ -3,7 +3,7 @@
 //! A *hold* keeps new proposals out of the log, so that the cut finds the partition unchanged. It only helps the cut
 //! to succeed: safety rests on the two reads, and a hold expires by itself.
 
-use super::{AttemptEffect, Caller, Partition, ReadTarget};
+use super::{AttemptCaller, AttemptEffect, Partition, ReadTarget};
 use crate::context::Context;
 use core::time::Duration;
 use messages::backup::BackupOpResult;
@@ -19,7 +19,7 @@ pub(crate) const HOLD_MAX: Duration = Duration::from_secs(3);
 #[derive(Debug, Default)]
 pub(super) struct Holds {
     deadlines: Vec<(PinId, Time)>,
-    pub(super) waiting: Vec<(Option<Caller>, Command)>,
+    pub(super) waiting: Vec<(Option<AttemptCaller>, Command)>,
 }
 
 impl Holds {
@@ -45,7 +45,7 @@ impl Partition {
     pub(super) fn begin_pin(
         &mut self,
         ctx: &Context,
-        caller: Caller,
+        caller: AttemptCaller,
         id: PinId,
         hold_ms: u32,
     ) -> AttemptEffect {
@@ -55,7 +55,12 @@ impl Partition {
 
     /// Ends a hold. The reply is the end of the log as of now, which no decided entry exceeds if the leadership
     /// check succeeds.
-    pub(super) fn confirm_pin(&mut self, ctx: &mut Context, caller: Caller, id: PinId) -> AttemptEffect {
+    pub(super) fn confirm_pin(
+        &mut self,
+        ctx: &mut Context,
+        caller: AttemptCaller,
+        id: PinId,
+    ) -> AttemptEffect {
         let effect = self.queue_read(caller, ReadTarget::Confirm(self.log.last()));
         self.end_hold(ctx, id);
         effect

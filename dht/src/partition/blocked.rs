@@ -3,14 +3,14 @@
 //! Invariant: a read that meets a write intent returns the old value only if the transaction was still undecided after the
 //! read arrived, or once the log has dropped the intent.
 
-use super::{Caller, Partition};
+use super::{AttemptCaller, Partition};
 use crate::context::Context;
 use core::time::Duration;
 use messages::message::{AttemptResult, Rejection};
 use paxos::EntryPayload;
 use ring::Time;
 use std::collections::BTreeMap;
-use store::{Command, Key, TxId, TxnStatus};
+use store::{Command, Key, TxId, TxStatus};
 
 /// A read of a plain key.
 #[derive(Clone, Debug)]
@@ -27,7 +27,7 @@ pub(super) struct KeyRead {
 /// A read whose leadership check has succeeded, and that waits for the status of a transaction.
 #[derive(Debug)]
 pub(super) struct BlockedRead {
-    pub(super) caller: Caller,
+    pub(super) caller: AttemptCaller,
     read: KeyRead,
     tx: TxId,
     since: Time,
@@ -35,28 +35,28 @@ pub(super) struct BlockedRead {
 
 impl Partition {
     /// Answers a confirmed read, unless that needs a decision which another partition has.
-    pub(super) fn read_key(&mut self, ctx: &mut Context, caller: Caller, read: KeyRead) {
+    pub(super) fn read_key(&mut self, ctx: &mut Context, caller: AttemptCaller, read: KeyRead) {
         let state = self.records.lookup(&read.key);
         let status = match state.lock.filter(|_| state.is_write_locked()).map(|lock| lock.tx) {
-            Some(tx) if self.is_committing(tx) => TxnStatus::Committed,
+            Some(tx) if self.is_committing(tx) => TxStatus::Committed,
             Some(tx) if tx.partition != self.id => {
                 return self.pending.blocked.push(BlockedRead { caller, read, tx, since: ctx.now });
             }
-            Some(tx) => self.records.txn_status(&tx),
-            None => TxnStatus::Pending,
+            Some(tx) => self.records.tx_status(&tx),
+            None => TxStatus::Pending,
         };
         caller.respond(ctx, self.read_result(&read, &state, status));
     }
 
     /// Whether this leader has proposed to apply a transaction's writes, which it does only after the commit.
     fn is_committing(&self, tx: TxId) -> bool {
-        let finish = EntryPayload::Apply(Command::FinishTxn { tx, commits: true });
+        let finish = EntryPayload::Apply(Command::FinishTx { tx, commits: true });
         self.is_finishing(tx) && self.log.undecided().any(|(_, entry)| entry.command == finish)
     }
 
     /// The result of a read, given the status of the transaction that has a write intent on the key, if there is one.
-    fn read_result(&self, read: &KeyRead, state: &store::KeyView<'_>, status: TxnStatus) -> AttemptResult {
-        let (version, value) = match (state.lock.filter(|_| status == TxnStatus::Committed), state.record) {
+    fn read_result(&self, read: &KeyRead, state: &store::KeyView<'_>, status: TxStatus) -> AttemptResult {
+        let (version, value) = match (state.lock.filter(|_| status == TxStatus::Committed), state.record) {
             (Some(lock), _) if state.is_write_locked() => match lock.intent.value() {
                 Some(value) => (lock.version, Some(value.clone())),
                 None => (state.removed.max(lock.version), None),
@@ -72,7 +72,7 @@ impl Partition {
         if size_bytes > read.value_bytes_max {
             AttemptResult::ValueOmitted { version, size_bytes, point }
         } else {
-            AttemptResult::TxnRead { version, value, point }
+            AttemptResult::TxRead { version, value, point }
         }
     }
 
@@ -90,12 +90,12 @@ impl Partition {
     ///
     /// A commit that all participants have applied is forgotten, and then counts as aborted. A deposed leader may still have its
     /// locks, so after an abort the reads wait until the release is decided.
-    pub(crate) fn on_txn_status(&mut self, ctx: &mut Context, tx: TxId, status: TxnStatus, checked_at: Time) {
+    pub(crate) fn on_tx_status(&mut self, ctx: &mut Context, tx: TxId, status: TxStatus, checked_at: Time) {
         let is_answerable = |b: &mut BlockedRead| {
             let tells_value = match status {
-                TxnStatus::Committed => true,
-                TxnStatus::Pending => !b.caller.waits_for_locks,
-                TxnStatus::Aborted => false,
+                TxStatus::Committed => true,
+                TxStatus::Pending => !b.caller.waits_for_locks,
+                TxStatus::Aborted => false,
             };
             b.tx == tx && b.since < checked_at && tells_value
         };
@@ -109,8 +109,8 @@ impl Partition {
                 self.read_key(ctx, caller, read);
             }
         }
-        if status != TxnStatus::Pending && self.log.is_leader() {
-            self.finish_txn(ctx, Caller::internal(ctx.me), tx, status == TxnStatus::Committed);
+        if status != TxStatus::Pending && self.log.is_leader() {
+            self.finish_tx(ctx, AttemptCaller::internal(ctx.me), tx, status == TxStatus::Committed);
         }
     }
 

@@ -8,7 +8,7 @@
 //!
 //! Source: `docs/design/collections.md`, "Leases and TTLs".
 
-use super::{Caller, Partition, ReadTarget};
+use super::{AttemptCaller, Partition, ReadTarget};
 use crate::config::Config;
 use crate::context::Context;
 use crate::context::timing::Timing;
@@ -158,7 +158,7 @@ impl Partition {
             return Vec::new();
         }
         match command {
-            Command::FinishTxn { tx, commits: true } => {
+            Command::FinishTx { tx, commits: true } => {
                 let locks =
                     self.records.locks().filter(|(_, lock)| lock.tx == *tx && lock.intent.ttl_ms().is_some());
                 locks.map(|(key, lock)| (key.clone(), lock.version)).collect()
@@ -167,7 +167,7 @@ impl Partition {
                 action.locks().map(|(key, _)| (key.clone(), self.records.version_at(index))).collect()
             }
             Command::Execute { .. }
-            | Command::FinishTxn { commits: false, .. }
+            | Command::FinishTx { commits: false, .. }
             | Command::ExpireLease { .. }
             | Command::Compact { .. }
             | Command::OpenSession { .. }
@@ -204,7 +204,7 @@ impl Partition {
             Command::Compact { collection, .. } | Command::ExpireLease { collection, .. } => {
                 self.track_history(ctx, index, collection);
             }
-            Command::FinishTxn { .. }
+            Command::FinishTx { .. }
             | Command::OpenSession { .. }
             | Command::OpenNamedSession { .. }
             | Command::CloseSession { .. }
@@ -382,7 +382,7 @@ impl Partition {
         expiry.timers.take_if(|timers| timers.is_empty());
         if is_due {
             expiry.is_checking = true;
-            self.queue_read_after(Caller::internal(ctx.me), ReadTarget::Expiry(now), self.log.last());
+            self.queue_read_after(AttemptCaller::internal(ctx.me), ReadTarget::Expiry(now), self.log.last());
         }
         for command in compactions {
             self.propose_internal(command);

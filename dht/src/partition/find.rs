@@ -6,7 +6,7 @@
 //!    their value: the locked ones, those that wait to be indexed, and those that have changed since the revision or the cut being read.
 
 use super::index::Candidates;
-use super::{Caller, Partition};
+use super::{AttemptCaller, Partition};
 use crate::context::Context;
 use core::ops::Bound;
 use core::time::Duration;
@@ -154,8 +154,8 @@ impl RunningFind {
 
 impl Partition {
     /// Queues a find for the node's time slices.
-    pub(super) fn begin_find(&mut self, ctx: &mut Context, caller: Caller, mut query: FindQuery) {
-        let is_same = |(earlier, _): &&mut (Caller, RunningFind)| {
+    pub(super) fn begin_find(&mut self, ctx: &mut Context, caller: AttemptCaller, mut query: FindQuery) {
+        let is_same = |(earlier, _): &&mut (AttemptCaller, RunningFind)| {
             (earlier.node.id, earlier.operation) == (caller.node.id, caller.operation)
         };
         if let Some((earlier, _)) = self.pending.finds.iter_mut().find(is_same) {

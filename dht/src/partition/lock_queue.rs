@@ -10,7 +10,7 @@
 //!
 //! Source: Rosenkrantz et al. 1978, System level concurrency control for distributed database systems (wound-wait).
 
-use super::{AttemptEffect, Caller, Partition, ProposalKey};
+use super::{AttemptCaller, AttemptEffect, Partition, ProposalKey};
 use crate::context::Context;
 use core::time::Duration;
 use messages::message::{AttemptResult, Rejection};
@@ -26,7 +26,7 @@ type Seniority = (u64, Option<TxId>);
 
 #[derive(Debug)]
 struct LockRequest {
-    caller: Caller,
+    caller: AttemptCaller,
     seq: SessionSeq,
     action: Action,
     seniority: Seniority,
@@ -59,12 +59,12 @@ impl LockQueue {
         self.waiting.len()
     }
 
-    pub(super) fn into_callers(self) -> impl Iterator<Item = Caller> {
+    pub(super) fn into_callers(self) -> impl Iterator<Item = AttemptCaller> {
         self.waiting.into_iter().map(|request| request.caller)
     }
 
     /// Notes that the gateway still wants an operation. Returns its position if it is waiting.
-    pub(super) fn renew(&mut self, now: Time, caller: Caller) -> Option<usize> {
+    pub(super) fn renew(&mut self, now: Time, caller: AttemptCaller) -> Option<usize> {
         let is_same =
             |r: &LockRequest| r.caller.node.id == caller.node.id && r.caller.operation == caller.operation;
         let position = self.waiting.iter().position(is_same)?;
@@ -96,7 +96,7 @@ impl Partition {
     pub(super) fn execute(
         &mut self,
         ctx: &mut Context,
-        caller: Caller,
+        caller: AttemptCaller,
         seq: SessionSeq,
         action: Action,
     ) -> AttemptEffect {
@@ -110,7 +110,7 @@ impl Partition {
         }
         let accesses = action.accesses();
         queue.clock_us = queue.clock_us.max(self.records.clock_us()).max(accesses.map_or(0, |a| a.clock_us));
-        ctx.txn_clock.observe(ctx.now, queue.clock_us);
+        ctx.tx_clock.observe(ctx.now, queue.clock_us);
         let seniority =
             (accesses.map_or(queue.clock_us.saturating_add(1), |a| a.started_us), action.lock_holder());
         let mut request = LockRequest { caller, seq, action, seniority, since: ctx.now, renewed_at: ctx.now };
@@ -178,7 +178,7 @@ impl Partition {
     }
 
     pub(crate) fn is_finishing(&self, tx: TxId) -> bool {
-        self.pending.proposals.contains(&ProposalKey::FinishTxn(tx))
+        self.pending.proposals.contains(&ProposalKey::FinishTx(tx))
     }
 
     fn must_wait(
@@ -203,7 +203,7 @@ impl Partition {
     fn grant(&mut self, ctx: &mut Context, request: LockRequest) -> AttemptEffect {
         let LockRequest { caller, seq, mut action, .. } = request;
         // The entry tells its replicas and the coordinator the present time, or a request from a faster clock would stay the youngest.
-        action.raise_clock(self.pending.locks.clock_us.max(ctx.txn_clock.next_us(ctx.now)));
+        action.raise_clock(self.pending.locks.clock_us.max(ctx.tx_clock.next_us(ctx.now)));
         let locks: ProposedLocks =
             action.locks().filter(|_| action.keeps_locks()).map(|(key, mode)| (key.clone(), mode)).collect();
         let effect = self.propose(ctx, caller, Command::Execute { seq, action });
@@ -214,14 +214,14 @@ impl Partition {
     }
 
     /// Proposes the release of a transaction's locks. The entries of the next holders are decided together with it.
-    pub(super) fn finish_txn(
+    pub(super) fn finish_tx(
         &mut self,
         ctx: &mut Context,
-        caller: Caller,
+        caller: AttemptCaller,
         tx: TxId,
         commits: bool,
     ) -> AttemptEffect {
-        let effect = self.propose(ctx, caller, Command::FinishTxn { tx, commits });
+        let effect = self.propose(ctx, caller, Command::FinishTx { tx, commits });
         if effect == AttemptEffect::Proposed {
             if commits {
                 self.unblock_reads(ctx, tx);

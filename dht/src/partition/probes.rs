@@ -1,12 +1,12 @@
 //! Answers a gateway that asks about a large write before it sends that again.
 
-use super::{Caller, Partition};
+use super::{AttemptCaller, Partition};
 use crate::context::Context;
 use messages::message::{AttemptResult, Rejection, WriteProbe};
 
 impl Partition {
     /// Treats a probe like a repetition of its write, as far as that needs no payload.
-    pub(super) fn handle_probe(&mut self, ctx: &mut Context, caller: Caller, probe: WriteProbe) {
+    pub(super) fn handle_probe(&mut self, ctx: &mut Context, caller: AttemptCaller, probe: WriteProbe) {
         if self.join_proposal(caller, probe.seq) {
             return;
         } else if self.pending.locks.renew(ctx.now, caller).is_some() {

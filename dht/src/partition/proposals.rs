@@ -2,17 +2,17 @@
 //!
 //! Most partitions have at most one proposal at a time, so one is stored without allocating a tree.
 
-use super::{Caller, ProposalKey};
+use super::{AttemptCaller, ProposalKey};
 use paxos::Index;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 
-type Callers = SmallVec<[Caller; 1]>;
+type AttemptCallers = SmallVec<[AttemptCaller; 1]>;
 
 #[derive(Debug)]
 struct Proposal {
     index: Index,
-    callers: Callers,
+    callers: AttemptCallers,
 }
 
 #[derive(Debug, Default)]
@@ -39,8 +39,8 @@ impl Proposals {
 
     /// Adds a proposal that [`Proposals::join`] has not found.
     #[inline]
-    pub(super) fn begin(&mut self, key: ProposalKey, index: Index, caller: Caller) {
-        let proposal = Proposal { index, callers: Callers::from_buf([caller]) };
+    pub(super) fn begin(&mut self, key: ProposalKey, index: Index, caller: AttemptCaller) {
+        let proposal = Proposal { index, callers: AttemptCallers::from_buf([caller]) };
         if self.inline.is_none() {
             self.inline = Some((key, proposal));
         } else {
@@ -54,7 +54,7 @@ impl Proposals {
     }
 
     /// Adds a caller to a pending proposal. Returns false if there is none.
-    pub(super) fn join(&mut self, key: ProposalKey, caller: Caller) -> bool {
+    pub(super) fn join(&mut self, key: ProposalKey, caller: AttemptCaller) -> bool {
         let Some(Proposal { callers, .. }) = self.get_mut(key) else { return false };
         // A later attempt of the same operation replaces the earlier one.
         match callers.iter_mut().find(|c| c.node.id == caller.node.id && c.operation == caller.operation) {
@@ -70,7 +70,7 @@ impl Proposals {
     /// An election may have recovered an earlier entry of the same operation. Unless its result `is_final`, that entry says
     /// nothing about the proposal, which can still be applied.
     #[inline]
-    pub(super) fn end(&mut self, key: ProposalKey, index: Index, is_final: bool) -> Option<Callers> {
+    pub(super) fn end(&mut self, key: ProposalKey, index: Index, is_final: bool) -> Option<AttemptCallers> {
         if !is_final && self.get_mut(key)?.index > index {
             return None;
         } else if let Some((_, Proposal { callers, .. })) = self.inline.take_if(|(own, _)| *own == key) {
@@ -85,7 +85,7 @@ impl Proposals {
     }
 
     /// All callers, in the order of their proposals' keys.
-    pub(super) fn into_callers(mut self) -> impl Iterator<Item = Caller> {
+    pub(super) fn into_callers(mut self) -> impl Iterator<Item = AttemptCaller> {
         self.others.extend(self.inline);
         self.others.into_values().flat_map(|proposal| proposal.callers)
     }

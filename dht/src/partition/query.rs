@@ -2,7 +2,7 @@
 //!
 //! Invariant: the reply to a query fits into a peer message.
 
-use super::{AttemptEffect, Caller, Partition, ReadTarget};
+use super::{AttemptCaller, AttemptEffect, Partition, ReadTarget};
 use crate::context::Context;
 use messages::collections::{CollectionSummary, LeaseView, Query, QueryData, QueryResult};
 use messages::message::{AttemptResult, Rejection};
@@ -45,7 +45,7 @@ impl Partition {
     pub(super) fn handle_query(
         &mut self,
         ctx: &mut Context,
-        caller: Caller,
+        caller: AttemptCaller,
         collection: Key,
         query: Query,
     ) -> AttemptEffect {
@@ -69,7 +69,7 @@ impl Partition {
     }
 
     /// Answers a query after the leadership check. A query of a lease that is expiring waits for the expiry.
-    pub(super) fn answer_query(&mut self, ctx: &mut Context, caller: Caller, name: Key, query: Query) {
+    pub(super) fn answer_query(&mut self, ctx: &mut Context, caller: AttemptCaller, name: Key, query: Query) {
         let is_expiring = |id| self.lease_remaining(ctx, &name, id).is_none();
         let waits = match &query {
             Query::Lease(id) | Query::LeaseOutside(id, _) | Query::LeaseKeysAfter(id, _) => is_expiring(*id),

@@ -4,7 +4,7 @@
 //! once the records include every entry that another member may have known as decided at that time.
 
 use super::blocked::KeyRead;
-use super::{AttemptEffect, Caller, Partition};
+use super::{AttemptCaller, AttemptEffect, Partition};
 use crate::context::Context;
 use messages::backup::BackupOpResult;
 use messages::collections::Query;
@@ -15,12 +15,12 @@ use paxos::Index;
 use ring::Time;
 use smallvec::SmallVec;
 use store::backup::PinId;
-use store::{CommitId, Key, TxId, TxnStatus};
+use store::{CommitId, Key, TxId, TxStatus};
 
 /// A read that waits for a leadership check, or for entries to be applied.
 #[derive(Debug)]
 pub(super) struct PendingRead {
-    pub(super) caller: Caller,
+    pub(super) caller: AttemptCaller,
     pub(super) proof: LeadershipProof,
     /// Followers may already know entries up to this index as decided, so the read waits for them.
     pub(super) after: Index,
@@ -35,7 +35,7 @@ pub(super) enum LeadershipProof {
     /// By the replies to the leadership check with this id.
     CheckSent(u64),
     /// By the attempt itself: the caller follows this node, and the two are a quorum. Or by a check that is over.
-    Caller,
+    AttemptCaller,
 }
 
 #[derive(Clone, Debug)]
@@ -45,7 +45,7 @@ pub(super) enum ReadTarget {
     ReservedKey(KeyRead),
     Keys(Box<KeyQuery>),
     Find(Box<FindQuery>),
-    TxnStatus(TxId),
+    TxStatus(TxId),
     CommitStatus(CommitId),
     Query(Key, Box<Query>),
     /// A query that is a transaction, and its cost.
@@ -64,7 +64,7 @@ impl Partition {
     pub(super) fn handle_read(
         &mut self,
         ctx: &mut Context,
-        caller: Caller,
+        caller: AttemptCaller,
         target: ReadTarget,
     ) -> AttemptEffect {
         if !self.log.is_confirmed_by(&ctx.process, caller.node.id, caller.promise_count) {
@@ -85,19 +85,19 @@ impl Partition {
     }
 
     /// Queues a read that needs no further leadership check until the entries up to `after` are applied.
-    pub(super) fn defer_read(&mut self, caller: Caller, target: ReadTarget, after: Index) {
-        self.pending.reads.push(PendingRead { caller, proof: LeadershipProof::Caller, after, target });
+    pub(super) fn defer_read(&mut self, caller: AttemptCaller, target: ReadTarget, after: Index) {
+        self.pending.reads.push(PendingRead { caller, proof: LeadershipProof::AttemptCaller, after, target });
     }
 
     /// Queues a read for the next leadership check.
-    pub(super) fn queue_read(&mut self, caller: Caller, target: ReadTarget) -> AttemptEffect {
+    pub(super) fn queue_read(&mut self, caller: AttemptCaller, target: ReadTarget) -> AttemptEffect {
         self.queue_read_after(caller, target, self.log.highest_sent())
     }
 
     /// Like `queue_read`, for a read that waits for the entries up to `after`.
     pub(super) fn queue_read_after(
         &mut self,
-        caller: Caller,
+        caller: AttemptCaller,
         target: ReadTarget,
         after: Index,
     ) -> AttemptEffect {
@@ -108,7 +108,7 @@ impl Partition {
     /// Has a quorum confirm this leader, with the retries of a read, unless a read is waiting for that already.
     pub(crate) fn request_votes(&mut self, ctx: &Context) {
         if !self.has_unconfirmed_reads() {
-            self.queue_read(Caller::internal(ctx.me), ReadTarget::ReadIndex);
+            self.queue_read(AttemptCaller::internal(ctx.me), ReadTarget::ReadIndex);
         }
     }
 
@@ -131,7 +131,7 @@ impl Partition {
 
     /// Whether any read waits for a leadership check.
     pub(crate) fn has_unconfirmed_reads(&self) -> bool {
-        self.pending.reads.iter().any(|r| r.proof != LeadershipProof::Caller)
+        self.pending.reads.iter().any(|r| r.proof != LeadershipProof::AttemptCaller)
     }
 
     /// Answers the reads that are confirmed.
@@ -149,7 +149,7 @@ impl Partition {
                 LeadershipProof::CheckDue => return false,
                 // The awaited entries may have ended the membership, and the caller may not be in the next
                 // one.
-                LeadershipProof::Caller => return log.is_leader(),
+                LeadershipProof::AttemptCaller => return log.is_leader(),
                 LeadershipProof::CheckSent(check_id) => check_id,
             };
             // Reads are mostly in the order of their checks, and a later check also confirms earlier reads.
@@ -164,7 +164,7 @@ impl Partition {
         }
     }
 
-    pub(super) fn answer_read(&mut self, ctx: &mut Context, caller: Caller, target: ReadTarget) {
+    pub(super) fn answer_read(&mut self, ctx: &mut Context, caller: AttemptCaller, target: ReadTarget) {
         let backup = |result| AttemptResult::Backup(Box::new(result));
         let read = match target {
             ReadTarget::Pin(id) => {
@@ -190,13 +190,13 @@ impl Partition {
             _ if self.records.is_restoring() => {
                 return caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
             }
-            ReadTarget::TxnStatus(tx) => {
-                return caller.respond(ctx, AttemptResult::TxnStatus(self.records.txn_status(&tx)));
+            ReadTarget::TxStatus(tx) => {
+                return caller.respond(ctx, AttemptResult::TxStatus(self.records.tx_status(&tx)));
             }
             ReadTarget::CommitStatus(id) => {
                 let status =
-                    if self.records.has_committed(&id) { TxnStatus::Committed } else { TxnStatus::Pending };
-                return caller.respond(ctx, AttemptResult::TxnStatus(status));
+                    if self.records.has_committed(&id) { TxStatus::Committed } else { TxStatus::Pending };
+                return caller.respond(ctx, AttemptResult::TxStatus(status));
             }
             ReadTarget::ReadIndex => return caller.respond(ctx, AttemptResult::ReadIndex(self.log.chosen())),
             ReadTarget::Keys(query) => {

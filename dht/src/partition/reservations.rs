@@ -11,7 +11,7 @@
 //! Source: `docs/design/transactions.md`, "Reservations".
 
 use super::blocked::KeyRead;
-use super::{AttemptEffect, Caller, Partition, ReadTarget};
+use super::{AttemptCaller, AttemptEffect, Partition, ReadTarget};
 use crate::context::Context;
 use core::time::Duration;
 use messages::tx::{ReservingRead, TurnEnd};
@@ -40,7 +40,7 @@ pub(super) struct Reservations {
     /// By key, and then by the start of the transaction.
     all: BTreeMap<(Key, u64), Reservation>,
     /// The reads that have passed their leadership checks.
-    waiting: Vec<(Caller, KeyRead)>,
+    waiting: Vec<(AttemptCaller, KeyRead)>,
     pub(super) bytes: usize,
 }
 
@@ -58,7 +58,7 @@ impl Reservations {
         !self.is_empty() && self.all.range((key.clone(), 0)..(key.clone(), started_us)).next().is_some()
     }
 
-    pub(super) fn into_callers(self) -> impl Iterator<Item = Caller> {
+    pub(super) fn into_callers(self) -> impl Iterator<Item = AttemptCaller> {
         self.waiting.into_iter().map(|(caller, _)| caller)
     }
 
@@ -82,7 +82,7 @@ impl Partition {
     pub(super) fn reserve(
         &mut self,
         ctx: &mut Context,
-        caller: Caller,
+        caller: AttemptCaller,
         read: ReservingRead,
     ) -> AttemptEffect {
         let ReservingRead { key, value_bytes_max, turn } = read;
@@ -100,7 +100,7 @@ impl Partition {
     }
 
     /// Answers a confirmed read when its transaction has its turn.
-    pub(super) fn read_in_turn(&mut self, ctx: &mut Context, caller: Caller, read: KeyRead) {
+    pub(super) fn read_in_turn(&mut self, ctx: &mut Context, caller: AttemptCaller, read: KeyRead) {
         if self.awaits_turn(&read) && self.pending.reservations.waiting.len() < RESERVATIONS_MAX {
             self.pending.reservations.waiting.push((caller, read));
         } else {
@@ -117,7 +117,7 @@ impl Partition {
         })
     }
 
-    fn begin_turn(&mut self, ctx: &mut Context, caller: Caller, read: KeyRead) {
+    fn begin_turn(&mut self, ctx: &mut Context, caller: AttemptCaller, read: KeyRead) {
         let own =
             read.started_us.and_then(|at| self.pending.reservations.all.get_mut(&(read.key.clone(), at)));
         if let Some(own) = own.filter(|own| !own.has_turn) {

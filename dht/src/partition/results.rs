@@ -4,13 +4,13 @@
 //! 1. The reply fits into a peer message.
 //! 2. A gateway of an earlier release, which would pass a truncated result on to its client, never gets one.
 
-use super::Caller;
+use super::AttemptCaller;
 use crate::context::Context;
 use messages::compat::Capability;
 use messages::message::AttemptResult;
 use store::{Command, CommandResult};
 
-impl Caller {
+impl AttemptCaller {
     pub(super) fn respond_applied(self, ctx: &mut Context, command: &Command, answer: &CommandResult) {
         let is_local = self.node.id == ctx.me.id;
         let fits = is_local || answer.size_bytes() <= ctx.config.payload_bytes_max();

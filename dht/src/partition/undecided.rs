@@ -4,7 +4,7 @@
 //! 1. A write is admitted if its partition is below the limit, so the largest write does not starve.
 //! 2. Small writes have a share of their own, and cheap ones never wait for expensive ones to be admitted.
 
-use super::{Caller, Partition, ProposalKey};
+use super::{AttemptCaller, Partition, ProposalKey};
 use crate::context::Context;
 use paxos::Index;
 use std::collections::VecDeque;
@@ -65,7 +65,7 @@ impl Partition {
     }
 
     /// If an earlier attempt of this write is still undecided, lets the caller wait for that entry.
-    pub(crate) fn join_proposal(&mut self, caller: Caller, seq: SessionSeq) -> bool {
+    pub(crate) fn join_proposal(&mut self, caller: AttemptCaller, seq: SessionSeq) -> bool {
         self.pending.proposals.join(ProposalKey::Seq(seq.session, seq.seq), caller)
     }
 }

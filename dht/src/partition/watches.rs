@@ -2,7 +2,7 @@
 //!
 //! Invariant: a reply has whole revisions, and fits into a peer message.
 
-use super::{Caller, Partition, RECOVERY_EPOCH_SHIFT, ReadTarget, recovery_epoch};
+use super::{AttemptCaller, Partition, ReadTarget};
 use crate::config::Config;
 use crate::context::Context;
 use messages::collections::{Query, QueryData, QueryResult};
@@ -10,6 +10,7 @@ use messages::message::{AttemptResult, Rejection};
 use paxos::Index;
 use ring::Time;
 use store::collection::LargeRevision;
+use store::recovery::{RECOVERY_EPOCH_SHIFT, recovery_epoch};
 use store::{Key, StoreError};
 
 /// The watches of one partition that may wait for a large revision. Only the first of them holds events.
@@ -22,7 +23,7 @@ const WITH_PREVIOUS_BYTES_MAX: usize = 32 << 20;
 /// A watch query that waits for its collection to change.
 #[derive(Debug)]
 pub(super) struct ParkedWatch {
-    pub(super) caller: Caller,
+    pub(super) caller: AttemptCaller,
     collection: Key,
     after: Index,
     include_previous: bool,
@@ -41,7 +42,7 @@ struct LogPosition {
 /// A watch query whose next revision is being read.
 #[derive(Debug)]
 pub(super) struct LargeWatch {
-    pub(super) caller: Caller,
+    pub(super) caller: AttemptCaller,
     pub(super) collection: Key,
     /// Whether its watcher had kept up when the revision was written.
     is_current: bool,
@@ -53,7 +54,7 @@ impl Partition {
     pub(super) fn park_watch(
         &mut self,
         ctx: &Context,
-        caller: Caller,
+        caller: AttemptCaller,
         collection: Key,
         after: Index,
         include_previous: bool,
@@ -68,7 +69,7 @@ impl Partition {
     pub(super) fn answer_watch(
         &mut self,
         ctx: &mut Context,
-        caller: Caller,
+        caller: AttemptCaller,
         name: Key,
         after: Index,
         include_previous: bool,
@@ -80,7 +81,8 @@ impl Partition {
             return respond(ctx, caller, &collection, data);
         };
         let watches = &mut self.pending.large_watches;
-        let is_same = |other: Caller| (other.node.id, other.operation) == (caller.node.id, caller.operation);
+        let is_same =
+            |other: AttemptCaller| (other.node.id, other.operation) == (caller.node.id, caller.operation);
         if let Some(earlier) = watches.iter_mut().find(|watch| is_same(watch.caller)) {
             earlier.caller = caller;
         } else if watches.len() < LARGE_WATCHES_MAX {
@@ -169,7 +171,7 @@ impl Partition {
 
 fn respond(
     ctx: &mut Context,
-    caller: Caller,
+    caller: AttemptCaller,
     collection: &store::Collection,
     data: Result<QueryData, StoreError>,
 ) {

@@ -4,7 +4,7 @@ use super::backlog::Input;
 use super::{PartitionNotice, Replicas, compares};
 use crate::context::Context;
 use crate::context::disk::space;
-use crate::partition::{Caller, Partition};
+use crate::partition::{AttemptCaller, Partition};
 use messages::collections::Query;
 use messages::message::{AttemptResult, PartitionOp, Rejection};
 use paxos::{Entry, EntryPayload, PaxosBody, PaxosMessage, SyncPoint};
@@ -64,14 +64,20 @@ impl Replicas {
     }
 
     /// Handles an attempt from a gateway.
-    pub(crate) fn on_attempt(&mut self, ctx: &mut Context, id: PartitionId, caller: Caller, op: PartitionOp) {
+    pub(crate) fn on_attempt(
+        &mut self,
+        ctx: &mut Context,
+        id: PartitionId,
+        caller: AttemptCaller,
+        op: PartitionOp,
+    ) {
         let PartitionOp::Reserve(read) = op else { return self.admit_attempt(ctx, id, caller, op, None) };
         if !self.has_room_to_reserve(ctx) {
             return self.handle_attempt(
                 ctx,
                 id,
                 caller,
-                PartitionOp::TxnReadUpTo(read.key, read.value_bytes_max),
+                PartitionOp::TxReadUpTo(read.key, read.value_bytes_max),
             );
         }
         self.handle_attempt(ctx, id, caller, PartitionOp::Reserve(read));
@@ -86,7 +92,7 @@ impl Replicas {
         &mut self,
         ctx: &mut Context,
         id: PartitionId,
-        caller: Caller,
+        caller: AttemptCaller,
         mut op: PartitionOp,
         arrived: Option<Time>,
     ) {

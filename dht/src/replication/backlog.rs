@@ -11,7 +11,7 @@
 //! 3. One input causes a bounded amount of work, because leaders limit what is undecided and what a message carries.
 
 use crate::config::Config;
-use crate::partition::Caller;
+use crate::partition::AttemptCaller;
 use core::time::Duration;
 use messages::message::PartitionOp;
 use paxos::{PaxosMessage, SyncPoint};
@@ -34,9 +34,9 @@ const LIGHT_INPUTS_PER_SLICE: usize = 16;
 pub(super) enum Input {
     Log(NodeRef, PaxosMessage<Command>),
     /// An attempt, and when it arrived.
-    Attempt(Caller, PartitionOp, Time),
+    Attempt(AttemptCaller, PartitionOp, Time),
     /// The same for an attempt whose comparisons need further slices.
-    Comparison(Caller, PartitionOp, Time),
+    Comparison(AttemptCaller, PartitionOp, Time),
     Synced(SyncPoint),
 }
 
@@ -90,7 +90,10 @@ impl Backlog {
     }
 
     /// The long comparisons that wait in a partition.
-    pub(super) fn comparisons(&self, id: PartitionId) -> impl Iterator<Item = (Caller, &PartitionOp, Time)> {
+    pub(super) fn comparisons(
+        &self,
+        id: PartitionId,
+    ) -> impl Iterator<Item = (AttemptCaller, &PartitionOp, Time)> {
         self.queues.get(&id).into_iter().flatten().filter_map(|waiting| {
             let Input::Comparison(caller, op, arrived) = &waiting.input else { return None };
             Some((*caller, op, *arrived))

@@ -6,7 +6,7 @@
 
 use super::backlog::Backlog;
 use crate::context::Context;
-use crate::partition::{Caller, Partition};
+use crate::partition::{AttemptCaller, Partition};
 use core::time::Duration;
 use messages::collections::Query;
 use messages::compat::Capability;
@@ -72,11 +72,12 @@ pub(super) fn may_wait(
     ctx: &Context,
     backlog: &Backlog,
     id: PartitionId,
-    caller: Caller,
+    caller: AttemptCaller,
     op: &mut PartitionOp,
 ) -> bool {
     let size_bytes = txn_of(op).map_or(0, |(_, txn)| txn.size_bytes());
-    let is_repeated = |other: Caller| other.node.id == caller.node.id && other.operation == caller.operation;
+    let is_repeated =
+        |other: AttemptCaller| other.node.id == caller.node.id && other.operation == caller.operation;
     let count = backlog.comparisons(id).count();
     count == 0
         || count < WAITING_MAX

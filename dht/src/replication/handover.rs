@@ -8,7 +8,7 @@
 use super::{PartitionNotice, Replicas};
 use crate::context::Context;
 use crate::context::timing::NEGLIGIBLE;
-use crate::partition::{Caller, Partition};
+use crate::partition::{AttemptCaller, Partition};
 use messages::link::SMALL_BYTES_MAX;
 use messages::message::PartitionOp;
 use paxos::Ballot;
@@ -22,7 +22,7 @@ const HELD_MAX: usize = 256;
 #[derive(Debug)]
 struct Handover {
     until: Time,
-    held: Vec<(Caller, PartitionOp)>,
+    held: Vec<(AttemptCaller, PartitionOp)>,
 }
 
 /// The planned changes in which this node takes part.
@@ -77,7 +77,7 @@ impl Replicas {
         let is_small_write = || {
             matches!(
                 op,
-                PartitionOp::OpenSession(_) | PartitionOp::OpenNamedSession(_) | PartitionOp::FinishTxn(..)
+                PartitionOp::OpenSession(_) | PartitionOp::OpenNamedSession(_) | PartitionOp::FinishTx(..)
             ) || matches!(op, PartitionOp::Execute(_, action) if action.size_bytes() <= SMALL_BYTES_MAX)
         };
         self.handovers.all.contains_key(&id)
@@ -86,7 +86,7 @@ impl Replicas {
             && self.all.get(id).is_some_and(|p| is_between_leaders(ctx, p))
     }
 
-    pub(super) fn hold_for_handover(&mut self, id: PartitionId, caller: Caller, op: PartitionOp) {
+    pub(super) fn hold_for_handover(&mut self, id: PartitionId, caller: AttemptCaller, op: PartitionOp) {
         if let Some(handover) = self.handovers.all.get_mut(&id) {
             handover.held.push((caller, op));
             self.handovers.held_count += 1;

@@ -144,7 +144,7 @@ impl Replicas {
     /// Whether all that the replicas have to write are the ends of committed transactions, for which no client waits.
     pub(crate) fn can_delay_updates(&self, journal: &Journal) -> bool {
         let is_finish = |entry: &Entry<Command>| {
-            matches!(entry.command, EntryPayload::Apply(Command::FinishTxn { commits: true, .. }))
+            matches!(entry.command, EntryPayload::Apply(Command::FinishTx { commits: true, .. }))
         };
         let can_delay = |id: &PartitionId| self.get(*id).is_some_and(|p| p.log.has_only_unwritten(is_finish));
         !journal.dirty.is_empty() && journal.dirty.iter().rev().all(can_delay)

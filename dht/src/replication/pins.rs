@@ -3,7 +3,7 @@
 
 use super::Replicas;
 use crate::context::Context;
-use crate::partition::Caller;
+use crate::partition::AttemptCaller;
 use core::time::Duration;
 use messages::backup::{BackupOp, BackupOpResult};
 use messages::message::AttemptResult;
@@ -18,7 +18,7 @@ impl Replicas {
         &mut self,
         ctx: &mut Context,
         id: PartitionId,
-        caller: Caller,
+        caller: AttemptCaller,
         op: &BackupOp,
     ) -> bool {
         let result = match op {

@@ -47,7 +47,7 @@ impl Replicas {
                 p.records.prefetch_for_write();
             } else if matches!(
                 message,
-                Message::Attempt { op: PartitionOp::Read(_) | PartitionOp::TxnReadUpTo(..), .. }
+                Message::Attempt { op: PartitionOp::Read(_) | PartitionOp::TxReadUpTo(..), .. }
             ) {
                 p.records.prefetch_for_read();
             }

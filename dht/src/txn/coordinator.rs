@@ -187,7 +187,7 @@ impl Coordinator {
 
     fn locks_before_reading(&self) -> bool {
         let request = &self.call.request;
-        if self.reads_snapshot() {
+        if self.needs_consistent_reads() {
             return !self.is_legacy
                 && (request.conflicts > 0 || self.call.is_contended)
                 && request.steps.len() > 1;

@@ -16,7 +16,7 @@ use messages::message::AttemptResult;
 use messages::tx::TxLog;
 use ring::PartitionId;
 use std::collections::BTreeSet;
-use store::{Action, CommandResult, CommitId, TxnStatus};
+use store::{Action, CommandResult, CommitId, TxStatus};
 
 /// A denial that waits for the partitions which may have recorded the commit's id.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ impl Inquiry {
     /// Asks the partitions on behalf of a job.
     pub(super) fn begin(&self, ctx: &mut Context, gateway: &mut Gateway, job: u64) {
         // `Action::Fence` would outlast the id, at the price of aborting the partition's slow transactions.
-        let operation = if self.needs_fence || !ctx.all_have(Capability::TxnQueries) {
+        let operation = if self.needs_fence || !ctx.all_have(Capability::TxQueries) {
             GatewayOp::Execute(Action::Resolve { op: self.id })
         } else {
             GatewayOp::CommitStatus(self.id)
@@ -50,7 +50,7 @@ impl Inquiry {
         // Only their number matters from here on.
         self.deciders.pop_first();
         if applied(result) == Some(&CommandResult::Committed)
-            || *result == OperationResult::Answered(AttemptResult::TxnStatus(TxnStatus::Committed))
+            || *result == OperationResult::Answered(AttemptResult::TxStatus(TxStatus::Committed))
         {
             let (results, outcome) = (core::mem::take(&mut self.results), TxOutcome::Committed(Vec::new()));
             self.reply = Reply::Transacted(Box::new(TxResponse { log: TxLog::default(), results, outcome }));

@@ -24,7 +24,7 @@ pub(super) fn interval(ctx: &Context) -> Duration {
 /// Whether an operation may take long only because of its size, or that of its result.
 pub(super) fn is_transfer(operation: &GatewayOp) -> bool {
     let result_bytes =
-        if let GatewayOp::TxnRead { value_bytes_max, .. } = operation { *value_bytes_max } else { 0 };
+        if let GatewayOp::TxRead { value_bytes_max, .. } = operation { *value_bytes_max } else { 0 };
     operation.size_bytes().max(result_bytes) >= TRANSFER_BYTES_MIN
 }
 
@@ -45,7 +45,7 @@ impl Progress {
         if ctx.now.since(*reported_at) >= interval(ctx) {
             *reported_at = ctx.now;
             let leaders: BTreeSet<NodeRef> = partitions.filter_map(|id| gateway.cached_leader(id)).collect();
-            leaders.into_iter().for_each(|leader| ctx.send(leader, Message::TxnProgress(tx)));
+            leaders.into_iter().for_each(|leader| ctx.send(leader, Message::TxProgress(tx)));
         }
     }
 

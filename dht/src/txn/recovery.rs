@@ -20,7 +20,7 @@ use paxos::Index;
 use ring::backoff::Backoff;
 use ring::{PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use store::{Action, Command, CommandResult, Decision, TxId, TxnStatus};
+use store::{Action, Command, CommandResult, Decision, TxId, TxStatus};
 
 /// The delay before the first status check. Most transactions finish within it.
 const STATUS_CHECK_DELAY: Duration = Duration::from_millis(3);
@@ -41,7 +41,7 @@ fn lock_timeouts(ctx: &Context) -> (Duration, Duration) {
 
 /// A holder of locks in one partition.
 #[derive(Debug)]
-struct TrackedTxn {
+struct TrackedTx {
     /// When it was first seen, or when its coordinator last reported progress.
     progressed_at: Time,
     /// Since when it has kept a request waiting.
@@ -57,14 +57,14 @@ struct TrackedTxn {
 enum Blocked {
     Write,
     Read,
-    OlderTxn,
+    OlderTx,
 }
 
-impl TrackedTxn {
-    fn new(now: Time) -> TrackedTxn {
+impl TrackedTx {
+    fn new(now: Time) -> TrackedTx {
         let mut backoff = Backoff::new(STATUS_CHECK_DELAY, STATUS_CHECK_BACKOFF_MAX);
         let next = now + backoff.next_delay();
-        TrackedTxn { progressed_at: now, blocking_since: None, checked_at: None, backoff, next }
+        TrackedTx { progressed_at: now, blocking_since: None, checked_at: None, backoff, next }
     }
 
     /// The abort or status check that is due, if any.
@@ -89,11 +89,11 @@ impl TrackedTxn {
         let is_late = waited.is_some_and(|waited| waited >= ctx.timeout(Timing::Wound));
         let operation = if self.checked_at.is_some() {
             return None;
-        } else if is_overdue || is_late && blocked == Some(Blocked::OlderTxn) {
+        } else if is_overdue || is_late && blocked == Some(Blocked::OlderTx) {
             *(if is_overdue { &mut ctx.totals.stalled_aborts } else { &mut ctx.totals.wounds }) += 1;
             GatewayOp::Execute(Action::Abort { tx })
         } else if self.next <= ctx.now && (is_late || blocked == Some(Blocked::Read)) {
-            GatewayOp::TxnStatus(tx)
+            GatewayOp::TxStatus(tx)
         } else {
             return None;
         };
@@ -104,9 +104,9 @@ impl TrackedTxn {
 
 /// The transactions that hold state in the partitions that this node leads.
 #[derive(Debug, Default)]
-pub(crate) struct TxnRecovery {
+pub(crate) struct TxRecovery {
     /// The partitions to check, with the holders of their locks.
-    tracked: BTreeMap<PartitionId, BTreeMap<TxId, TrackedTxn>>,
+    tracked: BTreeMap<PartitionId, BTreeMap<TxId, TrackedTx>>,
     orphans: BTreeMap<TxId, BTreeSet<PartitionId>>,
     /// When (in running time) the commit ids of a partition expire, and up to which index. The times ascend.
     id_expiries: VecDeque<(Time, PartitionId, Index)>,
@@ -115,7 +115,7 @@ pub(crate) struct TxnRecovery {
     next_check: Option<Time>,
 }
 
-impl TxnRecovery {
+impl TxRecovery {
     /// Queues a check of a partition that holds transaction state.
     pub(crate) fn enqueue(&mut self, ctx: &Context, id: PartitionId) {
         self.tracked.entry(id).or_default();
@@ -170,7 +170,7 @@ impl TxnRecovery {
         replicas: &mut Replicas,
         gateway: &mut Gateway,
         id: PartitionId,
-        holders: &mut BTreeMap<TxId, TrackedTxn>,
+        holders: &mut BTreeMap<TxId, TrackedTx>,
     ) -> bool {
         if replicas.get(id).is_some_and(Partition::has_reservations) {
             replicas.change(id, |p| p.expire_reservations(ctx));
@@ -190,15 +190,15 @@ impl TxnRecovery {
         let (of_reads, of_writes) = (p.blockers_of_reads(), p.blockers_of_writes());
         for tx in current {
             let blocked = match (of_reads.get(&tx), of_writes.get(&tx)) {
-                (Some(true), _) | (_, Some(true)) => Some(Blocked::OlderTxn),
+                (Some(true), _) | (_, Some(true)) => Some(Blocked::OlderTx),
                 (Some(false), _) => Some(Blocked::Read),
                 (None, write) => write.map(|_| Blocked::Write),
             };
-            let holder = holders.entry(tx).or_insert_with(|| TrackedTxn::new(ctx.now));
+            let holder = holders.entry(tx).or_insert_with(|| TrackedTx::new(ctx.now));
             if !p.is_finishing(tx)
                 && let Some(operation) = holder.poll(ctx, tx, blocked, lock_age_max)
             {
-                gateway.begin(ctx, Waiter::TxnRecovery(id, tx, ctx.now), tx.partition, operation);
+                gateway.begin(ctx, Waiter::TxRecovery(id, tx, ctx.now), tx.partition, operation);
             }
         }
         if p.has_unsent {
@@ -235,14 +235,14 @@ impl TxnRecovery {
                     ctx,
                     Waiter::Orphan(tx, participant),
                     participant,
-                    GatewayOp::FinishTxn(tx, true),
+                    GatewayOp::FinishTx(tx, true),
                 );
             }
         }
     }
 
     /// Handles the result of a status check or of an abort.
-    pub(crate) fn on_txn_status(
+    pub(crate) fn on_tx_status(
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
@@ -257,17 +257,17 @@ impl TxnRecovery {
         m.next = ctx.now + m.backoff.next_delay();
         self.schedule(ctx.now + STATUS_CHECK_DELAY);
         let status = match result {
-            OperationResult::Answered(AttemptResult::TxnStatus(status)) => *status,
+            OperationResult::Answered(AttemptResult::TxStatus(status)) => *status,
             OperationResult::Answered(AttemptResult::Applied(CommandResult::Committed)) => {
-                TxnStatus::Committed
+                TxStatus::Committed
             }
-            OperationResult::Answered(AttemptResult::Applied(CommandResult::Aborted)) => TxnStatus::Aborted,
+            OperationResult::Answered(AttemptResult::Applied(CommandResult::Aborted)) => TxStatus::Aborted,
             OperationResult::Answered(_)
             | OperationResult::Unavailable(_)
             | OperationResult::Rejected(_)
             | OperationResult::Unknown(_) => return,
         };
-        replicas.on_txn_status(ctx, id, tx, status, checked_at);
+        replicas.on_tx_status(ctx, id, tx, status, checked_at);
     }
 
     /// Handles the result of finishing an orphan in one of its participants.
@@ -281,7 +281,7 @@ impl TxnRecovery {
     ) {
         let Some(participants) = self.orphans.get_mut(&tx) else { return };
         if !matches!(result, OperationResult::Answered(AttemptResult::Applied(_))) {
-            gateway.begin(ctx, Waiter::Orphan(tx, participant), participant, GatewayOp::FinishTxn(tx, true));
+            gateway.begin(ctx, Waiter::Orphan(tx, participant), participant, GatewayOp::FinishTx(tx, true));
             return;
         }
         participants.remove(&participant);

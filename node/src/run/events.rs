@@ -17,7 +17,7 @@ use tracing::{info, warn};
 
 impl NodeProcess {
     pub(super) fn on_event(&mut self, event: Event) -> Result<(), RunError> {
-        self.journal.record(&event);
+        self.feed.record(&event);
         match event {
             Event::Joined { ring, is_founder } => self.on_joined(ring, is_founder),
             Event::Rebootstrapped { ring, nodes } => {

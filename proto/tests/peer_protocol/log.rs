@@ -117,7 +117,7 @@ fn transactions(replica: &mut Replica) {
     let tx = replica.tx(replica.index + 2);
     replica.act(Action::Lock { tx, keys: write("unlocked") });
     replica.act(Action::Decide { participants: vec![PARTITION], op: Some(op(202)) });
-    replica.apply(&Command::FinishTxn { tx, commits: true });
+    replica.apply(&Command::FinishTx { tx, commits: true });
     replica.apply(&Command::ForgetDecision { tx });
     replica.act(Action::Lock { tx: replica.tx(300), keys: write("locked") });
     replica.change("locked", Change::Delete { condition: Condition::Always });

@@ -33,7 +33,7 @@ fn each_release_keeps_its_capabilities() {
     ];
     let of_0_5 = [FlowControl, LeadershipReports, Documents, LeaseFilters, RegistryQuotaAtGateway];
     let of_0_6 = [Sweeps, Comparisons, FrameChecksums, FreshnessDigests];
-    let of_0_7 = [TxnQueries, ReverseListings, Witnesses, DiskChecks, SlowDiskGreetings, LeasePages];
+    let of_0_7 = [TxQueries, ReverseListings, Witnesses, DiskChecks, SlowDiskGreetings, LeasePages];
     let releases: [(u32, u32, &[Capability], &[Capability]); 5] = [
         (3, 1, &of_0_3, &[DurableNodes, BalancedPlacement, Patches, Backups]),
         (
@@ -105,7 +105,7 @@ impl Generator {
     }
 
     fn read_point(&mut self) -> Option<ReadPoint> {
-        let point = ReadPoint { lineage: self.pick([0, 0, 0, 1]), version: self.recent_index() };
+        let point = ReadPoint { recovery_id: self.pick([0, 0, 0, 1]), version: self.recent_index() };
         self.pick([None, Some(point), Some(point)])
     }
 
@@ -208,9 +208,9 @@ impl Generator {
         let is_edit = self.picks_level_5(10);
         let action = match self.below(20) {
             _ if is_edit => self.edit_with_note(),
-            0..=3 => return Command::FinishTxn { tx, commits: self.below(2) == 0 },
+            0..=3 => return Command::FinishTx { tx, commits: self.below(2) == 0 },
             4 => {
-                return Command::FinishTxn {
+                return Command::FinishTx {
                     tx: TxId { seq: tx.seq.saturating_sub(3), ..tx },
                     commits: false,
                 };

@@ -22,8 +22,8 @@ use store::collection::{
 };
 use store::{
     Action, Change, ChangeRefusal, CollectionEdit, Command, CommandResult, CommitId, CommitSessionId,
-    Condition, Data, EditResult, Intent, Key, LeaseId, ObservedState, SessionSeq, StoreError, TxId,
-    TxnStatus, Value,
+    Condition, Data, EditResult, Intent, Key, LeaseId, ObservedState, SessionSeq, StoreError, TxId, TxStatus,
+    Value,
 };
 
 const PARTITION: PartitionId = PartitionId(1023);
@@ -325,7 +325,7 @@ fn commands() -> Vec<Command> {
         Command::OpenSession { gateway: NodeId(1), nonce: 2 },
         Command::CloseSession { session: 3 },
         Command::Execute { seq: SESSION_SEQ, action: Action::Resolve { op: OP } },
-        Command::FinishTxn { tx: TX, commits: true },
+        Command::FinishTx { tx: TX, commits: true },
         Command::ForgetDecision { tx: TX },
         Command::ForgetCommits { up_to: 4 },
         Command::Expire { keys: vec![(key("k"), 5)] },
@@ -338,7 +338,7 @@ fn requests() -> Vec<PartitionOp> {
     let query = |query| PartitionOp::Query(key("c"), query);
     vec![
         PartitionOp::Read(key("a key that is too long to be stored inline")),
-        PartitionOp::TxnStatus(TX),
+        PartitionOp::TxStatus(TX),
         query(Query::Page(range(OrderBy::Key, Projection::All), PageBudget { keys_max: 1, bytes_max: 2 })),
         query(Query::Changes { after: 3, include_previous: true }),
         query(Query::Leases),
@@ -346,7 +346,7 @@ fn requests() -> Vec<PartitionOp> {
         query(Query::Renew(vec![LEASE, LeaseId(4)])),
         PartitionOp::ReadIndex,
         PartitionOp::OpenSession(5),
-        PartitionOp::FinishTxn(TX, true),
+        PartitionOp::FinishTx(TX, true),
     ]
 }
 
@@ -439,9 +439,9 @@ fn txn() -> Txn {
 fn responses() -> Vec<AttemptResult> {
     vec![
         AttemptResult::Read { version: 2, value: Some(Value::int(3)) },
-        AttemptResult::TxnStatus(TxnStatus::Committed),
-        AttemptResult::TxnStatus(TxnStatus::Aborted),
-        AttemptResult::TxnStatus(TxnStatus::Pending),
+        AttemptResult::TxStatus(TxStatus::Committed),
+        AttemptResult::TxStatus(TxStatus::Aborted),
+        AttemptResult::TxStatus(TxStatus::Pending),
         AttemptResult::ReadIndex(4),
         AttemptResult::Rejected(Rejection::NotLeader(Some(node(6)))),
         AttemptResult::Rejected(Rejection::Full),

@@ -4,7 +4,9 @@ use crate::samples::key;
 use core::time::Duration;
 use filter::FilterSource;
 use messages::Message;
-use messages::cut::{CutConfirmation, CutMessage, CutObstacle, CutPins, SnapshotId, SnapshotTerms};
+use messages::cut::{
+    ClientSnapshotId, ClientSnapshotTerms, CutConfirmation, CutMessage, CutObstacle, CutPins,
+};
 use messages::find::Found;
 use messages::partition_set::PartitionSet;
 use messages::sweep::{SweepPage, SweepPlan, SweepQuery, SweepReply, SweepRequest, SweepTarget};
@@ -12,9 +14,9 @@ use ring::PartitionId;
 use store::collection::{KeyRange, PageBudget};
 use store::{TxId, Value};
 
-const SNAPSHOT: SnapshotId = SnapshotId { cut: 1, reader: 2 };
+const SNAPSHOT: ClientSnapshotId = ClientSnapshotId { cut: 1, reader: 2 };
 const TIME: Duration = Duration::from_secs(3);
-const TERMS: SnapshotTerms = SnapshotTerms { ttl: TIME, user: Some(9) };
+const TERMS: ClientSnapshotTerms = ClientSnapshotTerms { ttl: TIME, user: Some(9) };
 
 pub(crate) fn all() -> Vec<(&'static str, Message)> {
     let cut = |message| Message::Cut(Box::new(message));

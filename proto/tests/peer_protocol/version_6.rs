@@ -9,11 +9,11 @@ use store::transaction::commit_id::ReadPoint;
 use store::{DigestCursor, Key, TxId, Value};
 
 fn transactions() -> Vec<(&'static str, Message)> {
-    let (partition, op) = (PartitionId(1), PartitionOp::TxnRead(Key::new(b"k")));
-    let result = AttemptResult::TxnRead {
+    let (partition, op) = (PartitionId(1), PartitionOp::TxRead(Key::new(b"k")));
+    let result = AttemptResult::TxRead {
         version: 5,
         value: Some(Value::int(6)),
-        point: ReadPoint { lineage: 7, version: 8 },
+        point: ReadPoint { recovery_id: 7, version: 8 },
     };
     vec![
         (
@@ -28,7 +28,7 @@ fn transactions() -> Vec<(&'static str, Message)> {
             },
         ),
         ("txn-read-reply", Message::AttemptReply { operation: 2, attempt: 3, result }),
-        ("txn-progress", Message::TxnProgress(TxId { partition, session: 9, seq: 10 })),
+        ("txn-progress", Message::TxProgress(TxId { partition, session: 9, seq: 10 })),
     ]
 }
 

@@ -27,10 +27,10 @@ fn transactions() -> [(&'static str, Message); 3] {
         promise_count: 4,
         op,
     };
-    let point = ReadPoint { lineage: 7, version: 8 };
+    let point = ReadPoint { recovery_id: 7, version: 8 };
     let result = AttemptResult::ValueOmitted { version: 5, size_bytes: 6, point };
     [
-        ("txn-read-up-to", attempt(PartitionOp::TxnReadUpTo(Key::new(b"k"), 5))),
+        ("txn-read-up-to", attempt(PartitionOp::TxReadUpTo(Key::new(b"k"), 5))),
         ("value-omitted", Message::AttemptReply { operation: 2, attempt: 3, result }),
         (
             "commit-status",

@@ -58,7 +58,7 @@ pub(crate) async fn render(
     if selection.form == Form::ServiceTags && params.node_meta.is_empty() && params.filter.is_none() {
         // Every watcher of the catalog asks for this after each change, so it builds no instances.
         let entries =
-            view.snapshot.one_per_tags.iter().map(|entry| (&entry.service, &entry.stored.record.tags));
+            view.entries.one_per_tags.iter().map(|entry| (&entry.service, &entry.stored.record.tags));
         let servers = servers(selection, view);
         let registered =
             view.registry.one_per_tags.iter().chain(&servers).map(|instance| name_and_tags(instance));

@@ -40,7 +40,7 @@ pub(crate) async fn read(
     };
     let (mut view, ()) = tokio::try_join!(view_for(api, consistency), sync_floor)?;
     // Another node may be ahead in one collection and behind in the other, so the index does not show whether this one lags.
-    let may_lag = params.index > view.snapshot.revision() || params.index > 0 && view.registry.revision() > 1;
+    let may_lag = params.index > view.entries.revision() || params.index > 0 && view.registry.revision() > 1;
     if may_lag
         && !view.age.is_zero()
         && !view.is_stale()
@@ -56,7 +56,7 @@ pub(crate) async fn read(
             view = view_for(api, consistency).await?;
         }
     } else {
-        // A waiting query must not keep an old snapshot in memory.
+        // A waiting query must not keep an old view in memory.
         drop(view);
         view = wait_for_change(api, caller, selection, params, changed_at).await?;
     }

@@ -19,7 +19,7 @@ use tonic::body::Body;
 
 /// How often the state is sent.
 const INTERVAL: Duration = Duration::from_millis(900);
-/// Delay after a journal entry, so that a burst of entries is sent together.
+/// Delay after a feed entry, so that a burst of entries is sent together.
 const DEBOUNCE: Duration = Duration::from_millis(60);
 /// A member list up to this length is sent with every state.
 const MEMBERS_ALWAYS_MAX: usize = 100;
@@ -99,8 +99,8 @@ async fn feed(dashboard: &Dashboard, placement: Placement, out: &mpsc::Sender<By
         let charged = dashboard.api.account().attach(event(name, data));
         async { out.send(charged.ok()?).await.ok() }
     };
-    let journal = &dashboard.api.info().journal;
-    let mut updates = journal.watch();
+    let feed = &dashboard.api.info().feed;
+    let mut updates = feed.watch();
     let mut last_sent = 0;
     let mut ring = Json::Null;
     let mut throttle = MemberThrottle::default();
@@ -118,10 +118,10 @@ async fn feed(dashboard: &Dashboard, placement: Placement, out: &mpsc::Sender<By
                 return;
             }
         }
-        let entries = journal.after(last_sent);
+        let entries = feed.after(last_sent);
         if let Some(last) = entries.last() {
             last_sent = last.number;
-            let entries: Vec<Json> = entries.iter().map(telemetry::journal::JournalEntry::json).collect();
+            let entries: Vec<Json> = entries.iter().map(telemetry::event_feed::FeedEntry::json).collect();
             if send("feed", &Json::Array(entries)).await.is_none() {
                 return;
             }

@@ -119,7 +119,7 @@ fn registered<'a>(view: &'a View, service: &str) -> impl Iterator<Item = &'a Ins
 /// Up to [`RECORDS_MAX`] entries of each family, and as many instances of each kind from the registry.
 fn targets(view: &View, selector: &Selector<'_>) -> Targets {
     let (mut targets, tag) = (Targets::default(), selector.tag.as_ref());
-    if let Some(service) = view.snapshot.service(selector.service) {
+    if let Some(service) = view.entries.service(selector.service) {
         let is_selected = |entry: &&Entry| tag.is_none_or(|tag| entry.stored.record.has_tag(tag));
         let family = |is_ipv4| service.entries_of_family(is_ipv4).filter(is_selected).take(RECORDS_MAX);
         targets.addresses.extend(family(true).chain(family(false)).map(|entry| (entry.address, None)));
@@ -171,7 +171,7 @@ fn node_target(view: &View, name: &str) -> Targets {
 fn has_longer_tag(view: &View, selector: &Selector<'_>) -> bool {
     let Some(tag) = &selector.tag else { return false };
     let suffix = [b".", tag.as_slice()].concat();
-    let entries = view.snapshot.service(selector.service).into_iter().flat_map(Service::entries);
+    let entries = view.entries.service(selector.service).into_iter().flat_map(Service::entries);
     let of_registry = registered(view, selector.service).flat_map(|instance| &instance.service().tags);
     entries.flat_map(|entry| &entry.stored.record.tags).chain(of_registry).any(|own| {
         let start = own.len().checked_sub(suffix.len());

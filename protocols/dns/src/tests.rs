@@ -13,7 +13,7 @@ use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::Record;
 use hickory_proto::rr::RecordType::{self, A, AAAA, ANY, AXFR, HTTPS, IXFR, NS, OPT, SOA, SRV};
 use proptest::prelude::*;
-use service::discovery::{Snapshot, View};
+use service::discovery::{ServiceTable, View};
 use std::net::SocketAddr;
 use store::collection::CollectionItem;
 use store::{Key, LeaseId, Value};
@@ -411,13 +411,12 @@ fn an_srv_record_has_the_weight_for_the_state_of_its_instance() {
 
 /// The code and the answer records for a name, from a catalog of this age.
 fn resolve(zone: &Zone, name: &str, record_type: RecordType, age_s: u64) -> (ResponseCode, Vec<String>) {
-    let mut snapshot = Snapshot::new(1, 1 << 20);
+    let mut table = ServiceTable::new(1, 1 << 20);
     for (key, tags) in [("web/10.2.1.7:80", &["Blue", "v1.2"][..]), ("web/10.2.1.8:80", &[])] {
         let details = Details { tags: tags.iter().map(ToString::to_string).collect(), ..Details::default() };
-        snapshot.apply(&item(key, details.to_value()));
+        table.apply(&item(key, details.to_value()));
     }
-    let view =
-        View { snapshot: snapshot.into(), registry: registry().into(), age: Duration::from_secs(age_s) };
+    let view = View { entries: table.into(), registry: registry().into(), age: Duration::from_secs(age_s) };
     let query = Query::parse(&query(name, record_type)).unwrap();
     let answer = zone.answer(&query, [10, 2, 1, 3].into(), |subject| look_up(&view, subject));
     (answer.code, data(&answer.records))

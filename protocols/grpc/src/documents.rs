@@ -5,7 +5,7 @@ use crate::encoded_stream::{self, Encoded};
 use crate::{GrpcApi, RpcResult};
 use core::convert::Infallible;
 use errors::Diagnostic;
-use messages::cut::SnapshotId;
+use messages::cut::ClientSnapshotId;
 use messages::find::Found;
 use messages::sweep::SweepPlan;
 use proto::client_api::{value_to_wire, wire_tree_bytes};
@@ -137,7 +137,7 @@ impl GrpcApi {
     pub(crate) async fn find_page(
         &self,
         r: v1::FindRequest,
-        snapshot: Option<SnapshotId>,
+        snapshot: Option<ClientSnapshotId>,
     ) -> RpcResult<v1::FindResponse> {
         let collection = (!r.collection.is_empty()).then(|| Key::new(r.collection.as_bytes()));
         if collection.is_none() && r.revision > 0 {

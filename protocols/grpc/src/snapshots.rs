@@ -3,7 +3,7 @@
 use crate::documents::{count, document_to_wire, malformed, page_token};
 use crate::{GrpcApi, RpcResult};
 use core::time::Duration;
-use messages::cut::SnapshotId;
+use messages::cut::ClientSnapshotId;
 use messages::find::Found;
 use proto::error::ApiError;
 use proto::tokens::PageToken;
@@ -15,15 +15,15 @@ use tonic::{Request, Response, async_trait};
 /// The life of a snapshot if the client sets none.
 const TTL_DEFAULT_S: u32 = 60;
 
-fn id_to_wire(id: SnapshotId) -> String {
+fn id_to_wire(id: ClientSnapshotId) -> String {
     format!("{:016x}{:016x}", id.cut, id.reader)
 }
 
-fn id_from_wire(text: &str) -> Result<SnapshotId, ApiError> {
+fn id_from_wire(text: &str) -> Result<ClientSnapshotId, ApiError> {
     let number = |digits| u64::from_str_radix(digits, 16).ok();
     let halves = text.split_at_checked(16).filter(|_| text.len() == 32);
     halves
-        .and_then(|(cut, reader)| Some(SnapshotId { cut: number(cut)?, reader: number(reader)? }))
+        .and_then(|(cut, reader)| Some(ClientSnapshotId { cut: number(cut)?, reader: number(reader)? }))
         .ok_or_else(|| {
             let fix = "pass the 'snapshot' of the response to Snapshots.Open";
             malformed("the snapshot's id is not valid", "no node has returned it", fix)

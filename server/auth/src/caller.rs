@@ -299,7 +299,7 @@ impl Caller {
                 SweepTarget::Collections(_) => Permission::Read(&[]),
             },
             // A snapshot grants nothing, because each of its reads is checked.
-            Request::Snapshot(_) => {
+            Request::ClientSnapshot(_) => {
                 let prefix = self.readable_prefixes("").pop().unwrap_or_default();
                 return self.authorize(Permission::Read(prefix.as_bytes()));
             }

@@ -18,13 +18,13 @@ const BBOLT_MAGIC: [u8; 4] = 0xed0c_daed_u32.to_le_bytes();
 /// Reads a file block by block. The file is only known to be whole once [`Reader::next_block`] has returned `None`.
 pub struct Reader<'a> {
     input: Input<'a>,
-    layout: Layout,
+    layout: FileLayout,
     /// The counts that the file states.
     pub(crate) trailer: Option<Counts>,
     sha256: Option<[u8; 32]>,
 }
 
-enum Layout {
+enum FileLayout {
     Backup(Header, u32),
     EtcdSnapshot(EtcdSnapshot),
 }
@@ -44,9 +44,9 @@ impl<'a> Reader<'a> {
             {
                 return Err(block.damaged("the missing partitions do not fit the format"));
             }
-            Layout::Backup(header, format)
+            FileLayout::Backup(header, format)
         } else if etcd_snapshot::is_start(&start) {
-            Layout::EtcdSnapshot(EtcdSnapshot::new(Key::new(etcd_collection.as_bytes())))
+            FileLayout::EtcdSnapshot(EtcdSnapshot::new(Key::new(etcd_collection.as_bytes())))
         } else if start.get(16..) == Some(&BBOLT_MAGIC) {
             return Err(FileError::EtcdDatabase);
         } else {
@@ -57,12 +57,12 @@ impl<'a> Reader<'a> {
 
     /// The header, which an etcd snapshot does not have.
     pub fn header(&self) -> Option<&Header> {
-        if let Layout::Backup(header, _) = &self.layout { Some(header) } else { None }
+        if let FileLayout::Backup(header, _) = &self.layout { Some(header) } else { None }
     }
 
     /// The number of the format, which an etcd snapshot does not have.
     pub fn format(&self) -> Option<u32> {
-        if let Layout::Backup(_, format) = self.layout { Some(format) } else { None }
+        if let FileLayout::Backup(_, format) = self.layout { Some(format) } else { None }
     }
 
     /// The next block of entries, or `None` at the end of a file whose checksum is right.
@@ -71,14 +71,14 @@ impl<'a> Reader<'a> {
             return Ok(None);
         }
         match &mut self.layout {
-            Layout::Backup(..) => {
+            FileLayout::Backup(..) => {
                 let block = Block::read(&mut self.input)?;
                 if block.kind == ENTRIES {
                     return Ok(Some(block));
                 }
                 self.trailer = Some(block.record(TRAILER)?);
             }
-            Layout::EtcdSnapshot(snapshot) => {
+            FileLayout::EtcdSnapshot(snapshot) => {
                 if let Some(block) = snapshot.next_block(&mut self.input)? {
                     return Ok(Some(block));
                 }

@@ -105,7 +105,7 @@ fn sum_values(reply: &Reply, bytes: fn(&Value) -> usize) -> usize {
         | Reply::Failed(_)
         | Reply::KeyChanges(_)
         | Reply::PositionLost
-        | Reply::Snapshot(_)
+        | Reply::ClientSnapshot(_)
         | Reply::Status(_)
         | Reply::Stats(_)
         | Reply::Inspected(_)

@@ -4,10 +4,10 @@ pub mod access;
 pub mod admission;
 mod catalog;
 pub(crate) mod failures;
-mod snapshot;
+mod service_table;
 mod view;
 
 pub use crate::follower::STALE_AFTER;
 pub use catalog::{CATALOG_BYTES_MAX, Catalog, REGISTRY_BYTES_MAX};
-pub use snapshot::{Entry, Service, Snapshot};
+pub use service_table::{Entry, Service, ServiceTable};
 pub use view::{Revisions, View};

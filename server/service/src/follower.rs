@@ -88,7 +88,7 @@ pub(crate) struct Follower<C> {
     collections: Collections,
     name: Key,
     /// `None` until it is loaded, and while a copy from another history is replaced. It also notifies when the copy stops being stale.
-    snapshot: watch::Sender<Option<Arc<C>>>,
+    contents: watch::Sender<Option<Arc<C>>>,
     freshness: Mutex<Freshness>,
     /// Tells which ring the node is in. `kvnode dissolve` changes that while the process runs.
     peers: Option<Arc<Peers>>,
@@ -101,7 +101,7 @@ impl<C: Contents> Follower<C> {
         Follower {
             collections,
             name: Key::new(C::COLLECTION),
-            snapshot: watch::Sender::new(None),
+            contents: watch::Sender::new(None),
             freshness: Mutex::default(),
             peers,
             ring: Mutex::default(),
@@ -119,9 +119,9 @@ impl<C: Contents> Follower<C> {
 
     /// The copy and its age, without any communication.
     pub(crate) fn last_known(&self) -> Option<(Arc<C>, Duration)> {
-        // In this order, the snapshot is at least as new as the confirmation.
+        // In this order, the contents are at least as new as the confirmation.
         let age = self.freshness.lock().age()?;
-        Some((self.snapshot.borrow().clone()?, age))
+        Some((self.contents.borrow().clone()?, age))
     }
 
     /// A linearizable read. It costs one small read at the leader.
@@ -132,7 +132,7 @@ impl<C: Contents> Follower<C> {
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<Option<Arc<C>>> {
-        self.snapshot.subscribe()
+        self.contents.subscribe()
     }
 
     /// The collection's revision at its leader. Metrics count this read as a probe.
@@ -151,11 +151,11 @@ impl<C: Contents> Follower<C> {
 
     /// Waits until the copy satisfies `condition`, and returns it.
     async fn wait_for(&self, condition: impl Fn(&C) -> bool) -> Arc<C> {
-        let mut changes = self.snapshot.subscribe();
+        let mut changes = self.contents.subscribe();
         loop {
             let current = changes.borrow_and_update().clone();
-            if let Some(snapshot) = current.filter(|snapshot| condition(snapshot)) {
-                return snapshot;
+            if let Some(contents) = current.filter(|contents| condition(contents)) {
+                return contents;
             }
             // It cannot fail: `self` holds the sender.
             let _ = changes.changed().await;
@@ -170,13 +170,13 @@ impl<C: Contents> Follower<C> {
 
     /// Reads the collection's revision at the leader, and waits until the copy has reached it.
     async fn confirm(&self) -> Result<Arc<C>, CollectionError> {
-        let (began, known) = (Instant::now(), self.snapshot.borrow().as_ref().map_or(0, |s| s.revision()));
+        let (began, known) = (Instant::now(), self.contents.borrow().as_ref().map_or(0, |s| s.revision()));
         let revision = self.latest_revision().await?;
         if self.has_changed_ring() || revision < known {
             // After a forced recovery, or in another ring. `replicate` loads the collection again.
-            self.snapshot.send_replace(None);
+            self.contents.send_replace(None);
         }
-        let snapshot = self.wait_for(|snapshot| snapshot.revision() >= revision).await;
+        let contents = self.wait_for(|contents| contents.revision() >= revision).await;
         let was_current = {
             let freshness = &mut *self.freshness.lock();
             let was_current = freshness.confirmed_at.map(|at| at.elapsed() <= STALE_AFTER);
@@ -187,9 +187,9 @@ impl<C: Contents> Follower<C> {
             was_current == Some(true)
         };
         if !was_current {
-            self.snapshot.send_modify(|_| {});
+            self.contents.send_modify(|_| {});
         }
-        Ok(snapshot)
+        Ok(contents)
     }
 
     async fn confirm_periodically(&self) {
@@ -217,10 +217,10 @@ impl<C: Contents> Follower<C> {
         let mut last_grace = None;
         loop {
             match self.load().await {
-                Ok(snapshot) => {
-                    let revision = snapshot.revision();
-                    self.snapshot.send_replace(Some(Arc::new(snapshot)));
-                    let mut changes = self.snapshot.subscribe();
+                Ok(contents) => {
+                    let revision = contents.revision();
+                    self.contents.send_replace(Some(Arc::new(contents)));
+                    let mut changes = self.contents.subscribe();
                     tokio::select! {
                         () = self.follow(revision, &mut last_grace) => {}
                         _ = changes.wait_for(Option::is_none) => {}
@@ -236,19 +236,19 @@ impl<C: Contents> Follower<C> {
     async fn seed(&self) -> Infallible {
         let range = RangeQuery { limit: SEED_KEYS_MAX, ..RangeQuery::of(KeyRange::all()) };
         let started = Instant::now();
-        while self.snapshot.borrow().is_none() {
+        while self.contents.borrow().is_none() {
             let began = Instant::now();
             if let Ok(Stale { value: listing, age }) =
                 self.collections.list_stale(&self.name, &range, None).await
                 && (age.is_some() || started.elapsed() >= SEED_INTERVAL)
                 && !listing.has_more
             {
-                let mut snapshot = C::new(listing.revision);
-                snapshot.update(listing.revision, &listing.items);
-                self.snapshot.send_if_modified(|current| {
+                let mut contents = C::new(listing.revision);
+                contents.update(listing.revision, &listing.items);
+                self.contents.send_if_modified(|current| {
                     let is_first = current.is_none();
                     if is_first {
-                        *current = Some(Arc::new(snapshot));
+                        *current = Some(Arc::new(contents));
                         let confirmed_at = age.and_then(|age| began.checked_sub(age));
                         let is_seed_age_unknown = confirmed_at.is_none();
                         *self.freshness.lock() =
@@ -266,22 +266,22 @@ impl<C: Contents> Follower<C> {
     /// Reads the whole collection at one revision, page by page.
     async fn load(&self) -> Result<C, CollectionError> {
         if self.has_changed_ring() {
-            self.snapshot.send_replace(None);
+            self.contents.send_replace(None);
         }
         let mut range = RangeQuery::of(KeyRange::all());
         let mut page = self.collections.page(&self.name, &range).await?;
-        let mut snapshot = C::new(page.revision);
+        let mut contents = C::new(page.revision);
         range.revision = page.revision;
         loop {
-            snapshot.update(range.revision, &page.items);
+            contents.update(range.revision, &page.items);
             let Some(from) = page.next.take() else { break };
             range.span.from = from;
             page = self.collections.page(&self.name, &range).await?;
         }
-        if !snapshot.is_complete() {
+        if !contents.is_complete() {
             C::warn_incomplete();
         }
-        Ok(snapshot)
+        Ok(contents)
     }
 
     /// Applies the changes after a revision. Returns when the collection must be loaded again.
@@ -310,7 +310,7 @@ impl<C: Contents> Follower<C> {
                 self.apply(&batch);
                 after = batch.up_to;
             }
-            let is_complete = self.snapshot.borrow().as_ref().is_some_and(|snapshot| snapshot.is_complete());
+            let is_complete = self.contents.borrow().as_ref().is_some_and(|contents| contents.is_complete());
             if !is_complete && loaded_at.elapsed() > RELOAD_INTERVAL {
                 return;
             }
@@ -326,12 +326,12 @@ impl<C: Contents> Follower<C> {
 
     /// Changes a clone, so that lookups do not wait for a large batch.
     fn apply(&self, batch: &WatchBatch) {
-        let Some(mut next) = self.snapshot.borrow().as_deref().cloned() else { return };
+        let Some(mut next) = self.contents.borrow().as_deref().cloned() else { return };
         for revision in &batch.revisions {
             next.update(revision.revision, revision.events.iter().map(|event| &event.current));
         }
         next.update(batch.up_to, []);
         // `confirm` may have discarded the copy meanwhile.
-        self.snapshot.send_modify(|current| *current = current.is_some().then(|| Arc::new(next)));
+        self.contents.send_modify(|current| *current = current.is_some().then(|| Arc::new(next)));
     }
 }

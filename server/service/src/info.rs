@@ -13,8 +13,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use telemetry::disk::DiskStats;
+use telemetry::event_feed::EventFeed;
 use telemetry::history::MetricsHistory;
-use telemetry::journal::Journal;
 use telemetry::logging::LogTail;
 use telemetry::metrics::Traffic;
 use telemetry::recent::RecentActivity;
@@ -58,7 +58,7 @@ pub struct ServerInfo {
     /// What keeps the node from joining or creating a ring, and what to do about it.
     pub join_obstacle: watch::Sender<Option<String>>,
     /// Recent cluster events.
-    pub journal: Journal,
+    pub feed: EventFeed,
     /// Metric samples of the last hour.
     pub history: MetricsHistory,
     /// What `status` reports about unsafe settings.
@@ -93,7 +93,7 @@ impl ServerInfo {
             disk: None,
             repair: None,
             join_obstacle: watch::Sender::default(),
-            journal: Journal::default(),
+            feed: EventFeed::default(),
             history: MetricsHistory::default(),
             setting_findings: Vec::new(),
             log: LogTail::default(),

@@ -10,7 +10,7 @@ use crate::error::{closed, explain, failure, unexpected};
 use auth::{Caller, Permission};
 use core::time::Duration;
 use errors::Diagnostic;
-use messages::cut::SnapshotReply;
+use messages::cut::ClientSnapshotReply;
 use messages::keys::{KeyInfo, KeyPage, KeyQuery};
 use messages::stale::{StaleTarget, Staleness};
 use messages::sweep::{SweepQuery, Swept};
@@ -175,7 +175,7 @@ impl Api {
         let reply = self.handle.request(Request::Sweep(Box::new(query))).await.map_err(closed)?;
         if let Reply::Swept(swept) = reply {
             Ok(*swept)
-        } else if let Reply::Snapshot(SnapshotReply::Lost) = reply {
+        } else if let Reply::ClientSnapshot(ClientSnapshotReply::Lost) = reply {
             Err(snapshot_lost())
         } else if let (Reply::Failed(Failure::Unavailable { waited }), true) = (&reply, is_of_snapshot) {
             Err(snapshot_unanswered(*waited))

@@ -287,7 +287,7 @@ impl Readiness {
 
     /// Probes and updates the health until `shutdown`, then reports the node as not serving.
     pub async fn run(self, shutdown: CancellationToken) {
-        let mut events = self.info.journal.watch();
+        let mut events = self.info.feed.watch();
         loop {
             let status = self.status().await;
             if let Some(status) = status.as_ref().filter(|s| s.phase == Phase::Member) {

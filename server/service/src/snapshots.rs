@@ -10,7 +10,8 @@ use auth::{Caller, Permission, Scope};
 use core::time::Duration;
 use errors::Diagnostic;
 use messages::cut::{
-    CUTS_MAX, CutObstacle, SNAPSHOT_TTL_MAX, SnapshotId, SnapshotReply, SnapshotRequest, SnapshotTerms,
+    CLIENT_SNAPSHOT_TTL_MAX, CUTS_MAX, ClientSnapshotId, ClientSnapshotReply, ClientSnapshotRequest,
+    ClientSnapshotTerms, CutObstacle,
 };
 use messages::sweep::{SWEEP_KEYS_MAX, SweepPage, SweepQuery, SweepTarget};
 use messages::{Failure, Reply, Request};
@@ -57,7 +58,7 @@ fn postponed(obstacle: CutObstacle) -> ApiError {
 }
 
 fn refusal(reply: &Reply) -> ApiError {
-    if let Reply::Snapshot(SnapshotReply::Postponed(obstacle)) = reply {
+    if let Reply::ClientSnapshot(ClientSnapshotReply::Postponed(obstacle)) = reply {
         postponed(*obstacle)
     } else if let Reply::Failed(Failure::UpgradeNotFinished) = reply {
         let (message, cause) =
@@ -72,10 +73,13 @@ fn refusal(reply: &Reply) -> ApiError {
 
 impl Api {
     /// Opens a snapshot that ends after `ttl`.
-    pub async fn open_snapshot(&self, ttl: Duration) -> Result<SnapshotId, ApiError> {
-        if ttl > SNAPSHOT_TTL_MAX {
-            let cause =
-                format!("it is {} s, and the limit is {} s", ttl.as_secs(), SNAPSHOT_TTL_MAX.as_secs());
+    pub async fn open_snapshot(&self, ttl: Duration) -> Result<ClientSnapshotId, ApiError> {
+        if ttl > CLIENT_SNAPSHOT_TTL_MAX {
+            let cause = format!(
+                "it is {} s, and the limit is {} s",
+                ttl.as_secs(),
+                CLIENT_SNAPSHOT_TTL_MAX.as_secs()
+            );
             let fix = "ask for a shorter one; 'kvnode backup' keeps an instant for longer";
             return Err(Diagnostic::new(
                 errors::REQUEST_MALFORMED,
@@ -85,21 +89,31 @@ impl Api {
             )
             .into());
         }
-        let terms = SnapshotTerms { ttl, user: self.handle.caller().user_id() };
-        let reply =
-            self.handle.request(Request::Snapshot(SnapshotRequest::Open(terms))).await.map_err(closed)?;
-        if let Reply::Snapshot(SnapshotReply::Opened(id)) = reply { Ok(id) } else { Err(refusal(&reply)) }
+        let terms = ClientSnapshotTerms { ttl, user: self.handle.caller().user_id() };
+        let reply = self
+            .handle
+            .request(Request::ClientSnapshot(ClientSnapshotRequest::Open(terms)))
+            .await
+            .map_err(closed)?;
+        if let Reply::ClientSnapshot(ClientSnapshotReply::Opened(id)) = reply {
+            Ok(id)
+        } else {
+            Err(refusal(&reply))
+        }
     }
 
     /// Ends a snapshot, unless it has ended already.
-    pub async fn release_snapshot(&self, id: SnapshotId) -> Result<(), ApiError> {
-        let reply =
-            self.handle.request(Request::Snapshot(SnapshotRequest::Release(id))).await.map_err(closed)?;
+    pub async fn release_snapshot(&self, id: ClientSnapshotId) -> Result<(), ApiError> {
+        let reply = self
+            .handle
+            .request(Request::ClientSnapshot(ClientSnapshotRequest::Release(id)))
+            .await
+            .map_err(closed)?;
         if reply == Reply::Ok { Ok(()) } else { Err(refusal(&reply)) }
     }
 
     /// Reads those of the keys that existed in a snapshot, up to the end of the page.
-    pub async fn snapshot_get(&self, id: SnapshotId, keys: Vec<Key>) -> Result<SweepPage, ApiError> {
+    pub async fn snapshot_get(&self, id: ClientSnapshotId, keys: Vec<Key>) -> Result<SweepPage, ApiError> {
         if keys.len() > SWEEP_KEYS_MAX {
             let cause = format!("it has {} keys, the limit is {SWEEP_KEYS_MAX}", keys.len());
             let (message, fix) = ("the request has too many keys", "read them in several calls");
@@ -111,7 +125,11 @@ impl Api {
     }
 
     /// Lists the collections that the caller may read as a whole, from the name `from` on, as in [`SweepTarget::Collections`].
-    pub async fn snapshot_collections(&self, id: SnapshotId, mut from: Key) -> Result<SweepPage, ApiError> {
+    pub async fn snapshot_collections(
+        &self,
+        id: ClientSnapshotId,
+        mut from: Key,
+    ) -> Result<SweepPage, ApiError> {
         let _slot = self.begin_listing("", false).await?;
         let (caller, node) = (self.handle.caller(), self.on_behalf_of(Caller::default()));
         if !caller.may_read_whole_collections() {
@@ -133,7 +151,7 @@ impl Api {
     /// Lists keys without their values. Unlike the page of a find, the result is empty only if no key follows.
     pub async fn snapshot_keys(
         &self,
-        id: SnapshotId,
+        id: ClientSnapshotId,
         prefix: String,
         after: Option<&str>,
         limit: usize,
@@ -149,7 +167,7 @@ impl Api {
         }
     }
 
-    async fn snapshot_page(&self, id: SnapshotId, target: SweepTarget) -> Result<SweepPage, ApiError> {
+    async fn snapshot_page(&self, id: ClientSnapshotId, target: SweepTarget) -> Result<SweepPage, ApiError> {
         let budget = PageBudget { keys_max: to_u64(SWEEP_KEYS_MAX), bytes_max: to_u64(PAGE_BYTES_MAX) };
         Ok(self.sweep(SweepQuery { snapshot: Some(id), target, budget }, "").await?.page)
     }

@@ -48,6 +48,6 @@ impl Api {
     async fn keeps_fences(&self) -> bool {
         self.node_status()
             .await
-            .is_ok_and(|status| status.durability.feature_level.has(Capability::TxnQueries))
+            .is_ok_and(|status| status.durability.feature_level.has(Capability::TxQueries))
     }
 }

@@ -3,9 +3,9 @@
 //! Nothing here influences how a request is served.
 
 pub mod disk;
+pub mod event_feed;
 pub mod history;
 pub mod hot_keys;
-pub mod journal;
 pub mod latency;
 pub mod logging;
 pub mod metrics;

@@ -224,9 +224,9 @@ impl Tracer {
             AttemptResult::Applied(store::CommandResult::Refused { .. }) => ("refused", false),
             AttemptResult::Applied(_)
             | AttemptResult::Read { .. }
-            | AttemptResult::TxnRead { .. }
+            | AttemptResult::TxRead { .. }
             | AttemptResult::ValueOmitted { .. }
-            | AttemptResult::TxnStatus(_)
+            | AttemptResult::TxStatus(_)
             | AttemptResult::Queried(_)
             | AttemptResult::Keys(_)
             | AttemptResult::Found(_)

@@ -109,7 +109,7 @@ fn action() -> impl Strategy<Value = Action> {
             value_bytes_max: u64::MAX,
         })
         .boxed();
-    let read = Some(ReadPoint { lineage: u64::MAX, version: u64::MAX });
+    let read = Some(ReadPoint { recovery_id: u64::MAX, version: u64::MAX });
     let ticket = Some(CommitTicket { id: op, read, is_repeated: true });
     let intent = prop_oneof![Just(Intent::Keep), value().prop_map(Intent::Put)];
     let intents = vec((key(), number().prop_map(ObservedState::Version), intent), 0..30).boxed();

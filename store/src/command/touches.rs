@@ -115,7 +115,7 @@ impl Action {
         match self {
             Action::Change { change, .. } => change.ttl_effect().may_start(),
             Action::Conclude(_) => true,
-            // Its writes are installed later, by `Command::FinishTxn`.
+            // Its writes are installed later, by `Command::FinishTx`.
             Action::Prepare { .. } => false,
             // Gateways send these only below feature level 4, where transactions cannot set a TTL.
             Action::Commit { .. } | Action::Lock { .. } | Action::Decide { .. } => false,

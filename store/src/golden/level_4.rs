@@ -11,7 +11,7 @@ fn the_commands_and_snapshots_of_level_4_keep_their_bytes() {
     let (mut log, mut text) = (TestLog::new(), String::new());
     text += &line("counter", &Change::AddOnNumberFor { by: Value::int(6), ttl_ms: 9000 });
     let id = |seq| CommitId { session: CommitSessionId(12), seq };
-    let read = Some(ReadPoint { lineage: 0, version: 1 });
+    let read = Some(ReadPoint { recovery_id: 0, version: 1 });
     let ticket = Some(CommitTicket { id: id(1), read, is_repeated: true });
     let with_ttl = Access::Write(Intent::PutFor(Value::int(4), 9000));
     log.execute(put("large", blob(2000)));
@@ -41,9 +41,9 @@ fn the_commands_and_snapshots_of_level_4_keep_their_bytes() {
     assert!(text == include_str!("level-4.txt"), "these differ from their golden bytes:\n{text}");
 
     let copy = IncomingSnapshot::default().receive(chunk).expect("it is complete");
-    assert!(copy.txn.as_ref().is_some_and(|txn| txn.expired.len() == 1));
+    assert!(copy.tx_state.as_ref().is_some_and(|tx_state| tx_state.expired.len() == 1));
     assert_eq!(
-        (&copy.txn, &copy.locks, copy.bytes()),
-        (&log.records.txn, &log.records.locks, log.records.bytes())
+        (&copy.tx_state, &copy.locks, copy.bytes()),
+        (&log.records.tx_state, &log.records.locks, log.records.bytes())
     );
 }

@@ -12,8 +12,9 @@ use crate::change::{Change, ChangeOutcome, TtlEffect};
 use crate::command::{Action, CommandResult};
 use crate::key::Key;
 use crate::record::{Index, Record, RecordRef};
+use crate::recovery::recovery_id;
 use crate::transaction::access::{Access, Accesses, Conclusion, EVALUATED_BYTES_MAX, Evaluated, Evaluation};
-use crate::transaction::commit_id::{CommitTicket, LINEAGE_SHIFT, ReadPoint};
+use crate::transaction::commit_id::{CommitTicket, ReadPoint};
 use crate::transaction::{CommitId, Decision, Intent, Lock, ObservedState, TxId};
 use smallvec::SmallVec;
 
@@ -23,7 +24,7 @@ pub(super) type PerKey<T> = SmallVec<[T; 1]>;
 impl Records {
     /// The read point of this state, whose last log entry is `index`.
     pub fn read_point(&self, index: Index) -> ReadPoint {
-        ReadPoint { lineage: index >> LINEAGE_SHIFT, version: self.version_at(index) }
+        ReadPoint { recovery_id: recovery_id(index), version: self.version_at(index) }
     }
 
     /// Whether a key has a later version than `seen`. Versions never recur, so even a lagging replica can tell.
@@ -64,7 +65,8 @@ impl Records {
             Err(changed) => return CommandResult::Conflict(changed),
         };
         for (k, intent) in accesses.keys.iter().zip(intents) {
-            self.txn.get_or_insert_default().holders.entry(tx).or_default().started_us = accesses.started_us;
+            self.tx_state.get_or_insert_default().holders.entry(tx).or_default().started_us =
+                accesses.started_us;
             if k.access == Access::Read {
                 self.lock_shared(&k.key, tx);
             } else {
@@ -80,7 +82,7 @@ impl Records {
             return Some(CommandResult::Aborted);
         }
         let CommitTicket { id, read, is_repeated } = conclusion.ticket?;
-        let horizon = self.txn.as_ref().map(|txn| txn.horizon).unwrap_or_default();
+        let horizon = self.tx_state.as_ref().map(|tx_state| tx_state.horizon).unwrap_or_default();
         // A transaction may take any time before its first sending, unless a repetition can have overtaken that.
         let forgotten = if is_repeated { horizon.ids } else { horizon.repeated_ids };
         match self.commits.get(&id) {
@@ -100,7 +102,7 @@ impl Records {
             if let Some(tx) = tx {
                 self.decisions.insert((tx.session, tx.seq), Decision::Committed(participants.clone()));
                 if self.started_us(tx).is_some() {
-                    self.finish_txn(index, tx, false);
+                    self.finish_tx(index, tx, false);
                 }
             }
             for (k, intent) in accesses.keys.iter().zip(&intents) {
@@ -108,7 +110,7 @@ impl Records {
             }
             self.commits.extend(ticket.map(|ticket| (ticket.id, (index, true))));
             if ticket.is_some_and(|ticket| ticket.is_repeated) {
-                self.txn.get_or_insert_default().horizon.last_repetition = index;
+                self.tx_state.get_or_insert_default().horizon.last_repetition = index;
             }
         }
         CommandResult::Evaluated(evaluated)
@@ -117,7 +119,7 @@ impl Records {
     /// Computes the write intent of each key, or returns the keys that are not in their expected states.
     fn evaluate(&mut self, accesses: &Accesses) -> Result<(Box<Evaluated>, PerKey<Intent>), Vec<Key>> {
         let clock_us = self.clock_us().max(accesses.clock_us);
-        self.txn.get_or_insert_default().clock_us = clock_us;
+        self.tx_state.get_or_insert_default().clock_us = clock_us;
         let keys: PerKey<_> = accesses.keys.iter().map(|k| (k, self.record(&k.key))).collect();
         let changed: Vec<Key> =
             keys.iter().filter(|(k, record)| !k.seen.matches(*record)).map(|(k, _)| k.key.clone()).collect();
@@ -170,7 +172,7 @@ impl Records {
     }
 
     pub(super) fn fence(&mut self, index: Index, id: CommitId, read: Option<ReadPoint>) -> CommandResult {
-        let horizon = &mut self.txn.get_or_insert_default().horizon;
+        let horizon = &mut self.tx_state.get_or_insert_default().horizon;
         horizon.last_repetition = index;
         let forgotten = horizon.ids;
         let (_, was_committed) = *self.commits.entry(id).or_insert((index, false));
@@ -184,12 +186,14 @@ impl Records {
     }
 
     fn was_read_after(&self, read: ReadPoint, version: Index) -> bool {
-        read.lineage == self.applied >> LINEAGE_SHIFT && read.version >= version
+        read.recovery_id == recovery_id(self.applied) && read.version >= version
     }
 
     pub(super) fn forget_commits(&mut self, up_to: Index) {
         for (_, (recorded, _)) in self.commits.extract_if(.., |_, (recorded, _)| *recorded <= up_to) {
-            let Some(horizon) = self.txn.as_mut().map(|txn| &mut txn.horizon) else { continue };
+            let Some(horizon) = self.tx_state.as_mut().map(|tx_state| &mut tx_state.horizon) else {
+                continue;
+            };
             horizon.ids = horizon.ids.max(recorded);
             horizon.repeated_ids = horizon.ids.min(horizon.last_repetition);
         }

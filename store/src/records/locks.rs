@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! 1. A key has one exclusive lock, or any number of shared ones.
-//! 2. `TxnState` exists only after a command of feature level 4, so released commands keep their effects before that.
+//! 2. `TxState` exists only after a command of feature level 4, so released commands keep their effects before that.
 //! 3. A key that expires under a lock gets no new holder, and is deleted when the last one releases it.
 
 use super::Records;
@@ -25,13 +25,13 @@ impl Records {
 
     /// The shared locks, once for each holder.
     pub fn shared_locks(&self) -> impl Iterator<Item = (&Key, TxId)> {
-        let locks = self.txn.iter().flat_map(|txn| &txn.shared);
+        let locks = self.tx_state.iter().flat_map(|tx_state| &tx_state.shared);
         locks.flat_map(|(key, holders)| holders.iter().map(move |tx| (key, *tx)))
     }
 
     /// The transactions that hold locks.
     pub fn lock_holders(&self) -> BTreeSet<TxId> {
-        let prepared = self.txn.iter().flat_map(|txn| txn.holders.keys().copied());
+        let prepared = self.tx_state.iter().flat_map(|tx_state| tx_state.holders.keys().copied());
         self.locks.values().map(|lock| lock.tx).chain(prepared).collect()
     }
 
@@ -42,18 +42,18 @@ impl Records {
 
     /// When the holder of a lock first started. That of an [`Action::Lock`] has no age.
     pub fn started_us(&self, tx: &TxId) -> Option<u64> {
-        Some(self.txn.as_ref()?.holders.get(tx)?.started_us)
+        Some(self.tx_state.as_ref()?.holders.get(tx)?.started_us)
     }
 
     /// The latest time of the coordinators' clock that this partition has seen.
     pub fn clock_us(&self) -> u64 {
-        self.txn.as_ref().map_or(0, |txn| txn.clock_us)
+        self.tx_state.as_ref().map_or(0, |tx_state| tx_state.clock_us)
     }
 
     /// The locks that an action needs, and that its transaction does not hold yet.
     pub fn needed_locks<'a>(&self, action: &'a Action) -> impl Iterator<Item = (&'a Key, LockMode)> {
         let holds = |key: &Key, mode: LockMode, tx: TxId| {
-            let sharers = self.txn.as_ref().and_then(|txn| txn.shared.get(key));
+            let sharers = self.tx_state.as_ref().and_then(|tx_state| tx_state.shared.get(key));
             self.locks.get(key).is_some_and(|lock| lock.tx == tx)
                 || mode == LockMode::Shared && sharers.is_some_and(|holders| holders.contains(&tx))
         };
@@ -63,8 +63,11 @@ impl Records {
 
     /// The transactions that keep another one from locking this key.
     pub fn blockers(&self, key: &Key, mode: LockMode) -> impl Iterator<Item = TxId> + use<'_> {
-        let txn = self.txn.as_ref().filter(|txn| mode == LockMode::Exclusive || txn.expired.contains(key));
-        let sharers = txn.and_then(|txn| txn.shared.get(key)).into_iter().flatten().copied();
+        let tx_state = self
+            .tx_state
+            .as_ref()
+            .filter(|tx_state| mode == LockMode::Exclusive || tx_state.expired.contains(key));
+        let sharers = tx_state.and_then(|tx_state| tx_state.shared.get(key)).into_iter().flatten().copied();
         self.locks.get(key).map(|lock| lock.tx).into_iter().chain(sharers)
     }
 
@@ -91,7 +94,7 @@ impl Records {
     }
 
     pub(super) fn lock_shared(&mut self, key: &Key, tx: TxId) {
-        if self.txn.get_or_insert_default().share(key, tx) {
+        if self.tx_state.get_or_insert_default().share(key, tx) {
             self.locks_bytes += shared_bytes(key);
         }
     }
@@ -100,13 +103,13 @@ impl Records {
     pub(super) fn expire(&mut self, index: Index, key: &Key) {
         if !self.is_locked(key) {
             self.write(index, key, None);
-        } else if let Some(txn) = &mut self.txn {
-            txn.expired.insert(key.clone());
+        } else if let Some(tx_state) = &mut self.tx_state {
+            tx_state.expired.insert(key.clone());
         }
     }
 
     /// Releases a transaction's locks, and installs its write intents if it `commits`.
-    pub(super) fn finish_txn(&mut self, index: Index, tx: &TxId, commits: bool) {
+    pub(super) fn finish_tx(&mut self, index: Index, tx: &TxId, commits: bool) {
         let exclusive: PerKey<(Key, Lock)> = self.locks.extract_if(.., |_, lock| lock.tx == *tx).collect();
         for (key, lock) in exclusive {
             self.release_bytes(exclusive_bytes(&key, &lock));
@@ -114,10 +117,10 @@ impl Records {
             self.on_unlocked(index, &key, intent == Intent::Keep);
             self.install(index, lock.version, &key, &intent);
         }
-        let holder = self.txn.as_mut().and_then(|txn| txn.holders.remove(tx));
+        let holder = self.tx_state.as_mut().and_then(|tx_state| tx_state.holders.remove(tx));
         for key in holder.into_iter().flat_map(|holder| holder.shared) {
             self.release_bytes(shared_bytes(&key));
-            let shared = &mut self.txn.get_or_insert_default().shared;
+            let shared = &mut self.tx_state.get_or_insert_default().shared;
             if shared.get_mut(&key).is_some_and(|holders| holders.remove(tx) && holders.is_empty()) {
                 shared.remove(&key);
                 self.on_unlocked(index, &key, true);
@@ -127,12 +130,12 @@ impl Records {
 
     /// A write that keeps a TTL is a deletion if that TTL has run out under the lock.
     pub(super) fn unless_expired(&self, key: &Key, intent: Intent) -> Intent {
-        let has_expired = || self.txn.as_ref().is_some_and(|txn| txn.expired.contains(key));
+        let has_expired = || self.tx_state.as_ref().is_some_and(|tx_state| tx_state.expired.contains(key));
         if matches!(intent, Intent::PutKeepingTtl(_)) && has_expired() { Intent::Delete } else { intent }
     }
 
     fn on_unlocked(&mut self, index: Index, key: &Key, is_unchanged: bool) {
-        if self.txn.as_mut().is_some_and(|txn| txn.expired.remove(key)) && is_unchanged {
+        if self.tx_state.as_mut().is_some_and(|tx_state| tx_state.expired.remove(key)) && is_unchanged {
             self.write(index, key, None);
         }
     }

@@ -110,9 +110,9 @@ impl Records {
             self.write(version, &key, None);
         }
         self.removed = version;
-        if let Some(txn) = &mut self.txn {
+        if let Some(tx_state) = &mut self.tx_state {
             // The backup may have the writes of commits whose IDs it lacks.
-            txn.horizon.ids = version;
+            tx_state.horizon.ids = version;
         }
         for (name, collection) in self.collections.clear(version) {
             self.retire(&name, collection);

@@ -36,7 +36,7 @@ impl Records {
                 self.collections.get(collection).purge_work_bytes(*first)
             }
             Command::ExpireRestore { collection, .. } => self.removal_work_bytes(&staged_name(collection)),
-            Command::FinishTxn { .. } => VISIT_BYTES * self.locks.len(),
+            Command::FinishTx { .. } => VISIT_BYTES * self.locks.len(),
             Command::ForgetCommits { .. } => VISIT_BYTES * self.commits.len(),
             Command::CloseSession { .. } => VISIT_BYTES * self.decisions.len(),
             Command::OpenSession { .. }

@@ -97,7 +97,7 @@ impl Records {
         self.placement_override = metadata.placement_override;
         self.expiring = metadata.expiring.into_iter().collect();
         self.key_ages = metadata.key_ages;
-        self.txn = metadata.txn;
+        self.tx_state = metadata.tx_state;
         self.collections.dropped = metadata.collections_dropped;
         for listed in &metadata.collections {
             let collection = arrived.remove(&listed.name).unwrap_or_default().finish(listed);

@@ -39,7 +39,7 @@ fn step(log: &mut TestLog, kind: u8, n: u64) {
         }),
         6 => log.execute(edit(CollectionEdit::Grant { lease, ttl_s: u64::MAX })),
         7 => log.execute(txn(vec![put_op("one key", value)])),
-        8 => log.apply(&Command::FinishTxn { tx: tx(n), commits: true }),
+        8 => log.apply(&Command::FinishTx { tx: tx(n), commits: true }),
         9 => log.execute(edit(CollectionEdit::Revoke { lease })),
         10 => log.execute(put(&format!("4/{n}"), value)),
         11 => log.apply(&Command::CheckpointKeyAges { ages: vec![KeyAge { up_to: log.index, age_ms: n }] }),

@@ -4,14 +4,11 @@ use super::CommitId;
 use crate::record::Index;
 use serde::{Deserialize, Serialize};
 
-/// The bits of a log index from this one up change with each forced recovery.
-pub const LINEAGE_SHIFT: u32 = 44;
-
 /// A position in a partition's log at which a transaction has read. Its commit can only be recorded later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadPoint {
-    /// The upper bits of the log index. A forced recovery changes them, and may lose commit IDs.
-    pub lineage: u64,
+    /// The [recovery ID](crate::recovery) of the log index. A forced recovery changes it, and may lose commit IDs.
+    pub recovery_id: u64,
     /// The version of the last applied entry.
     pub version: Index,
 }

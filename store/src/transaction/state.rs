@@ -14,7 +14,7 @@ pub(crate) struct Holder {
 
 /// The state that the commands of feature level 4 add to locks and commit IDs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct TxnState {
+pub(crate) struct TxState {
     pub(crate) holders: BTreeMap<TxId, Holder>,
     /// The holders of each shared lock.
     pub(crate) shared: BTreeMap<Key, BTreeSet<TxId>>,
@@ -24,7 +24,7 @@ pub(crate) struct TxnState {
     pub(crate) horizon: CommitHorizon,
 }
 
-impl TxnState {
+impl TxState {
     /// Adds a shared lock, and returns whether it is new.
     pub(crate) fn share(&mut self, key: &Key, tx: TxId) -> bool {
         self.holders.entry(tx).or_default().shared.insert(key.clone());

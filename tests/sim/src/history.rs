@@ -69,7 +69,7 @@ impl ClientOutcome {
                 | Reply::Keys(_)
                 | Reply::Found(_)
                 | Reply::Swept(_)
-                | Reply::Snapshot(_)
+                | Reply::ClientSnapshot(_)
                 | Reply::KeyChanges(_)
                 | Reply::PositionLost
                 | Reply::Stale { .. }

@@ -34,7 +34,7 @@ pub enum Rule {
     HorizonChecked,
     FencesOutlast,
     RingChecked,
-    LineageChecked,
+    RecoveryIdChecked,
     OneCallResolved,
     OldLogsResolved,
     DenialProved,
@@ -365,8 +365,8 @@ pub const RULES: [Mutation; 92] = [
     ),
     commit_mutation(Rule::RingChecked, "ring-checked", "the log of another ring is accepted"),
     commit_mutation(
-        Rule::LineageChecked,
-        "lineage-checked",
+        Rule::RecoveryIdChecked,
+        "recovery-id-checked",
         "a read point stays valid after a forced recovery",
     ),
     commit_mutation(

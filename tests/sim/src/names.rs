@@ -77,7 +77,7 @@ pub fn message(message: &Message) -> (usize, &'static str) {
         Message::IdentityReply { .. } => 8,
         Message::LeadershipCheck { .. } => 9,
         Message::LeadershipCheckReply { .. } => 10,
-        Message::Attempt { .. } | Message::TxnProgress(_) | Message::EndTurn { .. } => 11,
+        Message::Attempt { .. } | Message::TxProgress(_) | Message::EndTurn { .. } => 11,
         Message::AttemptReply { .. } => 12,
         Message::SnapshotRequest { .. } => 13,
         Message::SnapshotChunk { .. } => 14,

@@ -38,7 +38,7 @@ use crate::rng::{RngStream, SimRng};
 use crate::run_kind::Scenario;
 use crate::settings::{Settings, commits};
 use crate::stale::StaleCounts;
-use crate::transactions::workload::{PendingTxn, TxnClients};
+use crate::transactions::workload::{PendingTx, TxClients};
 use crate::watcher::WatchCounts;
 use crate::workload::Workload;
 use autoscaler::Survival;
@@ -132,11 +132,11 @@ struct Run<M> {
     history: History,
     /// The open requests of clients: (operation, client, key, action).
     open: BTreeMap<RequestId, (usize, usize, Key, ClientAction)>,
-    clients: TxnClients,
+    clients: TxClients,
     /// The open requests of transactional clients.
-    open_txns: BTreeMap<RequestId, PendingTxn>,
+    open_txs: BTreeMap<RequestId, PendingTx>,
     /// Follow-up calls of transactions that are yet to be sent.
-    next_calls: Vec<(PendingTxn, Request)>,
+    next_calls: Vec<(PendingTx, Request)>,
     /// Reads of keys whose commit was just acknowledged, that are yet to be sent to these nodes.
     read_backs: Vec<(NodeId, Key)>,
     repetitions: Repetitions,
@@ -182,11 +182,11 @@ impl<M: Machine> Run<M> {
             operator: Operator::new(settings).filter(|_| settings.scaling.is_none()),
             history: History::default(),
             open: BTreeMap::new(),
-            clients: TxnClients::new(
+            clients: TxClients::new(
                 SimRng::new(seed, RngStream::Transactions),
                 settings.scenario == Scenario::Commits,
             ),
-            open_txns: BTreeMap::new(),
+            open_txs: BTreeMap::new(),
             next_calls: Vec::new(),
             read_backs: Vec::new(),
             repetitions: Repetitions::new(settings),

@@ -8,4 +8,4 @@ pub(crate) mod values;
 pub mod workload;
 
 pub use anomalies::{Anomaly, check};
-pub use history::{Read, Txn, TxnOutcome, Write};
+pub use history::{ObservedOutcome, Read, RecordedTx, Write};

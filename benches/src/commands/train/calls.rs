@@ -27,7 +27,7 @@ const PREFIXES: [&str; 3] = ["user:", "sessions/eu-west/", "registry/deployments
 const KEYS_PER_PREFIX: u32 = 1500;
 const ACCOUNTS: u32 = 400;
 
-type Call = fn(&mut Caller) -> Pin<Box<dyn Future<Output = Step<()>> + Send + '_>>;
+type Call = fn(&mut TrainingClient) -> Pin<Box<dyn Future<Output = Step<()>> + Send + '_>>;
 
 /// The name of each kind of call, and how many of it a caller makes in a row.
 pub(super) const MIX: [(&str, usize, Call); 14] = [
@@ -80,15 +80,15 @@ impl Connections {
 }
 
 /// A client with one call in flight.
-pub(super) struct Caller {
+pub(super) struct TrainingClient {
     node: Connections,
     http: Option<Connection>,
     random: SmallRng,
 }
 
-impl Caller {
-    pub(super) fn new(node: Connections, seed: u64) -> Caller {
-        Caller { node, http: None, random: SmallRng::seed_from_u64(seed) }
+impl TrainingClient {
+    pub(super) fn new(node: Connections, seed: u64) -> TrainingClient {
+        TrainingClient { node, http: None, random: SmallRng::seed_from_u64(seed) }
     }
 
     /// Keys with low numbers are more popular.

@@ -1,6 +1,6 @@
 //! Where an export goes: a file that appears only when it is complete, a device or pipe, or stdout.
 
-use crate::transfer::{Layout, Record};
+use crate::transfer::{Record, RecordLayout};
 use errors::Diagnostic;
 use errors::text::escape_for_terminal;
 use std::fs::File;
@@ -16,13 +16,13 @@ pub(super) struct Sink {
     out: BufWriter<File>,
     /// The file that is being written, and the path that it gets at the end. Only its owner can read it.
     temporary: Option<(TempPath, PathBuf)>,
-    layout: Layout,
+    layout: RecordLayout,
     is_terminal: bool,
     is_closed: bool,
 }
 
 impl Sink {
-    pub(super) fn open(path: &Path, layout: Layout) -> Result<Sink, Diagnostic> {
+    pub(super) fn open(path: &Path, layout: RecordLayout) -> Result<Sink, Diagnostic> {
         let (file, temporary) = create(path).map_err(|e| unwritable(path, &e))?;
         let is_terminal = file.is_terminal();
         let out = BufWriter::with_capacity(BUFFER_BYTES, file);

@@ -2,7 +2,7 @@
 
 use super::{AvailabilityStatus, LinkStatus, Phase, TransferStatus};
 use crate::compat::Level;
-use crate::counters::{Rounds, Totals, TxnCounts};
+use crate::counters::{Rounds, Totals, TxCounts};
 use crate::message::ReplicaKeyState;
 use core::time::Duration;
 use ring::layout::PlacementRule;
@@ -246,7 +246,7 @@ pub struct NodeStats {
     /// Operations pending in the partitions that this node leads.
     pub operations_waiting: usize,
     /// The transactions at this node, and their state in the partitions that it leads.
-    pub transactions: TxnCounts,
+    pub transactions: TxCounts,
     /// Entries retained in this node's logs.
     pub log_entries: usize,
     /// Effects not yet carried out.

@@ -29,7 +29,7 @@ impl LevelMin for Command {
             Self::Execute { action, .. } => action.level_min(),
             Self::OpenSession { .. }
             | Self::CloseSession { .. }
-            | Self::FinishTxn { .. }
+            | Self::FinishTx { .. }
             | Self::ForgetDecision { .. }
             | Self::ForgetCommits { .. }
             | Self::Expire { .. }

@@ -39,25 +39,25 @@ pub fn size_estimate(message: &Message) -> usize {
             Message::EndTurn { partitions, .. } => 3 * partitions.len(),
             Message::Attempt { op: work, .. } => match work {
                 PartitionOp::Execute(_, action) => action.size_bytes(),
-                PartitionOp::Read(key) | PartitionOp::TxnRead(key) | PartitionOp::TxnReadUpTo(key, _) => {
+                PartitionOp::Read(key) | PartitionOp::TxRead(key) | PartitionOp::TxReadUpTo(key, _) => {
                     key.as_bytes().len()
                 }
                 PartitionOp::Query(collection, query) => collection.as_bytes().len() + query.size_bytes(),
                 PartitionOp::Reserve(read) => read.key.as_bytes().len(),
                 PartitionOp::Keys(query) => query.size_bytes(),
                 PartitionOp::Find(query) => query.size_bytes(),
-                PartitionOp::TxnStatus(_)
+                PartitionOp::TxStatus(_)
                 | PartitionOp::CommitStatus(_)
                 | PartitionOp::ReadIndex
                 | PartitionOp::Probe(_)
                 | PartitionOp::OpenSession(_)
                 | PartitionOp::OpenNamedSession(_)
                 | PartitionOp::Backup(_)
-                | PartitionOp::FinishTxn(..) => 0,
+                | PartitionOp::FinishTx(..) => 0,
             },
             Message::AttemptReply { result: outcome, .. } => match outcome {
                 AttemptResult::Read { value: v, .. }
-                | AttemptResult::TxnRead { value: v, .. }
+                | AttemptResult::TxRead { value: v, .. }
                 | AttemptResult::Applied(
                     CommandResult::Done { value: v, .. } | CommandResult::Refused { value: v, .. },
                 ) => value(v),
@@ -75,7 +75,7 @@ pub fn size_estimate(message: &Message) -> usize {
                 AttemptResult::Keys(page) => page.size_bytes(),
                 AttemptResult::Found(found) => found.as_ref().as_ref().map_or(0, FindPage::size_bytes),
                 AttemptResult::Applied(_)
-                | AttemptResult::TxnStatus(_)
+                | AttemptResult::TxStatus(_)
                 | AttemptResult::ValueOmitted { .. }
                 | AttemptResult::ReadIndex(_)
                 | AttemptResult::Rejected(_)
@@ -135,7 +135,7 @@ pub fn size_estimate(message: &Message) -> usize {
             | Message::Dissolve { .. }
             | Message::IdentityProbe { .. }
             | Message::IdentityReply { .. }
-            | Message::TxnProgress(_)
+            | Message::TxProgress(_)
             | Message::LeadershipCheck { .. }
             | Message::LeadershipCheckReply { .. }
             | Message::FreshnessCheck { .. }

@@ -20,7 +20,7 @@ use store::collection::TxnOpResult;
 use store::patch::PatchReason;
 use store::restore::RestoreState;
 use store::transaction::access::Evaluation;
-use store::{ChangeRefusal, Command, CommandResult, EditResult, StoreError, TxnStatus};
+use store::{ChangeRefusal, Command, CommandResult, EditResult, StoreError, TxStatus};
 
 impl Protocol {
     /// Whether a connection with this protocol can carry the message as it is.
@@ -104,7 +104,7 @@ impl Wire for Message {
             Self::SweepReply(_) | Self::Cut(_) => Capability::Sweeps.protocol(),
             Self::Verify(message) => message.needs(),
             Self::EndTurn { .. } => Capability::Reservations.protocol(),
-            Self::TxnProgress(_) => Capability::SharedLocks.protocol(),
+            Self::TxProgress(_) => Capability::SharedLocks.protocol(),
             Self::ChangePoll(_) | Self::ChangePollReply(_) => Capability::Documents.protocol(),
         }
     }
@@ -144,16 +144,16 @@ impl Wire for PartitionOp {
     fn needs(&self) -> Protocol {
         match self {
             Self::Read(_)
-            | Self::TxnStatus(_)
+            | Self::TxStatus(_)
             | Self::ReadIndex
             | Self::OpenSession(_)
-            | Self::FinishTxn(..) => Protocol::OLDEST,
+            | Self::FinishTx(..) => Protocol::OLDEST,
             Self::Query(_, query) => query.needs(),
             Self::Execute(_, action) => action.level_min().protocol_min(),
             Self::Backup(op) => op.needs(),
             Self::Keys(query) => query.needs(),
-            Self::TxnRead(_) => Capability::SharedLocks.protocol(),
-            Self::TxnReadUpTo(..) | Self::CommitStatus(_) => Capability::TxnQueries.protocol(),
+            Self::TxRead(_) => Capability::SharedLocks.protocol(),
+            Self::TxReadUpTo(..) | Self::CommitStatus(_) => Capability::TxQueries.protocol(),
             Self::OpenNamedSession(_) => Capability::NamedSessions.protocol(),
             Self::Reserve(_) => Capability::Reservations.protocol(),
             Self::Probe(_) => Capability::FlowControl.protocol(),
@@ -166,9 +166,9 @@ impl Wire for AttemptResult {
     fn needs(&self) -> Protocol {
         match self {
             Self::Read { .. } | Self::ReadIndex(_) | Self::LeadershipLost => Protocol::OLDEST,
-            Self::TxnRead { .. } => Capability::SharedLocks.protocol(),
-            Self::ValueOmitted { .. } => Capability::TxnQueries.protocol(),
-            Self::TxnStatus(status) => status.needs(),
+            Self::TxRead { .. } => Capability::SharedLocks.protocol(),
+            Self::ValueOmitted { .. } => Capability::TxQueries.protocol(),
+            Self::TxStatus(status) => status.needs(),
             Self::Queried(result) => result.needs(),
             Self::Applied(result) => result.needs(),
             Self::Rejected(rejection) => rejection.needs(),
@@ -190,7 +190,7 @@ impl Wire for Rejection {
     }
 }
 
-impl Wire for TxnStatus {
+impl Wire for TxStatus {
     fn needs(&self) -> Protocol {
         match self {
             Self::Committed | Self::Aborted | Self::Pending => Protocol::OLDEST,

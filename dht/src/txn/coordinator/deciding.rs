@@ -10,7 +10,7 @@ use messages::message::{AttemptResult, Rejection};
 use smallvec::smallvec;
 use store::transaction::access::{Conclusion, Evaluated, Evaluation};
 use store::transaction::commit_id::CommitTicket;
-use store::{Action, CommandResult, SessionSeq, TxnStatus};
+use store::{Action, CommandResult, SessionSeq, TxStatus};
 
 impl Coordinator {
     pub(super) fn decider_index(&self) -> usize {
@@ -20,15 +20,15 @@ impl Coordinator {
     /// Others release a transaction's locks only after they have aborted it, so a pending one still holds all of them.
     pub(super) fn confirm(&mut self) {
         let tx = self.tx.expect("it holds locks");
-        self.submit(Stage::Confirming, smallvec![(0, self.decider, GatewayOp::TxnStatus(tx))]);
+        self.submit(Stage::Confirming, smallvec![(0, self.decider, GatewayOp::TxStatus(tx))]);
     }
 
     pub(super) fn on_confirmed(&mut self, result: &OperationResult) -> Result<(), Failure> {
-        let OperationResult::Answered(AttemptResult::TxnStatus(status)) = result else {
+        let OperationResult::Answered(AttemptResult::TxStatus(status)) = result else {
             return Err(not_applied(result));
         };
-        if *status == TxnStatus::Pending {
-            self.log.is_consistent_snapshot = true;
+        if *status == TxStatus::Pending {
+            self.log.has_consistent_reads = true;
             self.end_without_writes();
         } else {
             self.on_interrupted(Vec::new());
@@ -153,7 +153,7 @@ impl Coordinator {
     pub(super) fn unlock(&mut self) {
         let holders = self.participants.iter().enumerate().filter(|(_, p)| p.may_hold_locks);
         let releases: Operations = holders
-            .filter_map(|(i, p)| Some((i, p.id, GatewayOp::FinishTxn(self.tx?, self.is_committed))))
+            .filter_map(|(i, p)| Some((i, p.id, GatewayOp::FinishTx(self.tx?, self.is_committed))))
             .collect();
         if releases.is_empty() {
             self.stage = Stage::Done;

@@ -61,7 +61,7 @@ impl Fetch {
             }
             KeyState::without_value(version)
         } else if let OperationResult::Answered(
-            AttemptResult::Read { version, value } | AttemptResult::TxnRead { version, value, .. },
+            AttemptResult::Read { version, value } | AttemptResult::TxRead { version, value, .. },
         ) = result
         {
             let size_bytes = value.as_ref().map_or(0, |value| value.as_bytes().len());
@@ -114,7 +114,7 @@ impl Coordinator {
     pub(super) fn on_fetch_result(&mut self, index: usize, result: OperationResult) {
         let Some(fetch) = &mut self.fetch else { return };
         if let OperationResult::Answered(
-            AttemptResult::TxnRead { point, .. } | AttemptResult::ValueOmitted { point, .. },
+            AttemptResult::TxRead { point, .. } | AttemptResult::ValueOmitted { point, .. },
         ) = result
             && !self.call.request.commit
         {
@@ -156,7 +156,7 @@ impl Coordinator {
             let Read { key, value_bytes_max, .. } = &fetch.reads[index];
             let partition = self.partitions.locate(key.as_bytes()).0;
             let turn = self.call.turn.filter(|_| self.call.request.reserved_keys.contains(key));
-            let read = GatewayOp::TxnRead {
+            let read = GatewayOp::TxRead {
                 key: key.clone(),
                 waits_for_locks,
                 value_bytes_max: *value_bytes_max,

@@ -75,7 +75,7 @@ impl Coordinator {
         }
         if let Some(tx) = self.tx.filter(|_| !self.call.locks_decider) {
             // A decision that is sent to a partition without a quorum would keep the locks for the whole outage.
-            requests.push((self.decider_index(), self.decider, GatewayOp::TxnStatus(tx)));
+            requests.push((self.decider_index(), self.decider, GatewayOp::TxStatus(tx)));
         }
         self.submit(Stage::Locking, requests);
     }
@@ -122,7 +122,7 @@ impl Coordinator {
             } else if let Some(CommandResult::Done { version, .. }) = answer {
                 self.record_answer(index, *version, &[]);
                 continue;
-            } else if matches!(result, OperationResult::Answered(AttemptResult::TxnStatus(_))) {
+            } else if matches!(result, OperationResult::Answered(AttemptResult::TxStatus(_))) {
                 continue;
             }
             participant.may_hold_locks =

@@ -12,7 +12,7 @@ const LEGACY_VALIDATION_ROUNDS: u32 = 4;
 
 impl Coordinator {
     /// Whether this is a first call that only reads, and whose results must be consistent.
-    pub(super) fn reads_snapshot(&self) -> bool {
+    pub(super) fn needs_consistent_reads(&self) -> bool {
         let request = &self.call.request;
         request.log.entries.is_empty() && (request.commit || request.is_read_only) && !request.may_write()
     }
@@ -26,10 +26,10 @@ impl Coordinator {
         }
         if !changed.is_empty() {
             self.on_changed(changed);
-        } else if self.reads_snapshot() && count > 1 {
+        } else if self.needs_consistent_reads() && count > 1 {
             self.validate();
         } else {
-            self.log.is_consistent_snapshot |= self.reads_snapshot();
+            self.log.has_consistent_reads |= self.needs_consistent_reads();
             self.execute()?;
             self.on_executed();
         }
@@ -38,7 +38,7 @@ impl Coordinator {
 
     fn on_executed(&mut self) {
         let request = &self.call.request;
-        let is_consistent = self.log.entries.len() <= 1 || self.log.is_consistent_snapshot;
+        let is_consistent = self.log.entries.len() <= 1 || self.log.has_consistent_reads;
         // The client has seen the reads of earlier calls, and answers for a failure that they cause.
         let has_failed_earlier = self.log.failed.is_some() && !request.log.entries.is_empty();
         if !request.commit || has_failed_earlier {
@@ -69,7 +69,7 @@ impl Coordinator {
             }
         }
         if changed.is_empty() {
-            self.log.is_consistent_snapshot = true;
+            self.log.has_consistent_reads = true;
             self.execute()?;
             self.end_without_writes();
         } else if self.results.is_some() {

@@ -50,7 +50,7 @@ fn has_unfinished_transaction(log: &BTreeMap<Index, EntryPayload<Command>>) -> b
         if let Command::Execute { action: Action::Lock { tx, .. } | Action::Prepare { tx, .. }, .. } = command
         {
             unfinished.insert(*tx);
-        } else if let Command::FinishTxn { tx, .. } = command {
+        } else if let Command::FinishTx { tx, .. } = command {
             unfinished.remove(tx);
         }
     }

@@ -51,14 +51,14 @@ impl Corrections {
         }
         let mut corrections = Corrections::default();
         let obsolete =
-            view.snapshot.copies().filter(|copy| !wanted.contains_key(&copy.key) && is_own(&copy.service));
+            view.entries.copies().filter(|copy| !wanted.contains_key(&copy.key) && is_own(&copy.service));
         corrections.deletions.extend(
             obsolete
                 .take(ROUND_KEYS_MAX)
                 .map(|copy| if_unchanged(&copy.key, copy.stored.mod_revision, delete_op)),
         );
         for (key, service) in wanted {
-            let old = view.snapshot.entry(&key).map(|entry| &entry.stored);
+            let old = view.entries.entry(&key).map(|entry| &entry.stored);
             let is_right =
                 |old: &Details| !old.is_copy || old.tags == service.tags && old.meta == service.meta;
             if old.is_some_and(|old| is_right(&old.record)) || corrections.puts.len() == ROUND_KEYS_MAX {

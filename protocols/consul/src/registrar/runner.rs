@@ -55,7 +55,7 @@ struct Runner {
 fn has_work(view: &View) -> bool {
     !view.registry.services.is_empty()
         || !view.registry.checks.is_empty()
-        || view.snapshot.copies().next().is_some()
+        || view.entries.copies().next().is_some()
 }
 
 impl Runner {

@@ -117,7 +117,7 @@ pub(super) fn describe(request: &Request, reply: Option<&Reply>, record: Record<
         | Request::Keys(_)
         | Request::Find(_)
         | Request::Sweep(_)
-        | Request::Snapshot(_)
+        | Request::ClientSnapshot(_)
         | Request::WatchKeys(_)
         | Request::ReadStale { .. }
         | Request::Status

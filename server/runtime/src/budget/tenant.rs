@@ -48,7 +48,7 @@ pub(super) fn key_space_of(request: &Request) -> Option<u64> {
         | Request::Transact(_)
         | Request::Keys(_)
         | Request::Sweep(_)
-        | Request::Snapshot(_)
+        | Request::ClientSnapshot(_)
         | Request::Scan { .. } => PLAIN_KEYS,
         _ => return None,
     })

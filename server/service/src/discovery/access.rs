@@ -26,7 +26,7 @@ pub fn may_read(caller: &Caller, name: Option<&str>) -> bool {
 
 /// Keys in `services` with a name that is not lowercase need the permission for exactly that spelling.
 pub fn authorize_spelling(caller: &Caller, view: &View, name: &str) -> Result<(), Diagnostic> {
-    if view.snapshot.service(name).is_none() {
+    if view.entries.service(name).is_none() {
         return Ok(());
     }
     let keys = KeyRange::prefix(format!("{name}/").as_bytes());

@@ -2,7 +2,7 @@
 //!
 //! It reads with the node's own permissions. Protocols authorize their callers.
 
-use super::snapshot::Snapshot;
+use super::service_table::ServiceTable;
 use super::view::View;
 use crate::collections::Collections;
 use crate::follower::{Contents, Follower, STALE_AFTER};
@@ -35,20 +35,20 @@ fn warn_too_large(collection: &str, bytes_max: usize) {
     );
 }
 
-impl Contents for Snapshot {
+impl Contents for ServiceTable {
     const COLLECTION: &[u8] = COLLECTION.as_bytes();
     const DELAYS_REMOVALS: bool = true;
 
-    fn new(revision: u64) -> Snapshot {
-        Snapshot::new(revision, CATALOG_BYTES_MAX)
+    fn new(revision: u64) -> ServiceTable {
+        ServiceTable::new(revision, CATALOG_BYTES_MAX)
     }
 
     fn revision(&self) -> u64 {
-        Snapshot::revision(self)
+        ServiceTable::revision(self)
     }
 
     fn is_complete(&self) -> bool {
-        Snapshot::is_complete(self)
+        ServiceTable::is_complete(self)
     }
 
     fn warn_incomplete() {
@@ -90,7 +90,7 @@ impl Contents for Registry {
 /// A node's copy of the services.
 #[derive(Debug)]
 pub struct Catalog {
-    entries: Follower<Snapshot>,
+    entries: Follower<ServiceTable>,
     registry: Follower<Registry>,
     started: Once,
     /// Where the copies are kept up to date. The first request may run on the event loop's thread.
@@ -132,9 +132,9 @@ impl Catalog {
 
     /// The copy as it is, without any communication.
     pub fn last_known(&self) -> Option<View> {
-        let ((snapshot, entries_age), (registry, registry_age)) =
+        let ((entries, entries_age), (registry, registry_age)) =
             (self.entries.last_known()?, self.registry.last_known()?);
-        Some(View { snapshot, registry, age: entries_age.max(registry_age) })
+        Some(View { entries, registry, age: entries_age.max(registry_age) })
     }
 
     /// The copy of the registry, unless it is stale.
@@ -145,8 +145,8 @@ impl Catalog {
     /// A linearizable read of the services. It costs one small read at each of two leaders.
     pub async fn sync(self: &Arc<Catalog>) -> Result<View, ApiError> {
         self.start();
-        let (snapshot, registry) = tokio::try_join!(biased; self.entries.sync(), self.registry.sync())?;
-        Ok(View { snapshot, registry, age: Duration::ZERO })
+        let (entries, registry) = tokio::try_join!(biased; self.entries.sync(), self.registry.sync())?;
+        Ok(View { entries, registry, age: Duration::ZERO })
     }
 
     /// A linearizable read of the registry alone.

@@ -1,6 +1,6 @@
 //! One state of the catalog.
 
-use super::snapshot::{Entry, Service, Snapshot};
+use super::service_table::{Entry, Service, ServiceTable};
 use crate::follower::STALE_AFTER;
 use core::time::Duration;
 use formats::discovery::instance::{Instance, Origin, merge};
@@ -21,7 +21,7 @@ pub struct Revisions {
 #[derive(Clone, Debug)]
 pub struct View {
     /// The collection `services`.
-    pub snapshot: Arc<Snapshot>,
+    pub entries: Arc<ServiceTable>,
     /// The registry.
     pub registry: Arc<Registry>,
     /// The time since both were last known to be current. [`Duration::MAX`] if that is unknown.
@@ -36,21 +36,20 @@ impl View {
 
     /// Whether every instance of a service has fitted, or without a name, of all.
     pub fn is_complete(&self, name: Option<&str>) -> bool {
-        let has_all = |name: &str| {
-            self.snapshot.has_all_of(name) && self.snapshot.has_all_of(&name.to_ascii_lowercase())
-        };
-        name.map_or(self.snapshot.is_complete(), has_all) && self.registry.is_complete()
+        let has_all =
+            |name: &str| self.entries.has_all_of(name) && self.entries.has_all_of(&name.to_ascii_lowercase());
+        name.map_or(self.entries.is_complete(), has_all) && self.registry.is_complete()
     }
 
     /// The revisions of this state.
     pub fn revisions(&self) -> Revisions {
-        Revisions { entries: self.snapshot.revision(), registry: self.registry.revision() }
+        Revisions { entries: self.entries.revision(), registry: self.registry.revision() }
     }
 
     /// The revisions at which this node has loaded its copies. It cannot date earlier changes.
     pub fn known_after(&self) -> Revisions {
         Revisions {
-            entries: self.snapshot.node_changes.known_after(),
+            entries: self.entries.node_changes.known_after(),
             registry: self.registry.node_changes.known_after(),
         }
     }
@@ -58,11 +57,11 @@ impl View {
     /// Revisions since which a service has not changed, or without a name, no service. They are later at a node that has loaded its copy later.
     pub fn changed_at(&self, name: Option<&str>) -> Revisions {
         let Some(name) = name else {
-            return Revisions { entries: self.snapshot.changed_at(), registry: self.registry.changed_at() };
+            return Revisions { entries: self.entries.changed_at(), registry: self.registry.changed_at() };
         };
         let lowercase = name.to_ascii_lowercase();
         Revisions {
-            entries: self.snapshot.index_of(name).max(self.snapshot.index_of(&lowercase)),
+            entries: self.entries.index_of(name).max(self.entries.index_of(&lowercase)),
             registry: self.registry.index_of(&lowercase),
         }
     }
@@ -70,40 +69,40 @@ impl View {
     /// Likewise for a node, with its instances and checks.
     pub fn node_changed_at(&self, node: &str) -> Revisions {
         Revisions {
-            entries: self.snapshot.node_changes.of(node),
+            entries: self.entries.node_changes.of(node),
             registry: self.registry.node_changes.of(&node.to_ascii_lowercase()),
         }
     }
 
     /// Likewise for all nodes and instances, without their checks.
     pub fn listed_at(&self) -> Revisions {
-        Revisions { entries: self.snapshot.changed_at(), registry: self.registry.listed_at() }
+        Revisions { entries: self.entries.changed_at(), registry: self.registry.listed_at() }
     }
 
     /// The approximate size of a service's instances, or without a name, of all.
     pub fn size_bytes(&self, name: Option<&str>) -> usize {
-        let Some(name) = name else { return self.snapshot.size_bytes() + self.registry.size_bytes() };
+        let Some(name) = name else { return self.entries.size_bytes() + self.registry.size_bytes() };
         let lowercase = name.to_ascii_lowercase();
-        self.snapshot.service(self.stored_name(name, &lowercase)).map_or(0, |service| service.size_bytes)
+        self.entries.service(self.stored_name(name, &lowercase)).map_or(0, |service| service.size_bytes)
             + self.registry.instances_of(&lowercase).map(|i| i.size_bytes()).sum::<usize>()
     }
 
     /// The names of all services.
     pub fn names(&self) -> BTreeSet<&str> {
-        self.snapshot.services().map(|(name, _)| name).chain(self.registry.names()).collect()
+        self.entries.services().map(|(name, _)| name).chain(self.registry.names()).collect()
     }
 
     /// The instances of a service, whatever their health and the case of the name.
     pub fn instances_of(&self, name: &str) -> Vec<Arc<Instance>> {
         let lowercase = name.to_ascii_lowercase();
         let entries =
-            self.snapshot.service(self.stored_name(name, &lowercase)).into_iter().flat_map(Service::entries);
+            self.entries.service(self.stored_name(name, &lowercase)).into_iter().flat_map(Service::entries);
         merge(entries.map(Entry::instance), self.registry.instances_of(&lowercase))
     }
 
     /// At least one instance of each machine that has any.
     pub fn one_per_machine(&self) -> Vec<Arc<Instance>> {
-        let entries = self.snapshot.one_per_ip.iter().map(|entry| Arc::new(entry.instance()));
+        let entries = self.entries.one_per_ip.iter().map(|entry| Arc::new(entry.instance()));
         entries.chain(self.registry.one_per_machine.iter().cloned()).collect()
     }
 
@@ -112,14 +111,12 @@ impl View {
         let registered =
             facet.map_or_else(|| self.registry.instances().collect(), |f| self.registry.instances_with(f));
         let entries = match facet {
-            None => self.snapshot.services().flat_map(|(_, service)| service.entries()).collect(),
-            Some(Facet::Node(name)) => {
-                name.parse().map(|ip| self.snapshot.entries_at(ip)).unwrap_or_default()
-            }
+            None => self.entries.services().flat_map(|(_, service)| service.entries()).collect(),
+            Some(Facet::Node(name)) => name.parse().map(|ip| self.entries.entries_at(ip)).unwrap_or_default(),
             Some(Facet::Failing(_)) => {
                 let reports = registered.iter().filter(|instance| instance.origin == Origin::Report);
                 reports
-                    .filter_map(|i| self.snapshot.entry(&i.id))
+                    .filter_map(|i| self.entries.entry(&i.id))
                     .filter(|e| !e.stored.record.is_copy)
                     .collect()
             }
@@ -129,6 +126,6 @@ impl View {
 
     /// `kvnode register` writes lowercase names, but another writer may not.
     fn stored_name<'a>(&self, name: &'a str, lowercase: &'a str) -> &'a str {
-        if self.snapshot.service(name).is_some() { name } else { lowercase }
+        if self.entries.service(name).is_some() { name } else { lowercase }
     }
 }

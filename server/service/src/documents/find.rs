@@ -13,7 +13,7 @@ use crate::plain_keys::{
 };
 use core::time::Duration;
 use futures_util::stream::{self, FuturesUnordered, StreamExt};
-use messages::cut::SnapshotId;
+use messages::cut::ClientSnapshotId;
 use messages::find::{FindPage, FindQuery, FindScope, Found};
 use messages::page_merge::PageMerge;
 use messages::sweep::{SweepPlan, SweepQuery, SweepTarget};
@@ -34,7 +34,7 @@ pub struct Find {
     /// The collection, unless it is among the plain keys.
     pub collection: Option<Key>,
     /// The snapshot in which to read the plain keys, if any.
-    pub snapshot: Option<SnapshotId>,
+    pub snapshot: Option<ClientSnapshotId>,
     /// The prefix.
     pub prefix: String,
     /// Without a filter, every key matches.

@@ -100,15 +100,15 @@ fn decode_ring(ring: schema::Ring) -> Result<RingRecord, DecodeError> {
     })
 }
 
-fn encode_layout(layout: Layout) -> schema::Layout {
+fn encode_layout(layout: Layout) -> schema::StoredLayout {
     let rule = match layout.rule {
         PlacementRule::Scattered => 0,
         PlacementRule::Successors => 1,
     };
-    schema::Layout { version: layout.version, copies: layout.copies.into(), rule }
+    schema::StoredLayout { version: layout.version, copies: layout.copies.into(), rule }
 }
 
-fn decode_layout(layout: schema::Layout) -> Result<Layout, DecodeError> {
+fn decode_layout(layout: schema::StoredLayout) -> Result<Layout, DecodeError> {
     let rule = match layout.rule {
         0 => PlacementRule::Scattered,
         1 => PlacementRule::Successors,

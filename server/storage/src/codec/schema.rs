@@ -185,13 +185,13 @@ pub(super) struct Ring {
     #[prost(bytes = "vec", tag = "11")]
     pub independent: Vec<u8>,
     #[prost(message, optional, tag = "12")]
-    pub founding_layout: Option<Layout>,
+    pub founding_layout: Option<StoredLayout>,
     #[prost(message, optional, tag = "13")]
-    pub layout: Option<Layout>,
+    pub layout: Option<StoredLayout>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-pub(super) struct Layout {
+pub(super) struct StoredLayout {
     #[prost(uint64, tag = "1")]
     pub version: u64,
     #[prost(uint32, tag = "2")]

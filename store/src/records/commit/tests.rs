@@ -1,13 +1,14 @@
 use crate::backup::{BackupEntry, PinId};
+use crate::recovery::RECOVERY_ID_SHIFT;
 use crate::testing::{TestLog, change, conclude, key, prepare, put, tx};
 use crate::transaction::access::Access;
-use crate::transaction::commit_id::{LINEAGE_SHIFT, ReadPoint};
+use crate::transaction::commit_id::ReadPoint;
 use crate::{
     Action, Change, Command, CommandResult, CommitId, Condition, Intent, ObservedState, RecordRef, Value,
 };
 
 fn finish(log: &mut TestLog, seq: u64) {
-    log.apply(&Command::FinishTxn { tx: tx(seq), commits: true });
+    log.apply(&Command::FinishTx { tx: tx(seq), commits: true });
 }
 
 #[test]
@@ -72,7 +73,7 @@ fn a_missing_id_proves_nothing_after_ids_were_forgotten_or_the_partition_was_sal
     log.apply(&Command::ForgetCommits { up_to: u64::MAX });
     assert_eq!(log.execute(fence(early)), CommandResult::Forgotten);
     assert_eq!(log.execute(fence(late)), CommandResult::Aborted);
-    log.index += 1 << LINEAGE_SHIFT;
+    log.index += 1 << RECOVERY_ID_SHIFT;
     assert_eq!(log.execute(fence(late)), CommandResult::Forgotten);
 }
 
@@ -98,7 +99,7 @@ fn a_write_that_keeps_a_ttl_never_outlives_it() {
         if is_decider {
             log.execute(conclude(Some(tx(1)), None, "k", write()));
         } else {
-            log.apply(&Command::FinishTxn { tx: tx(1), commits: true });
+            log.apply(&Command::FinishTx { tx: tx(1), commits: true });
         }
         let value = log.records.record(&key("k")).and_then(RecordRef::to_value);
         let ttl = log.records.expiring().get(&key("k")).copied();

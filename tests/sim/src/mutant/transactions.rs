@@ -9,7 +9,7 @@ use messages::{Failure, Message, Reply, RequestId};
 use ring::{NodeRef, PartitionId};
 use std::collections::BTreeSet;
 use store::transaction::access::{Access, Accesses, Evaluation};
-use store::{Action, CommandResult, Intent, ObservedState, SessionSeq, TxId, TxnStatus};
+use store::{Action, CommandResult, Intent, ObservedState, SessionSeq, TxId, TxStatus};
 
 /// The status checks that a node makes for its blocked reads.
 #[derive(Debug, Default)]
@@ -24,18 +24,18 @@ impl StatusChecks {
         let Message::Attempt { operation, op, .. } = message else { return };
         match op {
             PartitionOp::Execute(_, action) => self.own.extend(action.lock_holder()),
-            PartitionOp::TxnStatus(tx) if !self.own.contains(tx) => _ = self.operations.insert(*operation),
+            PartitionOp::TxStatus(tx) if !self.own.contains(tx) => _ = self.operations.insert(*operation),
             _ => {}
         }
     }
 
     /// Makes the reads return the old value at once, which is right unless the decision was forgotten.
     pub(super) fn mutate_inbound(&mut self, message: &mut Message) {
-        if let Message::AttemptReply { operation, result: AttemptResult::TxnStatus(status), .. } = message
+        if let Message::AttemptReply { operation, result: AttemptResult::TxStatus(status), .. } = message
             && self.operations.remove(operation)
-            && *status == TxnStatus::Aborted
+            && *status == TxStatus::Aborted
         {
-            *status = TxnStatus::Pending;
+            *status = TxStatus::Pending;
         }
     }
 }
@@ -46,10 +46,10 @@ impl MutantNode {
         let has_old_log = !call.log.entries.is_empty() && call.log.trailer.read_points.is_empty();
         match self.rule {
             Rule::RingChecked => call.log.trailer.ring = None,
-            Rule::LineageChecked => {
+            Rule::RecoveryIdChecked => {
                 for (id, point) in &mut call.log.trailer.read_points {
                     let current = self.partition(*id).map(|p| p.records.read_point(p.log.chosen()));
-                    point.lineage = current.unwrap_or(*point).lineage;
+                    point.recovery_id = current.unwrap_or(*point).recovery_id;
                 }
             }
             Rule::RestoreChecked => {
@@ -107,7 +107,7 @@ impl MutantNode {
             Message::Attempt { partition, op: PartitionOp::Execute(seq, action), .. } => {
                 mutate_action(self.rule, *partition, seq, action)
             }
-            Message::Attempt { partition, op: PartitionOp::FinishTxn(tx, commits), .. }
+            Message::Attempt { partition, op: PartitionOp::FinishTx(tx, commits), .. }
                 if self.rule == Rule::CommitApplied =>
             {
                 *commits &= tx.partition == *partition
@@ -178,11 +178,11 @@ fn mutate_accesses(rule: Rule, partition: PartitionId, accesses: &mut Accesses) 
 
 fn mutate_result(rule: Rule, result: &mut AttemptResult) {
     match (rule, result) {
-        (Rule::AbortWritten, AttemptResult::TxnStatus(status @ TxnStatus::Pending)) => {
-            *status = TxnStatus::Aborted
+        (Rule::AbortWritten, AttemptResult::TxStatus(status @ TxStatus::Pending)) => {
+            *status = TxStatus::Aborted
         }
-        (Rule::LocksConfirmed, AttemptResult::TxnStatus(status @ TxnStatus::Aborted)) => {
-            *status = TxnStatus::Pending
+        (Rule::LocksConfirmed, AttemptResult::TxStatus(status @ TxStatus::Aborted)) => {
+            *status = TxStatus::Pending
         }
         (Rule::RefusalHeeded, AttemptResult::Applied(CommandResult::Evaluated(evaluated)))
             if evaluated.evaluation == Evaluation::Refused =>

@@ -8,7 +8,7 @@ use crate::key_spaces::TenantClients;
 use crate::machine::Machine;
 use crate::operator::Operator;
 use crate::run_kind::Scenario;
-use crate::transactions::workload::PendingTxn;
+use crate::transactions::workload::PendingTx;
 use messages::api::TxOutcome;
 use messages::{Reply, Request};
 use store::Key;
@@ -51,7 +51,7 @@ impl<M: Machine> Run<M> {
         if self.settings.scenario.uses_transactions() && kind.is_none_or(|kind| kind == 0) {
             let at = self.cluster.timestamp().0;
             let (open, request) = self.clients.begin(client, at);
-            return self.issue_txn(open, request, node.id);
+            return self.issue_tx(open, request, node.id);
         }
         if self.settings.scenario == Scenario::KeySpaces && client < TenantClients::COUNT {
             let request = self.tenant.begin(client, self.cluster.timestamp().0);
@@ -117,33 +117,33 @@ impl<M: Machine> Run<M> {
     }
 
     pub(super) fn is_answered(&self) -> bool {
-        let has_no_txns = self.open_txns.is_empty() && self.next_calls.is_empty() && self.proxy.is_idle();
+        let has_no_txs = self.open_txs.is_empty() && self.next_calls.is_empty() && self.proxy.is_idle();
         self.open.is_empty()
-            && has_no_txns
+            && has_no_txs
             && self.open_collection_calls.is_empty()
             && self.open_lock_calls.is_empty()
             && self.open_tenant_calls.is_empty()
     }
 
-    pub(super) fn issue_txn(
+    pub(super) fn issue_tx(
         &mut self,
-        open: PendingTxn,
+        open: PendingTx,
         request: Request,
         node: ring::NodeId,
     ) -> Result<(), Violation> {
         if self.delays_first_attempt(&open, &request) {
-            self.complete_txn(open, None);
+            self.complete_tx(open, None);
             return Ok(());
         }
         let copy = self.copy_for_proxy(&request);
-        let id = self.send_txn_call(node, request)?;
+        let id = self.send_tx_call(node, request)?;
         if let Some(call) = copy {
             self.schedule_copy(open, id, call);
         } else if self.is_loading && open.can_retry_commit() && self.workload.draw().chance(30) {
             // Simulate a lost connection: the client retries elsewhere while this node continues the commit.
-            self.complete_txn(open, None);
+            self.complete_tx(open, None);
         } else {
-            self.open_txns.insert(id, open);
+            self.open_txs.insert(id, open);
         }
         Ok(())
     }
@@ -153,7 +153,7 @@ impl<M: Machine> Run<M> {
         for (node, key) in core::mem::take(&mut self.read_backs) {
             let (open, request) =
                 self.clients.final_read(self.settings.clients, vec![key], self.cluster.timestamp().0);
-            self.issue_txn(open, request, node)?;
+            self.issue_tx(open, request, node)?;
         }
         for (open, request) in core::mem::take(&mut self.next_calls) {
             // Delay the retry of an in-doubt commit, so that other transactions can run in between.
@@ -163,7 +163,7 @@ impl<M: Machine> Run<M> {
             }
             let serving = self.cluster.serving();
             match self.workload.draw().pick(&serving) {
-                Some(node) => self.issue_txn(open, request, node.id)?,
+                Some(node) => self.issue_tx(open, request, node.id)?,
                 None => {
                     let client = open.client();
                     self.clients.give_up(open);
@@ -177,7 +177,7 @@ impl<M: Machine> Run<M> {
         Ok(())
     }
 
-    pub(super) fn complete_txn(&mut self, open: PendingTxn, reply: Option<Reply>) {
+    pub(super) fn complete_tx(&mut self, open: PendingTx, reply: Option<Reply>) {
         let at = self.cluster.timestamp().0;
         let client = open.client();
         let reply = self.reply_for_client(&open, reply);
@@ -192,7 +192,7 @@ impl<M: Machine> Run<M> {
     }
 
     /// Reads the keys of an acknowledged commit where they are most likely to be outdated: at the nodes that lag.
-    fn read_back(&mut self, committed: &PendingTxn) {
+    fn read_back(&mut self, committed: &PendingTx) {
         if committed.written_keys().count() > 1 {
             self.nemesis.on_commit(&mut self.cluster);
         }
@@ -223,8 +223,8 @@ impl<M: Machine> Run<M> {
                 self.recovery_report = Some(*report);
                 continue;
             }
-            if let Some(open) = self.open_txns.remove(&done.id) {
-                self.complete_txn(open, done.reply);
+            if let Some(open) = self.open_txs.remove(&done.id) {
+                self.complete_tx(open, done.reply);
                 continue;
             }
             let at = self.cluster.timestamp();

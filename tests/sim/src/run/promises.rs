@@ -11,7 +11,7 @@ use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
 use crate::run_kind::Scenario;
 use crate::transactions::values::is_expiring;
-use crate::transactions::workload::TxnKind;
+use crate::transactions::workload::TxKind;
 use core::time::Duration;
 use paxos::{Ballot, Index};
 use std::collections::BTreeMap;
@@ -70,7 +70,7 @@ impl<M: Machine> Run<M> {
         })
     }
 
-    fn begin_txn(&mut self, kind: TxnKind) -> Result<(), Violation> {
+    fn begin_tx(&mut self, kind: TxKind) -> Result<(), Violation> {
         let at = self.cluster.timestamp().0;
         self.next_calls.push(self.clients.begin_kind(self.settings.clients, kind, at));
         self.issue_next_calls()
@@ -84,7 +84,7 @@ impl<M: Machine> Run<M> {
     fn check_shared_reads(&mut self) -> Result<(), Violation> {
         let aborts = |r: &mut Run<M>| r.uncommitted() + r.cluster.coverage().get("abort requested");
         let before = aborts(self);
-        (0..READERS).try_for_each(|_| self.begin_txn(TxnKind::SharedRead))?;
+        (0..READERS).try_for_each(|_| self.begin_tx(TxKind::SharedRead))?;
         self.until_idle()?;
         match aborts(self) - before {
             0 => Ok(()),
@@ -102,18 +102,18 @@ impl<M: Machine> Run<M> {
         let sync = if self.operator.is_some() { self.settings.disk.sync_latency } else { Duration::ZERO };
         let limit = (self.settings.network.delay + sync) * CALL_DELAYS_MAX + CALL_BACKOFFS_MAX;
         let (before, roles) = (self.uncommitted(), self.roles());
-        let mut large = vec![TxnKind::LargeRead, TxnKind::LargeWrite];
+        let mut large = vec![TxKind::LargeRead, TxKind::LargeWrite];
         let mut small_count = 0;
         loop {
-            let has_large = self.open_txns.values().any(|open| open.kind() != TxnKind::Small);
-            let is_contended = self.open_txns.len() >= CONTENDERS;
+            let has_large = self.open_txs.values().any(|open| open.kind() != TxKind::Small);
+            let is_contended = self.open_txs.len() >= CONTENDERS;
             let is_large_due = !has_large && (is_contended || small_count >= SMALL_BEFORE_LARGE_MAX);
             if let Some(kind) = large.pop_if(|_| is_large_due) {
                 small_count = 0;
-                self.begin_txn(kind)?;
+                self.begin_tx(kind)?;
             } else if !is_contended && (has_large || !large.is_empty()) {
                 small_count += 1;
-                self.begin_txn(TxnKind::Small)?;
+                self.begin_tx(TxKind::Small)?;
             } else if self.is_answered() {
                 return Ok(());
             }

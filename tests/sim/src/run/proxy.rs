@@ -11,7 +11,7 @@ use crate::cluster::SimTimer;
 use crate::invariants::Violation;
 use crate::machine::Machine;
 use crate::rng::{RngStream, SimRng};
-use crate::transactions::workload::PendingTxn;
+use crate::transactions::workload::PendingTx;
 use core::time::Duration;
 use messages::api::TxRequest;
 use messages::{Request, RequestId};
@@ -30,7 +30,7 @@ struct CallCopy {
     call: Box<TxRequest>,
     due: Due,
     /// The transaction, if its client gets the reply to the copy.
-    waiting: Option<PendingTxn>,
+    waiting: Option<PendingTx>,
 }
 
 /// The copies that have yet to be sent.
@@ -68,7 +68,7 @@ impl<M: Machine> Run<M> {
     }
 
     /// Takes the copy of a call whose first sending has just left.
-    pub(super) fn schedule_copy(&mut self, open: PendingTxn, first: RequestId, call: Box<TxRequest>) {
+    pub(super) fn schedule_copy(&mut self, open: PendingTx, first: RequestId, call: Box<TxRequest>) {
         let draw = &mut self.proxy.draw;
         let delay = match draw.below(5) {
             0 | 1 => Duration::ZERO,
@@ -79,7 +79,7 @@ impl<M: Machine> Run<M> {
             if draw.chance(500) { Due::At(self.cluster.now() + delay) } else { Due::After(first, delay) };
         let mut waiting = Some(open);
         if let Some(open) = waiting.take_if(|_| draw.chance(300)) {
-            self.open_txns.insert(first, open);
+            self.open_txs.insert(first, open);
         }
         if matches!(due, Due::At(_)) {
             self.cluster.schedule(delay, SimTimer::Proxy);
@@ -105,11 +105,11 @@ impl<M: Machine> Run<M> {
         let due = self.proxy.copies.extract_if(.., |copy| matches!(copy.due, Due::At(at) if at <= now));
         for CallCopy { call, waiting, .. } in due.collect::<Vec<_>>() {
             let Some(node) = self.proxy.draw.pick(&self.cluster.serving()) else {
-                waiting.into_iter().for_each(|open| self.complete_txn(open, None));
+                waiting.into_iter().for_each(|open| self.complete_tx(open, None));
                 continue;
             };
-            let id = self.deliver_txn_call(node.id, call)?;
-            self.open_txns.extend(waiting.map(|open| (id, open)));
+            let id = self.deliver_tx_call(node.id, call)?;
+            self.open_txs.extend(waiting.map(|open| (id, open)));
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use crate::run_kind::Scenario;
 use crate::settings::Settings;
 use crate::settings::commits::RETENTION_MAX;
 use crate::transactions::ledger::CommitLedger;
-use crate::transactions::workload::PendingTxn;
+use crate::transactions::workload::PendingTx;
 use messages::api::{TxOutcome, TxRequest};
 use messages::{Failure, Reply, Request, RequestId};
 use ring::{NodeId, Time};
@@ -21,7 +21,7 @@ const BURST: usize = 24;
 enum HeldCall {
     /// Its client has given up waiting for it.
     FirstAttempt(Box<TxRequest>),
-    FollowUp(Box<(PendingTxn, Request)>),
+    FollowUp(Box<(PendingTx, Request)>),
 }
 
 /// The calls that are held back, and the outcomes of all commits.
@@ -56,7 +56,7 @@ impl<M: Machine> Run<M> {
     }
 
     /// Sometimes holds back the first sending of a commit, and then returns true.
-    pub(super) fn delays_first_attempt(&mut self, open: &PendingTxn, request: &Request) -> bool {
+    pub(super) fn delays_first_attempt(&mut self, open: &PendingTx, request: &Request) -> bool {
         let Request::Transact(call) = request else { return false };
         let is_delayed = open.can_retry_commit() && !open.is_in_doubt() && self.disturbs_clients(120);
         if is_delayed {
@@ -67,10 +67,7 @@ impl<M: Machine> Run<M> {
     }
 
     /// Sometimes holds back a repetition or the read of a snapshot, while its client goes on with other transactions.
-    pub(super) fn hold_or_return(
-        &mut self,
-        mut next: (PendingTxn, Request),
-    ) -> Option<(PendingTxn, Request)> {
+    pub(super) fn hold_or_return(&mut self, mut next: (PendingTx, Request)) -> Option<(PendingTx, Request)> {
         let may_be_late = next.0.is_in_doubt() || matches!(next.1, Request::Sweep(_));
         if !may_be_late || !self.disturbs_clients(600) {
             return Some(next);
@@ -81,7 +78,7 @@ impl<M: Machine> Run<M> {
     }
 
     /// Sometimes loses the reply to a commit. A denial that is not binding becomes an unknown outcome.
-    pub(super) fn reply_for_client(&mut self, open: &PendingTxn, reply: Option<Reply>) -> Option<Reply> {
+    pub(super) fn reply_for_client(&mut self, open: &PendingTx, reply: Option<Reply>) -> Option<Reply> {
         if matches!(&reply, Some(Reply::Swept(swept)) if swept.page.next.is_none()) {
             self.cluster.coverage().count("snapshot read");
         }
@@ -108,13 +105,13 @@ impl<M: Machine> Run<M> {
     }
 
     /// Sends any request of a transactional client.
-    pub(super) fn send_txn_call(&mut self, node: NodeId, request: Request) -> Result<RequestId, Violation> {
+    pub(super) fn send_tx_call(&mut self, node: NodeId, request: Request) -> Result<RequestId, Violation> {
         let Request::Transact(call) = request else { return self.cluster.request(node, request) };
         self.repetitions.ledger.on_sent(&call);
-        self.deliver_txn_call(node, call)
+        self.deliver_tx_call(node, call)
     }
 
-    pub(super) fn deliver_txn_call(
+    pub(super) fn deliver_tx_call(
         &mut self,
         node: NodeId,
         call: Box<TxRequest>,
@@ -152,7 +149,7 @@ impl<M: Machine> Run<M> {
                 if call.op.is_some_and(|id| self.repetitions.ledger.is_denied(id)) {
                     self.cluster.coverage().count("first attempt after its denial");
                 }
-                self.deliver_txn_call(node.id, call)?;
+                self.deliver_tx_call(node.id, call)?;
             }
         }
         Ok(())

@@ -11,7 +11,7 @@
 //! real-time order uses one barrier node per completion, which keeps the number of edges linear.
 
 use super::graph::{Edge, Graph};
-use super::history::{Txn, TxnOutcome};
+use super::history::{ObservedOutcome, RecordedTx};
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
 use store::Key;
@@ -44,14 +44,14 @@ struct WriteInfo {
 }
 
 struct Observations<'a> {
-    txns: &'a [Txn],
+    txns: &'a [RecordedTx],
     writes: BTreeMap<(Key, u64), WriteInfo>,
     /// Transactions that took effect.
     live: BTreeSet<usize>,
 }
 
 /// Checks all transactions of a run.
-pub fn check(txns: &[Txn]) -> Result<(), Anomaly> {
+pub fn check(txns: &[RecordedTx]) -> Result<(), Anomaly> {
     let mut observations = Observations { txns, writes: BTreeMap::new(), live: BTreeSet::new() };
     observations.gather()?;
     observations.take_reads()?;
@@ -66,7 +66,7 @@ pub fn check(txns: &[Txn]) -> Result<(), Anomaly> {
 impl Observations<'_> {
     fn gather(&mut self) -> Result<(), Anomaly> {
         for (i, t) in self.txns.iter().enumerate() {
-            if t.outcome == TxnOutcome::Committed {
+            if t.outcome == ObservedOutcome::Committed {
                 self.live.insert(i);
             }
             for w in &t.writes {
@@ -90,7 +90,7 @@ impl Observations<'_> {
                 if known.is_overwritten {
                     return anomaly("G1b (intermediate read)", format!("  {writer}\n=>{t}"));
                 }
-                if writer.outcome == TxnOutcome::Aborted {
+                if writer.outcome == ObservedOutcome::Aborted {
                     return anomaly("G1a (aborted read)", format!("  {writer}\n=>{t}"));
                 }
                 if *known.version.get_or_insert(r.version) != r.version {
@@ -105,7 +105,7 @@ impl Observations<'_> {
     /// Checks that lists contain no duplicates, that all reads agree on the order, and that the last read of a
     /// list contains every committed append that completed before it.
     fn lists_keep_all(&mut self) -> Result<(), Anomaly> {
-        let mut longest: BTreeMap<&Key, (&Vec<u64>, &Txn)> = BTreeMap::new();
+        let mut longest: BTreeMap<&Key, (&Vec<u64>, &RecordedTx)> = BTreeMap::new();
         for t in self.txns {
             for (r, list) in t.reads.iter().filter_map(|r| Some((r, r.list.as_ref()?))) {
                 let distinct: BTreeSet<u64> = list.iter().copied().collect();
@@ -133,12 +133,12 @@ impl Observations<'_> {
             let Some(t) = self.txns.get(*i) else { continue };
             for w in t.writes.iter().filter(|w| w.is_append) {
                 let Some((list, reader)) = longest.get(&w.key) else { continue };
-                if t.outcome == TxnOutcome::Aborted && list.contains(&w.write) {
+                if t.outcome == ObservedOutcome::Aborted && list.contains(&w.write) {
                     return anomaly("G1a (aborted read)", format!("  {t}\n=>{reader}"));
                 }
                 let has_ended = t.completed.is_some_and(|c| c < reader.invoked);
                 if !list.contains(&w.write)
-                    && (has_ended || t.outcome == TxnOutcome::Unknown && is_last(self.txns, reader))
+                    && (has_ended || t.outcome == ObservedOutcome::Unknown && is_last(self.txns, reader))
                 {
                     return anomaly(
                         "a transaction took effect in part, or was lost",
@@ -195,7 +195,7 @@ impl Observations<'_> {
             .txns
             .iter()
             .enumerate()
-            .filter(|(i, t)| t.outcome == TxnOutcome::Committed || self.live.contains(i))
+            .filter(|(i, t)| t.outcome == ObservedOutcome::Committed || self.live.contains(i))
         {
             for r in &t.reads {
                 let Some(line) = order.get(&r.key) else { continue };
@@ -238,11 +238,11 @@ impl Observations<'_> {
     }
 }
 
-fn is_last(txns: &[Txn], reader: &Txn) -> bool {
+fn is_last(txns: &[RecordedTx], reader: &RecordedTx) -> bool {
     txns.iter().all(|t| t.invoked <= reader.invoked || t.writes.is_empty())
 }
 
-fn report(txns: &[Txn], graph: &Graph) -> Result<(), Anomaly> {
+fn report(txns: &[RecordedTx], graph: &Graph) -> Result<(), Anomaly> {
     let Some(component) = graph.components().into_iter().min_by_key(Vec::len) else { return Ok(()) };
     let cycle = graph.shortest_cycle(&component);
     let count = |e: Edge| cycle.iter().filter(|c| c.1 == e).count();

@@ -12,7 +12,7 @@ use store::Key;
 
 /// The outcome of a transaction, as its client saw it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TxnOutcome {
+pub enum ObservedOutcome {
     /// Reported as committed.
     Committed,
     /// Reported as not applied.
@@ -51,7 +51,7 @@ pub struct Write {
 
 /// One transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Txn {
+pub struct RecordedTx {
     /// The client that ran it.
     pub client: usize,
     /// The sequence number of its invocation.
@@ -59,14 +59,14 @@ pub struct Txn {
     /// The sequence number of its completion; `None` if the outcome is unknown.
     pub completed: Option<u64>,
     /// The outcome.
-    pub outcome: TxnOutcome,
+    pub outcome: ObservedOutcome,
     /// Its external reads.
     pub reads: Vec<Read>,
     /// Its writes.
     pub writes: Vec<Write>,
 }
 
-impl fmt::Display for Txn {
+impl fmt::Display for RecordedTx {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let end = self.completed.map_or("never".to_owned(), |c| c.to_string());
         write!(f, "[{:>6} .. {end:>6}] client {} {:?}", self.invoked, self.client, self.outcome)?;

@@ -14,9 +14,9 @@
 mod programs;
 mod snapshots;
 
-pub use programs::TxnKind;
+pub use programs::TxKind;
 
-use super::history::{Txn, TxnOutcome};
+use super::history::{ObservedOutcome, RecordedTx};
 use super::values::{decode_writes, is_deletable, read_of};
 use crate::rng::SimRng;
 use messages::api::{TxOutcome, TxRequest, TxResponse};
@@ -34,9 +34,9 @@ const COMMIT_RETRIES_MAX: u32 = 3;
 
 /// A transaction in flight.
 #[derive(Clone, Debug)]
-pub struct PendingTxn {
-    txn: Txn,
-    plan: TxnKind,
+pub struct PendingTx {
+    txn: RecordedTx,
+    plan: TxKind,
     keys: Vec<Key>,
     log: TxLog,
     steps: Vec<Step>,
@@ -56,7 +56,7 @@ pub struct PendingTxn {
     seen: BTreeMap<Key, i64>,
 }
 
-impl PendingTxn {
+impl PendingTx {
     /// The client that runs it.
     pub fn client(&self) -> usize {
         self.txn.client
@@ -68,7 +68,7 @@ impl PendingTxn {
     }
 
     /// What it does.
-    pub fn kind(&self) -> TxnKind {
+    pub fn kind(&self) -> TxKind {
         self.plan
     }
 
@@ -95,25 +95,25 @@ impl PendingTxn {
 
 /// The transactional clients of a run.
 #[derive(Debug)]
-pub struct TxnClients {
+pub struct TxClients {
     draw: SimRng,
     is_varied: bool,
     accounts: u64,
     last_write: u64,
     started: u64,
-    txns: Vec<Txn>,
+    txns: Vec<RecordedTx>,
     /// By outcome: committed, aborted, unknown.
     pub outcome_counts: [u64; 3],
     /// The number of bank totals checked, and the first wrong one.
     pub totals: (u64, Option<String>),
 }
 
-impl TxnClients {
+impl TxClients {
     /// Creates clients with an empty history.
-    pub fn new(draw: SimRng, is_varied: bool) -> TxnClients {
+    pub fn new(draw: SimRng, is_varied: bool) -> TxClients {
         let accounts = ACCOUNTS[usize::from(draw.clone().chance(250))];
         let txns = Vec::new();
-        TxnClients {
+        TxClients {
             draw,
             is_varied,
             accounts,
@@ -126,7 +126,7 @@ impl TxnClients {
     }
 
     /// All finished transactions.
-    pub fn txns(&self) -> &[Txn] {
+    pub fn txns(&self) -> &[RecordedTx] {
         &self.txns
     }
 
@@ -136,31 +136,31 @@ impl TxnClients {
     }
 
     /// Starts a read of one key, or a read-only transaction over several.
-    pub fn final_read(&mut self, client: usize, keys: Vec<Key>, at: u64) -> (PendingTxn, Request) {
-        let plan = if keys.len() == 1 { TxnKind::Get } else { TxnKind::Total };
+    pub fn final_read(&mut self, client: usize, keys: Vec<Key>, at: u64) -> (PendingTx, Request) {
+        let plan = if keys.len() == 1 { TxKind::Get } else { TxKind::Total };
         self.attempt(client, plan, keys, 0, at)
     }
 
     fn attempt(
         &mut self,
         client: usize,
-        plan: TxnKind,
+        plan: TxKind,
         keys: Vec<Key>,
         conflicts: u32,
         at: u64,
-    ) -> (PendingTxn, Request) {
-        let txn = Txn {
+    ) -> (PendingTx, Request) {
+        let txn = RecordedTx {
             client,
             invoked: at,
             completed: None,
-            outcome: TxnOutcome::Unknown,
+            outcome: ObservedOutcome::Unknown,
             reads: Vec::new(),
             writes: Vec::new(),
         };
         let op = CommitId { session: CommitSessionId(self.draw.bits()), seq: 1 };
         let log = TxLog::default();
         let (is_committing, is_in_doubt, is_retryable) = (false, false, false);
-        let mut open = PendingTxn {
+        let mut open = PendingTx {
             txn,
             plan,
             keys,
@@ -173,7 +173,7 @@ impl TxnClients {
             is_in_doubt,
             is_retryable,
             is_id_refused: false,
-            is_read_only: conflicts > 0 && matches!(plan, TxnKind::Total | TxnKind::MultiRead)
+            is_read_only: conflicts > 0 && matches!(plan, TxKind::Total | TxKind::MultiRead)
                 || self.varies(200),
             seen: BTreeMap::new(),
         };
@@ -181,7 +181,7 @@ impl TxnClients {
         (open, request)
     }
 
-    fn call(&mut self, open: &mut PendingTxn, commit: bool) -> Request {
+    fn call(&mut self, open: &mut PendingTx, commit: bool) -> Request {
         open.is_committing = commit;
         let is_known = |s: &Step| open.log.entries.contains_key(&s.key);
         let has_log = !open.log.entries.is_empty() && open.steps.iter().all(is_known);
@@ -205,24 +205,24 @@ impl TxnClients {
     /// Handles a reply and returns the client's follow-up request, if any.
     pub fn on_reply(
         &mut self,
-        mut open: PendingTxn,
+        mut open: PendingTx,
         reply: Option<Reply>,
         at: u64,
-    ) -> Option<(PendingTxn, Request)> {
+    ) -> Option<(PendingTx, Request)> {
         match reply {
-            _ if open.plan == TxnKind::Snapshot => self.on_snapshot_reply(open, reply, at),
+            _ if open.plan == TxKind::ClientSnapshot => self.on_snapshot_reply(open, reply, at),
             Some(Reply::Value { value, version }) => {
                 let key = open.keys.first()?.clone();
                 if value.is_some() || !is_deletable(&key) {
                     open.txn.reads.push(read_of(&key, value.as_ref(), version));
                 }
-                self.end(open, TxnOutcome::Committed, at)
+                self.end(open, ObservedOutcome::Committed, at)
             }
             Some(Reply::Changed { version, .. }) => {
                 if let Some(w) = open.txn.writes.first_mut() {
                     w.version = Some(version);
                 }
-                self.end(open, TxnOutcome::Committed, at)
+                self.end(open, ObservedOutcome::Committed, at)
             }
             Some(Reply::Transacted(t)) => match t.outcome {
                 TxOutcome::Open => Some(self.on_open(open, *t, at)),
@@ -233,31 +233,31 @@ impl TxnClients {
                         w.version = versions.iter().find(|v| v.0 == w.key).map(|v| v.1);
                     }
                     self.add_up(&open, &seen);
-                    self.end(open, TxnOutcome::Committed, at)
+                    self.end(open, ObservedOutcome::Committed, at)
                 }
                 TxOutcome::Failed(_) => {
                     if open.log.entries.is_empty() {
                         let seen = self.take_reads(&mut open, &t.results);
                         self.require_consistent_reads(&open, &seen, at);
                     }
-                    self.end(open, TxnOutcome::Aborted, at)
+                    self.end(open, ObservedOutcome::Aborted, at)
                 }
                 TxOutcome::Conflict(_) => {
                     let (client, plan, keys) = (open.txn.client, open.plan, open.keys.clone());
                     let conflicts = open.conflicts + 1;
-                    self.end(open, TxnOutcome::Aborted, at);
+                    self.end(open, ObservedOutcome::Aborted, at);
                     (conflicts < CONFLICTS_MAX).then(|| self.attempt(client, plan, keys, conflicts, at))
                 }
             },
-            Some(Reply::Refused { .. }) => self.end(open, TxnOutcome::Aborted, at),
-            Some(Reply::Failed(Failure::CommitUnknown)) => self.end(open, TxnOutcome::Unknown, at),
+            Some(Reply::Refused { .. }) => self.end(open, ObservedOutcome::Aborted, at),
+            Some(Reply::Failed(Failure::CommitUnknown)) => self.end(open, ObservedOutcome::Unknown, at),
             Some(Reply::Failed(Failure::KeyNotInLog)) if !open.is_in_doubt && !open.is_id_refused => {
                 open.is_id_refused = true;
                 let request = self.call(&mut open, true);
                 Some((open, request))
             }
             Some(Reply::Failed(f)) if !matches!(f, Failure::Unknown { .. }) && !open.is_in_doubt => {
-                self.end(open, TxnOutcome::Aborted, at)
+                self.end(open, ObservedOutcome::Aborted, at)
             }
             // A retried commit also reports the outcome of the first request.
             Some(Reply::Failed(_)) | None if open.is_committing && open.is_retryable => {
@@ -266,17 +266,17 @@ impl TxnClients {
                 if open.commit_retries > COMMIT_RETRIES_MAX
                     || self.draw.chance(if self.is_varied { 50 } else { 300 })
                 {
-                    return self.end(open, TxnOutcome::Unknown, at);
+                    return self.end(open, ObservedOutcome::Unknown, at);
                 }
                 let request = self.call(&mut open, true);
                 Some((open, request))
             }
-            _ => self.end(open, TxnOutcome::Unknown, at),
+            _ => self.end(open, ObservedOutcome::Unknown, at),
         }
     }
 
     /// The next call of an open transaction.
-    fn on_open(&mut self, mut open: PendingTxn, response: TxResponse, at: u64) -> (PendingTxn, Request) {
+    fn on_open(&mut self, mut open: PendingTx, response: TxResponse, at: u64) -> (PendingTx, Request) {
         let is_first = core::mem::replace(&mut open.log, response.log).entries.is_empty();
         if is_first {
             let seen = self.take_reads(&mut open, &response.results);
@@ -301,18 +301,18 @@ impl TxnClients {
     }
 
     /// Records the reads so far as a transaction of their own, so that they must be of one state even without a commit.
-    fn require_consistent_reads(&mut self, open: &PendingTxn, seen: &BTreeMap<Key, i64>, at: u64) {
+    fn require_consistent_reads(&mut self, open: &PendingTx, seen: &BTreeMap<Key, i64>, at: u64) {
         self.add_up(open, seen);
-        self.txns.push(Txn {
+        self.txns.push(RecordedTx {
             completed: Some(at),
-            outcome: TxnOutcome::Committed,
+            outcome: ObservedOutcome::Committed,
             writes: Vec::new(),
             ..open.txn.clone()
         });
     }
 
     /// Records the external reads of a call, and returns the register contents that it observed.
-    fn take_reads(&mut self, open: &mut PendingTxn, results: &[Reply]) -> BTreeMap<Key, i64> {
+    fn take_reads(&mut self, open: &mut PendingTx, results: &[Reply]) -> BTreeMap<Key, i64> {
         let mut seen = BTreeMap::new();
         for (step, reply) in open.steps.iter().zip(results) {
             let (Reply::Value { value, version } | Reply::Refused { value, version, .. }) = reply else {
@@ -330,8 +330,8 @@ impl TxnClients {
     }
 
     /// Checks that a committed bank total equals the initial total.
-    fn add_up(&mut self, open: &PendingTxn, seen: &BTreeMap<Key, i64>) {
-        if !matches!(open.plan, TxnKind::Total | TxnKind::Audit | TxnKind::Snapshot)
+    fn add_up(&mut self, open: &PendingTx, seen: &BTreeMap<Key, i64>) {
+        if !matches!(open.plan, TxKind::Total | TxKind::Audit | TxKind::ClientSnapshot)
             || !open.keys.iter().all(|k| k.as_bytes().get(1) == Some(&b'b'))
         {
             return;
@@ -344,21 +344,26 @@ impl TxnClients {
         }
     }
 
-    fn end(&mut self, mut open: PendingTxn, outcome: TxnOutcome, at: u64) -> Option<(PendingTxn, Request)> {
+    fn end(
+        &mut self,
+        mut open: PendingTx,
+        outcome: ObservedOutcome,
+        at: u64,
+    ) -> Option<(PendingTx, Request)> {
         let [committed, aborted, unknown] = &mut self.outcome_counts;
         *match outcome {
-            TxnOutcome::Committed => committed,
-            TxnOutcome::Aborted => aborted,
-            TxnOutcome::Unknown => unknown,
+            ObservedOutcome::Committed => committed,
+            ObservedOutcome::Aborted => aborted,
+            ObservedOutcome::Unknown => unknown,
         } += 1;
         open.txn.outcome = outcome;
-        open.txn.completed = (outcome != TxnOutcome::Unknown).then_some(at);
+        open.txn.completed = (outcome != ObservedOutcome::Unknown).then_some(at);
         self.txns.push(open.txn);
         None
     }
 
     /// Records a transaction as unknown because it will never be answered.
-    pub fn give_up(&mut self, open: PendingTxn) {
-        self.end(open, TxnOutcome::Unknown, 0);
+    pub fn give_up(&mut self, open: PendingTx) {
+        self.end(open, ObservedOutcome::Unknown, 0);
     }
 }

@@ -1,11 +1,11 @@
 //! The kinds of transactions: which keys each uses, and its operations in each call.
 
-use super::{BALANCE, PendingTxn, TxnClients};
+use super::{BALANCE, PendingTx, TxClients};
 use crate::transactions::history::Write;
 use crate::transactions::values::{int, is_expiring, key, patch, tagged};
 use core::time::Duration;
 use messages::Request;
-use messages::cut::{SnapshotRequest, SnapshotTerms};
+use messages::cut::{ClientSnapshotRequest, ClientSnapshotTerms};
 use messages::tx::Step;
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Change, Condition, Data, Key, Value};
@@ -25,7 +25,7 @@ const SNAPSHOT_TTL: Duration = Duration::from_secs(3);
 
 /// What a transaction does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TxnKind {
+pub enum TxKind {
     /// Reads lists and adds to some of them.
     Append,
     /// Reads registers and writes one of them or another.
@@ -59,27 +59,27 @@ pub enum TxnKind {
     /// In one call, reads and writes many keys.
     LargeWrite,
     /// Opens a snapshot, and reads many keys from it.
-    Snapshot,
+    ClientSnapshot,
 }
 
 /// The further kinds of a varied workload, each as often as its share.
-const VARIED_KINDS: &[TxnKind] = &[
-    TxnKind::Toggle,
-    TxnKind::Toggle,
-    TxnKind::Toggle,
-    TxnKind::Claim,
-    TxnKind::Audit,
-    TxnKind::Expiring,
-    TxnKind::SharedRead,
-    TxnKind::Small,
-    TxnKind::Small,
-    TxnKind::LargeRead,
-    TxnKind::LargeWrite,
-    TxnKind::Snapshot,
-    TxnKind::Snapshot,
+const VARIED_KINDS: &[TxKind] = &[
+    TxKind::Toggle,
+    TxKind::Toggle,
+    TxKind::Toggle,
+    TxKind::Claim,
+    TxKind::Audit,
+    TxKind::Expiring,
+    TxKind::SharedRead,
+    TxKind::Small,
+    TxKind::Small,
+    TxKind::LargeRead,
+    TxKind::LargeWrite,
+    TxKind::ClientSnapshot,
+    TxKind::ClientSnapshot,
 ];
 
-impl TxnClients {
+impl TxClients {
     /// The first number of the lists that are used now.
     fn lists_from(&self) -> u64 {
         self.started / TXNS_PER_GENERATION * LISTS
@@ -115,80 +115,83 @@ impl TxnClients {
     }
 
     /// The next transaction of a client, and its first request.
-    pub fn begin(&mut self, client: usize, at: u64) -> (PendingTxn, Request) {
+    pub fn begin(&mut self, client: usize, at: u64) -> (PendingTx, Request) {
         let plan = match self.draw.below(20) {
-            0..=4 => TxnKind::Append,
-            5..=8 => TxnKind::Skew,
-            9..=11 => TxnKind::Transfer,
-            12 => TxnKind::Total,
-            13..=14 => TxnKind::MultiRead,
-            15 => TxnKind::Blind,
-            16 => TxnKind::Toggle,
-            17 => TxnKind::Get,
-            _ => TxnKind::Put,
+            0..=4 => TxKind::Append,
+            5..=8 => TxKind::Skew,
+            9..=11 => TxKind::Transfer,
+            12 => TxKind::Total,
+            13..=14 => TxKind::MultiRead,
+            15 => TxKind::Blind,
+            16 => TxKind::Toggle,
+            17 => TxKind::Get,
+            _ => TxKind::Put,
         };
         let plan = if self.varies(450) { self.draw.pick(VARIED_KINDS).unwrap_or(plan) } else { plan };
         self.begin_kind(client, plan, at)
     }
 
     /// A transaction of this kind, and its first request.
-    pub fn begin_kind(&mut self, client: usize, plan: TxnKind, at: u64) -> (PendingTxn, Request) {
+    pub fn begin_kind(&mut self, client: usize, plan: TxKind, at: u64) -> (PendingTx, Request) {
         let present = self.present_keys();
         self.started += 1;
         let keys = match plan {
-            TxnKind::Append => self.some('l', LISTS, 1, 3),
-            TxnKind::Skew => self.some('r', REGISTERS, 1, 3),
-            TxnKind::Transfer => self.some('b', self.accounts, 2, 2),
-            TxnKind::Snapshot if self.draw.chance(700) => {
+            TxKind::Append => self.some('l', LISTS, 1, 3),
+            TxKind::Skew => self.some('r', REGISTERS, 1, 3),
+            TxKind::Transfer => self.some('b', self.accounts, 2, 2),
+            TxKind::ClientSnapshot if self.draw.chance(700) => {
                 present.into_iter().chain((0..WIDE).map(|i| key('w', i))).collect()
             }
-            TxnKind::Total | TxnKind::Audit | TxnKind::Snapshot => self.accounts(),
-            TxnKind::Claim => [self.some('d', TOGGLES, 1, 2), self.some('l', LISTS, 1, 1)].concat(),
-            TxnKind::Expiring => self.some('e', EXPIRING, 1, 2),
-            TxnKind::SharedRead => {
+            TxKind::Total | TxKind::Audit | TxKind::ClientSnapshot => self.accounts(),
+            TxKind::Claim => [self.some('d', TOGGLES, 1, 2), self.some('l', LISTS, 1, 1)].concat(),
+            TxKind::Expiring => self.some('e', EXPIRING, 1, 2),
+            TxKind::SharedRead => {
                 [key('o', self.started)].into_iter().chain((0..REGISTERS).map(|i| key('r', i))).collect()
             }
-            TxnKind::Small => self.some('w', WIDE, 2, 2),
-            TxnKind::LargeRead | TxnKind::LargeWrite => (0..WIDE).map(|i| key('w', i)).collect(),
-            TxnKind::Blind => self.some('r', REGISTERS, 1, 3),
-            TxnKind::Toggle => self.some('d', TOGGLES, 1, 3),
-            TxnKind::Put => self.some('r', REGISTERS, 1, 1),
-            TxnKind::MultiRead => {
+            TxKind::Small => self.some('w', WIDE, 2, 2),
+            TxKind::LargeRead | TxKind::LargeWrite => (0..WIDE).map(|i| key('w', i)).collect(),
+            TxKind::Blind => self.some('r', REGISTERS, 1, 3),
+            TxKind::Toggle => self.some('d', TOGGLES, 1, 3),
+            TxKind::Put => self.some('r', REGISTERS, 1, 1),
+            TxKind::MultiRead => {
                 let n = self.draw.between(2, 5);
                 let some: BTreeSet<Key> = (0..n).filter_map(|_| self.draw.pick(&present)).collect();
                 some.into_iter().collect()
             }
-            TxnKind::Get => self.draw.pick(&present).into_iter().collect(),
+            TxKind::Get => self.draw.pick(&present).into_iter().collect(),
         };
         self.attempt(client, plan, keys, 0, at)
     }
 
     /// The first request of a transaction.
-    pub(super) fn first_request(&mut self, open: &mut PendingTxn) -> Request {
+    pub(super) fn first_request(&mut self, open: &mut PendingTx) -> Request {
         let gets = |keys: &[Key]| keys.iter().map(|k| Step { key: k.clone(), change: None }).collect();
         match (open.plan, open.keys.first().cloned()) {
-            (TxnKind::Snapshot, _) => {
-                Request::Snapshot(SnapshotRequest::Open(SnapshotTerms { ttl: SNAPSHOT_TTL, user: None }))
+            (TxKind::ClientSnapshot, _) => {
+                Request::ClientSnapshot(ClientSnapshotRequest::Open(ClientSnapshotTerms {
+                    ttl: SNAPSHOT_TTL,
+                    user: None,
+                }))
             }
-            (TxnKind::Get, Some(key)) => Request::Get { key },
-            (TxnKind::Put, Some(key)) => {
+            (TxKind::Get, Some(key)) => Request::Get { key },
+            (TxKind::Put, Some(key)) => {
                 let step = self.write(open, key.clone(), None);
                 Request::Change {
                     key,
                     change: step.change.unwrap_or(Change::Delete { condition: Condition::Always }),
                 }
             }
-            (TxnKind::Audit | TxnKind::Small | TxnKind::LargeRead | TxnKind::LargeWrite, _) => {
+            (TxKind::Audit | TxKind::Small | TxKind::LargeRead | TxKind::LargeWrite, _) => {
                 open.steps = gets(&open.keys);
                 let writes = self.second_half(open, &BTreeMap::new());
                 open.steps.extend(writes);
                 self.call(open, true)
             }
-            (TxnKind::Blind | TxnKind::Claim, _) => {
+            (TxKind::Blind | TxKind::Claim, _) => {
                 open.steps = open.keys.clone().into_iter().map(|k| self.write(open, k, None)).collect();
                 self.call(open, true)
             }
-            (TxnKind::Append, _) if self.draw.chance(400) => {
+            (TxKind::Append, _) if self.draw.chance(400) => {
                 let keys = open.keys.clone();
                 open.steps = gets(&keys);
                 for k in keys {
@@ -199,7 +202,7 @@ impl TxnClients {
                 }
                 self.call(open, true)
             }
-            (TxnKind::Total | TxnKind::MultiRead, _) if self.draw.chance(600) => {
+            (TxKind::Total | TxKind::MultiRead, _) if self.draw.chance(600) => {
                 open.steps = gets(&open.keys);
                 self.call(open, true)
             }
@@ -211,7 +214,7 @@ impl TxnClients {
     }
 
     /// A write with a new unique id.
-    fn write(&mut self, open: &mut PendingTxn, key: Key, content: Option<i64>) -> Step {
+    fn write(&mut self, open: &mut PendingTx, key: Key, content: Option<i64>) -> Step {
         self.last_write += 1;
         let write = self.last_write;
         let is_append = key.as_bytes().get(1) == Some(&b'l');
@@ -236,12 +239,12 @@ impl TxnClients {
         Step { key, change: Some(change) }
     }
 
-    fn register_change(&mut self, open: &PendingTxn, key: &Key, content: i64, write: u64) -> Change {
-        let may_vary = matches!(open.plan, TxnKind::Skew | TxnKind::Blind | TxnKind::Toggle);
+    fn register_change(&mut self, open: &PendingTx, key: &Key, content: i64, write: u64) -> Change {
+        let may_vary = matches!(open.plan, TxKind::Skew | TxKind::Blind | TxKind::Toggle);
         let value = tagged(content, write, may_vary && self.varies(80));
-        let condition = if open.plan == TxnKind::Claim {
+        let condition = if open.plan == TxKind::Claim {
             Condition::Absent
-        } else if open.plan == TxnKind::Audit {
+        } else if open.plan == TxKind::Audit {
             Condition::Version(u64::MAX)
         } else {
             Condition::Always
@@ -258,21 +261,21 @@ impl TxnClients {
     }
 
     /// The steps after the reads.
-    pub(super) fn second_half(&mut self, open: &mut PendingTxn, seen: &BTreeMap<Key, i64>) -> Vec<Step> {
+    pub(super) fn second_half(&mut self, open: &mut PendingTx, seen: &BTreeMap<Key, i64>) -> Vec<Step> {
         let keys = open.keys.clone();
         match open.plan {
-            TxnKind::Transfer => {
+            TxKind::Transfer => {
                 let amount = i64::try_from(self.draw.between(1, 30)).unwrap_or(1);
                 let [from, to] = keys.as_slice() else { return Vec::new() };
                 let balance = |k: &Key| seen.get(k).copied().unwrap_or(BALANCE);
                 let (a, b) = (balance(from) - amount, balance(to) + amount);
                 vec![self.write(open, from.clone(), Some(a)), self.write(open, to.clone(), Some(b))]
             }
-            TxnKind::Append => {
+            TxKind::Append => {
                 let some: Vec<Key> = keys.into_iter().filter(|_| self.draw.chance(700)).collect();
                 some.into_iter().map(|k| self.write(open, k, None)).collect()
             }
-            TxnKind::Skew => {
+            TxKind::Skew => {
                 let Some(k) = self.draw.pick(&keys) else { return Vec::new() };
                 let k = if self.draw.chance(300) { key('r', self.draw.below(REGISTERS)) } else { k };
                 let mut steps = vec![self.write(open, k.clone(), None)];
@@ -281,31 +284,31 @@ impl TxnClients {
                 }
                 steps
             }
-            TxnKind::Toggle => {
+            TxKind::Toggle => {
                 let delete = || Some(Change::Delete { condition: Condition::Always });
                 let step =
-                    |this: &mut TxnClients, open: &mut PendingTxn, key: Key| match seen.contains_key(&key) {
+                    |this: &mut TxClients, open: &mut PendingTx, key: Key| match seen.contains_key(&key) {
                         true => Step { key, change: delete() },
                         false => this.write(open, key, None),
                     };
                 keys.into_iter().map(|k| step(self, open, k)).collect()
             }
-            TxnKind::Audit => {
+            TxKind::Audit => {
                 let register = key('r', self.draw.below(REGISTERS));
                 vec![self.write(open, register, None)]
             }
-            TxnKind::SharedRead => keys.into_iter().take(1).map(|k| self.write(open, k, None)).collect(),
-            TxnKind::Expiring | TxnKind::Small | TxnKind::LargeWrite => {
+            TxKind::SharedRead => keys.into_iter().take(1).map(|k| self.write(open, k, None)).collect(),
+            TxKind::Expiring | TxKind::Small | TxKind::LargeWrite => {
                 keys.into_iter().map(|k| self.write(open, k, None)).collect()
             }
-            TxnKind::Claim
-            | TxnKind::LargeRead
-            | TxnKind::Total
-            | TxnKind::MultiRead
-            | TxnKind::Blind
-            | TxnKind::Get
-            | TxnKind::Snapshot
-            | TxnKind::Put => Vec::new(),
+            TxKind::Claim
+            | TxKind::LargeRead
+            | TxKind::Total
+            | TxKind::MultiRead
+            | TxKind::Blind
+            | TxKind::Get
+            | TxKind::ClientSnapshot
+            | TxKind::Put => Vec::new(),
         }
     }
 }

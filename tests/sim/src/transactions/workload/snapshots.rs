@@ -1,9 +1,9 @@
 //! A snapshot counts as a read-only transaction that ends when it is opened, however late its keys are read.
 
-use super::{PendingTxn, TxnClients};
-use crate::transactions::history::TxnOutcome;
+use super::{PendingTx, TxClients};
+use crate::transactions::history::ObservedOutcome;
 use crate::transactions::values::{decode_writes, read_of};
-use messages::cut::SnapshotReply;
+use messages::cut::ClientSnapshotReply;
 use messages::sweep::{SweepQuery, SweepTarget};
 use messages::{Reply, Request};
 use std::collections::BTreeMap;
@@ -12,15 +12,15 @@ use store::collection::PageBudget;
 /// More than all keys of the workload.
 const BUDGET: PageBudget = PageBudget { keys_max: 1000, bytes_max: 1 << 20 };
 
-impl TxnClients {
+impl TxClients {
     pub(super) fn on_snapshot_reply(
         &mut self,
-        mut open: PendingTxn,
+        mut open: PendingTx,
         reply: Option<Reply>,
         at: u64,
-    ) -> Option<(PendingTxn, Request)> {
+    ) -> Option<(PendingTx, Request)> {
         match (reply, open.txn.completed) {
-            (Some(Reply::Snapshot(SnapshotReply::Opened(id))), _) => {
+            (Some(Reply::ClientSnapshot(ClientSnapshotReply::Opened(id))), _) => {
                 open.txn.completed = Some(at);
                 open.keys.sort();
                 let target = SweepTarget::Keys(open.keys.clone());
@@ -40,9 +40,9 @@ impl TxnClients {
                 if page.next.is_none() {
                     self.add_up(&open, &seen);
                 }
-                self.end(open, TxnOutcome::Committed, opened_at)
+                self.end(open, ObservedOutcome::Committed, opened_at)
             }
-            (_, _) => self.end(open, TxnOutcome::Aborted, at),
+            (_, _) => self.end(open, ObservedOutcome::Aborted, at),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Tests the serializability checker with histories that are known to be valid or invalid.
 
-use sim::transactions::{Read, Txn, TxnOutcome, Write, check};
+use sim::transactions::{ObservedOutcome, Read, RecordedTx, Write, check};
 use store::Key;
 
 fn key(name: &str) -> Key {
@@ -8,7 +8,7 @@ fn key(name: &str) -> Key {
 }
 
 /// A committed transaction between two moments: reads (key, write, version) and writes (key, write, version).
-fn txn(from: u64, to: u64, reads: &[(&str, u64, u64)], writes: &[(&str, u64, u64)]) -> Txn {
+fn txn(from: u64, to: u64, reads: &[(&str, u64, u64)], writes: &[(&str, u64, u64)]) -> RecordedTx {
     let read = |r: &(&str, u64, u64)| Read {
         key: key(r.0),
         write: (r.1 > 0).then_some(r.1),
@@ -22,35 +22,35 @@ fn txn(from: u64, to: u64, reads: &[(&str, u64, u64)], writes: &[(&str, u64, u64
         is_append: false,
         is_overwritten: false,
     };
-    Txn {
+    RecordedTx {
         client: 0,
         invoked: from,
         completed: Some(to),
-        outcome: TxnOutcome::Committed,
+        outcome: ObservedOutcome::Committed,
         reads: reads.iter().map(read).collect(),
         writes: writes.iter().map(write).collect(),
     }
 }
 
-fn with(outcome: TxnOutcome, t: Txn) -> Txn {
-    let completed = t.completed.filter(|_| outcome != TxnOutcome::Unknown);
-    Txn { outcome, completed, ..t }
+fn with(outcome: ObservedOutcome, t: RecordedTx) -> RecordedTx {
+    let completed = t.completed.filter(|_| outcome != ObservedOutcome::Unknown);
+    RecordedTx { outcome, completed, ..t }
 }
 
-fn list(from: u64, seen: &[u64]) -> Txn {
+fn list(from: u64, seen: &[u64]) -> RecordedTx {
     let last = seen.last().copied();
     let version = last.map_or(0, |w| w * 10);
     let read = Read { key: key("l"), write: last, version, list: Some(seen.to_vec()) };
-    Txn { reads: vec![read], ..txn(from, from + 1, &[], &[]) }
+    RecordedTx { reads: vec![read], ..txn(from, from + 1, &[], &[]) }
 }
 
-fn append(from: u64, write: u64) -> Txn {
+fn append(from: u64, write: u64) -> RecordedTx {
     let mut t = txn(from, from + 1, &[], &[("l", write, write * 10)]);
     t.writes[0].is_append = true;
     t
 }
 
-fn found(txns: &[Txn]) -> String {
+fn found(txns: &[RecordedTx]) -> String {
     check(txns).expect_err("an anomaly").name
 }
 
@@ -133,7 +133,7 @@ fn a_real_time_order_violation_is_named() {
 
 #[test]
 fn aborted_and_intermediate_reads_are_named() {
-    let aborted = with(TxnOutcome::Aborted, txn(1, 2, &[], &[("x", 1, 0)]));
+    let aborted = with(ObservedOutcome::Aborted, txn(1, 2, &[], &[("x", 1, 0)]));
     assert_eq!(found(&[aborted, txn(3, 4, &[("x", 1, 10)], &[])]), "G1a (aborted read)");
     let mut twice = txn(1, 2, &[], &[("x", 1, 0), ("x", 2, 10)]);
     twice.writes[0].is_overwritten = true;
@@ -149,7 +149,7 @@ fn a_write_that_was_applied_twice_is_named() {
 
 #[test]
 fn an_unknown_transaction_counts_once_a_client_saw_it() {
-    let unknown = with(TxnOutcome::Unknown, txn(1, 2, &[], &[("x", 1, 0), ("y", 2, 0)]));
+    let unknown = with(ObservedOutcome::Unknown, txn(1, 2, &[], &[("x", 1, 0), ("y", 2, 0)]));
     let unseen = [unknown.clone(), txn(3, 4, &[("x", 0, 0), ("y", 0, 0)], &[])];
     assert_eq!(check(&unseen), Ok(()));
     let torn = [
@@ -174,7 +174,7 @@ fn lists_lose_nothing_and_show_nothing_twice() {
 
 #[test]
 fn an_unknown_addition_is_in_all_of_its_lists_or_in_none() {
-    let mut both = with(TxnOutcome::Unknown, append(1, 1));
+    let mut both = with(ObservedOutcome::Unknown, append(1, 1));
     both.writes[0].version = None;
     both.writes.push(Write { key: key("m"), write: 2, ..both.writes[0].clone() });
     let m = |seen: &[u64]| {
@@ -190,7 +190,7 @@ fn an_unknown_addition_is_in_all_of_its_lists_or_in_none() {
 fn a_transaction_that_does_not_commit_must_not_miss_an_acknowledged_write() {
     let writes = [txn(1, 2, &[], &[("x", 1, 10)]), txn(3, 6, &[], &[("x", 2, 20)])];
     let with_reader =
-        |from| [&writes[..], &[with(TxnOutcome::Aborted, txn(from, 9, &[("x", 1, 10)], &[]))]].concat();
+        |from| [&writes[..], &[with(ObservedOutcome::Aborted, txn(from, 9, &[("x", 1, 10)], &[]))]].concat();
     assert_eq!(check(&with_reader(5)), Ok(()));
     assert_eq!(found(&with_reader(7)), "stale read");
 }

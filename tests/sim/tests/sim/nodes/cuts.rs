@@ -4,7 +4,9 @@ use super::sweeps::sweep;
 use core::time::Duration;
 use dht::Config;
 use messages::api::{TxOutcome, TxRequest};
-use messages::cut::{CUTS_MAX, CutObstacle, SnapshotId, SnapshotReply, SnapshotRequest, SnapshotTerms};
+use messages::cut::{
+    CUTS_MAX, ClientSnapshotId, ClientSnapshotReply, ClientSnapshotRequest, ClientSnapshotTerms, CutObstacle,
+};
 use messages::sweep::SweepTarget;
 use messages::tx::Step;
 use messages::{Failure, Reply, Request};
@@ -15,12 +17,15 @@ use store::collection::{KeyRange, Op, Put, Txn};
 use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
 
 const OPEN: Request = open_as(None);
-const LOST: Result<Entries, Reply> = Err(Reply::Snapshot(SnapshotReply::Lost));
+const LOST: Result<Entries, Reply> = Err(Reply::ClientSnapshot(ClientSnapshotReply::Lost));
 
 type Entries = BTreeMap<Key, Value>;
 
 const fn open_as(user: Option<u64>) -> Request {
-    Request::Snapshot(SnapshotRequest::Open(SnapshotTerms { ttl: Duration::from_secs(60), user }))
+    Request::ClientSnapshot(ClientSnapshotRequest::Open(ClientSnapshotTerms {
+        ttl: Duration::from_secs(60),
+        user,
+    }))
 }
 
 fn key(number: i64) -> Key {
@@ -45,31 +50,33 @@ fn is_commit(reply: &Reply) -> bool {
     matches!(reply, Reply::Transacted(done) if matches!(done.outcome, TxOutcome::Committed(_)))
 }
 
-fn opened(reply: Option<Reply>) -> SnapshotId {
-    let Some(Reply::Snapshot(SnapshotReply::Opened(id))) = reply else { panic!("no snapshot: {reply:?}") };
+fn opened(reply: Option<Reply>) -> ClientSnapshotId {
+    let Some(Reply::ClientSnapshot(ClientSnapshotReply::Opened(id))) = reply else {
+        panic!("no snapshot: {reply:?}")
+    };
     id
 }
 
-fn open(h: &mut Hosts, host: u16) -> SnapshotId {
+fn open(h: &mut Hosts, host: u16) -> ClientSnapshotId {
     opened(Some(h.call(host, OPEN)))
 }
 
-fn release(h: &mut Hosts, id: SnapshotId) {
-    h.submit(1, Request::Snapshot(SnapshotRequest::Release(id)));
+fn release(h: &mut Hosts, id: ClientSnapshotId) {
+    h.submit(1, Request::ClientSnapshot(ClientSnapshotRequest::Release(id)));
 }
 
-fn read(h: &mut Hosts, host: u16, id: SnapshotId, target: SweepTarget) -> Result<Entries, Reply> {
+fn read(h: &mut Hosts, host: u16, id: ClientSnapshotId, target: SweepTarget) -> Result<Entries, Reply> {
     let reply = h.call(host, sweep(Some(id), target));
     let Reply::Swept(swept) = reply else { return Err(reply) };
     assert!(swept.missing.is_empty() && swept.page.next.is_none());
     Ok(swept.page.found.into_iter().map(|f| (f.item.key, f.item.value.expect("it is resolved"))).collect())
 }
 
-fn scan(h: &mut Hosts, host: u16, id: SnapshotId) -> Result<Entries, Reply> {
+fn scan(h: &mut Hosts, host: u16, id: ClientSnapshotId) -> Result<Entries, Reply> {
     read(h, host, id, SweepTarget::Range { span: KeyRange::all(), filter: None, include_values: true })
 }
 
-fn get(h: &mut Hosts, host: u16, id: SnapshotId, count: i64) -> Result<Entries, Reply> {
+fn get(h: &mut Hosts, host: u16, id: ClientSnapshotId, count: i64) -> Result<Entries, Reply> {
     read(h, host, id, SweepTarget::Keys((0..count).map(key).collect()))
 }
 
@@ -242,7 +249,7 @@ fn snapshots_that_are_not_released_are_limited_and_expire() {
     let mut h = Hosts::ring(1, 3);
     h.advance_ms(5000);
     let ids: Vec<_> = (0..CUTS_MAX).map(|_| open(&mut h, 1)).collect();
-    assert_eq!(h.call(2, OPEN), Reply::Snapshot(SnapshotReply::Postponed(CutObstacle::TooMany)));
+    assert_eq!(h.call(2, OPEN), Reply::ClientSnapshot(ClientSnapshotReply::Postponed(CutObstacle::TooMany)));
     assert_eq!(scan(&mut h, 1, ids[0]), all(0, 0));
     let backup = h.call(1, Request::Backup(Box::new(messages::api::backup::BackupRequest::Begin)));
     assert!(matches!(backup, Reply::Backup(begun) if begun.is_ok()), "a backup has a pin of its own");
@@ -258,7 +265,7 @@ fn a_user_who_releases_no_snapshot_leaves_cuts_and_waiting_places_to_others() {
     let mut take_share = |user, share| {
         let hosts = (1..=3).cycle().take(share);
         let ids: Vec<_> = hosts.map(|host| opened(Some(h.call(host, open_as(Some(user)))))).collect();
-        let refusal = Reply::Snapshot(SnapshotReply::Postponed(CutObstacle::ShareUsed));
+        let refusal = Reply::ClientSnapshot(ClientSnapshotReply::Postponed(CutObstacle::ShareUsed));
         assert_eq!(h.call(2, open_as(Some(user))), refusal);
         ids
     };
@@ -315,7 +322,7 @@ fn a_snapshot_survives_a_change_of_leaders_but_not_a_restart() {
 fn a_node_without_a_quorum_opens_no_snapshot_and_keeps_no_pin() {
     let mut h = Hosts::durable_ring(1, 3);
     h.isolate(1);
-    assert_eq!(h.call(1, OPEN), Reply::Snapshot(SnapshotReply::Postponed(CutObstacle::NoLeader)));
+    assert_eq!(h.call(1, OPEN), Reply::ClientSnapshot(ClientSnapshotReply::Postponed(CutObstacle::NoLeader)));
     h.advance_ms(3000);
     assert_eq!(cut_bytes(&h), 0);
 }

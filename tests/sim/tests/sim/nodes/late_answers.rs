@@ -6,7 +6,7 @@ use core::time::Duration;
 use dht::Config;
 use dht::partition::Partition;
 use messages::api::TxRequest;
-use messages::cut::{SnapshotReply, SnapshotRequest, SnapshotTerms};
+use messages::cut::{ClientSnapshotReply, ClientSnapshotRequest, ClientSnapshotTerms};
 use messages::message::{AttemptResult, PartitionOp};
 use messages::sweep::SweepTarget;
 use messages::tx::Step;
@@ -17,7 +17,7 @@ use sim::hosts::{Hosts, PARTITIONS};
 use sim::mutant::MutantNode;
 use sim::workload::keys_in;
 use sim::{Machine, mutation};
-use store::{Action, Change, CollectionEdit, Condition, Key, LeaseId, TxId, TxnStatus, Value};
+use store::{Action, Change, CollectionEdit, Condition, Key, LeaseId, TxId, TxStatus, Value};
 
 const ALL: [u16; 4] = [1, 2, 3, 4];
 const OLD: i64 = 1;
@@ -73,7 +73,7 @@ fn read<M: Machine>(h: &mut Hosts<M>, host: u16, key: &str) -> Option<Value> {
 }
 
 fn is_finish(message: &Message) -> bool {
-    matches!(message, Message::Attempt { op: PartitionOp::FinishTxn(..), .. })
+    matches!(message, Message::Attempt { op: PartitionOp::FinishTx(..), .. })
 }
 
 fn is_conclusion(message: &Message) -> bool {
@@ -100,11 +100,7 @@ fn read_past_a_forgotten_decision<M: Machine>(hosts: Hosts<M>) -> Option<Value> 
     });
     h.advance_ms(100);
     assert!(is_committed(&h.call(2, write(&[&first, &other], NEW))));
-    assert_eq!(
-        replica(&h, 2, decider).records.txn_status(&tx),
-        TxnStatus::Aborted,
-        "the decision is dropped"
-    );
+    assert_eq!(replica(&h, 2, decider).records.tx_status(&tx), TxStatus::Aborted, "the decision is dropped");
 
     h.cluster.release(questions);
     h.advance_ms(100);
@@ -133,8 +129,8 @@ fn a_status_that_was_asked_in_an_earlier_term_does_not_answer_a_later_read() {
     let commit = h.submit(4, write(&[&first, &key], NEW));
     h.until("the key is locked", |h| holder(h, 1, locked).is_some());
 
-    let answers = h
-        .hold(&ALL, &[1], |m| matches!(m, Message::AttemptReply { result: AttemptResult::TxnStatus(_), .. }));
+    let answers =
+        h.hold(&ALL, &[1], |m| matches!(m, Message::AttemptReply { result: AttemptResult::TxStatus(_), .. }));
     h.submit(4, sim::hosts::get(&key));
     h.advance_ms(100);
     h.cluster.release(conclusion);
@@ -190,13 +186,15 @@ fn read_the_cut_of_a_deposed_leader<M: Machine>(hosts: Hosts<M>) -> Option<Value
     h.cluster.pause(h.at(leader));
     h.hold(&ALL, &[leader], |_| true);
     assert!(is_committed(&h.call(other, write(&["k"], NEW))));
-    let terms = SnapshotTerms { ttl: Duration::from_secs(60), user: None };
-    let opening = h.submit(leader, Request::Snapshot(SnapshotRequest::Open(terms)));
+    let terms = ClientSnapshotTerms { ttl: Duration::from_secs(60), user: None };
+    let opening = h.submit(leader, Request::ClientSnapshot(ClientSnapshotRequest::Open(terms)));
     h.cluster.resume(h.at(leader)).expect("no invariant is violated");
     h.advance_ms(100);
     assert!(h.leads(leader));
     h.heal();
-    let Some(Reply::Snapshot(SnapshotReply::Opened(id))) = h.reply(opening) else { panic!("no snapshot") };
+    let Some(Reply::ClientSnapshot(ClientSnapshotReply::Opened(id))) = h.reply(opening) else {
+        panic!("no snapshot")
+    };
     let reply = h.call(leader, sweep(Some(id), SweepTarget::Keys(vec![Key::new(b"k")])));
     let Reply::Swept(mut swept) = reply else { panic!("{reply:?}") };
     swept.page.found.pop()?.item.value

@@ -3,7 +3,7 @@
 use core::time::Duration;
 use dht::Config;
 use messages::compat::Protocol;
-use messages::cut::{SnapshotId, SnapshotReply, SnapshotRequest, SnapshotTerms};
+use messages::cut::{ClientSnapshotId, ClientSnapshotReply, ClientSnapshotRequest, ClientSnapshotTerms};
 use messages::sweep::{SweepQuery, SweepTarget, Swept};
 use messages::{Failure, Reply, Request};
 use sim::hosts::{Hosts, PARTITIONS};
@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use store::Key;
 use store::collection::PageBudget;
 
-pub(super) fn sweep(snapshot: Option<SnapshotId>, target: SweepTarget) -> Request {
+pub(super) fn sweep(snapshot: Option<ClientSnapshotId>, target: SweepTarget) -> Request {
     let budget = PageBudget { keys_max: 1000, bytes_max: 1 << 20 };
     Request::Sweep(Box::new(SweepQuery { snapshot, target, budget }))
 }
@@ -111,11 +111,13 @@ fn a_ring_with_an_older_protocol_lists_by_partition_and_has_no_snapshots() {
     let mut h = Hosts::with(1, config).formed(3);
     let swept = list(&mut h, 1);
     assert_eq!(swept.missing.iter().count(), swept.partitions);
-    let open =
-        Request::Snapshot(SnapshotRequest::Open(SnapshotTerms { ttl: Duration::from_secs(1), user: None }));
+    let open = Request::ClientSnapshot(ClientSnapshotRequest::Open(ClientSnapshotTerms {
+        ttl: Duration::from_secs(1),
+        user: None,
+    }));
     assert_eq!(h.call(1, open), Reply::Failed(Failure::UpgradeNotFinished));
-    let read = sweep(Some(SnapshotId { cut: 1, reader: 2 }), SweepTarget::Keys(vec![Key::new(b"k")]));
-    assert_eq!(h.call(1, read), Reply::Snapshot(SnapshotReply::Lost));
+    let read = sweep(Some(ClientSnapshotId { cut: 1, reader: 2 }), SweepTarget::Keys(vec![Key::new(b"k")]));
+    assert_eq!(h.call(1, read), Reply::ClientSnapshot(ClientSnapshotReply::Lost));
 }
 
 #[test]

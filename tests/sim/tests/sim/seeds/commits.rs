@@ -83,11 +83,11 @@ fn repeat_a_commit_that_a_forced_recovery_has_lost<M: Machine>(hosts: Hosts<M>) 
 }
 
 #[test]
-fn only_the_lineage_keeps_a_commit_from_running_again_after_its_id_is_lost() {
+fn only_the_recovery_id_keeps_a_commit_from_running_again_after_its_id_is_lost() {
     let config = Config { partitions: 1, ..Config::default() };
     let reply = repeat_a_commit_that_a_forced_recovery_has_lost(Hosts::with(1, config.clone()));
     assert_eq!(reply, Reply::Failed(Failure::CommitUnknown));
-    let rule = mutation::find("lineage-checked").expect("the mutation exists");
+    let rule = mutation::find("recovery-id-checked").expect("the mutation exists");
     assert!(is_applied(&repeat_a_commit_that_a_forced_recovery_has_lost(Hosts::with_mutation(
         1, config, rule
     ))));

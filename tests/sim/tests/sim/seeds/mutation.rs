@@ -16,7 +16,7 @@ const RARE: [&str; 13] = [
     "cuts-confirmed",
     "expiry-waits",
     "restore-checked",
-    "lineage-checked",
+    "recovery-id-checked",
     "check-replies-fresh",
     "highest-ballot",
     "reads-confirmed",

@@ -11,12 +11,12 @@ use ring::Time;
 const ORIGIN_US: u64 = 1 << 24;
 
 #[derive(Debug, Default)]
-pub(crate) struct TxnClock {
+pub(crate) struct TxClock {
     offset_us: u64,
     last_us: u64,
 }
 
-impl TxnClock {
+impl TxClock {
     /// A time that is later than all earlier ones.
     pub(crate) fn next_us(&mut self, now: Time) -> u64 {
         self.last_us =

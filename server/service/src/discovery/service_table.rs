@@ -3,7 +3,7 @@
 //! Invariants:
 //! 1. Its size is bounded. An instance that does not fit is left out, and its service is then marked as incomplete. Beyond
 //!    `bytes_max` there is a reserve of half as much, which a service uses only while it is smaller than what is left.
-//! 2. [`Snapshot::index_of`] rises whenever the instances of that service change.
+//! 2. [`ServiceTable::index_of`] rises whenever the instances of that service change.
 //! 3. Copies of the registry's instances are kept apart: they belong to no service, and move no index.
 //!
 //! A clone takes constant time.
@@ -86,7 +86,7 @@ impl Service {
 
 /// All services at one revision of the collection.
 #[derive(Clone, Debug)]
-pub struct Snapshot {
+pub struct ServiceTable {
     /// One entry for each name and list of tags.
     pub one_per_tags: Representatives<Entry>,
     pub(super) one_per_ip: Representatives<Entry>,
@@ -106,10 +106,10 @@ pub struct Snapshot {
     incomplete: RedBlackTreeSetSync<String>,
 }
 
-impl Snapshot {
-    /// An empty snapshot that holds `bytes_max` and its reserve.
-    pub fn new(revision: u64, bytes_max: usize) -> Snapshot {
-        Snapshot {
+impl ServiceTable {
+    /// An empty table that holds `bytes_max` and its reserve.
+    pub fn new(revision: u64, bytes_max: usize) -> ServiceTable {
+        ServiceTable {
             one_per_tags: Representatives::default(),
             one_per_ip: Representatives::default(),
             revision,
@@ -199,7 +199,7 @@ impl Snapshot {
         }
     }
 
-    /// Moves to a later revision, to which the following calls of [`Snapshot::apply`] belong.
+    /// Moves to a later revision, to which the following calls of [`ServiceTable::apply`] belong.
     pub fn advance(&mut self, revision: u64) {
         self.revision = self.revision.max(revision);
     }
@@ -254,10 +254,10 @@ mod tests {
     use store::{Key, LeaseId, Value};
 
     /// Writes or deletes a key in the next revision.
-    fn change(snapshot: &mut Snapshot, key: &str, exists: bool) {
-        let revision = snapshot.revision() + 1;
-        snapshot.advance(revision);
-        snapshot.apply(&CollectionItem {
+    fn change(table: &mut ServiceTable, key: &str, exists: bool) {
+        let revision = table.revision() + 1;
+        table.advance(revision);
+        table.apply(&CollectionItem {
             key: Key::new(key.as_bytes()),
             value: exists.then(|| Value::string("")),
             create_revision: revision,
@@ -267,57 +267,57 @@ mod tests {
         });
     }
 
-    fn keys(snapshot: &Snapshot, is_ipv4: bool) -> Vec<&str> {
-        snapshot.service("web").unwrap().entries_of_family(is_ipv4).map(|i| i.key.as_str()).collect()
+    fn keys(table: &ServiceTable, is_ipv4: bool) -> Vec<&str> {
+        table.service("web").unwrap().entries_of_family(is_ipv4).map(|i| i.key.as_str()).collect()
     }
 
     #[test]
     fn the_index_of_a_service_rises_only_with_its_own_changes() {
-        let mut snapshot = Snapshot::new(5, 1 << 20);
-        let mut indexes = vec![snapshot.index_of("web")];
+        let mut table = ServiceTable::new(5, 1 << 20);
+        let mut indexes = vec![table.index_of("web")];
         for (key, exists) in
             [("web/10.0.0.1:80", true), ("db/10.0.0.1:5", true), ("web/10.0.0.1:80", false), ("x", true)]
         {
-            change(&mut snapshot, key, exists);
-            indexes.push(snapshot.index_of("web"));
+            change(&mut table, key, exists);
+            indexes.push(table.index_of("web"));
         }
         assert_eq!(indexes, [5, 6, 6, 8, 8]);
-        assert_eq!(snapshot.services().map(|(name, _)| name).collect::<Vec<_>>(), ["db"]);
+        assert_eq!(table.services().map(|(name, _)| name).collect::<Vec<_>>(), ["db"]);
     }
 
     #[test]
     fn two_spellings_of_an_address_are_two_instances_and_clones_do_not_change() {
-        let mut snapshot = Snapshot::new(1, 1 << 20);
+        let mut table = ServiceTable::new(1, 1 << 20);
         for key in ["web/[fd00::3]:80", "web/[fd00:0::3]:80", "web/10.0.0.10:80", "web/10.0.0.9:80"] {
-            change(&mut snapshot, key, true);
+            change(&mut table, key, true);
         }
-        let before = snapshot.clone();
-        change(&mut snapshot, "web/[fd00::3]:80", false);
-        assert_eq!(keys(&snapshot, true), ["web/10.0.0.9:80", "web/10.0.0.10:80"]);
-        assert_eq!((keys(&snapshot, false), keys(&before, false).len()), (vec!["web/[fd00:0::3]:80"], 2));
+        let before = table.clone();
+        change(&mut table, "web/[fd00::3]:80", false);
+        assert_eq!(keys(&table, true), ["web/10.0.0.9:80", "web/10.0.0.10:80"]);
+        assert_eq!((keys(&table, false), keys(&before, false).len()), (vec!["web/[fd00:0::3]:80"], 2));
     }
 
     #[test]
     fn a_service_that_exceeds_the_bound_leaves_room_for_others() {
-        let mut snapshot = Snapshot::new(1, 10_000);
-        (0..100).for_each(|port| change(&mut snapshot, &format!("web/10.0.0.1:{port}"), true));
-        change(&mut snapshot, "db/10.0.0.2:5", true);
-        assert_eq!(["web", "db", "unknown"].map(|name| snapshot.has_all_of(name)), [false, true, true]);
-        assert_eq!(snapshot.entries_at([10, 0, 0, 2].into()).len(), 1);
-        change(&mut snapshot, "db/10.0.0.2:5", false);
-        assert!(snapshot.entries_at([10, 0, 0, 2].into()).is_empty());
+        let mut table = ServiceTable::new(1, 10_000);
+        (0..100).for_each(|port| change(&mut table, &format!("web/10.0.0.1:{port}"), true));
+        change(&mut table, "db/10.0.0.2:5", true);
+        assert_eq!(["web", "db", "unknown"].map(|name| table.has_all_of(name)), [false, true, true]);
+        assert_eq!(table.entries_at([10, 0, 0, 2].into()).len(), 1);
+        change(&mut table, "db/10.0.0.2:5", false);
+        assert!(table.entries_at([10, 0, 0, 2].into()).is_empty());
     }
 
     #[test]
     fn an_instance_beyond_the_bound_makes_it_incomplete() {
-        let mut snapshot = Snapshot::new(1, 1000);
+        let mut table = ServiceTable::new(1, 1000);
         for exists in [true, true, false].repeat(10) {
-            change(&mut snapshot, "web/10.0.0.1:80", exists);
+            change(&mut table, "web/10.0.0.1:80", exists);
         }
-        change(&mut snapshot, "web/10.0.0.1:80", true);
-        change(&mut snapshot, "web/10.0.0.2:80", true);
-        assert!(snapshot.is_complete(), "replaced and removed instances free their space");
-        change(&mut snapshot, "web/10.0.0.3:80", true);
-        assert_eq!((snapshot.is_complete(), keys(&snapshot, true).len()), (false, 2));
+        change(&mut table, "web/10.0.0.1:80", true);
+        change(&mut table, "web/10.0.0.2:80", true);
+        assert!(table.is_complete(), "replaced and removed instances free their space");
+        change(&mut table, "web/10.0.0.3:80", true);
+        assert_eq!((table.is_complete(), keys(&table, true).len()), (false, 2));
     }
 }

@@ -14,7 +14,7 @@ const ENTRIES_MAX: usize = 200;
 
 /// An event as the feed shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct JournalEntry {
+pub struct FeedEntry {
     /// Sequence number, starting at 1.
     pub number: u64,
     /// When the event was recorded.
@@ -25,7 +25,7 @@ pub struct JournalEntry {
     pub text: String,
 }
 
-impl JournalEntry {
+impl FeedEntry {
     /// The entry as the dashboard receives it.
     pub fn json(&self) -> Json {
         json!({ "number": self.number, "at": self.at.unix_ms(), "tone": self.tone, "text": self.text })
@@ -34,15 +34,15 @@ impl JournalEntry {
 
 /// The latest events. Clones share the state.
 #[derive(Clone, Debug, Default)]
-pub struct Journal(Arc<Inner>);
+pub struct EventFeed(Arc<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    entries: Mutex<VecDeque<JournalEntry>>,
+    entries: Mutex<VecDeque<FeedEntry>>,
     last: watch::Sender<u64>,
 }
 
-impl Journal {
+impl EventFeed {
     /// Records an event of the core.
     pub fn record(&self, event: &Event) {
         let (tone, text) = match event {
@@ -136,13 +136,13 @@ impl Journal {
         if entries.len() >= ENTRIES_MAX {
             entries.pop_front();
         }
-        entries.push_back(JournalEntry { number, at: Moment::now(), tone, text });
+        entries.push_back(FeedEntry { number, at: Moment::now(), tone, text });
         drop(entries);
         self.0.last.send_replace(number);
     }
 
     /// The entries with a sequence number above `number`.
-    pub fn after(&self, number: u64) -> Vec<JournalEntry> {
+    pub fn after(&self, number: u64) -> Vec<FeedEntry> {
         self.0.entries.lock().iter().filter(|e| e.number > number).cloned().collect()
     }
 
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn the_oldest_entries_are_evicted_and_numbering_continues() {
-        let j = Journal::default();
+        let j = EventFeed::default();
         for i in 0..=ENTRIES_MAX {
             j.add("note", i.to_string());
         }
