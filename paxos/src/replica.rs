@@ -154,8 +154,9 @@ pub struct LogSnapshot {
 /// 6. When sending a snapshot, call [`Replica::add_learner`] before taking it, and
 ///    [`Replica::remove_learner`] if the transfer fails. On the leader, call [`Replica::mark_learner_ready`]
 ///    when the transfer is complete, and [`Replica::reconfigure_towards`] periodically.
-/// 7. If the replica is not a member, or has had no leader for a long time, call
-///    [`Replica::check_if_removed`], and [`Replica::request_catch_up`] for the nodes of the target placement.
+/// 7. If the replica is not a member, or has had no leader for a long time, call [`Replica::request_catch_up`]
+///    for its members and for the nodes of the target placement. They answer with entries or with a removal notice.
+///    A learner should wait before it asks, to give the leader time to propose it.
 /// 8. Accept a proof of death only after checking that this process still answers at its own address.
 /// 9. On a durable node, call [`Replica::take_checkpoint`] for a new replica. Write what
 ///    [`Replica::take_update`] returns, and call [`Replica::on_synced`] when it is synced. Until then, hold

@@ -263,16 +263,6 @@ impl<C: Payload> Replica<C> {
         true
     }
 
-    /// If this replica is not a member, asks the members whether it can be dropped. A learner should delay
-    /// this call, to give the leader time to propose it.
-    pub fn check_if_removed(&self, process: &ProcessState, out: &mut Outbox<C>) {
-        if !self.is_member(process) {
-            for to in &self.members.nodes {
-                self.request_catch_up(*to, out);
-            }
-        }
-    }
-
     /// Records a learner's progress. Returns false if `id` is not a learner.
     pub(super) fn update_learner(&mut self, id: NodeId, chosen: Index) -> bool {
         let learner = self.learners.iter_mut().find(|n| n.node.id == id);

@@ -392,8 +392,12 @@ impl Node {
         let is_lost = r.leader().is_none() || !r.is_member(&self.process);
         hosted.leaderless_ticks = if is_lost { hosted.leaderless_ticks + 1 } else { 0 };
         if hosted.leaderless_ticks > 5 {
+            if !r.is_member(&self.process) {
+                for member in &r.members().nodes {
+                    r.request_catch_up(*member, &mut self.out);
+                }
+            }
             // The known members may all have dropped the partition, so also ask a random node.
-            r.check_if_removed(&self.process, &mut self.out);
             let random_process = cx.rng.choose(&cx.process_at);
             r.request_catch_up(cx.node(random_process), &mut self.out);
         }
