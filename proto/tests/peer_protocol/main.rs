@@ -6,6 +6,7 @@
 
 mod backup;
 mod layouts;
+mod limits;
 mod log;
 mod patch;
 mod released;

@@ -345,12 +345,15 @@ fn leases_do_not_count_towards_the_history_limit() {
 #[test]
 fn deleted_keys_count_only_towards_the_limit_of_the_released_transaction() {
     let mut c = Collection::default();
-    for (index, half) in [(2, "a"), (4, "b")] {
-        do_ops(&mut c, index, (0..=KEYS_MAX / 2).map(|n| put(&format!("{half}{n:06}"), "")).collect())
-            .unwrap();
+    do_ops(&mut c, 1, (0..1000).map(|n| put(&format!("live/{n:03}"), "")).collect()).unwrap();
+    for (index, half) in [(2, "old/a"), (4, "old/b")] {
+        do_ops(&mut c, index, (0..600).map(|n| put(&format!("{half}{n:03}"), "")).collect()).unwrap();
         do_ops(&mut c, index + 1, vec![delete(KeyRange::prefix(half.as_bytes()))]).unwrap();
     }
-    let read = Txn::unconditional(range(KeyRange::all()));
+    // Counting the live keys leaves room for 1000 more, which is enough for one half of the deleted ones.
+    let count = RangeQuery { projection: Projection::Count, ..RangeQuery::of(KeyRange::prefix(b"live/")) };
+    let counts = (1..KEYS_MAX / 1000).map(|_| Op::Range(count.clone()));
+    let read = Txn { success: counts.chain([range(KeyRange::prefix(b"old/"))]).collect(), ..Txn::default() };
     assert_eq!(edit(&mut c, 6, &CollectionEdit::Txn(read.clone())), Err(StoreError::TooLarge));
     assert!(edit(&mut c, 7, &CollectionEdit::LiveTxn(read.clone())).is_ok());
     c.compact(4);

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 /// Keys that one transaction may scan. The scan blocks the event loop.
-pub const KEYS_MAX: u64 = if cfg!(test) { 40_000 } else { 200_000 };
+pub const KEYS_MAX: u64 = 200_000;
 /// Bytes that one transaction may return.
 pub const RESULT_BYTES_MAX: u64 = 16 << 20;
 
