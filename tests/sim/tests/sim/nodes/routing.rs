@@ -239,25 +239,27 @@ fn measure(nodes: u16) -> Measurements {
     Measurements { converged_after: whole_after, idle_messages: idle, messages_per_op: for_each }
 }
 
-fn print(sizes: &[u16]) {
+/// Prints the measurements of each size, and checks that they stay close to those of the first.
+fn assert_messages_do_not_grow(sizes: &[u16]) {
+    // In a small ring, the gateway is more often a member of the partition, which saves messages.
+    const GROWTH_MAX: f64 = 1.25;
     println!("| nodes | fully replicated after | idle messages per node per second | per operation |");
+    let mut smallest = None;
     for nodes in sizes {
-        let f = measure(*nodes);
-        println!(
-            "| {nodes} | {:.1?} | {:.0} | {:.1} |",
-            f.converged_after, f.idle_messages, f.messages_per_op
-        );
-        assert!(
-            f.idle_messages < 150.0 && f.messages_per_op < 8.0,
-            "message rates must not grow with the ring"
-        );
+        let Measurements { converged_after, idle_messages, messages_per_op } = measure(*nodes);
+        println!("| {nodes} | {converged_after:.1?} | {idle_messages:.0} | {messages_per_op:.1} |");
+        assert!(idle_messages < 150.0 && messages_per_op < 8.0, "{nodes} nodes send too many messages");
+        let (idle_before, per_op_before) = *smallest.get_or_insert((idle_messages, messages_per_op));
+        assert!(per_op_before > 0.0 && idle_before > 0.0, "no messages were counted");
+        assert!(messages_per_op <= GROWTH_MAX * per_op_before, "an operation costs more with {nodes} nodes");
+        assert!(idle_messages <= GROWTH_MAX * idle_before, "an idle node sends more among {nodes} nodes");
     }
 }
 
 #[test]
 #[ignore = "slow"]
 fn messages_per_operation_do_not_grow_with_the_ring() {
-    print(&[10, 60]);
+    assert_messages_do_not_grow(&[10, 60]);
 }
 
 /// A node that has promised other ballots since its last leadership check reply confirms a read with a vote.
@@ -289,11 +291,11 @@ fn no_node_is_asked_for_votes_once_a_read_is_answered() {
 #[test]
 #[ignore = "takes minutes: docs/design/testing.md has the command"]
 fn three_hundred_nodes_join_within_a_minute() {
-    print(&[10, 100, 300]);
+    assert_messages_do_not_grow(&[10, 100, 300]);
 }
 
 #[test]
 #[ignore = "can take more than an hour: docs/design/testing.md has the command"]
 fn a_thousand_nodes_join_within_a_minute() {
-    print(&[1000]);
+    assert_messages_do_not_grow(&[10, 1000]);
 }
