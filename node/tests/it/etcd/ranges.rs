@@ -4,6 +4,7 @@ use super::prefixes::{assert_denied, put};
 use super::{Watch, channel, kv, with_metadata};
 use crate::common::folder::Folder;
 use crate::common::launch::{self, wait};
+use crate::common::report_skip;
 use crate::common::rooted::ROOT_TOKEN;
 use harness::address::address;
 use harness::process::Node;
@@ -72,7 +73,7 @@ async fn a_key_or_a_range_allows_no_other_key_also_through_a_lease() {
 #[ignore = "slow"]
 async fn ranges_and_colons_wait_until_no_node_of_release_0_5_can_read_them() {
     if let Some(reason) = release::missing("0.5") {
-        return println!("skipped: {reason}");
+        return report_skip(&reason);
     }
     let (folder, ips) = (Folder::new("etcd-ranges-upgrade"), [address()]);
     let nodes = || folder.durable_nodes(&ips).env(&[("KVNODE_ROOT_TOKEN", ROOT_TOKEN)]);

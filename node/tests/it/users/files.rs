@@ -2,6 +2,7 @@
 
 use crate::common::folder::Folder;
 use crate::common::launch::{self, wait};
+use crate::common::report_skip;
 use harness::address::addresses;
 use harness::process::Node;
 use std::fs;
@@ -41,13 +42,12 @@ fn every_node_reports_a_users_file_that_differs_or_is_empty() {
     folder.run_as(&root, &nodes[1], "get k").ok();
 }
 
-/// It starts from the previous release if that was built, and otherwise from this one.
+/// It starts from the previous release if that was built, and otherwise from this one, which counts as a skip.
 #[test]
 #[ignore = "slow"]
 fn a_ring_with_a_users_file_upgrades_and_imports_it_without_a_failed_call() {
     let (folder, ips) = (Folder::new("users-import"), addresses::<3>());
-    let previous = harness::release::previous_program().ok();
-    println!("the previous release is {previous:?}");
+    let previous = harness::release::previous_program().inspect_err(|reason| report_skip(reason)).ok();
     let root = folder.user(&["add", "root", "--write", "", "--administer"]);
     let app = folder.user(&["add", "app", "--write", ""]);
     fs::write(folder.path("root.token"), &root).unwrap();
