@@ -83,9 +83,14 @@ func TestStaleReadsWorkWithoutAQuorumAndSayTheirAge(t *testing.T) {
 	r := ownRing(t, 3)
 	kv := connect(t, Config{Endpoints: r.addresses[2]})
 	spaces := []KeySpace{kv.KeySpace, kv.Collection("c").KeySpace}
+	isKnown := func(age time.Duration) bool { return age != AnyAge }
 	for _, keys := range spaces {
 		must(keys.Put(ctx, "key", 1))
-		until(t, "the replica has the key", func() bool { return must(keys.GetStale(ctx, "key", AnyAge)).Exists })
+		// A replica learns its age from a quorum, so an age that is unknown now would stay unknown.
+		until(t, "the replicas have the key and know their ages", func() bool {
+			found, missing := must(keys.GetStale(ctx, "key", AnyAge)), must(keys.GetStale(ctx, "missing", AnyAge))
+			return found.Exists && isKnown(found.Age) && isKnown(missing.Age)
+		})
 	}
 	r.kill(0)
 	r.kill(1)
