@@ -73,6 +73,7 @@ fn the_named_limits_have_their_released_values() {
     assert_eq!(store::recovery::RECOVERY_ID_SHIFT, 44);
     assert_eq!(store::recovery::RECOVERY_EPOCH_SHIFT, 52);
     assert_eq!(store::key::RESERVED, 0xff);
+    assert_eq!(store::key::LAYOUT_KEY, b"layout");
     assert_eq!(store::key::RING_COLLECTION, b"\xfering");
 }
 
