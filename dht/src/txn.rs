@@ -126,7 +126,8 @@ impl Transactions {
     /// Notes that this node has not run for this long.
     pub(crate) fn on_stall(&mut self, ctx: &Context, stalled: Duration) {
         let retention = ctx.config.commit_id_retention;
-        // A node that stalls again at once may not have read its sockets yet.
+        // A node that stalls again at once may not have read its sockets yet, so even a short stall then
+        // extends the time in which calls may be old.
         let is_continued = self.stalled_until.is_some_and(|until| ctx.now <= until + stalled);
         if is_continued || stalled >= retention / LONG_STALL_DIVISOR {
             self.stalled_until = Some(ctx.now + retention / AFTER_STALL_DIVISOR);
@@ -197,10 +198,12 @@ impl Transactions {
         }
         let is_answered = matches!(result, OperationResult::Answered(_));
         job.coordinator.on_result(op_index, result);
+        // A timeout or a rejection is no progress. A transaction that gets nothing else should be aborted.
         if is_answered {
             job.progress.report(ctx, gateway, &job.coordinator);
         }
         self.process_outputs(ctx, gateway, id);
+        // The job may have ended, and freed its share of the quota.
         self.start_waiting(ctx, gateway);
     }
 
@@ -213,8 +216,10 @@ impl Transactions {
         result: &OperationResult,
     ) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
-        if let Some(inquiry) = job.inquiry.take_if(|inquiry| inquiry.on_result(result)) {
-            self.reply(ctx, gateway, id, inquiry.reply);
+        let Some(inquiry) = &mut job.inquiry else { return };
+        if let Some(reply) = inquiry.on_result(result) {
+            job.inquiry = None;
+            self.reply(ctx, gateway, id, reply);
             self.process_outputs(ctx, gateway, id);
             self.start_waiting(ctx, gateway);
         }
@@ -238,7 +243,10 @@ impl Transactions {
                     self.submit(ctx, gateway, (id, op_index), partition, operation);
                 }
                 CoordinatorOutput::Reserve(value_bytes) => job.reserve(ctx, &mut self.quota, value_bytes),
-                CoordinatorOutput::Inquire(inquiry) => job.inquiry.insert(inquiry).begin(ctx, gateway, id),
+                CoordinatorOutput::Inquire(inquiry) => {
+                    inquiry.begin(ctx, gateway, id);
+                    job.inquiry = Some(inquiry);
+                }
                 CoordinatorOutput::AllocateId => self.allocate_id(ctx, gateway, id),
                 CoordinatorOutput::Reply(reply) => self.reply(ctx, gateway, id, reply),
                 CoordinatorOutput::Retry(keys) => self.retry(ctx, id, keys),
@@ -258,13 +266,16 @@ impl Transactions {
         operation: GatewayOp,
     ) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
+        // Invariant 3. The coordinator treats this as a refusal of its decision, and releases its locks.
         if self.stalled_until.is_some_and(|until| job.may_have_lost_its_fence(until)) {
             return job.coordinator.on_result(op_index, OperationResult::Rejected(Rejection::Busy));
         }
+        // Without locks, a slow transfer blocks nobody, and no leader would abort it.
         let is_transfer = progress::is_transfer(&operation) && job.coordinator.held_locks().is_some();
         let op_id = gateway.begin(ctx, Waiter::Coordinator(id, op_index), partition, operation);
         if is_transfer {
             job.progress.transfers.push(op_id);
+            // One timer serves all transfers of a job, and renews itself while there are any.
             if job.progress.transfers.len() == 1 {
                 self.wake(ctx.now + progress::interval(ctx), TxWakeup::Progress(id));
             }
@@ -275,9 +286,9 @@ impl Transactions {
     fn allocate_id(&mut self, ctx: &mut Context, gateway: &mut Gateway, id: u64) {
         let Some(TxJob { coordinator, client: Some(client), .. }) = self.jobs.get_mut(&id) else { return };
         let waited = ctx.now.since(client.began);
-        if gateway.open_sessions(ctx, &coordinator.sessions())
-            && let Some(tx) = gateway.allocate_tx_id(coordinator.decider())
-        {
+        let are_open = gateway.open_sessions(ctx, &coordinator.sessions());
+        let tx = if are_open { gateway.allocate_tx_id(coordinator.decider()) } else { None };
+        if let Some(tx) = tx {
             coordinator.on_id_allocated(tx);
         } else if waited < ctx.config.operation_deadline {
             self.wake(
@@ -297,10 +308,13 @@ impl Transactions {
     fn reply(&mut self, ctx: &mut Context, gateway: &Gateway, id: u64, reply: Reply) {
         let Some(TxJob { coordinator, client, .. }) = self.jobs.get_mut(&id) else { return };
         let Some(TxClient { request, began, recorder, .. }) = client.take() else { return };
-        if let Some(mut recorder) = recorder.filter(|_| self.reports.len() < REPORTS_MAX) {
+        if let Some(mut recorder) = recorder
+            && self.reports.len() < REPORTS_MAX
+        {
             let conflicts = coordinator.call().request.conflicts;
             self.reports.extend(recorder.report(began, ctx.now, conflicts, coordinator.log(), &reply));
         }
+        // An open transaction keeps its turn, because its commit is still to come.
         if !matches!(&reply, Reply::Transacted(response) if response.outcome == TxOutcome::Open) {
             reservations::release(ctx, gateway, &coordinator.call().request, coordinator.call().turn);
         }
@@ -316,6 +330,7 @@ impl Transactions {
         if job.client.as_ref().is_some_and(|c| ctx.now.since(c.began) < ctx.config.transaction_retry_timeout)
         {
             let factor = job.coordinator.call().request.conflicts.min(15) + 1;
+            // The pause is random, so that two contenders do not meet again in the same order.
             let pause = ctx.random_wait(CONFLICT_BACKOFF.max(ctx.distance() / 2) * factor);
             self.schedule_attempt(ctx, id, ctx.now + pause, 1);
         } else {
@@ -329,6 +344,7 @@ impl Transactions {
         let Some(client) = job.client.take() else { return };
         let (mut call, trace, charge) = (job.coordinator.call().clone(), job.trace, job.charge);
         call.request.conflicts = call.request.conflicts.saturating_add(new_conflicts);
+        // The old job keeps its own charge until it has released its locks.
         self.quota.add(ctx, charge);
         self.wake(at, TxWakeup::Attempt(Box::new(Attempt { call, client, trace, charge })));
     }
@@ -338,9 +354,9 @@ impl Transactions {
             match wake.remove() {
                 TxWakeup::Attempt(attempt) => self.start(ctx, gateway, *attempt),
                 TxWakeup::Progress(id) => {
-                    if let Some(job) = self.jobs.get_mut(&id)
-                        && job.progress.check_transfers(ctx, gateway, &job.coordinator)
-                    {
+                    let Some(job) = self.jobs.get_mut(&id) else { continue };
+                    job.progress.check_transfers(ctx, gateway, &job.coordinator);
+                    if !job.progress.transfers.is_empty() {
                         self.wake(ctx.now + progress::interval(ctx), TxWakeup::Progress(id));
                     }
                 }
@@ -385,6 +401,7 @@ impl TxJob {
     fn reserve(&mut self, ctx: &mut Context, quota: &mut Quota, value_bytes: usize) {
         let mut result = Ok(());
         if value_bytes > self.value_bytes {
+            // The old charge is taken out first, so that the call does not compete with itself.
             quota.remove(ctx, self.charge.with_values(self.value_bytes));
             result = quota.check_memory(ctx, self.charge.with_values(value_bytes));
             if result.is_ok() {

@@ -27,6 +27,7 @@ pub(super) fn check(ctx: &Context, request: &TxRequest) -> Option<Failure> {
         }
     }
     let (mut keys, keys_max) = (request.keys_len(), config.transaction_keys_max);
+    // The quick count has a key once for each of its steps. Only a call that seems too large pays for a set.
     if keys > keys_max {
         keys = request.keys().collect::<BTreeSet<_>>().len();
     }
@@ -47,6 +48,7 @@ fn step_capability(change: &Change) -> Option<Capability> {
     }
 }
 
+/// The reason to reject a call that needs a higher feature level than this node knows of, if there is one.
 fn check_level(ctx: &Context, request: &TxRequest) -> Option<Failure> {
     let trailer = &request.log.trailer;
     let needed = || request.steps.iter().filter_map(|step| step_capability(step.change.as_ref()?));
@@ -55,9 +57,10 @@ fn check_level(ctx: &Context, request: &TxRequest) -> Option<Failure> {
         return Some(Failure::UpgradeNotFinished);
     }
     if !ctx.ring_has(Capability::TtlChanges) && trailer.ttls.values().any(|ttl| *ttl == WriteTtl::Keep) {
-        // The node that wrote this log has learnt the level earlier.
+        // The node that wrote this log knows the level already. This node soon will, so a retry helps.
         return Some(Failure::Busy);
     }
+    // The log of another ring says nothing about this ring's level. The coordinator rejects it.
     if ctx.ring_has(Capability::SharedLocks) || trailer.ring.is_some_and(|ring| Some(ring) != ctx.ring) {
         None
     } else if !trailer.read_points.is_empty() || !trailer.ttls.is_empty() {
@@ -73,8 +76,10 @@ fn check_level(ctx: &Context, request: &TxRequest) -> Option<Failure> {
 
 /// The keys of a commit's log that a local replica shows to have changed. Such a commit need not take any lock.
 pub(super) fn overwritten_keys(ctx: &Context, replicas: &Replicas, request: &TxRequest) -> Vec<Key> {
-    let entries = request.log.entries.iter().take_while(|_| request.commit);
-    let overwritten = entries.filter(|(key, entry)| {
+    if !request.commit {
+        return Vec::new();
+    }
+    let overwritten = request.log.entries.iter().filter(|(key, entry)| {
         replicas
             .get(ctx.partition(key))
             .is_some_and(|p| !p.is_stopped && p.records.is_overwritten(key, entry.seen))

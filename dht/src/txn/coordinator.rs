@@ -4,6 +4,18 @@
 //! of nodes or time. `fetching` runs a round of reads, `reading` reads without locks, `plan` says what to ask of each
 //! partition, `locking` and `deciding` are the two phases of the commit, and `resolving` deals with a commit's other sendings.
 //!
+//! For example, one call adds to `a` in partition 3 and to `b` in partition 9, and commits:
+//!
+//! | stage | partition 3, which decides | partition 9 |
+//! |---|---|---|
+//! | `AllocatingId` | its session for decisions gives the transaction an id | its session is opened |
+//! | `Locking` | a read shows that it has a quorum | `Prepare` locks `b`, with the sum as its write intent |
+//! | `Deciding` | `Conclude` writes `a` and the decision, and the client gets its reply | |
+//! | `Unlocking` | | `FinishTx` applies the intent |
+//!
+//! A commit within one partition needs only `Deciding`. A call that does not commit usually needs only
+//! `Reading`, and returns what it has read in the log.
+//!
 //! Invariants:
 //! 1. *Committed* is reported only once the decision is in the log, and *not committed* only if it never can be.
 //! 2. What was read under locks is reported only after confirming that the transaction was not aborted.
@@ -172,11 +184,13 @@ impl Coordinator {
         let request = &self.call.request;
         let is_foreign = request.log.trailer.ring.is_some_and(|ring| Some(ring) != self.ring);
         if is_foreign && self.is_repetition() {
+            // Only the other ring knows whether it has applied the first sending.
             self.fail(Failure::CommitUnknown);
         } else if is_foreign {
             // The versions of another ring may equal this ring's by chance.
             self.end(TxOutcome::Conflict(self.log.entries.keys().cloned().collect()));
         } else if self.is_repetition() && request.has_new_keys() {
+            // A key outside the log has no version to compare, so nothing would stop a second application.
             self.resolve();
         } else if self.locks_before_reading() {
             self.lock();
@@ -185,15 +199,19 @@ impl Coordinator {
         }
     }
 
+    /// Whether the attempt begins with locks, so that the keys which it reads under them cannot conflict.
     fn locks_before_reading(&self) -> bool {
         let request = &self.call.request;
         if self.needs_consistent_reads() {
+            // Locks are log entries, which pay only where two rounds of reads would hardly agree. A single
+            // read is consistent by itself.
             return !self.is_legacy
                 && (request.conflicts > 0 || self.call.is_contended)
                 && request.steps.len() > 1;
         }
         let is_retried = request.conflicts > 0 && request.log.entries.is_empty();
         let can_commit = request.commit && request.log.failed.is_none();
+        // Legacy locks that wait are taken one partition at a time, so only a retry accepts that cost.
         can_commit && request.may_write() && request.has_new_keys() && (!self.is_legacy || is_retried)
     }
 
@@ -242,6 +260,7 @@ impl Coordinator {
         (self.stage, self.round_len) = (stage, operations.len());
         self.outputs
             .extend(operations.into_iter().map(|(index, id, op)| CoordinatorOutput::Submit(index, id, op)));
+        // No result will arrive to end an empty round.
         if self.round_len == 0 {
             self.on_round(Round::new());
         }
@@ -303,10 +322,12 @@ impl Coordinator {
 
     /// Ends an attempt because keys have changed since they were read.
     fn on_changed(&mut self, keys: Vec<Key>) {
-        // A version never recurs, but a key that was created can be absent again.
+        // A version never recurs, so no sending can commit once a key has lost the version in the log. A key
+        // that was read as absent proves less, because it can be deleted again.
         let logged = &self.call.request.log.entries;
         let has_version = |key| logged.get(key).is_some_and(|e| matches!(e.seen, ObservedState::Version(_)));
         let sendings = match keys.iter().any(has_version) {
+            // The decision partition looks for the id before it compares the keys.
             true if self.stage == Stage::Deciding => OtherSendings::NotApplied,
             true => OtherSendings::MayHaveCommitted,
             false => OtherSendings::MayStillCommit,
@@ -320,6 +341,7 @@ impl Coordinator {
             self.conflict_keys = keys;
             self.resolve();
         } else if self.is_legacy && self.call.request.log.entries.is_empty() {
+            // Only this attempt has seen the outdated values, so another one can read them again.
             self.retry(keys);
         } else {
             self.deny(conflict(keys), sendings);
@@ -332,6 +354,7 @@ impl Coordinator {
         if self.is_legacy || self.is_repetition() {
             self.on_conflict(keys, OtherSendings::MayStillCommit)
         } else {
+            // No key is known to have changed, so the same log can still commit.
             self.retry(keys)
         }
     }
@@ -360,13 +383,18 @@ impl Coordinator {
         let mut log = TxLog::default();
         if outcome == TxOutcome::Open {
             log = core::mem::take(&mut self.log);
-            log.trailer.ring = self.ring.filter(|_| !log.entries.is_empty());
+            // A log without reads is valid in any ring.
+            log.trailer.ring = if log.entries.is_empty() { None } else { self.ring };
             log.trailer.started_us = log.trailer.started_us.or(self.call.turn.map(|turn| turn.started_us));
             log.omit_earlier_values(&self.call.request.steps);
         }
-        let results =
-            self.results.take().filter(|_| !matches!(outcome, TxOutcome::Conflict(_))).unwrap_or_default();
-        // An operation on a key of the log fails in every sending, but the state of another key may have changed.
+        let mut results = self.results.take().unwrap_or_default();
+        if matches!(outcome, TxOutcome::Conflict(_)) {
+            // They may rest on reads that never held together.
+            results = Vec::new();
+        }
+        // A condition on a key of the log fails in every sending alike. A condition on any other key may have
+        // failed only because another sending has written that key, or may hold for a later sending.
         let may_differ = matches!(outcome, TxOutcome::Failed(_)) && self.call.request.has_new_keys();
         let reply = Reply::Transacted(Box::new(TxResponse { log, results, outcome }));
         if may_differ {
@@ -379,7 +407,8 @@ impl Coordinator {
 
     /// Ends an attempt that has proposed no decision, or whose decision was not applied.
     pub(super) fn fail(&mut self, failure: Failure) {
-        // These may be the effect of another sending, and would not end by sending the commit again.
+        // Another sending may have caused these failures, for example by filling the ring. They would also
+        // meet every further sending, so the client could never find out that its commit was applied.
         let is_lasting = matches!(
             failure,
             Failure::Full

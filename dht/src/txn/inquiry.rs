@@ -1,7 +1,17 @@
-//! Asks whether another sending of a commit was applied, before its client learns that this sending was not.
+//! Checks that no other sending of a commit was applied, before the client is told that its commit was not.
 //!
-//! A proxy repeats a request unchanged, and the client sees only the last response. The repetition conflicts with the
-//! writes of the first sending, or fails a condition because of them.
+//! A *sending* is one copy of a commit's request, and a *denial* is a reply that says "not applied". A proxy
+//! may repeat a request unchanged, and the client then sees only the reply to the last sending. For example:
+//!
+//! 1. A client reads `stock` at version 7, and commits a new value with the id X.
+//! 2. Node A applies the commit, which gives `stock` version 8. The reply is lost.
+//! 3. The proxy sends the request to node B, whose coordinator finds version 8 instead of 7.
+//! 4. If B reported that conflict, the client would run its transaction a second time. So B first asks the
+//!    decision partition about X, learns that X has committed, and reports that instead.
+//!
+//! Reading the id is enough here: version 7 never returns, so no further sending can commit. Other reasons
+//! for a denial can end. A ring that was full for this sending may have room for one that is still on its
+//! way. The question is then a log entry that *fences* the id, so that the partition refuses later sendings.
 //!
 //! Invariant: the denial is sent only if no sending has committed, and none will while the id is kept.
 //!
@@ -22,19 +32,22 @@ use store::{Action, CommandResult, CommitId, TxStatus};
 #[derive(Debug)]
 pub(super) struct Inquiry {
     pub(super) id: CommitId,
+    /// The partitions to ask. Once they are asked, only their number matters: each answer removes any one.
     pub(super) deciders: BTreeSet<PartitionId>,
     /// Whether a sending that is still on its way could commit. Otherwise a read is enough, which needs no log entry.
     pub(super) needs_fence: bool,
-    /// The denial, until a partition's answer replaces it.
+    /// The denial. If a partition does not answer, that failure replaces it.
     pub(super) reply: Reply,
-    /// The results of the steps, if every sending has the same.
+    /// The results to report if another sending has committed. Empty unless every sending computes the same.
     pub(super) results: Vec<Reply>,
 }
 
 impl Inquiry {
     /// Asks the partitions on behalf of a job.
     pub(super) fn begin(&self, ctx: &mut Context, gateway: &mut Gateway, job: u64) {
-        // `Action::Fence` would outlast the id, at the price of aborting the partition's slow transactions.
+        // `Action::Resolve` fences the id for as long as it is kept. `Action::Fence` would last longer, but
+        // makes the partition's slow transactions conflict. A leader of an earlier release cannot read an
+        // id, and gets the entry too.
         let operation = if self.needs_fence || !ctx.all_have(Capability::TxQueries) {
             GatewayOp::Execute(Action::Resolve { op: self.id })
         } else {
@@ -45,19 +58,19 @@ impl Inquiry {
         }
     }
 
-    /// Handles one partition's answer. Returns whether the reply is known.
-    pub(super) fn on_result(&mut self, result: &OperationResult) -> bool {
-        // Only their number matters from here on.
+    /// Handles one partition's answer. Returns the reply to the client, once it is known.
+    pub(super) fn on_result(&mut self, result: &OperationResult) -> Option<Reply> {
         self.deciders.pop_first();
         if applied(result) == Some(&CommandResult::Committed)
             || *result == OperationResult::Answered(AttemptResult::TxStatus(TxStatus::Committed))
         {
             let (results, outcome) = (core::mem::take(&mut self.results), TxOutcome::Committed(Vec::new()));
-            self.reply = Reply::Transacted(Box::new(TxResponse { log: TxLog::default(), results, outcome }));
-            return true;
+            return Some(Reply::Transacted(Box::new(TxResponse { log: TxLog::default(), results, outcome })));
         } else if !matches!(result, OperationResult::Answered(_)) {
+            // This partition may have the id. A conflict would make the client run its transaction again,
+            // while this failure speaks only for this sending.
             self.reply = Reply::Failed(not_applied(result));
         }
-        self.deciders.is_empty()
+        if self.deciders.is_empty() { Some(self.reply.clone()) } else { None }
     }
 }

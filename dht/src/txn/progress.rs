@@ -41,6 +41,7 @@ impl Progress {
     /// Reports progress, if the transaction has held locks for a while since the last report.
     pub(super) fn report(&mut self, ctx: &mut Context, gateway: &Gateway, coordinator: &Coordinator) {
         let Some((tx, partitions)) = coordinator.held_locks() else { return };
+        // The first call only starts the interval, so a transaction of ordinary length sends no report.
         let reported_at = self.reported_at.get_or_insert(ctx.now);
         if ctx.now.since(*reported_at) >= interval(ctx) {
             *reported_at = ctx.now;
@@ -49,17 +50,16 @@ impl Progress {
         }
     }
 
-    /// Reports progress if a transfer is under way. Returns whether any has yet to end.
+    /// Forgets the transfers that have ended, and reports progress if another is under way.
     pub(super) fn check_transfers(
         &mut self,
         ctx: &mut Context,
         gateway: &mut Gateway,
         coordinator: &Coordinator,
-    ) -> bool {
+    ) {
         self.transfers.retain(|op_id| gateway.is_pending(*op_id));
         if self.transfers.iter().any(|op_id| gateway.is_under_way(ctx, *op_id)) {
             self.report(ctx, gateway, coordinator);
         }
-        !self.transfers.is_empty()
     }
 }

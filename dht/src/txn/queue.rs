@@ -15,6 +15,7 @@ impl Transactions {
             ctx.reply(attempt.client.request, Reply::Failed(Failure::Busy));
         } else if attempt.charge.is_large() {
             let until = ctx.now + (ctx.config.operation_deadline / 2).saturating_sub(attempt.client.waited);
+            // It joins the queue even if there is room, so that it overtakes no larger call that waits.
             self.waiting.insert((until, attempt.client.request), attempt);
             self.start_waiting(ctx, gateway);
         } else if let Err(failure) = self.quota.check(ctx, attempt.charge) {
@@ -32,11 +33,14 @@ impl Transactions {
                 Ok(()) => {
                     let attempt = first.remove();
                     let waited = attempt.client.waited + ctx.now.since(attempt.client.began);
+                    // The gateway shortens the deadlines of new operations by `ctx.waited`. That value
+                    // belongs to the input that has freed the room, which gets it back afterwards.
                     let of_caller = core::mem::replace(&mut ctx.waited, waited);
                     self.quota.add(ctx, attempt.charge);
                     self.start(ctx, gateway, attempt);
                     ctx.waited = of_caller;
                 }
+                // Only room that other calls have taken is worth waiting for.
                 Err(Failure::Busy) if first.key().0 > ctx.now => return,
                 Err(failure) => ctx.reply(first.remove().client.request, Reply::Failed(failure)),
             }

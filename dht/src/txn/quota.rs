@@ -74,6 +74,7 @@ impl Quota {
             true => (self.large.operations, LARGE_OPERATIONS_DIVISOR),
             false => (self.small.operations + self.large.operations, 2),
         };
+        // A call that exceeds the share by itself must still be able to run alone.
         let fits = others == 0 || others + charge.operations <= ctx.config.operations_max / divisor;
         if fits { Ok(()) } else { Err(Failure::Busy) }
     }
@@ -86,10 +87,12 @@ impl Quota {
         let fits = if !charge.is_large() {
             small.bytes + charge.bytes <= (free_bytes / 2).saturating_sub(large.bytes) + UNCOUNTED_BYTES
         } else if large.bytes == 0 {
+            // The exception of invariant 1: the only large call may take all free memory.
             charge.bytes <= free_bytes.saturating_add(UNCOUNTED_BYTES).saturating_sub(small.bytes)
         } else {
             charge.bytes <= (free_bytes / 2).saturating_sub(small.bytes + large.bytes)
         };
+        // Everything but live data ends or gives way, so a call within this limit can succeed later.
         let limit_bytes = ctx.call_bytes_max(self.core.live_bytes).saturating_add(UNCOUNTED_BYTES);
         match fits {
             true => Ok(()),

@@ -1,6 +1,18 @@
 //! Transaction recovery in the partitions that this node leads. It resolves locks whose coordinator is slow
 //! or gone, finishes committed transactions without a coordinator (orphans), and expires old commit ids and reservations.
 //!
+//! For example, the transaction T has locked the key `a` in partition 3, and is decided in partition 9. Its
+//! coordinator crashes, and a write of `a` waits at the leader of partition 3.
+//!
+//! 1. After a few milliseconds, that leader asks partition 9 for the status of T, and repeats the question
+//!    with a backoff. If T has committed, the leader applies its write intent, and the write continues.
+//! 2. Otherwise T is pending, and no report of its progress arrives. After a second, the leader sends `Abort`
+//!    to partition 9, whose log puts that in order with any late decision of the coordinator.
+//! 3. The answer is the decision that came first. The leader drops or applies the intent accordingly.
+//!
+//! If T had committed, its other locks may block nobody. The leader of partition 9 finishes those once the
+//! coordinator's session is closed, which makes T an orphan.
+//!
 //! Invariants:
 //! 1. A lock's write intent is applied or dropped only as the transaction's decision says.
 //! 2. A transaction is aborted in its decision partition if it keeps an older one waiting, or if it blocks any request
@@ -75,11 +87,12 @@ impl TrackedTx {
         blocked: Option<Blocked>,
         lock_age_max: Duration,
     ) -> Option<GatewayOp> {
-        self.blocking_since = blocked.map(|_| self.blocking_since.unwrap_or(ctx.now));
+        self.blocking_since = if blocked.is_some() { self.blocking_since.or(Some(ctx.now)) } else { None };
         let (stalled, waited) =
             (ctx.now.since(self.progressed_at), self.blocking_since.map(|at| ctx.now.since(at)));
         let round_trip = ctx.round_trip_max();
         let is_overdue = match waited {
+            // Only the time counts in which it has both blocked a request and made no progress.
             Some(waited) => waited.min(stalled) >= lock_age_max,
             // A large transaction takes time, and does no harm until it blocks a request.
             None => {
@@ -89,10 +102,16 @@ impl TrackedTx {
         let is_late = waited.is_some_and(|waited| waited >= ctx.timeout(Timing::Wound));
         let operation = if self.checked_at.is_some() {
             return None;
-        } else if is_overdue || is_late && blocked == Some(Blocked::OlderTx) {
-            *(if is_overdue { &mut ctx.totals.stalled_aborts } else { &mut ctx.totals.wounds }) += 1;
+        } else if is_overdue {
+            ctx.totals.stalled_aborts += 1;
+            GatewayOp::Execute(Action::Abort { tx })
+        } else if is_late && blocked == Some(Blocked::OlderTx) {
+            // Wound-wait: the holder may in turn be waiting for the older transaction.
+            ctx.totals.wounds += 1;
             GatewayOp::Execute(Action::Abort { tx })
         } else if self.next <= ctx.now && (is_late || blocked == Some(Blocked::Read)) {
+            // Even the status "pending" lets a read go on. A write gains only if the holder is decided, and
+            // its coordinator usually releases the lock sooner than a check could.
             GatewayOp::TxStatus(tx)
         } else {
             return None;
@@ -143,9 +162,10 @@ impl TxRecovery {
         replicas: &mut Replicas,
         gateway: &mut Gateway,
     ) {
-        if self.next_check.take_if(|at| *at <= ctx.now).is_none() {
+        if self.next_check.is_none_or(|at| at > ctx.now) {
             return;
         }
+        self.next_check = None;
         let mut tracked = core::mem::take(&mut self.tracked);
         tracked.retain(|id, holders| self.check_partition(ctx, replicas, gateway, *id, holders));
         self.tracked = tracked;
@@ -156,6 +176,7 @@ impl TxRecovery {
         if let Some((at, ..)) = self.id_expiries.front() {
             self.schedule(ctx.now + at.since(ctx.running_time).max(STATUS_CHECK_DELAY));
         }
+        // A holder with a pending check needs no timer, because the answer schedules the next check.
         if self.tracked.values().flat_map(BTreeMap::values).any(|holder| holder.checked_at.is_none()) {
             self.schedule(ctx.now + STATUS_CHECK_DELAY);
         } else if !self.tracked.is_empty() {
@@ -176,6 +197,8 @@ impl TxRecovery {
             replicas.change(id, |p| p.expire_reservations(ctx));
         }
         let Some(p) = replicas.get_mut(id).filter(|p| p.log.is_leader()) else { return false };
+        // A partition has one timer, for the ids that it has now. Later ids wait for the next one, so an id
+        // is kept for between one and two retention times.
         if !self.expiring_ids.contains(&id)
             && let Some(up_to) = p.records.commits_up_to()
         {
@@ -189,15 +212,19 @@ impl TxRecovery {
         p.reject_late_writes(ctx, wait_max, lock_age_max);
         let (of_reads, of_writes) = (p.blockers_of_reads(), p.blockers_of_writes());
         for tx in current {
+            // The flags say whether the waiting request belongs to an older transaction.
             let blocked = match (of_reads.get(&tx), of_writes.get(&tx)) {
                 (Some(true), _) | (_, Some(true)) => Some(Blocked::OlderTx),
                 (Some(false), _) => Some(Blocked::Read),
-                (None, write) => write.map(|_| Blocked::Write),
+                (None, Some(false)) => Some(Blocked::Write),
+                (None, None) => None,
             };
             let holder = holders.entry(tx).or_insert_with(|| TrackedTx::new(ctx.now));
-            if !p.is_finishing(tx)
-                && let Some(operation) = holder.poll(ctx, tx, blocked, lock_age_max)
-            {
+            if p.is_finishing(tx) {
+                // The release of its locks is already proposed.
+                continue;
+            }
+            if let Some(operation) = holder.poll(ctx, tx, blocked, lock_age_max) {
                 gateway.begin(ctx, Waiter::TxRecovery(id, tx, ctx.now), tx.partition, operation);
             }
         }
@@ -221,6 +248,7 @@ impl TxRecovery {
             Decision::Committed(participants) => {
                 Some((TxId { partition: id, session, seq }, participants.clone()))
             }
+            // A missing decision counts as an abort, so the participants can drop these locks by themselves.
             Decision::Aborted => None,
         };
         let found: Vec<(TxId, Vec<PartitionId>)> =
@@ -250,10 +278,12 @@ impl TxRecovery {
         result: &OperationResult,
     ) {
         let Some(m) = self.tracked.get_mut(&id).and_then(|holders| holders.get_mut(&tx)) else { return };
-        // A check of an earlier term may end while another one is pending.
-        if m.checked_at.take_if(|pending| *pending == checked_at).is_none() {
+        // A check from an earlier leadership of this node may end while another one is pending. Its late
+        // "pending" would let a read that began after the commit return the old value.
+        if m.checked_at != Some(checked_at) {
             return;
         }
+        m.checked_at = None;
         m.next = ctx.now + m.backoff.next_delay();
         self.schedule(ctx.now + STATUS_CHECK_DELAY);
         let status = match result {
@@ -280,6 +310,8 @@ impl TxRecovery {
         result: &OperationResult,
     ) {
         let Some(participants) = self.orphans.get_mut(&tx) else { return };
+        // There is no deadline. Without the decision, this participant's write intents would count as
+        // aborted.
         if !matches!(result, OperationResult::Answered(AttemptResult::Applied(_))) {
             gateway.begin(ctx, Waiter::Orphan(tx, participant), participant, GatewayOp::FinishTx(tx, true));
             return;

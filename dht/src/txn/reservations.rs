@@ -27,7 +27,8 @@ pub(super) fn turn(ctx: &Context, request: &TxRequest, clock_us: u64) -> Option<
         return None;
     }
     let keys = u32::try_from(request.keys_len()).unwrap_or(u32::MAX);
-    // A transaction that overtakes others makes them conflict. If a second conflict earned a head start, they would do the same.
+    // The head start grows only from the third conflict on. A transaction that overtakes others gives them
+    // their second conflict, and if that earned a larger head start, they would overtake others in turn.
     let factor = request.conflicts.saturating_sub(1).max(1).saturating_mul(keys);
     let head_start = (HEAD_START + ctx.distance()).saturating_mul(factor).min(ctx.config.lock_age_max / 2);
     let started_us = clock_us.saturating_sub(u64::try_from(head_start.as_micros()).unwrap_or(0));
@@ -43,7 +44,12 @@ pub(super) fn turn(ctx: &Context, request: &TxRequest, clock_us: u64) -> Option<
 /// Ends the reservations of a transaction, if it has any. They expire at a leader that this does not reach.
 pub(super) fn release(ctx: &mut Context, gateway: &Gateway, request: &TxRequest, turn: Option<Turn>) {
     let started_us = request.log.trailer.started_us.or(turn.map(|turn| turn.started_us));
-    let Some(started_us) = started_us.filter(|_| ctx.ring_has(Capability::Reservations)) else { return };
+    let Some(started_us) = started_us else { return };
+    // The age may come from the client's log, while this node does not know the feature level yet.
+    if !ctx.ring_has(Capability::Reservations) {
+        return;
+    }
+    // The second list overwrites the first, so one written key makes it a writer in that partition.
     let mut ends = BTreeMap::new();
     ends.extend(request.keys().map(|key| (ctx.partition(key), TurnEnd::Reader)));
     ends.extend(request.possible_writes().map(|key| (ctx.partition(key), TurnEnd::Writer)));

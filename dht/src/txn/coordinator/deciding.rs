@@ -55,6 +55,8 @@ impl Coordinator {
             }
         };
         let operation = match self.tx {
+            // The transaction's id is the sequence number of its decision. The gateway fills in
+            // `acked_up_to`.
             Some(tx) => GatewayOp::ExecuteWithSeq(
                 SessionSeq { session: tx.session, seq: tx.seq, acked_up_to: 0 },
                 action,
@@ -71,6 +73,7 @@ impl Coordinator {
                 return self.on_concluded(&evaluated);
             }
             OperationResult::Answered(AttemptResult::Applied(CommandResult::Done { version, .. })) => {
+                // A legacy commit's versions come from its locks, or from this entry if it has none.
                 if self.tx.is_none() {
                     self.record_answer(index, version, &[]);
                 }
@@ -85,6 +88,7 @@ impl Coordinator {
             OperationResult::Answered(AttemptResult::Applied(
                 CommandResult::Aborted | CommandResult::Closed,
             )) => {
+                // The transactions of a closed session count as aborted too.
                 self.on_interrupted(Vec::new());
             }
             OperationResult::Rejected(Rejection::Locked) => {
@@ -96,6 +100,8 @@ impl Coordinator {
             OperationResult::Unknown(_) | OperationResult::Answered(_) => {
                 let unknown = Failure::Unknown { waited: result.waited() };
                 self.outputs.push_back(CoordinatorOutput::Reply(Reply::Failed(unknown)));
+                // The locks must stay until the decision is known. An abort either comes first in the log,
+                // or is answered with the commit.
                 self.abort();
             }
         }
@@ -107,17 +113,22 @@ impl Coordinator {
         self.record_answer(index, evaluated.point.version, &evaluated.reads);
         match evaluated.evaluation {
             Evaluation::Complete => {
+                // The conclusion has released the decision partition's locks itself.
                 self.participants[index].may_hold_locks = false;
                 // The steps only reproduce the results now, and no limit on them can undo the commit.
                 _ = self.execute();
                 self.on_committed();
             }
             Evaluation::Refused => {
+                // The partition does not say which condition has failed. Executing the steps on the values
+                // that it has returned finds the key.
                 self.execute()?;
                 let key = self.log.failed.clone().ok_or(Failure::Busy)?;
                 self.end(TxOutcome::Failed(key));
             }
             Evaluation::TooLarge => {
+                // The partition has written nothing. The next attempt reads those values under locks, and
+                // computes the writes itself.
                 self.call.locks_decider = true;
                 self.outputs.push_back(CoordinatorOutput::Restart);
                 self.unlock();
@@ -129,7 +140,9 @@ impl Coordinator {
     fn on_committed(&mut self) {
         self.is_committed = true;
         let mut versions = core::mem::take(&mut self.versions);
+        // A key may have been locked for a change that has left it as it was.
         versions.retain(|key, _| self.log.entries.get(key).is_some_and(|entry| entry.write.is_some()));
+        // The results were computed from the log, which does not know the new versions.
         for (step, result) in self.call.request.steps.iter().zip(self.results.iter_mut().flatten()) {
             if let Reply::Changed { version, .. } = result {
                 *version = versions.get(&step.key).copied().unwrap_or(*version);
@@ -144,6 +157,7 @@ impl Coordinator {
     }
 
     pub(super) fn on_aborted(&mut self, result: &OperationResult) {
+        // There is no deadline, because the decision may be a commit, which has to reach the participants.
         let Some(answer) = applied(result) else { return self.abort() };
         self.is_committed = *answer == CommandResult::Committed;
         self.unlock();

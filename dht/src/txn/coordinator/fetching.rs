@@ -3,6 +3,10 @@
 //! The size of a value is not known before it is read. So the first read of each key has a small limit, and a leader
 //! reports only the size of a larger value. Those values are read again once the memory for all of them is reserved.
 //!
+//! For example, a call reads `a` (100 bytes), `b` (1 MiB) and `c` (2 MiB). The first reads return `a` and two
+//! sizes. The coordinator reserves 3 MiB, and reads `b` and `c` with their sizes as limits. If `c` has grown
+//! to 3 MiB meanwhile, it is omitted again, and its third read has a limit of 6 MiB.
+//!
 //! Invariants:
 //! 1. At most [`READS_IN_FLIGHT_MAX`] reads are in flight, and none is begun after one has failed.
 //! 2. A value is kept only if a step needs it. One that a leader sends despite the limit is charged when it arrives.
@@ -53,8 +57,9 @@ impl Fetch {
         }) = result
         {
             if read.value_bytes_max > 0 {
-                // A value that keeps growing must fit eventually.
-                let factor = if core::mem::replace(&mut read.was_omitted, true) { 2 } else { 1 };
+                // A value that keeps growing would never fit a limit of its last size.
+                let factor = if read.was_omitted { 2 } else { 1 };
+                read.was_omitted = true;
                 read.value_bytes_max =
                     usize::try_from(size_bytes).unwrap_or(usize::MAX).saturating_mul(factor);
                 return self.omitted.push(index);
@@ -70,6 +75,7 @@ impl Fetch {
             } else if read.value_bytes_max == 0 {
                 KeyState::without_value(version)
             } else {
+                // A leader of an earlier release ignores the limit.
                 self.large_bytes = self.large_bytes.saturating_add(size_bytes);
                 KeyState::of(version, value)
             }
@@ -95,10 +101,12 @@ impl Coordinator {
             && !keys.is_empty()
             && stage != Stage::Rereading
             && (stage != Stage::Validating || self.is_legacy);
-        // Later steps on a key see what its first step has read or written.
         let mut is_wanted = BTreeMap::new();
-        for step in self.call.request.steps.iter().filter(|_| needs_values) {
-            is_wanted.entry(&step.key).or_insert_with(|| !step.needs_only_version());
+        if needs_values {
+            // The first step on a key decides, because later ones see what it has read or written.
+            for step in &self.call.request.steps {
+                is_wanted.entry(&step.key).or_insert_with(|| !step.needs_only_version());
+            }
         }
         let limit_bytes = STEP_VALUE_BYTES + CALL_VALUE_BYTES / is_wanted.len().max(1);
         let read = |key| {
@@ -113,6 +121,7 @@ impl Coordinator {
 
     pub(super) fn on_fetch_result(&mut self, index: usize, result: OperationResult) {
         let Some(fetch) = &mut self.fetch else { return };
+        // A read point must precede every sending of the commit, so the commit's own reads give none.
         if let OperationResult::Answered(
             AttemptResult::TxRead { point, .. } | AttemptResult::ValueOmitted { point, .. },
         ) = result
@@ -137,7 +146,7 @@ impl Coordinator {
     fn continue_fetch(&mut self) {
         let Some(fetch) = &mut self.fetch else { return };
         if fetch.failure.is_none() {
-            // Calls that reserved one value at a time could all fail halfway.
+            // All sizes are collected first. Calls that reserved one value at a time could all fail halfway.
             if fetch.in_flight == 0 && fetch.queued.is_empty() {
                 let sizes = fetch.omitted.iter().map(|index| fetch.reads[*index].value_bytes_max);
                 fetch.large_bytes = sizes.fold(fetch.large_bytes, usize::saturating_add);
@@ -155,7 +164,7 @@ impl Coordinator {
         {
             let Read { key, value_bytes_max, .. } = &fetch.reads[index];
             let partition = self.partitions.locate(key.as_bytes()).0;
-            let turn = self.call.turn.filter(|_| self.call.request.reserved_keys.contains(key));
+            let turn = if self.call.request.reserved_keys.contains(key) { self.call.turn } else { None };
             let read = GatewayOp::TxRead {
                 key: key.clone(),
                 waits_for_locks,
@@ -165,7 +174,11 @@ impl Coordinator {
             self.outputs.push_back(CoordinatorOutput::Submit(index, partition, read));
             fetch.in_flight += 1;
         }
-        if let Some(Fetch { failure, fetched, .. }) = self.fetch.take_if(|fetch| fetch.in_flight == 0) {
+        // Even a failed round waits for its reads, whose results the next round would take for its own.
+        if fetch.in_flight > 0 {
+            return;
+        }
+        if let Some(Fetch { failure, fetched, .. }) = self.fetch.take() {
             self.on_fetched(failure.map_or(Ok(fetched), Err));
         }
     }

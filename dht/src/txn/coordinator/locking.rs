@@ -21,10 +21,13 @@ impl Coordinator {
         if let Err(failure) = self.plan() {
             return self.fail(failure);
         }
+        // The legacy `Decide` carries no keys, and the legacy `Commit` evaluates no steps. So only a commit
+        // within one partition whose writes are known does without locks.
         self.call.locks_decider |= self.is_legacy && (self.participants.len() > 1 || self.results.is_none());
         if !self.participants.iter().any(|p| self.needs_locks(p)) {
             self.decide();
         } else if !self.call.overwritten.is_empty() {
+            // The conflict is certain, so locks would only delay others.
             self.on_changed(self.call.overwritten.clone());
         } else {
             self.stage = Stage::AllocatingId;
@@ -52,12 +55,17 @@ impl Coordinator {
 
     /// An undecided transaction whose locks have an age, and the partitions that may have them.
     pub(in crate::txn) fn held_locks(&self) -> Option<(TxId, impl Iterator<Item = PartitionId>)> {
-        let tx = self.tx.filter(|_| !self.is_legacy && self.phase().is_some())?;
+        let tx = self.tx?;
+        if self.is_legacy || self.phase().is_none() {
+            return None;
+        }
         Some((tx, self.participants.iter().filter(|p| p.may_hold_locks).map(|p| p.id)))
     }
 
     fn request_locks(&mut self) {
-        // Legacy locks that do not wait begin with one partition after a conflict, so that one contender succeeds.
+        // Legacy locks have no age that could break a deadlock, so those that wait are taken one by one.
+        // Those that do not wait begin with a single partition after a conflict. Otherwise each contender
+        // would get some of the locks, and all would give up.
         let is_first = self.participants.iter().all(|p| !p.may_hold_locks);
         let takes_one =
             self.is_legacy && (self.results.is_none() || is_first && self.call.request.conflicts > 0);
@@ -70,11 +78,15 @@ impl Coordinator {
             .take(if takes_one { 1 } else { usize::MAX })
             .map(|(i, p)| (i, p.id, self.lock_request(p)))
             .collect();
+        // A request may take its locks even if no answer arrives.
         for (index, ..) in &requests {
             self.participants[*index].may_hold_locks = true;
         }
-        if let Some(tx) = self.tx.filter(|_| !self.call.locks_decider) {
-            // A decision that is sent to a partition without a quorum would keep the locks for the whole outage.
+        if let Some(tx) = self.tx
+            && !self.call.locks_decider
+        {
+            // This read only tests the decision partition. A decision that is sent to a partition without a
+            // quorum has an unknown outcome, and would keep the locks for the whole outage.
             requests.push((self.decider_index(), self.decider, GatewayOp::TxStatus(tx)));
         }
         self.submit(Stage::Locking, requests);
@@ -125,11 +137,14 @@ impl Coordinator {
             } else if matches!(result, OperationResult::Answered(AttemptResult::TxStatus(_))) {
                 continue;
             }
+            // A request that has failed for certain has locked nothing. But write intents are sent to
+            // partitions that already have locks from an earlier round.
             participant.may_hold_locks =
                 self.stage == Stage::WritingIntents || matches!(result, OperationResult::Unknown(_));
             if let Some(CommandResult::Conflict(keys)) = answer {
                 changed.get_or_insert_with(Vec::new).extend_from_slice(keys);
             } else if result == OperationResult::Rejected(Rejection::Locked) {
+                // The rejection names no key, so the first one stands for the partition.
                 locked.extend(participant.keys.first().map(|k| k.key.clone()));
             } else {
                 failure = Some(not_applied(&result));
@@ -151,9 +166,11 @@ impl Coordinator {
         if self.participants.iter().any(|p| self.needs_locks(p)) {
             self.request_locks();
         } else if self.results.is_none() && self.call.locks_decider {
+            // The coordinator executes the steps itself, and every key is now locked.
             let unread = self.participants.iter().flat_map(|p| &p.keys).filter(|k| k.wants_value);
             self.read(Stage::ReadingLocked, unread.map(|k| k.key.clone()).collect());
         } else if self.versions.is_empty() && self.call.locks_decider {
+            // No key is written, so there is no decision to log.
             self.confirm();
         } else {
             self.decide();
@@ -165,6 +182,7 @@ impl Coordinator {
             self.log.replace_read(&key, state);
         }
         self.execute()?;
+        // Nothing will be written. But the reads held together only if no lock was taken away meanwhile.
         if self.log.failed.is_some() || !self.call.request.may_write() {
             self.confirm();
             return Ok(());
@@ -174,6 +192,7 @@ impl Coordinator {
 
     /// Leaves each participant with the writes that its partition does not have yet, and sends them.
     fn write_intents(&mut self) -> Result<(), Failure> {
+        // The decision partition gets its writes with the conclusion, and so needs no intents.
         let concluding = (!self.is_legacy).then_some(self.decider);
         for Participant { id, keys, evaluation, .. } in &mut self.participants {
             let has_intent = |k: &KeyAccess| match k.access {
@@ -183,6 +202,7 @@ impl Coordinator {
             };
             keys.retain_mut(|k| {
                 let is_missing = Some(*id) == concluding || !has_intent(k);
+                // The key is locked, so its version needs no second comparison.
                 (k.seen, k.access, k.wants_value) = (ObservedState::Any, self.log.access(&k.key), false);
                 is_missing && k.access != Access::Read
             });

@@ -45,6 +45,8 @@ impl Coordinator {
         let writes = || keys.iter().filter(|k| k.access != Access::Read).map(|k| &k.key);
         let deciding_key = self.deciding_key(writes).or(keys.first().map(|k| &k.key));
         self.decider = deciding_key.map_or(PartitionId(0), |key| self.partition(key));
+        // A transaction without writes has no conclusion that would compare the decision partition's keys.
+        // One whose writes the coordinator computes has to read those keys under locks.
         self.call.locks_decider |=
             keys.iter().all(|k| k.access == Access::Read) || keys.iter().any(|k| k.access == Access::Reserve);
         let mut by_partition: BTreeMap<PartitionId, Vec<KeyAccess>> = BTreeMap::new();
@@ -92,8 +94,11 @@ impl Coordinator {
                 wants_value: false,
             });
             let is_unwritten = k.access == Access::Read;
+            // A step that follows a write of its key sees that write, and not the stored value.
             k.wants_value |= is_unwritten && step.needs_value();
             if let Some(change) = &step.change {
+                // A partition evaluates only one change of a key. The coordinator computes the result of
+                // several.
                 k.access = if is_unwritten { access_of(change) } else { Access::Reserve };
             }
         }
@@ -108,8 +113,8 @@ impl Coordinator {
     pub(super) fn accesses(&self, keys: Vec<KeyAccess>) -> Accesses {
         let head_start_us = u64::try_from((HEAD_START + self.call.round_trip).as_micros()).unwrap_or(0)
             * ring::to_u64(self.participants.len().min(HEAD_START_PARTITIONS_MAX));
-        // A client can forge its log, and must not gain priority without the permission to write.
-        let reserved_us = self.log.trailer.started_us.filter(|_| self.call.request.may_write());
+        // A client can forge the age in its log, and must not gain priority without the permission to write.
+        let reserved_us = if self.call.request.may_write() { self.log.trailer.started_us } else { None };
         Accesses {
             keys,
             started_us: reserved_us.unwrap_or(self.call.started_us.saturating_sub(head_start_us)),
@@ -132,6 +137,7 @@ impl Coordinator {
         }
         let Some(first) = request.possible_writes().min() else { return SmallVec::new() };
         let partitions: BTreeSet<PartitionId> = request.keys().map(|key| self.partition(key)).collect();
+        // A commit within one partition usually takes no locks, and then needs no transaction id.
         let decider = (partitions.len() > 1).then(|| decisions(self.partition(first)));
         partitions.into_iter().map(ordinary).chain(decider).collect()
     }

@@ -20,7 +20,8 @@ impl Coordinator {
     pub(super) fn on_read(&mut self, reads: Fetched) -> Result<(), Failure> {
         let (mut changed, count) = (Vec::new(), reads.len());
         for (key, state) in reads {
-            if !self.log.record_read(&key, state) {
+            let is_unchanged = self.log.record_read(&key, state);
+            if !is_unchanged {
                 changed.push(key);
             }
         }
@@ -29,6 +30,7 @@ impl Coordinator {
         } else if self.needs_consistent_reads() && count > 1 {
             self.validate();
         } else {
+            // A snapshot of one key needs no validation.
             self.log.has_consistent_reads |= self.needs_consistent_reads();
             self.execute()?;
             self.on_executed();
@@ -39,7 +41,8 @@ impl Coordinator {
     fn on_executed(&mut self) {
         let request = &self.call.request;
         let is_consistent = self.log.entries.len() <= 1 || self.log.has_consistent_reads;
-        // The client has seen the reads of earlier calls, and answers for a failure that they cause.
+        // A failed condition is normally validated, because it may rest on reads that never held together.
+        // After earlier calls that is the client's task, as for any other error of its function.
         let has_failed_earlier = self.log.failed.is_some() && !request.log.entries.is_empty();
         if !request.commit || has_failed_earlier {
             self.end_without_writes();
@@ -63,7 +66,8 @@ impl Coordinator {
             let was_absent =
                 self.log.entries.get(&key).is_some_and(|e| matches!(e.seen, ObservedState::Absent(_)));
             let is_still_absent = was_absent && state.value == Some(None);
-            if !self.log.replace_read(&key, state) {
+            let is_unchanged = self.log.replace_read(&key, state);
+            if !is_unchanged {
                 are_still_absent &= is_still_absent;
                 changed.push(key);
             }
@@ -73,11 +77,15 @@ impl Coordinator {
             self.execute()?;
             self.end_without_writes();
         } else if self.results.is_some() {
-            // The deletion of another key fails the validation of an absent one. Locks can tell the two apart.
+            // The results rest on the old reads, so newer ones cannot replace them. But an absent key is
+            // compared by its partition's latest deletion, which may concern another key. Only locks can
+            // tell whether that is a real conflict.
             if are_still_absent && !self.is_legacy { self.lock() } else { self.on_changed(changed) }
         } else if self.is_legacy && self.validation_rounds < LEGACY_VALIDATION_ROUNDS {
+            // This round has replaced the reads, and the next one may agree with it.
             self.validate();
         } else {
+            // Nobody has seen these reads, so they are dropped and made again under locks.
             self.log = TxLog { entries: Default::default(), ..core::mem::take(&mut self.log) };
             self.lock();
         }

@@ -1,5 +1,14 @@
 //! Answers a commit that its client has sent before, or that a proxy may have sent more than once.
 //!
+//! For example, a client has read at position 100 of the decision partition's log, and has lost the reply to
+//! its commit X. It declares a repetition, which finds that a key has changed. The coordinator fences X:
+//!
+//! | the partition | reply |
+//! |---|---|
+//! | has recorded X as committed | committed |
+//! | lacks X, and has forgotten ids up to position 90 | a conflict, because X can only be after 100 |
+//! | lacks X, and has forgotten ids up to position 120 | unknown, because X may have been one of them |
+//!
 //! Invariants for a commit that is declared as a repetition:
 //! 1. It runs again only if a second application is impossible, however late it comes.
 //! 2. It is reported as not applied only after its id is fenced, and with proof that the id was not forgotten: from
@@ -34,18 +43,24 @@ impl Coordinator {
     pub(super) fn deny(&mut self, denial: Reply, sendings: OtherSendings) {
         let request = &self.call.request;
         let can_commit = request.commit && request.log.failed.is_none() && request.may_write();
+        // A declared repetition asks in its own way, see `resolve`.
         let is_open = can_commit && !request.is_retry && sendings != OtherSendings::NotApplied;
-        let deciders = request.op.filter(|_| is_open).map(|id| (id, self.possible_deciders()));
-        self.outputs.push_back(match deciders.filter(|(_, deciders)| !deciders.is_empty()) {
-            Some((id, deciders)) => CoordinatorOutput::Inquire(Box::new(Inquiry {
-                id,
-                deciders,
-                needs_fence: sendings == OtherSendings::MayStillCommit,
-                reply: denial,
-                results: self.results.take().filter(|_| !request.has_new_keys()).unwrap_or_default(),
-            })),
-            None => CoordinatorOutput::Reply(denial),
-        });
+        let (Some(id), true) = (request.op, is_open) else {
+            return self.outputs.push_back(CoordinatorOutput::Reply(denial));
+        };
+        let deciders = self.possible_deciders();
+        if deciders.is_empty() {
+            // Its steps write nothing, in any sending.
+            return self.outputs.push_back(CoordinatorOutput::Reply(denial));
+        }
+        let mut results = self.results.take().unwrap_or_default();
+        if request.has_new_keys() {
+            // Another sending may have read other values of the keys outside the log.
+            results = Vec::new();
+        }
+        let needs_fence = sendings == OtherSendings::MayStillCommit;
+        let inquiry = Inquiry { id, deciders, needs_fence, reply: denial, results };
+        self.outputs.push_back(CoordinatorOutput::Inquire(Box::new(inquiry)));
     }
 
     /// Whether an earlier sending of this call may have written something.
@@ -64,7 +79,10 @@ impl Coordinator {
         self.call.request.log.trailer.read_points.get(&partition).copied()
     }
 
-    /// A version never recurs, but a key that was created and deleted is absent a second time.
+    /// Whether a repetition may run like a first sending, because it would fail if that had been applied.
+    ///
+    /// This holds if it overwrites a version that it has read, since a version never recurs. A key that it
+    /// creates is no proof, since that can be deleted again. With read points, the partition itself can tell.
     pub(super) fn may_commit_again(&self) -> bool {
         let mut entries = self.log.entries.values();
         entries.any(|entry| entry.write.is_some() && matches!(entry.seen, ObservedState::Version(_)))
@@ -85,12 +103,14 @@ impl Coordinator {
         } else if self.results.is_some() {
             first_written.into_iter().collect()
         } else {
-            // A value that the log omits has changed, so it is unknown which of the steps have written.
+            // A value that the log omits has changed, so it is unknown which of the steps have written. The
+            // first written key decides, which is at the latest the first one that the log already writes.
             writes.into_iter().take_while(|key| first_written.is_none_or(|first| *key <= first)).collect()
         };
         keys.into_iter().map(|key| self.partition(key)).collect()
     }
 
+    /// Fences the id of a declared repetition, which also finds out whether it has committed.
     pub(super) fn resolve(&mut self) {
         let id = self.call.request.op.expect("a repetition has an id");
         let fence = |partition| {
@@ -108,6 +128,7 @@ impl Coordinator {
         } else if let Some((_, result)) = round.iter().find(|(_, result)| applied(result).is_none()) {
             return Err(Failure::Unknown { waited: result.waited() });
         } else if !self.has_read_points() {
+            // The id may have been forgotten. A written key that is still unchanged would prove otherwise.
             self.read(Stage::Rereading, self.log.written_keys().cloned().collect());
         } else if any_is(CommandResult::Forgotten) {
             return Err(Failure::CommitUnknown);
@@ -131,7 +152,9 @@ impl Coordinator {
 
     /// Reports the commit of an earlier sending. Results that rest on this call's own reads are not that commit's.
     pub(super) fn on_committed_earlier(&mut self) {
-        self.results.take_if(|_| self.call.request.has_new_keys());
+        if self.call.request.has_new_keys() {
+            self.results = None;
+        }
         self.end(TxOutcome::Committed(Vec::new()));
     }
 }
