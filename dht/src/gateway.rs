@@ -4,6 +4,15 @@
 //! or the deadline passes. Each write has a sequence number in this node's client session in that partition,
 //! so it is applied at most once however many attempts arrive.
 //!
+//! For example, a write has the sequence number 8, and the gateway believes that A leads its partition:
+//!
+//! | attempt | what happens | if the deadline passed now |
+//! |---|---|---|
+//! | 1, to A | A rejects it, and names B as the leader | not applied |
+//! | 2, to B | B proposes it, and crashes | unknown |
+//! | 3, to C | C rejects it, because the election is not over | still unknown, because of attempt 2 |
+//! | 4, to C | C leads, has applied B's entry, and returns the result that it has cached for number 8 | |
+//!
 //! Invariants:
 //! 1. A write is reported as not applied only if every attempt was rejected. If an attempt is unaccounted for
 //!    at the deadline, the outcome is unknown.
@@ -141,6 +150,7 @@ impl Gateway {
             Duration::ZERO
         };
         let timeout = ctx.config.operation_deadline.saturating_sub(ctx.waited) + poll_timeout;
+        // Slots are reused. The generation keeps a late reply from reaching the next operation in its slot.
         self.generation = self.generation.checked_add(1).unwrap_or(1);
         let slot_index = self.free.pop().unwrap_or_else(|| {
             self.pending.push(None);
@@ -181,11 +191,14 @@ impl Gateway {
         let replaced = self.pending[slot_index].replace(pending);
         assert!(replaced.is_none(), "a free slot is empty");
         self.count += 1;
-        if !ctx.config.is_large(size)
-            || self.windows.enter(partition, slot_index, size, ctx.config.undecided_bytes_max)
-        {
+        let mut may_send = true;
+        if ctx.config.is_large(size) {
+            may_send = self.windows.enter(partition, slot_index, size, ctx.config.undecided_bytes_max);
+        }
+        if may_send {
             self.send_attempt(ctx, op_id);
         } else if let Some(o) = self.get(op_id) {
+            // The end of an earlier write wakes it. Otherwise it ends at its deadline, as overload.
             (o.is_overloaded, o.wake_at) = (true, ctx.now + timeout);
             self.wakeups.insert((ctx.now + timeout, op_id));
         }
@@ -194,13 +207,65 @@ impl Gateway {
 
     /// Sends the next attempt, or waits for the client session to open.
     fn send_attempt(&mut self, ctx: &mut Context, op_id: u64) {
+        let Some(mut op) = self.partition_op(ctx, op_id) else { return };
+        let Some(target) = self.pick_target(ctx, op_id) else { return self.back_off(ctx, op_id) };
         let Some(o) = self.get(op_id) else { return };
+        let is_silent = |n: &NodeRef| !ctx.member(n.id).is_responsive();
+        if o.early_attempts > o.attempt
+            && !o.awaits_opening
+            && (is_silent(&target) || ctx.target_members(o.partition).iter().any(is_silent))
+        {
+            // The partition may have no quorum, and a write that was sent there would end with an unknown
+            // outcome. As long as only the opening was sent, the write is certainly not applied.
+            o.awaits_opening = true;
+            return self.send_attempt(ctx, op_id);
+        }
+        if let PartitionOp::TxReadUpTo(key, _) = &op
+            && !ctx.peer_has(target.id, Capability::TxQueries)
+        {
+            op = PartitionOp::TxRead(key.clone());
+        }
+        let is_probe = o.replace_with_probe(ctx, target.id, &mut op);
+        // A probe is small, so it does not add to the backlog that would hold back the write itself.
+        if !is_probe && ctx.is_link_overloaded(target.id, o.size) {
+            o.is_overloaded = true;
+            return self.back_off(ctx, op_id);
+        }
+        o.attempt += 1;
+        o.unanswered.push(o.attempt);
+        o.target = Some(target);
+        (o.sent_at, o.wake_at) = (ctx.now, (ctx.now + o.attempt_timeout(ctx)).min(o.began + o.timeout));
+        let (partition, attempt, wake_at, trace) = (o.partition, o.attempt, o.wake_at, o.trace);
+        let promise_count = ctx.process.promise_count(target.id);
+        let waits_for_locks = !matches!(
+            o.operation,
+            GatewayOp::TryExecute(_) | GatewayOp::Read(_) | GatewayOp::TxRead { waits_for_locks: false, .. }
+        );
+        // The queue must stay in order. Behind the distant timeout of a long poll, every ordinary one would
+        // have to go into `wakeups`, and would wake the node even after its operation has ended.
+        let is_ordinary = wake_at <= ctx.now + ctx.config.attempt_timeout;
+        if is_ordinary && self.timeouts.back().is_none_or(|t| t.0 <= wake_at) {
+            self.timeouts.push_back((wake_at, op_id));
+        } else {
+            self.wakeups.insert((wake_at, op_id));
+        }
+        ctx.send_traced(
+            trace,
+            target,
+            Message::Attempt { partition, operation: op_id, attempt, waits_for_locks, promise_count, op },
+        );
+    }
+
+    /// What the next attempt of an operation carries. `None` if it has ended, or has begun to wait.
+    #[inline]
+    fn partition_op(&mut self, ctx: &mut Context, op_id: u64) -> Option<PartitionOp> {
+        let o = self.get(op_id)?;
         let session = SessionKey {
             partition: o.partition,
             for_decisions: matches!(o.operation, GatewayOp::ExecuteWithSeq(..)),
         };
         let needs_seq = o.seq.is_none();
-        let mut op = match &o.operation {
+        Some(match &o.operation {
             GatewayOp::TxRead { key, value_bytes_max, turn: Some(turn), .. } => {
                 let value_bytes_max = ring::to_u64(*value_bytes_max);
                 PartitionOp::Reserve(ReservingRead { key: key.clone(), value_bytes_max, turn: *turn })
@@ -229,11 +294,12 @@ impl Gateway {
             }
             GatewayOp::Execute(action) | GatewayOp::TryExecute(action) => {
                 let action = action.clone();
+                // A write that has its number must go on, since the acknowledgements may be waiting for it.
                 if needs_seq && self.is_held_back(ctx, session.partition) {
-                    return self.back_off(ctx, op_id);
+                    self.back_off(ctx, op_id);
+                    return None;
                 }
-                let Some(seq) = self.seq_for_attempt(ctx, session, op_id) else { return };
-                PartitionOp::Execute(seq, action)
+                PartitionOp::Execute(self.seq_for_attempt(ctx, session, op_id)?, action)
             }
             GatewayOp::ExecuteWithSeq(seq, action) => {
                 let (seq, action) = (*seq, action.clone());
@@ -242,49 +308,7 @@ impl Gateway {
                 let acked_up_to = session.acked_up_to(seq.session);
                 PartitionOp::Execute(SessionSeq { acked_up_to, ..seq }, action)
             }
-        };
-        let Some(target) = self.pick_target(ctx, op_id) else { return self.back_off(ctx, op_id) };
-        let Some(o) = self.get(op_id) else { return };
-        let is_silent = |n: &NodeRef| !ctx.member(n.id).is_responsive();
-        if o.early_attempts > o.attempt
-            && !o.awaits_opening
-            && (is_silent(&target) || ctx.target_members(o.partition).iter().any(is_silent))
-        {
-            // As long as only the opening was sent, the write is certainly not applied.
-            o.awaits_opening = true;
-            return self.send_attempt(ctx, op_id);
-        }
-        if let PartitionOp::TxReadUpTo(key, _) = &op
-            && !ctx.peer_has(target.id, Capability::TxQueries)
-        {
-            op = PartitionOp::TxRead(key.clone());
-        }
-        if !o.replace_with_probe(ctx, target.id, &mut op) && ctx.is_link_overloaded(target.id, o.size) {
-            o.is_overloaded = true;
-            return self.back_off(ctx, op_id);
-        }
-        o.attempt += 1;
-        o.unanswered.push(o.attempt);
-        o.target = Some(target);
-        (o.sent_at, o.wake_at) = (ctx.now, (ctx.now + o.attempt_timeout(ctx)).min(o.began + o.timeout));
-        let (partition, attempt, wake_at, trace) = (o.partition, o.attempt, o.wake_at, o.trace);
-        let promise_count = ctx.process.promise_count(target.id);
-        let waits_for_locks = !matches!(
-            o.operation,
-            GatewayOp::TryExecute(_) | GatewayOp::Read(_) | GatewayOp::TxRead { waits_for_locks: false, .. }
-        );
-        // Behind the timeout of a long poll, no ordinary one would fit the order.
-        let is_ordinary = wake_at <= ctx.now + ctx.config.attempt_timeout;
-        if is_ordinary && self.timeouts.back().is_none_or(|t| t.0 <= wake_at) {
-            self.timeouts.push_back((wake_at, op_id));
-        } else {
-            self.wakeups.insert((wake_at, op_id));
-        }
-        ctx.send_traced(
-            trace,
-            target,
-            Message::Attempt { partition, operation: op_id, attempt, waits_for_locks, promise_count, op },
-        );
+        })
     }
 
     /// The cached leader if there is one, or else a target member, which should know the leader.
@@ -294,9 +318,11 @@ impl Gateway {
             return Some(node);
         }
         let (partition, last) = (o.partition, o.target);
-        let turn = core::mem::take(&mut o.distrusts_hints).then_some(o.redirects / REDIRECTS_MAX);
+        // Each series of redirects that has led nowhere moves on by one member, whatever the hints say.
+        let turn = if o.distrusts_hints { Some(o.redirects / REDIRECTS_MAX) } else { None };
+        o.distrusts_hints = false;
         let is_early = turn.is_none() && ctx.now.since(o.began) < ctx.config.attempt_timeout;
-        let mut cached = self.sessions.leader(partition).filter(|_| turn.is_none());
+        let mut cached = if turn.is_none() { self.sessions.leader(partition) } else { None };
         if let Some(leader) = cached {
             let condition = ctx.member(leader.id);
             if !condition.is_live() {
@@ -305,12 +331,14 @@ impl Gateway {
                 return cached;
             }
         }
+        // If the target members have not served it for so long, the member table may be wrong about them.
         let mut live = ctx.nodes_to_ask(partition, last.is_some() && !is_early);
         if last.is_none() {
             // An outranked leader has probably handed over, and would be slow to say so.
             let best = ctx.best_leader(partition, &live);
             return cached.into_iter().chain(best).min_by_key(|n| ctx.member(n.id).leader_key());
         } else if is_early {
+            // The leader is most likely one of the members that are best suited to lead.
             let best = live.iter().map(|n| ctx.member(n.id).leader_key()).min();
             live.retain(|n| Some(ctx.member(n.id).leader_key()) == best);
         }
@@ -347,6 +375,7 @@ impl Gateway {
                 let Some(i) = o.unanswered.iter().position(|a| *a == attempt) else { return };
                 o.unanswered.swap_remove(i);
                 if attempt != o.attempt {
+                    // A later attempt has been sent, and its reply or its timeout decides what follows.
                     return;
                 }
                 o.is_overloaded = rejection == Rejection::Overloaded;
@@ -358,6 +387,8 @@ impl Gateway {
                         let is_followed = hint.is_some() && !o.distrusts_hints;
                         let is_new = hint != self.sessions.leader(partition);
                         self.sessions.set_leader(partition, hint);
+                        // Only a new hint is worth an immediate attempt. Otherwise an operation would go back
+                        // and forth at the speed of the network for as long as an election lasts.
                         if is_new && is_followed {
                             self.send_attempt(ctx, op_id)
                         } else {
@@ -375,6 +406,8 @@ impl Gateway {
                         if rejection == Rejection::Full && from.id != ctx.me.id {
                             ctx.memory.record_refusal(ctx.now);
                         }
+                        // Invariant 1: an unanswered attempt may have been applied, so a refusal is not yet
+                        // final.
                         if o.unanswered.is_empty() {
                             self.complete(ctx, op_id, OperationResult::Rejected(rejection));
                         } else {
@@ -383,37 +416,14 @@ impl Gateway {
                     }
                 }
             }
+            // The next leader may still decide the entry, so the attempt stays unanswered.
             AttemptResult::LeadershipLost => {
                 if attempt == o.attempt {
                     self.sessions.set_leader(partition, None);
                     self.back_off(ctx, op_id);
                 }
             }
-            AttemptResult::Applied(CommandResult::Closed) => {
-                let Some(i) = o.unanswered.iter().position(|a| *a == attempt) else { return };
-                o.unanswered.swap_remove(i);
-                if self.retry_if_early(ctx, op_id, attempt) {
-                    return;
-                }
-                let Some(o) = self.get(op_id) else { return };
-                let (is_certain, waited) = (o.unanswered.is_empty(), ctx.now.since(o.began));
-                let (decision, seq) = if let GatewayOp::ExecuteWithSeq(seq, _) = &o.operation {
-                    (true, Some(*seq))
-                } else {
-                    (false, o.seq.take())
-                };
-                if let Some(t) = seq {
-                    self.sessions.on_closed(SessionKey { partition, for_decisions: decision }, t.session);
-                }
-                if is_certain && !decision {
-                    // The write was not applied in the closed session, so it can be retried in a new one.
-                    self.send_attempt(ctx, op_id);
-                } else if is_certain {
-                    self.complete(ctx, op_id, OperationResult::Answered(result));
-                } else {
-                    self.complete(ctx, op_id, OperationResult::Unknown(waited));
-                }
-            }
+            AttemptResult::Applied(CommandResult::Closed) => self.on_session_closed(ctx, op_id, attempt),
             AttemptResult::ReadIndex(index) => self.follower_reads.push_back((op_id, index)),
             AttemptResult::Applied(answer) => {
                 self.sessions.set_leader(partition, Some(from));
@@ -427,11 +437,44 @@ impl Gateway {
             | AttemptResult::Keys(_)
             | AttemptResult::Found(_)
             | AttemptResult::Backup(_) => {
+                // A backup's step may be addressed to a node that no longer leads.
                 if !matches!(o.operation, GatewayOp::Backup(Some(_), _)) {
                     self.sessions.set_leader(partition, Some(from));
                 }
                 self.complete(ctx, op_id, OperationResult::Answered(result));
             }
+        }
+    }
+
+    /// Handles an attempt that has changed nothing, because its session was not open.
+    fn on_session_closed(&mut self, ctx: &mut Context, op_id: u64, attempt: u32) {
+        let Some(o) = self.get(op_id) else { return };
+        let Some(i) = o.unanswered.iter().position(|a| *a == attempt) else { return };
+        o.unanswered.swap_remove(i);
+        let was_early = self.retry_if_early(ctx, op_id, attempt);
+        if was_early {
+            return;
+        }
+        let Some(o) = self.get(op_id) else { return };
+        let (partition, is_certain, waited) = (o.partition, o.unanswered.is_empty(), ctx.now.since(o.began));
+        let (for_decisions, seq) = if let GatewayOp::ExecuteWithSeq(seq, _) = &o.operation {
+            (true, Some(*seq))
+        } else {
+            (false, o.seq.take())
+        };
+        if let Some(seq) = seq {
+            self.sessions.on_closed(SessionKey { partition, for_decisions }, seq.session);
+        }
+        if !is_certain {
+            // Another attempt may have been applied, and its cached result has gone with the session.
+            self.complete(ctx, op_id, OperationResult::Unknown(waited));
+        } else if for_decisions {
+            // The sequence number is the transaction's id, which its locks name. It cannot be replaced.
+            let closed = AttemptResult::Applied(CommandResult::Closed);
+            self.complete(ctx, op_id, OperationResult::Answered(closed));
+        } else {
+            // The write was not applied in the closed session, so it can be retried in a new one.
+            self.send_attempt(ctx, op_id);
         }
     }
 
@@ -478,9 +521,10 @@ impl Gateway {
 
     fn complete(&mut self, ctx: &mut Context, op_id: u64, result: OperationResult) {
         let slot_index = Gateway::slot_of(op_id);
-        let Some(o) = self.pending.get_mut(slot_index).and_then(|o| o.take_if(|o| o.id == op_id)) else {
+        if !self.is_pending(op_id) {
             return;
-        };
+        }
+        let Some(o) = self.pending[slot_index].take() else { return };
         self.free.push(slot_index);
         self.count -= 1;
         self.bytes -= o.size;
@@ -504,7 +548,8 @@ impl Gateway {
             session.complete(t.session, t.seq);
         }
         if matches!(o.waiter, Waiter::Coordinator(..)) && !result.waited().is_zero() {
-            // Later transactions wait for this partition before they lock keys in healthy ones.
+            // The operation has timed out. Later transactions check these sessions first, so they wait for
+            // this partition before they lock keys in healthy ones.
             for for_decisions in [false, true] {
                 self.sessions.get(SessionKey { partition: o.partition, for_decisions }).doubt();
             }
@@ -512,6 +557,7 @@ impl Gateway {
         if o.seq.is_some() || o.waiter == Waiter::Ack {
             self.acks.on_end(ctx.now, &o, &result, is_session_open);
         }
+        // Otherwise the timeout of an operation that has ended would wake the node.
         while self.timeouts.front().is_some_and(|t| !self.is_pending(t.1)) {
             self.timeouts.pop_front();
         }
@@ -553,7 +599,9 @@ impl Gateway {
     /// refuted its death, and after a member has returned from a long absence, since this node may have been the absent one.
     pub(crate) fn doubt_sessions_after_outage(&mut self, ctx: &Context, has_member_returned: bool) {
         let refuted = ctx.members.deaths_refuted();
-        if core::mem::replace(&mut self.deaths_refuted, refuted) != refuted || has_member_returned {
+        let has_refuted_death = self.deaths_refuted != refuted;
+        self.deaths_refuted = refuted;
+        if has_refuted_death || has_member_returned {
             self.sessions.doubt_all();
         }
     }
@@ -591,8 +639,8 @@ impl Gateway {
         self.acknowledge_decisions(ctx);
         let now = ctx.now;
         let mut due: Vec<u64> = Vec::new();
-        while self.timeouts.front().is_some_and(|t| t.0 <= now) {
-            due.extend(self.timeouts.pop_front().map(|t| t.1));
+        while let Some((_, op_id)) = self.timeouts.pop_front_if(|(at, _)| *at <= now) {
+            due.push(op_id);
         }
         while self.wakeups.first().is_some_and(|t| t.0 <= now) {
             due.extend(self.wakeups.pop_first().map(|t| t.1));
@@ -604,6 +652,7 @@ impl Gateway {
                 let result = o.timeout_result(ctx, waited);
                 self.complete(ctx, op_id, result);
             } else if o.wake_at <= now {
+                // Timers are never cancelled. Those before `wake_at` are outdated.
                 if o.unanswered.contains(&o.attempt) {
                     if let Some(at) = o.extended_timeout(ctx) {
                         o.wake_at = at;
@@ -612,7 +661,9 @@ impl Gateway {
                     }
                     // The target of the last attempt has not responded.
                     let partition = o.partition;
-                    o.target.inspect(|target| ctx.members.probe(now, target.id));
+                    if let Some(target) = o.target {
+                        ctx.members.probe(now, target.id);
+                    }
                     self.sessions.set_leader(partition, None);
                 }
                 self.send_attempt(ctx, op_id);

@@ -6,6 +6,10 @@
 //!
 //! Acknowledgements are cumulative, so one operation that waits holds back those of all later ones. When too much is
 //! held back, new operations in that partition wait as well.
+//!
+//! For example, the writes 5, 6 and 7 are in flight, and 6 and 7 return 1 MiB each while 5 waits for a lock.
+//! The gateway can acknowledge only up to 4, so every replica keeps both results. When 5 has ended and no
+//! further write follows, the gateway sends an empty commit as number 8, which acknowledges up to 7.
 
 use super::{Gateway, GatewayOp, OperationResult, PendingOperation, SessionKey, Waiter};
 use crate::context::Context;
@@ -65,10 +69,14 @@ impl Acks {
         } else if matches!(result, OperationResult::Unknown(_))
             && o.operation.action().is_some_and(may_return_data)
         {
+            // The replicas may cache a result that never arrived here, so its size is assumed to be large.
             bytes = LARGE_BYTES;
         }
-        if let Some(seq) = o.seq.filter(|_| bytes > 0) {
+        if let Some(seq) = o.seq
+            && bytes > 0
+        {
             let unacked = self.partitions.entry(o.partition).or_default();
+            // The results of an earlier session were dropped when it was closed.
             if is_open && unacked.session != seq.session {
                 *unacked = Unacked { session: seq.session, ..Unacked::default() };
             }
@@ -79,6 +87,7 @@ impl Acks {
         }
         let Some(unacked) = self.partitions.get_mut(&o.partition) else { return };
         unacked.is_sending &= o.waiter != Waiter::Ack;
+        // Each applied write has carried an acknowledgement itself.
         if o.seq.is_some_and(|seq| seq.session == unacked.session) {
             while let Some((_, bytes)) = unacked.results.pop_front_if(|(seq, _)| *seq <= acked_up_to) {
                 unacked.bytes -= bytes;
@@ -140,12 +149,13 @@ impl Gateway {
             if !session.is_open_as(unacked.session) {
                 return false;
             }
-            if unacked.due.take_if(|at| *at <= ctx.now).is_some() {
+            if unacked.due.is_some_and(|at| at <= ctx.now) {
                 let latest = SessionSeq { session: unacked.session, seq: unacked.latest, acked_up_to: 0 };
                 if session.has_in_flight_up_to(latest) {
+                    // An acknowledgement could not cover all of these results yet.
                     unacked.due = Some(ctx.now + DELAY);
                 } else {
-                    unacked.is_sending = true;
+                    (unacked.due, unacked.is_sending) = (None, true);
                     ready.push(partition);
                 }
             }

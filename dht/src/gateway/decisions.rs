@@ -50,6 +50,7 @@ impl Gateway {
         let idle = self.decisions.released_at.iter().filter(|(_, at)| ctx.now.since(**at) >= IDLE_AFTER);
         for (partition, index) in idle.map(|(session, _)| *session).collect::<Vec<_>>() {
             let Some(seq) = self.sessions.find(session_of(partition), index).next_seq(0) else {
+                // The session is closed or in doubt. The entry stays, so the next round tries again.
                 self.open_session(ctx, session_of(partition));
                 continue;
             };
@@ -65,6 +66,7 @@ impl Gateway {
         if matches!(result, OperationResult::Answered(_)) {
             self.sessions.find(session_of(ack.partition), ack.session).complete(ack.session, ack.seq);
         } else {
+            // The acknowledgement may be lost. Releasing its own number schedules another one.
             self.release_decision(ctx, ack);
         }
     }

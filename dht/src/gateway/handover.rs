@@ -10,6 +10,8 @@ use ring::{NodeRef, PartitionId};
 impl Gateway {
     /// Sends a partition's small writes to the member that takes over, without waiting for the old leader to turn them away.
     pub(crate) fn on_successor(&mut self, ctx: &mut Context, id: PartitionId, successor: NodeRef) {
+        // The successor holds only small writes. An operation that is backing off will find the new leader in
+        // the cache.
         let is_misdirected = |o: &&PendingOperation| {
             o.partition == id
                 && o.operation.action().is_some()

@@ -17,19 +17,28 @@ use store::{Change, CollectionEdit, Key, REMOVED_ITEMS_MAX, Value};
 /// reject it, if there is one.
 pub(crate) fn adapt_txn(ctx: &Context, txn: &mut Txn) -> Option<Failure> {
     let is_current = ctx.ring_has(Capability::CollectionUpdates);
-    for compare in txn.compares.iter_mut().filter(|_| !is_current) {
-        if let CompareOperand::Text { text, .. } = &compare.target {
-            compare.target = CompareOperand::Value(text.clone());
+    if !is_current {
+        for compare in &mut txn.compares {
+            if let CompareOperand::Text { text, .. } = &compare.target {
+                compare.target = CompareOperand::Value(text.clone());
+            }
         }
     }
-    txn.success.iter_mut().chain(&mut txn.failure).find_map(|op| match op {
-        Op::Update(update) => {
-            update.value_bytes_max = update.value_bytes_max.min(ring::to_u64(ctx.config.value_bytes_max));
-            (!is_current).then_some(Failure::UpgradeNotFinished)
+    for op in txn.success.iter_mut().chain(&mut txn.failure) {
+        let failure = match op {
+            Op::Update(update) => {
+                // The limit travels in the entry, because replicas with different settings must agree.
+                update.value_bytes_max = update.value_bytes_max.min(ring::to_u64(ctx.config.value_bytes_max));
+                (!is_current).then_some(Failure::UpgradeNotFinished)
+            }
+            Op::Txn(nested) => adapt_txn(ctx, nested),
+            Op::Range(_) | Op::Put(_) | Op::Delete { .. } => None,
+        };
+        if failure.is_some() {
+            return failure;
         }
-        Op::Txn(nested) => adapt_txn(ctx, nested),
-        Op::Range(_) | Op::Put(_) | Op::Delete { .. } => None,
-    })
+    }
+    None
 }
 
 /// The partition of a find, or the reason to reject it.

@@ -3,6 +3,10 @@
 //! From feature level 5 on, a write that finds no session names one, and travels right behind its opening. A transaction opens its
 //! sessions ahead of its writes, and lets the partitions choose their IDs, which are shorter.
 //!
+//! For example, a gateway's first write to a partition sends `OpenNamedSession` and the write together, which
+//! saves a round trip. Such an attempt is *early*. If it arrives first, the partition answers `Closed`, as it
+//! does for a session that has ended. The gateway tells the two apart by the number of the attempt.
+//!
 //! Invariant: a write that has overtaken the opening of its session keeps its sequence number, and is sent again after the opening.
 
 use super::sessions::Opening;
@@ -52,10 +56,11 @@ impl Gateway {
         if seq.is_some_and(|seq| !session.is_unconfirmed(seq.session)) {
             return seq;
         }
-        let early = seq.filter(|_| !o.awaits_opening);
+        let early = if o.awaits_opening { None } else { seq };
         if early.is_some() {
             o.early_attempts = o.attempt + 1;
         } else {
+            // The end of the opening continues the write. This timer only enforces its deadline.
             self.wakeups.insert((o.began + o.timeout, op_id));
             session.enqueue(op_id);
         }
@@ -100,6 +105,7 @@ impl Gateway {
         for waiting in session.on_opened(opening, index) {
             match index {
                 Some(_) => self.send_attempt(ctx, waiting),
+                // Its next attempt starts another opening.
                 None => self.back_off(ctx, waiting),
             }
         }

@@ -74,6 +74,7 @@ impl PendingOperation {
             || ctx.target_members(self.partition).iter().any(|member| ctx.links.is_reply_arriving(member.id));
         // While a leader checks a long comparison, it refuses the repetitions and leaves the first attempt unanswered.
         let is_comparing = matches!(self.operation, GatewayOp::Query(_, Query::Txn(_)));
+        // A ring that is only slow must not be reported as one without a quorum.
         if (self.unanswered.is_empty() || is_comparing) && self.is_overloaded
             || is_reading && waits_behind_replies()
         {
@@ -93,8 +94,12 @@ impl PendingOperation {
     #[inline]
     pub(super) fn replace_with_probe(&mut self, ctx: &Context, target: NodeId, op: &mut PartitionOp) -> bool {
         let PartitionOp::Execute(seq, _) = *op else { return false };
-        let probes = self.attempt > 0
-            && self.wanted_by.take() != Some(target)
+        if self.attempt == 0 {
+            return false;
+        }
+        // A leader's request holds for one attempt, which may be lost in turn.
+        let wanted_by = self.wanted_by.take();
+        let probes = wanted_by != Some(target)
             && target != ctx.me.id
             && self.is_probed(ctx)
             && ctx.peer_has(target, Capability::FlowControl);
@@ -130,6 +135,7 @@ impl PendingOperation {
         } else if self.is_probed(ctx) && ctx.links.is_sending(target, Lane::Attempts(self.partition))
             || self.size >= PAYLOAD_BYTES_MIN && !ctx.links.has_room(target, Class::Small)
         {
+            // It may still be in the send queue, where a repetition would only wait behind it.
             self.sent_at = ctx.now;
         }
         let extra = ctx.timeout(Timing::Attempt(target)).saturating_sub(ctx.config.attempt_timeout);

@@ -61,7 +61,10 @@ pub(super) struct GatewaySession {
 impl GatewaySession {
     /// Assigns the next sequence number, if the session is open or has a name.
     pub(super) fn next_seq(&mut self, operation: u64) -> Option<SessionSeq> {
-        let index = self.index.filter(|_| !self.is_doubted)?;
+        let index = self.index?;
+        if self.is_doubted {
+            return None;
+        }
         let acked_up_to = self.acked_up_to(index);
         self.last += 1;
         self.in_flight.push_back((self.last, operation));
@@ -133,7 +136,8 @@ impl GatewaySession {
     /// The operation with this sequence number, if it is still in flight.
     pub(super) fn operation(&self, seq: SessionSeq) -> Option<u64> {
         let i = self.in_flight.binary_search_by_key(&seq.seq, |(n, _)| *n).ok()?;
-        self.in_flight.get(i).filter(|_| self.index == Some(seq.session)).map(|(_, operation)| *operation)
+        // Each session counts from 1, so the number alone may be that of another session's operation.
+        if self.index == Some(seq.session) { Some(self.in_flight[i].1) } else { None }
     }
 
     /// Whether an operation up to this sequence number is still in flight in the same session.
@@ -158,9 +162,11 @@ impl GatewaySession {
 
     /// Marks the session as opening, and returns how. `None` if it is already usable or opening.
     pub(super) fn begin_opening(&mut self, new_nonce: impl FnOnce() -> u64) -> Option<Opening> {
-        if self.is_usable() || core::mem::replace(&mut self.is_opening, true) {
+        if self.is_usable() || self.is_opening {
             return None;
         }
+        self.is_opening = true;
+        // A session that is in doubt or unconfirmed keeps its nonce, by which the partition finds it.
         if self.index.is_none() {
             self.nonce = new_nonce();
         }
@@ -171,6 +177,8 @@ impl GatewaySession {
 
     /// The partition will never open a session with this name.
     pub(super) fn on_name_spent(&mut self, name: SessionName, generation_floor: u64) {
+        // If the generation was not the reason, a later one would not help. The partition then numbers the
+        // sessions.
         self.has_refused_nonce |= self.is_unconfirmed(name.session) && name.generation > generation_floor;
         self.on_closed(name.session);
     }
@@ -180,7 +188,8 @@ impl GatewaySession {
         (self.is_opening, self.opened_by) = (false, None);
         self.is_doubted &= index.is_none();
         self.is_unconfirmed &= index.is_none();
-        // A lagging local replica may report an earlier session with this nonce, which is closed.
+        // A higher index is a new session, whose numbers start again. A lower one comes from a lagging local
+        // replica, and is an earlier session with this nonce that has been closed since.
         if matches!(opening, Opening::Numbered(_)) && index > self.index {
             (self.index, self.last) = (index, 0);
             self.in_flight.clear();
@@ -225,10 +234,11 @@ impl GatewaySessions {
     pub(super) fn replace_if_blocked(&mut self, id: SessionKey) {
         let current = self.get(id);
         let is_blocked = current.is_usable() && current.blocked_count() >= BLOCKED_DECISIONS_MAX;
-        let Some(index) = current.index.filter(|_| is_blocked) else { return };
+        let (Some(index), true) = (current.index, is_blocked) else { return };
         let of_partition = (id.partition, 0)..=(id.partition, Index::MAX);
         let idle = self.set_aside.extract_if(of_partition, |_, session| session.in_flight.is_empty()).next();
         let mut next = idle.map(|(_, session)| session).unwrap_or_default();
+        // `doubt_all` has not reached it while it was set aside, so it may have been closed unnoticed.
         next.doubt();
         let blocked = core::mem::replace(self.get(id), next);
         self.set_aside.insert((id.partition, index), blocked);
@@ -255,7 +265,9 @@ impl GatewaySessions {
     /// Removes a node from the leader cache.
     pub(super) fn forget_leader(&mut self, node: NodeId) {
         for leader in &mut self.leaders {
-            leader.take_if(|l| l.id == node);
+            if leader.is_some_and(|leader| leader.id == node) {
+                *leader = None;
+            }
         }
     }
 }

@@ -32,6 +32,7 @@ impl Windows {
         let sent = count_within(writes, window_bytes);
         writes.remove(i);
         let now_sent = writes.iter().take(count_within(writes, window_bytes));
+        // The writes that were within the window before have been sent already.
         let released = now_sent.skip(sent - usize::from(i < sent)).map(|(s, _)| *s).collect();
         if writes.is_empty() {
             self.0.remove(&partition);
@@ -42,6 +43,13 @@ impl Windows {
 
 /// The number of writes that start within the window.
 fn count_within(writes: &VecDeque<(usize, usize)>, window_bytes: usize) -> usize {
-    let starts = writes.iter().scan(0, |total, (_, size)| Some(core::mem::replace(total, *total + size)));
-    starts.take_while(|start| *start < window_bytes).count()
+    // A write counts by its start, so the first one is sent even if it is larger than the window.
+    let mut start = 0;
+    for (count, (_, size_bytes)) in writes.iter().enumerate() {
+        if start >= window_bytes {
+            return count;
+        }
+        start += size_bytes;
+    }
+    writes.len()
 }
