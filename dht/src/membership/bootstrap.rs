@@ -88,7 +88,11 @@ impl Bootstrap {
 
     /// Whether the scheduled bootstrap is due. Clears the deadline if it is.
     pub(crate) fn take_rebootstrap_due(&mut self, now: Time) -> bool {
-        self.gather_deadline.take_if(|t| *t <= now).is_some()
+        let is_due = self.gather_deadline.is_some_and(|at| at <= now);
+        if is_due {
+            self.gather_deadline = None;
+        }
+        is_due
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Time> {
@@ -100,6 +104,7 @@ impl Bootstrap {
         let mut waiting = Vec::new();
         let mut others = Vec::new();
         for a in core::mem::take(&mut self.pending_joins) {
+            // A waiting node repeats its request in every interval, so one that has stopped waits no longer.
             let is_fresh = ctx.now.since(a.requested_at) <= ctx.config.rejoin_probe_interval * 2;
             // Of two founders on probation, the one with the higher id defers to the other.
             if is_fresh && (!a.has_ring || a.info.node.id > ctx.me.id || ctx.phase == Phase::Member) {
@@ -120,6 +125,7 @@ impl Bootstrap {
     ) {
         replicas.clear(ctx);
         let before = ctx.ring;
+        // The new ring must stay closed to clients if the one that it replaces was.
         let awaits_restore = ctx.config.awaits_restore || before.is_some_and(restore_wait::is_marked);
         let ring = restore_wait::ring_id(ctx.rng.next_u64(), awaits_restore);
         ctx.enter_ring(ring, false);
@@ -145,7 +151,8 @@ impl Bootstrap {
             incarnation: 1,
             state: MemberState::Alive,
             replicas: 0,
-            profile: o.profile.filter(|_| is_balanced),
+            // Profiles are published only from feature level 1 on.
+            profile: if is_balanced { o.profile } else { None },
             layout: None,
             ..o
         };
@@ -168,7 +175,12 @@ impl Bootstrap {
         profiles: Vec<(NodeId, Profile)>,
     ) {
         let is_founder = founders.iter().any(|f| f.1.id == ctx.me.id);
-        if is_founder && ctx.ring.is_some_and(|r| self.bootstrapped.insert(r)) {
+        // Invariant 1: a second set of empty replicas would vote without the promises of the first.
+        if let Some(ring) = ctx.ring
+            && is_founder
+            && !self.was_founder_of(ring)
+        {
+            self.bootstrapped.insert(ring);
             replicas.bootstrap(ctx, &initial_placement(ctx, &founders, &profiles));
             let count = u32::try_from(replicas.iter().count()).unwrap_or(u32::MAX);
             ctx.members.update_me(ctx.now, |m| m.replicas = count);
@@ -288,10 +300,13 @@ impl Bootstrap {
             // suggest a network partition, which is why this case is limited to one.
             ctx.timeout(Timing::SilentHolder)
         } else if self.is_founder_in_every_quorum(ctx, replicas) {
+            // Even if the silent nodes are alive, they have decided nothing without this node.
             stagger
         } else {
             return false;
         };
+        // Nodes without replicas take turns in the order of their ids, so that only one of them bootstraps. A
+        // node with replicas need not wait, because its replicas keep the others from bootstrapping.
         let before = u32::try_from(others.filter(|m| m.node.id < ctx.me.id).count()).unwrap_or(u32::MAX);
         let is_alone = !replicas.is_empty();
         since >= wait + if is_alone { Duration::ZERO } else { stagger * before }

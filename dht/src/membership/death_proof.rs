@@ -1,5 +1,12 @@
 //! Proofs of death. A timeout cannot prove that a member is dead, but a new process at its address does.
 //!
+//! For example, the memory-only member B at 10.0.0.2 goes silent, and a new process C starts there:
+//!
+//! 1. A sends one probe to 10.0.0.2 and one to its own address, each with a new nonce.
+//! 2. C answers the first with its own id. B no longer listens there, so B and its memory are gone.
+//! 3. A accepts that once it has answered the second probe itself, which shows that A is not the one that a
+//!    newer process has replaced.
+//!
 //! Invariants:
 //! 1. A proof rests on the reply to a probe that this process sent after the member went missing. Gossip and
 //!    delayed messages prove nothing.
@@ -119,6 +126,7 @@ impl DeathProofs {
 
     /// Handles the reply to an identity probe.
     pub(crate) fn on_identity_reply(&mut self, ctx: &Context, from: NodeRef, nonce: u64) -> DeathVerdict {
+        // The nonce is zero until the first round of probes.
         if nonce == self.own_nonce && nonce != 0 {
             if from.id != ctx.me.id {
                 return DeathVerdict::Replaced(from);

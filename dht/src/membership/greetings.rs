@@ -3,6 +3,14 @@
 //! A node greets a member until that member has acknowledged its latest revision. A greeting that asks for a
 //! reply gets one, which also says what the replier remembers of the sender's data directory.
 //!
+//! For example, the durable node A starts from a backup of its directory, which ends at batch 40 of boot 3:
+//!
+//! 1. A greets B with the random token of its new boot. B records nothing of A's state yet.
+//! 2. B's reply echoes that token, and says that A has once reported batch 90 of boot 3.
+//! 3. A's directory lacks that batch, so A may have forgotten votes. It stops before it has cast any.
+//!
+//! With a current directory, A would mark its next greeting as verified, and B would record its state.
+//!
 //! Invariants:
 //! 1. A durable node exchanges nothing else with a member before that member has replied in this boot. By then it
 //!    knows whether it was removed, and whether its directory is older than what it once told that member.
@@ -62,9 +70,10 @@ impl Greetings {
     }
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
-        if self.next_round.take_if(|at| *at <= ctx.now).is_none() {
+        if self.next_round.is_none_or(|at| at > ctx.now) {
             return;
         }
+        self.next_round = None;
         let members = ctx.members.iter().filter(|m| m.is_in_ring()).map(|m| m.info.node);
         let outdated: Vec<NodeRef> = members.filter(|n| !ctx.peers.is_up_to_date(n.id)).collect();
         if !outdated.is_empty() {
@@ -83,7 +92,9 @@ impl Greetings {
     /// Periodic work: reports this node's progress in the WAL, and forgets the nodes that are gone.
     pub(crate) fn maintain(&mut self, ctx: &mut Context) {
         let batch = ctx.boots.current().batch;
-        if core::mem::replace(&mut self.reported_batch, batch) != batch {
+        if self.reported_batch != batch {
+            self.reported_batch = batch;
+            // Durable members store the mark, so they still know it after a restart of the whole ring.
             let durable = ctx.members.iter().filter(|m| m.is_in_ring() && m.info.node.id.is_durable());
             let peers: Vec<NodeRef> = durable.map(|m| m.info.node).collect();
             self.greet_some(ctx, &peers, MARK_RECEIVERS);
@@ -155,6 +166,7 @@ pub(crate) fn on_greeting(ctx: &mut Context, replicas: &mut Replicas, from: Node
     if greeting.info.node != from || from.id == ctx.me.id {
         return;
     }
+    // Only a node that was greeted in this boot knows its token.
     let is_reply = greeting.echo == ctx.boots.current().token;
     if greeting.retired.contains(&ctx.me.id) {
         ctx.peers.retired.insert(ctx.me.id);
@@ -171,6 +183,7 @@ pub(crate) fn on_greeting(ctx: &mut Context, replicas: &mut Replicas, from: Node
     peer.token = greeting.mark.token;
     if is_reply {
         peer.verified_at.get_or_insert(ctx.now);
+        // A delayed greeting must not lower the acknowledgement, and that of another boot no longer counts.
         let before = if peer.acked.1 == peer.token { peer.acked.0 } else { 0 };
         peer.acked = (greeting.acked_revision.max(before), peer.token);
     }
@@ -220,6 +233,7 @@ fn apply_report(ctx: &mut Context, replicas: &mut Replicas, greeting: Greeting) 
         peer.mark = Some(mark);
         ctx.store_node();
     }
+    // Without an earlier report, any boot but the first may be a restart that this node has missed.
     let is_new_boot = before.as_ref().map_or(mark.boot > 0, |b| b.boot < mark.boot);
     if is_new_boot && before.is_some() {
         ctx.record_restart(from);
@@ -245,15 +259,17 @@ pub(crate) fn raise_feature_level(ctx: &mut Context, level: Level) {
 
 /// Records that a node will never vote again, because it has left or was removed.
 pub(crate) fn retire(ctx: &mut Context, replicas: &mut Replicas, id: NodeId) {
-    if id == ctx.me.id || !ctx.peers.retired.insert(id) {
+    if id == ctx.me.id || ctx.peers.retired.contains(&id) {
         return;
     }
+    ctx.peers.retired.insert(id);
     ctx.peers.revision += 1;
     ctx.barrier();
     ctx.members.retire(ctx.now, id);
     // An absent member may have lost its place on the hash ring, and still be in partitions for lack of a replacement.
     ctx.recheck_placement();
-    if ctx.process.prove_dead(id) {
+    let is_news = ctx.process.prove_dead(id);
+    if is_news {
         ctx.emit(Event::MemberRetired(id));
         replicas.on_node_lost(ctx, id);
         replicas.on_proved_dead(ctx, id);

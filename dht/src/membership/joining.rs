@@ -5,6 +5,15 @@
 //! and to the join addresses. A probed founder that is alone and has no data asks to join, and abandons its
 //! own ring. Two rings with data never merge automatically.
 //!
+//! For example, A, B and C form a ring with data, and all have A's address as their join address:
+//!
+//! 1. A's memory-only process restarts. Its settings tell it to bootstrap, so it creates an empty ring, but
+//!    serves no client during its probation.
+//! 2. B notices that A is silent, and sends its address a rejoin probe, which says that B's ring has data.
+//! 3. The new A asks B to join. When B accepts, A abandons its empty ring and enters B's.
+//!
+//! If no probe had arrived, A would have ended its probation as the first member of a new ring.
+//!
 //! Invariants:
 //! 1. A ring ends only while no other node can hold any of it: its single member has all replicas, and no
 //!    key. A node leaves a larger ring for another only if it knows of no acknowledged write.
@@ -277,6 +286,7 @@ impl Joining {
         else {
             return false;
         };
+        // The position comes from a peer, and may lie outside the ring's space.
         let (slot, offset) = partitions.space().split(position);
         let position = partitions.space().position(slot, offset);
         if !ctx.config.feature_level_max().includes(feature_level) {
@@ -285,6 +295,7 @@ impl Joining {
         }
         ctx.set_feature_level(feature_level);
         ctx.partitions = partitions;
+        // A grant has no layout below feature level 5, where every ring is scattered.
         let founding =
             founding_layout.unwrap_or(Layout::founding(partitions.space(), PlacementRule::Scattered));
         ctx.enter_layout(founding, members.iter().filter_map(|m| m.layout).fold(founding, Layout::max));
@@ -308,9 +319,12 @@ impl Joining {
     pub(crate) fn on_join_denied(&mut self, ctx: &mut Context, from: NodeRef, refusal: JoinRefusal) {
         self.join_pending_until = ctx.now;
         self.record_refusal(ctx, from.addr, refusal);
+        // A ring with data still exists there, so this node must not start a second one yet.
         if refusal == JoinRefusal::FormerRing && ctx.phase == Phase::Probation {
             self.defer_until = self.defer_until.max(ctx.now + probation_period(ctx));
         }
+        // A node that has a ring of its own asks only in case there is a better one, and expects some
+        // refusals.
         let should_report = match ctx.phase {
             Phase::Joining => true,
             Phase::Probation => refusal != JoinRefusal::NotReady,
@@ -338,7 +352,9 @@ impl Joining {
         is_idle: bool,
     ) -> bool {
         let mut is_new = false;
-        if self.bootstrap.take_rebootstrap_due(ctx.now) && may_abandon_ring(ctx, replicas) {
+        let is_due = self.bootstrap.take_rebootstrap_due(ctx.now);
+        // A write may have been acknowledged since the bootstrap was scheduled.
+        if is_due && may_abandon_ring(ctx, replicas) {
             let (waiting, _) = self.bootstrap.take_pending_joins(ctx);
             // A new ring would fail the pending operations. The waiting nodes ask again.
             self.keeps_ring = !is_idle;
@@ -373,13 +389,16 @@ impl Joining {
                     self.send_join(ctx, addr);
                 }
             }
-            Phase::Member => self.is_probing_idle = !self.send_rejoin_probes(ctx, replicas),
+            Phase::Member => {
+                let has_addresses = self.send_rejoin_probes(ctx, replicas);
+                self.is_probing_idle = !has_addresses;
+            }
             Phase::Idle | Phase::Leaving | Phase::Left => self.next_probe = None,
         }
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Time> {
-        let probe_at = self.next_probe.filter(|_| !self.is_probing_idle);
+        let probe_at = if self.is_probing_idle { None } else { self.next_probe };
         probe_at.into_iter().chain(self.bootstrap.next_timeout()).min()
     }
 }

@@ -43,6 +43,7 @@ pub(crate) fn forward(
     to: NodeRef,
     messages: Vec<Message>,
 ) {
+    // Invariant 1: a message whose origin is not its sender has already been relayed.
     if origin == from && ctx.member(to.id).is_live() {
         ctx.totals.messages_relayed += ring::to_u64(messages.len());
         ctx.send(ctx.resolve(to), Message::Relay { origin, to, messages });

@@ -54,7 +54,8 @@ pub(crate) struct Routing {
 impl Routing {
     /// Restarts Chord if this node's ring or position has changed, and starts the requested lookups.
     pub(crate) fn sync(&mut self, ctx: &mut Context) {
-        let joined_as = ctx.ring.filter(|_| ctx.phase != Phase::Left).map(|r| (r, ctx.members.me().position));
+        let ring = if ctx.phase == Phase::Left { None } else { ctx.ring };
+        let joined_as = ring.map(|ring| (ring, ctx.members.me().position));
         if self.joined_as != joined_as {
             if let Some(mut chord) = self.chord.take() {
                 chord.leave();
@@ -121,7 +122,9 @@ impl Routing {
                     None => {}
                 },
                 ChordOutput::Failed { lookup } => {
-                    self.lookups.remove(&lookup).into_iter().for_each(|purpose| fail(ctx, purpose));
+                    if let Some(purpose) = self.lookups.remove(&lookup) {
+                        fail(ctx, purpose);
+                    }
                 }
                 ChordOutput::NeighboursChanged => self.next_refresh = ctx.now,
             }
@@ -147,6 +150,8 @@ impl Routing {
         let now = ctx.now;
         let Some(chord) = &self.chord else { return };
         if !chord.is_member() && now.since(self.began) >= ctx.timeout(Timing::ChordJoin) {
+            // No host has answered. This node starts a Chord ring of its own, which the introductions merge
+            // with theirs.
             self.begin(ctx, chord.me().position, false);
         } else if chord.next_timeout().is_some_and(|t| t <= now) {
             self.drive(ctx, Chord::handle_timeout);
@@ -157,8 +162,10 @@ impl Routing {
         self.next_refresh =
             now + ctx.jitter(if ctx.uses_member_table() { INTRODUCE_INTERVAL } else { REFRESH_INTERVAL });
         let nth = usize::try_from(ctx.rng.next_u32()).unwrap_or(0) % ctx.members.in_ring().count().max(1);
-        let one = ctx.members.in_ring().nth(nth).cloned();
-        one.iter().for_each(|info| self.introduce(ctx, info));
+        let member = ctx.members.in_ring().nth(nth).cloned();
+        if let Some(info) = member {
+            self.introduce(ctx, &info);
+        }
         if !ctx.uses_member_table() {
             let here = self.owned_partitions(ctx).chain(replicas.iter().map(|p| p.id)).collect();
             self.look_up(ctx, here);
@@ -179,6 +186,7 @@ impl Routing {
     fn look_up(&mut self, ctx: &mut Context, ids: BTreeSet<PartitionId>) {
         for id in ids {
             if ctx.uses_member_table() {
+                // Any node that knows the partition will do. Only a placement by lookups needs every slot.
                 self.start_lookup(ctx, ctx.partitions.chord_position(id), Purpose::Cache(id, 0));
                 continue;
             }
@@ -245,9 +253,9 @@ fn peer(info: &MemberInfo) -> Peer {
 
 /// Caches the successors of a partition's position in one slot.
 fn record_lookup(ctx: &mut Context, id: PartitionId, slot: Slot, successors: &[Peer]) {
-    if ctx.placement.lookups_mut().record(ctx.now, id, slot, successors.iter().map(|p| p.node).collect())
-        && !ctx.uses_member_table()
-    {
+    let nodes = successors.iter().map(|p| p.node).collect();
+    let has_changed = ctx.placement.lookups_mut().record(ctx.now, id, slot, nodes);
+    if has_changed && !ctx.uses_member_table() {
         ctx.recheck_placement();
     }
 }

@@ -32,9 +32,12 @@ impl Joining {
             return self.refuse_old_node(ctx, from);
         }
         let admits = ctx.phase == Phase::Member || admits_while_leaving;
+        // Two lone nodes that admitted each other at the same time would swap their rings.
         let has_asked = self.join_pending_until > ctx.now && may_abandon_ring(ctx, replicas);
         if !admits || has_asked || ctx.ring.is_none() {
             self.remember_pending_join(ctx, info, has_ring);
+            // `FormerRing` keeps the node from bootstrapping, while `NotReady` tells it that there is no ring
+            // here.
             let still_has_data = ctx.phase == Phase::Leaving && replicas.may_have_data()
                 || from.id.is_durable() && ctx.members.has_data();
             let refusal = if still_has_data { JoinRefusal::FormerRing } else { JoinRefusal::NotReady };
@@ -47,6 +50,7 @@ impl Joining {
         }
         let known = ctx.members.get(from.id).map(|m| (m.info.node.addr, m.info.position));
         let position = match known {
+            // Only a durable node can keep its id at another address.
             Some((addr, _)) if addr != from.addr && !from.id.is_durable() => {
                 return ctx.send(from, Message::JoinDenied(JoinRefusal::IdTaken));
             }
@@ -56,6 +60,7 @@ impl Joining {
                 end
             }
             None if !self.keeps_ring && may_abandon_ring(ctx, replicas) => {
+                // This ring is empty. As a founder of a new one, the node gets replicas without a transfer.
                 self.bootstrap.add_pending_join(ctx, info, has_ring);
                 return self.bootstrap.schedule_rebootstrap(ctx, has_ring);
             }
@@ -66,7 +71,10 @@ impl Joining {
                     positions::choose(ctx, ctx.hash_ring(), core::slice::from_ref(&info), from, jitter);
                 (info.position, info.incarnation, info.state, info.replicas) =
                     (position, 1, MemberState::Alive, 0);
-                info.profile = info.profile.filter(|_| ctx.is_balanced());
+                if !ctx.is_balanced() {
+                    // Profiles are published only from feature level 1 on.
+                    info.profile = None;
+                }
                 info.layout = ctx.members.me().layout;
                 ctx.members.merge(ctx.now, vec![info]);
                 position
@@ -79,7 +87,9 @@ impl Joining {
     /// for that.
     fn refuse_old_node(&mut self, ctx: &mut Context, node: NodeRef) {
         let is_member = ctx.phase == Phase::Member;
-        if is_member && self.last_old_joiner.replace(node.id) != Some(node.id) {
+        // The node may repeat its request, and is reported only once.
+        if is_member && self.last_old_joiner != Some(node.id) {
+            self.last_old_joiner = Some(node.id);
             ctx.emit(Event::OldNodeRefused(node));
         }
         let answer = match self.bootstrap.ring_info(ctx) {

@@ -76,6 +76,7 @@ impl Joining {
         let was_reported = all.values().any(|s| s.ring == ring && s.is_lasting());
         let sighting = all.entry(by.addr).or_insert(Sighting { ring, first_seen: now, last_seen: now });
         sighting.last_seen = now;
+        // Each ring is reported once, although it may be seen at several addresses and by the rejoin probes.
         if sighting.is_lasting() && !was_reported && self.foreign_ring(ctx).is_none_or(|f| f.ring != ring) {
             ctx.emit(Event::ForeignRing { by, ring });
         }
@@ -83,6 +84,7 @@ impl Joining {
 
     /// Any other ring that responds at an address of this one.
     pub(crate) fn other_ring(&self, ctx: &Context) -> Option<RingId> {
+        // A node that has joined this ring since it was seen is no longer in another one.
         let has_member = |addr| ctx.live_members().any(|m| m.node.addr == addr && m.node.id != ctx.me.id);
         let mut sightings = self.sightings.0.iter();
         let seen = sightings.find(|(addr, s)| s.is_lasting() && s.is_fresh(ctx.now) && !has_member(**addr));

@@ -3,6 +3,15 @@
 //! A member probes the addresses of lost members, and the join addresses that have no member. A node whose
 //! ring has no data abandons it for a ring with data. Of two rings without data, the higher id gives way.
 //!
+//! For example, a probe comes from a ring of three members that has data:
+//!
+//! | the probed node | what it does |
+//! |---|---|
+//! | has no ring yet | asks to join, unless one of its own join addresses is in a ring |
+//! | is on probation | abandons its empty ring at once, and asks to join on the same condition |
+//! | serves an empty ring | asks to join, and keeps serving until it is admitted |
+//! | serves a ring with data | answers `RejoinDenied`, and both rings report the other as foreign |
+//!
 //! Source: `docs/design/bootstrap.md`.
 
 use super::{FOREIGN_RING_TTL, ForeignRing, Joining, may_abandon_ring, probation_period};
@@ -55,6 +64,7 @@ impl Joining {
                 }
                 // Of two single-node rings without data, the one with the higher id gives way.
                 let is_younger = info.has_data || own > info.ring;
+                // Addresses are reused, so the probe may be meant for a former node of a foreign ring.
                 let may_follow = if ctx.phase == Phase::Probation {
                     self.may_follow_probe(ctx, from.addr)
                 } else {
@@ -79,6 +89,7 @@ impl Joining {
                         self.request_ring_switch(ctx, from.addr);
                     }
                 } else if ctx.phase == Phase::Probation || members > 1 || is_younger {
+                    // This node gives way, and must not begin to serve while it waits for its admission.
                     self.defer_until = ctx.now + probation_period(ctx);
                     if may_follow {
                         self.request_ring_switch(ctx, from.addr);
@@ -102,6 +113,8 @@ impl Joining {
         }
         if ctx.phase == Phase::Member && ctx.members.get(from.id).is_none() {
             let has_data = ctx.members.has_data();
+            // This acts as if the unknown node had sent an empty digest, whose answer is the whole member
+            // table.
             let all = ring::members::Gossip::Digest { entries: Vec::new(), has_data };
             ctx.members.handle_gossip(ctx.now, from, all);
         }
@@ -152,6 +165,7 @@ impl Joining {
         let (live, silent): (Vec<_>, Vec<_>) =
             ctx.members.in_ring().partition(|m| ctx.member(m.node.id).is_responsive());
         let live: Vec<SocketAddr> = live.iter().map(|m| m.node.addr).collect();
+        // No partition waits for a replaced member, so it needs no frequent probes.
         let lost = ctx.members.iter().filter(|m| m.info.state == MemberState::Dead && !m.is_replaced());
         let mut addresses: Vec<SocketAddr> = lost.map(|m| m.info.node.addr).collect();
         // A member that is only unresponsive may have restarted, and be about to bootstrap its own ring.

@@ -88,6 +88,8 @@ impl Joining {
     pub(super) fn may_follow_probe(&self, ctx: &Context, prober: SocketAddr) -> bool {
         let states = &self.seed_states;
         let is_overdue = states.asked_since.is_some_and(|at| ctx.now.since(at) >= probation_period(ctx));
+        // An address of which nothing is known may be in a ring, but it delays this node by one probation at
+        // most.
         let is_outside =
             |addr: &SocketAddr| states.may_be_in_ring(ctx, *addr).map_or(is_overdue, |is_in| !is_in);
         self.seeds.contains(&prober) || states.configured.iter().all(is_outside)
@@ -108,6 +110,7 @@ impl Joining {
         let (states, is_durable) = (&mut self.seed_states, ctx.me.id.is_durable());
         let is_awaited = |addr: &SocketAddr| {
             let is_occupied = states.states.get(addr).is_some_and(|s| s.is_occupied == Some(true));
+            // Invariants 2 and 3. Only `NotReady` says that an address has no ring with data.
             (is_durable || is_occupied) && states.recent_refusal(ctx, *addr) != Some(JoinRefusal::NotReady)
         };
         let awaited: Vec<SocketAddr> = self.seeds.iter().copied().filter(is_awaited).collect();
@@ -116,6 +119,7 @@ impl Joining {
         }
         let period = probation_period(ctx);
         (self.probation_until, states.has_waited) = (ctx.now + period, true);
+        // A shorter wait is normal while nodes start together.
         if ctx.uptime() >= period && states.reported.as_ref() != Some(&awaited) {
             states.reported = Some(awaited.clone());
             ctx.emit(Event::AwaitingSeeds(awaited));
