@@ -22,7 +22,8 @@ pub struct MemoryUsage {
 }
 
 impl MemoryUsage {
-    /// The sum of the parts that may not use the reserve.
+    /// The bytes that must fit into the memory for data. `transaction_bytes` is left out, because calls may
+    /// also use the reserve, which is the part of the memory limit that data never gets.
     #[inline]
     pub fn total_bytes(&self) -> usize {
         self.live_bytes + self.reclaimable_bytes + self.in_flight_bytes

@@ -1,4 +1,7 @@
-//! Collection queries in one partition.
+//! Answers the queries of a collection: ranges, watches, leases and transactions that only read.
+//!
+//! The leader takes a query in `handle_query`, and answers it in `answer_query` once a quorum has confirmed
+//! that it still leads. A follower serves only ranges, through `page`.
 //!
 //! Invariant: the reply to a query fits into a peer message.
 
@@ -10,7 +13,7 @@ use ring::{NodeRef, to_u64};
 use store::collection::{KeyRange, LEASE_PAGE_LEN, PageBudget, RangeEnd};
 use store::{Index, Key, LeaseId, StoreError};
 
-/// The keys of a lease that a query asks for. Those with a prefix are skipped in one step.
+/// The keys of a lease that a query asks for: one page of them, all, or the first outside some prefixes.
 fn selected_keys(collection: &store::Collection, lease: LeaseId, query: &Query) -> Vec<Key> {
     if let Query::LeaseKeysAfter(_, after) = query {
         let revision = after.as_ref().map_or(collection.revision(), |(revision, _)| *revision);
@@ -18,9 +21,12 @@ fn selected_keys(collection: &store::Collection, lease: LeaseId, query: &Query) 
     }
     let mut keys = collection.lease_keys(lease, Key::new(b""));
     let Query::LeaseOutside(_, prefixes) = query else { return keys.cloned().collect() };
+    // The prefixes are sorted, so one pass is enough. Jumping to the end of a prefix keeps the cost
+    // independent of the number of keys under it.
     let mut first = keys.next();
     for prefix in prefixes.iter().map(Key::as_bytes) {
         if first.is_some_and(|key| key.as_bytes().starts_with(prefix)) {
+            // A prefix without an end, such as the empty one, covers all remaining keys.
             let RangeEnd::Before(end) = KeyRange::prefix(prefix).until else { return Vec::new() };
             first = collection.lease_keys(lease, end).next();
         }
@@ -55,7 +61,8 @@ impl Partition {
             self.park_watch(ctx, caller, collection, after, include_previous);
             return AttemptEffect::Nothing;
         } else if let Query::Txn(txn) = &query {
-            // One leadership check answers all of these at once, so they have the bound of undecided entries.
+            // All transactions that wait for one leadership check run in one step. Their work is therefore
+            // bounded, by the same limit as that of the undecided entries.
             let cost_bytes =
                 txn.size_bytes() + self.records.collections().get(&collection).txn_work_bytes(txn, 0);
             if self.pending.read_cost_bytes >= ctx.config.undecided_bytes_max {
@@ -82,6 +89,7 @@ impl Partition {
             | Query::Summary
             | Query::Versions(..) => false,
         };
+        // The lease is still in the records, but a renewal could no longer save it.
         if waits {
             self.queue_read(caller, ReadTarget::Query(name, Box::new(query)));
             return;
@@ -89,6 +97,8 @@ impl Partition {
         if let Query::Renew(ids) = &query {
             match self.renew(ctx, &name, ids) {
                 Ok(index) if index <= self.log.chosen() => {}
+                // The renewal must be in the log before it is acknowledged, or the next leader could end the
+                // lease early.
                 Ok(index) => return self.defer_read(caller, ReadTarget::Query(name, Box::new(query)), index),
                 Err(rejection) => return caller.respond(ctx, AttemptResult::Rejected(rejection)),
             }
@@ -97,7 +107,7 @@ impl Partition {
         let bytes_max = ctx.config.payload_bytes_max();
         let data = match &query {
             Query::Page(range, budget) => {
-                // The last item of a page may exceed the budget.
+                // Only half of a message is used, because the last item of a page may exceed the budget.
                 let bytes_max = budget.bytes_max.min(u64::try_from(bytes_max / 2).unwrap_or(u64::MAX));
                 collection.page(range, PageBudget { bytes_max, ..*budget }).map(QueryData::Page)
             }
@@ -134,7 +144,8 @@ impl Partition {
                 ids.iter().map(|id| (*id, collection.lease(*id).map(|l| l.ttl_s))).collect(),
             )),
         };
-        // These have no budget in bytes. An ID encodes to a quarter more than it counts.
+        // These queries have no budget in bytes, so their size is checked afterwards. They may fill only
+        // three quarters of a message, because an encoded lease ID is a quarter larger than it counts.
         let is_list = matches!(
             query,
             Query::Leases | Query::Lease(_) | Query::LeaseKeysAfter(..) | Query::Renew(_) | Query::Txn(_)

@@ -1,5 +1,13 @@
 //! Turns a draft into a transaction of the collection.
 //!
+//! A *draft* is a copy of the records that a request names, with the request's operations applied to it. A
+//! key has up to four records: its value, `\0meta`, `\0lock` and `\0delay` (`docs/design/consul-layout.md`).
+//!
+//! For example, a session locks the existing key `a`, in a draft that was read at revision 50. The
+//! transaction compares the revisions of the session's record and of `a`, and requires that no other record
+//! of `a` is newer than 50. It then puts `a`, `a\0meta` and `a\0lock`. If another client has taken the lock
+//! meanwhile, a comparison fails, and the request starts again with a new draft.
+//!
 //! Invariants:
 //! 1. Its comparisons fail if a record on which the outcome depends has been written, created or deleted since the draft was read.
 //! 2. It writes the value of every key that it changes, so the value's revision is the key's `ModifyIndex`.
@@ -16,7 +24,8 @@ pub(crate) fn transaction(draft: &Draft, revision: u64) -> Option<Txn> {
     for (key, slot) in draft.slots.iter().filter(|(_, slot)| slot.is_written) {
         write_records(key, slot, &mut success);
     }
-    // A tree sorts directly before those that it contains, whose deletion would repeat all ranges between their survivors.
+    // A tree inside another deleted tree is dropped, because it would only repeat some of that tree's ranges.
+    // Sorting puts each tree directly before those that it contains.
     let mut trees = Vec::from_iter(&draft.deleted_trees);
     trees.sort();
     trees.dedup_by(|inner, outer| inner.as_bytes().starts_with(outer.as_bytes()));
@@ -40,13 +49,15 @@ fn compares(draft: &Draft, revision: u64) -> Vec<Compare> {
         let value = slot.stored.get(Kind::Value);
         all.push(match slot.is_read {
             true => unchanged(key.clone(), value.map_or(0, |item| item.mod_revision)),
+            // An unconditional write does not depend on the old value, so concurrent ones do not conflict.
+            // The key only must not have been created or deleted.
             false => {
                 let created = signed(value.map_or(0, |item| item.create_revision));
                 equal(key.clone(), CompareOperand::CreateRevision(created))
             }
         });
         all.push(not_written(KeyRange { from: layout::joined(key, b"\0"), ..layout::key_span(key) }));
-        // A comparison of a range does not notice a deletion.
+        // That range finds the key's other records if they were written, but not if they were deleted.
         let others = [Kind::Lock, Kind::Meta].into_iter().filter_map(|kind| slot.stored.get(kind));
         all.extend(others.map(|item| unchanged(item.key.clone(), item.mod_revision)));
     }
@@ -66,7 +77,8 @@ fn write_records(key: &Key, slot: &Slot, ops: &mut Vec<Op>) {
     let meta = entry.map(meta_of).filter(|meta| *meta != MetaRecord::default());
     let record = meta.map(|meta| (layout::encode(&meta), lease));
     let stored = slot.stored.get(Kind::Meta).and_then(|item| Some((item.value.clone()?, item.lease)));
-    // The revision of a locked key's meta record determines its `ModifyIndex` after the session's end.
+    // A locked key's meta record is written even if it is unchanged. When the session ends, the key's
+    // `ModifyIndex` becomes that record's revision plus one, which must be later than this write.
     if holder.is_some() || record != stored {
         set(Kind::Meta, record);
     }
@@ -77,7 +89,8 @@ fn write_records(key: &Key, slot: &Slot, ops: &mut Vec<Op>) {
             let lease = LeaseId(session.record.delay_lease);
             set(Kind::Delay, session.record.delay().map(|delay| (layout::encode(&delay), lease)));
         }
-        // A release or a deletion starts no lock delay, and ends none.
+        // Only the end of a session starts a lock delay, so a release or a deletion removes both records.
+        // Without a lock, a delay record belongs to a delay that is running, and stays.
         (None, _) if slot.stored.get(Kind::Lock).is_some() => {
             set(Kind::Lock, None);
             set(Kind::Delay, None);
@@ -106,6 +119,8 @@ fn tree_without_survivors(draft: &Draft, prefix: &Key) -> Vec<KeyRange> {
         .chain(delays.map(|record| (record.clone(), layout::joined(&record, b"\0"))))
         .collect();
     survivors.sort();
+    // The result is the gaps between the survivors. A delay record may lie inside a surviving key's range, so
+    // `from` must never move back.
     let (mut spans, mut from) = (Vec::new(), tree.from);
     for (first, end) in survivors {
         spans.push(KeyRange { from: from.clone(), until: RangeEnd::Before(first) });

@@ -1,7 +1,11 @@
-//! Checks that a backup which a command has selected by its name can be the ring's own.
+//! Checks that a backup which a command has selected in a destination was not planted there.
 //!
-//! Whoever has a retired secret can still encrypt for its backup key. With write access to the destination, that would be enough to
-//! add an administrator to the restored ring.
+//! Whoever has a retired secret can still encrypt for its backup key. With write access to the destination,
+//! that person could add a backup that contains a new administrator, and wait for it to be restored.
+//!
+//! A ring does not go back to a retired key, so the order of the backups gives such a file away. For example,
+//! backup 1 has the retired key, backup 2 the current one, and backup 3 the retired one again. Backup 1 is
+//! accepted, because it may predate the rotation. Backup 3 is refused.
 
 use crate::encryption::BackupKeys;
 use crate::listing::StoredBackup;
@@ -10,8 +14,9 @@ use crate::storage::Storage;
 use crate::transfer::Transfer;
 use errors::Diagnostic;
 
-/// Returns the keys with which `chosen` may be read. `earlier` are the backups of its ring before it, and the first `trusted` keys
-/// are those of secrets that are not retired.
+/// Returns the keys with which `chosen` may be read. `earlier` are the backups of its ring before it.
+///
+/// The first `trusted` keys belong to secrets that are not retired. The retired keys follow, newest first.
 pub fn check(
     storage: &dyn Storage,
     keys: &BackupKeys,
@@ -46,8 +51,9 @@ pub fn check(
     }
     let transfer = Transfer { storage, keys, supervision: &Supervision::without_rests() };
     match transfer.header(&chosen.name)?.map_err(|e| e.diagnose(&path))? {
-        // The file could be replaced before it is read again.
         Some(header) if header.ring == chosen.ring.0 => {
+            // The caller reads the file again, and it could be replaced before that. So the caller gets no
+            // key that is older than the one which was checked.
             Ok(keys.first(retired.map_or(trusted, |last| last + 1)))
         }
         Some(header) => Err(doubtful(format!("it holds the ring {}", ring::RingId(header.ring)))),

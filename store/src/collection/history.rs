@@ -239,7 +239,8 @@ impl<'a> KeyHistory<'a> {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Histories {
     map: PackedMap<KeyVersion<()>>,
-    /// Oldest first. A key belongs to the first one that selects it.
+    /// The deletions whose tombstones are not all stored yet, oldest first. If several cover a key, the
+    /// oldest gives it its tombstone, because the key was already gone for the later ones.
     pub(super) deletions: Vec<Deletion>,
     /// The versions from before this revision were restored, and count as written by it.
     pub(super) restored_at: Index,

@@ -148,7 +148,9 @@ impl Receiver<'_> {
         self.decode(packed.clone(), Some(header)).await?;
         drop(packed);
         if frame.permit.is_some() && header.lane() == Lane::Other {
-            // More replies may wait behind this one, however quickly each arrives.
+            // Large replies use this lane, and more may be queued behind this one. Each can arrive too
+            // quickly for `report_progress` to see it. Without this event, the core would report a read
+            // that times out behind them as a lost quorum instead of overload.
             (self.on_input)(PeerInput::Link(self.sender, LinkEvent::Arriving(Lane::Other)));
         }
         // One read can hold many compressed frames, and only the core accounts for their messages.

@@ -67,9 +67,14 @@ impl Entries {
                 Ok(()) => log(Level::Warn, "registering all containers again: their lease has ended"),
                 Err(e) if !self.has_registered && is_refusal(&e) => return e,
                 Err(e) => {
-                    // The lease has ended before its renewal noticed.
-                    self.lease.take_if(|_| matches!(e, Error::NotFound(_)));
-                    if self.problem.replace(e.to_string()) != self.problem {
+                    if matches!(e, Error::NotFound(_)) {
+                        // The lease has ended before its renewal noticed, so the next attempt needs another.
+                        self.lease = None;
+                    }
+                    // A lasting failure is logged once, and not at every attempt.
+                    let problem = Some(e.to_string());
+                    if self.problem != problem {
+                        self.problem = problem;
                         let reason = retry_reason(&self.client, &e).await;
                         log(Level::Error, format!("cannot register containers, retrying: {reason}"));
                     }
@@ -88,6 +93,7 @@ impl Entries {
     /// Writes all entries, and then each change, until the lease is lost.
     async fn maintain(&mut self, wanted: &mut watch::Receiver<Instances>) -> Result<(), Error> {
         if let Some(lost) = self.lease.take_if(|lease| lease.is_lost()) {
+            // Invariant 3: dropping the lease would revoke it, and delete the entries that are still on it.
             self.superseded.get_or_insert(lost);
         }
         let lease = match &self.lease {
@@ -95,6 +101,7 @@ impl Entries {
             None => self.lease.insert(self.services.lease(self.ttl).await?).id(),
         };
         let mut changes = self.services.watch(Span::prefix(self.prefix), None).await?;
+        // The watch has missed whatever happened before it began, so every entry is written again.
         self.written.values_mut().for_each(|value| *value = None);
         loop {
             let instances = wanted.borrow_and_update().clone();
@@ -129,6 +136,7 @@ impl Entries {
         for (key, value) in instances {
             let written = self.written.entry(key.clone()).or_default();
             if written.as_ref() != Some(value) {
+                // If the write fails or is cancelled, the ring may have either value.
                 *written = None;
                 match self.services.edit(Edit::new().put_with(key, value, lease)).await {
                     Ok(_) => {
@@ -138,7 +146,8 @@ impl Entries {
                     }
                     Err(e) if !is_denied(&e) => return Err(e),
                     Err(e) => {
-                        if self.denied.insert(key.clone()) {
+                        let is_new = self.denied.insert(key.clone());
+                        if is_new {
                             log(Level::Error, format!("cannot register {}, retrying: {e}", describe(key)));
                         }
                     }
@@ -162,6 +171,8 @@ async fn next_damage(
             .map(|event| event.item)
             .filter(|item| {
                 let Some(value) = instances.get(&item.key) else { return false };
+                // A deleted entry has no lease. One that is on another lease has a new owner, and is left
+                // alone.
                 item.lease == 0 || item.lease == lease && item.value.as_ref() != Some(value)
             })
             .map(|item| item.key)
