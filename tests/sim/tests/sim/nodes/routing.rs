@@ -94,8 +94,8 @@ fn no_replica_is_dropped_for_a_lookup_that_missed_a_new_node() {
     }
 }
 
-/// A restarted node gives each member that has died meanwhile a new grace period, so it expects partitions on nodes that were
-/// replaced long ago.
+/// While a partition has no leader, a restarted node cannot tell which members were replaced. It gives each that has died
+/// meanwhile a new grace period, and expects partitions on those.
 #[test]
 fn only_a_lookup_routes_a_request_whose_holders_were_all_replaced() {
     let config = Config { partitions: 32, replace_after: Duration::from_secs(10), ..durable_config() };
@@ -112,6 +112,12 @@ fn only_a_lookup_routes_a_request_whose_holders_were_all_replaced() {
         h.crash(host);
         h.until("it was replaced", |h| h.is_fully_replicated(left));
     }
+    let memberships = h.cluster.memberships();
+    let needed = &memberships[&location.partition];
+    let other = memberships.values().find(|m| m.nodes.iter().all(|n| !needed.contains(n.id)));
+    let lost = other.expect("a partition has other members").nodes[..2].to_vec();
+    lost.into_iter().for_each(|node| h.cluster.crash(node.id));
+    h.advance_ms(3000);
     mute_chord(&mut h);
     h.restart(&[gateway]);
     h.advance_ms(2500);
