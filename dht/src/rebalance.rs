@@ -229,6 +229,13 @@ impl Rebalancer {
         let present = p.log.members().nodes.clone();
         let mut targets = targets_with_absent(ctx, id, &present);
         blocked::substitute(ctx, p, transfers, &mut targets);
+        // A backup's cut needs a moment without moves. A leader that is about to exit has a deadline, and cannot wait.
+        if p.is_awaiting_cut(ctx.now)
+            && !present.iter().any(|n| ctx.process.is_dead(n.id))
+            && !ctx.member(ctx.me.id).avoids_leading
+        {
+            return RebalanceProgress::Pending;
+        }
         // When the holders agree again, the placement gets a new version, which queues the partition again.
         if targets.is_empty() || ctx.is_placement_provisional() && can_wait(ctx, &present, &targets) {
             return RebalanceProgress::Done;

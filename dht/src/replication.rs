@@ -18,6 +18,7 @@ mod compares;
 mod election;
 mod expiry;
 mod flush;
+mod former;
 mod handover;
 mod memory;
 mod persistence;
@@ -33,6 +34,7 @@ use crate::partition::{AttemptCaller, AttemptEffect, Partition, ReplicaUsage};
 use backlog::Backlog;
 use core::time::Duration;
 use flush::FlushQueue;
+use former::FormerReplicas;
 use handover::Handovers;
 use messages::api::{Event, Phase};
 use messages::link::Lane;
@@ -97,6 +99,7 @@ pub(crate) struct Replicas {
     settling: Settling,
     /// When the pins of each backup are dropped.
     pin_deadlines: BTreeMap<u64, Time>,
+    former: FormerReplicas,
     flush_queue: FlushQueue,
     usage: ReplicaUsage,
     smaller_members: SmallerMembers,
@@ -566,7 +569,7 @@ impl Replicas {
     /// Drops the replica once the next membership, which excludes this node, has decided an entry.
     fn on_removed(&mut self, ctx: &mut Context, id: PartitionId, members: &Membership) {
         if let Some(mut p) = self.remove(ctx, id) {
-            p.discard_records(&mut ctx.garbage);
+            self.retire(ctx, &mut p);
             let removed_at = self.removed_at.entry(id).or_default();
             *removed_at = (*removed_at).max(members.index).max(p.log.chosen());
             if let Some(journal) = &mut ctx.journal {
@@ -631,6 +634,7 @@ impl Replicas {
         self.retry_thrifty_check(ctx);
         self.expire_due(ctx);
         self.expire_pins(ctx);
+        self.former.expire_collections(now);
         self.settle(ctx);
     }
 
@@ -666,6 +670,7 @@ impl Replicas {
             .chain(self.next_settling(ctx))
             .chain(self.backlog.next_timeout(ctx.now))
             .chain(self.pin_deadlines.values().copied())
+            .chain(self.former.next_timeout())
             .min()
     }
 

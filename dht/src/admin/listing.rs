@@ -56,6 +56,25 @@ pub(crate) struct Listings {
     open: BTreeMap<u64, PendingListing>,
 }
 
+/// Whether this node has led a partition so recently that its successor may have replied to a listing before it was elected.
+pub(crate) fn has_just_led(ctx: &Context, p: &Partition) -> bool {
+    p.led_until.is_some_and(|end| ctx.now.since(end) <= ctx.timeout(Timing::AdminReply))
+}
+
+/// The collections of a replica that are in use. One more than a reply may have shows that the reply is incomplete.
+pub(crate) fn summaries<'a>(
+    ctx: &Context,
+    p: &'a Partition,
+) -> impl Iterator<Item = CollectionSummary> + use<'a> {
+    let leader = p.log.is_leader().then_some(ctx.me);
+    p.records
+        .collections()
+        .of_clients()
+        .filter(|(_, c)| !c.is_empty() || c.lease_count() > 0 || c.quota_bytes().is_some())
+        .take(COLLECTIONS_MAX + 1)
+        .map(move |(name, collection)| summary(name, collection, leader))
+}
+
 /// This node's part of a listing.
 pub(crate) fn local_listing(ctx: &Context, replicas: &Replicas, rates: &CollectionRates) -> LocalCollections {
     let mut listed = CollectionListing { collections: Vec::new(), is_complete: true };
@@ -63,24 +82,16 @@ pub(crate) fn local_listing(ctx: &Context, replicas: &Replicas, rates: &Collecti
     // During an election there is no leader, and a listing that claimed to be complete would miss the partition's
     // collections.
     let is_leaderless = |p: &Partition| p.log.leader().is_none_or(|leader| !ctx.member(leader.id).is_live());
-    // The successor may have replied to this listing before it was elected.
-    let has_led =
-        |p: &Partition| p.led_until.is_some_and(|end| ctx.now.since(end) <= ctx.timeout(Timing::AdminReply));
-    let here = replicas
-        .iter()
-        .filter(|p| p.log.is_leader() || has_led(p) || p.log.is_member(&ctx.process) && is_leaderless(p));
-    for (p, (name, collection)) in
-        here.flat_map(|p| p.records.collections().of_clients().map(move |named| (p, named)))
-    {
-        if collection.is_empty() && collection.lease_count() == 0 && collection.quota_bytes().is_none() {
-            continue;
-        }
-        name_bytes += name.as_bytes().len();
+    let here = replicas.iter().filter(|p| {
+        p.log.is_leader() || has_just_led(ctx, p) || p.log.is_member(&ctx.process) && is_leaderless(p)
+    });
+    for collection in here.flat_map(|p| summaries(ctx, p)).chain(replicas.former_collections().cloned()) {
+        name_bytes += collection.name.as_bytes().len();
         if listed.collections.len() >= COLLECTIONS_MAX || name_bytes > NAME_BYTES_MAX {
             listed.is_complete = false;
             break;
         }
-        listed.collections.push(summary(name, collection, p.log.is_leader().then_some(ctx.me)));
+        listed.collections.push(collection);
     }
     LocalCollections { listing: listed, rates: rates.rates() }
 }

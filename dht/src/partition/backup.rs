@@ -5,6 +5,7 @@
 
 use super::{AttemptCaller, AttemptEffect, Partition, ReadTarget};
 use crate::context::Context;
+use crate::context::timing::Timing;
 use core::time::Duration;
 use messages::backup::BackupOpResult;
 use messages::message::{AttemptResult, Rejection};
@@ -20,6 +21,8 @@ pub(crate) const HOLD_MAX: Duration = Duration::from_secs(3);
 pub(super) struct Holds {
     deadlines: Vec<(PinId, Time)>,
     pub(super) waiting: Vec<(Option<AttemptCaller>, Command)>,
+    /// Until when the partition keeps its members and its leader.
+    moves_wait_until: Time,
 }
 
 impl Holds {
@@ -49,7 +52,12 @@ impl Partition {
         id: PinId,
         hold_ms: u32,
     ) -> AttemptEffect {
-        self.begin_hold(id, ctx.now + Duration::from_millis(hold_ms.into()).min(HOLD_MAX));
+        let until = ctx.now + Duration::from_millis(hold_ms.into()).min(HOLD_MAX);
+        self.begin_hold(id, until);
+        if id.round > 0 {
+            // A round has failed, perhaps because of a move. A move has several steps, so none may begin before the next round either.
+            self.pending.holds.moves_wait_until = until + ctx.timeout(Timing::AdminReply);
+        }
         self.queue_read_after(caller, ReadTarget::Pin(id), self.log.last())
     }
 
@@ -64,6 +72,11 @@ impl Partition {
         let effect = self.queue_read(caller, ReadTarget::Confirm(self.log.last()));
         self.end_hold(ctx, id);
         effect
+    }
+
+    /// Whether a backup is repeating its cut, which a move of this partition would make fail again.
+    pub(crate) fn is_awaiting_cut(&self, now: Time) -> bool {
+        now < self.pending.holds.moves_wait_until
     }
 
     pub(crate) fn begin_hold(&mut self, id: PinId, until: Time) {

@@ -1,5 +1,5 @@
 //! The states that backups have pinned on this node. A pin is read wherever it is, even if its replica no longer
-//! leads, and is dropped if its coordinator falls silent.
+//! leads or has moved away, and is dropped if its coordinator falls silent.
 
 use super::Replicas;
 use crate::context::Context;
@@ -29,9 +29,9 @@ impl Replicas {
             BackupOp::Confirm(_) | BackupOp::Inspect => return false,
             BackupOp::Page { pin, after, committed } => {
                 let bytes_max = ctx.config.snapshot_chunk_bytes_max;
-                let page = self
-                    .get(id)
-                    .and_then(|p| p.records.pinned_page(*pin, after.as_ref(), committed, bytes_max));
+                let mut all = self.get(id).map(|p| &p.records).into_iter().chain(self.former.pinned(id));
+                let page =
+                    all.find_map(|records| records.pinned_page(*pin, after.as_ref(), committed, bytes_max));
                 page.map_or(BackupOpResult::Lost, BackupOpResult::Page)
             }
             BackupOp::KeepAlive(backup) => {
@@ -40,7 +40,7 @@ impl Replicas {
             }
             BackupOp::Release(backup) => {
                 // The deadline stays, for a pin that is still waiting for its leadership check.
-                self.unpin(*backup);
+                self.release_backup(ctx, *backup);
                 BackupOpResult::Done
             }
         };
@@ -48,9 +48,14 @@ impl Replicas {
         true
     }
 
-    pub(super) fn expire_pins(&mut self, ctx: &Context) {
+    pub(super) fn expire_pins(&mut self, ctx: &mut Context) {
         let expired: Vec<_> = self.pin_deadlines.extract_if(.., |_, at| *at <= ctx.now).collect();
-        expired.into_iter().for_each(|(backup, _)| self.unpin(backup));
+        expired.into_iter().for_each(|(backup, _)| self.release_backup(ctx, backup));
+    }
+
+    fn release_backup(&mut self, ctx: &mut Context, backup: u64) {
+        self.unpin(backup);
+        self.unpin_former(ctx, backup);
     }
 
     /// Drops the pins of a backup or a cut.

@@ -166,6 +166,11 @@ impl Records {
         self.pins.shrink_to_fit();
     }
 
+    /// Whether a backup has pinned these records.
+    pub fn has_backup_pins(&self) -> bool {
+        self.pins.iter().any(|pin| pin.is_of_backup)
+    }
+
     /// Approximate memory of the states that the pins of backups have saved.
     pub fn pinned_bytes(&self) -> usize {
         self.pins.iter().filter(|pin| pin.is_of_backup).map(|pin| pin.saved_bytes).sum()

@@ -16,6 +16,7 @@ mod full_disks;
 mod identity;
 mod leaving;
 mod mixed_rings;
+mod moves;
 mod power_cuts;
 mod removal;
 mod replaced;

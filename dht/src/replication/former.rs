@@ -1,0 +1,80 @@
+//! What a node keeps of a replica that has moved away, so that a backup or a listing in progress misses nothing.
+//!
+//! Invariants:
+//! 1. Former records answer only the pages of the backups that had pinned them, and count as this node's data until those end.
+//! 2. The collections of a partition that this node has led are reported for as long as a listing can take.
+
+use super::Replicas;
+use crate::admin::listing;
+use crate::context::Context;
+use crate::context::timing::Timing;
+use crate::partition::{Partition, ReplicaUsage};
+use messages::collections::CollectionSummary;
+use ring::{PartitionId, Time};
+use std::collections::VecDeque;
+use store::Records;
+
+/// The records of a former replica that a backup has pinned.
+#[derive(Debug)]
+struct PinnedRecords {
+    partition: PartitionId,
+    records: Records,
+    counted: ReplicaUsage,
+}
+
+/// The remains of the former replicas.
+#[derive(Debug, Default)]
+pub(super) struct FormerReplicas {
+    pinned: Vec<PinnedRecords>,
+    /// The collections of each replica, with the time until which they are reported, oldest first.
+    collections: VecDeque<(Time, Vec<CollectionSummary>)>,
+}
+
+impl FormerReplicas {
+    /// The pinned records of a partition. It may have come and gone again, with the pins of another backup.
+    pub(super) fn pinned(&self, id: PartitionId) -> impl Iterator<Item = &Records> {
+        self.pinned.iter().filter(move |former| former.partition == id).map(|former| &former.records)
+    }
+
+    pub(super) fn expire_collections(&mut self, now: Time) {
+        while self.collections.pop_front_if(|(until, _)| *until <= now).is_some() {}
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Time> {
+        self.collections.front().map(|(until, _)| *until)
+    }
+}
+
+impl Replicas {
+    /// Frees the state of a replica that its partition has removed, apart from what is still being read.
+    pub(super) fn retire(&mut self, ctx: &mut Context, p: &mut Partition) {
+        if listing::has_just_led(ctx, p) {
+            let collections: Vec<CollectionSummary> = listing::summaries(ctx, p).collect();
+            if !collections.is_empty() {
+                self.former.collections.push_back((ctx.now + ctx.timeout(Timing::AdminReply), collections));
+            }
+        }
+        if p.records.has_backup_pins() {
+            let ReplicaUsage { bytes, overhead_bytes, .. } = p.usage();
+            let counted = ReplicaUsage { bytes, overhead_bytes, ..ReplicaUsage::default() };
+            self.usage.replace(ReplicaUsage::default(), counted);
+            let records = core::mem::take(&mut p.records);
+            self.former.pinned.push(PinnedRecords { partition: p.id, records, counted });
+        }
+        p.discard_records(&mut ctx.garbage);
+    }
+
+    /// Frees the former records that only this backup was reading.
+    pub(super) fn unpin_former(&mut self, ctx: &mut Context, backup: u64) {
+        self.former.pinned.iter_mut().for_each(|former| former.records.unpin(backup));
+        for former in self.former.pinned.extract_if(.., |former| !former.records.has_backup_pins()) {
+            self.usage.replace(former.counted, ReplicaUsage::default());
+            former.records.discard(&mut ctx.garbage);
+        }
+    }
+
+    /// The collections of the partitions that this node has led until they moved away a moment ago.
+    pub(crate) fn former_collections(&self) -> impl Iterator<Item = &CollectionSummary> {
+        self.former.collections.iter().flat_map(|(_, collections)| collections)
+    }
+}

@@ -1,0 +1,107 @@
+//! Backups and listings of collections, while a change of the layout moves replicas.
+
+use super::support::{
+    back_up, backup_step, empty_ring, populate, put_item, read_backup, revision, write_keys,
+};
+use core::time::Duration;
+use dht::Config;
+use messages::api::backup::BackupRequest;
+use messages::api::layout::LayoutChange;
+use messages::message::Message;
+use messages::{Reply, Request};
+use ring::layout::PlacementRule;
+use ring::{PartitionId, to_u64};
+use sim::hosts::Hosts;
+use std::collections::BTreeSet;
+use store::{Change, Condition, Key, Value};
+
+const HOSTS: [u16; 6] = [1, 2, 3, 4, 5, 6];
+
+fn scatter(h: &mut Hosts) {
+    h.change_layout(1, LayoutChange { copies: None, rule: Some(PlacementRule::Scattered) });
+}
+
+/// Each host with the partitions that it leads.
+fn leaders(h: &Hosts) -> BTreeSet<(u16, PartitionId)> {
+    let led = |host| h.node(host).partitions().filter(|p| p.log.is_leader()).map(move |p| (host, p.id));
+    HOSTS.into_iter().flat_map(led).collect()
+}
+
+fn has_moved_away(h: &Hosts, (host, id): (u16, PartitionId)) -> bool {
+    h.node(host).partitions().all(|p| p.id != id)
+}
+
+/// The memory that the hosts count beyond that of their replicas.
+fn bytes_of_former_replicas(h: &mut Hosts) -> u64 {
+    let surplus = |host| {
+        let records = h.node(host).partitions().map(|p| &p.records);
+        let own: usize = records.map(|r| r.bytes() + r.pinned_bytes() + r.overhead_bytes()).sum();
+        h.status(host).bytes - to_u64(own)
+    };
+    HOSTS.into_iter().map(surplus).sum()
+}
+
+#[test]
+fn a_backup_is_read_from_replicas_that_have_moved_away_and_then_frees_them() {
+    let mut h = empty_ring(1, 6, 3);
+    populate(&mut h);
+    let (expected, pinned) = (back_up(&mut h, 1), leaders(&h));
+    let begun = backup_step(&mut h, 1, BackupRequest::Begin).expect("it begins");
+    scatter(&mut h);
+    h.advance_ms(5000);
+    assert!(pinned.iter().any(|replica| has_moved_away(&h, *replica)));
+    let kept_bytes = bytes_of_former_replicas(&mut h);
+    write_keys(&mut h, 2, "key", 60);
+    assert_eq!(read_backup(&mut h, 1, begun, |_| ()), expected);
+    h.advance_ms(100);
+    assert!(kept_bytes > 0 && bytes_of_former_replicas(&mut h) == 0, "{kept_bytes} bytes were kept");
+}
+
+#[test]
+fn an_abandoned_backup_frees_the_replicas_that_have_moved_away() {
+    let mut h = empty_ring(1, 6, 3);
+    write_keys(&mut h, 1, "key", 60);
+    backup_step(&mut h, 1, BackupRequest::Begin).expect("it begins");
+    scatter(&mut h);
+    h.advance_ms(5000);
+    assert!(bytes_of_former_replicas(&mut h) > 0);
+    h.advance_ms(90_000);
+    assert_eq!(bytes_of_former_replicas(&mut h), 0);
+}
+
+#[test]
+#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+fn a_cut_succeeds_while_replicas_move_without_a_break() {
+    let mut h = Hosts::with(1, Config { partitions: 128, ..Config::default() }).formed(6);
+    for n in 0..256 {
+        let change = Change::Put { value: Value::bytes(&[0; 80_000]), condition: Condition::Always };
+        let key = Key::new(format!("key {n}").as_bytes());
+        assert!(matches!(h.call(1, Request::Change { key, change }), Reply::Changed { .. }));
+    }
+    h.delay(&HOSTS, Duration::from_millis(40));
+    HOSTS.into_iter().for_each(|host| h.limit_rate(&[host], &HOSTS, 250_000));
+    h.advance_ms(2000);
+    scatter(&mut h);
+    h.advance_ms(1000);
+    let request = h.submit(1, Request::Backup(Box::new(BackupRequest::Begin)));
+    let Some(Reply::Backup(begun)) = h.reply(request) else { panic!("the backup has no reply") };
+    let misplaced: usize = HOSTS.into_iter().map(|host| h.stats(host).partitions_misplaced).sum();
+    begun.expect("the cut succeeds");
+    assert!(misplaced > 32, "the cut has waited for the moves, of which {misplaced} are left");
+}
+
+#[test]
+fn a_listing_has_the_collections_of_a_replica_that_moves_away_before_its_leader_replies() {
+    const COLLECTIONS: usize = 100;
+    let mut h = empty_ring(1, 6, 3);
+    (0..COLLECTIONS).for_each(|n| _ = revision(h.call(1, put_item(&format!("collection {n}"), "key"))));
+    let led = leaders(&h);
+    let late = h.hold(&[1], &[2, 3, 4], |message| matches!(message, Message::ListCollections { .. }));
+    let listing = h.submit(1, Request::ListCollections);
+    scatter(&mut h);
+    h.advance_ms(600);
+    assert!(led.iter().any(|replica| (2..=4).contains(&replica.0) && has_moved_away(&h, *replica)));
+    h.cluster.release(late);
+    let Some(Reply::Collections(listing)) = h.reply(listing) else { panic!("there is no listing") };
+    assert_eq!((listing.is_complete, listing.collections.len()), (true, COLLECTIONS));
+}
