@@ -25,6 +25,7 @@ mod csrf;
 mod dashboard;
 mod data_commands;
 mod degraded;
+mod deployment_files;
 mod dev;
 mod dns;
 mod documents;

@@ -165,6 +165,8 @@ mod tests {
         assert_eq!(taken(&[Interrupt, Interrupt]), [true, true]);
         assert_eq!(taken(&[Terminate, Hangup, Power, Terminate]), [true, false, false, true]);
         assert_eq!(taken(&[Hangup, Hangup, Terminate, Interrupt]), [true, false, false, true]);
+        // The Swarm stack relies on this, because an engine that shuts down repeats its signal.
+        assert_eq!(taken(&[Power, Power, Terminate]), [true, false, false]);
     }
 
     #[tokio::test]

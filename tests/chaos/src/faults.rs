@@ -83,7 +83,7 @@ impl Campaign {
     /// takes its slot.
     fn kill_durable(&mut self, victim: usize, is_disk_lost: bool) -> Res<()> {
         let id = self.fleet.status(victim)?.node.unwrap_or_default().id;
-        let pause = self.draw.millis(400, 5000);
+        let pause = self.draw.millis(0, 5000);
         self.log_event(format!("kill -9 of {victim} for {pause:?}; its disk is lost: {is_disk_lost}"));
         self.fleet.kill(victim)?;
         std::thread::sleep(pause);

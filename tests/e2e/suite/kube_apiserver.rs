@@ -100,7 +100,7 @@ pub(crate) fn graceful() -> Res<()> {
     let server = ApiServer::start(&ring)?;
     let history = &mut History::default();
     unnoticed(&server, history, "rolling-restart", |_| ring.rolling_restart())?;
-    // As in Kubernetes, whose `preStop` hook makes the node leave before it gets SIGTERM.
+    // To go below three nodes, the manual has the node leave before it gets SIGTERM.
     unnoticed(&server, history, "scale-in", |workload| {
         ring.leave(2)?;
         workload.wait_for_writes()?;

@@ -72,7 +72,37 @@ fn install() -> Res<()> {
     std::fs::write("/run/earlier.yaml", earlier.join("\n")).map_err(|e| e.to_string())?;
     kubectl(&["apply", "--filename", "/run/earlier.yaml"])?;
     kubectl(&["apply", "--filename", &deployed("kvnode.yaml")])?;
-    until("the pods exist", TIMEOUT, || ensure(pods()?.len() == PODS, || "some are missing".to_owned()))
+    wait_for_pods(PODS)
+}
+
+fn wait_for_pods(count: usize) -> Res<()> {
+    until("the pods exist", TIMEOUT, || ensure(pods()?.len() == count, || "some are missing".to_owned()))
+}
+
+/// The manifest does not shrink a ring that was scaled up, and the script waits for a pod that was scaled away.
+fn check_scaling() -> Res<()> {
+    let scale = |count: usize| kubectl(&["scale", "statefulset/kvnode", &format!("--replicas={count}")]);
+    scale(PODS + 1)?;
+    wait_for_pods(PODS + 1)?;
+    let applied = kubectl(&["apply", "--server-side", "--filename", &deployed("kvnode.yaml")]);
+    ensure(applied.as_ref().is_err_and(|e| e.contains(".spec.replicas")), || format!("{applied:?}"))?;
+
+    // The finalizer keeps the pod terminating, as a long handover would.
+    kubectl(&[
+        "patch",
+        "pod",
+        "kvnode-3",
+        "--patch",
+        r#"{"metadata":{"finalizers":["kvnode.test/handover"]}}"#,
+    ])?;
+    scale(PODS)?;
+    set_image("kvnode:next")?;
+    let before = pods()?;
+    let ran = output(command(&deployed("update-pods")).arg("5"));
+    let after = pods()?;
+    ensure(after == before && ran.as_ref().is_err_and(|e| e.contains("terminating: kvnode-3")), || {
+        format!("{before:?} became {after:?}: {ran:?}")
+    })
 }
 
 /// With one pod down, neither a new image nor the script stops another. A good image then reaches all pods, one at a time.
@@ -121,5 +151,6 @@ pub(crate) fn keeps_a_quorum() -> Res<()> {
     let updated = pods()?.iter().filter(|pod| pod.image == GOOD_IMAGE && pod.is_ready).count();
     ensure(updated == PODS && fewest_ready == PODS - 1 && script.log().contains("up to date"), || {
         script.explain(&format!("{updated} pods were updated, and at one time {fewest_ready} were ready"))
-    })
+    })?;
+    check_scaling()
 }
