@@ -1,12 +1,18 @@
 //! Repeats a backup, or a step of a restore, through the loss of a node.
 
 use crate::output::{Format, print_stderr};
+use client::Client;
+use client::v1::RingResponse;
 use errors::{Code, Diagnostic};
 use std::time::Duration;
 
 const ATTEMPTS_MAX: u32 = 5;
+/// A backup has this many further attempts, for those during which replicas have moved.
+const MOVING_ATTEMPTS_MAX: u32 = 100;
 /// The pause grows by this with each attempt. A ring needs about a second to notice a lost node.
 const PAUSE: Duration = Duration::from_millis(500);
+/// Each attempt briefly holds back writes and moves, so those in a changing ring are further apart.
+const MOVING_PAUSE: Duration = Duration::from_secs(5);
 const TRANSIENT: [&Code; 12] = [
     errors::BACKUP_NO_CUT,
     errors::BACKUP_INTERRUPTED,
@@ -50,6 +56,41 @@ impl Retry {
             ));
         }
         tokio::time::sleep(PAUSE * self.attempts).await;
+        Ok(())
+    }
+}
+
+/// A [`Retry`] for a backup, which outlasts a long change of the ring. Each node that leaves may cost an attempt, and before
+/// release 0.8 each replica that moves.
+pub(crate) struct BackupRetry<'a> {
+    client: &'a Client,
+    retry: Retry,
+    /// Where the replicas were when the last attempt failed, if that is known.
+    placement: Option<RingResponse>,
+    moving_attempts: u32,
+}
+
+impl<'a> BackupRetry<'a> {
+    pub(crate) fn new(client: &'a Client, format: Format) -> BackupRetry<'a> {
+        BackupRetry { client, retry: Retry::new(format), placement: None, moving_attempts: 0 }
+    }
+
+    /// Like [`Retry::after`], but an interrupted attempt does not count if replicas have moved since the one before.
+    pub(crate) async fn after(&mut self, report: Diagnostic) -> Result<(), Diagnostic> {
+        if ![errors::BACKUP_INTERRUPTED, errors::BACKUP_NO_CUT].contains(&report.code) {
+            return self.retry.after(report).await;
+        }
+        let placement = self.client.ring().await.ok();
+        let have_moved = matches!((&self.placement, &placement), (Some(before), Some(now)) if before != now);
+        self.placement = placement;
+        if !have_moved || self.moving_attempts == MOVING_ATTEMPTS_MAX {
+            return self.retry.after(report).await;
+        }
+        self.moving_attempts += 1;
+        if self.retry.format != Format::Json {
+            print_stderr(format!("starting again, because replicas are moving: {}", report.message));
+        }
+        tokio::time::sleep(MOVING_PAUSE).await;
         Ok(())
     }
 }

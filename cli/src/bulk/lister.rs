@@ -1,76 +1,52 @@
-//! Lists the plain keys of a ring, one range of offsets at a time.
+//! Lists the plain keys of a ring, a bounded number at a time.
 //!
-//! Each node lists its replicas of each slot in the order of their offsets in the ring. Merging these lists yields every key once,
-//! while only one page of each is held.
+//! The ring lists them itself, in byte order and wherever the replicas are. A ring with a member before release 0.4 cannot do
+//! that, and is listed by [`HeldLister`].
 //!
-//! Invariants:
-//! 1. A range of offsets is accepted only if every partition had a quorum, and no replica moved, while it was listed. Otherwise
-//!    the listing resumes at the start of that range.
-//! 2. An acknowledged key is on a quorum of its replicas, so it is in one of the lists.
+//! Invariant: a key that exists during the whole listing is listed exactly once, or the listing fails.
 
-use super::listing::{ListedKey, Listing, listed_keys};
+use super::held_lister::{HeldLister, Replicas};
+use super::listing::{Expiry, ListedKey, Listing};
 use super::nodes::Nodes;
-use crate::client_error::diagnose;
+use crate::client_error::{diagnose, diagnose_new_call};
 use crate::outage;
-use client::v1::{HeldRequest, RingResponse};
-use client::{Client, Error};
+use client::Error;
 use errors::{Diagnostic, Exit};
-use futures_util::future::try_join_all;
-use ring::{Offset, Slot, Space};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-const PAGE_KEYS: u32 = 1000;
-/// The placement is checked after about this many keys or key bytes.
-const RANGE_KEYS: usize = 20_000;
-const RANGE_BYTES: usize = 4 << 20;
-/// How long the listing is retried while replicas move, as a multiple of `--timeout`, and the pause between attempts.
-/// Without a quorum, it is retried for one timeout.
+/// The most keys that a node returns in a page.
+const PAGE_KEYS: u32 = 10_000;
+/// How long a page is retried, as a multiple of `--timeout`, and the pause between attempts. Without a quorum, it is retried for
+/// one timeout.
 const RETRY_TIMEOUTS: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// One node's list of one slot.
-struct Cursor {
-    node: Client,
-    slot: Slot,
-    /// Where its next page starts; none after the last.
-    next: Option<Offset>,
-}
-
-/// The merged lists of all nodes under one placement.
-struct Merge {
-    placement: RingResponse,
-    replicas: Arc<Replicas>,
-    cursors: Vec<Cursor>,
-    /// Keys that some cursor has not passed yet, ordered by offset and key.
-    pending: Vec<(Offset, String, ListedKey)>,
-}
-
-/// The nodes that hold the keys.
-pub(crate) struct Replicas {
-    space: Space,
-    nodes: Vec<Client>,
-}
-
-/// The keys of an accepted range of offsets, ordered by offset and key.
+/// The next keys of a listing.
 pub(crate) struct ListedRange {
     pub(crate) keys: Vec<(String, ListedKey)>,
-    pub(crate) replicas: Arc<Replicas>,
+    /// The nodes to ask for a key's TTL, if the ring is too old to report it with the value.
+    pub(crate) replicas: Option<Arc<Replicas>>,
+}
+
+/// Where a listing continues.
+enum Position {
+    Start,
+    After(String),
+    Held(Box<HeldLister>),
+    End,
 }
 
 pub(crate) struct Lister {
     nodes: Nodes,
     prefix: String,
-    merge: Option<Merge>,
-    /// The first offset that has not been accepted; none at the end.
-    next: Option<Offset>,
+    position: Position,
 }
 
 impl Lister {
     pub(crate) fn new(nodes: Nodes, prefix: &str) -> Lister {
-        Lister { nodes, prefix: prefix.to_owned(), merge: None, next: Some(0) }
+        Lister { nodes, prefix: prefix.to_owned(), position: Position::Start }
     }
 
     /// The keys of all ranges.
@@ -82,22 +58,21 @@ impl Lister {
         Ok(listing)
     }
 
-    /// All keys in a single attempt, which may miss some while replicas move.
-    pub(crate) async fn all_unchecked(self) -> Result<Listing, Diagnostic> {
-        let (mut merge, mut listing) = (self.open(0).await?, Listing::default());
-        while merge.next().is_some() {
-            listing.extend(merge.advance(&self.prefix).await.map_err(diagnose)?);
+    /// Like [`Lister::all`], but it fails at the first error.
+    pub(crate) async fn all_without_retries(mut self) -> Result<Listing, Diagnostic> {
+        let mut listing = Listing::default();
+        while let Some(range) = self.try_next_range().await? {
+            listing.extend(range.keys);
         }
         Ok(listing)
     }
 
     /// The next range, or `None` at the end.
     pub(crate) async fn next_range(&mut self) -> Result<Option<ListedRange>, Diagnostic> {
-        let Some(from) = self.next else { return Ok(None) };
         let (timeout, mut failing_since) = (self.nodes.target.timeout(), None);
         loop {
-            let e = match self.accept_range(from).await {
-                Ok(range) => return Ok(Some(range)),
+            let e = match self.try_next_range().await {
+                Ok(range) => return Ok(range),
                 Err(e) => e,
             };
             let failing_for = failing_since.get_or_insert_with(Instant::now).elapsed();
@@ -111,121 +86,49 @@ impl Lister {
         }
     }
 
-    async fn accept_range(&mut self, from: Offset) -> Result<ListedRange, Diagnostic> {
-        let mut merge = match self.merge.take() {
-            Some(merge) => merge,
-            None => self.open(from).await?,
-        };
-        let (mut keys, mut bytes) = (Vec::new(), 0);
-        while keys.len() < RANGE_KEYS && bytes < RANGE_BYTES && merge.next().is_some() {
-            for (key, listed) in merge.advance(&self.prefix).await.map_err(diagnose)? {
-                bytes += key.len();
-                keys.push((key, listed));
+    async fn try_next_range(&mut self) -> Result<Option<ListedRange>, Diagnostic> {
+        match &mut self.position {
+            Position::Start => self.first_range().await,
+            Position::After(key) => {
+                let after = key.clone();
+                self.read_page(Some(&after)).await.map(Some).map_err(diagnose)
             }
+            Position::Held(lister) => lister.next_range(&self.nodes, &self.prefix).await,
+            Position::End => Ok(None),
         }
-        if self.nodes.client.ring().await.map_err(diagnose)? != merge.placement {
-            return Err(unlisted("replicas keep moving between nodes"));
-        }
-        let replicas = Arc::clone(&merge.replicas);
-        self.next = merge.next();
-        self.merge = Some(merge);
-        Ok(ListedRange { keys, replicas })
     }
 
-    async fn open(&self, from: Offset) -> Result<Merge, Diagnostic> {
-        let placement = self.nodes.client.ring().await.map_err(diagnose)?;
-        let space = u8::try_from(placement.replication_factor).ok().and_then(Space::new);
-        let Some(space) = space.filter(|space| has_quorums(&placement, space)) else {
-            return Err(unlisted("some partitions have no quorum"));
-        };
-        let nodes = self.nodes.connect().await?;
-        let cursors = nodes.iter().flat_map(|node| {
-            space.slots().map(move |slot| Cursor { node: node.clone(), slot, next: Some(from) })
-        });
-        let cursors = cursors.collect();
-        Ok(Merge { placement, replicas: Arc::new(Replicas { space, nodes }), cursors, pending: Vec::new() })
-    }
-}
-
-impl Merge {
-    /// The first offset that some cursor has not listed.
-    fn next(&self) -> Option<Offset> {
-        self.cursors.iter().filter_map(|cursor| cursor.next).min()
-    }
-
-    /// Reads a page of the cursors that are furthest behind, and returns the keys that all cursors have passed.
-    async fn advance(&mut self, prefix: &str) -> Result<Vec<(String, ListedKey)>, Error> {
-        let Some(from) = self.next() else { return Ok(Vec::new()) };
-        let space = self.replicas.space;
-        let behind: Vec<&mut Cursor> = self.cursors.iter_mut().filter(|c| c.next == Some(from)).collect();
-        let mut reads = Vec::new();
-        for cursor in &behind {
-            reads.push(cursor.node.held(request(&space, prefix, cursor.slot, from, space.whole().hi)));
-        }
-        let pages = try_join_all(reads).await?;
-        for (cursor, page) in behind.into_iter().zip(pages) {
-            let next = u128::from_str_radix(&page.next_position, 16).ok();
-            cursor.next = next.map(|position| space.split(position).1);
-            self.pending
-                .extend(listed_keys(page).map(|(key, listed)| (space.locate(key.as_bytes()).1, key, listed)));
-        }
-        // A stable sort merges runs that are already sorted, as each page is.
-        self.pending.sort_by(|a, b| (a.0, &a.1).cmp(&(b.0, &b.1)));
-        self.pending.dedup_by(|(_, key, listed), (_, first_key, first)| {
-            let is_same = key == first_key;
-            if is_same {
-                first.merge(*listed);
+    async fn first_range(&mut self) -> Result<Option<ListedRange>, Diagnostic> {
+        self.check_permission().await?;
+        match self.read_page(None).await.map_err(diagnose_new_call) {
+            Err(e) if [errors::NOT_IMPLEMENTED, errors::UPGRADE_UNFINISHED].contains(&e.code) => {
+                let mut lister = Box::new(HeldLister::new());
+                let range = lister.next_range(&self.nodes, &self.prefix).await?;
+                self.position = Position::Held(lister);
+                Ok(range)
             }
-            is_same
-        });
-        let next = self.next();
-        let passed = self.pending.partition_point(|(offset, ..)| next.is_none_or(|next| *offset < next));
-        Ok(self.pending.drain(..passed).map(|(_, key, listed)| (key, listed)).collect())
-    }
-}
-
-impl Replicas {
-    /// Lists one key again. `None` if it is gone or a node does not answer.
-    pub(crate) async fn find(&self, key: &str) -> Option<ListedKey> {
-        let offset = self.space.locate(key.as_bytes()).1;
-        let mut reads = Vec::new();
-        for node in &self.nodes {
-            reads.extend(
-                self.space.slots().map(|slot| node.held(request(&self.space, key, slot, offset, offset))),
-            );
-        }
-        let mut listing = Listing::default();
-        listing.extend(try_join_all(reads).await.ok()?.into_iter().flat_map(listed_keys));
-        listing.keys.remove(key)
-    }
-}
-
-fn request(space: &Space, prefix: &str, slot: Slot, first: Offset, last: Offset) -> HeldRequest {
-    let position = |offset| format!("{:032x}", space.position(slot, offset));
-    let (first_position, last_position) = (position(first), position(last));
-    HeldRequest { prefix: prefix.to_owned(), first_position, last_position, keys_max: PAGE_KEYS }
-}
-
-/// Whether a quorum of the slots is on live nodes at every offset.
-fn has_quorums(placement: &RingResponse, space: &Space) -> bool {
-    let offset = |text: &str| Offset::from_str_radix(text, 16).unwrap_or(0);
-    // How the number of live slots changes at each offset.
-    let mut steps = BTreeMap::from([(0, 0_isize)]);
-    for piece in placement.pieces.iter().filter(|piece| piece.live) {
-        *steps.entry(offset(&piece.first_offset)).or_default() += 1;
-        if offset(&piece.last_offset) < space.whole().hi {
-            *steps.entry(offset(&piece.last_offset) + 1).or_default() -= 1;
+            range => range.map(Some),
         }
     }
-    let mut live = 0;
-    steps.values().all(|step| {
-        live += step;
-        live >= space.quorum().cast_signed()
-    })
-}
 
-fn unlisted(cause: &str) -> Diagnostic {
-    let fix =
-        "wait until 'kvnode status' shows that the ring is fully replicated, then run the command again";
-    Diagnostic::new(errors::NO_QUORUM, "the plain keys cannot be listed", cause, fix)
+    /// Fails unless the user may read all keys with the prefix, because the ring would silently leave out the others.
+    /// Permissions go by prefix, so a user who may read the prefix itself as a key may read them all.
+    async fn check_permission(&self) -> Result<(), Diagnostic> {
+        let Err(e) = self.nodes.client.get(&self.prefix).await else { return Ok(()) };
+        let report = diagnose(e);
+        // No key has a prefix that is too long to be one.
+        if report.code == errors::KEY_TOO_LONG { Ok(()) } else { Err(report) }
+    }
+
+    async fn read_page(&mut self, after: Option<&str>) -> Result<ListedRange, Error> {
+        let page = self.nodes.client.list_keys(&self.prefix, after, PAGE_KEYS).await?;
+        self.position = match page.keys.last() {
+            Some(last) if page.is_more => Position::After(last.key.clone()),
+            Some(_) | None => Position::End,
+        };
+        let listed = |key: client::ListedKey| {
+            (key.key, ListedKey { version: key.version, bytes: key.value_bytes, expiry: Expiry::of(key.ttl) })
+        };
+        Ok(ListedRange { keys: page.keys.into_iter().map(listed).collect(), replicas: None })
+    }
 }

@@ -1,5 +1,6 @@
 //! What a listing of plain keys says about each key.
 
+use client::Ttl;
 use client::v1::HeldResponse;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,6 +13,17 @@ pub(crate) enum Expiry {
     Never,
     /// The nodes that have the key are too old to report TTLs.
     Unknown,
+}
+
+impl Expiry {
+    /// The expiry of a TTL that has just been received.
+    pub(crate) fn of(ttl: Ttl) -> Expiry {
+        match ttl {
+            Ttl::Remaining(ttl) => Instant::now().checked_add(ttl).map_or(Expiry::Never, Expiry::At),
+            Ttl::Never => Expiry::Never,
+            Ttl::Unknown => Expiry::Unknown,
+        }
+    }
 }
 
 /// A key's metadata, merged across its replicas.
@@ -51,10 +63,9 @@ impl Listing {
 
 /// The keys of a page that has just been received.
 pub(crate) fn listed_keys(page: HeldResponse) -> impl Iterator<Item = (String, ListedKey)> {
-    let now = Instant::now();
     page.keys.into_iter().map(move |key| {
         let expiry = match key.ttl_milliseconds {
-            Some(ttl) => now.checked_add(Duration::from_millis(ttl)).map_or(Expiry::Never, Expiry::At),
+            Some(ttl) => Expiry::of(Ttl::Remaining(Duration::from_millis(ttl))),
             None if page.reports_ttls => Expiry::Never,
             None => Expiry::Unknown,
         };

@@ -8,7 +8,7 @@ mod now;
 mod output_file;
 mod retention;
 
-use crate::backups::retry::Retry;
+use crate::backups::retry::BackupRetry;
 use crate::backups::signal::stop_signal;
 use crate::backups::stored::{self, BackupChoice};
 use crate::backups::{file, report};
@@ -230,7 +230,7 @@ async fn to_destination(
     format: Format,
 ) -> Result<Output, Diagnostic> {
     let (storage, client) = (stored::open(location)?, target.connect().await?);
-    let (mut retry, mut stop) = (Retry::new(format), pin!(stop_signal().fuse()));
+    let (mut retry, mut stop) = (BackupRetry::new(&client, format), pin!(stop_signal().fuse()));
     let (name, summary) = loop {
         let saved = Download::start(&client, Extent::Ring, format).await.and_then(|download| {
             let mut no_copy = io::sink();
@@ -265,7 +265,7 @@ async fn to_file(
     let client = target.connect().await?;
     let abandoned = destination.remove_abandoned();
     let attempts = async {
-        let mut retry = Retry::new(format);
+        let mut retry = BackupRetry::new(&client, format);
         loop {
             match save(&client, extent, destination, keys, format).await {
                 Ok(saved) => return Ok(saved),

@@ -64,9 +64,9 @@ const PASSES_MAX: usize = 10;
     kvnode copy --from 10.2.1.3,10.2.1.4 --to 10.3.1.3 --overwrite -o json\n  \
     kvnode copy --from etcd://10.2.1.3:2379 --to 10.3.1.3 --follow")]
 pub(crate) struct Copy {
-    /// Client addresses of the source ring. Its other nodes must be reachable at
-    /// the addresses that 'kvnode members' shows, or be listed here too. For etcd,
-    /// each address is etcd://HOST:PORT
+    /// Client addresses of the source ring. Before release 0.4, its other nodes must be
+    /// reachable at the addresses that 'kvnode members' shows, or be listed here too.
+    /// For etcd, each address is etcd://HOST:PORT
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', required = true, value_parser = source)]
     from: Vec<String>,
     /// Client addresses of the destination ring
@@ -312,10 +312,10 @@ impl Copy {
     }
 
     /// The destination's keys with a TTL, which an earlier run may have given them and the source has dropped since. Empty if
-    /// they cannot be listed: a copy needs to reach only one node of the destination.
+    /// they cannot be listed: in a ring before release 0.4 that needs every node, and a copy needs to reach only one.
     async fn expiring_keys(&self, to: &Client, target: &ClientOptions) -> BTreeSet<String> {
         let lister = Lister::new(Nodes::new(to, "--to", &self.to, target), "");
-        let listing = lister.all_unchecked().await.unwrap_or_default();
+        let listing = lister.all_without_retries().await.unwrap_or_default();
         let expiring = listing.keys.into_iter().filter(|(_, held)| matches!(held.expiry, Expiry::At(_)));
         expiring.map(|(key, _)| key).collect()
     }

@@ -9,6 +9,7 @@
 mod plain_keys;
 mod sink;
 
+use crate::bulk::collections::list_patiently;
 use crate::bulk::reader::Reader;
 use crate::client_error::diagnose;
 use crate::input::usage;
@@ -78,7 +79,7 @@ pub(crate) struct Export {
     #[arg(long)]
     snapshot: bool,
     /// Leave out the partitions that have no quorum, name them, and exit with 8.
-    /// The file must not exist
+    /// The file must not exist, and its records are marked as partial
     #[arg(long, conflicts_with_all = ["collection", "snapshot"])]
     partial: bool,
 }
@@ -99,7 +100,7 @@ impl Export {
             partial::check_new_file(&self.file)?;
         }
         let client = target.connect().await?;
-        let mut sink = Sink::open(&self.file, layout)?;
+        let mut sink = Sink::open(&self.file, layout, self.partial)?;
         let quietly = |exit| Output { exit, is_silent: true, ..Output::new("", json!(null), Vec::new()) };
         // Returning removes the temporary file. Without one, signals keep their default effect.
         let signals = sink.is_temporary().then(StopSignals::new).and_then(Result::ok);
@@ -219,11 +220,11 @@ impl Export {
                     .warnings
                     .push("some nodes are too old to report TTLs, so plain keys may lack theirs".to_owned());
             }
-            let (all, is_complete) = client.collections().await.map_err(diagnose)?;
-            if !is_complete {
+            let listed = list_patiently(client).await.map_err(diagnose)?;
+            if !listed.is_whole {
                 counts.warnings.push(COLLECTIONS_INCOMPLETE.to_owned());
             }
-            names.extend(all.into_iter().map(|summary| summary.name));
+            names.extend(listed.collections.into_iter().map(|summary| summary.name));
         }
         for name in names {
             let revision = if self.snapshot { self.latest_revision(client, &name).await? } else { 0 };

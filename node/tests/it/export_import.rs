@@ -1,6 +1,7 @@
 //! `kvnode export` and `kvnode import`, against real nodes.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod moving_replicas;
 mod spreadsheets;
 
 use crate::common::folder::{Folder, on_terminal};
@@ -376,13 +377,12 @@ fn an_import_completes_at_a_node_that_admits_only_a_part_of_each_batch() {
 
 #[test]
 #[ignore = "slow"]
-fn an_export_of_several_ranges_has_each_key_once_in_the_order_of_the_ring() {
+fn an_export_of_several_pages_has_each_key_once_in_byte_order() {
     const KEYS: u64 = 25_000;
     let node = launch::node();
     assert_eq!(import(&node, &[], numbered_csv(KEYS)).counts(), (0, [KEYS, 0, 0, 0]));
-    let space = ring::Space::new(3).unwrap();
     let mut numbers: Vec<u64> = (0..KEYS).collect();
-    numbers.sort_by_cached_key(|n| space.locate(format!("k{n}").as_bytes()).1);
+    numbers.sort_by_cached_key(u64::to_string);
     let expected = numbers.iter().map(|n| format!(r#"{{"key":"k{n}","type":"string","value":"{n}"}}"#));
     let exported = run(&node, &["export"], b"");
     assert!(exported.code == 0 && exported.out.lines().eq(expected), "{}", exported.err);

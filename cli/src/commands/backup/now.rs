@@ -1,7 +1,7 @@
 //! `backup --now`.
 
 use super::download::diagnose_stream;
-use crate::backups::retry::Retry;
+use crate::backups::retry::BackupRetry;
 use crate::options::ClientOptions;
 use crate::outage;
 use crate::output::{Format, Output, rows, size_cell, size_phrase};
@@ -14,7 +14,8 @@ pub(super) async fn run(
     take_over: bool,
     format: Format,
 ) -> Result<Output, Diagnostic> {
-    let (client, mut retry) = (target.connect().await?, Retry::new(format));
+    let client = target.connect().await?;
+    let mut retry = BackupRetry::new(&client, format);
     let SaveBackupResponse { file, bytes, is_unchanged, warnings } = loop {
         match client.save_backup(SaveBackupRequest { take_over }).await.map_err(diagnose_stream) {
             Ok(saved) => break saved,

@@ -7,6 +7,7 @@
 
 use super::counts::Counts;
 use super::leases::Leases;
+use crate::bulk::collections::list_patiently;
 use crate::bulk::reader::{Item, Reader};
 use crate::bulk::writer::{Write, Writer};
 use crate::client_error::diagnose;
@@ -15,15 +16,11 @@ use client::{Client, Error};
 use errors::Diagnostic;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 /// Keys of one batch.
 const BATCH_KEYS_MAX: usize = 100;
 /// Bytes of one batch, unless it is a single key. Keys are sent twice, and etcd's API takes 1.5 MiB.
 const BATCH_BYTES_MAX: usize = 512 << 10;
-/// Attempts to get a complete list of collections, and the pause between them.
-const LIST_ATTEMPTS: usize = 10;
-const LIST_PAUSE: Duration = Duration::from_millis(500);
 
 /// The copy state of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -168,24 +165,21 @@ impl CollectionCopier {
     }
 
     async fn list(&mut self) -> Result<Vec<CollectionSummary>, Diagnostic> {
-        let mut attempts = 0;
-        loop {
-            let ListResponse { collections: all, is_whole: is_complete } =
-                match self.from.list_collections().await {
-                    Err(Error::Rejected(d)) if d.status == tonic::Code::Unimplemented => {
-                        self.are_supported = false;
-                        return Ok(Vec::new());
-                    }
-                    listed => listed.map_err(diagnose)?,
-                };
-            attempts += 1;
-            // A list that is too long stays so: there is no point in waiting for it in every pass.
-            if is_complete || !self.are_all_listed || attempts == LIST_ATTEMPTS {
-                self.are_all_listed = is_complete;
-                return Ok(all);
+        // A list that is too long stays so: there is no point in waiting for it in every pass.
+        let listed = if self.are_all_listed {
+            list_patiently(&self.from).await
+        } else {
+            self.from.list_collections().await
+        };
+        let ListResponse { collections, is_whole } = match listed {
+            Err(Error::Rejected(d)) if d.status == tonic::Code::Unimplemented => {
+                self.are_supported = false;
+                return Ok(Vec::new());
             }
-            tokio::time::sleep(LIST_PAUSE).await;
-        }
+            listed => listed.map_err(diagnose)?,
+        };
+        self.are_all_listed = is_whole;
+        Ok(collections)
     }
 
     /// Returns whether there was nothing to write.

@@ -7,7 +7,8 @@
 //! 1. Records are returned in the order of the listing.
 //! 2. At most two ranges of keys are held, and the values that are read ahead are bounded in count and in bytes.
 
-use crate::bulk::lister::{ListedRange, Lister, Replicas};
+use crate::bulk::held_lister::Replicas;
+use crate::bulk::lister::{ListedRange, Lister};
 use crate::bulk::listing::{Expiry, ListedKey};
 use crate::bulk::nodes::Nodes;
 use crate::client_error::diagnose;
@@ -43,7 +44,7 @@ pub(super) struct PlainKeys<'a> {
     /// None after the last range.
     listing: Option<ListingTask>,
     /// The keys of the current range whose read has not started.
-    unread: Option<(ListedKeys, Arc<Replicas>)>,
+    unread: Option<(ListedKeys, Option<Arc<Replicas>>)>,
     /// The reads in flight, each with the listed size of its values.
     reads: VecDeque<(u64, JoinHandle<Result<Values, Error>>)>,
     /// Whether a key was found only on nodes that do not report TTLs.
@@ -90,7 +91,7 @@ impl<'a> PlainKeys<'a> {
             bytes += listed.bytes;
             batch.push((key, listed));
         }
-        let read = read_values(self.client.clone(), Arc::clone(replicas), batch);
+        let read = read_values(self.client.clone(), replicas.clone(), batch);
         self.reads.push_back((bytes, tokio::spawn(read)));
         true
     }
@@ -105,7 +106,7 @@ fn list_next(mut lister: Lister) -> ListingTask {
 
 async fn read_values(
     client: Client,
-    replicas: Arc<Replicas>,
+    replicas: Option<Arc<Replicas>>,
     batch: Vec<(String, ListedKey)>,
 ) -> Result<Values, Error> {
     let gets: Vec<Operation> = batch.iter().map(|(key, _)| Operation::get(key)).collect();
@@ -120,8 +121,14 @@ async fn read_values(
         };
         let Some(Entry { value, version }) = entry else { continue };
         // A write since the listing may have changed the TTL.
-        let relisted = if version > listed.version { replicas.find(&key).await } else { None };
-        let expiry = relisted.unwrap_or(listed).expiry;
+        let (value, expiry) = if version <= listed.version {
+            (value, listed.expiry)
+        } else if let Some(replicas) = &replicas {
+            (value, replicas.find(&key).await.unwrap_or(listed).expiry)
+        } else {
+            let Some(current) = client.describe(&key).await? else { continue };
+            (current.value, Expiry::of(current.ttl))
+        };
         values.lacks_ttls |= expiry == Expiry::Unknown;
         let ttl = if let Expiry::At(at) = expiry { Some(at - Instant::now()) } else { None };
         values.records.push(Record { collection: None, key: key.into_bytes(), value, ttl, flags: None });
