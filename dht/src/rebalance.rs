@@ -9,7 +9,7 @@
 //! 2. Each reconfiguration leaves a quorum of the new members with all entries (enforced by the log).
 //! 3. Leadership moves to the preferred leader if that node is caught up, and no other member is fitter to lead.
 //! 4. While all members respond, no step makes them share more failure domains than before or after the move.
-//! 5. No snapshot is sent to a node that has no room for it, unless it is the last copy.
+//! 5. No snapshot is sent to a node that has no room for it, unless it is the last copy or a fuller node sheds it.
 //!
 //! Source: Glendenning et al. 2011 (Scatter); `docs/design/reconfiguration.md`.
 
@@ -21,6 +21,7 @@ pub(crate) mod load;
 mod overrides;
 pub(crate) mod room;
 mod rules;
+mod shedding;
 pub(crate) mod snapshot_sender;
 pub(crate) mod snapshot_transfer;
 mod throttle;
@@ -36,6 +37,7 @@ use crate::rebalance::throttle::Throttle;
 use crate::replication::Replicas;
 use core::cmp::Reverse;
 use core::time::Duration;
+use messages::api::OverrideReason;
 use messages::compat::Capability;
 use messages::counters::RoundKind;
 use messages::message::Message;
@@ -69,6 +71,8 @@ pub(crate) struct Rebalancer {
     next_hint: Time,
     /// The pending partitions with target members that have no room for them.
     unplaced: BTreeMap<PartitionId, Vec<NodeRef>>,
+    /// Since when the move of a complete partition has been waiting for a target to get room.
+    blocked_since: BTreeMap<PartitionId, Time>,
     pub(crate) shortages: HistoryShortages,
     /// Whether an override has changed since they were last announced.
     has_new_override: bool,
@@ -216,6 +220,7 @@ impl Rebalancer {
         transfers: &mut SnapshotSender,
         id: PartitionId,
     ) -> RebalanceProgress {
+        let blocked_since = self.blocked_since.remove(&id).unwrap_or(ctx.now);
         let Some(p) = replicas.get_mut(id) else { return RebalanceProgress::Done };
         if !p.log.is_leader() {
             return RebalanceProgress::Done;
@@ -274,8 +279,36 @@ impl Rebalancer {
             self.leadership.on_reconfiguration(ctx);
             replicas.begin_handover(ctx, id);
             replicas.mark_unsent(id);
+            return RebalanceProgress::Pending;
+        }
+        let full = self.full_targets(ctx, transfers, id, &present, &targets);
+        if !full.is_empty() && is_complete(ctx, &present, &targets) {
+            self.blocked_since.insert(id, blocked_since);
+            // A transfer that is still running may be about to succeed.
+            if ctx.now.since(blocked_since) >= blocked::CALL_OFF_AFTER
+                && !transfers.has_transfer(id)
+                && let Some(next) = overrides::without_moves(ctx, id, &present, &targets, &full)
+            {
+                overrides::call_off(ctx, replicas, id, &next, OverrideReason::NoRoom);
+            }
         }
         RebalanceProgress::Pending
+    }
+
+    /// The healthy targets that have no room for a partition, by their reports or by their own answer.
+    fn full_targets(
+        &self,
+        ctx: &Context,
+        transfers: &SnapshotSender,
+        id: PartitionId,
+        present: &[NodeRef],
+        targets: &[NodeRef],
+    ) -> Vec<NodeRef> {
+        let is_full = |n: &&NodeRef| {
+            self.unplaced.get(&id).is_some_and(|nodes| is_in(nodes, n)) || transfers.was_refused(id, n.id)
+        };
+        let missing = targets.iter().filter(|n| !is_in(present, n) && ctx.member(n.id).takes_replicas());
+        missing.filter(is_full).copied().collect()
     }
 
     /// Proposes the next membership on the way to `targets`. Returns false if the log allows none yet.
@@ -370,6 +403,16 @@ impl Rebalancer {
                 if awaits_compaction {
                     continue;
                 }
+                // Only the receiver knows whether it has promised its reserve for this replica. If it has not, it refuses.
+                if may_be_shed_to(ctx, p, targets, to.id) {
+                    transfers.request(
+                        ctx,
+                        id,
+                        *to,
+                        Purpose::Learner { other_copies: copies.min(ctx.copies()) },
+                    );
+                    continue;
+                }
             }
             self.unplaced.entry(id).or_default().push(*to);
         }
@@ -386,6 +429,19 @@ fn is_in(list: &[NodeRef], node: &NodeRef) -> bool {
 
 fn has_dead(ctx: &Context, members: &[NodeRef]) -> bool {
     members.iter().any(|n| ctx.process.is_dead(n.id))
+}
+
+/// Whether a partition has as many members as it should, and all of them can keep their replicas.
+fn is_complete(ctx: &Context, present: &[NodeRef], targets: &[NodeRef]) -> bool {
+    let keeps = |n: &NodeRef| ctx.placement.computed().holder(n.id).is_some() && !ctx.process.is_dead(n.id);
+    present.len() == targets.len() && present.iter().all(keeps)
+}
+
+/// Whether a target may have accepted the partition from a fuller member.
+fn may_be_shed_to(ctx: &Context, p: &Partition, targets: &[NodeRef], to: NodeId) -> bool {
+    p.records.placement_override().contains(&to)
+        && is_complete(ctx, &p.log.members().nodes, targets)
+        && ctx.peer_has(to, Capability::SheddingIntoReserve)
 }
 
 /// Whether a move is no repair, so that a delay costs the partition no replica. A leader that is about to stop has no time.

@@ -638,6 +638,8 @@ pub enum OverrideReason {
         /// The member that has less load as a leader.
         to: NodeId,
     },
+    /// A move is called off, because its target has no room.
+    NoRoom,
     /// The partition returns to its computed placement.
     Removed,
 }
@@ -645,6 +647,7 @@ pub enum OverrideReason {
 impl core::fmt::Display for OverrideReason {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
+            OverrideReason::NoRoom => f.write_str("stays with its members, because its target has no room"),
             OverrideReason::Memory { from, to } => {
                 write!(f, "moves from {from} to {to}, which uses less of its memory")
             }

@@ -128,6 +128,9 @@ pub enum Capability {
     LeasePages,
     /// A greeting tells a slow disk from a stop.
     SlowDiskGreetings,
+
+    /// A replica that a fuller node sheds may take its receiver above the limit for other replicas.
+    SheddingIntoReserve,
 }
 
 /// What a capability depends on.
@@ -166,6 +169,7 @@ impl Capability {
             | Self::DiskChecks
             | Self::SlowDiskGreetings
             | Self::LeasePages => Need::Protocol(Protocol::V7),
+            Self::SheddingIntoReserve => Need::Protocol(Protocol::V8),
 
             Self::DurableNodes | Self::BalancedPlacement | Self::Patches | Self::Backups => {
                 Need::Level(Level::L1)

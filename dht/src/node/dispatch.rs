@@ -62,7 +62,8 @@ impl DhtNode {
                 self.on_join_accepted(from, *grant, terms)
             }
             Message::Balance(message) => {
-                self.balancer.on_message(ctx, &mut self.replicas, &mut self.rebalancer, from, *message);
+                let (rebalancer, room) = (&mut self.rebalancer, &mut self.snapshots.room);
+                self.balancer.on_message(ctx, &mut self.replicas, rebalancer, room, from, *message);
             }
             Message::Relay { origin, to, messages } if to.id != ctx.me.id => {
                 relay::forward(ctx, from, origin, to, messages)
@@ -509,7 +510,7 @@ impl DhtNode {
         let is_full = is_full || ctx.disk.is_full() && !ctx.all_have(Capability::HealthReports);
         let (late_ms, packet_bytes) =
             (self.monitor.scheduling_delay_ms(ctx.now), self.monitor.packet_bytes_max(ctx));
-        self.balancer.maintain(ctx, &mut self.replicas, &mut self.rebalancer);
+        self.balancer.maintain(ctx, &mut self.replicas, &mut self.rebalancer, &mut self.snapshots.room);
         let load = if ctx.is_balanced() { self.balancer.load(ctx, &self.replicas) } else { Load::default() };
         let load = self.snapshots.room.reported(ctx, load, self.replicas.overhead_bytes());
         let Figures { keys, bytes, load } = self.monitor.figures(ctx, Figures { keys, bytes, load });

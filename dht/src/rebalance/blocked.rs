@@ -1,17 +1,22 @@
 //! What a leader does when a target member cannot take its replica.
 //!
 //! Invariants:
-//! 1. A partition that lacks a member takes any node with room, the nearest to its position first. Once it is complete, it
-//!    waits for its target members.
+//! 1. A partition that lacks a member takes any node with room, the nearest to its position first.
 //! 2. A partition with too many members gives one up without waiting, which may make the room.
+//! 3. A complete partition waits for a target without room for [`CALL_OFF_AFTER`], and then keeps its present member.
 
 use super::is_in;
 use super::room::{has_room, reported_load};
 use super::snapshot_sender::SnapshotSender;
 use crate::context::Context;
 use crate::partition::Partition;
+use core::time::Duration;
 use ring::NodeRef;
 use ring::members::{Disk, Vote};
+
+/// A target often gets room a moment later, when one of its own moves has ended. If it does not, the ring is too full for the
+/// computed placement. The moves would then wait for ever, while shedding can still even out the nodes.
+pub(super) const CALL_OFF_AFTER: Duration = Duration::from_secs(5);
 
 /// Replaces the target members that block the repair of a partition.
 pub(super) fn substitute(ctx: &Context, p: &Partition, transfers: &SnapshotSender, targets: &mut [NodeRef]) {

@@ -3,33 +3,20 @@
 //!
 //! The computed placement balances the number of partitions, but collections make partitions unequal. The loaded
 //! node picks a receiver by its gossiped load and makes an offer. The receiver checks the offer against its exact
-//! load, and the partition's leader records the move as an override ([`super::overrides`]).
-//!
-//! For example, let each node have 100 MB for data, and let partition 7 have 4 MB on A, B and C, with B as its leader:
-//!
-//! ```text
-//!        A      D
-//! 1.   72 MB  50 MB   A is above 60 %. It sends OfferReplica to D, which would stay more than 5 points emptier.
-//! 2.   72 MB  50 MB   D finds that its exact load allows that too, and sends MoveReplica to B.
-//! 3.   72 MB  50 MB   B logs the override [D, B, C], and announces it. These are now the target members.
-//! 4.   72 MB  54 MB   The rebalancer sends D a snapshot, and then replaces A with D.
-//! 5.   68 MB  54 MB   A drops its replica. Only now does it make its next offer, from its true load.
-//! ```
-//!
-//! An offer gets no reply, and any of these messages may be lost. A then simply makes an offer again in its next round.
+//! load, and the partition's leader records the move as an override ([`super::overrides`]). [`super::shedding`] has the moves
+//! of replicas, with an example.
 //!
 //! Invariants:
-//! 1. A node sheds and accepts one partition at a time, and at most one per round.
+//! 1. A node offers at most one replica and one leadership per round.
 //! 2. Each move makes the load more even, as [`super::rules`] defines.
 //! 3. An override is removed only if the computed members would stay well below the load at which they shed, and large
 //!    collections would be spread no less evenly.
 //!
 //! Source: `docs/design/placement.md`, "Balance".
 
-use super::room::reported_load;
-use super::rules::{
-    busy_rate, evens_data, evens_leaders, has_capacity, is_placed_by_size, leader_load, share_with,
-};
+use super::room::{Room, has_room, reported_load};
+use super::rules::{busy_rate, evens_leaders, is_placed_by_size, leader_load, share_with};
+use super::shedding::{self, Offer, SHED_FRACTION_MIN, Shedding};
 use super::{Rebalancer, overrides};
 use crate::context::Context;
 use crate::partition::Partition;
@@ -39,15 +26,13 @@ use messages::api::{Event, OverrideReason, Phase};
 use messages::balance::BalanceMessage;
 use messages::message::Message;
 use ring::layout::Copies;
-use ring::members::{LeaderRank, MemberInfo};
-use ring::{Load, NodeId, NodeRef, PartitionId, Time, to_u64};
+use ring::members::LeaderRank;
+use ring::{Load, NodeRef, PartitionId, Time, to_u64};
 use std::collections::BTreeMap;
 use store::Command;
 
 /// The time between two rounds. It is that of the node's load reports.
-const ROUND: Duration = Duration::from_secs(1);
-/// A partition smaller than this fraction of a node's memory is not worth an override.
-const SHED_FRACTION_MIN: u64 = 1000;
+pub(super) const ROUND: Duration = Duration::from_secs(1);
 /// The pause between two moves of leadership from or to a node. Each one restarts the partition's leases.
 const LEADERSHIP_PAUSE: Duration = Duration::from_secs(5);
 /// Overrides are announced in each round in rings of up to this many nodes, and proportionally less often in larger ones.
@@ -70,24 +55,12 @@ pub(crate) struct LoadBalancer {
     activity: BTreeMap<PartitionId, Activity>,
     last_round: Time,
     next_announcement: Time,
-    /// The receiver of the last offer of a replica. Another is preferred next, in case it has declined.
-    last_receiver: Option<NodeId>,
-    next_replica_accept: Time,
+    shedding: Shedding,
     next_leadership_move: Time,
 }
 
-fn send(ctx: &mut Context, to: NodeRef, message: BalanceMessage) {
+pub(super) fn send(ctx: &mut Context, to: NodeRef, message: BalanceMessage) {
     ctx.send(to, Message::Balance(Box::new(message)));
-}
-
-/// Whether this node's memory use is not about to change: it has exactly the replicas that it should have, or has no room for
-/// those that it lacks.
-fn is_settled(ctx: &Context, replicas: &Replicas) -> bool {
-    let is_refusing = ctx.members.me().health.as_ref().is_some_and(|health| health.replicas_refused > 0);
-    let is_target = |id| ctx.target_members(id).iter().any(|n| n.id == ctx.me.id);
-    ctx.partitions
-        .all()
-        .all(|id| if replicas.get(id).is_some() { is_target(id) } else { is_refusing || !is_target(id) })
 }
 
 /// Whether large collections would be spread at least as evenly in their computed placement. Otherwise they would move again.
@@ -101,7 +74,7 @@ fn returns_evenly(ctx: &Context, p: &Partition) -> bool {
     !is_placed_by_size(ctx, p, 2) || returning <= leaving
 }
 
-fn may_move(ctx: &Context) -> bool {
+pub(super) fn may_move(ctx: &Context) -> bool {
     ctx.phase == Phase::Member && ctx.is_balanced() && !ctx.is_placement_provisional()
 }
 
@@ -134,7 +107,9 @@ impl LoadBalancer {
         ctx: &mut Context,
         replicas: &mut Replicas,
         rebalancer: &mut Rebalancer,
+        room: &mut Room,
     ) {
+        room.expire_promises(ctx, replicas);
         if !ctx.is_balanced() {
             return;
         }
@@ -155,7 +130,7 @@ impl LoadBalancer {
         }
         if may_move(ctx) {
             let load = self.load(ctx, replicas);
-            self.offer_replica(ctx, replicas, load);
+            self.shedding.offer(ctx, replicas, room, load);
             self.offer_leadership(ctx, replicas, load);
             self.remove_override(ctx, replicas, rebalancer);
         }
@@ -186,67 +161,6 @@ impl LoadBalancer {
         });
     }
 
-    /// Offers the replica whose move leaves the fuller of the two nodes with the most room. A node that is short of memory
-    /// offers any partition, and another only large collections.
-    fn offer_replica(&mut self, ctx: &mut Context, replicas: &Replicas, own: Load) {
-        let used_per_mille = own.per_mille_with(0);
-        let is_short = used_per_mille > ctx.config.shed_above_per_mille;
-        let can_take = |load: Load, bytes| {
-            if is_short {
-                has_capacity(ctx, load, bytes, used_per_mille)
-            } else {
-                evens_data(ctx, own, load, bytes)
-            }
-        };
-        let is_worth_moving = |p: &&Partition| {
-            if is_short {
-                to_u64(p.counted.live_bytes()) > own.data_bytes_max / SHED_FRACTION_MIN
-            } else {
-                is_placed_by_size(ctx, p, 1)
-            }
-        };
-        let is_receiver = |m: &&MemberInfo| {
-            let id = m.node.id;
-            let is_holder = id != ctx.me.id && ctx.placement.computed().holder(id).is_some();
-            is_holder && ctx.member(id).takes_replicas() && !m.is_full && can_take(m.load, 0)
-        };
-        let candidates: Vec<&Partition> = replicas.iter().filter(is_worth_moving).collect();
-        if candidates.is_empty() {
-            return;
-        }
-        let receivers: Vec<&MemberInfo> = ctx.members.in_ring().filter(is_receiver).collect();
-        // A move that is under way may already be all the relief that this node needs.
-        if receivers.is_empty() || !is_settled(ctx, replicas) {
-            return;
-        }
-        let mut offers = Vec::new();
-        for p in candidates {
-            let (Some(leader), Some(present)) = (p.log.leader(), overrides::settled_members(ctx, p)) else {
-                continue;
-            };
-            let bytes = to_u64(p.counted.live_bytes());
-            let own_after = share_with(Load { data_bytes: own.data_bytes.saturating_sub(bytes), ..own }, 0);
-            for to in receivers.iter().filter(|m| can_take(m.load, bytes)) {
-                let next: Vec<NodeRef> =
-                    present.iter().map(|n| if *n == ctx.me { to.node } else { *n }).collect();
-                if overrides::is_allowed(ctx, p.id, &present, &next) {
-                    let after = share_with(to.load, bytes);
-                    let rank = (self.last_receiver == Some(to.node.id), own_after.max(after), after);
-                    offers.push((rank, to.node, p.id, leader, bytes));
-                }
-            }
-        }
-        if let Some((_, to, partition, leader, bytes)) = offers.into_iter().min() {
-            self.last_receiver = Some(to.id);
-            let offer = if is_short {
-                BalanceMessage::OfferReplica { partition, leader, bytes, used_per_mille }
-            } else {
-                BalanceMessage::OfferCollections { partition, leader, bytes, load: own }
-            };
-            send(ctx, to, offer);
-        }
-    }
-
     /// Offers the leadership whose move leaves the busier of the two nodes with the least load.
     fn offer_leadership(&mut self, ctx: &mut Context, replicas: &Replicas, own: Load) {
         if self.next_leadership_move > ctx.now {
@@ -272,24 +186,6 @@ impl LoadBalancer {
         }
     }
 
-    /// Accepts an offered replica that fits, unless this node is about to get or lose another.
-    fn accept_replica(
-        &mut self,
-        ctx: &mut Context,
-        replicas: &Replicas,
-        leader: NodeRef,
-        request: BalanceMessage,
-    ) {
-        if !ctx.disk.is_full()
-            && may_move(ctx)
-            && self.next_replica_accept <= ctx.now
-            && is_settled(ctx, replicas)
-        {
-            self.next_replica_accept = ctx.now + ROUND;
-            send(ctx, leader, request);
-        }
-    }
-
     /// Returns one partition to its computed placement, if the reason for its override is gone.
     fn remove_override(&mut self, ctx: &mut Context, replicas: &mut Replicas, rebalancer: &mut Rebalancer) {
         let is_needless = |p: &&Partition| {
@@ -298,7 +194,8 @@ impl LoadBalancer {
                 let load = reported_load(ctx, n.id);
                 // Both limits are well below those at which a node sheds, so the partition does not move away again.
                 let fits = load.per_mille_with(bytes) <= ctx.config.shed_above_per_mille * 2 / 3
-                    || bytes < load.data_bytes_max / SHED_FRACTION_MIN / 2;
+                    || bytes < load.data_bytes_max / SHED_FRACTION_MIN / 2
+                        && has_room(load, p.counted.live_bytes());
                 ctx.member(n.id).is_responsive() && (fits || p.log.members().contains(n.id))
             };
             p.log.is_serving()
@@ -336,6 +233,7 @@ impl LoadBalancer {
         ctx: &mut Context,
         replicas: &mut Replicas,
         rebalancer: &mut Rebalancer,
+        room: &mut Room,
         from: NodeRef,
         message: BalanceMessage,
     ) {
@@ -351,24 +249,14 @@ impl LoadBalancer {
             // The sender has learnt of the finished upgrade before this node, and will repeat its offer.
             _ if !ctx.is_balanced() => {}
             BalanceMessage::OfferReplica { partition, leader, bytes, used_per_mille } => {
-                if has_capacity(ctx, self.load(ctx, replicas), bytes, used_per_mille) {
-                    self.accept_replica(
-                        ctx,
-                        replicas,
-                        leader,
-                        BalanceMessage::MoveReplica { partition, from: from.id },
-                    );
-                }
+                let (offer, own) =
+                    (Offer { from: from.id, partition, leader, bytes }, self.load(ctx, replicas));
+                shedding::on_offer(ctx, replicas, room, offer, (used_per_mille, own));
             }
             BalanceMessage::OfferCollections { partition, leader, bytes, load } => {
-                if evens_data(ctx, load, self.load(ctx, replicas), bytes) {
-                    self.accept_replica(
-                        ctx,
-                        replicas,
-                        leader,
-                        BalanceMessage::MoveReplica { partition, from: from.id },
-                    );
-                }
+                let (offer, own) =
+                    (Offer { from: from.id, partition, leader, bytes }, self.load(ctx, replicas));
+                self.shedding.on_collections_offer(ctx, replicas, room, offer, (load, own));
             }
             BalanceMessage::MoveReplica { partition, from: sender } => {
                 let replace = |members: &mut [NodeRef]| {

@@ -1,13 +1,16 @@
 //! A leader's part in placement overrides: it checks and proposes them, and announces them to the ring.
 //!
 //! Invariants:
-//! 1. An override is proposed only for a partition that is at its target placement, with all members responding.
+//! 1. An override that starts a move is proposed only for a partition that is at its target placement, with all members responding.
 //! 2. It never makes the members share more failure domains.
 
+use super::is_in;
+use super::room::reported_load;
 use crate::context::Context;
 use crate::partition::Partition;
 use crate::replication::Replicas;
 use messages::Message;
+use messages::api::{Event, OverrideReason};
 use messages::balance::{BalanceMessage, PlacementOverride};
 use paxos::EntryPayload;
 use ring::{NodeId, NodeRef, PartitionId};
@@ -75,4 +78,38 @@ pub(super) fn propose(
         return false;
     }
     replicas.propose(id, Command::OverridePlacement { members: next.iter().map(|n| n.id).collect() })
+}
+
+/// The targets, with present members in the places of those that are `called_off`. `None` if the placement would not accept
+/// them, because they share more failure domains or hold no replicas.
+pub(super) fn without_moves(
+    ctx: &Context,
+    id: PartitionId,
+    present: &[NodeRef],
+    targets: &[NodeRef],
+    called_off: &[NodeRef],
+) -> Option<Vec<NodeRef>> {
+    let mut next = targets.to_vec();
+    for slot in (0..targets.len()).filter(|slot| is_in(called_off, &targets[*slot])) {
+        let overlap_with = |n: &NodeRef| ctx.overlap(&[&next[..slot], &[*n], &next[slot + 1..]].concat());
+        let unused = present.iter().filter(|n| !is_in(&next, n));
+        let stays = unused.min_by_key(|n| (overlap_with(n), reported_load(ctx, n.id).per_mille_with(0)))?;
+        next[slot] = ctx.placement.computed().holder(stays.id)?;
+    }
+    (ctx.is_balanced() && is_allowed(ctx, id, targets, &next)).then_some(next)
+}
+
+/// Proposes the result of [`without_moves`]. All nodes then know that these moves will not happen, so none waits for them.
+pub(super) fn call_off(
+    ctx: &mut Context,
+    replicas: &mut Replicas,
+    id: PartitionId,
+    next: &[NodeRef],
+    why: OverrideReason,
+) {
+    let is_proposed =
+        replicas.propose(id, Command::OverridePlacement { members: next.iter().map(|n| n.id).collect() });
+    if is_proposed {
+        ctx.emit(Event::PlacementOverridden(id, why));
+    }
 }

@@ -1,16 +1,20 @@
 //! Whether a node has room for another replica.
 //!
 //! Invariants:
-//! 1. A node keeps a reserve of its memory free of new replicas, except while the replicas of a restarted member are restored.
+//! 1. A node keeps a reserve of its memory free of new replicas, except while the replicas of a restarted member are restored,
+//!    and for those that it has promised to take from a fuller node.
 //! 2. Sender and receiver apply the same rule to the same load. A node opens its reserve by reporting a higher limit, which
 //!    senders of all releases follow.
 //! 3. During that, and until an upgrade is finished, data counts as in release 0.5. So what fitted then returns to a restarted node.
 
 use crate::context::Context;
 use crate::partition::Partition;
+use crate::replication::Replicas;
+use core::time::Duration;
 use messages::compat::Capability;
 use ring::members::MemberState;
-use ring::{Load, NodeId, NodeRef};
+use ring::{Load, NodeId, NodeRef, PartitionId, Time};
+use std::collections::BTreeMap;
 
 /// A node takes no new replica that would bring it above this share of its memory for data. The rest is for the
 /// requests that it serves, so that replacing a failed node never costs a second one.
@@ -18,6 +22,18 @@ pub(crate) const REPLICA_ROOM_PER_MILLE: u64 = 850;
 
 /// The same share while the reserve is open. Concurrent writes can have filled a former process slightly beyond its limit.
 const RESTORING_ROOM_PER_MILLE: u64 = 1020;
+
+/// How long a promise waits for the leader to announce the move. A leader that declines it does not answer.
+const PROMISE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Room for a replica whose offer this node has accepted.
+#[derive(Clone, Copy, Debug)]
+struct Promise {
+    at: Time,
+    bytes: u64,
+    /// The share of its memory up to which this node takes the replica.
+    per_mille_max: u64,
+}
 
 /// How far a node has come in receiving its replicas since it joined.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -36,9 +52,41 @@ pub(crate) enum FillStage {
 pub(crate) struct Room {
     pub(crate) stage: FillStage,
     pub(crate) is_reserve_open: bool,
+    promises: BTreeMap<PartitionId, Promise>,
 }
 
 impl Room {
+    pub(super) fn promise(&mut self, now: Time, id: PartitionId, bytes: u64, per_mille_max: u64) {
+        self.promises.insert(id, Promise { at: now, bytes, per_mille_max });
+    }
+
+    pub(super) fn is_promised(&self, id: PartitionId) -> bool {
+        self.promises.contains_key(&id)
+    }
+
+    /// Whether a promise covers `bytes` more of a partition at this load.
+    pub(super) fn has_promised_room(&self, id: PartitionId, load: Load, bytes: usize) -> bool {
+        self.promises
+            .get(&id)
+            .is_some_and(|promise| load.per_mille_with(ring::to_u64(bytes)) <= promise.per_mille_max)
+    }
+
+    /// This node's load once the promised replicas have arrived.
+    pub(super) fn with_promised(&self, replicas: &Replicas, load: Load) -> Load {
+        let awaited = self.promises.iter().filter(|(id, _)| replicas.get(**id).is_none());
+        let data_bytes = awaited.map(|(_, promise)| promise.bytes).fold(load.data_bytes, u64::saturating_add);
+        Load { data_bytes, ..load }
+    }
+
+    /// Forgets the promises whose replicas have arrived, or will not.
+    pub(super) fn expire_promises(&mut self, ctx: &Context, replicas: &Replicas) {
+        self.promises.retain(|id, promise| {
+            let is_expected = ctx.now.since(promise.at) < PROMISE_TIMEOUT
+                || super::is_in(&ctx.target_members(*id), &ctx.me);
+            is_expected && replicas.get(*id).is_none()
+        });
+    }
+
     /// This node's load as [`has_room`] is to see it, here and at the senders.
     pub(crate) fn reported(&self, ctx: &Context, mut load: Load, overhead_bytes: usize) -> Load {
         // Release 0.5 did not count the overhead, and what fitted then has to fit again (invariant 3).
@@ -74,4 +122,39 @@ pub(crate) fn is_last_copy(ctx: &Context, p: &Partition) -> bool {
     let loses_copy =
         |n: &NodeRef| !n.id.is_durable() && (is_leaving(ctx, n.id) || !ctx.member(n.id).is_live());
     p.log.members().nodes.iter().all(loses_copy)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_promised_replica_takes_a_node_above_its_reserve() {
+        let (promised, other) = (PartitionId(1), PartitionId(2));
+        let mut room = Room::default();
+        room.promise(Time(0), promised, 40, 950);
+        // The used bytes of 1,000, the bytes to add, and whether they fit for any replica and for the promised one.
+        let table = [
+            (0, 850, true, true),
+            (810, 40, true, true),
+            (811, 40, false, true),
+            (910, 40, false, true),
+            (911, 40, false, false),
+            (851, 0, false, true),
+        ];
+        for (data_bytes, bytes, fits, fits_if_promised) in table {
+            let load = Load { data_bytes, data_bytes_max: 1000, leader_load: 0 };
+            assert_eq!(has_room(load, bytes), fits, "{data_bytes} + {bytes}");
+            assert_eq!(
+                room.has_promised_room(promised, load, bytes),
+                fits_if_promised,
+                "{data_bytes} + {bytes}"
+            );
+            assert!(!room.has_promised_room(other, load, bytes));
+        }
+        assert!(
+            has_room(Load::default(), usize::MAX),
+            "a node that has reported no load is assumed to have room"
+        );
+    }
 }

@@ -3,6 +3,7 @@
 //! Invariant: after a move the receiver is less loaded than the sender was before it, by a margin. Under a constant load,
 //! moves therefore end.
 
+use crate::config::Config;
 use crate::context::Context;
 use crate::partition::Partition;
 use crate::rebalance::room::REPLICA_ROOM_PER_MILLE;
@@ -13,15 +14,32 @@ use ring::Load;
 const REPLICA_RECEIVER_PERCENT_MAX: u128 = 90;
 /// The same for a leadership and the sender's rate. It is closer, because such a move copies no data and has only R - 1 receivers.
 const LEADER_RECEIVER_PERCENT_MAX: u128 = 95;
+/// The least that a receiver stays below a nearly full sender, or below its limit for replicas.
+const MARGIN_PER_MILLE_MIN: u64 = 10;
 /// Leaders that spread by rate count from this fraction of the busy rate on.
 const COUNTED_RATE_DIVISOR: u64 = 5;
 
-/// Whether a node has room for `bytes` from a node that uses `sender_per_mille` of its memory. It has to stay below
-/// that share by a margin, which is 5 % by default, and must not refuse the snapshot.
-pub(super) fn has_capacity(ctx: &Context, load: Load, bytes: u64, sender_per_mille: u64) -> bool {
-    let after = load.per_mille_with(bytes);
-    after <= REPLICA_ROOM_PER_MILLE
-        && after + ctx.config.shed_above_per_mille.div_ceil(12) <= sender_per_mille
+/// Whether a node has room for `bytes` from a node that uses `sender_per_mille` of its memory. It has to stay below that
+/// share by a margin, which is 5 points by default.
+///
+/// A nearly full ring has too little free memory for such differences. If the receiver may use its reserve, the margin is
+/// therefore at most a third of what the sender has free, down to one point.
+pub(super) fn has_capacity(
+    config: &Config,
+    load: Load,
+    bytes: u64,
+    sender_per_mille: u64,
+    may_use_reserve: bool,
+) -> bool {
+    let (after, margin) = (load.per_mille_with(bytes), config.shed_above_per_mille.div_ceil(12));
+    if !may_use_reserve {
+        // A snapshot is somewhat larger than its live data. Right at the limit, it would be accepted and refused again and again.
+        return after <= REPLICA_ROOM_PER_MILLE - MARGIN_PER_MILLE_MIN && after + margin <= sender_per_mille;
+    }
+    // Overhead and last copies can take a sender beyond its limit, which must not happen to a receiver.
+    let sender_per_mille = sender_per_mille.min(1000);
+    let narrow_margin = ((1000 - sender_per_mille) / 3).max(MARGIN_PER_MILLE_MIN);
+    after.saturating_add(margin.min(narrow_margin)) <= sender_per_mille
 }
 
 /// The used share of a node's memory for data after adding `more_bytes`, finely enough for a nearly empty node.
@@ -64,5 +82,52 @@ pub(super) fn evens_leaders(ctx: &Context, sender: u32, receiver: u32, rate: u64
         after * 100 <= sender * LEADER_RECEIVER_PERCENT_MAX
     } else {
         after < sender
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_receiver_stays_below_its_sender_by_a_margin_that_narrows_in_a_nearly_full_ring() {
+        // In thousandths: the sender's share, and the highest one of a receiver without its reserve and with it.
+        let table = [
+            (610, 560, 560),
+            (850, 800, 800),
+            (880, 830, 840),
+            (910, 840, 880),
+            (970, 840, 960),
+            (1000, 840, 990),
+            (1200, 840, 990),
+            (u64::MAX, 840, 990),
+        ];
+        let empty = Load { data_bytes: 0, data_bytes_max: 1000, leader_load: 0 };
+        for (sender, without_reserve, with_reserve) in table {
+            let highest = |may_use_reserve| {
+                (0..2000)
+                    .rfind(|bytes| has_capacity(&Config::default(), empty, *bytes, sender, may_use_reserve))
+            };
+            assert_eq!(
+                (highest(false), highest(true)),
+                (Some(without_reserve), Some(with_reserve)),
+                "{sender}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_node_that_has_reported_no_load_gets_no_offer() {
+        for may_use_reserve in [false, true] {
+            assert!(!has_capacity(&Config::default(), Load::default(), 1, 1000, may_use_reserve));
+        }
+    }
+
+    #[test]
+    fn shares_tell_single_bytes_apart_at_any_limit() {
+        for data_bytes_max in [0, 1, 1 << 20, 1 << 40, u64::MAX] {
+            let load = Load { data_bytes: 7, data_bytes_max, leader_load: 0 };
+            assert!(share_with(load, 0) < share_with(load, 1), "{data_bytes_max}");
+        }
     }
 }

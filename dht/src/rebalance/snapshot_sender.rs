@@ -95,7 +95,7 @@ impl Purpose {
 struct TransferBackoff {
     until: Time,
     failures: u32,
-    is_outrun: bool,
+    fault: Option<TransferFault>,
 }
 
 /// All transfers to one node.
@@ -189,13 +189,14 @@ impl Destination {
             let pauses = Backoff::doubling(ctx.config.snapshot_timeout, BACKOFF_DOUBLINGS_MAX);
             // A refusal costs little, and the receiver may have room soon, so the pause after it does not grow.
             backoff.failures = if fault == TransferFault::Refused { 0 } else { backoff.failures + 1 };
-            backoff.is_outrun = fault == TransferFault::Outrun;
+            backoff.fault = Some(fault);
             backoff.until = ctx.now + pauses.delay(backoff.failures);
         }
     }
 
     fn status(&self, now: Time, replicas: &Replicas) -> Option<TransferStatus> {
-        let outrun = self.backoffs.iter().filter(|(_, backoff)| backoff.is_outrun).map(|(id, _)| id);
+        let outrun =
+            self.backoffs.iter().filter(|(_, b)| b.fault == Some(TransferFault::Outrun)).map(|(id, _)| id);
         let is_outrun = outrun.clone().next().is_some();
         let pending: BTreeSet<&PartitionId> =
             self.running.keys().chain(self.wanted.keys()).chain(outrun).collect();
@@ -277,6 +278,12 @@ impl SnapshotSender {
     /// Whether a snapshot of the partition is being sent to any node, or waits for its turn.
     pub(crate) fn has_transfer(&self, id: PartitionId) -> bool {
         self.destinations.values().any(|d| d.running.contains_key(&id) || d.wanted.contains_key(&id))
+    }
+
+    /// Whether `to` has refused the last snapshot of the partition that has ended.
+    pub(super) fn was_refused(&self, id: PartitionId, to: NodeId) -> bool {
+        let backoff = self.destinations.get(&to).and_then(|d| d.backoffs.get(&id));
+        backoff.is_some_and(|backoff| backoff.fault == Some(TransferFault::Refused))
     }
 
     /// Whether chunks have arrived within `period`, or are crossing a slow link to a member that responds.

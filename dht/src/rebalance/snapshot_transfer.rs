@@ -9,6 +9,7 @@
 //! 2. A transfer is aborted if its sender is gone or it times out. A new one starts from the beginning.
 //! 3. A durable receiver writes each chunk to its WAL, and acknowledges it when that is synced.
 //! 4. A learner refuses a snapshot for which it has no room, unless that is the last copy. A member never refuses.
+//!    [`Room`] says how much room there is.
 //!
 //! Source: `docs/design/reconfiguration.md`.
 
@@ -235,7 +236,9 @@ impl SnapshotTransfers {
         }
         let load =
             Load { data_bytes: to_u64(used_bytes), data_bytes_max: to_u64(limit_bytes), leader_load: 0 };
-        if has_room(self.room.reported(ctx, load, replicas.overhead_bytes()), bytes) && !ctx.disk.is_full() {
+        let fits = has_room(self.room.reported(ctx, load, replicas.overhead_bytes()), bytes)
+            || self.room.has_promised_room(id, load, bytes);
+        if fits && !ctx.disk.is_full() {
             return true;
         }
         self.drop_transfer(id);

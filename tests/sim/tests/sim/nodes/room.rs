@@ -1,5 +1,6 @@
 //! Replicas that do not fit into the memory of the node that should take them.
 
+mod relief;
 mod small_members;
 
 use dht::Config;

@@ -1,0 +1,217 @@
+//! Moves replicas from fuller nodes to emptier ones. A node that is short of memory *sheds* any partition, and another only
+//! those with large collections.
+//!
+//! For example, let each node have 100 MB for data, and let partition 7 have 4 MB on A, B and C, with B as its leader:
+//!
+//! ```text
+//!        A      D
+//! 1.   98 MB  84 MB   A sends OfferReplica to D, which is the emptiest node that it knows of.
+//! 2.   98 MB  84 MB   D would stay emptier than A by its exact load too. It promises the room, and sends MoveReplica to B.
+//! 3.   98 MB  84 MB   B logs the override [D, B, C], and announces it. These are now the target members.
+//! 4.   98 MB  88 MB   B sends D a snapshot. D takes it above 85 % only because of its promise. B then replaces A with D.
+//! 5.   94 MB  88 MB   A drops its replica, and only now considers its next offer, from its true load.
+//! ```
+//!
+//! An offer gets no reply, and any of these messages may be lost. A then tries another receiver in its next round.
+//!
+//! This is also what relieves a full ring. A new node takes its computed replicas from a few neighbours, so at first only those
+//! have room. The limit of 85 % would keep all of it there, and leave the other nodes full.
+//!
+//! Invariants:
+//! 1. A node makes at most one offer per round, and none while one of its replicas is on its way to a node that takes it.
+//! 2. A receiver counts what it has promised as its load, so several nodes can shed to it at once.
+//! 3. Each move makes the load more even, as [`super::rules`] defines.
+//!
+//! Source: `docs/design/placement.md`, "Balance".
+
+use super::load::{ROUND, may_move, send};
+use super::room::{REPLICA_ROOM_PER_MILLE, Room};
+use super::rules::{evens_data, has_capacity, is_placed_by_size, share_with};
+use super::{is_in, overrides};
+use crate::context::Context;
+use crate::partition::Partition;
+use crate::replication::Replicas;
+use messages::balance::BalanceMessage;
+use messages::compat::Capability;
+use ring::members::MemberInfo;
+use ring::{Load, NodeId, NodeRef, PartitionId, Time, to_u64};
+
+/// A partition smaller than this fraction of a node's memory is not worth an override.
+pub(super) const SHED_FRACTION_MIN: u64 = 1000;
+
+/// A replica that another node offers to this one.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Offer {
+    pub(super) from: NodeId,
+    pub(super) partition: PartitionId,
+    pub(super) leader: NodeRef,
+    pub(super) bytes: u64,
+}
+
+/// The offers that one node makes and accepts.
+#[derive(Debug, Default)]
+pub(super) struct Shedding {
+    last_offered: Option<PartitionId>,
+    /// The nodes that have had offers since one was last accepted, the latest last.
+    tried: Vec<NodeId>,
+    next_collections_accept: Time,
+}
+
+impl Shedding {
+    /// Offers the replica whose move leaves the fuller of the two nodes with the most room.
+    pub(super) fn offer(&mut self, ctx: &mut Context, replicas: &Replicas, room: &Room, load: Load) {
+        let own = Load { data_bytes: load.data_bytes.saturating_sub(shed_bytes(ctx, replicas)), ..load };
+        let used_per_mille = own.per_mille_with(0);
+        let is_short = used_per_mille > ctx.config.shed_above_per_mille;
+        let can_take = |m: &MemberInfo, leader: NodeId, bytes| {
+            if is_short {
+                let may_use_reserve = may_use_reserve(ctx, m.node.id, leader);
+                has_capacity(&ctx.config, m.load, bytes, used_per_mille, may_use_reserve)
+            } else {
+                evens_data(ctx, own, m.load, bytes)
+            }
+        };
+        let is_worth_moving = |p: &&Partition| {
+            if is_short {
+                to_u64(p.counted.live_bytes()) > own.data_bytes_max / SHED_FRACTION_MIN
+            } else {
+                is_placed_by_size(ctx, p, 1)
+            }
+        };
+        let is_receiver = |m: &&MemberInfo| {
+            let id = m.node.id;
+            let is_holder = id != ctx.me.id && ctx.placement.computed().holder(id).is_some();
+            is_holder && ctx.member(id).takes_replicas() && !m.is_full && can_take(m, ctx.me.id, 0)
+        };
+        let candidates: Vec<&Partition> = replicas.iter().filter(is_worth_moving).collect();
+        if candidates.is_empty() {
+            return;
+        }
+        let receivers: Vec<&MemberInfo> = ctx.members.in_ring().filter(is_receiver).collect();
+        // A move that is under way may already be all the relief that this node needs.
+        if receivers.is_empty() || !is_settled(ctx, replicas, room) {
+            return;
+        }
+        if !is_short {
+            // A node takes only one large collection in each round, so the two best receivers take turns.
+            self.tried.drain(..self.tried.len().saturating_sub(1));
+        } else if self.last_offered.is_some_and(|id| !is_target(ctx, id)) {
+            self.tried.clear();
+        }
+        let mut offers = Vec::new();
+        for p in candidates {
+            let (Some(leader), Some(present)) = (p.log.leader(), overrides::settled_members(ctx, p)) else {
+                continue;
+            };
+            let bytes = to_u64(p.counted.live_bytes());
+            let own_after = share_with(Load { data_bytes: own.data_bytes.saturating_sub(bytes), ..own }, 0);
+            for to in receivers.iter().filter(|m| can_take(m, leader.id, bytes)) {
+                let next: Vec<NodeRef> =
+                    present.iter().map(|n| if *n == ctx.me { to.node } else { *n }).collect();
+                if overrides::is_allowed(ctx, p.id, &present, &next) {
+                    let after = share_with(to.load, bytes);
+                    // The emptiest nodes may keep declining, so each other receiver gets an offer before they get the next.
+                    let tried = self.tried.iter().position(|id| *id == to.node.id);
+                    offers.push(((tried, own_after.max(after), after), to.node, p.id, leader, bytes));
+                }
+            }
+        }
+        let Some((_, to, partition, leader, bytes)) = offers.into_iter().min() else { return };
+        self.last_offered = Some(partition);
+        self.tried.retain(|id| *id != to.id && ctx.placement.computed().holder(*id).is_some());
+        self.tried.push(to.id);
+        let offer = if is_short {
+            BalanceMessage::OfferReplica { partition, leader, bytes, used_per_mille }
+        } else {
+            BalanceMessage::OfferCollections { partition, leader, bytes, load: own }
+        };
+        send(ctx, to, offer);
+    }
+
+    /// Handles an offer from a node that holds more large collections than this one.
+    pub(super) fn on_collections_offer(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &Replicas,
+        room: &Room,
+        offer: Offer,
+        (sender, own): (Load, Load),
+    ) {
+        // Nothing is full, so these moves can go one at a time.
+        if self.next_collections_accept <= ctx.now
+            && evens_data(ctx, sender, room.with_promised(replicas, own), offer.bytes)
+            && may_accept(ctx, replicas, room, offer)
+        {
+            self.next_collections_accept = ctx.now + ROUND;
+            accept(ctx, offer);
+        }
+    }
+}
+
+/// Handles an offer from a node that is short of memory, of which it uses `sender_per_mille`.
+pub(super) fn on_offer(
+    ctx: &mut Context,
+    replicas: &Replicas,
+    room: &mut Room,
+    offer: Offer,
+    (sender_per_mille, own): (u64, Load),
+) {
+    let may_use_reserve = may_use_reserve(ctx, ctx.me.id, offer.leader.id);
+    let own = room.with_promised(replicas, own);
+    if has_capacity(&ctx.config, own, offer.bytes, sender_per_mille, may_use_reserve)
+        && may_accept(ctx, replicas, room, offer)
+    {
+        // Writes may arrive before the snapshot does. The move is worthwhile until this node is as full as the sender.
+        let per_mille_max = if may_use_reserve { sender_per_mille.min(1000) } else { REPLICA_ROOM_PER_MILLE };
+        room.promise(ctx.now, offer.partition, offer.bytes, per_mille_max);
+        accept(ctx, offer);
+    }
+}
+
+fn may_accept(ctx: &Context, replicas: &Replicas, room: &Room, offer: Offer) -> bool {
+    ctx.partitions.contains(offer.partition)
+        && !ctx.disk.is_full()
+        && may_move(ctx)
+        && is_settled(ctx, replicas, room)
+}
+
+fn accept(ctx: &mut Context, offer: Offer) {
+    let Offer { from, partition, leader, .. } = offer;
+    send(ctx, leader, BalanceMessage::MoveReplica { partition, from });
+}
+
+/// Whether a shed replica may take its receiver above the usual limit. An older leader would log that move, and then never
+/// send the snapshot.
+fn may_use_reserve(ctx: &Context, receiver: NodeId, leader: NodeId) -> bool {
+    [receiver, leader].into_iter().all(|id| ctx.peer_has(id, Capability::SheddingIntoReserve))
+}
+
+fn is_target(ctx: &Context, id: PartitionId) -> bool {
+    is_in(&ctx.target_members(id), &ctx.me)
+}
+
+fn is_refusing(ctx: &Context, id: NodeId) -> bool {
+    ctx.member_info(id).and_then(|m| m.health.as_ref()).is_some_and(|health| health.replicas_refused > 0)
+}
+
+/// The replicas that this node has shed, and still holds. Their receivers have promised the room, so they will go.
+fn shed_bytes(ctx: &Context, replicas: &Replicas) -> u64 {
+    let is_shed = |p: &&Partition| !p.records.placement_override().is_empty() && !is_target(ctx, p.id);
+    to_u64(replicas.iter().filter(is_shed).map(|p| p.counted.live_bytes()).sum())
+}
+
+/// Whether this node's memory use is not about to change, except by the replicas that it has promised to take.
+///
+/// A move that is blocked changes nothing, and may stay blocked for as long as the ring is nearly full. If it counted, the
+/// nodes that most need to shed could not.
+fn is_settled(ctx: &Context, replicas: &Replicas, room: &Room) -> bool {
+    let is_blocked = |p: &Partition| {
+        let blocks = |n: &NodeRef| is_refusing(ctx, n.id) || !ctx.member(n.id).takes_replicas();
+        ctx.target_members(p.id).iter().any(|n| !p.log.members().contains(n.id) && blocks(n))
+    };
+    let refuses = is_refusing(ctx, ctx.me.id);
+    ctx.partitions.all().all(|id| match replicas.get(id) {
+        Some(p) => is_target(ctx, id) || is_blocked(p),
+        None => refuses || room.is_promised(id) || !is_target(ctx, id),
+    })
+}
