@@ -10,11 +10,13 @@
 //! 3. Leadership moves to the preferred leader if that node is caught up, and no other member is fitter to lead.
 //! 4. While all members respond, no step makes them share more failure domains than before or after the move.
 //! 5. No snapshot is sent to a node that has no room for it, unless it is the last copy or a fuller node sheds it.
+//! 6. A disputed partition keeps every replica that it can.
 //!
 //! Source: Glendenning et al. 2011 (Scatter); `docs/design/reconfiguration.md`.
 
 mod arrivals;
 mod blocked;
+mod disputes;
 mod history;
 mod leadership;
 pub(crate) mod load;
@@ -29,6 +31,7 @@ mod throttle;
 use crate::context::Context;
 use crate::partition::Partition;
 use crate::rebalance::arrivals::Arrivals;
+use crate::rebalance::disputes::{DisputedHandovers, DisputedStep};
 use crate::rebalance::history::HistoryShortages;
 use crate::rebalance::leadership::LeaderBalancer;
 use crate::rebalance::room::{has_room, is_last_copy, is_leaving, reported_load};
@@ -68,6 +71,7 @@ pub(crate) struct Rebalancer {
     leadership: LeaderBalancer,
     throttle: Throttle,
     arrivals: Arrivals,
+    disputed_handovers: DisputedHandovers,
     next_hint: Time,
     /// The pending partitions with target members that have no room for them.
     unplaced: BTreeMap<PartitionId, Vec<NodeRef>>,
@@ -127,6 +131,7 @@ impl Rebalancer {
         ctx: &mut Context,
         replicas: &mut Replicas,
         transfers: &mut SnapshotSender,
+        disputed: &[PartitionId],
     ) {
         if self.next_stray_check.is_some_and(|t| t <= ctx.now) {
             let has_strays = replicas.check_strays(ctx);
@@ -162,7 +167,7 @@ impl Rebalancer {
         changed.sort_unstable_by_key(|id| turn(*id));
         for id in changed {
             self.unplaced.remove(&id);
-            let progress = self.rebalance(ctx, replicas, transfers, id);
+            let progress = self.rebalance(ctx, replicas, transfers, id, disputed.contains(&id));
             if progress == RebalanceProgress::Done {
                 self.pending.remove(&id);
             }
@@ -219,6 +224,7 @@ impl Rebalancer {
         replicas: &mut Replicas,
         transfers: &mut SnapshotSender,
         id: PartitionId,
+        is_disputed: bool,
     ) -> RebalanceProgress {
         let blocked_since = self.blocked_since.remove(&id).unwrap_or(ctx.now);
         let Some(p) = replicas.get_mut(id) else { return RebalanceProgress::Done };
@@ -233,6 +239,18 @@ impl Rebalancer {
         self.has_new_override |= has_new_override;
         let present = p.log.members().nodes.clone();
         let mut targets = targets_with_absent(ctx, id, &present);
+        let mut must_lead = false;
+        if is_disputed && !targets.is_empty() {
+            match self.disputed_handovers.next_step(ctx, p, &targets) {
+                DisputedStep::Stay => return self.keep_members(ctx, replicas, id, &present, &targets),
+                DisputedStep::PassLead(to) => {
+                    self.leadership.pass_lead(ctx, replicas, id, to);
+                    return RebalanceProgress::Pending;
+                }
+                DisputedStep::HandOver(members) => (targets, must_lead) = (members, true),
+                DisputedStep::Change(members) => targets = members,
+            }
+        }
         blocked::substitute(ctx, p, transfers, &mut targets);
         // A backup's cut needs a moment without moves. A leader that is about to exit has a deadline, and cannot wait.
         if p.is_awaiting_cut(ctx.now)
@@ -262,7 +280,7 @@ impl Rebalancer {
         }
         // A leaving leader keeps a partition that has learners, because a successor would send their snapshots again.
         let has_learners = transfers.has_transfer(id) || learners.iter().any(|n| is_in(&targets, n));
-        if !has_learners || !is_leaving(ctx, ctx.me.id) || ctx.is_disk_stalled() {
+        if !must_lead && (!has_learners || !is_leaving(ctx, ctx.me.id) || ctx.is_disk_stalled()) {
             self.leadership.hand_over_early(ctx, replicas, id, &present, &targets);
         }
         // For the same reason, it starts no snapshot while a successor is about to take over.
@@ -291,6 +309,37 @@ impl Rebalancer {
             {
                 overrides::call_off(ctx, replicas, id, &next, OverrideReason::NoRoom);
             }
+        }
+        RebalanceProgress::Pending
+    }
+
+    /// Keeps the members of a disputed partition, and lets no other node wait for its replica.
+    fn keep_members(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        id: PartitionId,
+        present: &[NodeRef],
+        targets: &[NodeRef],
+    ) -> RebalanceProgress {
+        let missing: Vec<NodeRef> = targets.iter().filter(|n| !is_in(present, n)).copied().collect();
+        if let Some(p) = replicas.get_mut(id) {
+            for learner in p.log.ready_learners().collect::<Vec<_>>() {
+                p.log.remove_learner(learner.id);
+            }
+        }
+        if missing.is_empty() {
+            let is_led = self.leadership.balance(ctx, replicas, id, targets);
+            // The end of a dispute queues no check, so a partition with surplus members has to stay pending.
+            let is_placed = is_led && present.len() == targets.len();
+            return if is_placed { RebalanceProgress::Done } else { RebalanceProgress::Pending };
+        }
+        if let Some(next) = overrides::without_moves(ctx, id, present, targets, &missing) {
+            overrides::call_off(ctx, replicas, id, &next, OverrideReason::Disputed);
+        } else {
+            // No override can weaken the spread over zones. A target that hears nothing would stay unready.
+            self.unplaced.insert(id, missing);
+            self.leadership.balance(ctx, replicas, id, present);
         }
         RebalanceProgress::Pending
     }

@@ -640,6 +640,8 @@ pub enum OverrideReason {
     },
     /// A move is called off, because its target has no room.
     NoRoom,
+    /// A move is called off, because it could drop the only good replica of a disputed partition.
+    Disputed,
     /// The partition returns to its computed placement.
     Removed,
 }
@@ -648,6 +650,9 @@ impl core::fmt::Display for OverrideReason {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
             OverrideReason::NoRoom => f.write_str("stays with its members, because its target has no room"),
+            OverrideReason::Disputed => {
+                f.write_str("stays with its members, because their replicas are disputed")
+            }
             OverrideReason::Memory { from, to } => {
                 write!(f, "moves from {from} to {to}, which uses less of its memory")
             }

@@ -131,6 +131,8 @@ pub enum Capability {
 
     /// A replica that a fuller node sheds may take its receiver above the limit for other replicas.
     SheddingIntoReserve,
+    /// A member that leaves a disputed partition takes the lead, and sends its own replica to its successor.
+    DisputedHandovers,
 }
 
 /// What a capability depends on.
@@ -169,7 +171,7 @@ impl Capability {
             | Self::DiskChecks
             | Self::SlowDiskGreetings
             | Self::LeasePages => Need::Protocol(Protocol::V7),
-            Self::SheddingIntoReserve => Need::Protocol(Protocol::V8),
+            Self::SheddingIntoReserve | Self::DisputedHandovers => Need::Protocol(Protocol::V8),
 
             Self::DurableNodes | Self::BalancedPlacement | Self::Patches | Self::Backups => {
                 Need::Level(Level::L1)

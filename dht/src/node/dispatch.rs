@@ -510,7 +510,8 @@ impl DhtNode {
         let is_full = is_full || ctx.disk.is_full() && !ctx.all_have(Capability::HealthReports);
         let (late_ms, packet_bytes) =
             (self.monitor.scheduling_delay_ms(ctx.now), self.monitor.packet_bytes_max(ctx));
-        self.balancer.maintain(ctx, &mut self.replicas, &mut self.rebalancer, &mut self.snapshots.room);
+        let (room, disputed) = (&mut self.snapshots.room, self.verifier.alarms.disputed());
+        self.balancer.maintain(ctx, &mut self.replicas, &mut self.rebalancer, room, &disputed);
         let load = if ctx.is_balanced() { self.balancer.load(ctx, &self.replicas) } else { Load::default() };
         let load = self.snapshots.room.reported(ctx, load, self.replicas.overhead_bytes());
         let Figures { keys, bytes, load } = self.monitor.figures(ctx, Figures { keys, bytes, load });

@@ -163,7 +163,8 @@ impl DhtNode {
             Timer::SnapshotTransfers => self.snapshots.handle_timeout(ctx),
             Timer::SnapshotSender => self.snapshot_sender.handle_timeout(ctx, replicas),
             Timer::Rebalancer => {
-                self.rebalancer.handle_timeout(ctx, replicas, &mut self.snapshot_sender);
+                let disputed = self.verifier.alarms.disputed();
+                self.rebalancer.handle_timeout(ctx, replicas, &mut self.snapshot_sender, &disputed);
                 while let Some((id, bytes_max)) = self.rebalancer.shortages.pop_due() {
                     self.reclaim.compact(ctx, replicas, gateway, [id], bytes_max);
                 }

@@ -54,6 +54,19 @@ impl LeaderBalancer {
         }
     }
 
+    /// Hands over to a member that has to lead for a while, however unfit it is.
+    pub(super) fn pass_lead(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        id: PartitionId,
+        to: NodeId,
+    ) {
+        if self.is_retry_due(ctx, id, to) {
+            self.transfer_leadership(ctx, replicas, id, to);
+        }
+    }
+
     /// Whether a successor is about to lead. This ends before the transfer is tried again.
     pub(super) fn has_just_handed_over(&self, ctx: &Context, id: PartitionId) -> bool {
         self.transfer_started
@@ -121,9 +134,13 @@ impl LeaderBalancer {
         true
     }
 
-    fn can_transfer(&self, ctx: &Context, replicas: &Replicas, id: PartitionId, to: NodeId) -> bool {
+    fn is_retry_due(&self, ctx: &Context, id: PartitionId, to: NodeId) -> bool {
         let timeout = ctx.timeout(Timing::LeaderTransfer(to));
         self.transfer_started.get(&id).is_none_or(|t| ctx.now.since(*t) >= timeout)
+    }
+
+    fn can_transfer(&self, ctx: &Context, replicas: &Replicas, id: PartitionId, to: NodeId) -> bool {
+        self.is_retry_due(ctx, id, to)
             && ctx.member(to).is_responsive()
             && replicas.get(id).is_some_and(|p| is_worth_an_election(ctx, p))
     }

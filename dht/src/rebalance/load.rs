@@ -108,6 +108,7 @@ impl LoadBalancer {
         replicas: &mut Replicas,
         rebalancer: &mut Rebalancer,
         room: &mut Room,
+        disputed: &[PartitionId],
     ) {
         room.expire_promises(ctx, replicas);
         if !ctx.is_balanced() {
@@ -130,9 +131,9 @@ impl LoadBalancer {
         }
         if may_move(ctx) {
             let load = self.load(ctx, replicas);
-            self.shedding.offer(ctx, replicas, room, load);
+            self.shedding.offer(ctx, replicas, room, load, disputed);
             self.offer_leadership(ctx, replicas, load);
-            self.remove_override(ctx, replicas, rebalancer);
+            self.remove_override(ctx, replicas, rebalancer, disputed);
         }
     }
 
@@ -187,7 +188,13 @@ impl LoadBalancer {
     }
 
     /// Returns one partition to its computed placement, if the reason for its override is gone.
-    fn remove_override(&mut self, ctx: &mut Context, replicas: &mut Replicas, rebalancer: &mut Rebalancer) {
+    fn remove_override(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        rebalancer: &mut Rebalancer,
+        disputed: &[PartitionId],
+    ) {
         let is_needless = |p: &&Partition| {
             let bytes = to_u64(p.counted.live_bytes());
             let can_take = |n: &NodeRef| {
@@ -199,6 +206,7 @@ impl LoadBalancer {
                 ctx.member(n.id).is_responsive() && (fits || p.log.members().contains(n.id))
             };
             p.log.is_serving()
+                && !disputed.contains(&p.id)
                 && !p.records.placement_override().is_empty()
                 && ctx.placement.computed().members(p.id).iter().all(can_take)
                 && returns_evenly(ctx, p)

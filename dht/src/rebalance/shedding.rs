@@ -59,7 +59,14 @@ pub(super) struct Shedding {
 
 impl Shedding {
     /// Offers the replica whose move leaves the fuller of the two nodes with the most room.
-    pub(super) fn offer(&mut self, ctx: &mut Context, replicas: &Replicas, room: &Room, load: Load) {
+    pub(super) fn offer(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &Replicas,
+        room: &Room,
+        load: Load,
+        disputed: &[PartitionId],
+    ) {
         let own = Load { data_bytes: load.data_bytes.saturating_sub(shed_bytes(ctx, replicas)), ..load };
         let used_per_mille = own.per_mille_with(0);
         let is_short = used_per_mille > ctx.config.shed_above_per_mille;
@@ -99,7 +106,7 @@ impl Shedding {
             self.tried.clear();
         }
         let mut offers = Vec::new();
-        for p in candidates {
+        for p in candidates.into_iter().filter(|p| !disputed.contains(&p.id)) {
             let (Some(leader), Some(present)) = (p.log.leader(), overrides::settled_members(ctx, p)) else {
                 continue;
             };
@@ -207,7 +214,9 @@ fn shed_bytes(ctx: &Context, replicas: &Replicas) -> u64 {
 fn is_settled(ctx: &Context, replicas: &Replicas, room: &Room) -> bool {
     let is_blocked = |p: &Partition| {
         let blocks = |n: &NodeRef| is_refusing(ctx, n.id) || !ctx.member(n.id).takes_replicas();
-        ctx.target_members(p.id).iter().any(|n| !p.log.members().contains(n.id) && blocks(n))
+        let (targets, present) = (ctx.target_members(p.id), p.log.members());
+        // A disputed partition keeps its surplus members. Any other drops them at once.
+        present.nodes.len() > targets.len() || targets.iter().any(|n| !present.contains(n.id) && blocks(n))
     };
     let refuses = is_refusing(ctx, ctx.me.id);
     ctx.partitions.all().all(|id| match replicas.get(id) {

@@ -190,14 +190,20 @@ impl Alarms {
     }
 
     /// Reports the disputes of the partitions that this node leads, and forgets those that no leader reports.
+    ///
+    /// A former leader keeps reporting a dispute until its successor does. The others would forget it in between, and if one
+    /// of them came to lead, it would move the partition.
     pub(super) fn maintain(&mut self, ctx: &mut Context, replicas: &Replicas) {
         let mut own = PartitionSet::default();
         self.disputes.retain(|id, report| {
             if leads(replicas, *id) {
                 *report = (ctx.me.id, ctx.now + DISPUTE_TTL);
+            }
+            let is_open = ctx.now < report.1;
+            if is_open && report.0 == ctx.me.id {
                 own.insert(*id);
             }
-            ctx.now < report.1
+            is_open
         });
         if own != self.announced.0 || !own.is_empty() && ctx.now.since(self.announced.1) >= DISPUTE_INTERVAL {
             Alarms::announce(ctx, &VerifyMessage::Disputed(own.clone()));

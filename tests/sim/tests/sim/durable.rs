@@ -10,6 +10,7 @@ mod bootstrap;
 mod catching_up;
 mod checkpoints;
 mod damage;
+mod disputes;
 mod distance;
 mod divergence;
 mod full_disks;

@@ -11,9 +11,9 @@ use sim::hosts::Hosts;
 use sim::process::Release;
 
 /// The key that is damaged. It is the last one, and stays so.
-const KEY: &str = "x last";
+pub(super) const KEY: &str = "x last";
 
-fn fill(mut h: Hosts) -> Hosts {
+pub(super) fn fill(mut h: Hosts) -> Hosts {
     write_keys(&mut h, 1, "key", 20);
     h.write(1, KEY);
     h.advance_ms(1000);
@@ -42,7 +42,7 @@ fn settle(h: &mut Hosts, nodes: usize) {
 }
 
 /// Demands a dispute in which no replica is discarded and no node is blamed.
-fn assert_disputed(h: &mut Hosts, good: u16) {
+pub(super) fn assert_disputed(h: &mut Hosts, good: u16) {
     let discarded = h.stats(good).totals.replicas_diverged;
     for _ in 0..2 {
         let report = verify(h, good);

@@ -1,0 +1,104 @@
+//! The members of a disputed partition. Its replicas differ, and any of them may be the only good one.
+//!
+//! A new member gets a copy of the leader's replica. Let A, B and C be the members, with A as the leader, and let only C be
+//! right. If D replaced C in the usual way, all members would agree on the damage, and the dispute would end unnoticed.
+//! So C stays, whatever the placement says. If C has to leave, it first becomes the leader, and D gets a copy of its replica.
+//!
+//! Invariants:
+//! 1. A member that can keep its replica is not removed, even if the layout has fewer copies.
+//! 2. A member that is down is replaced as usual, and before any other, because the quorum matters more than the dispute.
+//! 3. A member that leaves is replaced in the usual way too, if it has not taken the lead after a failover's time.
+//!
+//! Source: `docs/design/comparison.md`, "Moves during a dispute".
+
+use super::is_in;
+use crate::context::Context;
+use crate::context::timing::Timing;
+use crate::partition::Partition;
+use messages::compat::Capability;
+use paxos::Index;
+use ring::members::Vote;
+use ring::{NodeId, NodeRef, PartitionId, Time};
+use std::collections::BTreeMap;
+
+/// What the leader of a disputed partition does next.
+#[derive(Debug)]
+pub(super) enum DisputedStep {
+    /// It keeps the present members.
+    Stay,
+    /// It passes the leadership to this member, which is leaving.
+    PassLead(NodeId),
+    /// It changes to these members. It is leaving, and keeps the lead until a copy of its own replica has replaced it.
+    HandOver(Vec<NodeRef>),
+    /// It changes to these members in the usual way.
+    Change(Vec<NodeRef>),
+}
+
+/// The handovers that this node has asked for as a leader.
+#[derive(Debug, Default)]
+pub(super) struct DisputedHandovers {
+    /// The membership in which each partition first asked a leaving member to lead, and when.
+    asked: BTreeMap<PartitionId, (Index, Time)>,
+}
+
+impl DisputedHandovers {
+    /// Replaces the way to `targets` with one that loses as few of the replicas as it can.
+    pub(super) fn next_step(&mut self, ctx: &Context, p: &Partition, targets: &[NodeRef]) -> DisputedStep {
+        let (membership, present) = (p.log.members().index, &p.log.members().nodes);
+        let asked = self.asked.remove(&p.id).filter(|(index, _)| *index == membership);
+        let stays = |n: &NodeRef| {
+            !ctx.process.is_dead(n.id)
+                && (ctx.placement.computed().holder(n.id).is_some() || is_in(targets, n))
+        };
+        let can_lead = |n: &NodeRef| {
+            ctx.member(n.id).votes(Vote::Now) && ctx.peer_has(n.id, Capability::DisputedHandovers)
+        };
+        let (leaving, down): (Vec<NodeRef>, Vec<NodeRef>) =
+            present.iter().filter(|n| !stays(n)).partition(|n| can_lead(n));
+        if !down.is_empty() {
+            return DisputedStep::Change(replaced(ctx, p, targets, &down));
+        }
+        let Some(next) = leaving.iter().min_by_key(|n| (n.id != ctx.me.id, n.id)) else {
+            return with_added_copies(present, targets);
+        };
+        let members = replaced(ctx, p, targets, &[*next]);
+        if members.len() < present.len() {
+            // No node is left that could take a replica.
+            return DisputedStep::Change(replaced(ctx, p, targets, &leaving));
+        }
+        if next.id == ctx.me.id {
+            return DisputedStep::HandOver(members);
+        }
+        let since = asked.map_or(ctx.now, |(_, since)| since);
+        self.asked.insert(p.id, (membership, since));
+        if ctx.now.since(since) < ctx.timeout(Timing::Failover) {
+            DisputedStep::PassLead(next.id)
+        } else {
+            DisputedStep::Change(members)
+        }
+    }
+}
+
+/// Adds the copies that a partition lacks, which drops no replica.
+fn with_added_copies(present: &[NodeRef], targets: &[NodeRef]) -> DisputedStep {
+    if present.len() >= targets.len() {
+        return DisputedStep::Stay;
+    }
+    let missing = targets.iter().filter(|n| !is_in(present, n));
+    DisputedStep::Change(present.iter().chain(missing).take(targets.len()).copied().collect())
+}
+
+/// A partition's members with other nodes in the places of the `old` ones, as far as there are any. Targets are preferred.
+fn replaced(ctx: &Context, p: &Partition, targets: &[NodeRef], old: &[NodeRef]) -> Vec<NodeRef> {
+    let present = &p.log.members().nodes;
+    let mut members: Vec<NodeRef> = present.iter().filter(|n| !is_in(old, n)).copied().collect();
+    for _ in old {
+        let nearest = ctx.hash_ring().successors(ctx.partitions.chord_position(p.id)).map(|(_, n)| n);
+        let spare =
+            targets.iter().copied().chain(nearest).filter(|n| !is_in(present, n) && !is_in(&members, n));
+        let overlap_with = |n: &NodeRef| ctx.overlap(&[&members[..], &[*n]].concat());
+        let best = spare.min_by_key(|n| (!ctx.member(n.id).takes_replicas(), overlap_with(n)));
+        members.extend(best);
+    }
+    members
+}
