@@ -21,7 +21,8 @@ pub(super) struct Throttle {
 
 impl Throttle {
     pub(super) fn begin_check(&mut self, ctx: &Context, transfers: &SnapshotSender) {
-        let reached = *self.reached.get_or_insert(ctx.layout());
+        // A node that has just started may be in the middle of a change. If it is not, its first check ends the limit.
+        let reached = *self.reached.get_or_insert(ctx.founding_layout);
         let is_limited = !reached.has_settings_of(ctx.layout());
         self.left = is_limited.then(|| TRANSFERS_MAX.saturating_sub(transfers.count()));
     }

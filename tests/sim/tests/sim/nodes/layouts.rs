@@ -320,6 +320,26 @@ fn the_layout_outlasts_a_power_cut_and_reaches_a_node_that_was_down() {
 }
 
 #[test]
+fn the_moves_stay_throttled_after_a_restart() {
+    let mut h = Hosts::with(1, Config { partitions: 64, ..durable_config() }).formed_durable(5);
+    write_keys(&mut h, 1);
+    h.advance_ms(6000);
+    assert!(h.change_layout(1, copies(5)).is_changed);
+    h.until("all have stored the layout", |h| {
+        up_to(5).iter().all(|host| h.node(*host).layout().copies.get() == 5) && h.are_disks_idle()
+    });
+    h.cut_all_power();
+    h.restart(&up_to(5));
+    let mut most = 0;
+    for _ in 0..1500 {
+        h.advance_ms(2);
+        most = (1..=5).map(|host| h.stats(host).snapshots_outgoing).fold(most, usize::max);
+    }
+    assert_eq!(most, 2);
+    follow(&mut h, 1);
+}
+
+#[test]
 fn a_node_joins_with_any_number_that_the_ring_has_had() {
     let mut h = Hosts::ring(1, 3);
     h.write(1, "first");
