@@ -19,7 +19,7 @@ use ring::layout::Layout;
 use ring::members::{Disk, MemberInfo};
 use ring::{Load, NodeId, Placement, to_u64};
 use std::collections::BTreeMap;
-use store::collection::TxnResult;
+use store::collection::{EditResult, TxnResult};
 
 /// What a request is waiting for.
 #[derive(Debug)]
@@ -163,10 +163,15 @@ impl DhtNode {
     /// Continues a request with the outcome of its operation on the record.
     pub(super) fn on_layout_record(&mut self, id: RequestId, outcome: Reply) {
         let Some(step) = self.layout_requests.remove(&id) else { return };
-        let result = match outcome {
-            Reply::Edited(edited) => (*edited).ok().and_then(|edited| edited.txn).ok_or(Failure::Busy),
-            Reply::Failed(failure) => Err(failure),
-            _ => Err(Failure::Busy),
+        let result = if let Reply::Failed(failure) = outcome {
+            Err(failure)
+        } else if let Reply::Edited(edited) = outcome
+            && let Ok(EditResult { txn: Some(result), .. }) = *edited
+        {
+            Ok(result)
+        } else {
+            // The store has refused the transaction, and applied nothing.
+            Err(Failure::Busy)
         };
         match (step, result) {
             (LayoutStep::Reading { change, is_dry_run }, Ok(result)) => {
