@@ -249,7 +249,7 @@ catalogue! {
     SALVAGE_BLOCKED = "KV-NODE-012", FailedPrecondition, 409, Condition, NotDone;
     /// No replica was chosen: the partition is not disputed, or the node has none of its compared replicas.
     CHOICE_REFUSED = "KV-NODE-013", FailedPrecondition, 409, Condition, NotDone;
-    /// The number of replicas or their placement was not changed: the result would not fit, or partitions have no quorum.
+    /// The number of replicas or their placement was not changed: the result would not fit, partitions have no quorum, or another change was made at the same time.
     LAYOUT_REFUSED = "KV-NODE-020", FailedPrecondition, 409, Condition, NotDone;
     /// The request is malformed.
     REQUEST_MALFORMED = "KV-REQ-001", InvalidArgument, 400, Usage, NotDone;
