@@ -1,6 +1,6 @@
 //! Rings whose nodes are full or nearly so, and that grow or shrink. All nodes get a part of the room that there is.
 
-use crate::nodes::placement::{memberships, settle};
+use crate::nodes::placement::memberships;
 use dht::Config;
 use messages::compat::Level;
 use messages::{Failure, Reply, Request};
@@ -118,11 +118,16 @@ impl Filled {
 
     /// Demands that the moves end, that no node reports a lack of room, and that no key is lost.
     fn assert_at_rest(&mut self) {
-        let hosts = self.hosts();
-        settle(&mut self.h, &hosts);
-        self.h.advance_ms(10_000);
-        settle(&mut self.h, &hosts);
-        let before = memberships(&self.h);
+        let (hosts, mut before) = (self.hosts(), memberships(&self.h));
+        for round in 0.. {
+            assert!(round < 6, "replicas keep moving");
+            self.h.advance_ms(10_000);
+            if memberships(&self.h) == before {
+                break;
+            }
+            before = memberships(&self.h);
+        }
+        assert!(self.h.is_fully_replicated(hosts.len()));
         for host in hosts {
             let status = self.h.status(host);
             assert_eq!(status.availability.replicas_refused, [], "{:?}", self.percents());
