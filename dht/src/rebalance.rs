@@ -189,7 +189,7 @@ impl Rebalancer {
     }
 
     /// Tells target members that are not members yet who leads, because gateways will send attempts to them.
-    /// Leaving members get the same hint while snapshots advance, as a sign of progress.
+    /// Leaving members get the same hint while snapshots advance. Without it, a node of release 0.7 gives up its stop.
     fn send_leader_hints(&mut self, ctx: &mut Context, replicas: &Replicas, transfers: &SnapshotSender) {
         if self.next_hint > ctx.now {
             return;
@@ -375,6 +375,8 @@ impl Rebalancer {
             ctx.member(n).votes(Vote::Promptly)
                 && is_heard_since_deaths(ctx, present, n)
                 && !transfers.is_sending(id, n)
+                // Nor can a stopping node, which might exit without learning that it has become one.
+                && (present.iter().any(|member| member.id == n) || !ctx.is_stopping(n))
         };
         let Some(mut steps) = self.required_steps(ctx, id, present, targets) else {
             return p.log.reconfigure_towards(&ctx.process, targets, is_healthy).is_some();
@@ -521,7 +523,10 @@ fn targets_with_absent(ctx: &Context, id: PartitionId, present: &[NodeRef]) -> V
     let may_return = |n: &&NodeRef| {
         ctx.members.get(n.id).is_some_and(Member::is_absent) || is_leaving(ctx, n.id) && ctx.is_stopping(n.id)
     };
-    for node in present.iter().filter(may_return) {
+    let mut placeholders: Vec<&NodeRef> = present.iter().filter(may_return).collect();
+    // One that still runs is kept first, because the partition may need its vote to replace the others.
+    placeholders.sort_by_key(|n| !ctx.member(n.id).is_live());
+    for node in placeholders {
         if targets.len() < ctx.copies() && targets.iter().all(|t| t.id != node.id) {
             targets.push(*node);
         }

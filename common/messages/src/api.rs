@@ -7,6 +7,7 @@ pub mod layout;
 mod links;
 mod readiness;
 mod status;
+mod stop;
 mod tx_steps;
 
 pub use address::AddressReport;
@@ -15,9 +16,10 @@ pub use links::{LinkStatus, TransferStatus};
 pub use ring::members::{Degradation, Impairment};
 pub use status::{
     ChordNeighbours, DissolveReport, DurabilityStatus, InspectedReplica, KeyLocation, MemberView, NodeStats,
-    NodeStatus, PartitionView, RecoveryReport, RemoveOutcome, ReplicaCounts, ScannedKey, UnfinishedHandover,
-    UpgradeReport, ZoneStatus,
+    NodeStatus, PartitionView, RecoveryReport, RemoveOutcome, ReplicaCounts, ScannedKey, UpgradeReport,
+    ZoneStatus,
 };
+pub use stop::{StopReason, StopReport};
 
 use crate::collections::{CollectionListing, LocalCollections, Query, QueryResult};
 use crate::compat::Level;
@@ -286,10 +288,7 @@ pub enum Reply {
         is_clean: bool,
     },
     /// To `Stop`.
-    Stopped {
-        /// What was left, if the node gave up its handover.
-        unfinished: Option<UnfinishedHandover>,
-    },
+    Stopped(StopReport),
     /// To `Remove`.
     Removed(RemoveOutcome),
     /// To `FinishUpgrade`.

@@ -79,11 +79,6 @@ impl Leaving {
         self.given_up_at.get_or_insert(ctx.now);
     }
 
-    /// Whether this node has left with replicas that another member could have taken.
-    pub(crate) fn is_unfinished(&self) -> bool {
-        self.is_unfinished
-    }
-
     /// Whether this node admits others while it leaves: a member remains, and has had time to say otherwise.
     pub(crate) fn admits_joins(&self, ctx: &Context) -> bool {
         ctx.phase == Phase::Leaving
@@ -110,6 +105,11 @@ impl Leaving {
         }
         if self.given_up_at.is_none() && has_more_to_hand_over(ctx, replicas) {
             self.drained_at = None;
+            let count = replicas.iter().count();
+            if self.progress.0 != count {
+                self.progress = (count, ctx.now);
+            }
+            // The handover would never end, so the node becomes a member again, unless its process is stopping.
             if !self.is_for_good && self.has_no_takers(ctx, replicas) {
                 ctx.phase = Phase::Member;
                 ctx.members.update_me(ctx.now, |m| m.state = MemberState::Alive);
@@ -145,11 +145,7 @@ impl Leaving {
     }
 
     /// Whether the handover has come to a halt because the other nodes have no room or are impaired.
-    fn has_no_takers(&mut self, ctx: &Context, replicas: &Replicas) -> bool {
-        let count = replicas.iter().count();
-        if self.progress.0 != count {
-            self.progress = (count, ctx.now);
-        }
+    fn has_no_takers(&self, ctx: &Context, replicas: &Replicas) -> bool {
         let is_refusing = |h: &Health| h.replicas_refused > 0 || h.impairment.is_some();
         let others = ctx.live_members().filter(|m| m.node.id != ctx.me.id);
         ctx.now.since(self.progress.1) >= ctx.config.operation_deadline
@@ -168,8 +164,11 @@ impl Leaving {
     }
 
     pub(crate) fn next_timeout(&self, ctx: &Context) -> Option<Time> {
-        let first = self.drained_at.map(|d| d + ctx.timeout(Timing::LeaveLinger)).filter(|at| *at > ctx.now);
-        (ctx.phase == Phase::Leaving).then(|| first.unwrap_or(ctx.now + CHECK_INTERVAL))
+        if ctx.phase != Phase::Leaving {
+            return None;
+        }
+        let linger_end = self.drained_at.map(|at| at + ctx.timeout(Timing::LeaveLinger));
+        Some(linger_end.filter(|at| *at > ctx.now).unwrap_or(ctx.now + CHECK_INTERVAL))
     }
 }
 

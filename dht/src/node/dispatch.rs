@@ -161,6 +161,7 @@ impl DhtNode {
                 self.freshness.on_match(&mut self.replicas, from.id, check_id)
             }
             Message::FreshnessCheckReply { check_id, votes_ends } => {
+                self.stopping.on_check_reply(from.id, check_id, &votes_ends);
                 freshness::on_check_reply(&mut self.replicas, from.id, check_id, &votes_ends);
             }
             Message::StaleRead { read, partition, age_max, target } => {
@@ -191,10 +192,7 @@ impl DhtNode {
                     self.rebalancer.enqueue(ctx, partition);
                 }
             }
-            Message::LeaderHint { partitions } => {
-                self.stopping.on_leader_hint(ctx, &self.replicas, &partitions);
-                self.replicas.on_leader_hint(ctx, from, partitions);
-            }
+            Message::LeaderHint { partitions } => self.replicas.on_leader_hint(ctx, from, partitions),
             Message::Inspect { inspection, key } => {
                 let state = inspection::local_key_state(ctx, &self.replicas, &key);
                 ctx.send(from, Message::InspectReply { inspection, state });

@@ -1,14 +1,15 @@
 //! Stops a node, in order to exit or to start over.
 //!
 //! On a signal, a memory-only node leaves its ring and hands over its replicas. A durable node hands over only its
-//! leadership, and stays a member. The core decides when the handover is over (`dht::membership::stopping`).
+//! leadership, and stays a member. The core alone decides when the node may exit (`dht::membership::stopping`).
+
+mod report;
 
 use super::{NodeProcess, RunOutcome, wal_failure};
 use crate::notify;
 use crate::run_error::RunError;
 use core::future::pending;
 use core::time::Duration;
-use messages::api::UnfinishedHandover;
 use messages::{Reply, Request};
 use ring::members::MemberState;
 use runtime::handle::{HandleError, NodeHandle};
@@ -17,7 +18,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use tokio::task::JoinSet;
 use tokio::time::error::Elapsed;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{error, info, warn};
 
 /// Timeout for the status request that precedes leaving.
@@ -38,8 +39,11 @@ const LATE_EXIT: Duration = Duration::from_secs(2);
 const DRAIN_MIN: Duration = Duration::from_millis(100);
 /// How long client calls in flight may take when the node starts over.
 const DRAIN_BEFORE_RESTART: Duration = Duration::from_millis(500);
-/// How often a stopping durable node checks at first whether its ring still has a quorum.
+/// How often a durable node that waits for its last client calls checks whether its ring still has a quorum.
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The core's reply to a stop, unless it came too late.
+type StopOutcome = Result<Result<Reply, HandleError>, Elapsed>;
 
 /// How a node starts over.
 #[derive(Clone, Copy, Debug)]
@@ -153,10 +157,7 @@ impl NodeProcess {
         info!(?signal, "{what}; a second signal exits immediately");
         let hand_over = async {
             clients.before_exit().await;
-            tokio::select! {
-                end = handle.request(Request::Stop) => end,
-                () = quorum_lost(&handle, is_durable) => Ok(Reply::Stopped { unfinished: None }),
-            }
+            handle.request(Request::Stop).await
         };
         let limit = self.setup.settings.core.stop_timeout.saturating_add(LATE_EXIT);
         let leaving = async {
@@ -171,9 +172,8 @@ impl NodeProcess {
             tokio::select! {
                 left = &mut leaving => break left,
                 second = signals.next() => {
-                    if !is_durable {
-                        self.announce_end(leaving).await;
-                    }
+                    let left = self.interrupt(leaving).await;
+                    self.log_end(left, was_joined, is_last);
                     return Ok(second.exit_code());
                 }
                 () = &mut overdue, if !is_overdue => {
@@ -212,59 +212,42 @@ impl NodeProcess {
     }
 
     /// Makes the process's nodes give up at once, so that their partitions need not wait for them.
-    async fn announce_end(&self, leaving: impl Future) {
+    async fn interrupt(&self, leaving: impl Future) -> StopOutcome {
+        let end = Instant::now() + FLUSH_TIMEOUT;
         let mut requests = JoinSet::new();
-        for handle in self.virtual_nodes.handles().into_iter().chain([self.handle.clone()]) {
-            // The first signal's request may not have been made yet.
-            requests.spawn(async move {
-                tokio::join!(handle.request(Request::Stop), handle.request(Request::Stop))
-            });
+        for handle in self.virtual_nodes.handles() {
+            requests.spawn(async move { stop_at_once(&handle).await });
         }
-        let announced = async {
-            tokio::join!(leaving, async {
+        let left = timeout_at(end, stop_at_once(&self.handle)).await;
+        // A durable node stays a member, so it has no announcement to send.
+        if !self.node.id.is_durable() {
+            let announced = async {
                 while requests.join_next().await.is_some() {}
                 self.peers.flushed(FLUSH_TIMEOUT).await
-            })
-        };
-        let _ = timeout(FLUSH_TIMEOUT, announced).await;
+            };
+            let _ = timeout_at(end, async { tokio::join!(leaving, announced) }).await;
+        }
+        left
     }
 
-    fn log_end(&self, left: Result<Result<Reply, HandleError>, Elapsed>, was_joined: bool, is_last: bool) {
-        let dir = self.dir.as_ref().map(|dir| tracing::field::display(dir.path().display()));
-        match left {
+    fn log_end(&self, left: StopOutcome, was_joined: bool, is_last: bool) {
+        match (left, &self.dir) {
             _ if !was_joined => info!("stopped before joining a ring"),
-            Ok(Ok(Reply::Stopped { unfinished: Some(rest) })) if dir.is_none() => log_lost_replicas(rest),
-            Ok(Ok(Reply::Stopped { unfinished: Some(rest) })) if rest.without_quorum > 0 => {
-                let fix = "start the node again with the same data directory";
-                error!(
-                    without_quorum = rest.without_quorum,
-                    dir, fix, "handover timed out; some partitions have no quorum without this node"
-                )
+            (Ok(Ok(Reply::Stopped(left))), Some(dir)) => report::log_durable_end(left, dir.path()),
+            (Ok(Ok(Reply::Stopped(left))), None) => report::log_memory_only_end(left, is_last),
+            (Ok(Ok(reply)), _) => warn!(?reply, "left the ring with an unexpected reply"),
+            (Ok(Err(e)), _) => error!("left without handing over: {e}"),
+            (Err(_), Some(dir)) => {
+                warn!(dir = %dir.path().display(), "handover timed out; the node's data is in its directory");
             }
-            Ok(Ok(Reply::Stopped { unfinished: Some(_) })) | Err(_) if dir.is_some() => {
-                warn!(dir, "handover timed out; the node's data is in its directory")
-            }
-            Ok(Ok(Reply::Stopped { .. })) if dir.is_some() => {
-                info!(dir, "stopped; start the node with the same data directory to resume")
-            }
-            Ok(Ok(_)) if is_last => info!("the last node of its ring has ended; the ring's data is gone"),
-            Ok(Ok(Reply::Stopped { .. })) => info!("left the ring"),
-            Ok(Ok(reply)) => warn!(?reply, "left the ring with an unexpected reply"),
-            Ok(Err(e)) => error!("left without handing over: {e}"),
-            Err(_) => error!(fix = "see 'kvnode status' at another node", "handover timed out"),
+            (Err(_), None) => error!(fix = "see 'kvnode status' at another node", "handover timed out"),
         }
     }
 }
 
-/// Reports the replicas that end with a memory-only node.
-fn log_lost_replicas(UnfinishedHandover { replicas, without_quorum, last_copies }: UnfinishedHandover) {
-    let fix = match without_quorum {
-        0 => {
-            "the other members have these partitions; add a node if 'kvnode status' keeps reporting too few replicas"
-        }
-        _ => "see 'kvnode status' at another node, and 'kvnode salvage --help'",
-    };
-    error!(replicas, without_quorum, last_copies, fix, "left the ring without handing over all replicas");
+/// Requests a stop twice, which ends it at once. The first signal's request may not have been made yet.
+async fn stop_at_once(handle: &NodeHandle) -> Result<Reply, HandleError> {
+    tokio::join!(handle.request(Request::Stop), handle.request(Request::Stop)).0
 }
 
 /// Completes on a durable node when no partition has a quorum, as when the whole ring stops. Calls in flight cannot finish then.
@@ -272,10 +255,8 @@ async fn quorum_lost(handle: &NodeHandle, is_durable: bool) {
     if !is_durable {
         return pending().await;
     }
-    let began = Instant::now();
     loop {
-        // A long handover needs the event loop.
-        sleep(QUORUM_CHECK_INTERVAL.max(began.elapsed() / 10)).await;
+        sleep(QUORUM_CHECK_INTERVAL).await;
         let status = handle.request(Request::Status).await;
         if matches!(status, Ok(Reply::Status(s)) if s.partitions_without_quorum == s.partitions) {
             return;

@@ -26,6 +26,8 @@ pub struct Member {
     pub round_trip: Option<Duration>,
     /// When this node learned of the member's current state.
     pub since: Time,
+    /// Whether it was leaving when it was declared dead.
+    pub was_leaving: bool,
     /// Whether `last_contact` was a message or an indirect ack, as opposed to gossip.
     pub(super) is_contact_first_hand: bool,
     /// Whether this node has rejected a report of its death, whose sender waits for its next entry.
@@ -63,6 +65,7 @@ impl Member {
             last_contact: now,
             round_trip: None,
             since: now,
+            was_leaving: false,
             is_contact_first_hand: false,
             is_refutation_awaited: false,
             probe_state: None,
@@ -217,7 +220,8 @@ impl MemberTable {
         let state_before = core::mem::replace(&mut m.info, info).state;
         if state_before != m.info.state {
             (m.since, m.loaded, m.holds_nothing) = (now, None, false);
-            m.has_lost_place = state_before == MemberState::Leaving;
+            m.was_leaving = state_before == MemberState::Leaving && m.info.state == MemberState::Dead;
+            m.has_lost_place = m.was_leaving;
         }
         m.is_second_hand &= !m.is_in_ring();
         if change == EntryChange::Membership {

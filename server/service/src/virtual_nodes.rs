@@ -261,7 +261,8 @@ impl VirtualNode {
         let (handle, peers) = (self.handle.clone(), Arc::clone(&self.peers));
         async move {
             match handle.request(Request::Stop).await {
-                Ok(Reply::Stopped { unfinished: None }) => {}
+                // The replicas of a ring that stops as a whole end with it.
+                Ok(Reply::Stopped(left)) if left.replicas == 0 || left.members_staying == 0 => {}
                 other => error!(node = %peers.me(), ?other, "a virtual node did not hand everything over"),
             }
             let _ = peers.flushed(FLUSH_TIMEOUT).await;

@@ -41,6 +41,7 @@ use crate::volume::{Exit, Volume, VolumeId};
 use bandwidth::Bandwidth;
 use core::time::Duration;
 use holds::LinkHolds;
+use messages::api::StopReason;
 use messages::{Effect, Event, Message, Reply, Request, RequestId};
 use ring::{NodeId, NodeKind, NodeRef, Time};
 use std::collections::{BTreeMap, VecDeque};
@@ -706,8 +707,10 @@ impl<M: Machine> Cluster<M> {
         let has_left = (reply == Reply::Left { is_clean: true }).then_some(Exit::Left);
         let has_stopped =
             (matches!(reply, Reply::Stopped { .. }) && node.is_durable()).then_some(Exit::Stopped);
-        if let Reply::Stopped { unfinished } = reply {
-            unfinished.iter().for_each(|_| self.coverage.count("handover given up"));
+        if let Reply::Stopped(report) = reply {
+            if report.reason == StopReason::TimedOut {
+                self.coverage.count("handover timed out");
+            }
             if !node.is_durable() {
                 self.queue_at(self.now + EXIT_DELAY, Queued::Exit(node));
             }

@@ -37,17 +37,6 @@ pub struct RecoveryReport {
     pub absent: Vec<NodeRef>,
 }
 
-/// What a node still held when its stop ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct UnfinishedHandover {
-    /// The partitions of which it was a member.
-    pub replicas: usize,
-    /// Those of them that have no quorum without it.
-    pub without_quorum: usize,
-    /// Those of them that have no other live member.
-    pub last_copies: usize,
-}
-
 /// The result of a request to remove a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RemoveOutcome {

@@ -46,7 +46,8 @@ fn verify_until(node: &Process<'_>, finding: &str) -> String {
 
 /// Two running members of a ring of three, of which the second has a wrong value.
 fn disputed(folder: &Folder, ips: [Ipv4Addr; 3]) -> [Process<'_>; 2] {
-    let [a, b, c] = Process::ring(folder, ips);
+    // `b` is stopped while the quorum needs it, so it waits for `c` until this timeout.
+    let [a, b, c] = Process::ring_with(folder, ips, &["--stop-timeout", "1s"]);
     // No replica is still being copied, so the value arrives as a log entry.
     a.ok(&["verify"]);
     // The start of a sector may split one of the copies.

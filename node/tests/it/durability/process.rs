@@ -30,7 +30,11 @@ impl<'a> Process<'a> {
 
     /// Starts the directories `a`, `b` and `c` at these addresses, and waits until the ring can lose a node.
     pub(super) fn ring(folder: &'a Folder, at: [Ipv4Addr; 3]) -> [Process<'a>; 3] {
-        let ring = [0, 1, 2].map(|i| Process::spawn(folder, ["a", "b", "c"][i], at[i], &at, &[]));
+        Process::ring_with(folder, at, &[])
+    }
+
+    pub(super) fn ring_with(folder: &'a Folder, at: [Ipv4Addr; 3], flags: &[&str]) -> [Process<'a>; 3] {
+        let ring = [0, 1, 2].map(|i| Process::spawn(folder, ["a", "b", "c"][i], at[i], &at, flags));
         ring.iter().for_each(Process::wait_fully_replicated);
         ring
     }

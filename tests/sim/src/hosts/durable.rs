@@ -154,9 +154,10 @@ impl<M: Machine> Hosts<M> {
         }
     }
 
-    /// Sends SIGTERM to a durable process, which exits. Returns whether its handover finished in time.
+    /// Sends SIGTERM to a durable process, which exits. Returns whether it has left every partition a quorum.
     pub fn stop(&mut self, host: u16) -> bool {
-        let is_clean = self.call(host, Request::Stop) == Reply::Stopped { unfinished: None };
+        let is_clean =
+            matches!(self.call(host, Request::Stop), Reply::Stopped(left) if left.without_quorum == 0);
         if self.is_running(host) {
             self.crash(host);
         }

@@ -131,7 +131,7 @@ fn all_members_that_stop_together_hand_over_their_own_replicas() {
         dispute(&mut h, good);
         let stops: Vec<_> = before.iter().map(|host| h.submit(*host, Request::Stop)).collect();
         for id in stops {
-            assert_eq!(h.reply(id), Some(Reply::Stopped { unfinished: None }));
+            assert!(matches!(h.reply(id), Some(Reply::Stopped(left)) if left.replicas == 0));
         }
         h.until("they are replaced", |h| h.is_fully_replicated(3));
         let [heir] = intact(&h)[..] else { panic!("{:?} are intact", intact(&h)) };

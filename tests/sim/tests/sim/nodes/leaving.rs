@@ -1,5 +1,6 @@
 //! Members that leave while another fails.
 
+mod second_faults;
 mod signals;
 
 use dht::Config;

@@ -3,7 +3,7 @@
 use crate::nodes::room::{config, fill};
 use core::time::Duration;
 use dht::Config;
-use messages::api::UnfinishedHandover;
+use messages::api::{StopReason, StopReport};
 use messages::{Event, Reply, Request, RequestId};
 use ring::members::MemberState;
 use sim::hosts::Hosts;
@@ -15,7 +15,7 @@ const TEN_SECONDS: Duration = Duration::from_secs(10);
 const LARGE_VALUE_BYTES: usize = 32_000;
 
 /// Writes a value of this size into each partition, and returns the keys.
-fn write_values(h: &mut Hosts, value_bytes: usize) -> Vec<String> {
+pub(super) fn write_values(h: &mut Hosts, value_bytes: usize) -> Vec<String> {
     let keys = key_per_partition(h.cluster.config_mut(), "key");
     for (_, key) in &keys {
         let change = Change::Put { value: Value::bytes(&vec![1; value_bytes]), condition: Condition::Always };
@@ -24,25 +24,35 @@ fn write_values(h: &mut Hosts, value_bytes: usize) -> Vec<String> {
     keys.iter().map(|(_, key)| String::from_utf8_lossy(key.as_bytes()).into_owned()).collect()
 }
 
-/// Sends SIGTERM to these hosts at once. Returns the time until all have exited, and what they have left unfinished.
-fn stop(h: &mut Hosts, hosts: &[u16]) -> (Duration, Vec<UnfinishedHandover>) {
-    let requests: Vec<RequestId> = hosts.iter().map(|host| h.submit(*host, Request::Stop)).collect();
-    let took = h.until("the nodes exit", |h| !hosts.iter().any(|host| h.is_running(*host)));
-    let unfinished = requests.into_iter().filter_map(|id| match h.reply(id) {
-        Some(Reply::Stopped { unfinished }) => unfinished,
-        other => panic!("a stop was answered {other:?}"),
-    });
-    (took, unfinished.collect())
+/// Sends SIGTERM to these hosts at once.
+pub(super) fn signal(h: &mut Hosts, hosts: &[u16]) -> Vec<RequestId> {
+    hosts.iter().map(|host| h.submit(*host, Request::Stop)).collect()
 }
 
-fn ring(config: Config, count: u16, is_durable: bool) -> Hosts {
+/// Waits until the stops have ended, and returns what the nodes have left behind.
+pub(super) fn reports(h: &mut Hosts, stops: Vec<RequestId>) -> Vec<StopReport> {
+    let report = |id| match h.reply(id) {
+        Some(Reply::Stopped(report)) => report,
+        other => panic!("a stop was answered {other:?}"),
+    };
+    stops.into_iter().map(report).collect()
+}
+
+/// Stops these hosts at once. Returns the time until all have exited, and what they have left behind.
+pub(super) fn stop(h: &mut Hosts, hosts: &[u16]) -> (Duration, Vec<StopReport>) {
+    let stops = signal(h, hosts);
+    let took = h.until("the nodes exit", |h| !hosts.iter().any(|host| h.is_running(*host)));
+    (took, reports(h, stops))
+}
+
+pub(super) fn ring(config: Config, count: u16, is_durable: bool) -> Hosts {
     let mut h = Hosts::with(1, config);
     h.cluster.set_records_check_interval(1024);
     if is_durable { h.formed_durable(count) } else { h.formed(count) }
 }
 
 /// A ring of six with 2 MB, whose last three hosts are to be stopped.
-fn loaded_ring(config: Config, is_durable: bool) -> (Hosts, Vec<String>) {
+pub(super) fn loaded_ring(config: Config, is_durable: bool) -> (Hosts, Vec<String>) {
     let mut h = ring(Config { partitions: 64, ..config }, 6, is_durable);
     let keys = write_values(&mut h, LARGE_VALUE_BYTES);
     h.advance_ms(2000);
@@ -55,9 +65,9 @@ fn nodes_stay_for_as_long_as_a_slow_link_needs_for_their_quorums() {
     for is_durable in [false, true] {
         let (mut h, keys) = loaded_ring(Config::default(), is_durable);
         h.limit_rate(&[4, 5, 6], &[1, 2, 3], 50_000);
-        let (took, unfinished) = stop(&mut h, &[4, 5, 6]);
+        let (took, left) = stop(&mut h, &[4, 5, 6]);
         assert!(took > TEN_SECONDS, "the link was not the limit: {took:?}");
-        assert!(unfinished.iter().all(|u| u.without_quorum == 0), "{unfinished:?}");
+        assert!(left.iter().all(|u| u.without_quorum == 0), "{left:?}");
         h.time_to_read(1, &keys);
         h.until("the rest is copied", |h| h.is_fully_replicated(3));
     }
@@ -113,19 +123,22 @@ fn last_copies_move_first_and_nodes_that_run_out_of_time_give_up_in_turn() {
     for host in 4..=6 {
         h.limit_rate(&[host], &[1, 2, 3], last_copies * LARGE_VALUE_BYTES / 6);
     }
-    let (took, unfinished) = stop(&mut h, &[4, 5, 6]);
-    assert!(took < Duration::from_secs(17) && !unfinished.is_empty(), "{took:?}");
+    let (took, left) = stop(&mut h, &[4, 5, 6]);
+    assert!(
+        took < Duration::from_secs(17) && left.iter().any(|l| l.reason == StopReason::TimedOut),
+        "{took:?}"
+    );
     h.time_to_read(1, &keys);
 }
 
 #[test]
 #[cfg_attr(not(feature = "gate"), ignore = "slow")]
 fn a_nearly_full_ring_keeps_its_quorums_while_one_node_after_another_stops() {
-    let mut h = ring(config(3), 6, false);
+    let mut h = ring(Config { stop_timeout: Duration::from_secs(20), ..config(3) }, 6, false);
     let keys = fill(&mut h, 80);
     for host in [6, 5] {
-        let (_, unfinished) = stop(&mut h, &[host]);
-        assert!(matches!(unfinished[..], [UnfinishedHandover { without_quorum: 0, .. }]), "{unfinished:?}");
+        let (_, left) = stop(&mut h, &[host]);
+        assert!(matches!(left[..], [StopReport { replicas: 1.., without_quorum: 0, .. }]), "{left:?}");
         h.advance_ms(5000);
     }
     let status = h.status(1);
@@ -138,8 +151,8 @@ fn a_node_that_no_quorum_needs_exits_within_ten_seconds_and_is_proved_dead() {
     let mut h = ring(Config { partitions: 8, ..Config::default() }, 4, false);
     let (keys, all) = (write_values(&mut h, 10), [1, 2, 3, 4]);
     h.mute(&all, &all, "SnapshotChunk");
-    let (took, unfinished) = stop(&mut h, &[4]);
-    assert!(took < TEN_SECONDS && unfinished.len() == 1, "{took:?}, {unfinished:?}");
+    let (took, left) = stop(&mut h, &[4]);
+    assert!(took < TEN_SECONDS && left[0].replicas > 0, "{took:?}, {left:?}");
     h.advance_ms(1000);
     assert!(h.cluster.memberships().values().any(|m| m.nodes.len() == 2));
     assert!(h.cluster.replication_health(&BTreeSet::new()).membership_mismatch.is_none());
@@ -167,14 +180,17 @@ fn a_member_that_is_silent_now_and_then_keeps_no_durable_node_beyond_ten_seconds
 
 #[test]
 fn a_last_copy_that_no_member_takes_is_reported_by_its_node_and_by_the_ring() {
-    let mut h = ring(Config { partitions: 8, replication_factor: 1, ..Config::default() }, 2, false);
+    let stop_timeout = Duration::from_secs(20);
+    let mut h =
+        ring(Config { partitions: 8, replication_factor: 1, stop_timeout, ..Config::default() }, 2, false);
     write_values(&mut h, 10);
     h.advance_ms(2000);
     let held = h.node(2).partitions().count();
     h.mute(&[2], &[1], "SnapshotChunk");
-    let (took, unfinished) = stop(&mut h, &[2]);
-    assert!(took < TEN_SECONDS, "{took:?}");
-    assert_eq!(unfinished, [UnfinishedHandover { replicas: held, without_quorum: held, last_copies: held }]);
+    let (took, left) = stop(&mut h, &[2]);
+    assert!((stop_timeout..stop_timeout + Duration::from_secs(1)).contains(&took), "{took:?}");
+    let StopReport { reason, replicas, without_quorum, last_copies, .. } = left[0];
+    assert_eq!((reason, replicas, without_quorum, last_copies), (StopReason::TimedOut, held, held, held));
     h.advance_ms(5000);
     assert_eq!(h.status(1).partitions_without_quorum, held);
 }
@@ -197,11 +213,10 @@ fn a_whole_ring_and_a_single_durable_node_stop_promptly() {
     for (is_durable, hosts) in [(false, &[1, 2, 3, 4, 5][..]), (true, &[1, 2, 3, 4, 5]), (true, &[2])] {
         let mut h = ring(Config { partitions: 8, ..Config::default() }, 5, is_durable);
         write_values(&mut h, 10);
-        let (took, unfinished) = stop(&mut h, hosts);
-        assert!(
-            took < Duration::from_secs(1) && unfinished.is_empty(),
-            "{hosts:?}: {took:?}, {unfinished:?}"
-        );
+        let (took, left) = stop(&mut h, hosts);
+        assert!(took < Duration::from_secs(1), "{hosts:?}: {took:?}, {left:?}");
+        let reason = if hosts.len() == 1 { StopReason::NotNeeded } else { StopReason::TooFewMembers };
+        assert!(left.iter().all(|l| l.reason == reason && l.replicas > 0), "{left:?}");
     }
 }
 
