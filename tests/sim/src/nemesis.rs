@@ -10,6 +10,7 @@
 //!
 //! Source: the fault lists of Jepsen and FoundationDB; TigerBeetle's budget of faults.
 
+mod aimed;
 mod delays;
 mod nodes;
 

@@ -1,39 +1,44 @@
-//! The scenario `autoscaler`: a platform starts nodes, and stops them with SIGTERM and a later SIGKILL. It runs no command,
-//! but an operator changes the number of copies and the placement rule in between.
+//! The scenario `autoscaler`: a platform starts nodes, and stops them with SIGTERM and a later SIGKILL. Faults continue
+//! meanwhile, and an operator changes the number of copies and the placement rule.
+//!
+//! This module plans the steps. `agenda` carries one out, `exits` judges each exit, and `values` has the ring's data.
 //!
 //! Checks:
-//! 1. A node that gets its `stop_timeout` exits by itself, and within ten seconds if the ring can do without it.
-//! 2. Afterwards every partition has a quorum. Only an early SIGKILL excuses a loss, or a lack of room for durable replicas.
+//! 1. Every exit passes the checks of `exits`.
+//! 2. After a step every partition has a quorum, unless an exit has an excuse.
 //! 3. The ring reports such a loss. Durable nodes that are started again end it.
-//! 4. Every value that was written before the scaling can be read, and no node ends with a finding.
+//! 4. One added node makes a full ring accept writes to every partition.
+//! 5. Every value that was written before the scaling can be read, and no node ends with a finding.
+
+mod agenda;
+mod exits;
+mod values;
 
 use super::{FORM_TIME, HEAL_TIME, POLL_INTERVAL, Run};
 use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
 use crate::network::{address, host};
-use crate::process::Process;
 use crate::rng::{RngStream, SimRng};
-use crate::settings::autoscaler::{Scaling, Strain, VALUE_BYTES};
-use crate::workload::keys_in;
+use crate::settings::autoscaler::{Scaling, Strain};
+use agenda::{Action, SecondFault, Stopped};
+use core::ops::Range;
 use core::time::Duration;
-use messages::api::layout::LayoutChange;
+use exits::Victim;
 use messages::api::{NodeStatus, Phase};
-use messages::{Reply, Request};
-use ring::layout::PlacementRule;
+use messages::{Reply, Request, RequestId};
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::BTreeSet;
-use store::{Change, Condition, Key, Value};
+use store::{Key, Value};
 
-/// The platform's grace period exceeds `stop_timeout` by this much.
-const EXIT_TIME: Duration = Duration::from_secs(2);
-/// A node that no partition needs exits within this time.
-const PROMPT_EXIT_TIME: Duration = Duration::from_secs(10);
-/// The hosts that share in the slow links. No run starts more.
+/// The platform's grace period exceeds `stop_timeout` by this much, as in the deployment files.
+const EXIT_TIME: Duration = Duration::from_secs(10);
+/// The hosts that share in the slow links. No run with slow links starts more.
 const HOSTS_MAX: u16 = 64;
-const TRIES_MAX: usize = 20;
+/// How long a ring that lacks room gets to use a new node, before the next one is added.
+const GROWTH_INTERVAL: Duration = Duration::from_secs(15);
 
-/// One action of the platform.
-#[derive(Clone, Copy, Debug)]
+/// One decision of the platform.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     /// Starts nodes at once, or in quick succession.
     Grow,
@@ -52,7 +57,7 @@ const STEPS: [Step; 6] =
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Survival {
     Intact,
-    /// Memory-only nodes were killed before they could hand over a quorum.
+    /// Memory-only nodes had to end before they could hand over a quorum.
     Lost,
 }
 
@@ -61,119 +66,276 @@ struct Autoscaler {
     draw: SimRng,
     plan: Scaling,
     last_host: u16,
-}
-
-/// A node that the platform stops.
-#[derive(Clone, Copy, Debug)]
-struct Victim {
-    node: NodeRef,
-    signal_at: Time,
-    /// When the ring last needed a stopping node for a quorum, or this one's signal. `None` before that signal.
-    needed_at: Option<Time>,
+    /// What is still to be done in this step, and when.
+    agenda: Vec<(Time, Action)>,
+    /// The nodes that have had their signal, and still run.
+    victims: Vec<Victim>,
+    /// The durable nodes that were scaled away. The platform keeps their volumes.
+    stopped: Vec<Stopped>,
+    /// The nodes that a fault has killed, and when.
+    crashed: Vec<(NodeId, Time)>,
+    /// The open requests for another layout, each with its name in the coverage.
+    layout_changes: Vec<(RequestId, &'static str)>,
+    /// Whether any node was killed in this run.
+    has_killed: bool,
+    /// The nodes that a second fault keeps from voting, and during which time.
+    silenced: Vec<(NodeId, Range<Time>)>,
+    /// The partitions that an exit or a kill in this step may rightly have cost their quorum.
+    excused: BTreeSet<PartitionId>,
+    /// The values that were acknowledged before the ring began to scale.
+    values: Vec<(Key, Value)>,
 }
 
 impl<M: Machine> Run<M> {
     pub(super) fn autoscale(&mut self) -> Result<Survival, Violation> {
         let Some(plan) = self.settings.scaling.clone() else { return Ok(Survival::Intact) };
-        let mut a =
-            Autoscaler { draw: SimRng::new(self.settings.seed, RngStream::Autoscaler), plan, last_host: 0 };
+        let a = &mut Autoscaler {
+            draw: SimRng::new(self.settings.seed, RngStream::Autoscaler),
+            plan,
+            last_host: 0,
+            agenda: Vec::new(),
+            victims: Vec::new(),
+            stopped: Vec::new(),
+            crashed: Vec::new(),
+            layout_changes: Vec::new(),
+            has_killed: false,
+            silenced: Vec::new(),
+            excused: BTreeSet::new(),
+            values: Vec::new(),
+        };
+        self.form_with_values(a)?;
+        self.start_load();
+        if a.plan.strain == Strain::Full {
+            self.plan_starts(a, 1);
+            self.plan_second_fault(a);
+            self.carry_out_agenda(a)?;
+            self.require_writes_to_every_partition()?;
+        }
+        for _ in 0..a.plan.steps {
+            self.run_for(a.draw.millis(0, 3000))?;
+            if self.take_step(a)? == Survival::Lost {
+                return Ok(Survival::Lost);
+            }
+        }
+        self.end_faults()?;
+        self.cluster.lift_rate_limits();
+        self.is_loading = false;
+        self.grow_until_healthy(a)?;
+        self.read_values(a)?;
+        Ok(Survival::Intact)
+    }
+
+    fn form_with_values(&mut self, a: &mut Autoscaler) -> Result<(), Violation> {
         let (least, most) = (self.size_min(), self.size_max());
         let size = if a.plan.strain == Strain::None { least + a.draw.index(most - least + 1) } else { most };
-        self.form_at_once(&mut a, size)?;
+        for _ in 0..size {
+            a.last_host += 1;
+            self.start_host(a, a.last_host, a.last_host, &[1])?;
+        }
+        self.until(FORM_TIME, "the ring did not form", |r| r.why_not_converged().is_none())?;
         // Durable nodes join one by one, and the first ones hold everything until the series has ended.
         self.run_for(Duration::from_secs(3))?;
-        self.write_values(&mut a)?;
+        self.write_values(a)?;
         if let Strain::SlowLinks(rate) = a.plan.strain {
             for to in 1..=HOSTS_MAX {
                 let others = (1..=HOSTS_MAX).filter(|from| *from != to);
                 self.cluster.limit_rate(others.map(|from| (address(from), address(to))).collect(), rate);
             }
         }
-        self.start_load();
-        for _ in 0..a.plan.steps {
-            self.run_for(a.draw.millis(0, 3000))?;
-            if a.draw.chance(400) {
-                self.change_layout(&mut a)?;
+        Ok(())
+    }
+
+    fn take_step(&mut self, a: &mut Autoscaler) -> Result<Survival, Violation> {
+        let began = self.cluster.now();
+        let (room, surplus) =
+            (self.size_max().saturating_sub(self.size()), self.size().saturating_sub(self.size_min()));
+        let step = match a.draw.pick(&STEPS).unwrap_or(Step::Grow) {
+            Step::Grow if room == 0 && surplus > 0 => Step::Shrink,
+            Step::Shrink | Step::ShrinkInHaste if surplus == 0 && room > 0 => Step::Grow,
+            step @ (Step::Grow | Step::Shrink | Step::Replace | Step::ShrinkInHaste) => step,
+        };
+        if a.draw.chance(400) {
+            a.agenda.push((began + a.draw.millis(0, 3000), Action::ChangeLayout));
+        }
+        match step {
+            Step::Grow => {
+                let count = draw_count(a, room);
+                self.plan_starts(a, count);
             }
-            let step = a.draw.pick(&STEPS).unwrap_or(Step::Grow);
-            if self.take_step(&mut a, step)? == Survival::Lost {
-                return Ok(Survival::Lost);
+            Step::Shrink | Step::ShrinkInHaste => {
+                let mut most = surplus;
+                if a.plan.strain.is_short_of_memory() {
+                    // One copy of everything still fits.
+                    most = most.min((self.size() + 2).saturating_sub(self.size_max()));
+                }
+                let count = draw_count(a, most);
+                let among = self.running_nodes();
+                self.plan_stops(a, among, count, step == Step::ShrinkInHaste);
             }
+            Step::Replace => {
+                let (old, count) = (self.running_nodes(), draw_count(a, self.size().min(room.max(3))));
+                // The number of copies may have been raised beyond the running nodes.
+                self.plan_starts(a, count + self.size_min().saturating_sub(self.size()));
+                self.carry_out_agenda(a)?;
+                self.until_with_heal_fallback("the ring did not grow", Run::have_all_joined)?;
+                self.plan_stops(a, old, count, false);
+            }
+        }
+        self.plan_second_fault(a);
+        self.carry_out_agenda(a)?;
+        self.check_quorums(a, began)
+    }
+
+    /// Plans the start of nodes, of which some get the volumes of earlier ones. The next step does not wait for them.
+    fn plan_starts(&mut self, a: &mut Autoscaler, count: usize) {
+        let (mut at, pause_ms_max) = (self.cluster.now(), a.draw.pick(&[0, 100, 700]).unwrap_or(0));
+        for _ in 0..count {
+            let old = if !a.stopped.is_empty() && a.draw.chance(600) {
+                Some(a.stopped.swap_remove(a.draw.index(a.stopped.len())))
+            } else {
+                None
+            };
+            let host = match old {
+                // Another host may have too little memory for the volume.
+                Some(old) if a.plan.strain.is_short_of_memory() || a.draw.chance(500) => old.host,
+                Some(_) | None => {
+                    a.last_host += 1;
+                    a.last_host
+                }
+            };
+            if old.is_some() {
+                self.cluster.coverage().count("node started with an old volume");
+            }
+            a.agenda.push((at, Action::Start { host, volume: old.map_or(host, |old| old.volume) }));
+            at = at + a.draw.millis(0, pause_ms_max);
+        }
+    }
+
+    /// Plans the stop of up to `count` of these nodes. Sometimes a node that is to stay is evicted too, and comes back.
+    fn plan_stops(&mut self, a: &mut Autoscaler, mut among: Vec<NodeRef>, count: usize, is_hasty: bool) {
+        let full_grace = self.settings.config.stop_timeout + EXIT_TIME;
+        let grace = if is_hasty { a.draw.millis(0, 4000) } else { full_grace };
+        // The pause lets a second fault begin before the signals too.
+        let mut at = self.cluster.now() + a.draw.millis(0, 1500);
+        let pause_ms_max = a.draw.pick(&[0, 0, 100, 3000]).unwrap_or(0);
+        let joined = self.cluster.processes().filter(|p| p.ring.is_some() && !p.is_leaving);
+        let mut staying: Vec<NodeRef> = joined.map(|p| p.me).collect();
+        for _ in 0..count.min(among.len()) {
+            let node = among.swap_remove(a.draw.index(among.len()));
+            // The manual asks for as many members as copies, and a node that is still joining is not a member.
+            if staying.contains(&node) && staying.len() <= self.size_min() {
+                continue;
+            }
+            staying.retain(|other| *other != node);
+            a.agenda.push((at, Action::Signal { node, grace, restart_after: None }));
+            at = at + a.draw.millis(0, pause_ms_max);
+        }
+        if a.draw.chance(300)
+            && let Some(node) = a.draw.pick(&staying)
+        {
+            let restart_after = Some(a.draw.millis(600, 5000));
+            let eviction = Action::Signal { node, grace: full_grace, restart_after };
+            a.agenda.push((self.cluster.now() + a.draw.millis(0, 8000), eviction));
+        }
+    }
+
+    fn plan_second_fault(&mut self, a: &mut Autoscaler) {
+        if a.draw.chance(750)
+            && let Some(fault) = a.draw.pick(&SecondFault::ALL)
+        {
+            let action = Action::Inject { fault, duration: a.draw.millis(500, 15_000) };
+            a.agenda.push((self.cluster.now() + a.draw.millis(0, 3000), action));
+        }
+    }
+
+    /// Ends a step. Only if it may have cost a quorum do the faults pause, to find out whether the run can go on.
+    fn check_quorums(&mut self, a: &mut Autoscaler, began: Time) -> Result<Survival, Violation> {
+        let excused = core::mem::take(&mut a.excused);
+        if self.partitions_without_majority().is_empty() {
+            return Ok(Survival::Intact);
         }
         self.end_faults()?;
-        self.cluster.lift_rate_limits();
-        if a.plan.strain == Strain::NearlyFull {
-            // Demand returns. The new hosts may be smaller than those that have gone.
-            let missing = 2 * most - self.size();
-            self.grow(&mut a, missing)?;
+        // A partition needs a moment to drop a member that has announced its end.
+        let has_quorums = |r: &mut Run<M>| r.cluster.has_all_quorums();
+        if !self.is_in_time(self.settings.failover_time() * 4, has_quorums)? {
+            let lost = self.partitions_without_majority();
+            if lost.is_empty() || !lost.is_subset(&excused) {
+                return violated("handover", format!("{lost:?} have no quorum\n{}", self.cluster.describe()));
+            }
+            self.cluster.coverage().count("quorum lost for lack of time or room");
+            self.await_statuses("the loss of a quorum is not reported", |s| s.partitions_without_quorum > 0)?;
+            if !self.is_durable() {
+                return Ok(Survival::Lost);
+            }
+            self.start_missed_nodes(a, began)?;
+            self.until(HEAL_TIME, "the stopped nodes did not restore the quorums", has_quorums)?;
         }
-        self.await_no_findings()?;
-        self.read_values(&a)?;
+        self.nemesis.record_outage(began, self.cluster.now() + self.settings.failover_time());
+        self.nemesis.suspend(&mut self.cluster, Duration::ZERO)?;
+        self.cluster.network().set_conditions(self.settings.network);
         Ok(Survival::Intact)
     }
 
-    fn take_step(&mut self, a: &mut Autoscaler, step: Step) -> Result<Survival, Violation> {
-        let (room, surplus) =
-            (self.size_max().saturating_sub(self.size()), self.size().saturating_sub(self.size_min()));
-        // The extremes are the hardest.
-        let mut up_to = |most: usize| if a.draw.chance(500) { most } else { 1 + a.draw.index(most) };
-        match step {
-            Step::Grow if room == 0 && surplus > 0 => self.take_step(a, Step::Shrink),
-            Step::Shrink | Step::ShrinkInHaste if surplus == 0 && room > 0 => self.take_step(a, Step::Grow),
-            Step::Grow => {
-                let count = up_to(room).min(room);
-                self.grow(a, count).map(|()| Survival::Intact)
-            }
-            Step::Shrink | Step::ShrinkInHaste if a.plan.strain == Strain::NearlyFull => {
-                // One copy of everything still fits.
-                let count = up_to(2).min(surplus).min((self.size() + 2).saturating_sub(self.size_max()));
-                self.shrink(a, &self.cluster.serving(), count, false)
-            }
-            Step::Shrink | Step::ShrinkInHaste => {
-                let count = up_to(surplus).min(surplus);
-                self.shrink(a, &self.cluster.serving(), count, matches!(step, Step::ShrinkInHaste))
-            }
-            Step::Replace => {
-                let (old, count) = (self.cluster.serving(), up_to(self.size().min(room.max(3))));
-                // The number of copies may have been raised beyond the running nodes.
-                self.grow(a, count + self.size_min().saturating_sub(self.size()))?;
-                self.shrink(a, &old, count, false)
-            }
-        }
+    /// Starts the durable nodes again that have stopped since `began`, or that a partition still has as members.
+    fn start_missed_nodes(&mut self, a: &mut Autoscaler, began: Time) -> Result<(), Violation> {
+        let memberships = self.cluster.memberships();
+        let is_missed =
+            |old: &mut Stopped| old.at >= began || memberships.values().any(|m| m.contains(old.id));
+        let missed: Vec<Stopped> = a.stopped.extract_if(.., is_missed).collect();
+        let seeds = self.seed_hosts();
+        missed.iter().try_for_each(|old| self.start_host(a, old.host, old.volume, &seeds))
     }
 
-    /// Asks any node for another layout, which it may refuse. The next step begins while the replicas move.
-    fn change_layout(&mut self, a: &mut Autoscaler) -> Result<(), Violation> {
-        let mut change = LayoutChange::default();
-        if a.draw.chance(650) {
-            let copies: u32 =
-                if self.cluster.copies() == 3 { a.draw.pick(&[4, 5, 5, 7]).unwrap_or(5) } else { 3 };
-            change.copies = copies.try_into().ok();
-        } else {
-            change.rule =
-                a.draw.pick(&[PlacementRule::Scattered, PlacementRule::Scattered, PlacementRule::Successors]);
+    /// Demand returns. A ring that lacks room gets one node after another, which may be smaller than those that have gone.
+    fn grow_until_healthy(&mut self, a: &mut Autoscaler) -> Result<(), Violation> {
+        self.plan_starts(a, self.size_min().saturating_sub(self.size()));
+        self.carry_out_agenda(a)?;
+        self.until(FORM_TIME, "the ring did not grow", Run::have_all_joined)?;
+        while a.plan.strain.is_short_of_memory()
+            && self.size() < 2 * self.size_max()
+            && self.failing_status(GROWTH_INTERVAL, has_no_findings)?.is_some()
+        {
+            self.cluster.coverage().count("node added for lack of room");
+            self.plan_starts(a, 1);
+            self.carry_out_agenda(a)?;
+            self.until(FORM_TIME, "the ring did not grow", Run::have_all_joined)?;
         }
-        let Some(node) = a.draw.pick(&self.cluster.serving()) else { return Ok(()) };
-        let reply = self.ask(node.id, Request::ChangeLayout { change, is_dry_run: false })?;
-        let Some(Reply::Layout(report)) = reply else { return Ok(()) };
-        if report.is_changed {
-            self.cluster.coverage().count(if change.copies.is_some() {
-                "copies changed"
-            } else {
-                "placement rule changed"
-            });
-            self.until_with_heal_fallback("the layout did not spread", |r| {
-                r.cluster
-                    .processes()
-                    .filter_map(|p| p.machine.core())
-                    .all(|node| node.layout() >= report.wanted)
-            })?;
+        self.await_statuses("the ring ends with a finding", has_no_findings)
+    }
+
+    fn end_faults(&mut self) -> Result<(), Violation> {
+        self.nemesis.suspend(&mut self.cluster, Duration::MAX)?;
+        self.cluster.drop_late_messages(POLL_INTERVAL);
+        if self.has_recent_fault() {
+            self.run_for(self.settings.failover_time())?;
         }
         Ok(())
     }
 
+    fn has_recent_fault(&self) -> bool {
+        let now = self.cluster.now();
+        self.nemesis.is_fault_recent(now)
+            || self.nemesis.overlaps_outage(now, now)
+            || self.settings.network.is_faulty()
+    }
+
+    /// The nodes that have not been told to leave.
+    fn running_nodes(&self) -> Vec<NodeRef> {
+        self.cluster.processes().filter(|p| !p.is_leaving).map(|p| p.me).collect()
+    }
+
+    fn have_all_joined(&mut self) -> bool {
+        self.cluster.processes().all(|p| p.ring.is_some())
+    }
+
+    /// What a DNS name of all members would resolve to.
+    fn seed_hosts(&self) -> Vec<u16> {
+        let members = self.cluster.processes().filter(|p| p.ring.is_some() && !p.is_leaving);
+        members.map(|p| host(p.me.addr)).collect()
+    }
+
     fn size(&self) -> usize {
-        self.cluster.processes().count()
+        self.running_nodes().len()
     }
 
     fn size_min(&self) -> usize {
@@ -188,168 +350,6 @@ impl<M: Machine> Run<M> {
         self.settings.plan.is_some()
     }
 
-    fn start_host(&mut self, host: u16, seeds: &[u16]) -> Result<(), Violation> {
-        let creates = seeds == [host];
-        if !self.is_durable() {
-            return self.cluster.start(host, seeds, creates).map(drop);
-        }
-        let started = self.cluster.start_durable(host, host, seeds, creates)?;
-        started.map(drop).or_else(|exit| violated("restart", format!("host {host} exits: {exit:?}")))
-    }
-
-    fn serving_hosts(&self) -> Vec<u16> {
-        self.cluster.serving().iter().map(|n| host(n.addr)).collect()
-    }
-
-    fn form_at_once(&mut self, a: &mut Autoscaler, size: usize) -> Result<(), Violation> {
-        for _ in 0..size {
-            a.last_host += 1;
-            self.start_host(a.last_host, &[1])?;
-        }
-        self.until(FORM_TIME, "the ring did not form", |r| r.why_not_converged().is_none())
-    }
-
-    /// Starts nodes, and waits until they serve. They may not have any replica yet.
-    fn grow(&mut self, a: &mut Autoscaler, count: usize) -> Result<(), Violation> {
-        let (seeds, pause_ms_max) = (self.serving_hosts(), a.draw.pick(&[0, 100, 700]).unwrap_or(0));
-        for _ in 0..count {
-            self.cluster.coverage().count("node started");
-            a.last_host += 1;
-            self.start_host(a.last_host, &seeds)?;
-            self.sleep(a.draw.millis(0, pause_ms_max))?;
-        }
-        self.until_with_heal_fallback("the ring did not grow", |r| r.cluster.serving().len() == r.size())
-    }
-
-    /// Ends the faults. A node that is cut off may rightly give up its handover.
-    fn end_faults(&mut self) -> Result<(), Violation> {
-        self.nemesis.suspend(&mut self.cluster, Duration::MAX)?;
-        self.cluster.drop_late_messages(POLL_INTERVAL);
-        if self.nemesis.is_fault_recent(self.cluster.now()) || self.settings.network.is_faulty() {
-            self.run_for(self.settings.failover_time())?;
-        }
-        Ok(())
-    }
-
-    fn shrink(
-        &mut self,
-        a: &mut Autoscaler,
-        among: &[NodeRef],
-        count: usize,
-        is_hasty: bool,
-    ) -> Result<Survival, Violation> {
-        self.end_faults()?;
-        let began = self.cluster.now();
-        let (mut candidates, pause_ms_max) = (among.to_vec(), a.draw.pick(&[0, 0, 100, 3000]).unwrap_or(0));
-        let (mut victims, mut signal_at) = (Vec::new(), began);
-        for _ in 0..count.min(among.len()) {
-            let node = candidates.swap_remove(a.draw.index(candidates.len()));
-            victims.push(Victim { node, signal_at, needed_at: None });
-            signal_at = signal_at + a.draw.millis(0, pause_ms_max);
-        }
-        let grace =
-            if is_hasty { a.draw.millis(0, 4000) } else { self.settings.config.stop_timeout + EXIT_TIME };
-        let was_killed = self.stop_all(victims.clone(), grace, is_hasty)?;
-        let is_excused = was_killed || self.is_durable() && a.plan.strain == Strain::NearlyFull;
-        // A partition needs a moment to drop a member that has announced its end.
-        let has_quorums = |r: &mut Run<M>| r.cluster.has_all_quorums();
-        if !self.is_in_time(self.settings.failover_time() * 4, has_quorums)? {
-            if !is_excused {
-                let why = self.why_not_converged().unwrap_or_default();
-                return violated("handover", format!("a quorum is lost: {why}\n{}", self.cluster.describe()));
-            }
-            self.cluster.coverage().count("quorum lost for lack of time or room");
-            self.await_statuses("the loss of a quorum is not reported", |s| s.partitions_without_quorum > 0)?;
-            if !self.is_durable() {
-                return Ok(Survival::Lost);
-            }
-            let seeds = self.serving_hosts();
-            victims.iter().try_for_each(|victim| self.start_host(host(victim.node.addr), &seeds))?;
-            self.until(HEAL_TIME, "the stopped nodes did not restore the quorums", has_quorums)?;
-        }
-        if was_killed {
-            // The ring cannot tell these nodes from slow ones, so further stops could cost it a quorum.
-            self.until(HEAL_TIME * 4, "the killed nodes were not replaced", |r| {
-                r.why_not_converged().is_none()
-            })?;
-        }
-        if is_excused {
-            self.nemesis.record_outage(began, self.cluster.now() + self.settings.failover_time());
-        }
-        self.nemesis.suspend(&mut self.cluster, Duration::ZERO)?;
-        self.cluster.network().set_conditions(self.settings.network);
-        Ok(Survival::Intact)
-    }
-
-    /// Signals each victim at its time, and waits until all have ended. Returns whether one was killed.
-    fn stop_all(
-        &mut self,
-        mut victims: Vec<Victim>,
-        grace: Duration,
-        is_hasty: bool,
-    ) -> Result<bool, Violation> {
-        let mut was_killed = false;
-        while !victims.is_empty() {
-            let now = self.cluster.now();
-            for victim in victims.iter_mut().filter(|v| v.needed_at.is_none() && v.signal_at <= now) {
-                victim.needed_at = Some(now);
-                self.cluster.coverage().count("SIGTERM");
-                self.cluster.request(victim.node.id, Request::Stop)?;
-            }
-            let stopping: BTreeSet<NodeId> =
-                victims.iter().filter(|v| v.needed_at.is_some()).map(|v| v.node.id).collect();
-            let is_needed = self.cluster.replication_health(&stopping).spare_min < 0;
-            for Victim { node, signal_at, needed_at } in &mut victims {
-                let Some(needed_at) = needed_at.as_mut() else { continue };
-                if is_needed {
-                    *needed_at = now;
-                }
-                let is_overdue = now.since(*signal_at) >= grace;
-                if is_overdue && is_hasty {
-                    was_killed = true;
-                    self.cluster.coverage().count("SIGKILL");
-                    self.cluster.crash(node.id);
-                } else if is_overdue || now.since(*needed_at) > PROMPT_EXIT_TIME {
-                    let text = format!("{node} still runs {:?} after SIGTERM", now.since(*signal_at));
-                    return violated("exit", format!("{text}\n{}", self.cluster.describe()));
-                }
-            }
-            let signals = victims.iter().filter(|v| v.needed_at.is_none()).map(|v| v.signal_at);
-            self.sleep_until(signals.fold(now + POLL_INTERVAL, Time::min))?;
-            for ended in
-                victims.extract_if(.., |v| self.cluster.process_at(v.node.addr).is_none()).collect::<Vec<_>>()
-            {
-                if self.cluster.now().since(ended.signal_at) > PROMPT_EXIT_TIME {
-                    self.cluster.coverage().count("stop of more than ten seconds");
-                }
-            }
-        }
-        Ok(was_killed)
-    }
-
-    /// The keys that are written before the ring scales, spread evenly over the partitions, with their values.
-    fn values(&self, a: &Autoscaler) -> Vec<(Key, Value)> {
-        let config = &self.settings.config;
-        let partitions = (0..config.partitions).map(PartitionId).cycle();
-        let entry = |(n, id): (usize, PartitionId)| {
-            let key = keys_in(config, id, format!("value {n}")).next()?;
-            Some((key, Value::bytes(&vec![n.to_le_bytes()[0]; VALUE_BYTES])))
-        };
-        (0..a.plan.values).zip(partitions).filter_map(entry).collect()
-    }
-
-    /// Repeats a request at the serving nodes until it does not fail.
-    fn ask_any(&mut self, request: &Request) -> Result<Option<Reply>, Violation> {
-        let mut reply = None;
-        for node in self.cluster.serving().into_iter().cycle().take(TRIES_MAX) {
-            reply = self.ask(node.id, request.clone())?;
-            if !matches!(reply, None | Some(Reply::Failed(_))) {
-                break;
-            }
-        }
-        Ok(reply)
-    }
-
     fn ask(&mut self, node: NodeId, request: Request) -> Result<Option<Reply>, Violation> {
         let id = self.call(node, request)?;
         while self.awaited.get(&id) == Some(&None) {
@@ -358,65 +358,43 @@ impl<M: Machine> Run<M> {
         Ok(self.take_reply(id).flatten())
     }
 
-    /// Writes the values. Zones and sizes may fill one node early, so the plan keeps the number that was acknowledged.
-    fn write_values(&mut self, a: &mut Autoscaler) -> Result<(), Violation> {
-        for (written, (key, value)) in self.values(a).into_iter().enumerate() {
-            let is_full = |p: &Process<M>| {
-                let limit_bytes =
-                    self.settings.topology.config_at(p.me.addr, &self.settings.config).memory_bytes_max;
-                // A durable follower applies its entries only when it learns that they are decided.
-                let undecided = p.machine.partitions().flat_map(|p| p.log.undecided());
-                let undecided_bytes: usize = undecided.map(|(_, entry)| entry.size_bytes()).sum();
-                p.machine.memory_usage().live_bytes + undecided_bytes + VALUE_BYTES > limit_bytes / 5 * 4
-            };
-            if self.cluster.processes().any(is_full) {
-                a.plan.values = written;
-                break;
-            }
-            let change = Change::Put { value, condition: Condition::Always };
-            let reply = self.ask_any(&Request::Change { key, change })?;
-            if !matches!(reply, Some(Reply::Changed { .. })) {
-                return violated("I6", format!("a write to the new ring was answered {reply:?}"));
-            }
-        }
-        // The nodes report their loads.
-        self.run_for(Duration::from_secs(2))
-    }
-
-    fn read_values(&mut self, a: &Autoscaler) -> Result<(), Violation> {
-        for (key, written) in self.values(a) {
-            let reply = self.ask_any(&Request::Get { key: key.clone() })?;
-            if !matches!(reply, Some(Reply::Value { value: Some(value), .. }) if value == written) {
-                return violated("handover", format!("{key:?} is lost\n{}", self.cluster.describe()));
-            }
-        }
-        Ok(())
-    }
-
     /// Waits until the status of every node passes a test.
-    fn await_statuses(
+    fn await_statuses(&mut self, otherwise: &str, passes: fn(&NodeStatus) -> bool) -> Result<(), Violation> {
+        match self.failing_status(HEAL_TIME, passes)? {
+            None => Ok(()),
+            Some(status) => violated("status", format!("{otherwise}: {status}\n{}", self.cluster.describe())),
+        }
+    }
+
+    /// The status of a node that has not passed a test within `limit`, if there is one.
+    fn failing_status(
         &mut self,
-        otherwise: &str,
-        passes: impl Fn(&NodeStatus) -> bool,
-    ) -> Result<(), Violation> {
-        let end = self.cluster.now() + HEAL_TIME;
+        limit: Duration,
+        passes: fn(&NodeStatus) -> bool,
+    ) -> Result<Option<String>, Violation> {
+        let end = self.cluster.now() + limit;
         let mut nodes = self.cluster.serving();
         while let Some(node) = nodes.last() {
             let reply = self.ask(node.id, Request::Status)?;
             if matches!(&reply, Some(Reply::Status(status)) if passes(status)) {
                 nodes.pop();
             } else if self.cluster.now() > end {
-                return violated("status", format!("{otherwise}: {reply:?}\n{}", self.cluster.describe()));
+                return Ok(Some(format!("{reply:?}")));
             } else {
                 self.sleep(POLL_INTERVAL * 5)?;
             }
         }
-        Ok(())
+        Ok(None)
     }
+}
 
-    fn await_no_findings(&mut self) -> Result<(), Violation> {
-        self.is_loading = false;
-        self.await_statuses("the ring ends with a finding", has_no_findings)
+/// A number of nodes up to `most`. The extremes are the hardest, so they are the most likely.
+fn draw_count(a: &mut Autoscaler, most: usize) -> usize {
+    match a.draw.below(4) {
+        _ if most == 0 => 0,
+        0 => 1,
+        1 => 1 + a.draw.index(most),
+        _ => most,
     }
 }
 

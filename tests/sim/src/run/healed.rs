@@ -6,7 +6,6 @@ use crate::history::{ClientAction, ClientOutcome};
 use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
 use crate::run_kind::Profile;
-use crate::settings::autoscaler::Strain;
 use crate::workload::Workload;
 use store::Key;
 
@@ -148,7 +147,7 @@ impl<M: Machine> Run<M> {
         let now = self.cluster.now();
         let (mut all, mut answered) = (0, 0);
         // A ring that was shrunk below its data rightly refuses growth.
-        let may_be_full = self.settings.scaling.as_ref().is_some_and(|s| s.strain == Strain::NearlyFull);
+        let may_be_full = self.settings.scaling.as_ref().is_some_and(|s| s.strain.is_short_of_memory());
         let is_refused =
             |outcome: &ClientOutcome| matches!(outcome, ClientOutcome::Failed(why) if why == "Full");
         for (_, op) in self.history.iter().filter(|(_, op)| !(may_be_full && is_refused(&op.outcome))) {

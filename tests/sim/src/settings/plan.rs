@@ -126,7 +126,6 @@ impl Settings {
         } else if self.scenario == Scenario::Autoscaler {
             // So would its large values. Its own steps stand in for the operator's faults.
             (self.disk.segment_bytes, self.config.wal_slack_bytes) = (256 << 10, 4 << 20);
-            self.config.replace_after = self.config.replace_after.min(Duration::from_secs(20));
         } else {
             self.records_check_interval = 16;
         }

@@ -22,7 +22,9 @@ fn nothing_is_lost_that_could_have_been_handed_over() {
     for point in [
         "SIGKILL",
         "stop of more than ten seconds",
-        "handover given up",
+        "eviction",
+        "node started with an old volume",
+        "crash during a step",
         "copies changed",
         "placement rule changed",
     ] {
