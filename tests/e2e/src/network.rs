@@ -1,7 +1,7 @@
 //! The network on which tests inject faults: a namespace for each node, on the bridge of `tests/machines`.
 //!
 //! Invariants:
-//! 1. Filters drop packets between namespaces only. The test and its clients, at [`HOST`], still reach every port.
+//! 1. Filters drop packets between nodes only. The test and its clients, at [`HOST`], still reach every port.
 //! 2. New filters replace the earlier ones atomically, so a partition is never half applied.
 
 use crate::Res;
@@ -11,6 +11,7 @@ use crate::poll::ensure;
 use crate::process::OVERLAY_PORT;
 use std::net::Ipv4Addr;
 use std::process::Command;
+use std::time::Duration;
 
 /// The address of the test and its clients.
 pub const HOST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
@@ -80,6 +81,18 @@ pub fn block_inbound(address: Ipv4Addr) -> Res<()> {
 /// Drops what this address sends to the peer ports of other namespaces, until [`reconnect`].
 pub fn block_outbound(address: Ipv4Addr) -> Res<()> {
     drop_packets(&[format!("ip saddr {address} tcp dport {OVERLAY_PORT}")])
+}
+
+/// Drops the peer traffic of all nodes at loopback addresses for this time. Their clients still reach them.
+pub fn interrupt_loopback_peers(duration: Duration) -> Res<()> {
+    ensure_private()?;
+    let nft = |commands: &str| output(Command::new("nft").arg(commands)).map(drop);
+    nft(&format!(
+        "add table ip outage; add chain ip outage cut {{ type filter hook input priority 0; }}; \
+         add rule ip outage cut tcp dport {OVERLAY_PORT} drop; add rule ip outage cut tcp sport {OVERLAY_PORT} drop"
+    ))?;
+    std::thread::sleep(duration);
+    nft("delete table ip outage")
 }
 
 /// Drops the packets that match any of these expressions of nftables, until [`reconnect`].

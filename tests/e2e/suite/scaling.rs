@@ -1,4 +1,5 @@
 //! A ring grows from 3 to 20 nodes and shrinks to 3 again, by starts and SIGTERM alone, while clients transfer between accounts.
+//! All timeouts are the defaults. A node that stays is paused during each change, and then the network fails.
 //!
 //! Invariants:
 //! 1. Every node exits with 0, and none leaves a partition without a quorum.
@@ -9,6 +10,7 @@ use crate::overlay::accounts;
 use crate::overlay::ledger::{TransferForm, Writer, wait_for_progress};
 use client::{Client, Value};
 use harness::address::loopback;
+use harness::network::interrupt_loopback_peers;
 use harness::poll::{ensure, until};
 use harness::process::Node;
 use harness::{Res, Ring, binary, cli};
@@ -20,19 +22,19 @@ const NODES_MAX: u8 = 20;
 const STAYING: [usize; 3] = [0, 9, 19];
 const VALUES: u64 = 2000;
 const VALUE_BYTES: usize = 25_000;
-/// Twenty processes share one machine, which may have two cores.
-const CALM: [&str; 4] = ["--suspect-after", "4s", "--dead-after", "8s"];
+/// Long enough for the others to declare the node dead.
+const PAUSE: Duration = Duration::from_secs(3);
+/// Longer than a stopping node stays if it takes itself for unneeded.
+const OUTAGE: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(300);
 const FORMS: &[TransferForm] = &[TransferForm::ReadThenCommit, TransferForm::OneCall];
 
 pub(crate) fn memory_only() -> Res<()> {
-    grow_and_shrink(Ring::processes(3).flags(&CALM).timeout(TIMEOUT).start()?)
+    grow_and_shrink(Ring::processes(3).timeout(TIMEOUT).start()?)
 }
 
 pub(crate) fn durable() -> Res<()> {
-    grow_and_shrink(
-        Ring::processes(3).flags(&CALM).timeout(TIMEOUT).start_durable(&binary::scratch("data")?)?,
-    )
+    grow_and_shrink(Ring::processes(3).timeout(TIMEOUT).start_durable(&binary::scratch("data")?)?)
 }
 
 /// A value that no compression shortens.
@@ -69,6 +71,7 @@ fn grow_and_shrink(mut ring: Ring) -> Res<()> {
 
     let began = Instant::now();
     (3..NODES_MAX).try_for_each(|index| ring.add(loopback(100 + index)))?;
+    pause_and_interrupt(&ring, STAYING[0])?;
     ring.wait_healthy()?;
     println!("{NODES_MAX} nodes are ready after {:.1?}", began.elapsed());
     wait_for_progress(&writers)?;
@@ -77,7 +80,11 @@ fn grow_and_shrink(mut ring: Ring) -> Res<()> {
     let surplus = (0..usize::from(NODES_MAX)).filter(|index| !STAYING.contains(index));
     let mut stopping = surplus.map(|index| ring.take(index)).collect::<Res<Vec<Node>>>()?;
     stopping.iter().try_for_each(|node| node.signal("TERM"))?;
+    pause_and_interrupt(&ring, STAYING[1])?;
     stopping.iter_mut().try_for_each(wait_for_exit)?;
+    ensure(stopping.iter().any(|node| node.log().contains("still handing over")), || {
+        "the handover had ended before the faults".to_owned()
+    })?;
     println!("the surplus nodes have exited after {:.1?}", began.elapsed());
     for index in STAYING {
         until("the status has no finding", TIMEOUT, || {
@@ -100,6 +107,13 @@ fn grow_and_shrink(mut ring: Ring) -> Res<()> {
         accounts::verify(&kv, &receipts).await?;
         verify_values(&kv).await
     })
+}
+
+fn pause_and_interrupt(ring: &Ring, paused: usize) -> Res<()> {
+    ring.node(paused)?.signal("STOP")?;
+    std::thread::sleep(PAUSE);
+    ring.node(paused)?.signal("CONT")?;
+    interrupt_loopback_peers(OUTAGE)
 }
 
 fn wait_for_exit(node: &mut Node) -> Res<()> {
