@@ -25,7 +25,6 @@ use coordinator::{Coordinator, CoordinatorOutput, TxCall};
 use core::time::Duration;
 use inquiry::Inquiry;
 use messages::api::{Failure, Reply, RequestId, TxOutcome, TxRequest};
-use messages::message::Rejection;
 use messages::trace::Trace;
 use messages::tx_report::{TxRecorder, TxReport};
 use progress::Progress;
@@ -266,9 +265,9 @@ impl Transactions {
         operation: GatewayOp,
     ) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
-        // Invariant 3. The coordinator treats this as a refusal of its decision, and releases its locks.
+        // Invariant 3. This is not reported as overload, which the retry policy of stubs leaves out.
         if self.stalled_until.is_some_and(|until| job.may_have_lost_its_fence(until)) {
-            return job.coordinator.on_result(op_index, OperationResult::Rejected(Rejection::Busy));
+            return job.coordinator.fail(Failure::Stalled);
         }
         // Without locks, a slow transfer blocks nobody, and no leader would abort it.
         let is_transfer = progress::is_transfer(&operation) && job.coordinator.held_locks().is_some();

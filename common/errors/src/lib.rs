@@ -223,7 +223,7 @@ catalogue! {
     TOO_STALE = "KV-OP-005", Unavailable, 503, Timeout, NotDone;
     /// A read, or the request of `kvnode lock`, timed out or lost its connection.
     NO_RESPONSE = "KV-OP-006", Unavailable, 503, Timeout, NotDone;
-    /// The node is not in a ring.
+    /// The node is not in a ring, or has just resumed from a long pause.
     NODE_NOT_READY = "KV-NODE-001", Unavailable, 503, Timeout, NotDone;
     /// The node stopped before it accepted the request.
     NODE_STOPPED = "KV-NODE-002", Unavailable, 503, Timeout, NotDone;

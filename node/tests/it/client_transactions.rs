@@ -71,6 +71,22 @@ async fn a_conflict_after_a_lost_commit_is_believed_only_while_the_ring_remember
     }
 }
 
+#[tokio::test]
+async fn a_commit_that_a_resumed_node_refuses_is_sent_again_by_the_client_and_by_stubs() {
+    let (node, kv) = start().await;
+    let mut refusal = Some(Reply::Failed(Failure::Stalled));
+    let calls = intercept(&node, move |call| if call.commit { refusal.take() } else { None });
+    kv.transaction(|tx| async move { tx.add_on_number("a", &Value::int(1)).await }).await.unwrap();
+    assert_eq!(calls.lock().iter().filter(|call| call.commit).count(), 2);
+    assert_eq!(number(kv.get("a").await.unwrap().map(|entry| entry.value)), 1);
+
+    // The service configuration of stubs retries this status.
+    intercept(&node, |_| Some(Reply::Failed(Failure::Stalled)));
+    let impatient = Client::builder([node.addr.to_string()]).deadline(Duration::from_millis(500));
+    let error = impatient.connect().await.unwrap().commit(&transfer()).await.unwrap_err();
+    assert_eq!(error.detail().unwrap().status, tonic::Code::Unavailable, "{error:?}");
+}
+
 fn transfer() -> [Operation; 2] {
     [Operation::add_on_number("a", &Value::int(-1)), Operation::add_on_number("b", &Value::int(1))]
 }

@@ -67,6 +67,12 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
             "it was created with --await-restore, and no backup has been restored into it yet",
             format!("retry; an administrator has to {AWAITED_RESTORE_FIX}"),
         ),
+        Failure::Stalled => Diagnostic::new(
+            errors::NODE_NOT_READY,
+            "this node has just resumed from a pause; this request has applied nothing",
+            "the commit may have waited here for so long that the ring has forgotten its commit_id",
+            "send it to another node, or retry in 2 s",
+        ),
         Failure::Unavailable { waited } => no_quorum("key", key, *waited),
         Failure::TooStale { age, age_max } => Diagnostic::new(
             errors::TOO_STALE,

@@ -88,9 +88,10 @@ fn outcome_of(r: &TxReport) -> (TransactionEnd, String) {
         }
         TxEnd::Conflict => (TransactionEnd::Conflict, "its keys were changed or locked by others".to_owned()),
         TxEnd::Error(f) => match f {
-            Failure::NotReady { .. } | Failure::AwaitingRestore | Failure::UpgradeNotFinished => {
-                not_done("the node is not ready")
-            }
+            Failure::NotReady { .. }
+            | Failure::AwaitingRestore
+            | Failure::Stalled
+            | Failure::UpgradeNotFinished => not_done("the node is not ready"),
             Failure::Unavailable { .. } | Failure::TooStale { .. } => not_done("no quorum responded"),
             Failure::Busy => not_done("a queue is full"),
             Failure::Full => not_done("memory or disk is full"),

@@ -100,7 +100,10 @@ fn abort_reason(r: &ChangeRefusal) -> &'static str {
 
 fn failure_reason(f: &Failure) -> &'static str {
     match f {
-        Failure::NotReady { .. } | Failure::AwaitingRestore | Failure::UpgradeNotFinished => "not_ready",
+        Failure::NotReady { .. }
+        | Failure::AwaitingRestore
+        | Failure::Stalled
+        | Failure::UpgradeNotFinished => "not_ready",
         Failure::Unavailable { .. } | Failure::TooStale { .. } => "unavailable",
         Failure::Busy => "busy",
         Failure::Full => "full",

@@ -132,12 +132,12 @@ fn a_node_that_resumes_after_the_fence_has_expired_does_not_apply_the_commit_tha
     assert_eq!(fenced, Reply::Failed(Failure::CommitUnknown));
     h.advance_ms(125_000);
     h.cluster.resume(h.at(1)).unwrap();
-    assert_eq!(call(&mut h, 1, request.clone()), Reply::Failed(Failure::Busy));
+    assert_eq!(call(&mut h, 1, request.clone()), Reply::Failed(Failure::Stalled));
     // It stalls again before it has read all of its sockets.
     h.cluster.pause(h.at(1));
     h.advance_ms(3000);
     h.cluster.resume(h.at(1)).unwrap();
-    assert_eq!(call(&mut h, 1, request), Reply::Failed(Failure::Busy));
+    assert_eq!(call(&mut h, 1, request), Reply::Failed(Failure::Stalled));
     h.advance_ms(3000);
     commit(&mut h, 1, with_id(2, TxLog::default(), vec![add("a", 1), add("b", 1)]));
     assert_eq!(value(&mut h, "b"), Some(Value::int(1)));
