@@ -4,8 +4,9 @@
 //! Invariants:
 //! 1. Each call of a transaction gets exactly one reply.
 //! 2. All attempts of a call have the age of its first one, so that it eventually is the oldest.
-//! 3. A commit that has an id but no log does not commit after a long stall. Its client may have had the id fenced and
-//!    have sent another commit, and without a read point the fence is forgotten with the id.
+//! 3. A commit with an id is not applied if it may have waited here during a long stall. Its client has
+//!    turned to another node meanwhile, where the id was committed or fenced, and may be forgotten by now.
+//!    A read point does not help, because it protects only a commit that is declared as a repetition.
 
 mod admission;
 mod coordinator;
@@ -266,7 +267,7 @@ impl Transactions {
     ) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
         // Invariant 3. This is not reported as overload, which the retry policy of stubs leaves out.
-        if self.stalled_until.is_some_and(|until| job.may_have_lost_its_fence(until)) {
+        if self.stalled_until.is_some_and(|until| job.may_have_outlived_its_id(until)) {
             return job.coordinator.fail(Failure::Stalled);
         }
         // Without locks, a slow transfer blocks nobody, and no leader would abort it.
@@ -387,12 +388,16 @@ impl TxJob {
         self.client.as_mut()?.recorder.as_deref_mut()
     }
 
-    /// Whether it is about to decide a commit in one call that began before this time.
-    fn may_have_lost_its_fence(&self, stalled_until: Time) -> bool {
+    /// Whether it is about to decide a commit with an id, whose call arrived before this time. When the
+    /// transaction began does not matter, so a slow one still commits.
+    fn may_have_outlived_its_id(&self, stalled_until: Time) -> bool {
         let request = &self.coordinator.call().request;
+        // The partition itself refuses such a repetition if it may have forgotten the id.
+        let is_safe_when_late =
+            request.is_retry && request.log.trailer.read_points.contains_key(&self.coordinator.decider());
         self.coordinator.is_deciding()
             && request.op.is_some()
-            && request.log.entries.is_empty()
+            && !is_safe_when_late
             && self.client.as_ref().is_some_and(|client| client.began <= stalled_until + client.waited)
     }
 

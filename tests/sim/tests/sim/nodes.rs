@@ -48,6 +48,7 @@ mod sessions;
 mod slow;
 mod split_brain;
 mod stale;
+mod stalled_commits;
 mod start;
 mod status;
 mod sweeps;
