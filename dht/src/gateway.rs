@@ -584,7 +584,17 @@ impl Gateway {
     /// Ends all operations and drops all sessions and cached leaders, because this node has changed rings.
     pub(crate) fn forget_ring(&mut self, ctx: &mut Context) {
         (self.sessions, self.acks, self.decisions) = Default::default();
-        let op_ids: Vec<u64> = self.pending.iter().flatten().map(|o| o.id).collect();
+        self.end_now(ctx, self.pending.iter().flatten().map(|o| o.id).collect());
+    }
+
+    /// Ends the commits that have an id, so that no further attempt of them is sent.
+    pub(crate) fn end_commits_with_ids(&mut self, ctx: &mut Context) {
+        let commits = self.pending.iter().flatten().filter(|o| o.operation.is_commit_with_id());
+        self.end_now(ctx, commits.map(|o| o.id).collect());
+    }
+
+    /// Ends operations as if their deadlines had passed.
+    fn end_now(&mut self, ctx: &mut Context, op_ids: Vec<u64>) {
         for op_id in op_ids {
             let now = ctx.now;
             let Some(result) = self.get(op_id).map(|o| o.timeout_result(ctx, now.since(o.began))) else {

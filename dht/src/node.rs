@@ -259,7 +259,7 @@ impl DhtNode {
         self.joining.on_stall(&self.ctx, passed.saturating_sub(credit));
         self.ctx.now = now.max(self.ctx.now);
         if is_late {
-            self.tx.on_stall(&self.ctx, passed);
+            self.tx.on_stall(&mut self.ctx, &mut self.gateway, passed);
         }
     }
 

@@ -124,13 +124,16 @@ impl Transactions {
     }
 
     /// Notes that this node has not run for this long.
-    pub(crate) fn on_stall(&mut self, ctx: &Context, stalled: Duration) {
+    pub(crate) fn on_stall(&mut self, ctx: &mut Context, gateway: &mut Gateway, stalled: Duration) {
         let retention = ctx.config.commit_id_retention;
         // A node that stalls again at once may not have read its sockets yet, so even a short stall then
         // extends the time in which calls may be old.
         let is_continued = self.stalled_until.is_some_and(|until| ctx.now <= until + stalled);
         if is_continued || stalled >= retention / LONG_STALL_DIVISOR {
             self.stalled_until = Some(ctx.now + retention / AFTER_STALL_DIVISOR);
+            // The commits at the gateway have passed the check in `submit` before this stall. Their deadlines
+            // are not enough: a reply that has waited in a socket would send them on before a timer fires.
+            gateway.end_commits_with_ids(ctx);
         }
     }
 

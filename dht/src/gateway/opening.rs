@@ -7,7 +7,12 @@
 //! saves a round trip. Such an attempt is *early*. If it arrives first, the partition answers `Closed`, as it
 //! does for a session that has ended. The gateway tells the two apart by the number of the attempt.
 //!
-//! Invariant: a write that has overtaken the opening of its session keeps its sequence number, and is sent again after the opening.
+//! Invariants:
+//! 1. A write that has overtaken the opening of its session keeps its sequence number, and is sent again
+//!    after the opening.
+//! 2. A commit with an id is sent only in a session that the partition has confirmed. If this node is paused
+//!    before the message leaves, the partition closes that session sooner than it forgets an id, and then
+//!    refuses the commit. A commit that brought its own opening would be applied however late it came.
 
 use super::sessions::Opening;
 use super::{Gateway, GatewayOp, OperationResult, SessionKey, Waiter};
@@ -41,7 +46,8 @@ impl Gateway {
     ) -> Option<SessionSeq> {
         let o = self.pending.get_mut(Gateway::slot_of(op_id))?.as_mut()?;
         let session = self.sessions.get(key);
-        if o.seq.is_none() {
+        let awaits_confirmation = !session.is_usable() && o.operation.is_commit_with_id();
+        if o.seq.is_none() && !awaits_confirmation {
             if session.needs_name() && ctx.ring_has(Capability::NamedSessions) {
                 let generation = self.generation_floor.saturating_add(1);
                 session.set_name(SessionName {

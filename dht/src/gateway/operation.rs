@@ -98,6 +98,24 @@ impl GatewayOp {
         }
     }
 
+    /// Whether it decides a commit whose client may send it again to another node.
+    pub(super) fn is_commit_with_id(&self) -> bool {
+        self.action().is_some_and(|action| match action {
+            Action::Conclude(conclusion) => conclusion.ticket.is_some(),
+            Action::Commit { op, .. } | Action::Decide { op, .. } => op.is_some(),
+            Action::Change { .. }
+            | Action::Edit { .. }
+            | Action::Lock { .. }
+            | Action::Prepare { .. }
+            | Action::Fence { .. }
+            | Action::Abort { .. }
+            | Action::Resolve { .. }
+            | Action::Restore { .. }
+            | Action::Administer { .. }
+            | Action::RaiseRevision { .. } => false,
+        })
+    }
+
     /// Bytes of keys and values that the operation carries.
     pub(crate) fn size_bytes(&self) -> usize {
         if let GatewayOp::Query(_, query) = self {

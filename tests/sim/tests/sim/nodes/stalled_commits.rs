@@ -3,7 +3,8 @@
 use super::txn_support::*;
 use dht::Config;
 use messages::api::TxRequest;
-use messages::{Failure, Reply, Request, RequestId};
+use messages::tx::TxLog;
+use messages::{Failure, Message, Reply, Request, RequestId};
 use sim::hosts::Hosts;
 use sim::process::Release;
 use store::Value;
@@ -70,4 +71,45 @@ fn a_transaction_of_three_minutes_commits_in_a_busy_ring_even_if_its_node_was_pa
     }
     commit(&mut h, 1, slow);
     assert_eq!(value(&mut h, "b"), Some(Value::int(19)));
+}
+
+/// Host 4 is paused after it has accepted a commit in one call, and before its messages have left. The client
+/// has the id fenced, and runs the commit again. Returns the counter that both commits increment.
+fn count_after_pause_amid_commit(release: Release, has_session: bool) -> Option<Value> {
+    let increment = |id| with_id(id, TxLog::default(), vec![add("n", 1)]);
+    let mut h = beside(release);
+    h.start_gateway(4, &[1]);
+    h.advance_ms(3000);
+    if has_session {
+        commit(&mut h, 4, one_call(vec![add("n", 0)]));
+    }
+    let unsent = h.hold(&[4], &[1, 2, 3], |message| matches!(message, Message::Attempt { .. }));
+    let first = submit(&mut h, 4, &increment(1));
+    h.cluster.pause(h.at(4));
+    h.advance_ms(4000);
+    let fenced = call(&mut h, 3, TxRequest { is_retry: true, ..increment(1) });
+    assert_eq!(fenced, Reply::Failed(Failure::CommitUnknown));
+    commit(&mut h, 3, increment(2));
+    h.advance_ms(FORGOTTEN_MS);
+    // The replies to its messages are the first input of the resumed node, before any timer.
+    h.cluster.release(unsent);
+    h.advance_ms(200);
+    resume(&mut h, 4);
+    h.reply(first);
+    h.advance_ms(3000);
+    value(&mut h, "n")
+}
+
+#[test]
+fn a_commit_that_was_its_gateways_first_write_is_not_applied_after_its_fence_has_expired() {
+    for release in [Release::Current, Release::V0_6] {
+        assert_eq!(count_after_pause_amid_commit(release, false), Some(Value::int(1)), "{release:?}");
+    }
+}
+
+#[test]
+fn a_commit_whose_session_was_closed_during_a_pause_is_not_repeated_in_a_new_session() {
+    for release in [Release::Current, Release::V0_6] {
+        assert_eq!(count_after_pause_amid_commit(release, true), Some(Value::int(1)), "{release:?}");
+    }
 }
