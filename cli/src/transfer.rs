@@ -61,14 +61,6 @@ impl<R: Read> RecordReader<R> {
         Ok(next)
     }
 
-    /// Whether the input had the mark of `export --partial` so far.
-    pub(crate) fn is_partial(&self) -> bool {
-        match &self.parser {
-            Parser::Csv(parser) => parser.is_partial(),
-            Parser::Json(parser) => parser.is_partial,
-        }
-    }
-
     /// Describes what the input had so far that records cannot carry.
     pub(crate) fn warnings(&self) -> Vec<String> {
         match &self.parser {
@@ -90,16 +82,16 @@ pub(crate) enum RecordLayout {
 
 impl RecordLayout {
     /// What a file starts with.
-    pub(crate) fn header(self, is_partial: bool) -> String {
-        if self == RecordLayout::Jsonl { String::new() } else { csv::header(is_partial) }
+    pub(crate) fn header(self) -> &'static str {
+        if self == RecordLayout::Jsonl { "" } else { csv::HEADER }
     }
 
-    /// A record with its line end, and with the mark if the export is partial.
-    pub(crate) fn format(self, record: &Record, is_partial: bool) -> String {
+    /// A record with its line end.
+    pub(crate) fn format(self, record: &Record) -> String {
         match self {
-            RecordLayout::Jsonl => json::format(record, is_partial),
+            RecordLayout::Jsonl => json::format(record),
             RecordLayout::Csv | RecordLayout::Spreadsheet => {
-                csv::format(record, self == RecordLayout::Spreadsheet, is_partial)
+                csv::format(record, self == RecordLayout::Spreadsheet)
             }
         }
     }
@@ -127,7 +119,7 @@ pub fn round_trip(bytes: &[u8], visit: &mut dyn FnMut(&[u8], &Value)) {
         let record = Record { flags: None, ..record };
         visit(&record.key, &record.value);
         for layout in [RecordLayout::Jsonl, RecordLayout::Csv, RecordLayout::Spreadsheet] {
-            let written = format!("{}{}", layout.header(false), layout.format(&record, false));
+            let written = format!("{}{}", layout.header(), layout.format(&record));
             let again = RecordReader::new(io::Cursor::new(&written), None).and_then(|mut r| r.read());
             assert_eq!(again.ok().flatten().map(|(_, r)| r).as_ref(), Some(&record), "{written}");
         }

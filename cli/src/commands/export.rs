@@ -79,7 +79,7 @@ pub(crate) struct Export {
     #[arg(long)]
     snapshot: bool,
     /// Leave out the partitions that have no quorum, name them, and exit with 8.
-    /// The file must not exist, and its records are marked as partial
+    /// The file must not exist
     #[arg(long, conflicts_with_all = ["collection", "snapshot"])]
     partial: bool,
 }
@@ -100,7 +100,7 @@ impl Export {
             partial::check_new_file(&self.file)?;
         }
         let client = target.connect().await?;
-        let mut sink = Sink::open(&self.file, layout, self.partial)?;
+        let mut sink = Sink::open(&self.file, layout)?;
         let quietly = |exit| Output { exit, is_silent: true, ..Output::new("", json!(null), Vec::new()) };
         // Returning removes the temporary file. Without one, signals keep their default effect.
         let signals = sink.is_temporary().then(StopSignals::new).and_then(Result::ok);

@@ -127,8 +127,6 @@ struct Checked {
     warnings: Vec<String>,
     flags: SavedFlags,
     indexes: Vec<v1::Index>,
-    /// Whether `export --partial` wrote it.
-    is_partial_export: bool,
 }
 
 /// Names those of a backup's indexes that the ring is not known to have.
@@ -143,8 +141,7 @@ async fn missing_indexes_note(client: &Client, mut saved: Vec<v1::Index>) -> Opt
 
 impl Import {
     pub(super) async fn run(mut self, target: &ClientOptions) -> Result<Output, Diagnostic> {
-        let (mut input, Checked { warnings, flags, indexes, is_partial_export }) =
-            self.open_checked(target)?;
+        let (mut input, Checked { warnings, flags, indexes }) = self.open_checked(target)?;
         let mut client = target.connect().await?;
         if self.overwrite && !self.dry_run && !self.yes && has_terminal() {
             self.confirm_overwriting(&client, target, &mut input, &flags).await?;
@@ -162,12 +159,6 @@ impl Import {
                         .notes
                         .insert(0, format!("the target {} {ring}", if self.dry_run { "is" } else { "was" }));
                     output.json["target"] = ring.into();
-                }
-                if is_partial_export {
-                    output
-                        .notes
-                        .push(format!("{} was exported with --partial, so it may lack keys", self.name()));
-                    output.json["partial_export"] = true.into();
                 }
                 left_behind::report(&mut output, missing_indexes_note(&client, indexes).await);
                 Ok(output)
@@ -282,13 +273,7 @@ format!("Consul's flags are imported only with --collection consul or --keep-fla
                         (reader.warnings(), reader.indexes(self.collection.as_deref()))
                     }
                 };
-                let is_partial_export = matches!(&reader, Records::Text(reader) if reader.is_partial());
-                Ok(Checked {
-                    warnings: warnings.into_iter().chain(lost).collect(),
-                    flags,
-                    indexes,
-                    is_partial_export,
-                })
+                Ok(Checked { warnings: warnings.into_iter().chain(lost).collect(), flags, indexes })
             }
         }
     }

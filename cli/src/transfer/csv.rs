@@ -4,7 +4,7 @@ mod guard;
 mod header;
 mod row;
 
-use super::record::{FENCE, PARTIAL_MARK, ReadError, Record, from_base64, ttl_from_ms};
+use super::record::{FENCE, ReadError, Record, from_base64, ttl_from_ms};
 use super::text::Text;
 use super::value;
 use base64::Engine;
@@ -17,6 +17,7 @@ use std::io::Read;
 use std::time::Duration;
 use store::value::View;
 
+pub(super) const HEADER: &str = "key,value,type,ttl_ms,collection,key_base64\n";
 /// A string that is longer is written as JSON, so that doubling its quotes cannot exceed the limit of a row.
 const STRING_BYTES_MAX: usize = 24 << 20;
 
@@ -25,14 +26,8 @@ fn is_plain(text: &str) -> bool {
     !text.contains(|c: char| c.is_control() && c != '\n' && c != '\t')
 }
 
-/// The first row of an export.
-pub(super) fn header(is_partial: bool) -> String {
-    let columns = COLUMNS.join(",");
-    if is_partial { format!("{columns},{PARTIAL_MARK}\n") } else { format!("{columns}\n") }
-}
-
 /// A row of CSV.
-pub(super) fn format(record: &Record, is_for_spreadsheet: bool, is_partial: bool) -> String {
+pub(super) fn format(record: &Record, is_for_spreadsheet: bool) -> String {
     let mut guards = Guards::new(is_for_spreadsheet);
     let (key, key_base64) = match str::from_utf8(&record.key) {
         Ok(key) if is_plain(key) => (guards.cell("key", key), String::new()),
@@ -42,8 +37,7 @@ pub(super) fn format(record: &Record, is_for_spreadsheet: bool, is_partial: bool
     let ttl = record.ttl_ms().map(|ms| ms.to_string()).unwrap_or_default();
     let collection = record.collection.as_deref().map(|name| collection_cell(name, &mut guards));
     let (collection, type_cell) = (collection.unwrap_or_default(), guards.type_cell(type_name));
-    let mark = if is_partial { ",true" } else { "" };
-    format!("{key},{value},{type_cell},{ttl},{collection},{key_base64}{mark}\n")
+    format!("{key},{value},{type_cell},{ttl},{collection},{key_base64}\n")
 }
 
 /// A name with control characters is written as a JSON string, and so is one that could be mistaken for that.
@@ -186,10 +180,6 @@ impl Parser {
     /// Skips to the header and reads it.
     pub(super) fn new(text: &mut Text<impl Read>) -> Result<Parser, ReadError> {
         Ok(Parser { header: Header::find(text)? })
-    }
-
-    pub(super) fn is_partial(&self) -> bool {
-        self.header.as_ref().is_some_and(Header::is_partial)
     }
 
     pub(super) fn warnings(&self) -> Vec<String> {

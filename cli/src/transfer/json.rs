@@ -2,9 +2,7 @@
 //!
 //! The input is cut into objects by matching brackets, so an object may span lines, and an array may be of any length.
 
-use super::record::{
-    FENCE, FileFormat, PARTIAL_MARK, RECORD_BYTES_MAX, ReadError, Record, from_base64, ttl_from_ms,
-};
+use super::record::{FENCE, FileFormat, RECORD_BYTES_MAX, ReadError, Record, from_base64, ttl_from_ms};
 use super::text::Text;
 use super::value::{self, DEPTH_MAX, JsonError};
 use base64::Engine;
@@ -25,16 +23,15 @@ const COMMENTS: [&str; 3] = ["#", "//", FENCE];
 const IGNORED_MAX: usize = 10;
 
 /// A line of JSON Lines.
-pub(super) fn format(record: &Record, is_partial: bool) -> String {
+pub(super) fn format(record: &Record) -> String {
     let key = match str::from_utf8(&record.key) {
         Ok(key) => format!("\"key\":{}", Json::from(key)),
         Err(_) => format!("\"key_base64\":\"{}\"", STANDARD.encode(&record.key)),
     };
     let collection = record.collection.as_deref().map(|name| format!("\"collection\":{},", Json::from(name)));
     let ttl = record.ttl_ms().map(|ms| format!(",\"ttl_ms\":{ms}"));
-    let mark = if is_partial { format!(",\"{PARTIAL_MARK}\":true") } else { String::new() };
     format!(
-        "{{{}{key},\"type\":\"{}\",\"value\":{}{}{mark}}}\n",
+        "{{{}{key},\"type\":\"{}\",\"value\":{}{}}}\n",
         collection.unwrap_or_default(),
         record.value.type_name(),
         value::to_text(&record.value),
@@ -156,8 +153,6 @@ pub(super) struct Parser {
     scope: Option<String>,
     /// The first members that are not imported.
     ignored: BTreeSet<String>,
-    /// Whether a record had the mark of a partial export.
-    pub(super) is_partial: bool,
 }
 
 impl Parser {
@@ -168,7 +163,6 @@ impl Parser {
             was_consul: None,
             scope: None,
             ignored: BTreeSet::new(),
-            is_partial: false,
         }
     }
 
@@ -186,9 +180,8 @@ impl Parser {
             let fix = "copy the keys from the running etcd: kvnode copy --from etcd://HOST:2379 --to HOST";
             return Err(ReadError::new(line, cause, fix));
         }
-        let mut fields = Fields::parse(&take_object(text)?)
+        let fields = Fields::parse(&take_object(text)?)
             .map_err(|e| ReadError::new(line + e.lines_before, e.cause, FIX))?;
-        self.is_partial |= fields.unknown.remove(PARTIAL_MARK).is_some();
         let room = IGNORED_MAX - self.ignored.len();
         self.ignored.extend(fields.unknown.keys().take(room).map(|name| errors::abbreviate(name)));
         let is_consul = self.is_consul(line, &fields)?;

@@ -11,9 +11,6 @@ pub(super) const RECORD_BYTES_MAX: usize = 64 << 20;
 /// The start of the lines that enclose a file which was copied from Markdown.
 pub(super) const FENCE: &str = "```";
 
-/// The member or column that every record of `export --partial` has. Earlier releases import such a file with a warning.
-pub(super) const PARTIAL_MARK: &str = "partial_export";
-
 /// A key and its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {

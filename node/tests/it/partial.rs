@@ -24,21 +24,6 @@ fn a_whole_ring_gives_whole_results() {
 }
 
 #[test]
-fn an_import_recognises_a_partial_export_in_every_format() {
-    let (folder, node) = (Folder::new("partial-mark"), launch::node());
-    let run = |line: &str| folder.run_as("", &node, line);
-    run("put k v").ok();
-    for (name, flag) in [("a.jsonl", ""), ("b.csv", ""), ("c.csv", " --spreadsheet")] {
-        for (file, option) in [(format!("partial-{name}"), " --partial"), (name.to_owned(), "")] {
-            run(&format!("export {file}{flag}{option}")).ok();
-            let imported: Json = serde_json::from_str(&run(&format!("import {file} -o json")).ok()).unwrap();
-            assert_eq!(imported["unchanged"], 1, "{file}: {imported}");
-            assert_eq!(imported["partial_export"] == true, !option.is_empty(), "{file}: {imported}");
-        }
-    }
-}
-
-#[test]
 #[ignore = "slow"]
 fn what_is_left_is_delivered_and_never_taken_for_the_whole() {
     let folder = Folder::new("partial");

@@ -17,19 +17,17 @@ pub(super) struct Sink {
     /// The file that is being written, and the path that it gets at the end. Only its owner can read it.
     temporary: Option<(TempPath, PathBuf)>,
     layout: RecordLayout,
-    is_partial: bool,
     is_terminal: bool,
     is_closed: bool,
 }
 
 impl Sink {
-    pub(super) fn open(path: &Path, layout: RecordLayout, is_partial: bool) -> Result<Sink, Diagnostic> {
+    pub(super) fn open(path: &Path, layout: RecordLayout) -> Result<Sink, Diagnostic> {
         let (file, temporary) = create(path).map_err(|e| unwritable(path, &e))?;
         let is_terminal = file.is_terminal();
         let out = BufWriter::with_capacity(BUFFER_BYTES, file);
-        let mut sink =
-            Sink { path: path.to_owned(), out, temporary, layout, is_partial, is_terminal, is_closed: false };
-        sink.write_text(&layout.header(is_partial))?;
+        let mut sink = Sink { path: path.to_owned(), out, temporary, layout, is_terminal, is_closed: false };
+        sink.write_text(layout.header())?;
         Ok(sink)
     }
 
@@ -47,7 +45,7 @@ impl Sink {
     }
 
     pub(super) fn write(&mut self, record: &Record) -> Result<(), Diagnostic> {
-        let line = self.layout.format(record, self.is_partial);
+        let line = self.layout.format(record);
         self.write_text(&if self.is_terminal { escape_for_terminal(line.as_bytes()) } else { line })
     }
 

@@ -1,7 +1,7 @@
 //! Finds the header of a CSV file, and checks rows against it.
 
 use super::super::json::{BEFORE_JSON_FIX, starts_like_json};
-use super::super::record::{PARTIAL_MARK, ReadError};
+use super::super::record::ReadError;
 use super::super::text::Text;
 use super::row::{Cell, Dialect, Row};
 use std::io::Read;
@@ -84,9 +84,10 @@ impl Header {
         let names: Vec<String> = cells.iter().map(column_name).collect();
         let indexes = COLUMNS.map(|column| names.iter().position(|name| name == column));
         let is_key_quoted = cells[indexes[VALUE].and(indexes[KEY])?].is_quoted;
-        let ignored = names.iter().zip(&cells).filter(|(name, _)| {
-            !name.is_empty() && *name != PARTIAL_MARK && !COLUMNS.contains(&name.as_str())
-        });
+        let ignored = names
+            .iter()
+            .zip(&cells)
+            .filter(|(name, _)| !name.is_empty() && !COLUMNS.contains(&name.as_str()));
         let ignored =
             ignored.take(NAMED_COLUMNS_MAX).map(|(_, cell)| errors::abbreviate(&cell.text)).collect();
         Some(Header { dialect, names, ignored, is_key_quoted, indexes })
@@ -101,11 +102,6 @@ impl Header {
 
     pub(super) fn warnings(&self) -> Vec<String> {
         self.ignored.iter().map(|name| format!("the column \"{name}\" is not imported")).collect()
-    }
-
-    /// Whether the file has the mark of a partial export.
-    pub(super) fn is_partial(&self) -> bool {
-        self.names.iter().any(|name| name == PARTIAL_MARK)
     }
 
     /// Whether the file has all the columns of an export.
