@@ -133,7 +133,7 @@ impl DhtNode {
             // Those partitions could not follow, and the others would be moved in the middle of an outage.
             self.refuse_without_quorum(change)
         } else if let Some(failure) = self.admission_failure() {
-            Reply::Failed(failure)
+            self.reply_without_record(change, failure)
         } else {
             return self.begin_layout_step(
                 id,
@@ -152,6 +152,18 @@ impl DhtNode {
         let mut report = self.plan_layout(change);
         report.refusal = Some(LayoutRefusal::NoQuorum);
         Reply::Layout(report)
+    }
+
+    /// The reply to a request that could not read the record.
+    fn reply_without_record(&self, change: LayoutChange, failure: Failure) -> Reply {
+        if change == LayoutChange::default() {
+            // A request for the progress has to work during an outage too, so it gets this node's own view.
+            Reply::Layout(self.plan_layout(change))
+        } else if matches!(failure, Failure::Unavailable { .. }) {
+            self.refuse_without_quorum(change)
+        } else {
+            Reply::Failed(failure)
+        }
     }
 
     fn begin_layout_step(&mut self, id: RequestId, step: LayoutStep, operation: GatewayOp) {
@@ -177,14 +189,12 @@ impl DhtNode {
             (LayoutStep::Reading { change, is_dry_run }, Ok(result)) => {
                 self.on_layout_read(id, change, is_dry_run, LayoutRecord::in_result(&result));
             }
-            (LayoutStep::Reading { change, .. }, Err(Failure::Unavailable { .. }))
-                if change != LayoutChange::default() =>
-            {
-                let refusal = self.refuse_without_quorum(change);
-                self.ctx.reply(id, refusal);
+            (LayoutStep::Reading { change, .. }, Err(failure)) => {
+                let reply = self.reply_without_record(change, failure);
+                self.ctx.reply(id, reply);
             }
             (LayoutStep::Writing(report), Ok(result)) => self.on_layout_written(id, report, &result),
-            (_, Err(failure)) => self.ctx.reply(id, Reply::Failed(failure)),
+            (LayoutStep::Writing(_), Err(failure)) => self.ctx.reply(id, Reply::Failed(failure)),
         }
     }
 

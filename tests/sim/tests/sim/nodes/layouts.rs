@@ -176,7 +176,7 @@ fn every_node_reads_a_change_before_gossip_has_brought_it() {
 }
 
 #[test]
-fn a_node_that_is_cut_off_changes_nothing_and_reads_nothing() {
+fn a_node_that_is_cut_off_changes_nothing_and_still_reports_its_view() {
     let mut h = Hosts::ring(1, 5);
     write_keys(&mut h, 1);
     h.separate(&[1], &[2, 3, 4, 5]);
@@ -186,7 +186,7 @@ fn a_node_that_is_cut_off_changes_nothing_and_reads_nothing() {
         assert_eq!((report.is_changed, report.refusal), (false, Some(LayoutRefusal::NoQuorum)));
     }
     let read = h.call(1, Request::ChangeLayout { change: LayoutChange::default(), is_dry_run: true });
-    assert!(matches!(read, Reply::Failed(Failure::Unavailable { .. })), "{read:?}");
+    assert!(matches!(&read, Reply::Layout(report) if report.before.copies.get() == 3), "{read:?}");
     h.heal();
     settle(&mut h, &up_to(5));
     assert_eq!(followed(&h, &up_to(5)), [3].into());
