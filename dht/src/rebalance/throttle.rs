@@ -13,7 +13,7 @@ const TRANSFERS_MAX: usize = 2;
 /// The state of the throttle at one leader.
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
-    /// The last layout that all its partitions have reached.
+    /// The last layout that all its partitions have reached, if this process has seen that.
     reached: Option<Layout>,
     /// The transfers that it may still start in this check, if they are limited.
     left: Option<usize>,
@@ -21,8 +21,8 @@ pub(super) struct Throttle {
 
 impl Throttle {
     pub(super) fn begin_check(&mut self, ctx: &Context, transfers: &SnapshotSender) {
-        // A node that has just started may be in the middle of a change. If it is not, its first check ends the limit.
-        let reached = *self.reached.get_or_insert(ctx.founding_layout);
+        // A node that has just started may be in the middle of a change. The limit ends when its partitions are in place.
+        let reached = self.reached.unwrap_or(ctx.founding_layout);
         let is_limited = !reached.has_settings_of(ctx.layout());
         self.left = is_limited.then(|| TRANSFERS_MAX.saturating_sub(transfers.count()));
     }
@@ -30,11 +30,13 @@ impl Throttle {
     /// Counts a transfer of a partition with these members, and returns whether it may start. That of a partition which has
     /// lost a member, or is about to, always may.
     pub(super) fn try_start(&mut self, ctx: &Context, members: &[NodeRef]) -> bool {
-        let (Some(left), Some(reached)) = (&mut self.left, self.reached) else { return true };
+        let Some(left) = &mut self.left else { return true };
+        // If the earlier number of copies is unknown, a partition that cannot lose a member is taken to have lost one.
+        let copies_before = self.reached.map_or(ctx.founding_layout.copies.count().max(3), |l| l.copies.count());
         let holds = |n: &NodeRef| ctx.placement.computed().holder(n.id).is_some();
         // A partition that lacks only the copies which the new layout adds is as safe as it was before.
         let is_complete =
-            members.len() >= reached.copies.count().min(ctx.copies()) && members.iter().all(holds);
+            members.len() >= copies_before.min(ctx.copies()) && members.iter().all(holds);
         if !is_complete {
             return true;
         }
