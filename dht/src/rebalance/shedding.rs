@@ -90,7 +90,9 @@ impl Shedding {
             let is_holder = id != ctx.me.id && ctx.placement.computed().holder(id).is_some();
             is_holder && ctx.member(id).takes_replicas() && !m.is_full && can_take(m, ctx.me.id, 0)
         };
-        let candidates: Vec<&Partition> = replicas.iter().filter(is_worth_moving).collect();
+        // This node would keep a replica that a backup has pinned, so moving it would only fill the receiver.
+        let unpinned = replicas.iter().filter(|p| !p.records.has_backup_pins());
+        let candidates: Vec<&Partition> = unpinned.filter(is_worth_moving).collect();
         if candidates.is_empty() {
             return;
         }

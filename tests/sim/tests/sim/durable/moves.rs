@@ -12,6 +12,7 @@ use messages::{Reply, Request};
 use ring::layout::PlacementRule;
 use ring::{PartitionId, to_u64};
 use sim::hosts::Hosts;
+use sim::workload::key_per_partition;
 use std::collections::BTreeSet;
 use store::{Change, Condition, Key, Value};
 
@@ -67,6 +68,27 @@ fn an_abandoned_backup_frees_the_replicas_that_have_moved_away() {
     assert!(bytes_of_former_replicas(&mut h) > 0);
     h.advance_ms(90_000);
     assert_eq!(bytes_of_former_replicas(&mut h), 0);
+}
+
+#[test]
+#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+fn a_full_node_sheds_no_replica_that_a_backup_has_pinned() {
+    let config = Config { partitions: 64, memory_bytes_max: 1 << 20, ..Config::default() };
+    let mut h = Hosts::with(1, config).formed(6);
+    h.advance_ms(6000);
+    backup_step(&mut h, 1, BackupRequest::Begin).expect("it begins");
+    let led_by_first = leaders(&h).into_iter().filter(|(host, _)| *host == 1);
+    let keys = key_per_partition(h.cluster.config_mut(), "key");
+    let led: Vec<PartitionId> = led_by_first.map(|(_, id)| id).collect();
+    for (_, key) in keys.into_iter().filter(|(id, _)| led.contains(id)) {
+        let change = Change::Put { value: Value::bytes(&vec![0; 720_000 / led.len()]), condition: Condition::Always };
+        assert!(matches!(h.call(1, Request::Change { key, change }), Reply::Changed { .. }));
+    }
+    h.advance_ms(15_000);
+    assert!(h.status(1).bytes > 720_000, "the node is not short of memory");
+    assert!(led.iter().all(|id| !has_moved_away(&h, (1, *id))));
+    h.advance_ms(90_000);
+    assert!(led.iter().any(|id| has_moved_away(&h, (1, *id))), "nothing is shed after the backup has expired");
 }
 
 #[test]
