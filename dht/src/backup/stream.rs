@@ -1,6 +1,6 @@
 //! Reads the pinned states of a cut, a few pages per request.
 //!
-//! Invariant: a backup that has failed to read a page ends, so `is_last` follows only a complete sequence.
+//! Invariant: a backup reads a late page again, and ends if it cannot read one, so `is_last` follows only a complete sequence.
 
 use super::{Holders, Next, Phase, Results, backup_answer};
 use crate::context::Context;
@@ -18,6 +18,8 @@ use store::{Key, TxId};
 
 /// The most partitions that one request reads.
 const PAGES_PER_REQUEST: usize = 8;
+/// A backup ends at this many requests in a row with a page that has missed its deadline.
+const LATE_REQUESTS_MAX: u32 = 5;
 /// A backup is forgotten after this long without a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -47,6 +49,8 @@ struct Stream {
     unread: BTreeMap<PartitionId, Source>,
     /// How many of them the next request reads. It grows by one with each request, and drops at a large page.
     pages: usize,
+    /// How many of the latest requests in a row had a page that missed its deadline.
+    late_requests: u32,
     is_reading: bool,
     read_at: Time,
     kept_alive_at: Time,
@@ -90,6 +94,7 @@ impl Streams {
             holders,
             unread,
             pages: 1,
+            late_requests: 0,
             is_reading: false,
             read_at: ctx.now,
             kept_alive_at: ctx.now,
@@ -134,9 +139,18 @@ impl Streams {
         stream.pages = (stream.pages + 1).min(PAGES_PER_REQUEST);
         // A page holds at least one value, so it can be far larger than a chunk.
         let request_bytes = ctx.config.snapshot_chunk_bytes_max.saturating_mul(PAGES_PER_REQUEST);
-        let mut entries = Vec::new();
+        let (mut entries, mut has_late_page) = (Vec::new(), false);
         for (partition, result) in results {
-            let Ok(BackupOpResult::Page(page)) = backup_answer(result) else {
+            let answer = backup_answer(result);
+            // Several pages can take longer than their deadline on a slow link, above all while replicas move over it.
+            if matches!(answer, Err(BackupError::Failed(Failure::Unavailable { .. } | Failure::Busy)))
+                && stream.unread.get(&partition).is_some_and(|source| ctx.member(source.node.id).is_live())
+                && stream.late_requests + 1 < LATE_REQUESTS_MAX
+            {
+                (has_late_page, stream.pages) = (true, 1);
+                continue;
+            }
+            let Ok(BackupOpResult::Page(page)) = answer else {
                 self.end(ctx, gateway, backup);
                 return Err(BackupError::Lost);
             };
@@ -152,6 +166,7 @@ impl Streams {
                 None => _ = stream.unread.remove(&partition),
             }
         }
+        stream.late_requests = if has_late_page { stream.late_requests + 1 } else { 0 };
         let is_last = stream.unread.is_empty();
         if is_last {
             self.end(ctx, gateway, backup);

@@ -5,7 +5,7 @@ use super::support::{
 };
 use core::time::Duration;
 use dht::Config;
-use messages::api::backup::BackupRequest;
+use messages::api::backup::{BackupReply, BackupRequest};
 use messages::api::layout::LayoutChange;
 use messages::message::Message;
 use messages::{Reply, Request};
@@ -108,8 +108,17 @@ fn a_cut_succeeds_while_replicas_move_without_a_break() {
     let request = h.submit(1, Request::Backup(Box::new(BackupRequest::Begin)));
     let Some(Reply::Backup(begun)) = h.reply(request) else { panic!("the backup has no reply") };
     let misplaced: usize = HOSTS.into_iter().map(|host| h.stats(host).partitions_misplaced).sum();
-    begun.expect("the cut succeeds");
+    let begun = begun.expect("the cut succeeds");
     assert!(misplaced > 32, "the cut has waited for the moves, of which {misplaced} are left");
+    let BackupReply::Begun { backup, .. } = begun else { panic!("it began with {begun:?}") };
+    let mut keys = 0;
+    while keys < 256 {
+        match backup_step(&mut h, 1, BackupRequest::Next { backup }) {
+            Ok(BackupReply::Entries { entries, .. }) => keys += entries.len(),
+            other => panic!("after {keys} keys, at {:?}: {other:?}", h.cluster.now()),
+        }
+    }
+    h.until("the moves go on", |h| h.is_fully_replicated(HOSTS.len()));
 }
 
 #[test]
