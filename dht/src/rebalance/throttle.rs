@@ -32,11 +32,11 @@ impl Throttle {
     pub(super) fn try_start(&mut self, ctx: &Context, members: &[NodeRef]) -> bool {
         let Some(left) = &mut self.left else { return true };
         // If the earlier number of copies is unknown, a partition that cannot lose a member is taken to have lost one.
-        let copies_before = self.reached.map_or(ctx.founding_layout.copies.count().max(3), |l| l.copies.count());
+        let copies_before =
+            self.reached.map_or(ctx.founding_layout.copies.count().max(3), |l| l.copies.count());
         let holds = |n: &NodeRef| ctx.placement.computed().holder(n.id).is_some();
         // A partition that lacks only the copies which the new layout adds is as safe as it was before.
-        let is_complete =
-            members.len() >= copies_before.min(ctx.copies()) && members.iter().all(holds);
+        let is_complete = members.len() >= copies_before.min(ctx.copies()) && members.iter().all(holds);
         if !is_complete {
             return true;
         }

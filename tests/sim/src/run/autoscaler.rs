@@ -109,7 +109,11 @@ impl<M: Machine> Run<M> {
             self.plan_starts(a, 1);
             self.plan_second_fault(a);
             self.carry_out_agenda(a)?;
-            self.require_writes_to_every_partition()?;
+            // The upgrade guide says that one node may be too little while members of release 0.7 refuse replicas.
+            if !a.plan.is_mixed {
+                self.require_writes_to_every_partition()?;
+                self.cluster.coverage().count("full ring relieved by one node");
+            }
         }
         for _ in 0..a.plan.steps {
             self.run_for(a.draw.millis(0, 3000))?;
@@ -255,6 +259,7 @@ impl<M: Machine> Run<M> {
             return Ok(Survival::Intact);
         }
         self.end_faults()?;
+        a.silenced.clear();
         // A partition needs a moment to drop a member that has announced its end.
         let has_quorums = |r: &mut Run<M>| r.cluster.has_all_quorums();
         if !self.is_in_time(self.settings.failover_time() * 4, has_quorums)? {

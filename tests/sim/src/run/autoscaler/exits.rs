@@ -195,8 +195,13 @@ impl<M: Machine> Run<M> {
         {
             return Vec::new();
         }
-        let is_silent =
-            |during: &Range<Time>| during.contains(&now) && now.since(during.start) >= DETECTION_TIME;
+        // A cut does not affect the links of nodes that start later.
+        let last_start = self.cluster.processes().map(|p| p.started).max();
+        let is_silent = |during: &Range<Time>| {
+            during.contains(&now)
+                && now.since(during.start) >= DETECTION_TIME
+                && last_start < Some(during.start)
+        };
         a.silenced.iter().filter(|(_, during)| is_silent(during)).map(|(id, _)| *id).collect()
     }
 

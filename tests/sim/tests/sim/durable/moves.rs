@@ -81,14 +81,18 @@ fn a_full_node_sheds_no_replica_that_a_backup_has_pinned() {
     let keys = key_per_partition(h.cluster.config_mut(), "key");
     let led: Vec<PartitionId> = led_by_first.map(|(_, id)| id).collect();
     for (_, key) in keys.into_iter().filter(|(id, _)| led.contains(id)) {
-        let change = Change::Put { value: Value::bytes(&vec![0; 720_000 / led.len()]), condition: Condition::Always };
+        let change =
+            Change::Put { value: Value::bytes(&vec![0; 720_000 / led.len()]), condition: Condition::Always };
         assert!(matches!(h.call(1, Request::Change { key, change }), Reply::Changed { .. }));
     }
     h.advance_ms(15_000);
     assert!(h.status(1).bytes > 720_000, "the node is not short of memory");
     assert!(led.iter().all(|id| !has_moved_away(&h, (1, *id))));
     h.advance_ms(90_000);
-    assert!(led.iter().any(|id| has_moved_away(&h, (1, *id))), "nothing is shed after the backup has expired");
+    assert!(
+        led.iter().any(|id| has_moved_away(&h, (1, *id))),
+        "nothing is shed after the backup has expired"
+    );
 }
 
 #[test]

@@ -100,10 +100,10 @@ fn a_node_waits_for_a_member_that_answers_but_lacks_its_replica() {
     let mut h = ring(Config { partitions: 1, log_bytes_max: 4 << 10, ..room::config(3) }, 3, true);
     let keys = room::fill(&mut h, 70);
     let [leader, lagging, stopping] = h.roles();
-    h.isolate(lagging);
+    let isolation = h.isolate(lagging);
     (0..200).for_each(|n| h.write(leader, &format!("later {n}")));
     h.limit_rate(&[leader, stopping], &[lagging], 25_000);
-    h.heal();
+    h.reconnect(isolation);
     h.step_until("the stale records are dropped", |h| h.replica(lagging).is_none());
     let stops = signal(&mut h, &[stopping]);
     h.advance_ms(12_000);
