@@ -296,16 +296,25 @@ impl<M: Machine> Run<M> {
         self.plan_starts(a, self.size_min().saturating_sub(self.size()));
         self.carry_out_agenda(a)?;
         self.until(FORM_TIME, "the ring did not grow", Run::have_all_joined)?;
-        while a.plan.strain.is_short_of_memory()
-            && self.size() < 2 * self.size_max()
-            && self.failing_status(GROWTH_INTERVAL, has_no_findings)?.is_some()
-        {
+        while a.plan.strain.is_short_of_memory() && self.size() < 2 * self.size_max() && self.lacks_room()? {
             self.cluster.coverage().count("node added for lack of room");
             self.plan_starts(a, 1);
             self.carry_out_agenda(a)?;
             self.until(FORM_TIME, "the ring did not grow", Run::have_all_joined)?;
         }
         self.await_statuses("the ring ends with a finding", has_no_findings)
+    }
+
+    /// Whether a finding lasts, or a node has too little memory left for the writes of the last checks.
+    fn lacks_room(&mut self) -> Result<bool, Violation> {
+        if self.failing_status(GROWTH_INTERVAL, has_no_findings)?.is_some() {
+            return Ok(true);
+        }
+        if !self.has_node_above(95, 0) {
+            return Ok(false);
+        }
+        self.run_for(GROWTH_INTERVAL)?;
+        Ok(self.has_node_above(95, 0))
     }
 
     fn end_faults(&mut self) -> Result<(), Violation> {

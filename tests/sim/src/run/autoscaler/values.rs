@@ -3,7 +3,6 @@
 use super::Autoscaler;
 use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
-use crate::process::Process;
 use crate::run::{HEAL_TIME, Run};
 use crate::settings::autoscaler::Strain;
 use crate::workload::keys_in;
@@ -29,7 +28,7 @@ impl<M: Machine> Run<M> {
             let is_enough = match a.plan.strain {
                 Strain::Full => refusals >= partitions / 4,
                 Strain::None | Strain::SlowLinks(_) | Strain::NearlyFull => {
-                    self.cluster.processes().any(|p| self.is_nearly_full(p, a.plan.value_bytes))
+                    self.has_node_above(80, a.plan.value_bytes)
                 }
             };
             if is_enough {
@@ -53,12 +52,16 @@ impl<M: Machine> Run<M> {
         self.run_for(Duration::from_secs(2))
     }
 
-    fn is_nearly_full(&self, p: &Process<M>, value_bytes: usize) -> bool {
-        let limit_bytes = self.settings.topology.config_at(p.me.addr, &self.settings.config).memory_bytes_max;
-        // A durable follower applies its entries only when it learns that they are decided.
-        let undecided = p.machine.partitions().flat_map(|p| p.log.undecided());
-        let undecided_bytes: usize = undecided.map(|(_, entry)| entry.size_bytes()).sum();
-        p.machine.memory_usage().live_bytes + undecided_bytes + value_bytes > limit_bytes / 5 * 4
+    /// Whether some node would use more than this share of its memory with `more_bytes`.
+    pub(super) fn has_node_above(&self, percent: usize, more_bytes: usize) -> bool {
+        self.cluster.processes().any(|p| {
+            let config = self.settings.topology.config_at(p.me.addr, &self.settings.config);
+            // A durable follower applies its entries only when it learns that they are decided.
+            let undecided = p.machine.partitions().flat_map(|p| p.log.undecided());
+            let undecided_bytes: usize = undecided.map(|(_, entry)| entry.size_bytes()).sum();
+            let used_bytes = p.machine.memory_usage().live_bytes + undecided_bytes + more_bytes;
+            used_bytes > config.memory_bytes_max / 100 * percent
+        })
     }
 
     pub(super) fn read_values(&mut self, a: &Autoscaler) -> Result<(), Violation> {
