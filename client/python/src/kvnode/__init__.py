@@ -31,7 +31,7 @@ from .errors import (
     UsageWarning,
 )
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 
 __all__ = [
     "AccessDeniedError",
