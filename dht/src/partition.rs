@@ -17,6 +17,7 @@ mod hashing;
 mod health_room;
 pub(crate) mod index;
 mod keys;
+pub(crate) mod listing;
 mod lock_queue;
 mod probes;
 mod proposals;
@@ -30,7 +31,6 @@ mod settle;
 mod undecided;
 mod watches;
 
-use crate::admin::layout_record;
 use crate::context::{Context, OwnEntry};
 pub(crate) use backup::HOLD_MAX;
 use backup::Holds;
@@ -50,14 +50,15 @@ use messages::trace::Trace;
 use messages::verify::Provenance;
 use paxos::{Index, Outbox, Replica};
 use proposals::Proposals;
-pub(crate) use query::summary;
 pub(crate) use quota::SERVICE_REGISTRY;
 use reads::{PendingRead, ReadTarget};
 use reservations::Reservations;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::VecDeque;
 use store::change_log::ChangeLog;
-use store::{Action, Command, CommandResult, Records, TxId};
+use store::collection::Op;
+use store::key::LAYOUT_KEY;
+use store::{Action, CollectionEdit, Command, CommandResult, Records, TxId};
 use undecided::UndecidedWork;
 use watches::{LargeWatch, ParkedWatch};
 
@@ -298,7 +299,7 @@ impl Partition {
 
     /// Whether the replica holds client data, decided or not.
     pub(crate) fn may_have_data(&self) -> bool {
-        let is_client_command = |c: &paxos::EntryPayload<Command>| matches!(c, paxos::EntryPayload::Apply(Command::Execute { action, .. }) if !layout_record::is_written_by(action));
+        let is_client_command = |c: &paxos::EntryPayload<Command>| matches!(c, paxos::EntryPayload::Apply(Command::Execute { action, .. }) if !writes_layout(action));
         !self.records.is_empty() || self.log.undecided().any(|(_, e)| is_client_command(&e.command))
     }
 
@@ -615,4 +616,11 @@ fn learns_result_locally(
     let is_one_step = matches!(action, Action::Change { .. } | Action::Edit { .. } | Action::Commit { .. });
     let is_taken = is_one_step || action.accesses().is_some();
     may_learn && is_taken && is_final(answer) && log.is_learnt_by(caller.node.id, index)
+}
+
+/// Whether an action only replaces the record of the ring's layout, which is no client data.
+fn writes_layout(action: &Action) -> bool {
+    let Some((collection, CollectionEdit::Txn(txn))) = action.edit() else { return false };
+    collection.is_ring_collection()
+        && matches!(&txn.success[..], [Op::Put(put)] if put.key.as_bytes() == LAYOUT_KEY)
 }

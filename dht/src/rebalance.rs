@@ -20,6 +20,7 @@ mod disputes;
 mod history;
 mod leadership;
 pub(crate) mod load;
+mod offers;
 mod overrides;
 pub(crate) mod room;
 mod rules;

@@ -8,7 +8,6 @@
 //!    the listing resumes at the start of that range.
 //! 2. An acknowledged key is on a quorum of its replicas, so it is in one of the lists.
 
-use super::lister::ListedRange;
 use super::listing::{ListedKey, Listing, listed_keys};
 use super::nodes::Nodes;
 use crate::client_error::diagnose;
@@ -54,6 +53,12 @@ pub(super) struct HeldLister {
     next: Option<Offset>,
 }
 
+/// The next keys of a listing, and the nodes that hold them.
+pub(super) struct HeldRange {
+    pub(super) keys: Vec<(String, ListedKey)>,
+    pub(super) replicas: Arc<Replicas>,
+}
+
 impl HeldLister {
     pub(super) fn new() -> HeldLister {
         HeldLister { merge: None, next: Some(0) }
@@ -64,7 +69,7 @@ impl HeldLister {
         &mut self,
         nodes: &Nodes,
         prefix: &str,
-    ) -> Result<Option<ListedRange>, Diagnostic> {
+    ) -> Result<Option<HeldRange>, Diagnostic> {
         let Some(from) = self.next else { return Ok(None) };
         let mut merge = match self.merge.take() {
             Some(merge) => merge,
@@ -80,10 +85,10 @@ impl HeldLister {
         if nodes.client.ring().await.map_err(diagnose)? != merge.placement {
             return Err(unlisted("replicas keep moving between nodes"));
         }
-        let replicas = Some(Arc::clone(&merge.replicas));
+        let replicas = Arc::clone(&merge.replicas);
         self.next = merge.next();
         self.merge = Some(merge);
-        Ok(Some(ListedRange { keys, replicas }))
+        Ok(Some(HeldRange { keys, replicas }))
     }
 }
 

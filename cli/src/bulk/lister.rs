@@ -5,7 +5,7 @@
 //!
 //! Invariant: a key that exists during the whole listing is listed exactly once, or the listing fails.
 
-use super::held_lister::{HeldLister, Replicas};
+use super::held_lister::{HeldLister, HeldRange, Replicas};
 use super::listing::{Expiry, ListedKey, Listing};
 use super::nodes::Nodes;
 use crate::client_error::{diagnose, diagnose_new_call};
@@ -28,6 +28,12 @@ pub(crate) struct ListedRange {
     pub(crate) keys: Vec<(String, ListedKey)>,
     /// The nodes to ask for a key's TTL, if the ring is too old to report it with the value.
     pub(crate) replicas: Option<Arc<Replicas>>,
+}
+
+impl From<HeldRange> for ListedRange {
+    fn from(range: HeldRange) -> ListedRange {
+        ListedRange { keys: range.keys, replicas: Some(range.replicas) }
+    }
 }
 
 /// Where a listing continues.
@@ -93,7 +99,7 @@ impl Lister {
                 let after = key.clone();
                 self.read_page(Some(&after)).await.map(Some).map_err(diagnose)
             }
-            Position::Held(lister) => lister.next_range(&self.nodes, &self.prefix).await,
+            Position::Held(lister) => Ok(lister.next_range(&self.nodes, &self.prefix).await?.map(Into::into)),
             Position::End => Ok(None),
         }
     }
@@ -105,7 +111,7 @@ impl Lister {
                 let mut lister = Box::new(HeldLister::new());
                 let range = lister.next_range(&self.nodes, &self.prefix).await?;
                 self.position = Position::Held(lister);
-                Ok(range)
+                Ok(range.map(Into::into))
             }
             range => range.map(Some),
         }

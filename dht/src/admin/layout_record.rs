@@ -69,13 +69,6 @@ pub(crate) fn read() -> GatewayOp {
     GatewayOp::Query(Key::new(RING_COLLECTION), Query::Txn(Box::new(txn)))
 }
 
-/// Whether an action is that of [`LayoutRecord::replace`].
-pub(crate) fn is_written_by(action: &Action) -> bool {
-    let Action::Edit { collection, edit: CollectionEdit::Txn(txn) } = action else { return false };
-    collection.is_ring_collection()
-        && matches!(&txn.success[..], [Op::Put(put)] if put.key.as_bytes() == LAYOUT_KEY)
-}
-
 /// Follows the layout in this node's replica of the record. The node that has written it may have failed before it told anyone.
 pub(crate) fn adopt_applied(ctx: &mut Context, replicas: &Replicas) {
     let value = replicas.get(partition(ctx)).and_then(|p| p.records.collections().layout_record());

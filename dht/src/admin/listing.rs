@@ -8,7 +8,8 @@
 use super::rates::CollectionRates;
 use crate::context::Context;
 use crate::context::timing::Timing;
-use crate::partition::{Partition, summary};
+use crate::partition::Partition;
+use crate::partition::listing::{COLLECTIONS_MAX, has_just_led, summaries};
 use crate::replication::Replicas;
 use messages::api::{Reply, RequestId};
 use messages::collections::{CollectionListing, CollectionSummary, LocalCollections};
@@ -21,8 +22,7 @@ use store::Key;
 const OPEN_MAX: usize = 16;
 /// The most members that are asked.
 const MEMBERS_MAX: usize = 256;
-/// The limits on collections, and on the bytes of their names, in one member's reply.
-const COLLECTIONS_MAX: usize = 50_000;
+/// The most bytes of collections' names in one member's reply.
 const NAME_BYTES_MAX: usize = 2 << 20;
 
 #[derive(Debug)]
@@ -54,25 +54,6 @@ impl PendingListing {
 #[derive(Debug, Default)]
 pub(crate) struct Listings {
     open: BTreeMap<u64, PendingListing>,
-}
-
-/// Whether this node has led a partition so recently that its successor may have replied to a listing before it was elected.
-pub(crate) fn has_just_led(ctx: &Context, p: &Partition) -> bool {
-    p.led_until.is_some_and(|end| ctx.now.since(end) <= ctx.timeout(Timing::AdminReply))
-}
-
-/// The collections of a replica that are in use. One more than a reply may have shows that the reply is incomplete.
-pub(crate) fn summaries<'a>(
-    ctx: &Context,
-    p: &'a Partition,
-) -> impl Iterator<Item = CollectionSummary> + use<'a> {
-    let leader = p.log.is_leader().then_some(ctx.me);
-    p.records
-        .collections()
-        .of_clients()
-        .filter(|(_, c)| !c.is_empty() || c.lease_count() > 0 || c.quota_bytes().is_some())
-        .take(COLLECTIONS_MAX + 1)
-        .map(move |(name, collection)| summary(name, collection, leader))
 }
 
 /// This node's part of a listing.

@@ -178,7 +178,7 @@ impl Partition {
 }
 
 /// Describes a collection, without its rate.
-pub(crate) fn summary(
+pub(super) fn summary(
     name: &Key,
     collection: &store::Collection,
     leader: Option<NodeRef>,

@@ -14,6 +14,7 @@
 //!
 //! Source: `docs/design/placement.md`, "Balance".
 
+use super::offers::{ROUND, may_move, send};
 use super::room::{Room, has_room, reported_load};
 use super::rules::{busy_rate, evens_leaders, is_placed_by_size, leader_load, share_with};
 use super::shedding::{self, Offer, SHED_FRACTION_MIN, Shedding};
@@ -22,17 +23,14 @@ use crate::context::Context;
 use crate::partition::Partition;
 use crate::replication::Replicas;
 use core::time::Duration;
-use messages::api::{Event, OverrideReason, Phase};
+use messages::api::{Event, OverrideReason};
 use messages::balance::BalanceMessage;
-use messages::message::Message;
 use ring::layout::Copies;
 use ring::members::LeaderRank;
 use ring::{Load, NodeRef, PartitionId, Time, to_u64};
 use std::collections::BTreeMap;
 use store::Command;
 
-/// The time between two rounds. It is that of the node's load reports.
-pub(super) const ROUND: Duration = Duration::from_secs(1);
 /// The pause between two moves of leadership from or to a node. Each one restarts the partition's leases.
 const LEADERSHIP_PAUSE: Duration = Duration::from_secs(5);
 /// Overrides are announced in each round in rings of up to this many nodes, and proportionally less often in larger ones.
@@ -59,10 +57,6 @@ pub(crate) struct LoadBalancer {
     next_leadership_move: Time,
 }
 
-pub(super) fn send(ctx: &mut Context, to: NodeRef, message: BalanceMessage) {
-    ctx.send(to, Message::Balance(Box::new(message)));
-}
-
 /// Whether large collections would be spread at least as evenly in their computed placement. Otherwise they would move again.
 fn returns_evenly(ctx: &Context, p: &Partition) -> bool {
     let (computed, present) = (ctx.placement.computed().members(p.id), p.log.members());
@@ -72,10 +66,6 @@ fn returns_evenly(ctx: &Context, p: &Partition) -> bool {
     let returning = returning.map(|n| share(n, to_u64(p.counted.live_bytes()))).max();
     // The factor keeps a collection whose size is near the threshold from moving back and forth.
     !is_placed_by_size(ctx, p, 2) || returning <= leaving
-}
-
-pub(super) fn may_move(ctx: &Context) -> bool {
-    ctx.phase == Phase::Member && ctx.is_balanced() && !ctx.is_placement_provisional()
 }
 
 impl LoadBalancer {

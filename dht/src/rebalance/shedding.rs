@@ -24,7 +24,7 @@
 //!
 //! Source: `docs/design/placement.md`, "Balance".
 
-use super::load::{ROUND, may_move, send};
+use super::offers::{ROUND, may_move, send};
 use super::room::{REPLICA_ROOM_PER_MILLE, Room};
 use super::rules::{evens_data, has_capacity, is_placed_by_size, share_with};
 use super::{is_in, overrides};

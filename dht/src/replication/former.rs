@@ -5,10 +5,9 @@
 //! 2. The collections of a partition that this node has led are reported for as long as a listing can take.
 
 use super::Replicas;
-use crate::admin::listing;
 use crate::context::Context;
 use crate::context::timing::Timing;
-use crate::partition::{Partition, ReplicaUsage};
+use crate::partition::{Partition, ReplicaUsage, listing};
 use messages::collections::CollectionSummary;
 use ring::{PartitionId, Time};
 use std::collections::VecDeque;

@@ -10,6 +10,7 @@
 //! 4. One added node makes a full ring accept writes to every partition.
 //! 5. Every value that was written before the scaling can be read, and no node ends with a finding.
 
+mod actions;
 mod agenda;
 mod exits;
 mod values;
@@ -20,7 +21,7 @@ use crate::machine::Machine;
 use crate::network::{address, host};
 use crate::rng::{RngStream, SimRng};
 use crate::settings::autoscaler::{Scaling, Strain};
-use agenda::{Action, SecondFault, Stopped};
+use actions::{Action, SecondFault, Stopped};
 use core::ops::Range;
 use core::time::Duration;
 use exits::Victim;

@@ -7,7 +7,7 @@
 //!    partition needs a stopping node.
 
 use super::Autoscaler;
-use super::agenda::{Action, Stopped};
+use super::actions::{Action, Stopped};
 use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
 use crate::network::host;

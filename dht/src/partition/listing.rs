@@ -1,0 +1,29 @@
+//! What one replica contributes to a listing of the ring's collections.
+
+use super::Partition;
+use super::query::summary;
+use crate::context::Context;
+use crate::context::timing::Timing;
+use messages::collections::CollectionSummary;
+
+/// The most collections in one member's reply.
+pub(crate) const COLLECTIONS_MAX: usize = 50_000;
+
+/// Whether this node has led a partition so recently that its successor may have replied to a listing before it was elected.
+pub(crate) fn has_just_led(ctx: &Context, p: &Partition) -> bool {
+    p.led_until.is_some_and(|end| ctx.now.since(end) <= ctx.timeout(Timing::AdminReply))
+}
+
+/// The collections of a replica that are in use. One more than a reply may have shows that the reply is incomplete.
+pub(crate) fn summaries<'a>(
+    ctx: &Context,
+    p: &'a Partition,
+) -> impl Iterator<Item = CollectionSummary> + use<'a> {
+    let leader = p.log.is_leader().then_some(ctx.me);
+    p.records
+        .collections()
+        .of_clients()
+        .filter(|(_, c)| !c.is_empty() || c.lease_count() > 0 || c.quota_bytes().is_some())
+        .take(COLLECTIONS_MAX + 1)
+        .map(move |(name, collection)| summary(name, collection, leader))
+}
