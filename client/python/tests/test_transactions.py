@@ -111,8 +111,8 @@ class Transactions(Case):
     def test_an_interrupted_commit_is_not_run_again(self):
         call, interrupts = self.kv._inner._transport.call, [TimeoutError()]
 
-        async def interrupted(method, request, effect):
-            response = await call(method, request, effect)
+        async def interrupted(method, request, *options):
+            response = await call(method, request, *options)
             if "commit_id" in request and interrupts:
                 raise interrupts.pop()
             return response
