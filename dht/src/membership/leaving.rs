@@ -196,7 +196,7 @@ pub(crate) fn on_dissolve_request(
 ) -> bool {
     let replicas = ring::to_u64(ctx.copies());
     let report = DissolveReport {
-        ring: ctx.ring.filter(|_| ctx.phase == Phase::Member),
+        ring: if ctx.phase == Phase::Member { ctx.ring } else { None },
         members: ctx.members.in_ring().count(),
         keys: keys.div_ceil(replicas),
         other: other.map(|f| (f.ring, f.by.addr)),
