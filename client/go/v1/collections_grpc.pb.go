@@ -27,7 +27,8 @@ type CollectionsClient interface {
 	// does not exist.
 	DescribeItem(ctx context.Context, in *DescribeItemRequest, opts ...grpc.CallOption) (*DescribeItemResponse, error)
 	// Moves a key to a new lease of its own, or to none. Its value stays, and so
-	// does its former lease with its other keys. The response has the new revision.
+	// does its former lease with its other keys. The new lease ends with the key,
+	// as after "ends_with_keys". The response has the new revision.
 	// NOT_FOUND if the key does not exist.
 	SetItemTtl(ctx context.Context, in *SetItemTtlRequest, opts ...grpc.CallOption) (*PutResponse, error)
 	// Grants a lease. When it expires or is revoked, the keys attached to it are
@@ -267,7 +268,8 @@ type CollectionsServer interface {
 	// does not exist.
 	DescribeItem(context.Context, *DescribeItemRequest) (*DescribeItemResponse, error)
 	// Moves a key to a new lease of its own, or to none. Its value stays, and so
-	// does its former lease with its other keys. The response has the new revision.
+	// does its former lease with its other keys. The new lease ends with the key,
+	// as after "ends_with_keys". The response has the new revision.
 	// NOT_FOUND if the key does not exist.
 	SetItemTtl(context.Context, *SetItemTtlRequest) (*PutResponse, error)
 	// Grants a lease. When it expires or is revoked, the keys attached to it are

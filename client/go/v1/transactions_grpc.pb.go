@@ -18,7 +18,8 @@ const _ = grpc.SupportPackageIsVersion7
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type TransactionsClient interface {
 	// Runs operations in order, each seeing the effects of those before it, and
-	// commits if requested.
+	// commits if requested. From feature level 6 on, commit with Commit instead:
+	// the protection of this call against repetitions lasts only for a minute.
 	//
 	// ABORTED: not committed, because other transactions changed or locked its
 	// keys. The details include a kvnode.v1.Conflict for at most 16 of them.
@@ -34,6 +35,20 @@ type TransactionsClient interface {
 	// within 50 s of the first request, it was not applied: start again with a new
 	// commit_id.
 	Execute(ctx context.Context, in *ExecuteRequest, opts ...grpc.CallOption) (*ExecuteResponse, error)
+	// Commits a transaction of plain keys and one collection at most once, however
+	// often and however late the request arrives. It needs feature level 6.
+	//
+	// A response holds for all sendings of the request. If it is not committed, no
+	// sending was or will be applied, so the transaction may start again with a new
+	// commit_id. An error speaks only for the sending that it answers: send the
+	// same request again, unchanged, to any node. After the error KV-TX-005 the
+	// outcome stays unknown, because the ring was restored or salvaged, or has
+	// forgotten the commits since the request's point.
+	Commit(ctx context.Context, in *CommitRequest, opts ...grpc.CallOption) (*CommitResponse, error)
+	// Returns a point for Commit. It writes nothing. FAILED_PRECONDITION with
+	// KV-BAK-013 below feature level 6, and UNIMPLEMENTED from an older node or
+	// for the service registry. Commit with Execute or Collections.Edit then.
+	Point(ctx context.Context, in *PointRequest, opts ...grpc.CallOption) (*CommitPoint, error)
 }
 
 type transactionsClient struct {
@@ -53,12 +68,31 @@ func (c *transactionsClient) Execute(ctx context.Context, in *ExecuteRequest, op
 	return out, nil
 }
 
+func (c *transactionsClient) Commit(ctx context.Context, in *CommitRequest, opts ...grpc.CallOption) (*CommitResponse, error) {
+	out := new(CommitResponse)
+	err := c.cc.Invoke(ctx, "/kvnode.v1.Transactions/Commit", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *transactionsClient) Point(ctx context.Context, in *PointRequest, opts ...grpc.CallOption) (*CommitPoint, error) {
+	out := new(CommitPoint)
+	err := c.cc.Invoke(ctx, "/kvnode.v1.Transactions/Point", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // TransactionsServer is the server API for Transactions service.
 // All implementations must embed UnimplementedTransactionsServer
 // for forward compatibility
 type TransactionsServer interface {
 	// Runs operations in order, each seeing the effects of those before it, and
-	// commits if requested.
+	// commits if requested. From feature level 6 on, commit with Commit instead:
+	// the protection of this call against repetitions lasts only for a minute.
 	//
 	// ABORTED: not committed, because other transactions changed or locked its
 	// keys. The details include a kvnode.v1.Conflict for at most 16 of them.
@@ -74,6 +108,20 @@ type TransactionsServer interface {
 	// within 50 s of the first request, it was not applied: start again with a new
 	// commit_id.
 	Execute(context.Context, *ExecuteRequest) (*ExecuteResponse, error)
+	// Commits a transaction of plain keys and one collection at most once, however
+	// often and however late the request arrives. It needs feature level 6.
+	//
+	// A response holds for all sendings of the request. If it is not committed, no
+	// sending was or will be applied, so the transaction may start again with a new
+	// commit_id. An error speaks only for the sending that it answers: send the
+	// same request again, unchanged, to any node. After the error KV-TX-005 the
+	// outcome stays unknown, because the ring was restored or salvaged, or has
+	// forgotten the commits since the request's point.
+	Commit(context.Context, *CommitRequest) (*CommitResponse, error)
+	// Returns a point for Commit. It writes nothing. FAILED_PRECONDITION with
+	// KV-BAK-013 below feature level 6, and UNIMPLEMENTED from an older node or
+	// for the service registry. Commit with Execute or Collections.Edit then.
+	Point(context.Context, *PointRequest) (*CommitPoint, error)
 	mustEmbedUnimplementedTransactionsServer()
 }
 
@@ -83,6 +131,12 @@ type UnimplementedTransactionsServer struct {
 
 func (UnimplementedTransactionsServer) Execute(context.Context, *ExecuteRequest) (*ExecuteResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method Execute not implemented")
+}
+func (UnimplementedTransactionsServer) Commit(context.Context, *CommitRequest) (*CommitResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method Commit not implemented")
+}
+func (UnimplementedTransactionsServer) Point(context.Context, *PointRequest) (*CommitPoint, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method Point not implemented")
 }
 func (UnimplementedTransactionsServer) mustEmbedUnimplementedTransactionsServer() {}
 
@@ -115,6 +169,42 @@ func _Transactions_Execute_Handler(srv interface{}, ctx context.Context, dec fun
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Transactions_Commit_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CommitRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TransactionsServer).Commit(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/kvnode.v1.Transactions/Commit",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TransactionsServer).Commit(ctx, req.(*CommitRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Transactions_Point_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PointRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TransactionsServer).Point(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/kvnode.v1.Transactions/Point",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TransactionsServer).Point(ctx, req.(*PointRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 var _Transactions_serviceDesc = grpc.ServiceDesc{
 	ServiceName: "kvnode.v1.Transactions",
 	HandlerType: (*TransactionsServer)(nil),
@@ -122,6 +212,14 @@ var _Transactions_serviceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Execute",
 			Handler:    _Transactions_Execute_Handler,
+		},
+		{
+			MethodName: "Commit",
+			Handler:    _Transactions_Commit_Handler,
+		},
+		{
+			MethodName: "Point",
+			Handler:    _Transactions_Point_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},
