@@ -278,7 +278,8 @@ impl Collection {
     /// second).
     pub async fn grant(&self, ttl: Duration) -> Result<i64, Error> {
         let ttl_seconds = u32::try_from(ttl.as_millis().div_ceil(1000)).unwrap_or(u32::MAX).max(1);
-        let request = v1::GrantRequest { collection: self.name.to_string(), ttl_seconds, lease: 0 };
+        let request =
+            v1::GrantRequest { collection: self.name.to_string(), ttl_seconds, ..Default::default() };
         // Safe to retry: a surplus lease expires.
         Ok(call!(self, true, grant, request)?.0.lease)
     }

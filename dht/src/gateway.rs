@@ -276,6 +276,7 @@ impl Gateway {
             GatewayOp::Read(key) | GatewayOp::TxRead { key, .. } => PartitionOp::Read(key.clone()),
             GatewayOp::TxStatus(tx) => PartitionOp::TxStatus(*tx),
             GatewayOp::CommitStatus(id) => PartitionOp::CommitStatus(*id),
+            GatewayOp::Point(read) => PartitionOp::Point(read.clone()),
             GatewayOp::Query(collection, query) => PartitionOp::Query(collection.clone(), query.clone()),
             GatewayOp::Keys(query) => PartitionOp::Keys(query.clone()),
             GatewayOp::Find(query) => PartitionOp::Find(query.clone()),
@@ -432,6 +433,7 @@ impl Gateway {
             AttemptResult::Read { .. }
             | AttemptResult::TxRead { .. }
             | AttemptResult::ValueOmitted { .. }
+            | AttemptResult::Point(_)
             | AttemptResult::TxStatus(_)
             | AttemptResult::Queried(_)
             | AttemptResult::Keys(_)

@@ -58,13 +58,14 @@ use crate::replication::Replicas;
 use crate::stale::freshness::FreshnessChecks;
 use crate::stale::{Components, StaleReads};
 use crate::sweep::Sweeps;
-use crate::txn::Transactions;
 use crate::txn::recovery::TxRecovery;
+use crate::txn::{Transactions, points};
 use crate::verify::Verifier;
 use core::time::Duration;
 use messages::api::backup::{BackupError, BackupRequest};
 use messages::api::{AddressReport, Effect, Failure, Phase, Reply, Request, RequestId, TxRequest};
 use messages::collections::Query;
+use messages::commit::PointRequest;
 use messages::compat::{Capability, Level, Protocol};
 use messages::cut::ClientSnapshotRequest;
 use messages::find::FindQuery;
@@ -386,6 +387,7 @@ impl DhtNode {
             Request::WatchKeys(watch) => self.begin_key_watch(id, *watch),
             Request::ReadStale { target, staleness } => self.begin_stale_read(id, *target, staleness),
             Request::Transact(request) => self.begin_transaction(id, *request),
+            Request::Point(request) => self.begin_point(id, *request),
             Request::Status => {
                 let status = Box::new(self.status());
                 self.ctx.reply(id, Reply::Status(status));
@@ -586,6 +588,9 @@ impl DhtNode {
     fn begin_transaction(&mut self, id: RequestId, request: TxRequest) {
         match self.admission_failure() {
             None => {
+                if let Some(part) = request.collection() {
+                    self.rates.count(&part.name);
+                }
                 self.tx.set_core_usage(self.memory_usage());
                 self.tx.begin(&mut self.ctx, &self.replicas, &mut self.gateway, id, request);
             }
@@ -593,7 +598,21 @@ impl DhtNode {
         }
     }
 
+    fn begin_point(&mut self, id: RequestId, request: PointRequest) {
+        if let Some(failure) = self.admission_failure().or_else(|| points::check(&self.ctx, &request)) {
+            return self.ctx.reply(id, Reply::Failed(failure));
+        }
+        let partition = self.ctx.partition(&request.decider);
+        let (operation, started_us) = points::operation(&mut self.ctx, request);
+        self.gateway.begin(&mut self.ctx, Waiter::Point(id, partition, started_us), partition, operation);
+    }
+
     fn begin_edit(&mut self, id: RequestId, collection: Key, mut edit: CollectionEdit) {
+        if let CollectionEdit::GrantForKeys { lease, ttl_s } = edit
+            && !self.ctx.ring_has(Capability::LeasesForKeys)
+        {
+            edit = CollectionEdit::Grant { lease, ttl_s };
+        }
         let too_new = edit.txn_mut().and_then(|txn| limits::adapt_txn(&self.ctx, txn));
         let invalid = too_new
             .or_else(|| limits::check_edit(&self.ctx.config, &collection, Some(&edit)))

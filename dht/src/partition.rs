@@ -16,9 +16,11 @@ mod freshness;
 mod hashing;
 mod health_room;
 pub(crate) mod index;
+mod item_reservations;
 mod keys;
 pub(crate) mod listing;
 mod lock_queue;
+mod points;
 mod probes;
 mod proposals;
 mod query;
@@ -49,6 +51,7 @@ use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
 use messages::trace::Trace;
 use messages::verify::Provenance;
 use paxos::{Index, Outbox, Replica};
+use points::KeptPoints;
 use proposals::Proposals;
 pub(crate) use quota::SERVICE_REGISTRY;
 use reads::{PendingRead, ReadTarget};
@@ -159,6 +162,7 @@ struct PendingRequests {
     blocked: Vec<BlockedRead>,
     locks: LockQueue,
     reservations: Reservations,
+    kept_points: KeptPoints,
     watches: Vec<ParkedWatch>,
     large_watches: VecDeque<LargeWatch>,
     finds: VecDeque<(AttemptCaller, RunningFind)>,
@@ -363,6 +367,7 @@ impl Partition {
                 ReadTarget::Key(KeyRead { key, wants_point: true, value_bytes_max, started_us: None }),
             ),
             PartitionOp::Reserve(read) => self.reserve(ctx, caller, read),
+            PartitionOp::Point(read) => self.read_point(ctx, caller, *read),
             PartitionOp::CommitStatus(id) => self.handle_read(ctx, caller, ReadTarget::CommitStatus(id)),
             PartitionOp::Keys(query) => self.handle_read(ctx, caller, ReadTarget::Keys(query)),
             PartitionOp::Find(query) => self.handle_read(ctx, caller, ReadTarget::Find(query)),
@@ -496,7 +501,7 @@ impl Partition {
             let ttl_writes = self.ttl_writes(index, command);
             let answer = self.indexes.apply(&mut self.records, index, command, &mut index_steps);
             // Otherwise the first transactions that this node coordinates could count as older than all that are under way.
-            if let CommandResult::Evaluated(evaluated) = &answer {
+            if let Some(evaluated) = answer.evaluated() {
                 ctx.tx_clock.observe(ctx.now, evaluated.clock_us);
             }
             if let Command::FinishTx { tx, .. } = command {

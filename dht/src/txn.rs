@@ -6,11 +6,14 @@
 //! 2. All attempts of a call have the age of its first one, so that it eventually is the oldest.
 //! 3. A commit with an id is not applied if it may have waited here during a long stall. Its client has
 //!    turned to another node meanwhile, where the id was committed or fenced, and may be forgotten by now.
-//!    A read point does not help, because it protects only a commit that is declared as a repetition.
+//!    A read point does not help, because it protects only a commit that is declared as a repetition. A commit
+//!    with a point needs no such rule: see `coordinator::once`.
 
 mod admission;
 mod coordinator;
+mod forgetting;
 mod inquiry;
+pub(crate) mod points;
 mod progress;
 mod queue;
 mod quota;
@@ -149,10 +152,12 @@ impl Transactions {
         replicas: &Replicas,
         gateway: &mut Gateway,
         id: RequestId,
-        request: TxRequest,
+        mut request: TxRequest,
     ) {
         if let Some(failure) = admission::check(ctx, &request) {
             return ctx.reply(id, Reply::Failed(failure));
+        } else if let Some(refusal) = admission::complete_commit(ctx, &mut request) {
+            return ctx.reply(id, refusal);
         }
         let is_contended = admission::is_contended(ctx, replicas, &request);
         let overwritten = admission::overwritten_keys(ctx, replicas, &request);
@@ -196,7 +201,7 @@ impl Transactions {
         result: OperationResult,
     ) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
-        if let Some(CommandResult::Evaluated(evaluated)) = applied(&result) {
+        if let Some(evaluated) = applied(&result).and_then(CommandResult::evaluated) {
             ctx.tx_clock.observe(ctx.now, evaluated.clock_us);
         }
         let is_answered = matches!(result, OperationResult::Answered(_));
@@ -314,8 +319,8 @@ impl Transactions {
         if let Some(mut recorder) = recorder
             && self.reports.len() < REPORTS_MAX
         {
-            let conflicts = coordinator.call().request.conflicts;
-            self.reports.extend(recorder.report(began, ctx.now, conflicts, coordinator.log(), &reply));
+            let call = &coordinator.call().request;
+            self.reports.extend(recorder.report(began, ctx.now, call, coordinator.log(), &reply));
         }
         // An open transaction keeps its turn, because its commit is still to come.
         if !matches!(&reply, Reply::Transacted(response) if response.outcome == TxOutcome::Open) {

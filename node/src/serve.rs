@@ -86,6 +86,9 @@ pub fn serve(settings: Settings) -> Result<(), Diagnostic> {
     if let Some(partitions) = test_hooks::partitions() {
         setup.settings.core.partitions = partitions;
     }
+    if let Some(retention) = test_hooks::commit_id_retention() {
+        setup.settings.core.commit_id_retention = retention;
+    }
     let audit_log = setup.access.audit_log().cloned();
     loop {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();

@@ -9,6 +9,11 @@ pub(crate) fn partitions() -> Option<u32> {
     variable("WIRE_TEST_PARTITIONS")?.parse().ok()
 }
 
+/// For how long this node keeps the ids of commits.
+pub(crate) fn commit_id_retention() -> Option<core::time::Duration> {
+    variable("WIRE_TEST_COMMIT_RETENTION_MS")?.parse().ok().map(core::time::Duration::from_millis)
+}
+
 /// Whether a node with no other join address creates its ring without waiting for a former ring to reclaim it.
 pub(crate) fn skips_probation() -> bool {
     variable("WIRE_TEST_SKIP_PROBATION").is_some()

@@ -1,7 +1,8 @@
-//! The opaque tokens of `kvnode.v1.Documents`. Clients may store them, so their first byte is a format.
+//! The opaque tokens of `kvnode.v1`. Clients may store them, so their first byte is a format.
 //!
 //! Invariant: any bytes decode to a token or to `None`, and take memory in proportion to their length.
 
+use messages::commit::CommitPoint;
 use messages::key_watch::WatchPosition;
 use prost::encoding::{decode_varint, encode_varint};
 use ring::RingId;
@@ -9,6 +10,7 @@ use store::Key;
 
 const PAGE_FORMAT: u8 = 1;
 const POSITION_FORMAT: u8 = 2;
+const POINT_FORMAT: u8 = 3;
 
 /// Where the next page of a find starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,9 +66,36 @@ pub fn decode_position(token: &[u8], prefixes: &[Key]) -> Option<WatchPosition> 
     Some(WatchPosition { ring, indexes })
 }
 
+/// The token of a commit's point.
+pub fn encode_point(point: &CommitPoint) -> Vec<u8> {
+    let mut out = postcard::to_extend(point, vec![POINT_FORMAT]).unwrap_or_default();
+    out.extend(checksum(&out, &[]));
+    out
+}
+
+/// The point in a token, unless that is damaged.
+pub fn decode_point(token: &[u8]) -> Option<CommitPoint> {
+    let (content, _) = token.split_last_chunk().filter(|(content, sum)| checksum(content, &[]) == **sum)?;
+    postcard::from_bytes(content.strip_prefix(&[POINT_FORMAT])?).ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use store::transaction::commit_id::ReadPoint;
+
+    #[test]
+    fn a_point_keeps_its_bytes_and_holds_only_undamaged() {
+        let (partition, position) = (ring::PartitionId(4), ReadPoint { recovery_id: 5, version: 6 });
+        let point = CommitPoint { ring: RingId(7), partition, position, started_us: Some(8) };
+        let token = encode_point(&point);
+        assert_eq!((&token[..7], decode_point(&token)), (&[3, 7, 4, 5, 6, 1, 8][..], Some(point)));
+        for at in 0..token.len() {
+            let mut damaged = token.clone();
+            damaged[at] ^= 1;
+            assert_eq!([&damaged[..], &token[..at]].map(decode_point), [None, None]);
+        }
+    }
 
     #[test]
     fn a_position_holds_only_undamaged_and_for_its_prefixes() {

@@ -139,6 +139,14 @@ pub enum CollectionEdit {
     },
     /// Like [`CollectionEdit::Txn`], but deleted keys do not count towards [`KEYS_MAX`]. Needs feature level 4.
     LiveTxn(Txn),
+    /// Grants a lease that only gives keys a TTL, and so also ends when a transaction takes its last key away. A deletion
+    /// of more keys than are deleted at once may leave it to expire. Needs feature level 6.
+    GrantForKeys {
+        /// The ID of the new lease.
+        lease: LeaseId,
+        /// The lease's TTL.
+        ttl_s: u64,
+    },
 }
 
 impl CollectionEdit {
@@ -147,9 +155,10 @@ impl CollectionEdit {
     pub fn txn(&self) -> Option<&Txn> {
         match self {
             CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) => Some(txn),
-            CollectionEdit::Grant { .. } | CollectionEdit::Revoke { .. } | CollectionEdit::Compact { .. } => {
-                None
-            }
+            CollectionEdit::Grant { .. }
+            | CollectionEdit::GrantForKeys { .. }
+            | CollectionEdit::Revoke { .. }
+            | CollectionEdit::Compact { .. } => None,
         }
     }
 
@@ -158,9 +167,10 @@ impl CollectionEdit {
     pub fn txn_mut(&mut self) -> Option<&mut Txn> {
         match self {
             CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) => Some(txn),
-            CollectionEdit::Grant { .. } | CollectionEdit::Revoke { .. } | CollectionEdit::Compact { .. } => {
-                None
-            }
+            CollectionEdit::Grant { .. }
+            | CollectionEdit::GrantForKeys { .. }
+            | CollectionEdit::Revoke { .. }
+            | CollectionEdit::Compact { .. } => None,
         }
     }
 
@@ -168,7 +178,9 @@ impl CollectionEdit {
     #[inline]
     pub fn granted_lease(&self) -> Option<(LeaseId, u64)> {
         match self {
-            CollectionEdit::Grant { lease, ttl_s } => Some((*lease, *ttl_s)),
+            CollectionEdit::Grant { lease, ttl_s } | CollectionEdit::GrantForKeys { lease, ttl_s } => {
+                Some((*lease, *ttl_s))
+            }
             CollectionEdit::Txn(_)
             | CollectionEdit::LiveTxn(_)
             | CollectionEdit::Revoke { .. }
@@ -184,6 +196,7 @@ impl CollectionEdit {
             CollectionEdit::Txn(_)
             | CollectionEdit::LiveTxn(_)
             | CollectionEdit::Grant { .. }
+            | CollectionEdit::GrantForKeys { .. }
             | CollectionEdit::Revoke { .. } => false,
         }
     }
@@ -211,7 +224,7 @@ impl CollectionEdit {
     pub fn is_allowed_when_full(&self) -> bool {
         match self {
             CollectionEdit::Txn(t) | CollectionEdit::LiveTxn(t) => t.is_allowed_when_full(),
-            CollectionEdit::Grant { .. } => false,
+            CollectionEdit::Grant { .. } | CollectionEdit::GrantForKeys { .. } => false,
             CollectionEdit::Revoke { .. } | CollectionEdit::Compact { .. } => true,
         }
     }
@@ -370,11 +383,12 @@ impl Collection {
         match edit {
             CollectionEdit::Txn(t) => txn = Some(self.txn(index, t, ScanLimit::StoredKeys, observer)?),
             CollectionEdit::LiveTxn(t) => txn = Some(self.txn(index, t, ScanLimit::LiveKeys, observer)?),
-            CollectionEdit::Grant { lease, ttl_s } => {
+            CollectionEdit::Grant { lease, ttl_s } | CollectionEdit::GrantForKeys { lease, ttl_s } => {
                 if self.leases.contains_key(lease) {
                     return Err(StoreError::LeaseExists);
                 }
-                self.leases.insert(*lease, Lease::new(index, *ttl_s, None));
+                let ends_with_keys = matches!(edit, CollectionEdit::GrantForKeys { .. });
+                self.leases.insert(*lease, Lease { ends_with_keys, ..Lease::new(index, *ttl_s, None) });
                 observer.on_lease_changed(*lease, None);
             }
             CollectionEdit::Revoke { lease } => {

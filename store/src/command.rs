@@ -16,6 +16,7 @@ use crate::record::Index;
 use crate::restore::{RestoreId, RestoreStep};
 use crate::transaction::access::{Accesses, Conclusion, Evaluated};
 use crate::transaction::commit_id::ReadPoint;
+use crate::transaction::once::{CollectionPart, Concluded, OnceConclusion, OnceTicket};
 use crate::transaction::{CommitId, Intent, ObservedState, TxId};
 use crate::ttl::{KeyAge, LeaseCheckpoint};
 use crate::value::Value;
@@ -231,6 +232,10 @@ pub enum Action {
         /// Where the transaction read in this partition, before its commit was first sent.
         read: Option<ReadPoint>,
     },
+    /// `Conclude` for a commit with a point, which may include a collection. It also records a denial. Needs feature level 6.
+    ConcludeOnce(Box<OnceConclusion>),
+    /// Denies a commit with a point, unless it has an outcome. A denial is a conflict without keys. Needs feature level 6.
+    FenceOnce(OnceTicket),
 }
 
 /// The result of applying a command.
@@ -264,18 +269,29 @@ pub enum CommandResult {
     Committed,
     /// The session is closed, or the gateway has acknowledged this sequence number. Nothing was applied.
     Closed,
-    /// The result of [`Action::Prepare`] or [`Action::Conclude`]. It is small, and never truncated.
+    /// The result of [`Action::Prepare`] or of a conclusion. It is small, and never truncated.
     Evaluated(Box<Evaluated>),
-    /// The commit with this ID is fenced, but it may have been applied before the IDs that the partition still has.
+    /// The commit with this ID was not applied now, but may have been before the IDs that the partition still has.
     Forgotten,
     /// [`Command::OpenNamedSession`] is refused, and always will be: the session may have been closed.
     NameSpent {
         /// The partition admits only names of later generations.
         generation_floor: u64,
     },
+    /// The result of [`Action::ConcludeOnce`] with a collection. Truncating it keeps its outcome.
+    Concluded(Box<Concluded>),
 }
 
 impl CommandResult {
+    /// What the partition has computed for a transaction's plain keys, if it has.
+    #[inline]
+    pub fn evaluated(&self) -> Option<&Evaluated> {
+        if let CommandResult::Concluded(concluded) = self {
+            return Some(&concluded.evaluated);
+        }
+        if let CommandResult::Evaluated(evaluated) = self { Some(evaluated) } else { None }
+    }
+
     /// An upper bound of the encoded keys and values in it.
     #[inline]
     pub fn size_bytes(&self) -> usize {
@@ -292,6 +308,7 @@ impl CommandResult {
             | CommandResult::NameSpent { .. }
             | CommandResult::Closed => 0,
             CommandResult::Evaluated(evaluated) => evaluated.size_bytes(),
+            CommandResult::Concluded(concluded) => concluded.size_bytes(),
         }
     }
 
@@ -304,6 +321,10 @@ impl CommandResult {
             self.size_bytes() + size_of::<Key>() * keys.capacity()
         } else if matches!(self, CommandResult::Evaluated(_)) {
             self.size_bytes() + size_of::<Evaluated>()
+        } else if let CommandResult::Concluded(concluded) = self {
+            let results = concluded.edited().and_then(|edited| edited.txn.as_ref());
+            let results_bytes = results.map_or(0, TxnResult::heap_bytes);
+            size_of::<Concluded>() + self.size_bytes().max(results_bytes + concluded.evaluated.size_bytes())
         } else {
             self.size_bytes()
         }
@@ -324,6 +345,7 @@ impl CommandResult {
                 CommandResult::Edited(Box::new(edited.as_ref().as_ref().map(without_txn).map_err(|e| *e)))
             }
             CommandResult::Conflict(_) => CommandResult::Conflict(Vec::new()),
+            CommandResult::Concluded(concluded) => CommandResult::Concluded(Box::new(concluded.truncated())),
             CommandResult::Refused { value: None, .. }
             | CommandResult::Locked(_)
             | CommandResult::Aborted
@@ -346,8 +368,12 @@ impl CommandResult {
                 matches!(**edited, Ok(EditResult { txn: None, .. }))
                     && action.edit().is_some_and(|(_, edit)| edit.txn().is_some())
             }
-            CommandResult::Conflict(keys) => keys.is_empty() && !matches!(action, Action::Conclude(_)),
+            CommandResult::Conflict(keys) => {
+                keys.is_empty()
+                    && !matches!(action, Action::Conclude(_) | Action::ConcludeOnce(_) | Action::FenceOnce(_))
+            }
             CommandResult::Locked(_)
+            | CommandResult::Concluded(_)
             | CommandResult::Aborted
             | CommandResult::Committed
             | CommandResult::Closed
@@ -415,7 +441,11 @@ impl Action {
             Action::Administer { collection, step } => collection.as_bytes().len() + step.size_bytes(),
             Action::Prepare { accesses, .. } => accesses.size_bytes(),
             Action::Conclude(c) => HEADER_BYTES + 8 * c.participants.len() + c.accesses.size_bytes(),
-            Action::Abort { .. } | Action::Resolve { .. } | Action::Fence { .. } => 0,
+            Action::ConcludeOnce(c) => {
+                let collection_bytes = c.collection.as_ref().map_or(0, CollectionPart::size_bytes);
+                HEADER_BYTES + 8 * c.participants.len() + c.accesses.size_bytes() + collection_bytes
+            }
+            Action::Abort { .. } | Action::Resolve { .. } | Action::Fence { .. } | Action::FenceOnce(_) => 0,
         }
     }
 
@@ -449,8 +479,12 @@ impl Action {
             Action::Prepare { .. } | Action::Conclude(_) => {
                 self.accesses().is_some_and(Accesses::adds_no_data)
             }
+            Action::ConcludeOnce(c) => {
+                c.accesses.adds_no_data() && self.edit().is_none_or(|(_, edit)| edit.is_allowed_when_full())
+            }
             Action::Decide { .. }
             | Action::Fence { .. }
+            | Action::FenceOnce(_)
             | Action::Abort { .. }
             | Action::Resolve { .. }
             | Action::RaiseRevision { .. } => true,

@@ -18,6 +18,7 @@ use crate::digest_writer::{DigestCursor, DigestWriter, ItemState, SliceEnd};
 use crate::key::Key;
 use crate::records::Records;
 use crate::restore::RestoreState;
+use crate::transaction::commit_ids::CommitIds;
 use crate::transaction::{CommitId, CommitSessionId, Decision, Intent, TxId};
 use core::ops::Bound;
 use ring::{PartitionId, to_u64};
@@ -54,12 +55,12 @@ type Written = Result<(), SliceEnd>;
 type Section<T> = fn(&T, &DigestCursor, &mut DigestWriter) -> Written;
 
 /// The position in this list is [`DigestCursor::section`].
-const SECTIONS: [Section<Records>; 13] = [
+const SECTIONS: [Section<Records>; 14] = [
     partition,
     sessions,
     locks,
     decisions,
-    commits,
+    |records, from, to| commits(&records.commits, from, to),
     ttls,
     holders,
     shared_locks,
@@ -68,6 +69,7 @@ const SECTIONS: [Section<Records>; 13] = [
     |records, from, to| collections(records, from, to, Collection::digest_header),
     |records, from, to| collections(records, from, to, Collection::digest_leases),
     |records, from, to| collections(records, from, to, Collection::digest_versions),
+    |records, from, to| records.tx_state.as_ref().map_or(Ok(()), |state| commits(&state.once_ids, from, to)),
 ];
 
 /// What the items of each section are, as reports name them.
@@ -85,6 +87,7 @@ const KINDS: [&str; SECTIONS.len()] = [
     "collection",
     "lease",
     "collection_key",
+    "commit",
 ];
 
 impl DigestCursor {
@@ -197,10 +200,10 @@ fn decisions(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> W
     Ok(())
 }
 
-fn commits(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
+fn commits(ids: &CommitIds, from: &DigestCursor, to: &mut DigestWriter) -> Written {
     let first = CommitId { session: CommitSessionId(from.id[0]), seq: from.id[1] };
-    for (id, (index, was_committed)) in records.commits.range(first..) {
-        to.item(b"", [id.session.0, id.seq, 0], &[*index, u64::from(*was_committed)], b"")?;
+    for (id, (index, was_committed)) in ids.iter_from(first) {
+        to.item(b"", [id.session.0, id.seq, 0], &[index, u64::from(was_committed)], b"")?;
     }
     Ok(())
 }

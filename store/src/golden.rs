@@ -4,6 +4,7 @@
 mod level_3;
 mod level_4;
 mod level_5;
+mod level_6;
 mod named_sessions;
 
 use crate::admin::AdminStep;

@@ -1,6 +1,6 @@
 //! Makes a command the payload of a log entry.
 
-use crate::collection::{Op, Txn};
+use crate::collection::{CollectionEdit, Op, Txn};
 use crate::command::{Action, Command};
 
 impl paxos::Payload for Command {
@@ -19,7 +19,15 @@ impl paxos::Payload for Command {
 /// The memory of an action's lists. With small keys and values, it is several times the encoded size.
 #[inline]
 fn list_bytes(action: &Action) -> usize {
-    if let Some((_, edit)) = action.edit() {
+    if let Action::ConcludeOnce(conclusion) = action {
+        let of_part = conclusion.collection.as_ref().map_or(0, |part| {
+            let txn = part.edit.as_ref().and_then(CollectionEdit::txn);
+            size_of_val(part.guards.as_slice())
+                + size_of_val(part.reads.as_slice())
+                + txn.map_or(0, txn_list_bytes)
+        });
+        size_of_val(conclusion.accesses.keys.as_slice()) + of_part
+    } else if let Some((_, edit)) = action.edit() {
         edit.txn().map_or(0, txn_list_bytes)
     } else if let Action::Commit { keys, .. } | Action::Lock { keys, .. } = action {
         size_of_val(keys.as_slice())

@@ -16,8 +16,10 @@
 mod admin;
 mod backup;
 mod commit;
+mod forgetting;
 mod legacy_commit;
 mod locks;
+mod once;
 mod replaced;
 mod restore;
 mod settle;
@@ -40,8 +42,9 @@ use crate::record::{Index, Record, RecordRef};
 use crate::restore::Versioning;
 use crate::sessions::{ClientSessions, SeqStatus};
 use crate::snapshot_progress::{OutgoingSnapshot, SnapshotCursor};
+use crate::transaction::commit_ids::CommitIds;
 use crate::transaction::state::TxState;
-use crate::transaction::{CommitId, Decision, Intent, Lock, TxId};
+use crate::transaction::{Decision, Intent, Lock, TxId};
 use crate::ttl::KeyAge;
 use backup::Pin;
 use core::cmp::Ordering;
@@ -71,8 +74,8 @@ pub struct Records {
     pub(crate) tx_state: Option<Box<TxState>>,
     /// The transaction decisions recorded here, by session and sequence number.
     pub(crate) decisions: BTreeMap<(Index, u64), Decision>,
-    /// Commit IDs that a client may retry, with the index that recorded each and whether it committed.
-    pub(crate) commits: BTreeMap<CommitId, (Index, bool)>,
+    /// The IDs of commits without a point, which a client may retry for as long as they are here.
+    pub(crate) commits: CommitIds,
     /// The last entry that removed a key.
     pub(crate) removed: Index,
     /// Keys with a TTL: the version that started it, and the TTL in milliseconds.
@@ -224,14 +227,14 @@ impl Records {
 
     /// Whether no lock, no decision and no commit ID is left.
     pub fn has_no_transaction_state(&self) -> bool {
-        self.has_no_open_transactions() && self.commits.is_empty()
+        self.has_no_open_transactions() && self.commit_ids_len() == 0
     }
 
     /// Approximate memory use of keys, TTLs, locks, collections, cached results, decisions and commit IDs.
     #[inline]
     pub fn bytes(&self) -> usize {
         let for_retries =
-            self.sessions.results_bytes() + OUTCOME_BYTES * (self.decisions.len() + self.commits.len());
+            self.sessions.results_bytes() + OUTCOME_BYTES * (self.decisions.len() + self.commit_ids_len());
         self.records.live_bytes()
             + self.locks_bytes
             + self.collections.bytes()
@@ -320,11 +323,6 @@ impl Records {
     pub fn orphaned_decisions(&self) -> impl Iterator<Item = (Index, u64, &Decision)> {
         let is_orphan = |t: Index| self.sessions.get(t).is_none();
         self.decisions.iter().filter(move |((t, _), _)| is_orphan(*t)).map(|((t, n), d)| (*t, *n, d))
-    }
-
-    /// The index of the latest entry that recorded a commit ID which is still retained.
-    pub fn commits_up_to(&self) -> Option<Index> {
-        self.commits.values().map(|c| c.0).max()
     }
 
     /// Applies the command of the entry at `index`.
@@ -483,6 +481,11 @@ impl Records {
                 .or_else(|| self.find_lock(action))
                 .unwrap_or_else(|| self.conclude(index, conclusion)),
             Action::Fence { id, read } => self.fence(index, *id, *read),
+            Action::ConcludeOnce(conclusion) => self
+                .find_prior_verdict(conclusion)
+                .or_else(|| self.find_lock(action))
+                .unwrap_or_else(|| self.conclude_once(index, conclusion)),
+            Action::FenceOnce(ticket) => self.fence_once(index, ticket),
             Action::Abort { tx } => match self.tx_status(tx) {
                 TxStatus::Committed => CommandResult::Committed,
                 TxStatus::Aborted => CommandResult::Aborted,

@@ -26,6 +26,7 @@ use crate::snapshot_metadata::{
     Form, Item, ItemChange, ItemName, Part, PartSender, SnapshotMetadata, Whole, change_bytes,
 };
 use crate::snapshot_progress::{LeaseProgress, OutgoingSnapshot, SnapshotCursor};
+use crate::transaction::CommitId;
 use crate::value::ValueRef;
 use core::ops::Bound;
 use serde::{Deserialize, Serialize};
@@ -325,7 +326,7 @@ impl Records {
             sessions: self.sessions.iter().map(|(i, t)| (i, t.clone())).collect(),
             locks: self.locks.iter().map(|(k, l)| (k.clone(), l.clone())).collect(),
             decisions: self.decisions.iter().map(|(n, d)| (*n, d.clone())).collect(),
-            commits: self.commits.iter().map(|(o, c)| (*o, *c)).collect(),
+            commits: self.commits.iter_from(CommitId::default()).collect(),
             removed: self.removed,
             expiring: self.expiring.iter().map(|(k, m)| (k.clone(), *m)).collect(),
             collections: self.collections.metadata(with_leases),
@@ -357,7 +358,6 @@ fn add_history(
 }
 
 fn lease_change(name: &Key, id: LeaseId, lease: Option<&Lease>) -> ItemChange {
-    let item =
-        lease.map(|l| Item::Lease { granted: l.granted, ttl_s: l.ttl_s, remaining_ms: l.remaining_ms });
+    let item = lease.map(|l| Item::of_lease(l.granted, l.ttl_s, l.remaining_ms, l.ends_with_keys));
     (ItemName::Lease(name.clone(), id), item)
 }

@@ -103,6 +103,7 @@ pub(crate) enum ItemName {
     SharedLock(Key, TxId),
     ExpiredKey(Key),
     SpentNames,
+    OnceCommit(CommitId),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -123,6 +124,22 @@ pub(crate) enum Item {
     SharedLock,
     ExpiredKey,
     SpentNames(Box<SpentNames>),
+    LeaseForKeys { granted: Index, ttl_s: u64, remaining_ms: Option<u64> },
+}
+
+impl Item {
+    pub(crate) fn of_lease(
+        granted: Index,
+        ttl_s: u64,
+        remaining_ms: Option<u64>,
+        ends_with_keys: bool,
+    ) -> Item {
+        if ends_with_keys {
+            Item::LeaseForKeys { granted, ttl_s, remaining_ms }
+        } else {
+            Item::Lease { granted, ttl_s, remaining_ms }
+        }
+    }
 }
 
 fn decision_bytes(decision: &Decision) -> usize {
@@ -143,6 +160,7 @@ pub(crate) fn change_bytes((name, item): &ItemChange) -> usize {
         | ItemName::Result(..)
         | ItemName::Decision(..)
         | ItemName::Commit(_)
+        | ItemName::OnceCommit(_)
         | ItemName::Transactions
         | ItemName::SpentNames
         | ItemName::Holder(_)
@@ -160,6 +178,7 @@ pub(crate) fn change_bytes((name, item): &ItemChange) -> usize {
         | Item::KeyAge { .. }
         | Item::Collection { .. }
         | Item::Lease { .. }
+        | Item::LeaseForKeys { .. }
         | Item::Quota { .. }
         | Item::Transactions { .. }
         | Item::Holder { .. }
@@ -187,7 +206,9 @@ impl Whole {
         !self.key_ages.is_empty()
             || self.tx_state.is_some()
             || self.spent_names.is_some()
-            || self.collections.iter().any(|c| !c.remaining_ms.is_empty() || c.quota_bytes.is_some())
+            || self.collections.iter().any(|c| {
+                !c.remaining_ms.is_empty() || !c.ending_with_keys.is_empty() || c.quota_bytes.is_some()
+            })
     }
 
     /// Truncates the cached results that are larger than `bytes_max`.
@@ -220,19 +241,20 @@ impl Whole {
         all.extend(
             self.key_ages.iter().map(|a| (ItemName::KeyAge(a.up_to), Item::KeyAge { age_ms: a.age_ms })),
         );
-        for CollectionMetadata { name, revision, compacted, leases, remaining_ms, quota_bytes } in
-            self.collections
-        {
+        for collection in self.collections {
+            let CollectionMetadata { name, revision, compacted, quota_bytes, .. } = collection;
             all.extend(
                 quota_bytes.map(|quota_bytes| (ItemName::Quota(name.clone()), Item::Quota { quota_bytes })),
             );
-            for (id, granted, ttl_s) in leases {
-                let remaining_ms = remaining_ms.get(&id).copied();
-                all.push((ItemName::Lease(name.clone(), id), Item::Lease { granted, ttl_s, remaining_ms }));
+            for (id, granted, ttl_s) in collection.leases {
+                let remaining_ms = collection.remaining_ms.get(&id).copied();
+                let item =
+                    Item::of_lease(granted, ttl_s, remaining_ms, collection.ending_with_keys.contains(&id));
+                all.push((ItemName::Lease(name.clone(), id), item));
             }
             all.push((ItemName::Collection(name), Item::Collection { revision, compacted }));
         }
-        if let Some(TxState { holders, shared, expired, clock_us, horizon }) =
+        if let Some(TxState { holders, shared, expired, clock_us, horizon, once_ids }) =
             self.tx_state.map(|tx_state| *tx_state)
         {
             all.push((ItemName::Transactions, Item::Transactions { clock_us, horizon }));
@@ -247,6 +269,9 @@ impl Whole {
                 );
             }
             all.extend(expired.into_iter().map(|key| (ItemName::ExpiredKey(key), Item::ExpiredKey)));
+            for (id, (index, was_committed)) in once_ids.iter_from(CommitId::default()) {
+                all.push((ItemName::OnceCommit(id), Item::Commit { index, was_committed }));
+            }
         }
         all.into_iter().collect()
     }
@@ -254,6 +279,7 @@ impl Whole {
     /// `None` if the table is not that of any state. A receiver keeps leases out of its table.
     pub(crate) fn from_table(table: Table) -> Option<Whole> {
         let mut whole = table.contains_key(&ItemName::Partition).then(Whole::default)?;
+        let mut once_ids = Vec::new();
         for named in table {
             match named {
                 (
@@ -280,6 +306,9 @@ impl Whole {
                 (ItemName::Commit(id), Item::Commit { index, was_committed }) => {
                     whole.commits.push((id, (index, was_committed)));
                 }
+                (ItemName::OnceCommit(id), Item::Commit { index, was_committed }) => {
+                    once_ids.push((id, (index, was_committed)));
+                }
                 (ItemName::Ttl(key), Item::Ttl { version, ttl_ms }) => {
                     whole.expiring.push((key, (version, ttl_ms)))
                 }
@@ -287,13 +316,14 @@ impl Whole {
                     whole.key_ages.push(KeyAge { up_to, age_ms })
                 }
                 (ItemName::Collection(name), Item::Collection { revision, compacted }) => {
-                    let (leases, remaining_ms) = Default::default();
+                    let (leases, remaining_ms, ending_with_keys) = Default::default();
                     whole.collections.push(CollectionMetadata {
                         name,
                         revision,
                         compacted,
                         leases,
                         remaining_ms,
+                        ending_with_keys,
                         quota_bytes: None,
                     });
                 }
@@ -302,6 +332,9 @@ impl Whole {
                 }
                 other => whole.add_txn_item(other)?,
             }
+        }
+        if !once_ids.is_empty() {
+            whole.tx_state.as_mut()?.once_ids = once_ids.into_iter().collect();
         }
         Some(whole)
     }

@@ -3,9 +3,10 @@
 use crate::collection::{KeyRange, Op, Put, RangeQuery, Txn};
 use crate::transaction::access::{Access, Accesses, Conclusion, KeyAccess};
 use crate::transaction::commit_id::CommitTicket;
+use crate::transaction::once::{CollectionPart, OnceConclusion, OnceTicket};
 use crate::{
-    Action, Change, CollectionEdit, Command, CommandResult, Condition, Index, Key, LeaseId, ObservedState,
-    Records, SessionSeq, TxId, Value,
+    Action, Change, CollectionEdit, Command, CommandResult, CommitId, CommitSessionId, Condition, Index, Key,
+    LeaseId, ObservedState, Records, SessionSeq, TxId, Value,
 };
 
 /// The ID of the session.
@@ -92,4 +93,28 @@ pub(crate) fn prepare(seq: u64, name: &str, access: Access) -> Action {
 pub(crate) fn conclude(tx: Option<TxId>, ticket: Option<CommitTicket>, name: &str, access: Access) -> Action {
     let participants = vec![ring::PartitionId(8)];
     Action::Conclude(Box::new(Conclusion { tx, participants, ticket, accesses: accesses(name, access) }))
+}
+
+/// The ticket of a commit that is first sent now.
+pub(crate) fn ticket(log: &TestLog, seq: u64) -> OnceTicket {
+    OnceTicket {
+        id: CommitId { session: CommitSessionId(12), seq },
+        point: log.records.read_point(log.index),
+    }
+}
+
+/// These operations in the collection "c".
+pub(crate) fn part(success: Vec<Op>) -> CollectionPart {
+    let edit = Some(CollectionEdit::Txn(Txn { success, ..Txn::default() }));
+    CollectionPart { name: key("c"), guards: Vec::new(), reads: Vec::new(), edit }
+}
+
+pub(crate) fn conclude_once(
+    ticket: OnceTicket,
+    name: &str,
+    access: Access,
+    collection: Option<CollectionPart>,
+) -> Action {
+    let (participants, accesses) = (vec![ring::PartitionId(8)], accesses(name, access));
+    Action::ConcludeOnce(Box::new(OnceConclusion { ticket, tx: None, participants, accesses, collection }))
 }

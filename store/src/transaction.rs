@@ -13,6 +13,8 @@
 
 pub mod access;
 pub mod commit_id;
+pub(crate) mod commit_ids;
+pub mod once;
 pub(crate) mod state;
 
 use crate::key::Key;

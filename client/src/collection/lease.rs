@@ -49,7 +49,11 @@ impl Lease {
         let collection = Collection { hedge_delay: Some(HEDGE_DELAY_MAX.min(ttl / 10)), ..collection };
         // A surplus lease from a hedged attempt has no keys, and expires.
         let call = |channel| {
-            let request = v1::GrantRequest { collection: collection.name.to_string(), ttl_seconds, lease: 0 };
+            let request = v1::GrantRequest {
+                collection: collection.name.to_string(),
+                ttl_seconds,
+                ..Default::default()
+            };
             async move { Ok((Instant::now(), CollectionsClient::new(channel).grant(request).await?)) }
         };
         let ((sent, granted), _) = collection.run(true, call).await?;

@@ -8,6 +8,7 @@ mod links;
 mod readiness;
 mod status;
 mod stop;
+mod transaction;
 mod tx_steps;
 
 pub use address::AddressReport;
@@ -20,8 +21,10 @@ pub use status::{
     ZoneStatus,
 };
 pub use stop::{StopReason, StopReport};
+pub use transaction::{Denial, TxOutcome, TxRequest, TxResponse};
 
 use crate::collections::{CollectionListing, LocalCollections, Query, QueryResult};
+use crate::commit::{CommitPoint, PointRequest};
 use crate::compat::Level;
 use crate::cut::{ClientSnapshotReply, ClientSnapshotRequest};
 use crate::find::{FindPage, FindQuery, IndexDefinition};
@@ -31,7 +34,6 @@ use crate::message::{JoinRefusal, Message};
 use crate::stale::{StaleData, StaleTarget, Staleness};
 use crate::sweep::{SweepQuery, Swept};
 use crate::trace::Trace;
-use crate::tx::{Step, TxLog};
 use crate::verify::{KeptReport, VerifyReport};
 use backup::{BackupError, BackupReply, BackupRequest};
 use core::time::Duration;
@@ -40,7 +42,7 @@ use ring::layout::Layout;
 use ring::members::Handicap;
 use ring::{NodeId, NodeRef, PartitionId, Position, RingId};
 use std::net::SocketAddr;
-use store::{Change, ChangeRefusal, CollectionEdit, CommitId, EditResult, Key, StoreError, Value};
+use store::{Change, ChangeRefusal, CollectionEdit, EditResult, Key, StoreError, Value};
 
 /// Chosen by the caller, echoed in the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -110,6 +112,8 @@ pub enum Request {
     },
     /// Executes operations of a transaction, and optionally commits it.
     Transact(Box<TxRequest>),
+    /// Reads the point for a commit.
+    Point(Box<PointRequest>),
     /// A summary of the state of the node and its ring.
     Status,
     /// The node's gauges and counters.
@@ -249,6 +253,13 @@ pub enum Reply {
     Failed(Failure),
     /// To `Transact`.
     Transacted(Box<TxResponse>),
+    /// To `Point`.
+    Point {
+        /// The point.
+        point: Box<CommitPoint>,
+        /// For how long it should be used for new commits.
+        lifetime: Duration,
+    },
     /// To `Status`.
     Status(Box<NodeStatus>),
     /// To `Stats`.
@@ -318,54 +329,6 @@ impl Reply {
     }
 }
 
-/// One call of a transaction: operations to execute against its log, optionally followed by the commit.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct TxRequest {
-    /// The log that the previous call returned; empty in the first call.
-    pub log: TxLog,
-    /// The operations. Each sees the effects of the earlier ones.
-    pub steps: Vec<Step>,
-    /// Whether to commit after the operations.
-    pub commit: bool,
-    /// An id that makes the commit idempotent: the same log with the same id is committed at most once.
-    /// Below feature level 4, `steps` may then only name keys that are already in the log.
-    pub op: Option<CommitId>,
-    /// Whether the client says that it has sent this commit before. A proxy repeats a commit without saying so.
-    pub is_retry: bool,
-    /// How often the transaction was retried after a conflict.
-    pub conflicts: u32,
-    /// Whether the transaction is expected to be read-only. The reads of its first call are then valid at one instant.
-    pub is_read_only: bool,
-    /// The keys that its reads reserve until the commit. See [`TxRequest::reserve`].
-    pub reserved_keys: std::collections::BTreeSet<Key>,
-}
-
-/// The result of a [`TxRequest`].
-#[derive(Clone, Debug, PartialEq)]
-pub struct TxResponse {
-    /// The log to pass to the next call; empty once the transaction has ended.
-    pub log: TxLog,
-    /// One reply for each operation: `Value`, `Changed` or `Refused`. Uncommitted writes have version 0.
-    /// Empty if an earlier sending has committed, and its results cannot be reproduced.
-    pub results: Vec<Reply>,
-    /// The state of the transaction after this call.
-    pub outcome: TxOutcome,
-}
-
-/// The state of a transaction after a call.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TxOutcome {
-    /// Still open: no commit was requested.
-    Open,
-    /// Committed. Lists the written keys and their versions, if it was this call that committed them.
-    Committed(Vec<(Key, u64)>),
-    /// Not committed: an operation on this key failed.
-    Failed(Key),
-    /// Not committed: other clients changed or locked these keys. The list is empty if the transaction was
-    /// aborted by another one, or because its coordinator was presumed dead.
-    Conflict(Vec<Key>),
-}
-
 /// Why a request has no result. "Not applied" and "outcome unknown" are never confused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
@@ -402,6 +365,8 @@ pub enum Failure {
     KeyReserved,
     /// Not applied: below feature level 4, a commit with an id names a key that is not in the transaction's log.
     KeyNotInLog,
+    /// Not applied: a commit has no point, or one of another partition than its collection's.
+    PointUnfit,
     /// Not applied: the transaction has too many keys.
     TooManyKeys {
         /// The number of keys in the transaction.

@@ -133,6 +133,10 @@ pub enum Capability {
     SheddingIntoReserve,
     /// A member that leaves a disputed partition takes the lead, and sends its own replica to its successor.
     DisputedHandovers,
+    /// A commit carries a point, by which it is applied at most once under any delay, and may include a collection.
+    CommitPoints,
+    /// A lease can end with its last key.
+    LeasesForKeys,
 }
 
 /// What a capability depends on.
@@ -194,6 +198,7 @@ impl Capability {
             | Self::Reservations
             | Self::ReadOnlyTxns
             | Self::CompareNotes => Need::Level(Level::L5),
+            Self::CommitPoints | Self::LeasesForKeys => Need::Level(Level::L6),
         }
     }
 

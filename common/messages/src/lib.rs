@@ -8,6 +8,7 @@ pub mod backup;
 pub mod balance;
 pub mod bounded;
 pub mod collections;
+pub mod commit;
 pub mod compat;
 pub mod counters;
 pub mod cut;

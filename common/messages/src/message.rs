@@ -23,6 +23,7 @@ mod protocol;
 use crate::backup::{BackupOp, BackupOpResult};
 use crate::balance::BalanceMessage;
 use crate::collections::{LegacyListing, LocalCollections, Query, QueryResult};
+use crate::commit::PointRead;
 use crate::compat::Level;
 use crate::cut::CutMessage;
 use crate::find::{FindPage, FindQuery};
@@ -127,6 +128,8 @@ pub enum PartitionOp {
     OpenNamedSession(SessionName),
     /// Like `TxReadUpTo`, after the older transactions that have reserved the key. Needs feature level 5.
     Reserve(ReservingRead),
+    /// Read the point for a commit. Needs feature level 6.
+    Point(Box<PointRead>),
 }
 
 /// Asks a leader about a write that it may have already.
@@ -203,6 +206,8 @@ pub enum AttemptResult {
         /// Where in the partition's log the key was read.
         point: ReadPoint,
     },
+    /// To [`PartitionOp::Point`].
+    Point(ReadPoint),
 }
 
 /// A node's replica of one partition, as reported for a forced recovery.

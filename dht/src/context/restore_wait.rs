@@ -90,6 +90,7 @@ pub(crate) fn refusal(request: &Request, has_data: bool) -> Option<Reply> {
         | Request::WatchKeys(_)
         | Request::ReadStale { .. }
         | Request::Transact(_)
+        | Request::Point(_)
         | Request::Scan { .. }
         | Request::ListCollections => false,
         Request::Start { .. }

@@ -124,7 +124,8 @@ fn check_ops(config: &Config, txn: &Txn) -> Option<Failure> {
     })
 }
 
-fn key_too_long(config: &Config, key: &Key) -> Option<Failure> {
+/// The reason to reject a key for its length, if there is one.
+pub(crate) fn key_too_long(config: &Config, key: &Key) -> Option<Failure> {
     let (size_bytes, limit_bytes) = (key.as_bytes().len(), config.key_bytes_max);
     (size_bytes > limit_bytes).then_some(Failure::KeyTooLong { size_bytes, limit_bytes })
 }

@@ -5,6 +5,7 @@ use super::sessions::Opening;
 use core::time::Duration;
 use messages::backup::BackupOp;
 use messages::collections::Query;
+use messages::commit::PointRead;
 use messages::find::FindQuery;
 use messages::keys::KeyQuery;
 use messages::message::{AttemptResult, Rejection};
@@ -19,6 +20,8 @@ pub(crate) enum Waiter {
     Client(messages::api::RequestId),
     /// A client's edit of a collection that only reads, and runs as a query.
     ReadOnlyEdit(messages::api::RequestId),
+    /// A client's request for the point of this partition, with the age of the reservation that it makes.
+    Point(messages::api::RequestId, PartitionId, Option<u64>),
     /// A transaction coordinator on this node: the id of its job, and the index of the operation in it.
     Coordinator(u64, usize),
     /// The job with this id, which asks whether another sending of its commit was applied.
@@ -58,6 +61,8 @@ pub(crate) enum GatewayOp {
     },
     TxStatus(TxId),
     CommitStatus(CommitId),
+    /// Read the point for a commit.
+    Point(Box<PointRead>),
     /// Query a collection at its leader.
     Query(Key, Query),
     /// Query plain keys at their leader.
@@ -88,6 +93,7 @@ impl GatewayOp {
             | GatewayOp::TxRead { .. }
             | GatewayOp::TxStatus(_)
             | GatewayOp::CommitStatus(_)
+            | GatewayOp::Point(_)
             | GatewayOp::Query(..)
             | GatewayOp::Keys(_)
             | GatewayOp::Find(_)
@@ -98,12 +104,14 @@ impl GatewayOp {
         }
     }
 
-    /// Whether it decides a commit whose client may send it again to another node.
+    /// Whether it decides a commit whose client may send it again to another node, and that relies on timers for that.
     pub(super) fn is_commit_with_id(&self) -> bool {
         self.action().is_some_and(|action| match action {
             Action::Conclude(conclusion) => conclusion.ticket.is_some(),
             Action::Commit { op, .. } | Action::Decide { op, .. } => op.is_some(),
             Action::Change { .. }
+            | Action::ConcludeOnce(_)
+            | Action::FenceOnce(_)
             | Action::Edit { .. }
             | Action::Lock { .. }
             | Action::Prepare { .. }
@@ -120,6 +128,8 @@ impl GatewayOp {
     pub(crate) fn size_bytes(&self) -> usize {
         if let GatewayOp::Query(_, query) = self {
             query.size_bytes()
+        } else if let GatewayOp::Point(read) = self {
+            read.size_bytes()
         } else {
             self.action().map_or(0, Action::size_bytes)
         }

@@ -306,6 +306,9 @@ impl DhtNode {
                 ctx.reply(id, client_reply(result));
             }
             Waiter::ReadOnlyEdit(id) => ctx.reply(id, edit_reply(result)),
+            Waiter::Point(id, partition, started_us) => {
+                ctx.reply(id, crate::txn::points::reply(ctx, partition, started_us, &result));
+            }
             Waiter::Layout(id) => self.on_layout_record(id, edit_reply(result)),
             Waiter::Coordinator(job, op_index) => {
                 self.tx.on_result(ctx, &mut self.gateway, job, op_index, result)

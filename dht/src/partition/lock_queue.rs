@@ -10,6 +10,7 @@
 //!
 //! Source: Rosenkrantz et al. 1978, System level concurrency control for distributed database systems (wound-wait).
 
+use super::item_reservations::written_names;
 use super::{AttemptCaller, AttemptEffect, Partition, ProposalKey};
 use crate::context::Context;
 use core::time::Duration;
@@ -18,6 +19,7 @@ use paxos::EntryPayload;
 use ring::Time;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
+use store::collection::KeyRange;
 use store::transaction::access::LockMode;
 use store::{Action, Command, CommandResult, Key, SessionSeq, TxId};
 
@@ -29,6 +31,8 @@ struct LockRequest {
     caller: AttemptCaller,
     seq: SessionSeq,
     action: Action,
+    /// The names under which the keys that it writes in a collection can be reserved.
+    written_items: Vec<KeyRange>,
     seniority: Seniority,
     since: Time,
     /// When its gateway last asked for it.
@@ -82,6 +86,12 @@ impl LockQueue {
         older.flat_map(|request| request.action.locks()).any(|lock| lock == (key, LockMode::Exclusive))
     }
 
+    /// What the requests that are older than this wait to write in collections.
+    pub(super) fn older_item_writes(&self, started_us: u64) -> impl Iterator<Item = &KeyRange> {
+        let older = self.waiting.iter().take_while(move |request| request.seniority.0 < started_us);
+        older.flat_map(|request| &request.written_items)
+    }
+
     pub(super) fn has_overdue_request(&self, ctx: &Context) -> bool {
         self.waiting.iter().any(|request| request.is_overdue(ctx))
     }
@@ -105,7 +115,11 @@ impl Partition {
             && queue.proposed.is_empty()
             && self.records.has_no_locks()
             && self.pending.reservations.is_empty();
-        if is_idle && matches!(action, Action::Change { .. }) || action.locks().next().is_none() {
+        let may_wait = !queue.waiting.is_empty() || !self.pending.reservations.is_empty();
+        let written_items = if may_wait { written_names(&action) } else { Vec::new() };
+        let needs_no_turn =
+            action.locks().next().is_none() && action.accesses().is_none() && written_items.is_empty();
+        if is_idle && matches!(action, Action::Change { .. }) || needs_no_turn {
             return self.propose(ctx, caller, Command::Execute { seq, action });
         }
         let accesses = action.accesses();
@@ -113,7 +127,15 @@ impl Partition {
         ctx.tx_clock.observe(ctx.now, queue.clock_us);
         let seniority =
             (accesses.map_or(queue.clock_us.saturating_add(1), |a| a.started_us), action.lock_holder());
-        let mut request = LockRequest { caller, seq, action, seniority, since: ctx.now, renewed_at: ctx.now };
+        let mut request = LockRequest {
+            caller,
+            seq,
+            action,
+            written_items,
+            seniority,
+            since: ctx.now,
+            renewed_at: ctx.now,
+        };
         if caller.attempt > 1
             && let Some(position) = queue.renew(ctx.now, caller)
         {
@@ -193,11 +215,14 @@ impl Partition {
                 && !request.is_overdue(ctx)
         };
         let mut needed = self.records.needed_locks(&request.action);
-        needed.any(|(key, mode)| {
+        let awaits_key = needed.any(|(key, mode)| {
             self.lasting_blockers(key, mode).next().is_some()
                 || is_claimed(key, mode)
                 || is_reserved(key, mode)
-        }) && (self.is_unapplied(request.seq) || self.is_opening(request.seq))
+        });
+        let is_item_reserved = |names| self.pending.reservations.has_older_in(names, request.seniority.0);
+        (awaits_key || !request.is_overdue(ctx) && request.written_items.iter().any(is_item_reserved))
+            && (self.is_unapplied(request.seq) || self.is_opening(request.seq))
     }
 
     fn grant(&mut self, ctx: &mut Context, request: LockRequest) -> AttemptEffect {

@@ -59,6 +59,7 @@ impl Partition {
         let Some((collection, edit)) = action.edit() else { return false };
         let Some(txn) = edit.txn() else { return false };
         txn.success.iter().any(|op| matches!(op, Op::Delete { .. }))
+            && !action.adds_plain_data_to_edit()
             && frees_what_it_adds(&self.records.collections().get(collection), edit)
     }
 

@@ -4,8 +4,10 @@
 //! once the records include every entry that another member may have known as decided at that time.
 
 use super::blocked::KeyRead;
+use super::item_reservations::ItemTurn;
 use super::{AttemptCaller, AttemptEffect, Partition};
 use crate::context::Context;
+use core::time::Duration;
 use messages::backup::BackupOpResult;
 use messages::collections::Query;
 use messages::find::FindQuery;
@@ -14,6 +16,7 @@ use messages::message::{AttemptResult, Rejection};
 use paxos::Index;
 use ring::Time;
 use smallvec::SmallVec;
+use std::collections::BTreeSet;
 use store::backup::PinId;
 use store::{CommitId, Key, TxId, TxStatus};
 
@@ -43,6 +46,10 @@ pub(super) enum ReadTarget {
     Key(KeyRead),
     /// A key that is read when its transaction has its turn.
     ReservedKey(KeyRead),
+    /// The point for a commit, and for how much longer than usual it should last.
+    Point(Duration),
+    /// A point that is returned when its transaction has its turn.
+    ReservedItems(Box<ItemTurn>),
     Keys(Box<KeyQuery>),
     Find(Box<FindQuery>),
     TxStatus(TxId),
@@ -205,6 +212,10 @@ impl Partition {
             }
             ReadTarget::Find(query) => return self.begin_find(ctx, caller, *query),
             ReadTarget::ReservedKey(read) => return self.read_in_turn(ctx, caller, read),
+            ReadTarget::Point(extra_retention) => return self.answer_point(ctx, caller, extra_retention),
+            ReadTarget::ReservedItems(turn) => {
+                return self.answer_point_in_turn(ctx, caller, turn, &BTreeSet::new());
+            }
             ReadTarget::Key(read) => read,
         };
         self.read_key(ctx, caller, read);

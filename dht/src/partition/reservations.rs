@@ -11,18 +11,22 @@
 //! Source: `docs/design/transactions.md`, "Reservations".
 
 use super::blocked::KeyRead;
+use super::item_reservations::ItemTurn;
 use super::{AttemptCaller, AttemptEffect, Partition, ReadTarget};
 use crate::context::Context;
 use core::time::Duration;
-use messages::tx::{ReservingRead, TurnEnd};
+use messages::tx::{ReservingRead, Turn, TurnEnd};
 use paxos::EntryPayload;
 use ring::Time;
 use std::collections::{BTreeMap, BTreeSet};
+use store::collection::KeyRange;
 use store::transaction::access::LockMode;
 use store::{Command, Key};
 
 /// The most reservations in a partition, and the most reads that wait for their turns. The end of a turn visits them all.
 const RESERVATIONS_MAX: usize = 1024;
+/// The same for the keys of collections, of which one transaction can have 10,000 in a partition.
+pub(super) const ITEM_RESERVATIONS_MAX: usize = 16 << 10;
 /// The memory of a reservation and its waiting read, without the key.
 const RESERVATION_BYTES: usize = 256;
 
@@ -41,6 +45,9 @@ pub(super) struct Reservations {
     all: BTreeMap<(Key, u64), Reservation>,
     /// The reads that have passed their leadership checks.
     waiting: Vec<(AttemptCaller, KeyRead)>,
+    /// The same for the keys of collections, and the number of their keys.
+    waiting_for_items: Vec<(AttemptCaller, Box<ItemTurn>)>,
+    awaited_items: usize,
     pub(super) bytes: usize,
 }
 
@@ -58,8 +65,50 @@ impl Reservations {
         !self.is_empty() && self.all.range((key.clone(), 0)..(key.clone(), started_us)).next().is_some()
     }
 
+    /// The same for any key of a range.
+    pub(super) fn has_older_in(&self, span: &KeyRange, started_us: u64) -> bool {
+        let following = self.all.range((span.from.clone(), 0)..).map(|(name, _)| name);
+        following.take_while(|(key, _)| span.contains(key)).any(|(_, other_us)| *other_us < started_us)
+    }
+
     pub(super) fn into_callers(self) -> impl Iterator<Item = AttemptCaller> {
-        self.waiting.into_iter().map(|(caller, _)| caller)
+        let of_items = self.waiting_for_items.into_iter().map(|(caller, _)| caller);
+        self.waiting.into_iter().map(|(caller, _)| caller).chain(of_items)
+    }
+
+    /// Whether this transaction has reserved the key, and has not had its turn yet.
+    pub(super) fn is_waiting(&self, key: &Key, started_us: u64) -> bool {
+        self.all.get(&(key.clone(), started_us)).is_some_and(|own| !own.has_turn)
+    }
+
+    /// Reserves a key, unless there are `count_max` reservations. Returns whether the transaction has reserved it.
+    pub(super) fn add(&mut self, ctx: &Context, key: &Key, turn: &Turn, count_max: usize) -> bool {
+        let (name, wait_max) = ((key.clone(), turn.started_us), ctx.config.lock_age_max);
+        if self.all.len() >= count_max {
+            return self.all.contains_key(&name);
+        }
+        self.all.entry(name).or_insert_with(|| {
+            self.bytes += size_bytes(key);
+            let duration = Duration::from_millis(turn.duration_ms).min(wait_max);
+            Reservation { duration, until: ctx.now + wait_max, has_turn: false }
+        });
+        true
+    }
+
+    pub(super) fn begin_turn(&mut self, ctx: &Context, key: &Key, started_us: u64) {
+        if let Some(own) = self.all.get_mut(&(key.clone(), started_us)).filter(|own| !own.has_turn) {
+            (own.has_turn, own.until) = (true, ctx.now + own.duration);
+        }
+    }
+
+    /// Whether a further read of this many keys of a collection may wait for its turn.
+    pub(super) fn has_room_to_wait(&self, items: usize) -> bool {
+        self.waiting_for_items.len() < RESERVATIONS_MAX && self.awaited_items + items <= ITEM_RESERVATIONS_MAX
+    }
+
+    pub(super) fn wait_for_items(&mut self, caller: AttemptCaller, turn: Box<ItemTurn>) {
+        self.awaited_items += turn.names.len();
+        self.waiting_for_items.push((caller, turn));
     }
 
     /// Removes reservations, and returns the keys of those that had their turns.
@@ -86,14 +135,8 @@ impl Partition {
         read: ReservingRead,
     ) -> AttemptEffect {
         let ReservingRead { key, value_bytes_max, turn } = read;
-        let (reservations, wait_max) = (&mut self.pending.reservations, ctx.config.lock_age_max);
-        if reservations.all.len() < RESERVATIONS_MAX {
+        if self.pending.reservations.add(ctx, &key, &turn, RESERVATIONS_MAX) {
             self.pending.locks.raise_clock(turn.clock_us);
-            reservations.all.entry((key.clone(), turn.started_us)).or_insert_with(|| {
-                reservations.bytes += size_bytes(&key);
-                let duration = Duration::from_millis(turn.duration_ms).min(wait_max);
-                Reservation { duration, until: ctx.now + wait_max, has_turn: false }
-            });
         }
         let read = KeyRead { key, wants_point: true, value_bytes_max, started_us: Some(turn.started_us) };
         self.handle_read(ctx, caller, ReadTarget::ReservedKey(read))
@@ -111,17 +154,15 @@ impl Partition {
     fn awaits_turn(&self, read: &KeyRead) -> bool {
         let (reservations, key) = (&self.pending.reservations, &read.key);
         read.started_us.is_some_and(|started_us| {
-            reservations.all.get(&(key.clone(), started_us)).is_some_and(|own| !own.has_turn)
+            reservations.is_waiting(key, started_us)
                 && (reservations.has_older(key, started_us)
                     || self.pending.locks.has_older_write(key, started_us))
         })
     }
 
     fn begin_turn(&mut self, ctx: &mut Context, caller: AttemptCaller, read: KeyRead) {
-        let own =
-            read.started_us.and_then(|at| self.pending.reservations.all.get_mut(&(read.key.clone(), at)));
-        if let Some(own) = own.filter(|own| !own.has_turn) {
-            (own.has_turn, own.until) = (true, ctx.now + own.duration);
+        if let Some(started_us) = read.started_us {
+            self.pending.reservations.begin_turn(ctx, &read.key, started_us);
         }
         let writes = self.log.undecided().filter(|(_, entry)| {
             matches!(&entry.command, EntryPayload::Apply(Command::Execute { action, .. })
@@ -141,6 +182,10 @@ impl Partition {
             } else {
                 self.read_in_turn(ctx, caller, read);
             }
+        }
+        self.pending.reservations.awaited_items = 0;
+        for (caller, turn) in core::mem::take(&mut self.pending.reservations.waiting_for_items) {
+            self.answer_point_in_turn(ctx, caller, turn, unwritten);
         }
     }
 

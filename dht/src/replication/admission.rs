@@ -57,6 +57,17 @@ fn is_overloaded(
     }
 }
 
+fn without_reservation(mut op: PartitionOp) -> PartitionOp {
+    if let PartitionOp::Point(read) = &mut op {
+        read.reservation = None;
+    }
+    if let PartitionOp::Reserve(read) = op {
+        PartitionOp::TxReadUpTo(read.key, read.value_bytes_max)
+    } else {
+        op
+    }
+}
+
 impl Replicas {
     /// Bytes of the inputs that wait for a time slice, and of reservations.
     pub(crate) fn waiting_bytes(&self) -> usize {
@@ -71,16 +82,11 @@ impl Replicas {
         caller: AttemptCaller,
         op: PartitionOp,
     ) {
-        let PartitionOp::Reserve(read) = op else { return self.admit_attempt(ctx, id, caller, op, None) };
-        if !self.has_room_to_reserve(ctx) {
-            return self.handle_attempt(
-                ctx,
-                id,
-                caller,
-                PartitionOp::TxReadUpTo(read.key, read.value_bytes_max),
-            );
+        if !matches!(op, PartitionOp::Reserve(_) | PartitionOp::Point(_)) {
+            return self.admit_attempt(ctx, id, caller, op, None);
         }
-        self.handle_attempt(ctx, id, caller, PartitionOp::Reserve(read));
+        let op = if self.has_room_to_reserve(ctx) { op } else { without_reservation(op) };
+        self.handle_attempt(ctx, id, caller, op);
         if let Some(p) = self.all.get_mut(id).filter(|p| p.has_reservations()) {
             self.usage.recount(p);
             self.notices.push(PartitionNotice::Transactions(id));

@@ -28,9 +28,10 @@ fn txn_of(op: &mut PartitionOp) -> Option<(&Key, &mut Txn)> {
             CollectionEdit::LiveTxn(txn) => Some((collection, txn)),
             // At the feature level of notes, a gateway turns every transaction that may scan a range into a `LiveTxn`.
             CollectionEdit::Txn(_) => None,
-            CollectionEdit::Grant { .. } | CollectionEdit::Revoke { .. } | CollectionEdit::Compact { .. } => {
-                None
-            }
+            CollectionEdit::Grant { .. }
+            | CollectionEdit::GrantForKeys { .. }
+            | CollectionEdit::Revoke { .. }
+            | CollectionEdit::Compact { .. } => None,
         };
     }
     if let PartitionOp::Query(collection, Query::Txn(txn)) = op { Some((collection, txn)) } else { None }

@@ -203,6 +203,8 @@ impl Replicas {
         if fits || action.is_allowed_when_full() {
             self.all.get_mut(id)?.renew_health_room(action, size);
             None
+        } else if is_refused && action.adds_plain_data_to_edit() {
+            Some(Rejection::Full)
         } else if unpins_tombstones(p, action) {
             None
         } else if is_refused && ctx.disk.is_exhausted() {
@@ -268,6 +270,7 @@ fn lacks_disk_space(ctx: &Context, p: &Partition) -> bool {
 fn unpins_tombstones(p: &Partition, action: &Action) -> bool {
     let Some((collection, edit)) = action.edit() else { return false };
     edit.txn().is_some()
+        && !action.adds_plain_data_to_edit()
         && p.log.last() == p.log.chosen()
         && p.records
             .collections()

@@ -3,11 +3,14 @@
 use crate::context::Context;
 use crate::gateway::limits;
 use crate::replication::Replicas;
-use messages::api::{Failure, TxRequest};
+use messages::api::{Denial, Failure, Reply, TxOutcome, TxRequest, TxResponse};
+use messages::commit::CommitPoint;
 use messages::compat::Capability;
 use messages::tx::WriteTtl;
 use std::collections::BTreeSet;
-use store::{Change, Key};
+use store::collection::Txn;
+use store::transaction::once::{CollectionDenial, CollectionPart, Guard};
+use store::{Change, CollectionEdit, Key, StoreError};
 
 /// The reason to reject a call, if there is one.
 pub(super) fn check(ctx: &Context, request: &TxRequest) -> Option<Failure> {
@@ -32,6 +35,70 @@ pub(super) fn check(ctx: &Context, request: &TxRequest) -> Option<Failure> {
         keys = request.keys().collect::<BTreeSet<_>>().len();
     }
     check_level(ctx, request).or((keys > keys_max).then_some(Failure::TooManyKeys { keys, keys_max }))
+}
+
+/// Gives a commit with a point what its client has left to the gateway. Returns the reply that rejects it, if there is one.
+pub(super) fn complete_commit(ctx: &Context, request: &mut TxRequest) -> Option<Reply> {
+    let point = request.once.as_ref()?.point;
+    if !ctx.ring_has(Capability::CommitPoints) {
+        // Only a node that knows the level gives out points. This node soon will, so a retry helps.
+        let is_imminent = point.is_some_and(|point| Some(point.ring) == ctx.ring);
+        return Some(Reply::Failed(if is_imminent { Failure::Busy } else { Failure::UpgradeNotFinished }));
+    }
+    let Some(point) = point.or_else(|| point_of_log(ctx, request)) else {
+        return Some(Reply::Failed(Failure::PointUnfit));
+    };
+    let once = request.once.as_mut()?;
+    once.point = Some(point);
+    if Some(point.ring) != ctx.ring {
+        // Only the other ring knows whether it has applied a sending, and this ring may have been restored from it.
+        return Some(Reply::Failed(Failure::CommitUnknown));
+    } else if !ctx.partitions.contains(point.partition)
+        || once.collection.as_ref().is_some_and(|part| ctx.partition(&part.name) != point.partition)
+    {
+        return Some(Reply::Failed(Failure::PointUnfit));
+    }
+    complete_collection(ctx, once.collection.as_mut()?)
+}
+
+/// The read point of the first key of the log that may be written, or else of its first key. All sendings of a commit must get
+/// the same one, at any node of any release.
+fn point_of_log(ctx: &Context, request: &TxRequest) -> Option<CommitPoint> {
+    if request.collection().is_some() {
+        return None;
+    }
+    let (logged, trailer) = (&request.log.entries, &request.log.trailer);
+    let written = request.possible_writes().filter(|key| logged.contains_key(*key)).min();
+    let (ring, partition) = (trailer.ring?, ctx.partition(written.or(logged.keys().next())?));
+    // Another ring may have other partitions. Its point is refused, whatever the position.
+    let foreign = trailer.read_points.values().next().filter(|_| Some(ring) != ctx.ring);
+    let position = *trailer.read_points.get(&partition).or(foreign)?;
+    Some(CommitPoint { ring, partition, position, started_us: None })
+}
+
+fn complete_collection(ctx: &Context, part: &mut CollectionPart) -> Option<Reply> {
+    let config = &ctx.config;
+    let (keys, keys_max) = (part.reads.len(), config.transaction_keys_max);
+    let too_new =
+        part.edit.as_mut().and_then(CollectionEdit::txn_mut).and_then(|txn| limits::adapt_txn(ctx, txn));
+    let guarded = part
+        .guards
+        .iter()
+        .filter_map(|guard| if let Guard::Lock { key, .. } = guard { Some(key) } else { None });
+    let mut named = part.reads.iter().map(|(key, _)| key).chain(guarded);
+    let failure = too_new
+        .or_else(|| limits::check_edit(config, &part.name, part.edit.as_ref()))
+        .or(part.name.is_ring_collection().then_some(Failure::KeyReserved))
+        .or((keys > keys_max).then_some(Failure::TooManyKeys { keys, keys_max }))
+        .or_else(|| named.find_map(|key| limits::key_too_long(config, key)));
+    if let Some(failure) = failure {
+        return Some(Reply::Failed(failure));
+    }
+    let edit = part.edit.as_mut()?;
+    edit.ignore_deleted_keys();
+    // This depends on the request alone, so no node runs any sending of it.
+    let too_large = TxOutcome::Denied(Denial::Collection(CollectionDenial::Refused(StoreError::TooLarge)));
+    edit.txn().is_some_and(Txn::reads_back_too_much).then(|| TxResponse::ended(too_large).into())
 }
 
 /// What the ring needs for this change to be a step of a transaction. The first commit protocol cannot write a TTL.

@@ -2,7 +2,8 @@
 //!
 //! It works in rounds: it submits operations, and takes its next step when all of them have a result. It knows nothing
 //! of nodes or time. `fetching` runs a round of reads, `reading` reads without locks, `plan` says what to ask of each
-//! partition, `locking` and `deciding` are the two phases of the commit, and `resolving` deals with a commit's other sendings.
+//! partition, `locking` and `deciding` are the two phases of the commit, and `once` and `resolving` deal with the other sendings of a
+//! commit with and without a point.
 //!
 //! For example, one call adds to `a` in partition 3 and to `b` in partition 9, and commits:
 //!
@@ -26,17 +27,20 @@
 mod deciding;
 mod fetching;
 mod locking;
+mod once;
 mod plan;
 mod reading;
 mod resolving;
 
 use super::inquiry::Inquiry;
+use super::points;
 use super::results::{applied, not_applied};
 use crate::context::Context;
 use crate::gateway::{GatewayOp, OperationResult};
 use core::time::Duration;
 use fetching::{Fetch, Fetched};
 use messages::api::{Failure, Reply, TxOutcome, TxRequest, TxResponse};
+use messages::commit::CommitPoint;
 use messages::compat::Capability;
 use messages::tx::{Turn, TxLog};
 use messages::tx_report::TxPhase;
@@ -45,7 +49,8 @@ use resolving::OtherSendings;
 use ring::{PartitionId, Partitions, RingId};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, VecDeque};
-use store::{Key, ObservedState, TxId};
+use store::transaction::commit_id::ReadPoint;
+use store::{EditResult, Key, ObservedState, TxId};
 
 /// What a coordinator asks its driver to do next.
 #[derive(Debug)]
@@ -148,6 +153,13 @@ pub(super) struct Coordinator {
     /// The version that each key gets if it is written.
     versions: BTreeMap<Key, u64>,
     is_committed: bool,
+    /// Whether the decision partition has denied a commit with a point, which then needs no fence.
+    is_fenced: bool,
+    /// The result in the collection, once that has committed.
+    edited: Option<EditResult>,
+    /// The position of the conclusion, which can be the point of further commits.
+    next_position: Option<ReadPoint>,
+    point_lifetime: Duration,
 }
 
 impl Coordinator {
@@ -175,15 +187,24 @@ impl Coordinator {
             tx: None,
             versions: BTreeMap::new(),
             is_committed: false,
+            is_fenced: false,
+            edited: None,
+            next_position: None,
+            point_lifetime: points::lifetime(ctx),
         });
         coordinator.start();
         coordinator
     }
 
     fn start(&mut self) {
+        if let Some(point) = self.point() {
+            self.decider = point.partition;
+        }
         let request = &self.call.request;
         let is_foreign = request.log.trailer.ring.is_some_and(|ring| Some(ring) != self.ring);
-        if is_foreign && self.is_repetition() {
+        if request.only_releases() {
+            self.end(TxOutcome::Committed(Vec::new()));
+        } else if is_foreign && self.is_repetition() {
             // Only the other ring knows whether it has applied the first sending.
             self.fail(Failure::CommitUnknown);
         } else if is_foreign {
@@ -202,7 +223,9 @@ impl Coordinator {
     /// Whether the attempt begins with locks, so that the keys which it reads under them cannot conflict.
     fn locks_before_reading(&self) -> bool {
         let request = &self.call.request;
-        if self.needs_consistent_reads() {
+        if request.once.is_some() {
+            return request.log.failed.is_none() && request.has_new_keys();
+        } else if self.needs_consistent_reads() {
             // Locks are log entries, which pay only where two rounds of reads would hardly agree. A single
             // read is consistent by itself.
             return !self.is_legacy
@@ -389,15 +412,19 @@ impl Coordinator {
             log.omit_earlier_values(&self.call.request.steps);
         }
         let mut results = self.results.take().unwrap_or_default();
-        if matches!(outcome, TxOutcome::Conflict(_)) {
+        if matches!(outcome, TxOutcome::Conflict(_) | TxOutcome::Denied(_)) {
             // They may rest on reads that never held together.
             results = Vec::new();
         }
         // A condition on a key of the log fails in every sending alike. A condition on any other key may have
         // failed only because another sending has written that key, or may hold for a later sending.
         let may_differ = matches!(outcome, TxOutcome::Failed(_)) && self.call.request.has_new_keys();
-        let reply = Reply::Transacted(Box::new(TxResponse { log, results, outcome }));
-        if may_differ {
+        let needs_proof = self.call.request.once.is_some() && !matches!(outcome, TxOutcome::Committed(_));
+        let next = self.point().zip(self.next_position);
+        let next_point = next.map(|(point, position)| CommitPoint { position, started_us: None, ..point });
+        let (edited, point_lifetime) = (self.edited.take(), self.point_lifetime);
+        let reply = TxResponse { log, results, outcome, edited, next_point, point_lifetime }.into();
+        if may_differ || needs_proof {
             self.deny(reply, OtherSendings::MayStillCommit);
         } else {
             self.outputs.push_back(CoordinatorOutput::Reply(reply));
@@ -412,6 +439,7 @@ impl Coordinator {
         let is_lasting = matches!(
             failure,
             Failure::Full
+                | Failure::QuotaExceeded
                 | Failure::TooMuchEdited { .. }
                 | Failure::TooMuchRead { .. }
                 | Failure::ValueTooLong { .. }
@@ -429,6 +457,5 @@ impl Coordinator {
 }
 
 fn conflict(keys: Vec<Key>) -> Reply {
-    let outcome = TxOutcome::Conflict(keys);
-    Reply::Transacted(Box::new(TxResponse { log: TxLog::default(), results: Vec::new(), outcome }))
+    TxResponse::ended(TxOutcome::Conflict(keys)).into()
 }

@@ -13,29 +13,39 @@
 //! for a denial can end. A ring that was full for this sending may have room for one that is still on its
 //! way. The question is then a log entry that *fences* the id, so that the partition refuses later sendings.
 //!
-//! Invariant: the denial is sent only if no sending has committed, and none will while the id is kept.
+//! Invariant: the denial is sent only if no sending has committed, and none will while the id is kept. The denial of a
+//! commit with a point is always fenced, and holds for ever.
 //!
-//! Source: `docs/design/transactions.md`, "Retrying a commit".
+//! Source: `docs/design/commits.md`.
 
 use super::results::{applied, not_applied};
 use crate::context::Context;
 use crate::gateway::{Gateway, GatewayOp, OperationResult, Waiter};
-use messages::api::{Reply, TxOutcome, TxResponse};
+use messages::api::{Failure, Reply, TxOutcome, TxResponse};
 use messages::compat::Capability;
 use messages::message::AttemptResult;
-use messages::tx::TxLog;
 use ring::PartitionId;
 use std::collections::BTreeSet;
+use store::transaction::once::OnceTicket;
 use store::{Action, CommandResult, CommitId, TxStatus};
+
+/// What an inquiry asks.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Question {
+    /// Looks an id up, which needs no log entry. That is enough if no further sending can commit.
+    LookUp(CommitId),
+    /// Fences an id for as long as it is kept.
+    Fence(CommitId),
+    /// Fences a commit with a point.
+    FenceOnce(OnceTicket),
+}
 
 /// A denial that waits for the partitions which may have recorded the commit's id.
 #[derive(Debug)]
 pub(super) struct Inquiry {
-    pub(super) id: CommitId,
+    pub(super) question: Question,
     /// The partitions to ask. Once they are asked, only their number matters: each answer removes any one.
     pub(super) deciders: BTreeSet<PartitionId>,
-    /// Whether a sending that is still on its way could commit. Otherwise a read is enough, which needs no log entry.
-    pub(super) needs_fence: bool,
     /// The denial. If a partition does not answer, that failure replaces it.
     pub(super) reply: Reply,
     /// The results to report if another sending has committed. Empty unless every sending computes the same.
@@ -48,10 +58,10 @@ impl Inquiry {
         // `Action::Resolve` fences the id for as long as it is kept. `Action::Fence` would last longer, but
         // makes the partition's slow transactions conflict. A leader of an earlier release cannot read an
         // id, and gets the entry too.
-        let operation = if self.needs_fence || !ctx.all_have(Capability::TxQueries) {
-            GatewayOp::Execute(Action::Resolve { op: self.id })
-        } else {
-            GatewayOp::CommitStatus(self.id)
+        let operation = match self.question {
+            Question::LookUp(id) if ctx.all_have(Capability::TxQueries) => GatewayOp::CommitStatus(id),
+            Question::LookUp(op) | Question::Fence(op) => GatewayOp::Execute(Action::Resolve { op }),
+            Question::FenceOnce(ticket) => GatewayOp::Execute(Action::FenceOnce(ticket)),
         };
         for partition in &self.deciders {
             gateway.begin(ctx, Waiter::Inquiry(job), *partition, operation.clone());
@@ -64,8 +74,10 @@ impl Inquiry {
         if applied(result) == Some(&CommandResult::Committed)
             || *result == OperationResult::Answered(AttemptResult::TxStatus(TxStatus::Committed))
         {
-            let (results, outcome) = (core::mem::take(&mut self.results), TxOutcome::Committed(Vec::new()));
-            return Some(Reply::Transacted(Box::new(TxResponse { log: TxLog::default(), results, outcome })));
+            let committed = TxResponse::ended(TxOutcome::Committed(Vec::new()));
+            return Some(TxResponse { results: core::mem::take(&mut self.results), ..committed }.into());
+        } else if applied(result) == Some(&CommandResult::Forgotten) {
+            self.reply = Reply::Failed(Failure::CommitUnknown);
         } else if !matches!(result, OperationResult::Answered(_)) {
             // This partition may have the id. A conflict would make the client run its transaction again,
             // while this failure speaks only for this sending.

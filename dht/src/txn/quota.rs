@@ -19,6 +19,8 @@ pub(super) const STEP_VALUE_BYTES: usize = 1 << 10;
 pub(super) const CALL_VALUE_BYTES: usize = 16 << 10;
 /// The memory for a key in the log, its copies and its operation, apart from the key's own bytes.
 const KEY_OVERHEAD_BYTES: usize = 1 << 10;
+/// The same for a key that was read in a collection, which is only copied into the conclusion.
+const ITEM_OVERHEAD_BYTES: usize = 128;
 /// A call that needs more than this is large.
 const SMALL_BYTES_MAX: usize = 256 << 10;
 /// This much is not counted, so that small calls are served even if data and other calls have taken all memory.
@@ -37,8 +39,10 @@ impl Charge {
     /// The charge of a call that has read no large value yet.
     pub(super) fn of(request: &TxRequest) -> Charge {
         let key_bytes: usize = request.keys().map(|key| KEY_OVERHEAD_BYTES + key.as_bytes().len()).sum();
+        let reads = request.collection().into_iter().flat_map(|part| &part.reads);
+        let item_bytes: usize = reads.map(|(key, _)| ITEM_OVERHEAD_BYTES + key.as_bytes().len()).sum();
         Charge {
-            bytes: key_bytes + CALL_VALUE_BYTES + STEP_VALUE_BYTES * request.steps.len(),
+            bytes: key_bytes + item_bytes + CALL_VALUE_BYTES + STEP_VALUE_BYTES * request.steps.len(),
             operations: request.keys_len().min(READS_IN_FLIGHT_MAX),
         }
     }

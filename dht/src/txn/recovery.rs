@@ -21,6 +21,7 @@
 //!
 //! Source: `docs/design/transactions.md`.
 
+use super::forgetting::Forgetting;
 use crate::context::Context;
 use crate::context::timing::Timing;
 use crate::gateway::{Gateway, GatewayOp, OperationResult, Waiter};
@@ -31,7 +32,7 @@ use messages::message::AttemptResult;
 use paxos::Index;
 use ring::backoff::Backoff;
 use ring::{PartitionId, Time};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use store::{Action, Command, CommandResult, Decision, TxId, TxStatus};
 
 /// The delay before the first status check. Most transactions finish within it.
@@ -127,10 +128,7 @@ pub(crate) struct TxRecovery {
     /// The partitions to check, with the holders of their locks.
     tracked: BTreeMap<PartitionId, BTreeMap<TxId, TrackedTx>>,
     orphans: BTreeMap<TxId, BTreeSet<PartitionId>>,
-    /// When (in running time) the commit ids of a partition expire, and up to which index. The times ascend.
-    id_expiries: VecDeque<(Time, PartitionId, Index)>,
-    /// The partitions in that queue.
-    expiring_ids: BTreeSet<PartitionId>,
+    forgetting: Forgetting,
     next_check: Option<Time>,
 }
 
@@ -169,12 +167,8 @@ impl TxRecovery {
         let mut tracked = core::mem::take(&mut self.tracked);
         tracked.retain(|id, holders| self.check_partition(ctx, replicas, gateway, *id, holders));
         self.tracked = tracked;
-        while let Some((_, id, up_to)) = self.id_expiries.pop_front_if(|(at, ..)| *at <= ctx.running_time) {
-            self.expiring_ids.remove(&id);
-            replicas.propose(id, Command::ForgetCommits { up_to });
-        }
-        if let Some((at, ..)) = self.id_expiries.front() {
-            self.schedule(ctx.now + at.since(ctx.running_time).max(STATUS_CHECK_DELAY));
+        if let Some(wait) = self.forgetting.run(ctx, replicas) {
+            self.schedule(ctx.now + wait.max(STATUS_CHECK_DELAY));
         }
         // A holder with a pending check needs no timer, because the answer schedules the next check.
         if self.tracked.values().flat_map(BTreeMap::values).any(|holder| holder.checked_at.is_none()) {
@@ -197,14 +191,7 @@ impl TxRecovery {
             replicas.change(id, |p| p.expire_reservations(ctx));
         }
         let Some(p) = replicas.get_mut(id).filter(|p| p.log.is_leader()) else { return false };
-        // A partition has one timer, for the ids that it has now. Later ids wait for the next one, so an id
-        // is kept for between one and two retention times.
-        if !self.expiring_ids.contains(&id)
-            && let Some(up_to) = p.records.commits_up_to()
-        {
-            self.expiring_ids.insert(id);
-            self.id_expiries.push_back((ctx.running_time + ctx.config.commit_id_retention, id, up_to));
-        }
+        self.forgetting.start_timer(ctx, p);
         let current = p.records.lock_holders();
         holders.retain(|tx, _| current.contains(tx));
         let (lock_age_max, wait_max) = lock_timeouts(ctx);

@@ -11,6 +11,7 @@ use messages::message::Message;
 use messages::tx::{Turn, TurnEnd};
 use ring::{NodeRef, PartitionId};
 use std::collections::BTreeMap;
+use store::transaction::once::CollectionPart;
 
 /// A transaction counts as older by this time and a round trip for each key, so that it precedes the smaller commits
 /// that are under way.
@@ -26,23 +27,32 @@ pub(super) fn turn(ctx: &Context, request: &TxRequest, clock_us: u64) -> Option<
     if request.reserved_keys.is_empty() || !ctx.ring_has(Capability::Reservations) {
         return None;
     }
-    let keys = u32::try_from(request.keys_len()).unwrap_or(u32::MAX);
+    let turn = new_turn(ctx, request.keys_len(), request.conflicts, clock_us);
+    Some(Turn { started_us: request.log.trailer.started_us.unwrap_or(turn.started_us), ..turn })
+}
+
+/// The turn of a transaction with this many keys and conflicts, which has reserved nothing so far.
+pub(super) fn new_turn(ctx: &Context, keys: usize, conflicts: u32, clock_us: u64) -> Turn {
+    let keys = u32::try_from(keys).unwrap_or(u32::MAX);
     // The head start grows only from the third conflict on. A transaction that overtakes others gives them
     // their second conflict, and if that earned a larger head start, they would overtake others in turn.
-    let factor = request.conflicts.saturating_sub(1).max(1).saturating_mul(keys);
+    let factor = conflicts.saturating_sub(1).max(1).saturating_mul(keys);
     let head_start = (HEAD_START + ctx.distance()).saturating_mul(factor).min(ctx.config.lock_age_max / 2);
     let started_us = clock_us.saturating_sub(u64::try_from(head_start.as_micros()).unwrap_or(0));
     let round = ctx.distance() + ctx.journal.as_ref().map_or(Duration::ZERO, |journal| journal.sync_latency);
     let duration = TURN_DURATION + TURN_DURATION_PER_KEY * keys + round * TURN_ROUNDS;
-    Some(Turn {
-        started_us: request.log.trailer.started_us.unwrap_or(started_us),
-        clock_us,
-        duration_ms: u64::try_from(duration.as_millis()).unwrap_or(u64::MAX),
-    })
+    Turn { started_us, clock_us, duration_ms: u64::try_from(duration.as_millis()).unwrap_or(u64::MAX) }
 }
 
 /// Ends the reservations of a transaction, if it has any. They expire at a leader that this does not reach.
 pub(super) fn release(ctx: &mut Context, gateway: &Gateway, request: &TxRequest, turn: Option<Turn>) {
+    if let Some(point) = request.once.as_ref().and_then(|once| once.point)
+        && let Some(started_us) = point.started_us
+    {
+        let is_writer = request.collection().is_some_and(CollectionPart::may_write);
+        let end = if is_writer { TurnEnd::Writer } else { TurnEnd::Reader };
+        end_turn(ctx, gateway, started_us, [(point.partition, end)].into());
+    }
     let started_us = request.log.trailer.started_us.or(turn.map(|turn| turn.started_us));
     let Some(started_us) = started_us else { return };
     // The age may come from the client's log, while this node does not know the feature level yet.
@@ -53,6 +63,10 @@ pub(super) fn release(ctx: &mut Context, gateway: &Gateway, request: &TxRequest,
     let mut ends = BTreeMap::new();
     ends.extend(request.keys().map(|key| (ctx.partition(key), TurnEnd::Reader)));
     ends.extend(request.possible_writes().map(|key| (ctx.partition(key), TurnEnd::Writer)));
+    end_turn(ctx, gateway, started_us, ends);
+}
+
+fn end_turn(ctx: &mut Context, gateway: &Gateway, started_us: u64, ends: BTreeMap<PartitionId, TurnEnd>) {
     let mut by_leader: BTreeMap<NodeRef, Vec<(PartitionId, TurnEnd)>> = BTreeMap::new();
     for (id, end) in ends {
         if let Some(leader) = gateway.cached_leader(id).or_else(|| ctx.claimant(id)) {

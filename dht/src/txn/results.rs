@@ -17,6 +17,7 @@ pub(super) fn not_applied(result: &OperationResult) -> Failure {
             Failure::Unavailable { waited: *waited }
         }
         OperationResult::Rejected(Rejection::Full) => Failure::Full,
+        OperationResult::Rejected(Rejection::QuotaExceeded) => Failure::QuotaExceeded,
         OperationResult::Rejected(_) | OperationResult::Answered(_) => Failure::Busy,
     }
 }

@@ -36,7 +36,7 @@ fn intercept(
 }
 
 fn ended(outcome: TxOutcome) -> Reply {
-    Reply::Transacted(Box::new(TxResponse { log: Default::default(), results: Vec::new(), outcome }))
+    TxResponse::ended(outcome).into()
 }
 
 fn conflict() -> Reply {

@@ -7501,6 +7501,11 @@ pub struct GrantRequest {
     /// The lease's ID; 0 lets the server choose a random one.
     #[prost(int64, tag = "3")]
     pub lease: i64,
+    /// Whether the lease also ends when its last key is deleted or moves to another
+    /// lease. Set it for a lease that only gives keys a TTL. Below feature level 6
+    /// it has no effect.
+    #[prost(bool, tag = "4")]
+    pub ends_with_keys: bool,
 }
 /// The lease was granted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7927,7 +7932,8 @@ pub mod collections_client {
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Moves a key to a new lease of its own, or to none. Its value stays, and so
-        /// does its former lease with its other keys. The response has the new revision.
+        /// does its former lease with its other keys. The new lease ends with the key,
+        /// as after "ends_with_keys". The response has the new revision.
         /// NOT_FOUND if the key does not exist.
         pub async fn set_item_ttl(
             &mut self,
@@ -8283,7 +8289,8 @@ pub mod collections_server {
             tonic::Status,
         >;
         /// Moves a key to a new lease of its own, or to none. Its value stays, and so
-        /// does its former lease with its other keys. The response has the new revision.
+        /// does its former lease with its other keys. The new lease ends with the key,
+        /// as after "ends_with_keys". The response has the new revision.
         /// NOT_FOUND if the key does not exist.
         async fn set_item_ttl(
             &self,
@@ -11257,6 +11264,154 @@ pub struct ExecuteResponse {
     /// The key of the first operation that failed.
     #[prost(string, optional, tag = "4")]
     pub failed_key: ::core::option::Option<::prost::alloc::string::String>,
+    /// The log can stand for the point of a Commit for this long after the first
+    /// call of the transaction was sent. 0 below feature level 6.
+    #[prost(uint32, tag = "5")]
+    pub point_lifetime_milliseconds: u32,
+}
+/// Asks for the point of a commit.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PointRequest {
+    /// The size of the commit, if sending it may take long. The point then lasts
+    /// longer, by up to ten minutes.
+    #[prost(uint64, tag = "3")]
+    pub commit_bytes: u64,
+    /// How often the transaction has been retried after a conflict.
+    #[prost(uint32, tag = "4")]
+    pub conflicts: u32,
+    /// For a retry: the keys of the collection that the last attempt has read. They
+    /// are reserved for a short time, and the response waits until older retries
+    /// have had their turns. Read the keys afterwards. The commit with this point
+    /// ends the reservation. Keys that the user may not write are not reserved.
+    #[prost(string, repeated, tag = "5")]
+    pub reserved_keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What is to decide the commit. One of these is required.
+    #[prost(oneof = "point_request::Decider", tags = "1, 2")]
+    pub decider: ::core::option::Option<point_request::Decider>,
+}
+/// Nested message and enum types in `PointRequest`.
+pub mod point_request {
+    /// What is to decide the commit. One of these is required.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Decider {
+        /// For a commit without a collection: a plain key that it writes. Any other
+        /// key is safe too, but makes the commit slower.
+        #[prost(string, tag = "1")]
+        Key(::prost::alloc::string::String),
+        /// For a commit with a collection: that collection.
+        #[prost(string, tag = "2")]
+        Collection(::prost::alloc::string::String),
+    }
+}
+/// A position in the log of the partition that is to decide a commit. By it, the
+/// partition tells a commit that it has never seen from one that it has forgotten.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommitPoint {
+    /// Opaque. It serves any number of commits.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub point: ::prost::bytes::Bytes,
+    /// For this long after its request was sent, use it for new commits. An older
+    /// point is safe too, but may leave the outcome unknown.
+    #[prost(uint32, tag = "2")]
+    pub lifetime_milliseconds: u32,
+}
+/// A transaction's commit. All of it is applied, or nothing.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CommitRequest {
+    /// 16 random bytes, new for each attempt of the transaction. In JSON, it may also
+    /// be a UUID.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub commit_id: ::prost::bytes::Bytes,
+    /// From Point, or from the response to an earlier commit. Without a collection,
+    /// a log can stand for it. Never change it after the first sending.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub point: ::prost::bytes::Bytes,
+    /// The log of the transaction's calls of Execute, if it has made any.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub log: ::prost::bytes::Bytes,
+    /// Further operations on plain keys, as in Execute. At most 1000.
+    #[prost(message, repeated, tag = "4")]
+    pub operations: ::prost::alloc::vec::Vec<Operation>,
+    /// The collection of "reads", "edit" and "holding".
+    #[prost(string, tag = "5")]
+    pub collection: ::prost::alloc::string::String,
+    /// The keys of the collection that the transaction has read. If one has changed,
+    /// the commit is denied with KV-TX-001. At most 10,000.
+    #[prost(message, repeated, tag = "6")]
+    pub reads: ::prost::alloc::vec::Vec<ItemRead>,
+    /// What to change in the collection, as for Collections.Edit. If a condition
+    /// does not hold, the commit is denied, so "otherwise" may only read. Leave its
+    /// field "collection" empty.
+    #[prost(message, optional, tag = "7")]
+    pub edit: ::core::option::Option<EditRequest>,
+    /// The locks and leases that must still be held. At most 1000.
+    #[prost(message, repeated, tag = "8")]
+    pub holding: ::prost::alloc::vec::Vec<Guard>,
+    /// How often the transaction has been retried after a conflict.
+    #[prost(uint32, tag = "9")]
+    pub conflicts: u32,
+}
+/// A key of a collection, as a transaction has read it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ItemRead {
+    /// The key.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The revision that had last modified it; 0 if it did not exist.
+    #[prost(uint64, tag = "2")]
+    pub changed: u64,
+}
+/// Something that a commit requires to be held.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Guard {
+    /// One of these is required.
+    #[prost(oneof = "guard::Kind", tags = "1, 2")]
+    pub kind: ::core::option::Option<guard::Kind>,
+}
+/// Nested message and enum types in `Guard`.
+pub mod guard {
+    /// One of these is required.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        /// A lock. If it is lost, the commit is denied with KV-CON-002.
+        #[prost(message, tag = "1")]
+        Lock(super::HeldLock),
+        /// A lease's ID. If it has ended, the commit is denied with KV-COL-003.
+        #[prost(int64, tag = "2")]
+        Lease(i64),
+    }
+}
+/// A lock, as in LockResponse.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HeldLock {
+    /// The holder's key in the lock's queue.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// Its fencing token.
+    #[prost(uint64, tag = "2")]
+    pub token: u64,
+}
+/// The outcome of a commit, for all of its sendings.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CommitResponse {
+    /// Whether it was applied.
+    #[prost(bool, tag = "1")]
+    pub committed: bool,
+    /// Otherwise the reason. After KV-TX-001, retry the transaction from the start.
+    #[prost(message, optional, tag = "2")]
+    pub denial: ::core::option::Option<OperationError>,
+    /// One for each operation, as in ExecuteResponse. They are missing if another
+    /// sending has committed, and after any denial but that of a failed operation.
+    #[prost(message, repeated, tag = "3")]
+    pub results: ::prost::alloc::vec::Vec<OperationResult>,
+    /// The result of the edit, if it has committed or a condition did not hold. It
+    /// is missing if another sending has committed. Its "results" may be missing if
+    /// they were large and a node has failed.
+    #[prost(message, optional, tag = "4")]
+    pub edit: ::core::option::Option<EditResponse>,
+    /// A new point for the same collection or key, if this sending has got one.
+    #[prost(message, optional, tag = "5")]
+    pub next_point: ::core::option::Option<CommitPoint>,
 }
 /// Generated client implementations.
 pub mod transactions_client {
@@ -11348,7 +11503,8 @@ pub mod transactions_client {
             self
         }
         /// Runs operations in order, each seeing the effects of those before it, and
-        /// commits if requested.
+        /// commits if requested. From feature level 6 on, commit with Commit instead:
+        /// the protection of this call against repetitions lasts only for a minute.
         ///
         /// ABORTED: not committed, because other transactions changed or locked its
         /// keys. The details include a kvnode.v1.Conflict for at most 16 of them.
@@ -11387,6 +11543,60 @@ pub mod transactions_client {
                 .insert(GrpcMethod::new("kvnode.v1.Transactions", "Execute"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// Commits a transaction of plain keys and one collection at most once, however
+        /// often and however late the request arrives. It needs feature level 6.
+        ///
+        /// A response holds for all sendings of the request. If it is not committed, no
+        /// sending was or will be applied, so the transaction may start again with a new
+        /// commit_id. An error speaks only for the sending that it answers: send the
+        /// same request again, unchanged, to any node. After the error KV-TX-005 the
+        /// outcome stays unknown, because the ring was restored or salvaged, or has
+        /// forgotten the commits since the request's point.
+        pub async fn commit(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CommitRequest>,
+        ) -> std::result::Result<tonic::Response<super::CommitResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Transactions/Commit",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Transactions", "Commit"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Returns a point for Commit. It writes nothing. FAILED_PRECONDITION with
+        /// KV-BAK-013 below feature level 6, and UNIMPLEMENTED from an older node or
+        /// for the service registry. Commit with Execute or Collections.Edit then.
+        pub async fn point(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PointRequest>,
+        ) -> std::result::Result<tonic::Response<super::CommitPoint>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Transactions/Point",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Transactions", "Point"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -11404,7 +11614,8 @@ pub mod transactions_server {
     #[async_trait]
     pub trait Transactions: std::marker::Send + std::marker::Sync + 'static {
         /// Runs operations in order, each seeing the effects of those before it, and
-        /// commits if requested.
+        /// commits if requested. From feature level 6 on, commit with Commit instead:
+        /// the protection of this call against repetitions lasts only for a minute.
         ///
         /// ABORTED: not committed, because other transactions changed or locked its
         /// keys. The details include a kvnode.v1.Conflict for at most 16 of them.
@@ -11423,6 +11634,26 @@ pub mod transactions_server {
             &self,
             request: tonic::Request<super::ExecuteRequest>,
         ) -> std::result::Result<tonic::Response<super::ExecuteResponse>, tonic::Status>;
+        /// Commits a transaction of plain keys and one collection at most once, however
+        /// often and however late the request arrives. It needs feature level 6.
+        ///
+        /// A response holds for all sendings of the request. If it is not committed, no
+        /// sending was or will be applied, so the transaction may start again with a new
+        /// commit_id. An error speaks only for the sending that it answers: send the
+        /// same request again, unchanged, to any node. After the error KV-TX-005 the
+        /// outcome stays unknown, because the ring was restored or salvaged, or has
+        /// forgotten the commits since the request's point.
+        async fn commit(
+            &self,
+            request: tonic::Request<super::CommitRequest>,
+        ) -> std::result::Result<tonic::Response<super::CommitResponse>, tonic::Status>;
+        /// Returns a point for Commit. It writes nothing. FAILED_PRECONDITION with
+        /// KV-BAK-013 below feature level 6, and UNIMPLEMENTED from an older node or
+        /// for the service registry. Commit with Execute or Collections.Edit then.
+        async fn point(
+            &self,
+            request: tonic::Request<super::PointRequest>,
+        ) -> std::result::Result<tonic::Response<super::CommitPoint>, tonic::Status>;
     }
     /// Multi-key transactions. They are strictly serializable: each committed one
     /// appears to run alone, at one point between its first request and its last
@@ -11538,6 +11769,95 @@ pub mod transactions_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ExecuteSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Transactions/Commit" => {
+                    #[allow(non_camel_case_types)]
+                    struct CommitSvc<T: Transactions>(pub Arc<T>);
+                    impl<
+                        T: Transactions,
+                    > tonic::server::UnaryService<super::CommitRequest>
+                    for CommitSvc<T> {
+                        type Response = super::CommitResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CommitRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Transactions>::commit(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CommitSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Transactions/Point" => {
+                    #[allow(non_camel_case_types)]
+                    struct PointSvc<T: Transactions>(pub Arc<T>);
+                    impl<
+                        T: Transactions,
+                    > tonic::server::UnaryService<super::PointRequest> for PointSvc<T> {
+                        type Response = super::CommitPoint;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PointRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Transactions>::point(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PointSvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

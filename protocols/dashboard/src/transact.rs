@@ -118,6 +118,8 @@ fn result_json(names: &[String], done: TxResponse) -> Json {
             let keys: Vec<String> = keys.iter().take(OPERATIONS_MAX).map(name).collect();
             json!({ "state": "conflict", "conflict_keys": keys })
         }
+        // Only a commit with a point is denied, and this page sends none.
+        TxOutcome::Denied(_) => json!({ "state": "conflict", "conflict_keys": [] }),
     }
 }
 

@@ -84,6 +84,7 @@ fn failure_status(failure: &Failure) -> Status {
         Failure::KeyTooLong { .. } | Failure::ValueTooLong { .. } => Status::invalid_argument(TOO_LARGE),
         Failure::KeyReserved
         | Failure::KeyNotInLog
+        | Failure::PointUnfit
         | Failure::UpgradeNotFinished
         | Failure::TooMuchEdited { .. }
         | Failure::TooMuchRead { .. }

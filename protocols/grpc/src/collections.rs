@@ -57,6 +57,20 @@ fn operations(edit: &v1::EditRequest) -> usize {
     edit.conditions.len() + edit.then.iter().chain(&edit.otherwise).map(nested).sum::<usize>()
 }
 
+/// Checks an edit, and converts it.
+pub(crate) fn prepare_edit(edit: v1::EditRequest, operations_max: usize) -> Result<Txn, ApiError> {
+    check_operations(EDIT, operations(&edit), operations_max)?;
+    let txn = edit_from_wire(edit).map_err(malformed)?;
+    for Update { key, change, .. } in txn.updates() {
+        if let Change::Patch { patch, .. } = change {
+            patch
+                .validate()
+                .map_err(|error| patch_error(error, &String::from_utf8_lossy(key.as_bytes()), None))?;
+        }
+    }
+    Ok(txn)
+}
+
 fn lease_to_wire(lease: LeaseId, view: Option<LeaseView>) -> v1::Lease {
     let view = view.unwrap_or(LeaseView { ttl_s: 0, remaining_ms: 0, keys: Vec::new() });
     let text = |k: &Key| String::from_utf8_lossy(k.as_bytes()).into_owned();
@@ -126,15 +140,8 @@ impl Service for GrpcApi {
     async fn edit(&self, r: Request<v1::EditRequest>) -> RpcResult<v1::EditResponse> {
         let r = r.into_inner();
         let name = collection_key(&r.collection)?;
-        check_operations(EDIT, operations(&r), self.info().batch_operations_max)?;
-        let txn: Txn = edit_from_wire(r).map_err(malformed)?;
+        let txn = prepare_edit(r, self.info().batch_operations_max)?;
         let updates: Vec<Update> = txn.updates().into_iter().cloned().collect();
-        for Update { key, change, .. } in &updates {
-            if let Change::Patch { patch, .. } = change {
-                let malformed = |error| patch_error(error, &String::from_utf8_lossy(key.as_bytes()), None);
-                patch.validate().map_err(|error| ApiError::from(malformed(error)))?;
-            }
-        }
         let done = self.collections().transact(&name, txn).await;
         let (revision, done) = done.map_err(|t| edit_error(&name, &updates, t))?;
         Ok(Response::new(edited_to_wire(&done, revision)))
@@ -150,7 +157,12 @@ impl Service for GrpcApi {
             return Err(ApiError::from(report).into());
         }
         let requested = (r.lease != 0).then_some(LeaseId(r.lease));
-        let granted = self.collections().grant(&name, requested, u64::from(r.ttl_seconds)).await;
+        let (collections, ttl_s) = (self.collections(), u64::from(r.ttl_seconds));
+        let granted = if r.ends_with_keys {
+            collections.grant_for_keys(&name, requested, ttl_s).await
+        } else {
+            collections.grant(&name, requested, ttl_s).await
+        };
         let (lease, _) = granted.map_err(|t| collection_error(&name, t))?;
         Ok(Response::new(v1::GrantResponse { lease: lease.0 }))
     }

@@ -5,18 +5,21 @@
 use super::get_response::{encode_copied, encode_shared};
 use super::kv::{BatchResults, Finisher, Prepared, PreparedOperation, fits};
 use crate::GrpcApi;
-use crate::limits::{BATCH, EXECUTE, check_counts, check_operations, is_repeated_commit};
+use crate::limits::{BATCH, COMMIT, EXECUTE, check_counts, check_operations, is_repeated_commit};
 use crate::transactions;
 use auth::Caller;
 use bytes::Bytes;
 use core::cell::RefCell;
 use http_server::unary::{FastCall, Responder};
+use messages::api::TxRequest;
 use messages::{Reply, Request};
 use prost::Message;
 use proto::codec;
 use proto::error::ApiError;
 use proto::scan::SCANNED_BYTES_MIN;
-use proto::v1::{BatchRequest, BatchResponse, ExecuteRequest, GetResponse, Operation, Staleness};
+use proto::v1::{
+    BatchRequest, BatchResponse, CommitRequest, ExecuteRequest, GetResponse, Operation, Staleness,
+};
 use runtime::budget::{Account, Class, Grant};
 use runtime::event_loop::{CoreHandle, DeadlineExpired, ReplyCallback};
 use runtime::offload::{self, value_bytes};
@@ -33,6 +36,8 @@ const OPERATION_BYTES: usize = 512;
 pub(crate) fn method(path: &str) -> Option<fn(KvCall<'_>)> {
     if path == EXECUTE {
         return Some(|call| call.execute());
+    } else if path == COMMIT {
+        return Some(|call| call.commit());
     }
     Some(match path.strip_prefix("/kvnode.v1.Kv/")? {
         "Get" => |call| call.unary(GrpcApi::prepare_get),
@@ -49,9 +54,23 @@ pub(crate) fn method(path: &str) -> Option<fn(KvCall<'_>)> {
     })
 }
 
-/// Whether a message needs the general path: that of a large transaction, or of a repeated commit, whose errors differ.
+/// Whether a message needs the general path: that of a large transaction, of a repeated commit, whose errors differ, or of an edit,
+/// whose permissions can depend on the keys of leases.
 pub(crate) fn declines(path: &str, message: &[u8]) -> bool {
-    path == EXECUTE && (message.len() >= SCANNED_BYTES_MIN || is_repeated_commit(message))
+    match path {
+        EXECUTE => message.len() >= SCANNED_BYTES_MIN || is_repeated_commit(message),
+        COMMIT => {
+            message.len() >= SCANNED_BYTES_MIN || CommitEdit::decode(message).is_ok_and(|r| r.edit.is_some())
+        }
+        _ => false,
+    }
+}
+
+/// The field `edit` of a `CommitRequest`.
+#[derive(Message)]
+struct CommitEdit {
+    #[prost(bytes = "vec", optional, tag = "7")]
+    edit: Option<Vec<u8>>,
 }
 
 /// The state that every method needs to handle one call.
@@ -137,6 +156,21 @@ impl KvCall<'_> {
         });
     }
 
+    fn commit(self) {
+        let KvCall { api, core, caller, message, responder } = self;
+        responder.account().charge_to_plain_keys();
+        let prepared = match CommitRequest::decode(message) {
+            Ok(request) => api.prepare_commit(responder.account(), request),
+            Err(e) => return responder.send_status(codec::malformed(&e)),
+        };
+        match prepared {
+            Ok((txn, finisher)) => {
+                submit_transaction(core, &caller, responder, txn, |reply| finisher.finish(reply))
+            }
+            Err(error) => responder.send_status(error.into()),
+        }
+    }
+
     fn execute(self) {
         let KvCall { api, core, caller, message, responder } = self;
         responder.account().charge_to_plain_keys();
@@ -150,21 +184,12 @@ impl KvCall<'_> {
         };
         caller.reserve_keys(&mut txn);
         let first_key = txn.steps.first().map(|step| step.key.clone());
-        let request = Request::Transact(Box::new(txn));
-        if let Err(report) = caller.authorize_request(&request) {
-            return responder.refuse(report);
-        }
-        responder.submit(core, request, move |reply, responder| {
-            let bytes = offload::reply_bytes(&reply) + written_bytes(&reply);
-            let account = (bytes > offload::INLINE_PARSE_BYTES_MAX).then(|| responder.account().clone());
-            responder.build_and_send(account.is_some(), bytes, move || {
-                account.map_or(Ok(()), |a| a.hold(Class::Responses, value_trees::reply_bytes(&reply)))?;
-                let Reply::Transacted(done) = reply else {
-                    let key = first_key.as_ref().map(|key| String::from_utf8_lossy(key.as_bytes()));
-                    return Err(explain(&key.unwrap_or_default(), &reply));
-                };
-                transactions::response(*done, finishers)
-            });
+        submit_transaction(core, &caller, responder, txn, move |reply| {
+            let Reply::Transacted(done) = reply else {
+                let key = first_key.as_ref().map(|key| String::from_utf8_lossy(key.as_bytes()));
+                return Err(explain(&key.unwrap_or_default(), &reply));
+            };
+            transactions::response(*done, finishers)
         });
     }
 
@@ -194,6 +219,28 @@ impl KvCall<'_> {
         });
         core.submit_all(&account, requests, parent, timeout);
     }
+}
+
+/// Submits a call of a transaction if the caller may make it, and sends what `respond` makes of the reply.
+fn submit_transaction<T: Message + Send + 'static>(
+    core: &CoreHandle,
+    caller: &Caller,
+    responder: Responder,
+    txn: TxRequest,
+    respond: impl FnOnce(Reply) -> Result<T, ApiError> + Send + 'static,
+) {
+    let request = Request::Transact(Box::new(txn));
+    if let Err(report) = caller.authorize_request(&request) {
+        return responder.refuse(report);
+    }
+    responder.submit(core, request, move |reply, responder| {
+        let bytes = offload::reply_bytes(&reply) + written_bytes(&reply);
+        let account = (bytes > offload::INLINE_PARSE_BYTES_MAX).then(|| responder.account().clone());
+        responder.build_and_send(account.is_some(), bytes, move || {
+            account.map_or(Ok(()), |a| a.hold(Class::Responses, value_trees::reply_bytes(&reply)))?;
+            respond(reply)
+        });
+    });
 }
 
 /// The bytes of the writes in a transaction's log. A small patch can put a large value there.

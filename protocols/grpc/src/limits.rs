@@ -18,6 +18,7 @@ use tonic::Status;
 
 pub(crate) const BATCH: &str = "/kvnode.v1.Kv/Batch";
 pub(crate) const EXECUTE: &str = "/kvnode.v1.Transactions/Execute";
+pub(crate) const COMMIT: &str = "/kvnode.v1.Transactions/Commit";
 pub(crate) const EDIT: &str = "/kvnode.v1.Collections/Edit";
 
 /// Refuses more than `limit` operations in a request of the method at `path`.
@@ -25,6 +26,7 @@ pub(crate) fn check_operations(path: &str, n: usize, limit: usize) -> Result<(),
     let fix = match path {
         _ if n <= limit => return Ok(()),
         EXECUTE => "send them in several calls, passing the log from call to call",
+        COMMIT => "send those on plain keys with Execute first, or split the transaction",
         EDIT => "send it as several changes",
         _ => "send it as several batches",
     };

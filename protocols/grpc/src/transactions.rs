@@ -4,7 +4,7 @@
 
 use super::kv::{BatchResults, Finisher, PreparedOperation, malformed};
 use crate::limits::{EXECUTE, check_operations, refusal_of_unread};
-use crate::{GrpcApi, RpcResult};
+use crate::{GrpcApi, RpcResult, commits};
 use errors::{Diagnostic, LOG_MALFORMED, REQUEST_MALFORMED};
 use http_server::protocol::OverConnectionLimit;
 use messages::Request as CoreRequest;
@@ -30,7 +30,7 @@ const COMMIT_ID_BYTES: usize = 16;
 impl GrpcApi {
     /// Converts an operation to a transaction step.
     #[allow(clippy::wildcard_enum_match_arm, reason = "an operation becomes no other request")]
-    fn step(&self, op: v1::Operation) -> Result<(Step, Finisher), ApiError> {
+    pub(crate) fn step(&self, op: v1::Operation) -> Result<(Step, Finisher), ApiError> {
         let PreparedOperation { request, finish } = self.operation(op)?;
         let step = match request {
             CoreRequest::Get { key } => Step { key, change: None },
@@ -42,32 +42,29 @@ impl GrpcApi {
     }
 }
 
+pub(crate) fn commit_id_bytes(bytes: &[u8]) -> Result<[u8; COMMIT_ID_BYTES], ApiError> {
+    bytes.try_into().map_err(|_| {
+        let cause = format!("it has {} bytes", bytes.len());
+        let fix = "generate 16 random bytes for each commit, or in JSON a UUID";
+        Diagnostic::new(REQUEST_MALFORMED, "the commit_id is malformed", cause, fix).into()
+    })
+}
+
 /// Derives the commit ID from a client's 16 bytes. All of them are hashed, since a client may put a fixed
 /// number into the first half. Only a session's last commit is remembered, so each commit is its own session.
 fn commit_id(bytes: &[u8]) -> Result<Option<CommitId>, ApiError> {
     if bytes.is_empty() {
         return Ok(None);
     }
-    if bytes.len() != COMMIT_ID_BYTES {
-        return Err(Diagnostic::new(
-            REQUEST_MALFORMED,
-            "the commit_id is malformed",
-            format!("it has {} bytes", bytes.len()),
-            "generate 16 random bytes for each commit, or in JSON a UUID, or omit it",
-        )
-        .into());
-    }
-    let [a, b, c, d, e, f, g, h, ..] = <[u8; 32]>::from(Sha256::digest(bytes));
+    let [a, b, c, d, e, f, g, h, ..] = <[u8; 32]>::from(Sha256::digest(commit_id_bytes(bytes)?));
     Ok(Some(CommitId { session: CommitSessionId(u64::from_be_bytes([a, b, c, d, e, f, g, h])), seq: 1 }))
 }
 
-fn decode_log(account: &Account, r: &ExecuteRequest) -> Result<TxLog, ApiError> {
-    check_log_keys(&r.log).map_err(|f| refusal_of_unread(r.repeated_commit, failure(&f, "")))?;
-    let log_bytes = transaction_log::keys(&r.log) * LOG_ENTRY_BYTES;
-    account
-        .hold(Class::Requests, log_bytes)
-        .map_err(|report| refusal_of_unread(r.repeated_commit, report))?;
-    transaction_log::decode(&r.log).map_err(|e| {
+pub(crate) fn decode_log(account: &Account, log: &[u8], is_repeated: bool) -> Result<TxLog, ApiError> {
+    check_log_keys(log).map_err(|f| refusal_of_unread(is_repeated, failure(&f, "")))?;
+    let log_bytes = transaction_log::keys(log) * LOG_ENTRY_BYTES;
+    account.hold(Class::Requests, log_bytes).map_err(|report| refusal_of_unread(is_repeated, report))?;
+    transaction_log::decode(log).map_err(|e| {
         let fix = "send the log of the previous response unchanged, or an empty log to begin";
         Diagnostic::new(LOG_MALFORMED, "the transaction log is malformed", e.to_string(), fix).into()
     })
@@ -81,7 +78,7 @@ impl GrpcApi {
         r: ExecuteRequest,
     ) -> Result<(TxRequest, Vec<Finisher>), ApiError> {
         check_operations(EXECUTE, r.operations.len(), self.info().batch_operations_max)?;
-        let log = decode_log(account, &r)?;
+        let log = decode_log(account, &r.log, r.repeated_commit)?;
         let is_empty = log.entries.is_empty() && r.operations.is_empty();
         let op = if is_empty { None } else { commit_id(&r.commit_id)? };
         let (mut steps, mut finishes) = (Vec::new(), Vec::new());
@@ -109,7 +106,7 @@ impl GrpcApi {
 pub(crate) fn response(done: TxResponse, finishes: Vec<Finisher>) -> Result<ExecuteResponse, ApiError> {
     let (committed, failed_key) = match &done.outcome {
         TxOutcome::Conflict(keys) => return Err(transaction_conflict(keys)),
-        TxOutcome::Open => (false, None),
+        TxOutcome::Open | TxOutcome::Denied(_) => (false, None),
         TxOutcome::Committed(_) => (true, None),
         TxOutcome::Failed(key) => (false, Some(String::from_utf8_lossy(key.as_bytes()).into_owned())),
     };
@@ -117,7 +114,8 @@ pub(crate) fn response(done: TxResponse, finishes: Vec<Finisher>) -> Result<Exec
     let mut batch = BatchResults::new(finishes.len());
     finishes.into_iter().zip(done.results).for_each(|(finish, reply)| batch.add_reply(finish, reply));
     let log = transaction_log::encode(&done.log).into();
-    Ok(ExecuteResponse { log, results: batch.results, committed, failed_key })
+    let point_lifetime_milliseconds = commits::lifetime_ms(done.point_lifetime);
+    Ok(ExecuteResponse { log, results: batch.results, committed, failed_key, point_lifetime_milliseconds })
 }
 
 #[async_trait]
@@ -129,6 +127,24 @@ impl Transactions for GrpcApi {
         let parent = self.parent(&r);
         let (request, finishes) = self.prepare_execute(self.account(), r.into_inner())?;
         Ok(Response::new(response(self.0.transact(parent, request, Instant::now()).await?, finishes)?))
+    }
+
+    async fn commit(&self, r: Request<v1::CommitRequest>) -> RpcResult<v1::CommitResponse> {
+        if let Some(over_limit) = r.extensions().get::<OverConnectionLimit>() {
+            return Err(ApiError::from(over_limit.diagnostic()).into());
+        }
+        let parent = self.parent(&r);
+        let (request, finisher) = self.prepare_commit(self.account(), r.into_inner())?;
+        Ok(Response::new(finisher.finish(self.0.commit(parent, request).await?)?))
+    }
+
+    async fn point(&self, r: Request<v1::PointRequest>) -> RpcResult<v1::CommitPoint> {
+        if let Some(over_limit) = r.extensions().get::<OverConnectionLimit>() {
+            return Err(ApiError::from(over_limit.diagnostic()).into());
+        }
+        let parent = self.parent(&r);
+        let (point, lifetime) = self.commit_point(parent, commits::point_request(r.into_inner())?).await?;
+        Ok(Response::new(commits::point_to_wire(&point, lifetime)))
     }
 }
 

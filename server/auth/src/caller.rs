@@ -20,8 +20,10 @@ use formats::discovery::COLLECTION;
 use formats::discovery::host::{ServicePermissions, ServiceRange};
 use formats::discovery::records::{CATALOG_PREFIX, Kind, REGISTRY};
 use messages::Request;
+use messages::api::TxRequest;
 use messages::api::backup::BackupRequest;
 use messages::collections::Query;
+use messages::commit::PointRequest;
 use messages::stale::StaleTarget;
 use messages::sweep::SweepTarget;
 use sha2::{Digest, Sha256};
@@ -29,6 +31,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::admin::AdminStep;
 use store::collection::{KeyRange, Op, Txn};
+use store::transaction::once::{CollectionPart, Guard};
 use store::{CollectionEdit, Key, LeaseId};
 
 /// The identity on whose behalf a request runs.
@@ -177,6 +180,15 @@ impl Caller {
         })
     }
 
+    fn may_write_some_keys(&self) -> bool {
+        let Principal::User { user, .. } = &self.principal else { return true };
+        let writes_inside =
+            |keys: &KeyPrefixes| !keys.write.is_empty() || keys.ranges.iter().any(|range| range.write);
+        let writes =
+            |entry: &UserEntry| !entry.write.is_empty() || entry.collections.values().any(writes_inside);
+        user.entry().as_deref().is_some_and(|all| all.entries().any(writes))
+    }
+
     /// Whether any of the caller's permissions can cover a whole collection.
     pub fn may_read_whole_collections(&self) -> bool {
         let Principal::User { user, .. } = &self.principal else { return true };
@@ -247,8 +259,46 @@ impl Caller {
     }
 
     /// Lets a retried transaction reserve those of its keys that the caller may write.
-    pub fn reserve_keys(&self, txn: &mut messages::api::TxRequest) {
+    pub fn reserve_keys(&self, txn: &mut TxRequest) {
         txn.reserve(|key| self.may(Permission::Write(key.as_bytes())));
+    }
+
+    /// Lets a request for a point reserve only the keys that the caller may write. A reader cannot make the point last longer.
+    pub fn limit_point_request(&self, request: &mut PointRequest) {
+        let PointRequest { decider, is_collection, commit_bytes, reserved_keys, .. } = request;
+        reserved_keys.retain(|key| self.may(Permission::WriteIn(decider, Scope::Key(key))));
+        // A commit that only holds a lock of the collection can still write many plain keys.
+        let is_writer = if *is_collection {
+            self.may_write_some_keys()
+        } else {
+            self.may(Permission::Write(decider.as_bytes()))
+        };
+        if !is_writer {
+            *commit_bytes = 0;
+        }
+    }
+
+    /// Checks the plain keys of a transaction's call, and its part in a collection. Returns what [`Caller::authorize_edit`] does.
+    pub fn authorize_transaction(&self, txn: &TxRequest) -> Result<Vec<LeaseId>, Diagnostic> {
+        // The log comes from the client, too, and can name any key.
+        let logged = txn.log.entries.iter().map(|(key, e)| (key, e.write.is_some()));
+        let steps =
+            txn.steps.iter().map(|s| (&s.key, s.change.is_some() || txn.reserved_keys.contains(&s.key)));
+        for (key, writes) in steps.chain(logged) {
+            let key = key.as_bytes();
+            self.authorize(if writes { Permission::Write(key) } else { Permission::Read(key) })?;
+        }
+        let Some(CollectionPart { name, guards, reads, edit }) = txn.collection() else {
+            return Ok(Vec::new());
+        };
+        let guarded = guards.iter().map(|guard| match guard {
+            Guard::Lock { key, .. } => Scope::Key(key),
+            Guard::Lease(_) => Scope::Any,
+        });
+        for scope in guarded.chain(reads.iter().map(|(key, _)| Scope::Key(key))) {
+            self.authorize(Permission::ReadIn(name, scope))?;
+        }
+        edit.as_ref().map_or(Ok(Vec::new()), |edit| self.authorize_edit(name, edit))
     }
 
     /// Checks that the caller may submit this request to the core. A request does not show the keys of a lease, so one that uses a
@@ -260,16 +310,15 @@ impl Caller {
         let permission = match request {
             Request::Get { key } | Request::Inspect { key } => Permission::Read(key.as_bytes()),
             Request::Change { key, .. } => Permission::Write(key.as_bytes()),
-            Request::Transact(t) => {
-                // The log comes from the client, too, and can name any key.
-                let logged = t.log.entries.iter().map(|(key, e)| (key, e.write.is_some()));
-                let steps =
-                    t.steps.iter().map(|s| (&s.key, s.change.is_some() || t.reserved_keys.contains(&s.key)));
-                for (key, writes) in steps.chain(logged) {
-                    let key = key.as_bytes();
-                    self.authorize(if writes { Permission::Write(key) } else { Permission::Read(key) })?;
-                }
-                return Ok(());
+            Request::Transact(txn) => match (self.authorize_transaction(txn)?.is_empty(), txn.collection()) {
+                (false, Some(part)) => Permission::WriteIn(&part.name, Scope::All),
+                (true, _) | (false, None) => return Ok(()),
+            },
+            Request::Point(point) if !point.is_collection => Permission::Read(point.decider.as_bytes()),
+            Request::Point(point) => {
+                let may_reserve = |key| self.authorize(Permission::WriteIn(&point.decider, Scope::Key(key)));
+                point.reserved_keys.iter().try_for_each(may_reserve)?;
+                Permission::ReadIn(&point.decider, Scope::Any)
             }
             Request::Edit { collection, edit } if self.authorize_edit(collection, edit)?.is_empty() => {
                 return Ok(());
@@ -378,7 +427,7 @@ impl Caller {
             CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) => {
                 self.authorize_txn(collection, txn, &mut leases)?
             }
-            CollectionEdit::Grant { .. } => {}
+            CollectionEdit::Grant { .. } | CollectionEdit::GrantForKeys { .. } => {}
             CollectionEdit::Revoke { lease } => leases.push(*lease),
             // It drops the history of all keys.
             CollectionEdit::Compact { .. } => self.authorize(needed(Scope::All))?,
@@ -572,7 +621,6 @@ mod tests {
     use super::*;
     use crate::users::Users;
     use crate::users_file::{UsersFile, hash_of};
-    use messages::api::TxRequest;
     use messages::tx::{Step, TxLog, TxLogEntry};
     use std::collections::BTreeMap;
     use store::collection::{Compare, CompareOperand, KeyRange, PageBudget, Put, RangeQuery, Relation};

@@ -88,7 +88,10 @@ fn sum_values(reply: &Reply, bytes: fn(&Value) -> usize) -> usize {
             value.as_ref().map_or(0, bytes)
         }
         Reply::Stale { read, .. } => sum_values(read, bytes),
-        Reply::Transacted(done) => done.results.iter().map(|result| sum_values(result, bytes)).sum(),
+        Reply::Transacted(done) => {
+            let plain_bytes: usize = done.results.iter().map(|result| sum_values(result, bytes)).sum();
+            plain_bytes + done.edit_result().map_or(0, EditResult::size_bytes)
+        }
         Reply::Scanned { keys: held, .. } => held.iter().map(|h| bytes(&h.value)).sum(),
         Reply::Keys(page) => page.keys.iter().flat_map(|k| &k.value).map(bytes).sum(),
         Reply::Found(page) => {
@@ -105,6 +108,7 @@ fn sum_values(reply: &Reply, bytes: fn(&Value) -> usize) -> usize {
         | Reply::Failed(_)
         | Reply::KeyChanges(_)
         | Reply::PositionLost
+        | Reply::Point { .. }
         | Reply::ClientSnapshot(_)
         | Reply::Status(_)
         | Reply::Stats(_)

@@ -15,7 +15,8 @@ pub fn reply_bytes(reply: &Reply) -> usize {
     } else if let Reply::Keys(page) = reply {
         page.keys.iter().flat_map(|k| &k.value).map(wire_tree_bytes).sum()
     } else if let Reply::Transacted(done) = reply {
-        done.results.iter().map(reply_bytes).sum()
+        let edited = done.edit_result().into_iter().flat_map(|edited| &edited.txn).map(txn_tree_bytes);
+        done.results.iter().map(reply_bytes).chain(edited).sum()
     } else if let Reply::Edited(edited) = reply {
         edited.iter().flat_map(|e| &e.txn).map(txn_tree_bytes).sum()
     } else if let Reply::Queried(queried) = reply

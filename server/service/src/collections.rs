@@ -234,10 +234,29 @@ impl Collections {
         id: Option<LeaseId>,
         ttl_s: u64,
     ) -> Result<(LeaseId, EditResult), CollectionError> {
+        self.grant_with(collection, id, |lease| CollectionEdit::Grant { lease, ttl_s }).await
+    }
+
+    /// The same for a lease that only gives keys a TTL. From feature level 6 on, it ends with its last key.
+    pub async fn grant_for_keys(
+        &self,
+        collection: &Key,
+        id: Option<LeaseId>,
+        ttl_s: u64,
+    ) -> Result<(LeaseId, EditResult), CollectionError> {
+        self.grant_with(collection, id, |lease| CollectionEdit::GrantForKeys { lease, ttl_s }).await
+    }
+
+    async fn grant_with(
+        &self,
+        collection: &Key,
+        id: Option<LeaseId>,
+        grant: impl Fn(LeaseId) -> CollectionEdit,
+    ) -> Result<(LeaseId, EditResult), CollectionError> {
         loop {
             let random_id = getrandom::u64().map_err(|_| CollectionError::UnexpectedReply)? >> 1;
             let lease = id.unwrap_or(LeaseId(i64::try_from(random_id).unwrap_or(0)));
-            match self.edit(collection, CollectionEdit::Grant { lease, ttl_s }).await {
+            match self.edit(collection, grant(lease)).await {
                 Err(CollectionError::Store(StoreError::LeaseExists)) if id.is_none() => {}
                 // Clients treat ID 0 as "no lease".
                 Ok(_) if lease == LeaseId::NONE && id.is_none() => {}

@@ -12,6 +12,7 @@ use runtime::handle::HandleError;
 use store::change::NUMBER_BYTES_MAX;
 use store::collection::Update;
 use store::patch::{Patch, PatchError, PatchReason};
+use store::transaction::once::{CollectionDenial, Guard};
 use store::{Change, ChangeRefusal, Key, StoreError, Value};
 
 /// The most conflicting keys that an error lists.
@@ -133,9 +134,15 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
             "an operation names a key that is not in the log, which needs the upgrade to 0.6 to be finished",
             "send the operations without commit first, then commit with the log of that response",
         ),
+        Failure::PointUnfit => Diagnostic::new(
+            errors::REQUEST_MALFORMED,
+            "the commit needs a point; nothing was applied",
+            "it has neither a point nor a log that can stand for one, or its point is not that of its collection",
+            "call Transactions.Point with the commit's collection, or else with a key that it writes, and send that point",
+        ),
         Failure::CommitUnknown => Diagnostic::new(
             errors::COMMIT_UNKNOWN,
-            "the outcome of the repeated commit is unknown; it was applied at most once",
+            "the outcome of the commit is unknown; it was applied at most once",
             "the ring has no record of its commit_id, and cannot rule out that it has forgotten it",
             "read the keys to see whether it was applied; repeating the commit again does not help",
         ),
@@ -361,6 +368,34 @@ pub fn transaction_conflict(keys: &[Key]) -> ApiError {
     let is_short = |n: &String| n.len() <= CONFLICT_VALUE_BYTES_MAX;
     let conflicts = names.into_iter().filter(is_short).map(of).collect();
     ApiError::with_conflicts(report, conflicts)
+}
+
+/// The error for a commit that its collection has denied. `updates` are those of its edit.
+pub fn collection_denial(collection: &Key, updates: &[Update], denial: CollectionDenial) -> ApiError {
+    let text = |key: &Key| key_text(&String::from_utf8_lossy(key.as_bytes()));
+    let denied =
+        |code, cause: String, fix| Diagnostic::new(code, "the transaction was not committed", cause, fix);
+    let report = match denial {
+        CollectionDenial::Changed(keys) if !keys.is_empty() => return transaction_conflict(&keys),
+        CollectionDenial::Refused(fault) => return edit_error(collection, updates, fault.into()),
+        CollectionDenial::Changed(_) => {
+            let cause = "other clients changed the keys that it read".to_owned();
+            denied(errors::TRANSACTION_CONFLICT, cause, "retry it from the start, with a new commit_id")
+        }
+        CollectionDenial::GuardLost(Guard::Lock { key, .. }) => {
+            let cause = format!("the lock with the key \"{}\" is no longer held", text(&key));
+            denied(errors::VERSION_DIFFERS, cause, "acquire the lock again").with("key", text(&key))
+        }
+        CollectionDenial::GuardLost(Guard::Lease(lease)) => {
+            let cause = format!("the lease {} was revoked or has expired", lease.0);
+            denied(errors::LEASE_NOT_FOUND, cause, "grant a new lease").with("lease", lease.0)
+        }
+        CollectionDenial::ConditionFailed(_) => {
+            let cause = "a condition of its edit does not hold".to_owned();
+            denied(errors::VERSION_DIFFERS, cause, "read the keys again, and adapt the conditions")
+        }
+    };
+    report.with("collection", text(collection)).into()
 }
 
 /// The error for a version condition on a key that does not exist.

@@ -98,7 +98,7 @@ impl Keys<'_> {
                 collections
                     .check_write_permission(name, key)
                     .map_err(|e| collection_error(name, e.into()))?;
-                let granted = collections.grant(name, None, u64::from(seconds)).await;
+                let granted = collections.grant_for_keys(name, None, u64::from(seconds)).await;
                 Some(granted.map_err(|e| collection_error(name, e))?.0)
             }
         };

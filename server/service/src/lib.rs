@@ -9,6 +9,7 @@ mod availability;
 pub mod backup;
 pub mod cluster;
 pub mod collections;
+mod commits;
 mod convert;
 mod differences;
 pub mod discovery;

@@ -87,6 +87,10 @@ fn outcome_of(r: &TxReport) -> (TransactionEnd, String) {
             (TransactionEnd::Conflict, "it was aborted because it kept other operations waiting".to_owned())
         }
         TxEnd::Conflict => (TransactionEnd::Conflict, "its keys were changed or locked by others".to_owned()),
+        TxEnd::GuardLost => (TransactionEnd::Failed, "its lock or lease was no longer held".to_owned()),
+        TxEnd::EditFailed => {
+            (TransactionEnd::Failed, "a condition or an operation in its collection failed".to_owned())
+        }
         TxEnd::Error(f) => match f {
             Failure::NotReady { .. }
             | Failure::AwaitingRestore
@@ -96,9 +100,11 @@ fn outcome_of(r: &TxReport) -> (TransactionEnd, String) {
             Failure::Busy => not_done("a queue is full"),
             Failure::Full => not_done("memory or disk is full"),
             Failure::QuotaExceeded => not_done("the collection has reached its quota"),
-            Failure::KeyReserved | Failure::KeyTwice | Failure::KeyNotInLog | Failure::TooManyKeys { .. } => {
-                not_done("invalid keys")
-            }
+            Failure::KeyReserved
+            | Failure::KeyTwice
+            | Failure::KeyNotInLog
+            | Failure::PointUnfit
+            | Failure::TooManyKeys { .. } => not_done("invalid keys"),
             Failure::KeyTooLong { .. }
             | Failure::ValueTooLong { .. }
             | Failure::TooMuchEdited { .. }
@@ -261,6 +267,7 @@ mod tests {
             keys_count: 3,
             writes_count: 1,
             end,
+            collection: None,
         }
     }
 

@@ -226,6 +226,7 @@ impl Tracer {
             | AttemptResult::Read { .. }
             | AttemptResult::TxRead { .. }
             | AttemptResult::ValueOmitted { .. }
+            | AttemptResult::Point(_)
             | AttemptResult::TxStatus(_)
             | AttemptResult::Queried(_)
             | AttemptResult::Keys(_)

@@ -16,8 +16,10 @@ impl Collection {
     pub(crate) fn digest_leases(&self, from: &DigestCursor, to: &mut DigestWriter) -> Result<(), SliceEnd> {
         // Flipping the sign bit keeps the order of the IDs.
         for (id, lease) in self.leases.range(LeaseId(from.id[0].cast_signed() ^ i64::MIN)..) {
-            let fields = [lease.granted, lease.ttl_s, lease.remaining_ms.unwrap_or(u64::MAX)];
-            to.item(b"", [(id.0 ^ i64::MIN).cast_unsigned(), 0, 0], &fields, b"")?;
+            let fields = [lease.granted, lease.ttl_s, lease.remaining_ms.unwrap_or(u64::MAX), 1];
+            // Earlier releases hash three fields.
+            let fields = if lease.ends_with_keys { &fields } else { &fields[..3] };
+            to.item(b"", [(id.0 ^ i64::MIN).cast_unsigned(), 0, 0], fields, b"")?;
         }
         Ok(())
     }

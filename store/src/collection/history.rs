@@ -17,8 +17,8 @@ const VERSION_BYTES: usize = 48;
 /// The state of a key as written by one revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyVersion<V = Option<Value>> {
-    pub(super) mod_revision: Index,
-    pub(super) create_revision: Index,
+    pub(crate) mod_revision: Index,
+    pub(crate) create_revision: Index,
     pub(super) version: u32,
     /// The events of a revision are ordered by this, and then by their keys.
     pub(super) sub_revision: u32,

@@ -12,12 +12,14 @@ pub struct Lease {
     pub ttl_s: u64,
     /// The remaining time as last logged, unless the lease was renewed since.
     pub remaining_ms: Option<u64>,
+    /// Whether it also ends when a transaction takes its last key away.
+    pub ends_with_keys: bool,
     /// Its keys, with those of deleted ranges whose tombstones are not stored yet.
     pub(super) attached: KeyTotals,
 }
 
 impl Lease {
     pub(crate) fn new(granted: Index, ttl_s: u64, remaining_ms: Option<u64>) -> Lease {
-        Lease { granted, ttl_s, remaining_ms, attached: KeyTotals::default() }
+        Lease { granted, ttl_s, remaining_ms, ends_with_keys: false, attached: KeyTotals::default() }
     }
 }

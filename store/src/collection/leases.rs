@@ -59,10 +59,24 @@ impl Collection {
         }
     }
 
-    pub(super) fn revoke_lease(&mut self, index: Index, id: LeaseId, observer: &mut dyn Observer) -> bool {
-        let Some(lease) = self.leases.remove(&id) else { return false };
+    /// Ends the leases that end with their keys, and whose last keys this revision has taken away.
+    pub(super) fn end_abandoned_leases(&mut self, pending: &mut PendingRevision<'_>) {
+        for id in core::mem::take(&mut pending.left_leases) {
+            if self.lease_keys(id, Key::new(b"")).next().is_none() {
+                self.remove_lease(pending.index, id, pending.observer);
+            }
+        }
+    }
+
+    fn remove_lease(&mut self, index: Index, id: LeaseId, observer: &mut dyn Observer) -> Option<Lease> {
+        let lease = self.leases.remove(&id)?;
         observer.on_lease_changed(id, Some(&lease));
         self.record_ended_lease(id, lease.granted, index);
+        Some(lease)
+    }
+
+    pub(super) fn revoke_lease(&mut self, index: Index, id: LeaseId, observer: &mut dyn Observer) -> bool {
+        let Some(lease) = self.remove_lease(index, id, observer) else { return false };
         let mut pending = PendingRevision::new(index, observer);
         if lease.attached.keys <= IMMEDIATE_KEYS_MAX {
             for key in self.lease_keys(id, Key::new(b"")).cloned().collect::<Vec<_>>() {

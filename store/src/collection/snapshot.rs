@@ -5,7 +5,7 @@ use crate::key::Key;
 use crate::record::Index;
 use core::ops::Bound;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The history of one key of a collection, as sent in a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +37,9 @@ pub struct CollectionMetadata {
     /// The logged remaining times of leases, which only metadata in parts can carry.
     #[serde(skip)]
     pub(crate) remaining_ms: BTreeMap<LeaseId, u64>,
+    /// The same holds for the leases that end with their keys.
+    #[serde(skip)]
+    pub(crate) ending_with_keys: BTreeSet<LeaseId>,
     /// The same holds for the quota.
     #[serde(skip)]
     pub(crate) quota_bytes: Option<u64>,
@@ -95,6 +98,7 @@ impl Collection {
             compacted: self.compacted,
             leases,
             remaining_ms,
+            ending_with_keys: listed().filter(|(_, l)| l.ends_with_keys).map(|(id, _)| id).collect(),
             quota_bytes: self.quota_bytes,
         }
     }

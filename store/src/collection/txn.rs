@@ -56,6 +56,16 @@ pub enum Op {
     Update(Box<Update>),
 }
 
+impl Op {
+    fn is_read_only(&self) -> bool {
+        match self {
+            Op::Range(_) => true,
+            Op::Txn(nested) => nested.is_read_only(),
+            Op::Put(_) | Op::Delete { .. } | Op::Update(_) => false,
+        }
+    }
+}
+
 /// A transaction on one collection.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Txn {
@@ -82,11 +92,12 @@ impl Txn {
 
     /// Whether both branches only read.
     pub fn is_read_only(&self) -> bool {
-        self.success.iter().chain(&self.failure).all(|op| match op {
-            Op::Range(_) => true,
-            Op::Txn(t) => t.is_read_only(),
-            Op::Put(_) | Op::Delete { .. } | Op::Update(_) => false,
-        })
+        self.success.iter().chain(&self.failure).all(Op::is_read_only)
+    }
+
+    /// Whether its failure branch may write.
+    pub fn writes_on_failure(&self) -> bool {
+        !self.failure.iter().all(Op::is_read_only)
     }
 
     /// Whether it only reads and deletes, so that it adds nothing to memory but tombstones.
@@ -286,6 +297,7 @@ impl Collection {
         if done.is_err() {
             self.violate("a transaction failed after it had passed its check");
         }
+        self.end_abandoned_leases(&mut pending);
         self.commit_revision(&pending);
         done
     }

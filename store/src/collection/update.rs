@@ -4,7 +4,7 @@
 //! 1. All new values of a transaction are computed before it writes anything, so a refusal changes nothing.
 //! 2. The limits on that work depend only on the entry and on the keys that it names.
 
-use super::{Collection, StoreError};
+use super::{Collection, StoreError, VersionRef};
 use crate::change::{Change, ChangeOutcome};
 use crate::key::Key;
 use crate::patch::{Patch, WORK_BYTES_MAX};
@@ -67,6 +67,11 @@ impl Collection {
         self.histories.get(key)?.last().value
     }
 
+    /// The current version of a key, unless it is deleted.
+    pub(crate) fn live_version(&self, key: &Key) -> Option<VersionRef<'_>> {
+        self.histories.get(key)?.live()
+    }
+
     /// Computes an update. `position` gives its place among those of its transaction, for the error.
     pub(super) fn plan_update<'a>(
         &self,
@@ -74,7 +79,7 @@ impl Collection {
         planned: &'a mut PlannedUpdates,
         position: impl FnOnce() -> usize,
     ) -> Result<&'a PlannedUpdate, StoreError> {
-        let live = self.histories.get(&update.key).and_then(|history| history.live());
+        let live = self.live_version(&update.key);
         let record = live.map_or_else(Record::default, |v| Record {
             version: v.mod_revision,
             value: v.value.map(ValueRef::to_value),

@@ -5,6 +5,7 @@ use super::revision_log::ChangedKey;
 use super::{Collection, KEY_BYTES, KeyVersion, Lease, LeaseId, VersionRef};
 use crate::key::Key;
 use crate::record::Index;
+use std::collections::BTreeSet;
 
 /// Learns of each change of what a collection stores.
 pub(crate) trait Observer {
@@ -30,12 +31,14 @@ pub(super) struct PendingRevision<'a> {
     pub(super) index: Index,
     /// The sub-revision of the next change.
     pub(super) changes: u32,
-    observer: &'a mut dyn Observer,
+    pub(super) observer: &'a mut dyn Observer,
+    /// The leases that end with their keys, and have lost one.
+    pub(super) left_leases: BTreeSet<LeaseId>,
 }
 
 impl PendingRevision<'_> {
     pub(super) fn new(index: Index, observer: &mut dyn Observer) -> PendingRevision<'_> {
-        PendingRevision { index, changes: 0, observer }
+        PendingRevision { index, changes: 0, observer, left_leases: BTreeSet::new() }
     }
 
     /// The tombstone of the next change.
@@ -68,7 +71,15 @@ impl Collection {
             self.store_tombstone(key, pending.observer);
         }
         let tombstone = pending.next_tombstone().with_value(None);
-        self.store(key, pending.observer, |live| build(tombstone, live));
+        let mut left = LeaseId::NONE;
+        self.store(key, pending.observer, |live| {
+            let version = build(tombstone, live);
+            left = live.map(|live| live.lease).filter(|lease| *lease != version.lease).unwrap_or_default();
+            version
+        });
+        if left != LeaseId::NONE && self.leases.get(&left).is_some_and(|lease| lease.ends_with_keys) {
+            pending.left_leases.insert(left);
+        }
     }
 
     /// Deletes a key that exists.

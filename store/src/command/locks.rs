@@ -6,9 +6,11 @@ use crate::transaction::TxId;
 use crate::transaction::access::{Accesses, LockMode};
 
 impl Action {
-    /// The keys of an [`Action::Prepare`] or an [`Action::Conclude`].
+    /// The keys of an [`Action::Prepare`] or of a conclusion.
     pub fn accesses(&self) -> Option<&Accesses> {
         if let Action::Conclude(conclusion) = self {
+            return Some(&conclusion.accesses);
+        } else if let Action::ConcludeOnce(conclusion) = self {
             return Some(&conclusion.accesses);
         }
         if let Action::Prepare { accesses, .. } = self { Some(accesses) } else { None }
@@ -17,6 +19,8 @@ impl Action {
     /// Raises its [`Accesses::clock_us`], if it has one.
     pub fn raise_clock(&mut self, clock_us: u64) {
         if let Action::Conclude(conclusion) = self {
+            conclusion.accesses.clock_us = conclusion.accesses.clock_us.max(clock_us);
+        } else if let Action::ConcludeOnce(conclusion) = self {
             conclusion.accesses.clock_us = conclusion.accesses.clock_us.max(clock_us);
         } else if let Action::Prepare { accesses, .. } = self {
             accesses.clock_us = accesses.clock_us.max(clock_us);
@@ -31,11 +35,13 @@ impl Action {
             Action::Commit { keys, .. } | Action::Lock { keys, .. } => legacy = keys,
             Action::Prepare { accesses, .. } => accessed = &accesses.keys,
             Action::Conclude(conclusion) => accessed = &conclusion.accesses.keys,
+            Action::ConcludeOnce(conclusion) => accessed = &conclusion.accesses.keys,
             Action::Edit { .. }
             | Action::Decide { .. }
             | Action::Abort { .. }
             | Action::Resolve { .. }
             | Action::Fence { .. }
+            | Action::FenceOnce(_)
             | Action::Restore { .. }
             | Action::Administer { .. }
             | Action::RaiseRevision { .. } => {}
@@ -54,6 +60,8 @@ impl Action {
     /// The transaction whose locks it may use.
     pub fn lock_holder(&self) -> Option<TxId> {
         if let Action::Conclude(conclusion) = self {
+            return conclusion.tx;
+        } else if let Action::ConcludeOnce(conclusion) = self {
             return conclusion.tx;
         }
         if let Action::Lock { tx, .. } | Action::Prepare { tx, .. } = self { Some(*tx) } else { None }

@@ -16,6 +16,7 @@ impl Action {
             Action::Edit { collection, .. }
             | Action::RaiseRevision { collection, .. }
             | Action::Administer { collection, .. } => Some(collection),
+            Action::ConcludeOnce(_) => self.edit().map(|(collection, _)| collection),
             Action::Change { .. }
             | Action::Commit { .. }
             | Action::Lock { .. }
@@ -25,7 +26,8 @@ impl Action {
             | Action::Restore { .. }
             | Action::Prepare { .. }
             | Action::Conclude(_)
-            | Action::Fence { .. } => None,
+            | Action::Fence { .. }
+            | Action::FenceOnce(_) => None,
         }
     }
 
@@ -34,6 +36,9 @@ impl Action {
     pub fn edit(&self) -> Option<(&Key, &CollectionEdit)> {
         match self {
             Action::Edit { collection, edit } => Some((collection, edit)),
+            Action::ConcludeOnce(conclusion) => {
+                conclusion.collection.as_ref().and_then(|part| Some((&part.name, part.edit.as_ref()?)))
+            }
             Action::Change { .. }
             | Action::Commit { .. }
             | Action::Lock { .. }
@@ -45,7 +50,8 @@ impl Action {
             | Action::Administer { .. }
             | Action::Prepare { .. }
             | Action::Conclude(_)
-            | Action::Fence { .. } => None,
+            | Action::Fence { .. }
+            | Action::FenceOnce(_) => None,
         }
     }
 
@@ -54,6 +60,9 @@ impl Action {
     pub fn edit_mut(&mut self) -> Option<(&Key, &mut CollectionEdit)> {
         match self {
             Action::Edit { collection, edit } => Some((collection, edit)),
+            Action::ConcludeOnce(conclusion) => {
+                conclusion.collection.as_mut().and_then(|part| Some((&part.name, part.edit.as_mut()?)))
+            }
             Action::Change { .. }
             | Action::Commit { .. }
             | Action::Lock { .. }
@@ -65,7 +74,8 @@ impl Action {
             | Action::Administer { .. }
             | Action::Prepare { .. }
             | Action::Conclude(_)
-            | Action::Fence { .. } => None,
+            | Action::Fence { .. }
+            | Action::FenceOnce(_) => None,
         }
     }
 
@@ -85,7 +95,9 @@ impl Action {
             | Action::RaiseRevision { .. }
             | Action::Prepare { .. }
             | Action::Conclude(_)
-            | Action::Fence { .. } => None,
+            | Action::ConcludeOnce(_)
+            | Action::Fence { .. }
+            | Action::FenceOnce(_) => None,
         }
     }
 
@@ -105,7 +117,9 @@ impl Action {
             | Action::Administer { .. }
             | Action::Prepare { .. }
             | Action::Conclude(_)
-            | Action::Fence { .. } => false,
+            | Action::ConcludeOnce(_)
+            | Action::Fence { .. }
+            | Action::FenceOnce(_) => false,
         }
     }
 
@@ -114,7 +128,7 @@ impl Action {
     pub fn may_start_ttl(&self) -> bool {
         match self {
             Action::Change { change, .. } => change.ttl_effect().may_start(),
-            Action::Conclude(_) => true,
+            Action::Conclude(_) | Action::ConcludeOnce(_) => true,
             // Its writes are installed later, by `Command::FinishTx`.
             Action::Prepare { .. } => false,
             // Gateways send these only below feature level 4, where transactions cannot set a TTL.
@@ -126,8 +140,14 @@ impl Action {
             | Action::Resolve { .. }
             | Action::RaiseRevision { .. }
             | Action::Administer { .. }
-            | Action::Fence { .. } => false,
+            | Action::Fence { .. }
+            | Action::FenceOnce(_) => false,
         }
+    }
+
+    /// Whether it may add to the plain keys beside an edit. What exempts that edit from a limit does not exempt those keys.
+    pub fn adds_plain_data_to_edit(&self) -> bool {
+        matches!(self, Action::ConcludeOnce(conclusion) if !conclusion.accesses.adds_no_data())
     }
 
     /// Whether it is an edit of the ring's own collection.

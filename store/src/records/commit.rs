@@ -16,6 +16,7 @@ use crate::recovery::recovery_id;
 use crate::transaction::access::{Access, Accesses, Conclusion, EVALUATED_BYTES_MAX, Evaluated, Evaluation};
 use crate::transaction::commit_id::{CommitTicket, ReadPoint};
 use crate::transaction::{CommitId, Decision, Intent, Lock, ObservedState, TxId};
+use ring::PartitionId;
 use smallvec::SmallVec;
 
 /// A transaction usually has one key in a partition.
@@ -36,7 +37,14 @@ impl Records {
     /// The keys because of which an action can only ever end in a conflict, unless it has been applied already.
     pub fn overwritten_keys(&self, action: &Action) -> Vec<Key> {
         if let Action::Conclude(conclusion) = action
-            && conclusion.ticket.is_some_and(|ticket| self.commits.contains_key(&ticket.id))
+            && conclusion.ticket.is_some_and(|ticket| self.commits.was_committed(&ticket.id).is_some())
+        {
+            return Vec::new();
+        }
+        // Such a denial needs no fence, but the same proof as any other. A restore can bring the key's version
+        // back, and leaves a horizon only where there is such state.
+        if let Action::ConcludeOnce(conclusion) = action
+            && (self.tx_state.is_none() || self.find_verdict(&conclusion.ticket).is_some())
         {
             return Vec::new();
         }
@@ -46,12 +54,7 @@ impl Records {
 
     /// Whether a commit with this ID was applied, and is not forgotten yet.
     pub fn has_committed(&self, id: &CommitId) -> bool {
-        self.commits.get(id).is_some_and(|(_, was_committed)| *was_committed)
-    }
-
-    /// The number of retained commit IDs.
-    pub fn commit_ids_len(&self) -> usize {
-        self.commits.len()
+        self.commits.was_committed(id) == Some(true)
     }
 
     /// The number of retained decisions.
@@ -76,19 +79,23 @@ impl Records {
         CommandResult::Evaluated(evaluated)
     }
 
+    pub(super) fn is_decided(&self, tx: Option<TxId>) -> bool {
+        tx.is_some_and(|tx| self.decisions.contains_key(&(tx.session, tx.seq)))
+    }
+
     /// The result of a conclusion whose transaction is aborted, or whose commit ID must not be accepted.
     pub(super) fn find_prior_outcome(&self, conclusion: &Conclusion) -> Option<CommandResult> {
-        if conclusion.tx.is_some_and(|tx| self.decisions.contains_key(&(tx.session, tx.seq))) {
+        if self.is_decided(conclusion.tx) {
             return Some(CommandResult::Aborted);
         }
         let CommitTicket { id, read, is_repeated } = conclusion.ticket?;
         let horizon = self.tx_state.as_ref().map(|tx_state| tx_state.horizon).unwrap_or_default();
         // A transaction may take any time before its first sending, unless a repetition can have overtaken that.
         let forgotten = if is_repeated { horizon.ids } else { horizon.repeated_ids };
-        match self.commits.get(&id) {
-            Some((_, true)) => Some(CommandResult::Committed),
+        match self.commits.was_committed(&id) {
+            Some(true) => Some(CommandResult::Committed),
             None if read.is_none_or(|read| self.was_read_after(read, forgotten)) => None,
-            Some((_, false)) | None => Some(CommandResult::Conflict(Vec::new())),
+            Some(false) | None => Some(CommandResult::Conflict(Vec::new())),
         }
     }
 
@@ -99,16 +106,10 @@ impl Records {
             Err(changed) => return CommandResult::Conflict(changed),
         };
         if evaluated.evaluation == Evaluation::Complete {
-            if let Some(tx) = tx {
-                self.decisions.insert((tx.session, tx.seq), Decision::Committed(participants.clone()));
-                if self.started_us(tx).is_some() {
-                    self.finish_tx(index, tx, false);
-                }
+            self.install_commit(index, *tx, participants, accesses, &intents);
+            if let Some(ticket) = ticket {
+                self.commits.record(index, ticket.id, true);
             }
-            for (k, intent) in accesses.keys.iter().zip(&intents) {
-                self.install(index, index, &k.key, intent);
-            }
-            self.commits.extend(ticket.map(|ticket| (ticket.id, (index, true))));
             if ticket.is_some_and(|ticket| ticket.is_repeated) {
                 self.tx_state.get_or_insert_default().horizon.last_repetition = index;
             }
@@ -116,8 +117,31 @@ impl Records {
         CommandResult::Evaluated(evaluated)
     }
 
+    /// Records the decision to commit, and writes this partition's plain keys.
+    pub(super) fn install_commit(
+        &mut self,
+        index: Index,
+        tx: Option<TxId>,
+        participants: &[PartitionId],
+        accesses: &Accesses,
+        intents: &[Intent],
+    ) {
+        if let Some(tx) = tx {
+            self.decisions.insert((tx.session, tx.seq), Decision::Committed(participants.to_vec()));
+            if self.started_us(&tx).is_some() {
+                self.finish_tx(index, &tx, false);
+            }
+        }
+        for (k, intent) in accesses.keys.iter().zip(intents) {
+            self.install(index, index, &k.key, intent);
+        }
+    }
+
     /// Computes the write intent of each key, or returns the keys that are not in their expected states.
-    fn evaluate(&mut self, accesses: &Accesses) -> Result<(Box<Evaluated>, PerKey<Intent>), Vec<Key>> {
+    pub(super) fn evaluate(
+        &mut self,
+        accesses: &Accesses,
+    ) -> Result<(Box<Evaluated>, PerKey<Intent>), Vec<Key>> {
         let clock_us = self.clock_us().max(accesses.clock_us);
         self.tx_state.get_or_insert_default().clock_us = clock_us;
         let keys: PerKey<_> = accesses.keys.iter().map(|k| (k, self.record(&k.key))).collect();
@@ -175,8 +199,7 @@ impl Records {
         let horizon = &mut self.tx_state.get_or_insert_default().horizon;
         horizon.last_repetition = index;
         let forgotten = horizon.ids;
-        let (_, was_committed) = *self.commits.entry(id).or_insert((index, false));
-        if was_committed {
+        if self.commits.record(index, id, false) {
             CommandResult::Committed
         } else if read.is_some_and(|read| self.was_read_after(read, forgotten)) {
             CommandResult::Aborted
@@ -185,17 +208,7 @@ impl Records {
         }
     }
 
-    fn was_read_after(&self, read: ReadPoint, version: Index) -> bool {
+    pub(super) fn was_read_after(&self, read: ReadPoint, version: Index) -> bool {
         read.recovery_id == recovery_id(self.applied) && read.version >= version
-    }
-
-    pub(super) fn forget_commits(&mut self, up_to: Index) {
-        for (_, (recorded, _)) in self.commits.extract_if(.., |_, (recorded, _)| *recorded <= up_to) {
-            let Some(horizon) = self.tx_state.as_mut().map(|tx_state| &mut tx_state.horizon) else {
-                continue;
-            };
-            horizon.ids = horizon.ids.max(recorded);
-            horizon.repeated_ids = horizon.ids.min(horizon.last_repetition);
-        }
     }
 }

@@ -12,8 +12,8 @@ type Keys = [(Key, ObservedState, Intent)];
 impl Records {
     /// The outcome that is recorded for a commit ID.
     pub(super) fn recorded_outcome(&self, op: Option<CommitId>) -> Option<CommandResult> {
-        let (_, was_committed) = self.commits.get(&op?)?;
-        Some(if *was_committed { CommandResult::Committed } else { CommandResult::Aborted })
+        let was_committed = self.commits.was_committed(&op?)?;
+        Some(if was_committed { CommandResult::Committed } else { CommandResult::Aborted })
     }
 
     fn find_changed(&self, keys: &Keys) -> Option<CommandResult> {
@@ -29,7 +29,9 @@ impl Records {
         for (key, _, intent) in keys {
             self.install(index, index, key, intent);
         }
-        self.commits.extend(op.map(|op| (op, (index, true))));
+        if let Some(op) = op {
+            self.commits.record(index, op, true);
+        }
         CommandResult::Done { version: index, value: None }
     }
 
@@ -59,12 +61,13 @@ impl Records {
             return outcome;
         }
         self.decisions.insert(name, Decision::Committed(participants.to_vec()));
-        self.commits.extend(op.map(|op| (op, (index, true))));
+        if let Some(op) = op {
+            self.commits.record(index, op, true);
+        }
         CommandResult::Done { version: index, value: None }
     }
 
     pub(super) fn resolve(&mut self, index: Index, op: CommitId) -> CommandResult {
-        let (_, was_committed) = self.commits.entry(op).or_insert((index, false));
-        if *was_committed { CommandResult::Committed } else { CommandResult::Aborted }
+        if self.commits.record(index, op, false) { CommandResult::Committed } else { CommandResult::Aborted }
     }
 }

@@ -18,7 +18,7 @@ use crate::value::ValueRef;
 const NEGLIGIBLE_BYTES: usize = 256;
 /// The work of stepping over an entry of a map.
 const VISIT_BYTES: usize = 8;
-/// The work of finding and removing a plain key.
+/// The work of finding and removing a plain key or a commit ID.
 const REMOVAL_BYTES: usize = 128;
 /// Passes over a document to validate and compare it after a patch.
 const VALIDATION_PASSES: usize = 2;
@@ -37,7 +37,7 @@ impl Records {
             }
             Command::ExpireRestore { collection, .. } => self.removal_work_bytes(&staged_name(collection)),
             Command::FinishTx { .. } => VISIT_BYTES * self.locks.len(),
-            Command::ForgetCommits { .. } => VISIT_BYTES * self.commits.len(),
+            Command::ForgetCommits { up_to } => REMOVAL_BYTES * self.count_commits_up_to(*up_to),
             Command::CloseSession { .. } => VISIT_BYTES * self.decisions.len(),
             Command::OpenSession { .. }
             | Command::OpenNamedSession { .. }
@@ -57,19 +57,10 @@ impl Records {
             Action::Change { key, change, .. } => {
                 change.work_bytes(self.records.get(key).and_then(|record| record.value), pending_bytes)
             }
-            Action::Edit { collection, edit } => match edit {
-                CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) if txn.is_cheap() => 0,
-                CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) => {
-                    self.collections.get(collection).txn_work_bytes(txn, pending_bytes)
-                }
-                CollectionEdit::Revoke { lease } => {
-                    self.collections.get(collection).revoke_work_bytes(*lease)
-                }
-                CollectionEdit::Compact { revision } => {
-                    self.collections.get(collection).purge_work_bytes(*revision)
-                }
-                CollectionEdit::Grant { .. } => 0,
-            },
+            Action::Edit { collection, edit } => self.edit_work_bytes(collection, edit, pending_bytes),
+            Action::ConcludeOnce(_) => {
+                action.edit().map_or(0, |(name, edit)| self.edit_work_bytes(name, edit, pending_bytes))
+            }
             Action::RaiseRevision { collection, .. } => {
                 self.collections.get(collection).purge_work_bytes(u64::MAX)
             }
@@ -87,8 +78,21 @@ impl Records {
             | Action::Resolve { .. }
             | Action::Prepare { .. }
             | Action::Conclude(_)
-            | Action::Fence { .. } => 0,
+            | Action::Fence { .. }
+            | Action::FenceOnce(_) => 0,
         })
+    }
+
+    fn edit_work_bytes(&self, name: &Key, edit: &CollectionEdit, pending_bytes: usize) -> usize {
+        match edit {
+            CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) if txn.is_cheap() => 0,
+            CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) => {
+                self.collections.get(name).txn_work_bytes(txn, pending_bytes)
+            }
+            CollectionEdit::Revoke { lease } => self.collections.get(name).revoke_work_bytes(*lease),
+            CollectionEdit::Compact { revision } => self.collections.get(name).purge_work_bytes(*revision),
+            CollectionEdit::Grant { .. } | CollectionEdit::GrantForKeys { .. } => 0,
+        }
     }
 
     fn removal_work_bytes(&self, collection: &Key) -> usize {

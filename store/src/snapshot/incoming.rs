@@ -67,6 +67,11 @@ impl IncomingSnapshot {
                     .or_default()
                     .install_lease(id, Some(Lease::new(granted, ttl_s, remaining_ms)));
             }
+            (ItemName::Lease(name, id), Some(Item::LeaseForKeys { granted, ttl_s, remaining_ms })) => {
+                let mut lease = Lease::new(granted, ttl_s, remaining_ms);
+                lease.ends_with_keys = true;
+                self.collections.entry(name).or_default().install_lease(id, Some(lease));
+            }
             (ItemName::Lease(name, id), None) => {
                 self.collections.entry(name).or_default().install_lease(id, None)
             }

@@ -2,6 +2,7 @@
 
 use super::TxId;
 use super::commit_id::CommitHorizon;
+use super::commit_ids::CommitIds;
 use crate::key::Key;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,6 +23,8 @@ pub(crate) struct TxState {
     pub(crate) expired: BTreeSet<Key>,
     pub(crate) clock_us: u64,
     pub(crate) horizon: CommitHorizon,
+    /// The IDs of commits with a point. Empty below feature level 6.
+    pub(crate) once_ids: CommitIds,
 }
 
 impl TxState {

@@ -83,6 +83,7 @@ impl ClientOutcome {
                 | Reply::Members(_)
                 | Reply::Ring(_)
                 | Reply::Transacted(_)
+                | Reply::Point { .. }
                 | Reply::Located(_)
                 | Reply::LookedUp(_)
                 | Reply::Layout(_)

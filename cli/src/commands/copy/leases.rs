@@ -72,7 +72,8 @@ impl Leases {
         };
         let Some(ttl_seconds) = source.leases.first().map(|l| l.ttl_seconds.max(1)) else { return Ok(false) };
         let renewed = Instant::now();
-        let grant = GrantRequest { collection: collection.clone(), ttl_seconds, lease };
+        let grant =
+            GrantRequest { collection: collection.clone(), ttl_seconds, lease, ends_with_keys: false };
         match self.to.grant_lease(grant).await {
             // An earlier run has granted it. If it has just expired, the next pass grants it again.
             Err(Error::Conflict { .. }) => {

@@ -3,6 +3,7 @@
 use super::{Failure, Reply, TxRequest};
 use crate::tx::{Step, TxLog, WriteTtl};
 use store::change::TtlEffect;
+use store::transaction::once::CollectionPart;
 use store::{Change, ChangeOutcome, Key, ObservedState, Record, Value};
 
 /// Bounds the bytes of lists and documents that one call may edit, counted once per edit, because edits block the event loop.
@@ -26,6 +27,24 @@ impl TxRequest {
     /// Whether there is such a key.
     pub fn may_write(&self) -> bool {
         self.possible_writes().next().is_some()
+    }
+
+    /// Its part in a collection, if it is a commit with one.
+    pub fn collection(&self) -> Option<&CollectionPart> {
+        self.once.as_ref()?.collection.as_ref()
+    }
+
+    /// Whether it may write a plain key or a key of its collection.
+    pub fn may_write_any_key(&self) -> bool {
+        self.may_write() || self.collection().is_some_and(CollectionPart::may_write)
+    }
+
+    /// Whether it is a commit with a point and nothing else, which only ends the reservations of that point.
+    pub fn only_releases(&self) -> bool {
+        self.once.is_some()
+            && self.keys_len() == 0
+            && self.log.failed.is_none()
+            && self.collection().is_none()
     }
 
     /// The keys of its log and its steps, with repetitions.

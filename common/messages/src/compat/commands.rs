@@ -57,6 +57,11 @@ impl LevelMin for Action {
             Self::Prepare { accesses, .. } => accesses.level_min(),
             Self::Conclude(conclusion) => conclusion.accesses.level_min(),
             Self::Fence { .. } => Capability::SharedLocks.level(),
+            Self::ConcludeOnce(conclusion) => {
+                let of_edit = self.edit().map_or(Level::L0, |(_, edit)| edit.level_min());
+                Capability::CommitPoints.level().and(conclusion.accesses.level_min()).and(of_edit)
+            }
+            Self::FenceOnce(_) => Capability::CommitPoints.level(),
             Self::Restore { step, .. } => step.level_min(),
             Self::RaiseRevision { .. } => Capability::Backups.level(),
             Self::Administer { step, .. } => step.level_min(),
@@ -141,6 +146,7 @@ impl LevelMin for CollectionEdit {
         match self {
             Self::Txn(txn) => txn.level_min(),
             Self::LiveTxn(txn) => Capability::LiveKeyLimits.level().and(txn.level_min()),
+            Self::GrantForKeys { .. } => Capability::LeasesForKeys.level(),
             Self::Grant { .. } | Self::Revoke { .. } | Self::Compact { .. } => Level::L0,
         }
     }

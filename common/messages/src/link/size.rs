@@ -44,6 +44,7 @@ pub fn size_estimate(message: &Message) -> usize {
                 }
                 PartitionOp::Query(collection, query) => collection.as_bytes().len() + query.size_bytes(),
                 PartitionOp::Reserve(read) => read.key.as_bytes().len(),
+                PartitionOp::Point(read) => read.size_bytes(),
                 PartitionOp::Keys(query) => query.size_bytes(),
                 PartitionOp::Find(query) => query.size_bytes(),
                 PartitionOp::TxStatus(_)
@@ -71,12 +72,14 @@ pub fn size_estimate(message: &Message) -> usize {
                     keys.iter().map(|k| 8 + k.as_bytes().len()).sum()
                 }
                 AttemptResult::Applied(CommandResult::Evaluated(evaluated)) => evaluated.size_bytes(),
+                AttemptResult::Applied(CommandResult::Concluded(concluded)) => concluded.size_bytes(),
                 AttemptResult::Backup(result) => result.size_bytes(),
                 AttemptResult::Keys(page) => page.size_bytes(),
                 AttemptResult::Found(found) => found.as_ref().as_ref().map_or(0, FindPage::size_bytes),
                 AttemptResult::Applied(_)
                 | AttemptResult::TxStatus(_)
                 | AttemptResult::ValueOmitted { .. }
+                | AttemptResult::Point(_)
                 | AttemptResult::ReadIndex(_)
                 | AttemptResult::Rejected(_)
                 | AttemptResult::LeadershipLost => 0,

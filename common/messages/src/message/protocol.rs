@@ -156,6 +156,7 @@ impl Wire for PartitionOp {
             Self::TxReadUpTo(..) | Self::CommitStatus(_) => Capability::TxQueries.protocol(),
             Self::OpenNamedSession(_) => Capability::NamedSessions.protocol(),
             Self::Reserve(_) => Capability::Reservations.protocol(),
+            Self::Point(_) => Capability::CommitPoints.protocol(),
             Self::Probe(_) => Capability::FlowControl.protocol(),
             Self::Find(query) => query.scope.needs().and(query.span.level_min().protocol_min()),
         }
@@ -167,6 +168,7 @@ impl Wire for AttemptResult {
         match self {
             Self::Read { .. } | Self::ReadIndex(_) | Self::LeadershipLost => Protocol::OLDEST,
             Self::TxRead { .. } => Capability::SharedLocks.protocol(),
+            Self::Point(_) => Capability::CommitPoints.protocol(),
             Self::ValueOmitted { .. } => Capability::TxQueries.protocol(),
             Self::TxStatus(status) => status.needs(),
             Self::Queried(result) => result.needs(),
@@ -209,6 +211,7 @@ impl Wire for CommandResult {
             | Self::Closed => Protocol::OLDEST,
             Self::Refused { refusal, .. } => refusal.needs(),
             Self::NameSpent { .. } => Capability::NamedSessions.protocol(),
+            Self::Concluded(_) => Capability::CommitPoints.protocol(),
             Self::Forgotten => Capability::SharedLocks.protocol(),
             Self::Evaluated(evaluated) => match evaluated.evaluation {
                 Evaluation::Complete | Evaluation::Refused | Evaluation::TooLarge => {

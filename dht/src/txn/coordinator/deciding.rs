@@ -40,10 +40,11 @@ impl Coordinator {
         let (op, is_repeated) = (self.call.request.op, self.call.request.is_retry);
         let keys = self.participants[self.decider_index()].keys.clone();
         let participants = self.participants.iter().map(|p| p.id).collect();
-        let action = match (self.is_legacy, self.tx) {
-            (true, None) => Action::Commit { keys: legacy_keys(keys), op },
-            (true, Some(_)) => Action::Decide { participants, op },
-            (false, tx) => {
+        let action = match (self.ticket(), self.is_legacy, self.tx) {
+            (Some(ticket), ..) => self.conclusion_once(ticket, participants, self.accesses(keys)),
+            (None, true, None) => Action::Commit { keys: legacy_keys(keys), op },
+            (None, true, Some(_)) => Action::Decide { participants, op },
+            (None, false, tx) => {
                 let ticket =
                     op.map(|id| CommitTicket { id, read: self.read_point(self.decider), is_repeated });
                 Action::Conclude(Box::new(Conclusion {
@@ -72,6 +73,12 @@ impl Coordinator {
             OperationResult::Answered(AttemptResult::Applied(CommandResult::Evaluated(evaluated))) => {
                 return self.on_concluded(&evaluated);
             }
+            OperationResult::Answered(AttemptResult::Applied(CommandResult::Concluded(concluded))) => {
+                return self.on_concluded_with_collection(*concluded);
+            }
+            OperationResult::Answered(AttemptResult::Applied(CommandResult::Forgotten)) => {
+                return Err(Failure::CommitUnknown);
+            }
             OperationResult::Answered(AttemptResult::Applied(CommandResult::Done { version, .. })) => {
                 // A legacy commit's versions come from its locks, or from this entry if it has none.
                 if self.tx.is_none() {
@@ -83,6 +90,7 @@ impl Coordinator {
                 self.on_committed_earlier()
             }
             OperationResult::Answered(AttemptResult::Applied(CommandResult::Conflict(keys))) => {
+                self.is_fenced = true;
                 self.on_changed(keys)
             }
             OperationResult::Answered(AttemptResult::Applied(
@@ -108,8 +116,10 @@ impl Coordinator {
         Ok(())
     }
 
-    fn on_concluded(&mut self, evaluated: &Evaluated) -> Result<(), Failure> {
+    pub(super) fn on_concluded(&mut self, evaluated: &Evaluated) -> Result<(), Failure> {
         let index = self.decider_index();
+        (self.is_fenced, self.next_position) =
+            (evaluated.evaluation == Evaluation::Refused, Some(evaluated.point));
         self.record_answer(index, evaluated.point.version, &evaluated.reads);
         match evaluated.evaluation {
             Evaluation::Complete => {

@@ -36,7 +36,9 @@ impl Coordinator {
     }
 
     pub(super) fn needs_locks(&self, participant: &Participant) -> bool {
-        !participant.may_hold_locks && (participant.id != self.decider || self.call.locks_decider)
+        !participant.may_hold_locks
+            && !participant.keys.is_empty()
+            && (participant.id != self.decider || self.call.locks_decider)
     }
 
     pub(super) fn is_allocating_id(&self) -> bool {
@@ -83,7 +85,7 @@ impl Coordinator {
             self.participants[*index].may_hold_locks = true;
         }
         if let Some(tx) = self.tx
-            && !self.call.locks_decider
+            && (!self.call.locks_decider || self.participants[self.decider_index()].keys.is_empty())
         {
             // This read only tests the decision partition. A decision that is sent to a partition without a
             // quorum has an unknown outcome, and would keep the locks for the whole outage.
@@ -169,7 +171,7 @@ impl Coordinator {
             // The coordinator executes the steps itself, and every key is now locked.
             let unread = self.participants.iter().flat_map(|p| &p.keys).filter(|k| k.wants_value);
             self.read(Stage::ReadingLocked, unread.map(|k| k.key.clone()).collect());
-        } else if self.versions.is_empty() && self.call.locks_decider {
+        } else if self.versions.is_empty() && self.call.locks_decider && self.call.request.once.is_none() {
             // No key is written, so there is no decision to log.
             self.confirm();
         } else {
@@ -183,7 +185,8 @@ impl Coordinator {
         }
         self.execute()?;
         // Nothing will be written. But the reads held together only if no lock was taken away meanwhile.
-        if self.log.failed.is_some() || !self.call.request.may_write() {
+        let request = &self.call.request;
+        if self.log.failed.is_some() || !request.may_write() && request.once.is_none() {
             self.confirm();
             return Ok(());
         }

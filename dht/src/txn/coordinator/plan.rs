@@ -42,14 +42,19 @@ impl Coordinator {
     /// Groups the keys by partition.
     pub(super) fn plan(&mut self) -> Result<(), Failure> {
         let keys = self.key_accesses();
-        let writes = || keys.iter().filter(|k| k.access != Access::Read).map(|k| &k.key);
-        let deciding_key = self.deciding_key(writes).or(keys.first().map(|k| &k.key));
-        self.decider = deciding_key.map_or(PartitionId(0), |key| self.partition(key));
-        // A transaction without writes has no conclusion that would compare the decision partition's keys.
-        // One whose writes the coordinator computes has to read those keys under locks.
-        self.call.locks_decider |=
-            keys.iter().all(|k| k.access == Access::Read) || keys.iter().any(|k| k.access == Access::Reserve);
+        // A transaction whose writes the coordinator computes has to read the decision partition's keys under locks.
+        self.call.locks_decider |= keys.iter().any(|k| k.access == Access::Reserve);
         let mut by_partition: BTreeMap<PartitionId, Vec<KeyAccess>> = BTreeMap::new();
+        if self.call.request.once.is_some() {
+            // Its point has chosen the decision partition, which may have none of its plain keys.
+            by_partition.insert(self.decider, Vec::new());
+        } else {
+            let writes = || keys.iter().filter(|k| k.access != Access::Read).map(|k| &k.key);
+            let deciding_key = self.deciding_key(writes).or(keys.first().map(|k| &k.key));
+            self.decider = deciding_key.map_or(PartitionId(0), |key| self.partition(key));
+            // A transaction without writes has no conclusion that would compare the decision partition's keys.
+            self.call.locks_decider |= keys.iter().all(|k| k.access == Access::Read);
+        }
         for k in keys {
             self.log.add_unread(&k.key);
             by_partition.entry(self.partition(&k.key)).or_default().push(k);
@@ -106,7 +111,9 @@ impl Coordinator {
     }
 
     pub(super) fn check_sizes(&self) -> Result<(), Failure> {
-        let sizes = self.participants.iter().map(Participant::size_bytes);
+        let size_bytes =
+            |p: &Participant| p.size_bytes() + if p.id == self.decider { self.collection_bytes() } else { 0 };
+        let sizes = self.participants.iter().map(size_bytes);
         limits::check_action_size(sizes.max().unwrap_or(0), self.participant_bytes_max).map_or(Ok(()), Err)
     }
 
@@ -114,7 +121,9 @@ impl Coordinator {
         let head_start_us = u64::try_from((HEAD_START + self.call.round_trip).as_micros()).unwrap_or(0)
             * ring::to_u64(self.participants.len().min(HEAD_START_PARTITIONS_MAX));
         // A client can forge the age in its log, and must not gain priority without the permission to write.
-        let reserved_us = if self.call.request.may_write() { self.log.trailer.started_us } else { None };
+        let ages = [self.log.trailer.started_us, self.point().and_then(|point| point.started_us)];
+        let reserved_us =
+            if self.call.request.may_write_any_key() { ages.into_iter().flatten().min() } else { None };
         Accesses {
             keys,
             started_us: reserved_us.unwrap_or(self.call.started_us.saturating_sub(head_start_us)),
@@ -135,10 +144,14 @@ impl Coordinator {
         if !request.commit || !self.participants.is_empty() || self.is_done() {
             return SmallVec::new();
         }
-        let Some(first) = request.possible_writes().min() else { return SmallVec::new() };
-        let partitions: BTreeSet<PartitionId> = request.keys().map(|key| self.partition(key)).collect();
+        let of_first_write = || Some(self.partition(request.possible_writes().min()?));
+        let Some(decider) = self.point().map(|point| point.partition).or_else(of_first_write) else {
+            return SmallVec::new();
+        };
+        let partitions: BTreeSet<PartitionId> =
+            request.keys().map(|key| self.partition(key)).chain([decider]).collect();
         // A commit within one partition usually takes no locks, and then needs no transaction id.
-        let decider = (partitions.len() > 1).then(|| decisions(self.partition(first)));
+        let decider = (partitions.len() > 1).then(|| decisions(decider));
         partitions.into_iter().map(ordinary).chain(decider).collect()
     }
 }

@@ -14,7 +14,10 @@ impl Coordinator {
     /// Whether this is a first call that only reads, and whose results must be consistent.
     pub(super) fn needs_consistent_reads(&self) -> bool {
         let request = &self.call.request;
-        request.log.entries.is_empty() && (request.commit || request.is_read_only) && !request.may_write()
+        request.log.entries.is_empty()
+            && (request.commit || request.is_read_only)
+            && !request.may_write()
+            && request.once.is_none()
     }
 
     pub(super) fn on_read(&mut self, reads: Fetched) -> Result<(), Failure> {
@@ -46,6 +49,9 @@ impl Coordinator {
         let has_failed_earlier = self.log.failed.is_some() && !request.log.entries.is_empty();
         if !request.commit || has_failed_earlier {
             self.end_without_writes();
+        } else if request.once.is_some() {
+            // Even without writes, only the conclusion can compare both kinds of keys at one instant.
+            if self.log.failed.is_some() { self.end_without_writes() } else { self.lock() }
         } else if self.log.failed.is_none() && self.log.written_keys().next().is_some() {
             if self.is_repetition() && !self.may_commit_again() { self.resolve() } else { self.lock() }
         } else if is_consistent {

@@ -18,7 +18,7 @@
 
 use super::{Coordinator, CoordinatorOutput, Fetched, Round, Stage, applied};
 use crate::gateway::GatewayOp;
-use crate::txn::inquiry::Inquiry;
+use crate::txn::inquiry::{Inquiry, Question};
 use core::time::Duration;
 use messages::api::{Failure, Reply, TxOutcome};
 use messages::tx::KeyState;
@@ -41,6 +41,9 @@ pub(super) enum OtherSendings {
 impl Coordinator {
     /// Replies that the call has applied nothing, once that is certain for all of its sendings.
     pub(super) fn deny(&mut self, denial: Reply, sendings: OtherSendings) {
+        if let Some(ticket) = self.ticket() {
+            return self.deny_once(ticket, denial);
+        }
         let request = &self.call.request;
         let can_commit = request.commit && request.log.failed.is_none() && request.may_write();
         // A declared repetition asks in its own way, see `resolve`.
@@ -58,8 +61,12 @@ impl Coordinator {
             // Another sending may have read other values of the keys outside the log.
             results = Vec::new();
         }
-        let needs_fence = sendings == OtherSendings::MayStillCommit;
-        let inquiry = Inquiry { id, deciders, needs_fence, reply: denial, results };
+        let question = if sendings == OtherSendings::MayStillCommit {
+            Question::Fence(id)
+        } else {
+            Question::LookUp(id)
+        };
+        let inquiry = Inquiry { question, deciders, reply: denial, results };
         self.outputs.push_back(CoordinatorOutput::Inquire(Box::new(inquiry)));
     }
 

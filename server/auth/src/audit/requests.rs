@@ -73,7 +73,7 @@ pub(super) fn describe(request: &Request, reply: Option<&Reply>, record: Record<
     let outcome = reply.map_or(Outcome::Unknown, |reply| outcome_of(request, reply));
     let entry = match request {
         Request::Change { key, change } => of_key(action_of(change), None, key),
-        Request::Transact(transaction) => return describe_commit(transaction, outcome, record),
+        Request::Transact(transaction) => return describe_commit(transaction, reply, outcome, record),
         Request::Edit { collection, edit } => {
             let (action, target) = match edit {
                 CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) => {
@@ -87,7 +87,9 @@ pub(super) fn describe(request: &Request, reply: Option<&Reply>, record: Record<
                         record,
                     );
                 }
-                CollectionEdit::Grant { lease, .. } => ("lease grant", Target::Lease(lease.0)),
+                CollectionEdit::Grant { lease, .. } | CollectionEdit::GrantForKeys { lease, .. } => {
+                    ("lease grant", Target::Lease(lease.0))
+                }
                 CollectionEdit::Revoke { lease } => ("lease revoke", Target::Lease(lease.0)),
                 CollectionEdit::Compact { .. } => ("compact", Target::None),
             };
@@ -113,6 +115,7 @@ pub(super) fn describe(request: &Request, reply: Option<&Reply>, record: Record<
             return;
         }
         Request::Get { .. }
+        | Request::Point(_)
         | Request::Query { .. }
         | Request::Keys(_)
         | Request::Find(_)
@@ -155,7 +158,7 @@ fn action_of(change: &Change) -> &'static str {
 }
 
 /// The last write of each key. Those of the transaction's earlier calls are in its log.
-fn describe_commit(transaction: &TxRequest, outcome: Outcome, record: Record<'_>) {
+fn describe_commit(transaction: &TxRequest, reply: Option<&Reply>, outcome: Outcome, record: Record<'_>) {
     if !transaction.commit {
         return;
     }
@@ -166,6 +169,13 @@ fn describe_commit(transaction: &TxRequest, outcome: Outcome, record: Record<'_>
         transaction.steps.iter().filter_map(|step| Some((&step.key, action_of(step.change.as_ref()?))));
     for (key, action) in logged.chain(steps).collect::<BTreeMap<_, _>>() {
         record(of_key(action, None, key), outcome);
+    }
+    if let Some(part) = transaction.collection()
+        && let Some(txn) = part.edit.as_ref().and_then(CollectionEdit::txn)
+    {
+        let edited = if let Some(Reply::Transacted(done)) = reply { done.edited.as_ref() } else { None };
+        let outcome = edited.map_or(outcome, |edited| Outcome::Applied(new_revision(edited)));
+        describe_txn(&part.name, txn, edited.and_then(|edited| edited.txn.as_ref()), outcome, record);
     }
 }
 

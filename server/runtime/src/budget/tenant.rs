@@ -36,6 +36,8 @@ pub(super) fn key_space_of(request: &Request) -> Option<u64> {
     let of = |collection: &Key| identity(collection.as_bytes());
     Some(match request {
         Request::Edit { collection, .. } | Request::Query { collection, .. } => of(collection),
+        Request::Transact(txn) => txn.collection().map_or(PLAIN_KEYS, |part| of(&part.name)),
+        Request::Point(point) if point.is_collection => of(&point.decider),
         Request::Find(query) => query.collection().map_or(PLAIN_KEYS, of),
         Request::ReadStale { target, .. } => match &**target {
             StaleTarget::Page(collection, ..)
@@ -45,7 +47,7 @@ pub(super) fn key_space_of(request: &Request) -> Option<u64> {
         },
         Request::Get { .. }
         | Request::Change { .. }
-        | Request::Transact(_)
+        | Request::Point(_)
         | Request::Keys(_)
         | Request::Sweep(_)
         | Request::ClientSnapshot(_)

@@ -97,8 +97,11 @@ pub(super) fn request_bytes(request: &Request) -> usize {
             let logged = transaction.log.entries.iter().map(|(key, entry)| {
                 (key, entry.write.iter().flatten().map(|value| value.as_bytes().len()).sum())
             });
-            steps.chain(logged).map(|(key, bytes)| key.as_bytes().len() + bytes).sum()
+            let plain_bytes: usize =
+                steps.chain(logged).map(|(key, bytes)| key.as_bytes().len() + bytes).sum();
+            plain_bytes + transaction.collection().map_or(0, |part| part.size_bytes())
         }
+        Request::Point(point) => point.reserved_keys.iter().map(|key| key.as_bytes().len()).sum(),
         _ => 0,
     }
 }
@@ -109,7 +112,7 @@ pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
         Request::Get { key } if key.as_bytes().starts_with(PROBE_KEY) => Some(OperationKind::Probe),
         Request::Get { .. } => Some(OperationKind::Get),
         Request::Change { .. } => Some(OperationKind::Change),
-        Request::Transact(_) => Some(OperationKind::Transaction),
+        Request::Transact(_) | Request::Point(_) => Some(OperationKind::Transaction),
         Request::Edit { .. } => Some(OperationKind::Change),
         // A watch's waiting time is not this node's latency.
         Request::Query { query: Query::Changes { .. }, .. } | Request::WatchKeys(_) => None,

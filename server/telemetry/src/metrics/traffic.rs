@@ -113,9 +113,11 @@ fn failure_reason(f: &Failure) -> &'static str {
         | Failure::TooMuchEdited { .. }
         | Failure::TooMuchRead { .. }
         | Failure::TooManyRemoved { .. } => "too_long",
-        Failure::KeyReserved | Failure::KeyTwice | Failure::KeyNotInLog | Failure::TooManyKeys { .. } => {
-            "wrong_keys"
-        }
+        Failure::KeyReserved
+        | Failure::KeyTwice
+        | Failure::KeyNotInLog
+        | Failure::PointUnfit
+        | Failure::TooManyKeys { .. } => "wrong_keys",
         Failure::Unknown { .. } | Failure::CommitUnknown => "unknown",
     }
 }
@@ -125,7 +127,7 @@ pub fn outcome(reply: &Reply) -> OutcomeKind {
     if let Reply::Refused { .. } = reply {
         OutcomeKind::Refused
     } else if let Reply::Transacted(t) = reply
-        && matches!(t.outcome, TxOutcome::Conflict(_) | TxOutcome::Failed(_))
+        && matches!(t.outcome, TxOutcome::Conflict(_) | TxOutcome::Failed(_) | TxOutcome::Denied(_))
     {
         OutcomeKind::Refused
     } else if let Reply::Failed(Failure::Unknown { .. } | Failure::CommitUnknown) = reply {
@@ -276,7 +278,7 @@ impl Traffic {
             *all.aborts.entry(abort_reason(refusal)).or_default() += 1;
         }
         if let Reply::Transacted(t) = reply
-            && matches!(t.outcome, TxOutcome::Conflict(_))
+            && t.outcome.is_conflict()
         {
             *all.aborts.entry("conflict").or_default() += 1;
         }

@@ -4,7 +4,6 @@ use super::{MutantNode, Rule};
 use messages::api::{TxOutcome, TxRequest, TxResponse};
 use messages::cut::CutMessage;
 use messages::message::{AttemptResult, PartitionOp};
-use messages::tx::TxLog;
 use messages::{Failure, Message, Reply, RequestId};
 use ring::{NodeRef, PartitionId};
 use std::collections::BTreeSet;
@@ -69,8 +68,7 @@ impl MutantNode {
         if !self.to_deny.remove(&id) || reply != Reply::Failed(Failure::CommitUnknown) {
             return reply;
         }
-        let outcome = TxOutcome::Conflict(Vec::new());
-        Reply::Transacted(Box::new(TxResponse { log: TxLog::default(), results: Vec::new(), outcome }))
+        TxResponse::ended(TxOutcome::Conflict(Vec::new())).into()
     }
 
     /// Mutates a message of this node. Returns false to drop it.

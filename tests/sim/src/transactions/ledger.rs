@@ -162,11 +162,11 @@ impl CommitLedger {
                 count_repetition(call, "applied", coverage);
                 sendings.is_applied = true;
             }
-            TxOutcome::Conflict(_) | TxOutcome::Failed(_) if call.is_retry => {
+            TxOutcome::Conflict(_) | TxOutcome::Failed(_) | TxOutcome::Denied(_) if call.is_retry => {
                 count_repetition(call, "not applied", coverage);
                 sendings.is_denied |= was_alone || !call.log.trailer.read_points.is_empty();
             }
-            TxOutcome::Conflict(_) | TxOutcome::Failed(_) | TxOutcome::Open => {}
+            TxOutcome::Conflict(_) | TxOutcome::Failed(_) | TxOutcome::Denied(_) | TxOutcome::Open => {}
         }
         if sendings.is_committed && (sendings.is_denied || sendings.is_refused && sendings.is_kept(now)) {
             broken("a commit was applied and denied")
@@ -199,7 +199,7 @@ fn count_copy(call: &TxRequest, outcome: &TxOutcome, coverage: &mut Coverage) {
     let answer = match outcome {
         TxOutcome::Committed(versions) if versions.is_empty() => "committed earlier",
         TxOutcome::Committed(_) | TxOutcome::Open => return,
-        TxOutcome::Conflict(_) | TxOutcome::Failed(_) => "not applied",
+        TxOutcome::Conflict(_) | TxOutcome::Failed(_) | TxOutcome::Denied(_) => "not applied",
     };
     let form = if call.log.entries.is_empty() { "in one call" } else { "with a log" };
     coverage.count(&format!("proxied commit {form}: {answer}"));

@@ -242,7 +242,7 @@ impl TxClients {
                     }
                     self.end(open, ObservedOutcome::Aborted, at)
                 }
-                TxOutcome::Conflict(_) => {
+                TxOutcome::Conflict(_) | TxOutcome::Denied(_) => {
                     let (client, plan, keys) = (open.txn.client, open.plan, open.keys.clone());
                     let conflicts = open.conflicts + 1;
                     self.end(open, ObservedOutcome::Aborted, at);

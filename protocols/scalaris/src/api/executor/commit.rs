@@ -75,7 +75,7 @@ impl Executor<'_> {
                     Ok(conflict(self.all_changed(keys, seen).await.iter().map(text).collect()))
                 }
                 TxOutcome::Failed(key) => Ok(Outcome::Abort(vec![text(&key)]).into()),
-                TxOutcome::Open => Err(unexpected(&Reply::Transacted(done))),
+                TxOutcome::Open | TxOutcome::Denied(_) => Err(unexpected(&Reply::Transacted(done))),
             };
         }
         let Reply::Failed(f) = reply else { return Err(unexpected(&reply)) };

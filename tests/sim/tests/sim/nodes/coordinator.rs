@@ -79,7 +79,7 @@ impl Run {
             Some(Reply::Transacted(t)) => match t.outcome {
                 TxOutcome::Open => (None, t.log),
                 TxOutcome::Committed(_) => (Some(true), t.log),
-                TxOutcome::Failed(_) | TxOutcome::Conflict(_) => (Some(false), t.log),
+                TxOutcome::Failed(_) | TxOutcome::Conflict(_) | TxOutcome::Denied(_) => (Some(false), t.log),
             },
             Some(Reply::Failed(f)) if !matches!(f, Failure::Unknown { .. }) => {
                 (Some(false), TxLog::default())

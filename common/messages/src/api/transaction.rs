@@ -1,0 +1,110 @@
+//! A call of a transaction, and its result.
+
+use super::{Failure, Reply};
+use crate::commit::{CommitPoint, OnceCommit};
+use crate::tx::{Step, TxLog};
+use core::time::Duration;
+use std::collections::BTreeSet;
+use store::transaction::once::CollectionDenial;
+use store::{CommitId, EditResult, Key};
+
+/// One call of a transaction: operations to execute against its log, optionally followed by the commit.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct TxRequest {
+    /// The log that the previous call returned; empty in the first call.
+    pub log: TxLog,
+    /// The operations. Each sees the effects of the earlier ones.
+    pub steps: Vec<Step>,
+    /// Whether to commit after the operations.
+    pub commit: bool,
+    /// An id that makes the commit idempotent: the same log with the same id is committed at most once.
+    /// Below feature level 4, `steps` may then only name keys that are already in the log.
+    pub op: Option<CommitId>,
+    /// Whether the client says that it has sent this commit before. A proxy repeats a commit without saying so.
+    pub is_retry: bool,
+    /// How often the transaction was retried after a conflict.
+    pub conflicts: u32,
+    /// Whether the transaction is expected to be read-only. The reads of its first call are then valid at one instant.
+    pub is_read_only: bool,
+    /// The keys that its reads reserve until the commit. See [`TxRequest::reserve`].
+    pub reserved_keys: BTreeSet<Key>,
+    /// Makes this a commit with a point. `commit` must then be set, and `op` must not. Needs feature level 6.
+    pub once: Option<Box<OnceCommit>>,
+}
+
+/// The result of a [`TxRequest`].
+#[derive(Clone, Debug, PartialEq)]
+pub struct TxResponse {
+    /// The log to pass to the next call; empty once the transaction has ended.
+    pub log: TxLog,
+    /// One reply for each operation: `Value`, `Changed` or `Refused`. Uncommitted writes have version 0.
+    /// Empty if an earlier sending has committed, and its results cannot be reproduced.
+    pub results: Vec<Reply>,
+    /// The state of the transaction after this call.
+    pub outcome: TxOutcome,
+    /// The result in the collection, if it was this call that committed there.
+    pub edited: Option<EditResult>,
+    /// A point for further commits in the same decision partition.
+    pub next_point: Option<CommitPoint>,
+    /// For how long that point, or those of the log, should be used for new commits. Zero below feature level 6.
+    pub point_lifetime: Duration,
+}
+
+impl TxResponse {
+    /// The response to a call that has ended its transaction, and has no results.
+    pub fn ended(outcome: TxOutcome) -> TxResponse {
+        let (log, results, point_lifetime) = Default::default();
+        TxResponse { log, results, outcome, edited: None, next_point: None, point_lifetime }
+    }
+
+    /// The result of the collection's edit, whichever of its branches has run.
+    pub fn edit_result(&self) -> Option<&EditResult> {
+        if let TxOutcome::Denied(Denial::Collection(CollectionDenial::ConditionFailed(edited))) =
+            &self.outcome
+        {
+            return Some(edited);
+        }
+        self.edited.as_ref()
+    }
+}
+
+impl From<TxResponse> for Reply {
+    fn from(response: TxResponse) -> Reply {
+        Reply::Transacted(Box::new(response))
+    }
+}
+
+/// The state of a transaction after a call.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TxOutcome {
+    /// Still open: no commit was requested.
+    Open,
+    /// Committed. Lists the written keys and their versions, if it was this call that committed them.
+    Committed(Vec<(Key, u64)>),
+    /// Not committed: an operation on this key failed.
+    Failed(Key),
+    /// Not committed: other clients changed or locked these keys. The list is empty if the transaction was
+    /// aborted by another one, or because its coordinator was presumed dead.
+    Conflict(Vec<Key>),
+    /// Not committed, for another reason. Only a commit with a point has this outcome.
+    Denied(Denial),
+}
+
+impl TxOutcome {
+    /// Whether other clients have changed or locked keys of either kind, so that a retry can commit.
+    pub fn is_conflict(&self) -> bool {
+        matches!(
+            self,
+            TxOutcome::Conflict(_) | TxOutcome::Denied(Denial::Collection(CollectionDenial::Changed(_)))
+        )
+    }
+}
+
+/// Why no sending of a commit with a point is applied, if its plain keys are not the reason.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Denial {
+    /// Its collection does not allow it.
+    Collection(CollectionDenial),
+    /// It has met a limit, such as a full ring or a quota.
+    Failure(Failure),
+}

@@ -1,0 +1,47 @@
+//! A leader's answer to the read of a commit point, and the points for which it postpones forgetting.
+//!
+//! A postponement is only a hint in the leader's memory. If it is lost, a late commit gets an unknown outcome.
+
+use super::{AttemptCaller, Partition};
+use crate::context::Context;
+use core::time::Duration;
+use messages::message::AttemptResult;
+use paxos::Index;
+use ring::Time;
+use std::collections::VecDeque;
+
+/// A point is kept for at most this many further retention times.
+const EXTRA_RETENTIONS_MAX: u32 = 10;
+/// Points whose postponements end within this fraction of the retention time share one.
+const GRANULARITY_DIVISOR: u32 = 4;
+
+/// Until when (in running time) the ids after each version are kept. Both ascend.
+#[derive(Debug, Default)]
+pub(super) struct KeptPoints(VecDeque<(Time, Index)>);
+
+impl Partition {
+    /// Answers a confirmed read of a point.
+    pub(super) fn answer_point(
+        &mut self,
+        ctx: &mut Context,
+        caller: AttemptCaller,
+        extra_retention: Duration,
+    ) {
+        let (point, retention) = (self.records.read_point(self.log.chosen()), ctx.config.commit_id_retention);
+        if !extra_retention.is_zero() {
+            let kept = &mut self.pending.kept_points.0;
+            while kept.pop_front_if(|(until, _)| *until <= ctx.running_time).is_some() {}
+            let until = ctx.running_time + retention + extra_retention.min(retention * EXTRA_RETENTIONS_MAX);
+            if kept.back().is_none_or(|(last, _)| *last < until) {
+                kept.push_back((until + retention / GRANULARITY_DIVISOR, point.version));
+            }
+        }
+        caller.respond(ctx, AttemptResult::Point(point));
+    }
+
+    /// The version after which no id should be forgotten now, because a large commit may be on its way.
+    pub(crate) fn kept_point(&self, ctx: &Context) -> Option<Index> {
+        let mut kept = self.pending.kept_points.0.iter();
+        kept.find(|(until, _)| *until > ctx.running_time).map(|(_, version)| *version)
+    }
+}

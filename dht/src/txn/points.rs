@@ -1,0 +1,68 @@
+//! A gateway's part in giving a client the point for a commit.
+//!
+//! The times here decide only how often an outcome stays unknown. No commit is applied twice if they are wrong.
+
+use super::reservations;
+use crate::context::Context;
+use crate::gateway::{GatewayOp, OperationResult, limits};
+use core::time::Duration;
+use messages::api::{Failure, Reply};
+use messages::commit::{CommitPoint, ItemReservation, PointRead, PointRequest};
+use messages::compat::Capability;
+use messages::message::AttemptResult;
+use ring::PartitionId;
+
+/// Clients use a point for new commits during this fraction of the retention of ids. The rest is for their repetitions.
+const LIFETIME_DIVISOR: u32 = 6;
+/// A large commit is expected to arrive at this rate, which is half of that of the slowest supported link.
+const COMMIT_BYTES_PER_MS: u64 = 128;
+
+/// For how long clients should use a point for new commits. Zero if the ring has no such commits yet.
+pub(super) fn lifetime(ctx: &Context) -> Duration {
+    if ctx.ring_has(Capability::CommitPoints) {
+        ctx.config.commit_id_retention / LIFETIME_DIVISOR
+    } else {
+        Duration::ZERO
+    }
+}
+
+/// The reason to reject a request for a point, if there is one.
+pub(crate) fn check(ctx: &Context, request: &PointRequest) -> Option<Failure> {
+    let (config, keys) = (&ctx.config, request.reserved_keys.len());
+    let keys_max = config.transaction_keys_max;
+    (!ctx.ring_has(Capability::CommitPoints))
+        .then_some(Failure::UpgradeNotFinished)
+        .or_else(|| limits::check(config, &request.decider, None))
+        .or((keys > keys_max).then_some(Failure::TooManyKeys { keys, keys_max }))
+        .or_else(|| request.reserved_keys.iter().find_map(|key| limits::key_too_long(config, key)))
+}
+
+/// The operation that reads the point, and the age of its reservation if it makes one.
+pub(crate) fn operation(ctx: &mut Context, request: PointRequest) -> (GatewayOp, Option<u64>) {
+    let PointRequest { decider, is_collection, commit_bytes, conflicts, reserved_keys } = request;
+    let mut reservation = None;
+    if is_collection && conflicts > 0 && !reserved_keys.is_empty() {
+        let clock_us = ctx.tx_clock.next_us(ctx.now);
+        let turn = reservations::new_turn(ctx, reserved_keys.len(), conflicts, clock_us);
+        reservation = Some(ItemReservation { collection: decider, keys: reserved_keys, turn });
+    }
+    let started_us = reservation.as_ref().map(|reservation| reservation.turn.started_us);
+    let extra_retention = Duration::from_millis(commit_bytes / COMMIT_BYTES_PER_MS);
+    (GatewayOp::Point(Box::new(PointRead { extra_retention, reservation })), started_us)
+}
+
+/// The reply to the client.
+pub(crate) fn reply(
+    ctx: &Context,
+    partition: PartitionId,
+    started_us: Option<u64>,
+    result: &OperationResult,
+) -> Reply {
+    match (result, ctx.ring) {
+        (&OperationResult::Answered(AttemptResult::Point(position)), Some(ring)) => Reply::Point {
+            point: Box::new(CommitPoint { ring, partition, position, started_us }),
+            lifetime: lifetime(ctx),
+        },
+        _ => Reply::Failed(super::results::not_applied(result)),
+    }
+}

@@ -1,0 +1,229 @@
+//! `kvnode.v1.Transactions.Commit` and `Point`.
+//!
+//! Invariant: a commit gets a response only if the core's outcome holds for all of its sendings. Anything else is an error status.
+
+use super::collections::{collection_key, prepare_edit};
+use super::kv::{BatchResults, Finisher, malformed};
+use super::transactions::{commit_id_bytes, decode_log};
+use crate::GrpcApi;
+use crate::limits::{COMMIT, check_operations};
+use core::time::Duration;
+use errors::{Diagnostic, REQUEST_MALFORMED, key_text};
+use messages::api::{Denial, Reply, TxOutcome, TxRequest, TxResponse};
+use messages::commit::{CommitPoint, OnceCommit, PointRequest};
+use proto::client_api::WireError;
+use proto::collections::edited_to_wire;
+use proto::error::ApiError;
+use proto::tokens::{decode_point, encode_point};
+use proto::v1::guard::Kind as Held;
+use proto::v1::point_request::Decider;
+use proto::v1::{self, CommitRequest, CommitResponse};
+use runtime::budget::Account;
+use service::collections::{CollectionError, needs_admission};
+use service::error::{collection_denial, collection_error, explain, failure, transaction_conflict};
+use store::collection::{Txn, TxnResult, Update};
+use store::transaction::once::{CollectionPart, Guard};
+use store::{CollectionEdit, CommitId, CommitSessionId, Key, LeaseId};
+
+/// What builds the response to a commit.
+pub(crate) struct CommitFinisher {
+    /// Each operation, and whether its refusal fails the transaction.
+    operations: Vec<(Finisher, bool)>,
+    /// The collection, and the updates of its edit, which errors refer to.
+    collection: Option<(Key, Vec<Update>)>,
+    has_edit: bool,
+    first_plain_key: Option<Key>,
+    /// Only a client that has named a point knows what the next one is for.
+    wants_point: bool,
+}
+
+fn invalid(message: &str, cause: impl Into<String>, fix: &str) -> ApiError {
+    Diagnostic::new(REQUEST_MALFORMED, format!("{message}; nothing was applied"), cause.into(), fix).into()
+}
+
+/// Validates the name of a collection that is to decide a commit.
+fn deciding_collection(name: &str) -> Result<Key, ApiError> {
+    let name = collection_key(name)?;
+    if needs_admission(&name) {
+        let message = "the service registry takes no commits; nothing was applied";
+        let (cause, fix) = ("its quota is checked for each edit", "change it with Collections.Edit");
+        return Err(Diagnostic::new(errors::NOT_IMPLEMENTED, message, cause, fix).into());
+    }
+    Ok(name)
+}
+
+fn guard_from_wire(guard: v1::Guard) -> Result<Guard, ApiError> {
+    match guard.kind.ok_or_else(|| malformed(WireError::NoKind("Guard")))? {
+        Held::Lock(v1::HeldLock { key, token }) => Ok(Guard::Lock { key: Key::new(key.as_bytes()), token }),
+        Held::Lease(id) => Ok(Guard::Lease(LeaseId(id))),
+    }
+}
+
+/// Converts a request for a point.
+pub(crate) fn point_request(r: v1::PointRequest) -> Result<PointRequest, ApiError> {
+    let (decider, is_collection) =
+        match r.decider.ok_or_else(|| malformed(WireError::NoKind("PointRequest")))? {
+            Decider::Collection(name) => (deciding_collection(&name)?, true),
+            Decider::Key(key) if r.reserved_keys.is_empty() => (Key::new(key.as_bytes()), false),
+            Decider::Key(_) => {
+                let fix = "name the collection of those keys; Execute reserves plain keys when it reads them";
+                return Err(invalid(
+                    "the keys cannot be reserved",
+                    "'reserved_keys' is set together with 'key'",
+                    fix,
+                ));
+            }
+        };
+    let reserved_keys = r.reserved_keys.iter().map(|key| Key::new(key.as_bytes())).collect();
+    Ok(PointRequest {
+        decider,
+        is_collection,
+        commit_bytes: r.commit_bytes,
+        conflicts: r.conflicts,
+        reserved_keys,
+    })
+}
+
+pub(crate) fn lifetime_ms(lifetime: Duration) -> u32 {
+    u32::try_from(lifetime.as_millis()).unwrap_or(u32::MAX)
+}
+
+pub(crate) fn point_to_wire(point: &CommitPoint, lifetime: Duration) -> v1::CommitPoint {
+    v1::CommitPoint { point: encode_point(point).into(), lifetime_milliseconds: lifetime_ms(lifetime) }
+}
+
+impl GrpcApi {
+    /// Converts a commit to the core's request, and to what builds its response.
+    pub(crate) fn prepare_commit(
+        &self,
+        account: &Account,
+        mut r: CommitRequest,
+    ) -> Result<(TxRequest, CommitFinisher), ApiError> {
+        let collection = self.collection_part(&mut r)?;
+        if let Some(part) = &collection {
+            account.charge_to_collection(&part.name);
+        }
+        check_operations(COMMIT, r.operations.len(), self.info().batch_operations_max)?;
+        let id = u128::from_be_bytes(commit_id_bytes(&r.commit_id)?);
+        let half = |bits: u128| u64::try_from(bits & u128::from(u64::MAX)).unwrap_or_default();
+        let id = CommitId { session: CommitSessionId(half(id >> 64)), seq: half(id) };
+        let point = decode_point(&r.point);
+        if point.is_none() && !r.point.is_empty() {
+            let fix = "send the point of Transactions.Point unchanged";
+            return Err(invalid("the point is malformed", "no node has returned these bytes", fix));
+        }
+        let log = decode_log(account, &r.log, false)?;
+        let (mut steps, mut operations) = (Vec::new(), Vec::new());
+        for op in r.operations {
+            let (step, finish) = self.step(op)?;
+            operations.push((finish, step.change.as_ref().is_some_and(|change| !change.is_optional())));
+            steps.push(step);
+        }
+        let updates =
+            |part: &CollectionPart| part.edit.iter().flat_map(CollectionEdit::updates).cloned().collect();
+        let finisher = CommitFinisher {
+            operations,
+            collection: collection.as_ref().map(|part| (part.name.clone(), updates(part))),
+            has_edit: collection.as_ref().is_some_and(|part| part.edit.is_some()),
+            first_plain_key: steps.first().map(|step| &step.key).or(log.entries.keys().next()).cloned(),
+            wants_point: point.is_some(),
+        };
+        let once = Some(Box::new(OnceCommit { id, point, collection }));
+        Ok((
+            TxRequest { log, steps, commit: true, conflicts: r.conflicts, once, ..TxRequest::default() },
+            finisher,
+        ))
+    }
+
+    /// Takes what a commit has of a collection.
+    fn collection_part(&self, r: &mut CommitRequest) -> Result<Option<CollectionPart>, ApiError> {
+        if r.reads.is_empty() && r.edit.is_none() && r.holding.is_empty() {
+            return Ok(None);
+        }
+        let (name, operations_max) = (deciding_collection(&r.collection)?, self.info().batch_operations_max);
+        if let Some(edit) =
+            r.edit.as_ref().filter(|edit| !["", &r.collection].contains(&edit.collection.as_str()))
+        {
+            let cause =
+                format!("it names \"{}\" and \"{}\"", key_text(&r.collection), key_text(&edit.collection));
+            let fix = "keep the keys, locks and leases of a transaction in one collection, and other data in plain keys";
+            return Err(invalid("a transaction can use only one collection", cause, fix));
+        }
+        check_operations(COMMIT, r.holding.len(), operations_max)?;
+        let guards = r.holding.drain(..).map(guard_from_wire).collect::<Result<_, _>>()?;
+        let reads = r.reads.drain(..).map(|read| (Key::new(read.key.as_bytes()), read.changed)).collect();
+        let txn = r.edit.take().map(|edit| prepare_edit(edit, operations_max)).transpose()?;
+        if txn.as_ref().is_some_and(Txn::writes_on_failure) {
+            let cause = "a condition that does not hold denies the whole commit";
+            let fix = "for writes that depend on a condition, put a nested edit into 'then'";
+            return Err(invalid("'otherwise' of a commit may only read", cause, fix));
+        }
+        Ok(Some(CollectionPart { name, guards, reads, edit: txn.map(CollectionEdit::Txn) }))
+    }
+}
+
+impl CommitFinisher {
+    /// Converts the core's reply.
+    pub(crate) fn finish(self, reply: Reply) -> Result<CommitResponse, ApiError> {
+        if let Reply::Transacted(done) = reply {
+            return Ok(self.respond(*done));
+        }
+        Err(match (self.first_plain_key, self.collection, reply) {
+            (None, Some((name, _)), Reply::Failed(f)) => collection_error(&name, CollectionError::Failure(f)),
+            (key, _, reply) => {
+                explain(&String::from_utf8_lossy(key.as_ref().map_or(b"", Key::as_bytes)), &reply)
+            }
+        })
+    }
+
+    fn respond(self, done: TxResponse) -> CommitResponse {
+        let edit = done.edit_result().filter(|_| self.has_edit).map(|edited| {
+            let without_results = TxnResult { succeeded: done.edited.is_some(), results: Vec::new() };
+            edited_to_wire(edited.txn.as_ref().unwrap_or(&without_results), edited.revision)
+        });
+        let next_point = done.next_point.filter(|_| self.wants_point);
+        let next_point = next_point.map(|point| point_to_wire(&point, done.point_lifetime));
+        let (mut batch, mut failed) = (BatchResults::new(self.operations.len()), None);
+        for ((finish, is_required), reply) in self.operations.into_iter().zip(done.results) {
+            if is_required && failed.is_none() && matches!(reply, Reply::Refused { .. }) {
+                failed = Some(batch.results.len());
+            }
+            batch.add_reply(finish, reply);
+        }
+        let (name, updates) = self.collection.unwrap_or_else(|| (Key::new(b""), Vec::new()));
+        let denial = match done.outcome {
+            TxOutcome::Open | TxOutcome::Committed(_) => None,
+            TxOutcome::Conflict(keys) => Some(transaction_conflict(&keys).into_result()),
+            TxOutcome::Failed(key) => {
+                Some(error_of(&batch.results, failed).unwrap_or_else(|| failed_earlier(&key)))
+            }
+            TxOutcome::Denied(Denial::Collection(denial)) => {
+                Some(collection_denial(&name, &updates, denial).into_result())
+            }
+            TxOutcome::Denied(Denial::Failure(f)) => {
+                Some(failure(&f, &String::from_utf8_lossy(name.as_bytes())).into_result())
+            }
+        };
+        CommitResponse { committed: denial.is_none(), denial, results: batch.results, edit, next_point }
+    }
+}
+
+fn error_of(results: &[v1::OperationResult], position: Option<usize>) -> Option<v1::OperationError> {
+    if let v1::operation_result::Kind::Error(error) = results.get(position?)?.kind.as_ref()? {
+        Some(error.clone())
+    } else {
+        None
+    }
+}
+
+/// The denial of a transaction whose log has an operation that has failed.
+fn failed_earlier(key: &Key) -> v1::OperationError {
+    let name = key_text(&String::from_utf8_lossy(key.as_bytes()));
+    let report = Diagnostic::new(
+        errors::TRANSACTION_OPERATION_FAILED,
+        "the transaction was not committed",
+        format!("its operation on key \"{name}\" has failed in an earlier call"),
+        "check the results of each call of Execute",
+    );
+    ApiError::from(report.with("key", name)).into_result()
+}

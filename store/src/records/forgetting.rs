@@ -1,0 +1,45 @@
+//! Forgets commit IDs, and tells a leader how to do that in slices.
+
+use super::Records;
+use crate::record::Index;
+use crate::transaction::commit_ids::CommitIds;
+
+impl Records {
+    /// The IDs of commits that rely on timers, and those of commits with a point.
+    fn id_tables(&self) -> impl Iterator<Item = &CommitIds> {
+        core::iter::once(&self.commits).chain(self.tx_state.as_ref().map(|tx_state| &tx_state.once_ids))
+    }
+
+    /// The number of retained commit IDs.
+    #[inline]
+    pub fn commit_ids_len(&self) -> usize {
+        self.commits.len() + self.tx_state.as_ref().map_or(0, |tx_state| tx_state.once_ids.len())
+    }
+
+    /// The version of the latest entry that recorded a commit ID which is still retained.
+    pub fn commits_up_to(&self) -> Option<Index> {
+        self.id_tables().filter_map(CommitIds::newest).max()
+    }
+
+    /// The version up to which one step may forget, if the IDs up to `after` are forgotten already. `None` if all that are
+    /// left fit into a slice of this length.
+    pub fn next_slice_of_commits(&self, after: Index, len: usize) -> Option<Index> {
+        self.id_tables().filter_map(|ids| ids.recorded_at(ids.count_up_to(after) + len)).min()
+    }
+
+    pub(super) fn count_commits_up_to(&self, up_to: Index) -> usize {
+        self.id_tables().map(|ids| ids.count_up_to(up_to)).sum()
+    }
+
+    pub(super) fn forget_commits(&mut self, up_to: Index) {
+        let forget = |ids: &mut CommitIds| ids.forget_oldest(ids.count_up_to(up_to));
+        let forgotten = forget(&mut self.commits);
+        // Below feature level 4 there is no horizon.
+        let Some(tx_state) = &mut self.tx_state else { return };
+        if let Some(recorded) = forgotten.max(forget(&mut tx_state.once_ids)) {
+            let horizon = &mut tx_state.horizon;
+            horizon.ids = horizon.ids.max(recorded);
+            horizon.repeated_ids = horizon.ids.min(horizon.last_repetition);
+        }
+    }
+}

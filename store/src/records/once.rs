@@ -1,0 +1,137 @@
+//! The conclusion and the fence of feature level 6.
+//!
+//! A commit carries a *point*: a position that this log had reached before the commit was first sent. Its ID can only
+//! have been recorded later. So if nothing after the point is forgotten, a missing ID proves that the commit is new.
+//!
+//! For example, a commit has the point 500, and its ID is missing:
+//!
+//! | the newest forgotten ID was recorded at | result |
+//! |---|---|
+//! | 400 | the commit runs, and its outcome is recorded |
+//! | 600 | `Forgotten`, because that may have been its own ID. Nothing is applied |
+//!
+//! Invariants:
+//! 1. A commit and a denial need the same proof, and are both recorded. So all sendings get the same outcome, or none.
+//! 2. An ID is never forgotten without raising the horizon. A restore raises it too, and a salvage changes the recovery ID.
+//! 3. The plain keys and the collection change in one entry, or neither does.
+//! 4. No step here counts as a declared repetition, which would make the slow transactions of earlier releases conflict.
+//!
+//! Source: `docs/design/commits.md`.
+
+#[cfg(test)]
+mod tests;
+
+use super::Records;
+use crate::collection::EditResult;
+use crate::command::CommandResult;
+use crate::record::Index;
+use crate::transaction::access::Evaluation;
+use crate::transaction::once::{
+    CHANGED_KEYS_MAX, CollectionDenial, CollectionPart, Concluded, Guard, ONCE_IDS_MAX, OnceConclusion,
+    OnceTicket,
+};
+
+impl Records {
+    /// The answer to every further sending of a commit. `None` proves that no sending has had an outcome.
+    pub(super) fn find_verdict(&self, ticket: &OnceTicket) -> Option<CommandResult> {
+        let tx_state = self.tx_state.as_ref();
+        let horizon = tx_state.map_or(0, |tx_state| tx_state.horizon.ids);
+        // A point that this log has not reached is from another history, such as that of a later copy of the disks.
+        let is_covered = self.was_read_after(ticket.point, horizon)
+            && ticket.point.version <= self.version_at(self.applied.saturating_sub(1));
+        match tx_state.and_then(|tx_state| tx_state.once_ids.was_committed(&ticket.id)) {
+            Some(true) => Some(CommandResult::Committed),
+            Some(false) => Some(CommandResult::Conflict(Vec::new())),
+            None if is_covered => None,
+            None => Some(CommandResult::Forgotten),
+        }
+    }
+
+    /// Denies a commit, unless it has an outcome.
+    pub(super) fn fence_once(&mut self, index: Index, ticket: &OnceTicket) -> CommandResult {
+        self.find_verdict(ticket).unwrap_or_else(|| {
+            self.record_verdict(index, ticket, false);
+            CommandResult::Conflict(Vec::new())
+        })
+    }
+
+    /// The result of a conclusion whose transaction is aborted, or whose commit must not run.
+    pub(super) fn find_prior_verdict(&self, conclusion: &OnceConclusion) -> Option<CommandResult> {
+        if self.is_decided(conclusion.tx) {
+            return Some(CommandResult::Aborted);
+        }
+        self.find_verdict(&conclusion.ticket)
+    }
+
+    pub(super) fn conclude_once(&mut self, index: Index, conclusion: &OnceConclusion) -> CommandResult {
+        let OnceConclusion { ticket, tx, participants, accesses, collection } = conclusion;
+        let (evaluated, intents) = match self.evaluate(accesses) {
+            Ok(evaluated) => evaluated,
+            Err(changed) => {
+                self.record_verdict(index, ticket, false);
+                return CommandResult::Conflict(changed);
+            }
+        };
+        // A failed operation may rest on an outdated read of the collection, so that is reported first.
+        let in_collection = match collection.as_ref().map(|part| (part, self.check_collection(part))) {
+            Some((_, Err(denial))) => Some(Err(denial)),
+            Some((part, Ok(()))) if evaluated.evaluation == Evaluation::Complete => {
+                Some(self.edit_collection(index, part))
+            }
+            Some(_) | None => None,
+        };
+        if evaluated.evaluation == Evaluation::Refused || matches!(in_collection, Some(Err(_))) {
+            self.record_verdict(index, ticket, false);
+        } else if evaluated.evaluation == Evaluation::Complete {
+            self.install_commit(index, *tx, participants, accesses, &intents);
+            self.record_verdict(index, ticket, true);
+        }
+        match in_collection {
+            Some(collection) => {
+                CommandResult::Concluded(Box::new(Concluded { evaluated: *evaluated, collection }))
+            }
+            None => CommandResult::Evaluated(evaluated),
+        }
+    }
+
+    fn check_collection(&self, part: &CollectionPart) -> Result<(), CollectionDenial> {
+        let collection = self.collections.get(&part.name);
+        let is_held = |guard: &&Guard| match guard {
+            Guard::Lock { key, token } => {
+                collection.live_version(key).is_some_and(|version| version.create_revision == *token)
+            }
+            Guard::Lease(id) => collection.lease(*id).is_some(),
+        };
+        if let Some(lost) = part.guards.iter().find(|guard| !is_held(guard)) {
+            return Err(CollectionDenial::GuardLost(lost.clone()));
+        }
+        let revision_of = |key| collection.live_version(key).map_or(0, |version| version.mod_revision);
+        let changed = part.reads.iter().filter(|(key, read)| revision_of(key) != *read);
+        let changed: Vec<_> = changed.take(CHANGED_KEYS_MAX).map(|(key, _)| key.clone()).collect();
+        if changed.is_empty() { Ok(()) } else { Err(CollectionDenial::Changed(changed)) }
+    }
+
+    fn edit_collection(
+        &mut self,
+        index: Index,
+        part: &CollectionPart,
+    ) -> Result<EditResult, CollectionDenial> {
+        let Some(edit) = &part.edit else {
+            return Ok(EditResult { revision: self.collections.get(&part.name).revision(), txn: None });
+        };
+        match self.change_collection(&part.name, |c, observer| c.edit(index, edit, observer)) {
+            Ok(edited) if edited.txn.as_ref().is_none_or(|txn| txn.succeeded) => Ok(edited),
+            Ok(edited) => Err(CollectionDenial::ConditionFailed(edited)),
+            Err(error) => Err(CollectionDenial::Refused(error)),
+        }
+    }
+
+    fn record_verdict(&mut self, index: Index, ticket: &OnceTicket, is_committed: bool) {
+        let tx_state = self.tx_state.get_or_insert_default();
+        tx_state.once_ids.record(index, ticket.id, is_committed);
+        if tx_state.once_ids.len() > ONCE_IDS_MAX {
+            let displaced = tx_state.once_ids.forget_oldest(1);
+            tx_state.horizon.ids = tx_state.horizon.ids.max(displaced.unwrap_or(0));
+        }
+    }
+}

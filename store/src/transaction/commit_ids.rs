@@ -1,0 +1,77 @@
+//! A table of commit IDs, each with its outcome.
+//!
+//! Invariant: IDs are forgotten in the order in which they were recorded, and forgetting visits no other ID.
+
+use super::CommitId;
+use crate::record::Index;
+use std::collections::{BTreeMap, VecDeque};
+
+/// The IDs that a partition has not forgotten yet.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct CommitIds {
+    /// The version of the entry that recorded each ID, and whether its commit was applied.
+    by_id: BTreeMap<CommitId, (Index, bool)>,
+    by_age: VecDeque<(Index, CommitId)>,
+}
+
+impl CommitIds {
+    pub(crate) fn len(&self) -> usize {
+        self.by_id.len()
+    }
+
+    /// Whether the commit with this ID was applied. `None` if the table lacks the ID.
+    pub(crate) fn was_committed(&self, id: &CommitId) -> Option<bool> {
+        self.by_id.get(id).map(|(_, was_committed)| *was_committed)
+    }
+
+    /// Records an outcome, unless the ID has one. Returns the outcome that counts.
+    pub(crate) fn record(&mut self, index: Index, id: CommitId, is_committed: bool) -> bool {
+        let (_, was_committed) = self.by_id.entry(id).or_insert_with(|| {
+            self.by_age.push_back((index, id));
+            (index, is_committed)
+        });
+        *was_committed
+    }
+
+    /// The IDs from `first` on, in their own order.
+    pub(crate) fn iter_from(&self, first: CommitId) -> impl Iterator<Item = (CommitId, (Index, bool))> {
+        self.by_id.range(first..).map(|(id, outcome)| (*id, *outcome))
+    }
+
+    /// The version that recorded the newest ID.
+    pub(crate) fn newest(&self) -> Option<Index> {
+        self.by_age.back().map(|(index, _)| *index)
+    }
+
+    /// The number of IDs that were recorded up to a version.
+    pub(crate) fn count_up_to(&self, up_to: Index) -> usize {
+        self.by_age.partition_point(|(index, _)| *index <= up_to)
+    }
+
+    /// The version that recorded the ID with this many older ones.
+    pub(crate) fn recorded_at(&self, position: usize) -> Option<Index> {
+        self.by_age.get(position).map(|(index, _)| *index)
+    }
+
+    /// Forgets this many of the oldest IDs. Returns the version that recorded the last of them.
+    pub(crate) fn forget_oldest(&mut self, count: usize) -> Option<Index> {
+        let mut last = None;
+        for (index, id) in self.by_age.drain(..count.min(self.by_age.len())) {
+            self.by_id.remove(&id);
+            last = Some(index);
+        }
+        if self.by_age.capacity() > 4 * self.by_age.len() {
+            self.by_age.shrink_to(2 * self.by_age.len());
+        }
+        last
+    }
+}
+
+impl FromIterator<(CommitId, (Index, bool))> for CommitIds {
+    fn from_iter<T: IntoIterator<Item = (CommitId, (Index, bool))>>(ids: T) -> CommitIds {
+        let by_id = BTreeMap::from_iter(ids);
+        let mut by_age: Vec<_> = by_id.iter().map(|(id, (index, _))| (*index, *id)).collect();
+        by_age.sort_unstable();
+        CommitIds { by_id, by_age: by_age.into() }
+    }
+}

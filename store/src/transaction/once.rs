@@ -1,0 +1,149 @@
+//! The commit of feature level 6. It is applied at most once under any delay, and may include one collection.
+
+use super::access::{Accesses, Evaluated};
+use super::commit_id::ReadPoint;
+use super::{CommitId, TxId};
+use crate::collection::{CollectionEdit, EditResult, LeaseId, StoreError};
+use crate::key::Key;
+use crate::record::Index;
+use ring::PartitionId;
+use serde::{Deserialize, Serialize};
+
+/// The most IDs of such commits that a partition keeps. They take 16 MiB. Each further ID displaces the oldest, which
+/// is safe, but shortens the time in which a client can learn an outcome.
+pub const ONCE_IDS_MAX: usize = if cfg!(test) { 64 } else { 1 << 18 };
+/// The most changed keys that a denial names.
+pub const CHANGED_KEYS_MAX: usize = 16;
+/// The most bytes that a guard or a read encodes to, without its key.
+const ITEM_OVERHEAD_BYTES: usize = 24;
+
+/// What all sendings of one commit have in common.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OnceTicket {
+    /// The commit ID.
+    pub id: CommitId,
+    /// A position that the decision partition's log had reached before the first sending.
+    pub point: ReadPoint,
+}
+
+/// The entry that commits or denies a transaction, in its decision partition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OnceConclusion {
+    /// The commit's ID and point.
+    pub ticket: OnceTicket,
+    /// The transaction, unless it has taken no locks.
+    pub tx: Option<TxId>,
+    /// The partitions of its plain keys, and this one.
+    pub participants: Vec<PartitionId>,
+    /// Its plain keys in this partition. There may be none.
+    pub accesses: Accesses,
+    /// Its part in a collection of this partition.
+    pub collection: Option<CollectionPart>,
+}
+
+/// What a transaction requires of a collection, and what it changes there.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CollectionPart {
+    /// The collection's name.
+    pub name: Key,
+    /// What must be held.
+    pub guards: Vec<Guard>,
+    /// The keys that were read, each with the revision that had last modified it. That of a missing key is 0.
+    pub reads: Vec<(Key, Index)>,
+    /// The change, which is a transaction whose failure branch only reads.
+    pub edit: Option<CollectionEdit>,
+}
+
+impl CollectionPart {
+    /// An upper bound of its encoded size.
+    pub fn size_bytes(&self) -> usize {
+        let guards = self.guards.iter().map(Guard::size_bytes);
+        let reads = self.reads.iter().map(|(key, _)| ITEM_OVERHEAD_BYTES + key.as_bytes().len());
+        ITEM_OVERHEAD_BYTES
+            + self.name.as_bytes().len()
+            + guards.chain(reads).sum::<usize>()
+            + self.edit.as_ref().map_or(0, CollectionEdit::size_bytes)
+    }
+
+    /// Whether it may change a key.
+    pub fn may_write(&self) -> bool {
+        self.edit.as_ref().is_some_and(|edit| edit.txn().is_none_or(|txn| !txn.is_read_only()))
+    }
+}
+
+/// Something that must be held when a transaction commits.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Guard {
+    /// A lock, which is held for as long as its holder's key exists.
+    Lock {
+        /// The holder's key.
+        key: Key,
+        /// The revision that created the key.
+        token: Index,
+    },
+    /// A lease.
+    Lease(LeaseId),
+}
+
+impl Guard {
+    fn size_bytes(&self) -> usize {
+        ITEM_OVERHEAD_BYTES + if let Guard::Lock { key, .. } = self { key.as_bytes().len() } else { 0 }
+    }
+}
+
+/// Why a collection has kept a transaction from committing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CollectionDenial {
+    /// This is no longer held.
+    GuardLost(Guard),
+    /// Keys have changed since they were read. These are the first of them.
+    Changed(Vec<Key>),
+    /// A comparison of the edit does not hold. The result has the reads of its failure branch.
+    ConditionFailed(EditResult),
+    /// The edit cannot be applied.
+    Refused(StoreError),
+}
+
+/// The result of a conclusion with a collection, if its plain keys were in the expected states.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Concluded {
+    /// What the partition has computed for the plain keys.
+    pub evaluated: Evaluated,
+    /// The result of the edit, with which the transaction has committed, or the denial.
+    pub collection: Result<EditResult, CollectionDenial>,
+}
+
+impl Concluded {
+    /// The result of the edit, whichever branch has run.
+    pub fn edited(&self) -> Option<&EditResult> {
+        match &self.collection {
+            Ok(edited) | Err(CollectionDenial::ConditionFailed(edited)) => Some(edited),
+            Err(
+                CollectionDenial::GuardLost(_) | CollectionDenial::Changed(_) | CollectionDenial::Refused(_),
+            ) => None,
+        }
+    }
+
+    /// An upper bound of the encoded keys and values in it.
+    pub fn size_bytes(&self) -> usize {
+        let named_bytes = match &self.collection {
+            Err(CollectionDenial::GuardLost(guard)) => guard.size_bytes(),
+            Err(CollectionDenial::Changed(keys)) => keys.iter().map(|key| 4 + key.as_bytes().len()).sum(),
+            Ok(_) | Err(CollectionDenial::ConditionFailed(_) | CollectionDenial::Refused(_)) => 0,
+        };
+        self.evaluated.size_bytes() + named_bytes + self.edited().map_or(0, EditResult::size_bytes)
+    }
+
+    /// The same outcome, without the results of the edit and the changed keys.
+    pub(crate) fn truncated(&self) -> Concluded {
+        let without_results = |edited: &EditResult| EditResult { revision: edited.revision, txn: None };
+        let collection = self.collection.as_ref().map(without_results).map_err(|denial| match denial {
+            CollectionDenial::ConditionFailed(edited) => {
+                CollectionDenial::ConditionFailed(without_results(edited))
+            }
+            CollectionDenial::Changed(_) => CollectionDenial::Changed(Vec::new()),
+            CollectionDenial::GuardLost(_) | CollectionDenial::Refused(_) => denial.clone(),
+        });
+        Concluded { evaluated: self.evaluated.clone(), collection }
+    }
+}
