@@ -25,6 +25,8 @@ def _loop() -> asyncio.AbstractEventLoop:
 
 
 def _unwrap(value: Any) -> Any:
+    if type(value) in (list, tuple) and any(isinstance(each, Bridge) for each in value):
+        return [_unwrap(each) for each in value]
     return value._inner if isinstance(value, Bridge) else value
 
 

@@ -18,6 +18,7 @@ import unittest
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
+from unittest import mock
 
 import bridge
 import kvnode
@@ -112,10 +113,16 @@ class Ring:
         assert done.returncode == 0, done.stderr
         return done.stdout
 
-    def leases(self, collection: str) -> list[Any]:
+    def call(self, method: str, **request: object) -> Any:
+        """Makes a call that the client does not offer."""
         with contextlib.closing(http.client.HTTPConnection(self.endpoints[0], timeout=TIMEOUT_S)) as connection:
-            connection.request("POST", "/kvnode/v1/collections/leases", json.dumps({"collection": collection}))
-            return json.load(connection.getresponse())["leases"]
+            connection.request("POST", f"/kvnode/v1/{method}", json.dumps(request))
+            response = json.load(connection.getresponse())
+        assert "error" not in response, response
+        return response
+
+    def leases(self, collection: str) -> list[Any]:
+        return self.call("collections/leases", collection=collection)["leases"]
 
     def start(self, node_args: Sequence[object] = (), client_args: Sequence[object] = ()) -> None:
         """Starts a new ring, and waits until it can lose a node."""
@@ -261,6 +268,19 @@ class Case(unittest.TestCase):
         new = bridge.client if self.is_async else kvnode.Client
         client: kvnode.Client = self.closing(new(endpoints or shared_ring().endpoints, **settings))
         return client
+
+    @contextlib.contextmanager
+    def calls(self, client: kvnode.Client) -> Iterator[list[tuple[str, Any]]]:
+        """Yields a list that gets the method and the request of each call, but not of its failovers."""
+        sent, transport = [], client._inner._transport
+        run = transport._run
+
+        def record(method: str, request: Any, *options: Any) -> Any:
+            sent.append((method, request))
+            return run(method, request, *options)
+
+        with mock.patch.object(transport, "_run", record):
+            yield sent
 
     def needs_blocking_client(self) -> None:
         if self.is_async:

@@ -225,13 +225,24 @@ class Tasks(AsyncCase):
         async def move(tx: aio.Transaction) -> None:
             await tx.put(self.name, await tx.get(old))
             await tx.delete(old)
-            if isinstance(tx, aio.PlainTransaction):
-                await tx.patch(self.name, {"n": 2})
+            await tx.patch(self.name, {"n": 2})
 
-        for keys, expected in [(self.keys, {"n": 1}), (self.kv, {"n": 2})]:
+        for keys in (self.keys, self.kv):
             await keys.put(old, {"n": 1})
             await keys.transaction(move)
-            self.assertEqual([await keys.get(self.name), await keys.get(old)], [expected, None])
+            self.assertEqual([await keys.get(self.name), await keys.get(old)], [{"n": 2}, None])
+
+    async def test_both_parts_of_a_transaction_may_read_at_the_same_time(self) -> None:
+        async def swap(tx: aio.PlainTransaction) -> None:
+            items = tx.collection(self.name)
+            plain, item = await asyncio.gather(tx.get(self.name), items.get("key"))
+            tx.put(self.name, item)
+            items.put("key", plain, lease=lock.lease.id)
+
+        await asyncio.gather(self.kv.put(self.name, 1), self.keys.put("key", 2))
+        async with self.keys.lock("leader") as lock:
+            await self.kv.transaction(swap, holding=lock)
+            self.assertEqual([await self.kv.get(self.name), await self.keys.get("key")], [2, 1])
 
     async def test_a_plain_function_and_a_second_block_are_refused(self) -> None:
         with self.assertRaisesRegex(TypeError, "async function"):

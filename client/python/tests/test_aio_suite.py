@@ -1,9 +1,12 @@
 """Runs the tests of the blocking client with `kvnode.aio`."""
 
+import test_collection_transactions
+import test_commits
 import test_credential
 import test_failover
 import test_keys
 import test_locks
+import test_mixed_transactions
 import test_routing
 import test_security
 import test_snapshots
@@ -45,6 +48,30 @@ class AsyncCollectionKeys(test_keys.CollectionKeys):
 
 @slow
 class AsyncTransactions(test_transactions.Transactions):
+    is_async = True
+
+
+class AsyncMixedTransactions(test_mixed_transactions.MixedTransactions):
+    is_async = True
+
+
+@slow
+class AsyncCollectionTransactions(test_collection_transactions.CollectionTransactions):
+    is_async = True
+
+
+@slow
+class AsyncCommits(test_commits.Commits):
+    is_async = True
+
+
+@slow
+class AsyncShortRetention(test_commits.ShortRetention):
+    is_async = True
+
+
+@slow
+class AsyncWithoutCommit(test_commits.WithoutCommit):
     is_async = True
 
 

@@ -59,9 +59,17 @@ class Nodes(Case):
 
             kv.transaction(body)
 
+        def append_to_both_kinds(number):
+            def body(tx):
+                for part in (tx, tx.collection("mixed")):
+                    part.put("log/mixed", [number, *part.get("log/mixed", [])])
+
+            kv.transaction(body)
+
         mirror, watch, lock = kv.mirror("log/"), jobs.watch(), kv.lock("leader")
         writes = {f"log/{n}": lambda number, n=n: kv.update_list(f"log/{n}", add=[number]) for n in range(4)}
         writes["log/tx-a"] = append_twice
+        writes["log/mixed"] = append_to_both_kinds
         writes["job"] = lambda number: jobs.update_list("job", add=[number])
         load = self.closing(Load(writes))
         load.await_progress()
@@ -74,7 +82,8 @@ class Nodes(Case):
             self.assertEqual(len(stored), len(set(stored)), f"{key} has a write twice")
             self.assertEqual(set(stored) - load.unknown[key], load.acknowledged[key], key)
         self.assertEqual(kv.get("log/tx-a"), kv.get("log/tx-b"))
-        self.assertEqual(load.unknown["log/tx-a"], set())
+        self.assertEqual(kv.get("log/mixed"), kv.collection("mixed").get("log/mixed"))
+        self.assertEqual(load.unknown["log/tx-a"] | load.unknown["log/mixed"], set())
         expected = {entry.key: entry.value for entry in kv.find("log/")}
         self.assertTrue(mirror.wait_for(lambda m: m == expected, TIMEOUT_S))
         appended = jobs.get("job")
@@ -170,7 +179,7 @@ class Network(Case):
             tx.put(self.name, tx.get(self.name, 0) + 1)
             proxy.lose_response_to, proxy.refuses = b"commit_id", True
 
-        self.assertRaises(kvnode.OutcomeUnknownError, kv.transaction, body)
+        self.assertRaises(kvnode.OutcomeUnknownError, kv.transaction, body, timeout=1)
         self.assertEqual(self.client().get(self.name), 1)
 
     def test_a_write_skips_dead_endpoints_and_proxies_without_a_node(self):

@@ -52,10 +52,12 @@ class Routing(Case):
                 kv.get(key)
                 kv.commit([Operation.get("other"), Operation.put(key, 1, ttl=60)])
                 kv.transaction(lambda tx: tx.put(key, tx.get(key)))
-                # Their commits have no operations.
                 kv.transaction(lambda tx: tx.put(key, 1))
                 kv.transaction(lambda tx: (tx.get(key), tx.delete(key)))
+                # Its commit has no operations.
+                kv.transaction(lambda tx: (tx.delete(key), tx.patch(key, {})))
                 kv.collection(key).put("other", 1)
+                kv.transaction(lambda tx: (tx.put("elsewhere", 1), tx.collection(key).put("other", 2)))
                 kv.delete_prefix(key)
                 routed = {node for method, node in calls if not method.startswith(("cluster/", "kv/list_keys"))}
                 return leader is not None and routed == {str(leader.target)} and routed

@@ -72,7 +72,7 @@ class Transactions(Case):
         with self.requests() as sent:
             self.kv.transaction(body)
         self.assertEqual(self.kv.get(self.a), "changed")
-        self.assertLess(sum(len(request["log"]) for request in sent), 200_000)
+        self.assertLess(sum(len(request.get("log", "")) for request in sent), 200_000)
 
     def test_a_reader_finishes_although_its_keys_change_during_every_attempt(self):
         for fails in (False, True):
@@ -134,7 +134,9 @@ class Transactions(Case):
             results = list(pool.map(self.move, [self.a] * 40, itertools.repeat(self.b)))
         self.assertEqual(sorted(results), [[-n, n] for n in range(40, 0, -1)])
 
-    def test_a_commit_takes_one_call(self):
+    def test_a_commit_takes_one_call_once_it_has_a_point(self):
+        self.kv = self.client(route_to_leader=False)
+        self.kv.commit([Operation.incr(self.a)])
         with self.requests() as sent:
             self.kv.commit([Operation.incr(self.a), Operation.incr(self.b)])
         self.assertEqual(["commit_id" in request for request in sent], [True])

@@ -15,6 +15,7 @@ from ._blocking.watches import Mirror, Watch
 from ._collection import Undo, UndoChange
 from ._feed import Event
 from ._keys import Entry, Index, Stale
+from ._lease import LeaseRef
 from ._operation import Operation
 from .errors import (
     AccessDeniedError,
@@ -46,6 +47,7 @@ __all__ = [
     "Index",
     "KeySpace",
     "Lease",
+    "LeaseRef",
     "Lock",
     "LockLostError",
     "LockTimeoutError",

@@ -212,7 +212,7 @@ def _refusal(node: Node, status: int, body: bytes) -> Error:
     fix = "check that the endpoint is the client port of a kvnode, and any proxy in between"
     if status in (401, 403):
         return AccessDeniedError("KV-CONN-004", "the endpoint rejected the call", cause, fix)
-    return OutcomeUnknownError("KV-CONN-002", "the response is not from a kvnode", cause, fix)
+    return OutcomeUnknownError("KV-CONN-002", "the response is not from a kvnode", cause, fix, {"status": str(status)})
 
 
 async def _raise_early_refusal(node: Node, connection: Connection) -> None:

@@ -1,22 +1,22 @@
 """The client, and its plain keys."""
 
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, TypeVar
 
-from . import _one_call, _prefix, _transaction
+from . import _prefix, _retry
 from ._collection import Collection
 from ._feed import Feed, PlainFeed
+from ._holding import Guards
 from ._keys import Entry, KeySpace, age_of, entry_of, listed_keys, ttl_of
 from ._lock import Lock
-from ._log import Log
 from ._opening import Opening
-from ._operation import Operation, condition, new_ttl, with_ttl
+from ._operation import condition, new_ttl, with_ttl
 from ._pages import Pages
 from ._plain_transaction import PlainTransaction
 from ._snapshot import Snapshot
 from ._transport import Effect, Transport
-from ._wire import Message, Value, check_keep_ttl, check_ttl, key_list, new_call
+from ._wire import Message, Value, check_keep_ttl, check_ttl, new_call
 from .errors import NotFoundError
 
 T = TypeVar("T")
@@ -119,27 +119,11 @@ class Client(KeySpace):
     def _feed(self, prefix: str, selected: Message, with_values: bool, position: str | None) -> Feed:
         return PlainFeed(self._transport, {"prefix": prefix, **selected}, with_values, position)
 
-    async def transaction(self, body: Callable[[PlainTransaction], Awaitable[T]], *, timeout: float = 30) -> T:
-        """Like `KeySpace.transaction`. If the response to the commit is lost, it asks any node for the outcome."""
-        return await _transaction.run(PlainTransaction(self._transport), body, timeout)
-
-    async def get_many(self, keys: Iterable[str], default: Any = None) -> list[Any]:
-        """Like `kvnode.Client.get_many`."""
-        listed, first = key_list(keys), PlainTransaction(self._transport, reads_together=True)
-        return await _transaction.run(first, lambda tx: tx.get_many(listed, default), self._transport.timeout_s)
-
-    async def commit(self, operations: Iterable[Operation], *, timeout: float = 30) -> list[Any] | None:
-        """Like `kvnode.Client.commit`."""
-        listed = list(operations)
-        if not all(isinstance(operation, Operation) for operation in listed):
-            raise TypeError("pass a list of operations, such as [kvnode.Operation.incr(key)]")
-        if all(operation._kind == "get" for operation in listed):
-            return await self.get_many(operation._key for operation in listed)
-        return await _transaction.retry(
-            self._transport.runtime,
-            lambda conflicts: _one_call.commit(Log(self._transport, conflicts), listed),
-            timeout,
-        )
+    async def transaction(
+        self, body: Callable[[PlainTransaction], Awaitable[T]], *, timeout: float = 30, holding: Guards = None
+    ) -> T:
+        """Like `kvnode.Client.transaction`."""
+        return await _retry.run_function(self._transport, "", body, timeout, holding)
 
     async def close(self) -> None:
         """Ends its watches, mirrors and snapshots, revokes its leases and locks, and closes its connections."""

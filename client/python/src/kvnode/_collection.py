@@ -6,18 +6,21 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Literal, TypeVar
 
-from . import _transaction
+from . import _retry
+from ._collection_transaction import CollectionTransaction
+from ._edit import key_not_found, put_keeping_lease, read_without_value, value_differs, version_differs, version_in
 from ._feed import CollectionFeed, Event, Feed, event_of
-from ._keys import PAGE_KEYS, Entry, KeySpace, age_of, check_condition, entry_of, ttl_of
-from ._lease import Lease, check_expiry, grant, put_keeping_lease, revoke, revoke_unused
+from ._holding import Guards
+from ._item import is_number
+from ._keys import PAGE_KEYS, Entry, KeySpace, age_of, entry_of, ttl_of
+from ._lease import Lease, LeaseOrId, LeaseRef, check_expiry, grant_for_keys, lease_id, revoke, revoke_unused
 from ._lock import Lock
 from ._opening import Opening
-from ._operation import condition
+from ._operation import check_condition, condition
 from ._pages import Page, Pages
-from ._transaction import CollectionTransaction
 from ._transport import Effect, Transport
 from ._watch import Watch
-from ._wire import KEY_NOT_FOUND, Message, Value, check_keep_ttl, check_ttl, new_call, selection
+from ._wire import Message, Value, check_collection, check_ttl, new_call, selection
 from .errors import ConflictError, NotAppliedError, NotFoundError, RejectedError
 
 T = TypeVar("T")
@@ -55,9 +58,7 @@ class Collection(KeySpace):
     """The asynchronous form of `kvnode.Collection`."""
 
     def __init__(self, transport: Transport, name: str) -> None:
-        if not name:
-            # Some calls would take it for the plain keys.
-            raise RejectedError("KV-REQ-001", "no collection was given", "the name is empty", "name a collection")
+        check_collection(name)
         super().__init__(transport, name)
 
     @property
@@ -81,17 +82,12 @@ class Collection(KeySpace):
         edit: Message = {"collection": self.name, "then": [operation]}
         if version is not None:
             edit["conditions"] = [{"span": {"key": key}, "changed": version}]
-            edit["otherwise"] = [{"range": {"span": {"key": key}, "shows": "SHOWS_KEYS"}}]
+            edit["otherwise"] = [read_without_value(key)]
         response = await self._transport.call("collections/edit", edit, Effect.WRITE)
         (result,) = response["results"][0].values()
         if response["succeeded"]:
             return result, int(response["revision"])
-        actual = result["items"][0]["changed"] if result["items"] else "0"
-        cause = f"it has version {actual}" if result["items"] else "it does not exist"
-        code, problem = ("KV-CON-002", "has a different version") if version else ("KV-CON-001", "already exists")
-        raise ConflictError(
-            code, f"key {key!r} {problem}", cause, "read the key again", {"key": key, "version": actual}
-        )
+        raise version_differs(key, version or 0, version_in(result))
 
     async def put(
         self,
@@ -102,15 +98,14 @@ class Collection(KeySpace):
         if_version: int | None = None,
         if_absent: bool = False,
         keep_ttl: bool = False,
-        lease: Lease | None = None,
+        lease: LeaseOrId | None = None,
     ) -> int:
         """Like `KeySpace.put`. The key is deleted when `lease` ends. A `ttl` is rounded up to whole seconds."""
         check_condition(if_version, if_absent)
         put: Message = {"key": key, "value": Value(value)}
-        check_expiry(self.name, ttl, lease)
-        check_keep_ttl(keep_ttl, ttl, lease)
+        check_expiry(ttl, lease, keep_ttl)
         if lease is not None:
-            put["lease"] = lease.id
+            put["lease"] = lease_id(self.name, lease)
         version = 0 if if_absent else if_version
         if ttl is None:
             operation = put_keeping_lease(key, put["value"]) if keep_ttl else {"put": put}
@@ -133,8 +128,8 @@ class Collection(KeySpace):
     async def _put_for(self, put: Message, version: int | None, ttl: float) -> int:
         """Writes a key with a lease of its own."""
         transport = self._transport
-        lease, _, _ = await transport.runtime.acquire(
-            grant(transport, self.name, ttl), lambda granted: revoke(transport, self.name, granted[0])
+        lease = await transport.runtime.acquire(
+            grant_for_keys(transport, self.name, ttl), lambda granted: revoke(transport, self.name, granted)
         )
 
         async def write() -> int:
@@ -160,17 +155,13 @@ class Collection(KeySpace):
             "collection": self.name,
             "conditions": [{"span": {"key": key}, "value": Value(old)}],
             "then": [{"put": {"key": key, "value": Value(new), "keeps_lease": keep_ttl}}],
-            "otherwise": [{"range": {"span": {"key": key}, "shows": "SHOWS_KEYS"}}],
+            "otherwise": [read_without_value(key)],
         }
         response = await self._transport.call("collections/edit", edit, Effect.WRITE)
         if response["succeeded"]:
             return int(response["revision"])
-        if not (items := response["results"][0]["range"]["items"]):
-            cause, fix = "it was never written or has been deleted", "check the spelling, or write it first"
-            raise NotFoundError(KEY_NOT_FOUND, f"key {key!r} not found", cause, fix, {"key": key, "version": "0"})
-        facts = {"key": key, "version": items[0]["changed"]}
-        cause = f"it has version {facts['version']}"
-        raise ConflictError("KV-CON-003", f"key {key!r} has a different value", cause, "read the key again", facts)
+        version = version_in(response["results"][0]["range"])
+        raise key_not_found(key) if version is None else value_differs(key, version)
 
     async def _patch(self, key: str, patch: Message, if_version: int | None, keep_ttl: bool) -> int:
         check_condition(if_version, False)
@@ -203,7 +194,7 @@ class Collection(KeySpace):
         if response["succeeded"]:
             return result["sum"]
         old = entry_of(key, result["items"][0], "changed") if result["items"] else Entry(key, 0, 0)
-        if not (_is_number(old.value) and _is_number(by)) or (by == 0 and old.version):
+        if not (is_number(old.value) and is_number(by)) or (by == 0 and old.version):
             # The node reports the error, or changes nothing.
             return (await self._edit(add, key, old.version))[0]["sum"]
         await self._put_for({"key": key, "value": Value(old.value + by)}, old.version, ttl)
@@ -233,18 +224,20 @@ class Collection(KeySpace):
         return Opening("watch", Watch._open(CollectionFeed(self._transport, request, start=max(revision, 1))))
 
     async def transaction(
-        self, body: Callable[[CollectionTransaction], Awaitable[T]], *, timeout: float = 30, holding: Lock | None = None
+        self, body: Callable[[CollectionTransaction], Awaitable[T]], *, timeout: float = 30, holding: Guards = None
     ) -> T:
         """Like `kvnode.Collection.transaction`."""
-        if holding is not None and holding.lease.collection != self.name:
-            fix = f"acquire it with collection({self.name!r}).lock(name)"
-            raise ValueError(f"the lock is in the collection {holding.lease.collection!r}, not in {self.name!r}; {fix}")
-        fence = None if holding is None else (holding.key, holding.token)
-        return await _transaction.run(CollectionTransaction(self._transport, self.name, fence), body, timeout)
+        return await _retry.run_function(self._transport, self.name, body, timeout, holding)
 
     def lease(self, ttl: float = 10) -> Opening[Lease]:
         """Grants a lease, and renews it in the background. Its keys are deleted `ttl` after this process has ended."""
         return Opening("lease", Lease._open(self._transport, self.name, ttl))
+
+    def lease_by_id(self, id: int) -> LeaseRef:
+        """Like `kvnode.Collection.lease_by_id`."""
+        if not isinstance(id, int):
+            raise TypeError(f"the ID of a lease is an int, not {type(id).__name__}")
+        return LeaseRef(self.name, lease_id(self.name, id))
 
     def lock(self, name: str, *, ttl: float = 10, timeout: float | None = None, holder: str = "") -> Opening[Lock]:
         """Like `kvnode.Collection.lock`."""
@@ -293,7 +286,3 @@ def _found_keys(page: Message) -> Page[str]:
 def _versions(page: Message) -> Page[Event]:
     events = [event_of(item, "changed") for item in page["versions"]]
     return events, {"before": events[-1].version} if page["is_more"] else None
-
-
-def _is_number(value: object) -> bool:
-    return isinstance(value, (int, float)) and not isinstance(value, bool)

@@ -2,22 +2,24 @@
 
 import abc
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
+from . import _retry
 from ._advice import warn
 from ._feed import Feed
+from ._holding import Guards
 from ._mirror import Mirror
 from ._opening import Opening
+from ._operation import Operation, Patch, list_change, patch_field
 from ._pages import Page, Pages
 from ._transaction import Transaction
 from ._transport import Effect, Transport
 from ._watch import Watch
-from ._wire import Message, Value, selection
+from ._wire import Message, key_list, selection
 
 T = TypeVar("T")
-Patch = Mapping[str, object] | Sequence[Mapping[str, object]]
 
 PAGE_KEYS = 1000
 
@@ -230,9 +232,25 @@ class KeySpace(abc.ABC):
     @abc.abstractmethod
     def _feed(self, prefix: str, selected: Message, with_values: bool, position: str | None) -> Feed: ...
 
-    @abc.abstractmethod
-    async def transaction(self, body: Callable[[Transaction], Awaitable[T]], *, timeout: float = 30) -> T:
+    async def transaction(
+        self, body: Callable[[Transaction], Awaitable[T]], *, timeout: float = 30, holding: Guards = None
+    ) -> T:
         """Like `kvnode.KeySpace.transaction`."""
+        return await _retry.run_function(self._transport, self._collection, body, timeout, holding)
+
+    async def get_many(self, keys: Iterable[str], default: Any = None) -> list[Any]:
+        """Like `kvnode.KeySpace.get_many`."""
+        listed, transport = key_list(keys), self._transport
+        values: list[Any] = await _retry.run_function(
+            transport, self._collection, lambda tx: tx.get_many(listed, default), transport.timeout_s, only_reads=True
+        )
+        return values
+
+    async def commit(
+        self, operations: Iterable[Operation], *, timeout: float = 30, holding: Guards = None
+    ) -> list[Any] | None:
+        """Like `kvnode.KeySpace.commit`."""
+        return await _retry.run_operations(self._transport, self._collection, operations, timeout, holding)
 
     async def add_index(self, field: str, prefix: str = "") -> None:
         """Defines an index, such as one of "spec.replicas". It makes `find` faster, and never changes its result."""
@@ -253,22 +271,3 @@ class KeySpace(abc.ABC):
 def listed_keys(page: Message) -> Page[str]:
     keys = [listed["key"] for listed in page["keys"]]
     return keys, {"after": keys[-1]} if page["is_more"] else None
-
-
-def check_condition(if_version: int | None, if_absent: bool) -> None:
-    if if_version is not None and if_absent:
-        raise ValueError("pass either if_version or if_absent")
-    if if_version is not None and if_version < 1:
-        raise ValueError("a version is at least 1; use if_absent=True for a key that must not exist")
-
-
-def patch_field(patch: Patch) -> Message:
-    if not isinstance(patch, (Mapping, list, tuple)):
-        raise TypeError(f"a patch is a dict or a list of operations, not {type(patch).__name__}")
-    return {"merge_patch" if isinstance(patch, Mapping) else "json_patch": Value(patch)}
-
-
-def list_change(add: Iterable[object], remove: Iterable[object]) -> Message:
-    if any(isinstance(elements, (str, bytes, Mapping)) for elements in (add, remove)):
-        raise TypeError("add and remove take a list of elements, such as [element]")
-    return {"add": list(map(Value, add)), "remove": list(map(Value, remove))}

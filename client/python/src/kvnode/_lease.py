@@ -11,12 +11,15 @@ import contextlib
 import math
 import threading
 import time
+from dataclasses import dataclass
+from typing import Protocol
 
+from ._cache import REFUSAL_LIFETIME_S
 from ._runtime import Flag
 from ._single_use import SingleUse
 from ._transport import Effect, Transport, log
-from ._wire import Message, Value, check_ttl
-from .errors import Error, NotFoundError
+from ._wire import SecondCollectionError, check_keep_ttl, check_ttl, is_unknown_field
+from .errors import Error, NotFoundError, RejectedError
 
 # Most of the TTL is then left for a failover, and for the holder to stop its work.
 RENEWALS_PER_TTL = 5
@@ -27,15 +30,74 @@ PAUSE_S = 0.1
 UNUSED_LEASE_TIMEOUT_S = 2.0
 
 
-async def grant(transport: Transport, collection: str, ttl: float) -> tuple[int, int, float]:
+@dataclass(frozen=True)
+class LeaseRef:
+    """Names a lease that this client does not renew, such as that of another process; see `Collection.lease_by_id`."""
+
+    collection: str
+    id: int
+
+
+class NamedLease(Protocol):
+    """A `Lease` of either client, or a `LeaseRef`."""
+
+    @property
+    def collection(self) -> str: ...
+
+    @property
+    def id(self) -> int: ...
+
+
+LeaseOrId = NamedLease | int
+
+
+def lease_id(collection: str, lease: LeaseOrId | None) -> int:
+    """Returns the ID of a lease of this collection, or 0 for None."""
+    if lease is None:
+        return 0
+    if isinstance(lease, int):
+        # A node would take 0 for no lease, and keep the key forever.
+        if isinstance(lease, bool) or lease == 0:
+            raise ValueError(f"{lease} is not the ID of a lease")
+        return lease
+    if not hasattr(lease, "id"):
+        raise TypeError(f"pass a lease or its ID as an int, not {type(lease).__name__}")
+    if lease.collection != collection:
+        cause = f"the lease is in the collection {lease.collection!r}, not in {collection!r}"
+        raise SecondCollectionError.of(cause, f"grant the lease with kv.collection({collection!r}).lease()")
+    return lease.id
+
+
+def check_expiry(ttl: float | None, lease: LeaseOrId | None, keep_ttl: bool) -> None:
+    """Checks the arguments of a put."""
+    check_keep_ttl(keep_ttl, ttl, lease)
+    if ttl is not None:
+        check_ttl(ttl)
+        if lease is not None:
+            raise ValueError("pass either a ttl or a lease")
+
+
+async def grant(transport: Transport, collection: str, ttl: float, **flags: bool) -> tuple[int, int, float]:
     """Returns the ID and the TTL of a new lease, and when it was requested."""
     check_ttl(ttl)
-    request = {"collection": collection, "ttl_seconds": math.ceil(ttl)}
+    request = {"collection": collection, "ttl_seconds": math.ceil(ttl), **flags}
     # It counts as a read, because a surplus lease has no keys and expires.
     granted, sent_at = await transport.timed_call(
         "collections/grant", request, Effect.READ, transport.timeout_s, is_urgent=True
     )
     return int(granted["lease"]), math.ceil(ttl), sent_at
+
+
+async def grant_for_keys(transport: Transport, collection: str, ttl: float) -> int:
+    """Returns a lease that only gives keys a TTL, and ends when its last key leaves it."""
+    if not transport.refusals.get("ends_with_keys"):
+        try:
+            return (await grant(transport, collection, ttl, ends_with_keys=True))[0]
+        except RejectedError as error:
+            if not is_unknown_field(error):
+                raise
+            transport.refusals.put("ends_with_keys", True, REFUSAL_LIFETIME_S)
+    return (await grant(transport, collection, ttl))[0]
 
 
 async def revoke(transport: Transport, collection: str, lease: int, timeout_s: float = math.inf) -> None:
@@ -49,22 +111,6 @@ async def revoke(transport: Transport, collection: str, lease: int, timeout_s: f
 async def revoke_unused(transport: Transport, collection: str, lease: int) -> None:
     with contextlib.suppress(Error):
         await revoke(transport, collection, lease, UNUSED_LEASE_TIMEOUT_S)
-
-
-def check_expiry(collection: str, ttl: float | None, lease: "Lease | None") -> None:
-    """Checks the arguments of a put."""
-    if lease is not None and (ttl is not None or lease.collection != collection):
-        raise ValueError("pass either a ttl, or a lease of this collection")
-    if ttl is not None:
-        check_ttl(ttl)
-
-
-def put_keeping_lease(key: str, value: Value) -> Message:
-    """Returns an operation of an edit. A put can keep the lease only of a key that exists."""
-    put = {"key": key, "value": value}
-    exists = {"span": {"key": key}, "relation": "GREATER", "created": 0}
-    keeping = {"put": {**put, "keeps_lease": True}}
-    return {"edit": {"conditions": [exists], "then": [keeping], "otherwise": [{"put": put}]}}
 
 
 class Lease:

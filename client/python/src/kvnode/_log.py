@@ -1,59 +1,72 @@
-"""The calls of `Transactions.Execute`, and the transaction log that they carry.
-
-Invariant: after a lost response, a commit is reported as not applied only while the ring must still remember its ID.
-"""
+"""The calls of `Transactions.Execute`, and the transaction log that they carry."""
 
 import base64
+import math
 import os
-import time
 from collections.abc import Sequence
 
 from . import _wire
+from ._cache import Stopwatch
 from ._operation import Operation
 from ._transport import Effect, Transport
 from ._wire import Message
-from .errors import Error, OutcomeUnknownError, RejectedError
+from .errors import RejectedError
 
 METHOD = "transactions/execute"
 OPERATIONS_PER_CALL_MAX = 1000
-# The ring remembers a commit for a minute. After that, a node of 0.5 reports a conflict even if it was applied.
-COMMIT_REMEMBERED_S = 50.0
 # The result of a get whose value did not fit in the response.
 VALUE_OMITTED = "KV-REQ-002"
 
 
 class Log:
-    """What the ring has read and prepared for one attempt of a transaction."""
+    """What the ring has read and prepared for one attempt of a transaction.
+
+    Attributes:
+        keys: The keys that it has read.
+        first_key: The key of its first write, or else of its first read. A call without operations goes to its leader.
+        is_snapshot: Whether it has read one state, which a commit without writes does not compare with the current one.
+    """
 
     def __init__(self, transport: Transport, conflicts: int) -> None:
         self.encoded = ""
+        self.keys: set[str] = set()
+        self.first_key: str | None = None
+        self.has_writes = self.is_snapshot = False
         self._transport = transport
         self._conflicts = conflicts
-        # A commit without operations goes to the leader of the log's first write, or else of its first read.
-        self._first_key: str | None = None
-        self._has_writes = False
+        # The time since its first call.
+        self._age: Stopwatch | None = None
+        self._point_lifetime_s = math.inf
 
-    def _request(self, operations: Sequence[Operation], **flags: object) -> Message:
-        listed = [{operation._kind: operation._fields} for operation in operations]
+    @property
+    def stands_for_point(self) -> bool:
+        """Whether a commit with this log needs no point of its own."""
+        return bool(self.encoded) and self._age is not None and self._age.elapsed_s < self._point_lifetime_s
+
+    def request(self, operations: Sequence[Operation], **flags: object) -> Message:
+        listed = [operation._for_plain_key() for operation in operations]
         return {"log": self.encoded, "operations": listed, "conflicts": self._conflicts, **flags}
 
-    async def _call(self, request: Message, effect: Effect) -> Message:
+    async def call(self, request: Message, effect: Effect) -> Message:
         try:
-            return await self._transport.call(METHOD, request, effect, self._first_key)
+            return await self._transport.call(METHOD, request, effect, self.first_key)
         except RejectedError as error:
-            if "unknown field" in error.cause:
+            if _wire.is_unknown_field(error):
                 message = "the node does not support this use of patches or TTLs in a transaction"
                 cause = "it is older than this client"
                 raise RejectedError("KV-REQ-003", message, cause, "upgrade the ring") from error
             raise
 
     async def _execute(self, operations: Sequence[Operation], only_reads: bool = False) -> list[Message]:
-        response = await self._call(self._request(operations, only_reads=only_reads), Effect.READ)
+        self._age = self._age or Stopwatch()
+        response = await self.call(self.request(operations, only_reads=only_reads), Effect.READ)
         self.encoded = response["log"]
+        self.is_snapshot |= only_reads
+        # Older nodes lack the field.
+        self._point_lifetime_s = min(self._point_lifetime_s, response.get("point_lifetime_milliseconds", 0) / 1000)
         for operation in operations:
-            is_write = operation._kind != "get"
-            if self._first_key is None or (is_write and not self._has_writes):
-                self._first_key, self._has_writes = operation._key, is_write
+            if self.first_key is None or (operation._is_write and not self.has_writes):
+                self.first_key, self.has_writes = operation._key, operation._is_write
         results: list[Message] = response["results"]
         return results
 
@@ -70,6 +83,7 @@ class Log:
                 elif code != VALUE_OMITTED or index == 0:
                     raise _wire.error_of_operation(result["error"])
             keys = [key for key in keys if key not in found]
+        self.keys.update(found)
         return found
 
     async def prepare(self, operations: Sequence[Operation]) -> list[Message]:
@@ -78,50 +92,16 @@ class Log:
         for start in range(0, len(operations), OPERATIONS_PER_CALL_MAX):
             some = operations[start : start + OPERATIONS_PER_CALL_MAX]
             results += await self._execute(some)
-            _raise_failure(some, results[start:])
+            raise_failure(some, results[start:])
         return results
 
     async def validate(self) -> None:
         """Raises `ConflictError` unless all reads have held at one instant. The log must have no writes."""
-        await self._call(self._request([], commit=True), Effect.READ)
-
-    async def commit(self, operations: Sequence[Operation] = ()) -> list[Message]:
-        """Runs operations and commits, at most once. After a lost response, their results may be missing."""
-        request = self._request(operations, commit=True, commit_id=base64.b64encode(os.urandom(16)).decode())
-        sent_at = time.monotonic(), time.time()
-        try:
-            response = await self._call(request, Effect.COMMIT)
-        except OutcomeUnknownError as unknown:
-            response = await self._repeat(request, sent_at, unknown)
-        results: list[Message] = response["results"]
-        if response["committed"]:
-            return results
-        _raise_failure(operations, results)
-        message = f"the transaction was not committed: its operation on key {response.get('failed_key')!r} failed"
-        raise RejectedError("KV-TX-004", message, "its function ignored the error", "let that error propagate")
-
-    async def _repeat(self, request: Message, sent_at: tuple[float, float], unknown: OutcomeUnknownError) -> Message:
-        """Asks any node for the outcome of a commit. Only three answers say something about the first attempt."""
-        timeout_s = min(2 * self._transport.timeout_s, _remembered_s(sent_at))
-        if timeout_s > 0:
-            try:
-                repeated = {**request, "repeated_commit": True}
-                response, _ = await self._transport.timed_call(METHOD, repeated, Effect.IDEMPOTENT, timeout_s)
-                if response["committed"]:
-                    return response
-            except Error as error:
-                is_remembered = _remembered_s(sent_at) > 0
-                if is_remembered and "fenced" in error.facts:
-                    # Without a log, the node cannot tell how long ago the commit was first sent.
-                    raise _wire.not_committed("its request was lost, or its node was too slow") from unknown
-                if error.code == _wire.COMMIT_UNKNOWN or (error.code == _wire.TRANSACTION_CONFLICT and is_remembered):
-                    raise
-        raise unknown
+        await self.call(self.request([], commit=True), Effect.READ)
 
 
-def _remembered_s(sent_at: tuple[float, float]) -> float:
-    """Returns how much longer the ring keeps a commit's ID. The monotonic clock stops while the machine is suspended."""
-    return COMMIT_REMEMBERED_S - max(time.monotonic() - sent_at[0], time.time() - sent_at[1])
+def new_commit_id() -> str:
+    return base64.b64encode(os.urandom(16)).decode()
 
 
 def error_code(result: Message) -> str | None:
@@ -129,7 +109,8 @@ def error_code(result: Message) -> str | None:
     return str(result["error"]["metadata"]["code"]) if "error" in result else None
 
 
-def _raise_failure(operations: Sequence[Operation], results: Sequence[Message]) -> None:
+def raise_failure(operations: Sequence[Operation], results: Sequence[Message]) -> None:
+    """Raises the first error among the results that prevents a commit."""
     for operation, result in zip(operations, results, strict=False):
         if "error" in result and (operation._kind, error_code(result)) != ("get", _wire.KEY_NOT_FOUND):
             raise _wire.error_of_operation(result["error"])

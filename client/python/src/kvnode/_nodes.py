@@ -185,6 +185,11 @@ class Nodes:
             elif members and node is not self.preferred:
                 node.disconnect(keep=self._share())
 
+    def partition_of(self, key: str) -> int | None:
+        """Returns None until the client has learned the partitions."""
+        leaders = self._leaders
+        return None if leaders is None else leaders.partition_of(key)
+
     def in_order(self, key: str | None = None) -> list[Node]:
         """Returns the nodes, starting with the leader of a key or else with the preferred one."""
         self._start_lookup(LOOKUP_INTERVAL_S)

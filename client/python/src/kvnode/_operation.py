@@ -1,19 +1,34 @@
-"""The operations of a transaction on plain keys."""
+"""The operations of a transaction, and the fields that they share with single writes."""
 
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 
-from ._keys import Patch, check_condition, list_change, patch_field
-from ._wire import Message, Value, check_keep_ttl, check_ttl
+from ._lease import LeaseOrId, check_expiry
+from ._wire import Message, Value, check_ttl
+
+Patch = Mapping[str, object] | Sequence[Mapping[str, object]]
 
 
 class Operation:
-    """One operation for `Client.commit`. Each works like the client's method of that name."""
+    """One operation for `KeySpace.commit`. Each works like the method of that name."""
 
-    def __init__(self, kind: str, key: str, fields: Message) -> None:
+    def __init__(
+        self,
+        kind: str,
+        key: str,
+        fields: Message,
+        *,
+        ttl: float | None = None,
+        lease: LeaseOrId | None = None,
+        keep_ttl: bool = False,
+    ) -> None:
+        check_expiry(ttl, lease, keep_ttl)
         self._kind = kind
         self._key = key
         self._fields = fields
+        self._ttl = ttl
+        self._lease = lease
+        self._keeps_ttl = keep_ttl
 
     @staticmethod
     def get(key: str) -> "Operation":
@@ -29,16 +44,16 @@ class Operation:
         if_version: int | None = None,
         if_absent: bool = False,
         keep_ttl: bool = False,
+        lease: LeaseOrId | None = None,
     ) -> "Operation":
-        """Writes a key."""
-        check_keep_ttl(keep_ttl, ttl)
-        put = {"key": key, "value": Value(value), **condition(if_version, if_absent)}
-        return _write("put", put, keep_ttl) if ttl is None else Operation("put_for", key, with_ttl(put, ttl))
+        """Writes a key. Only a key of a collection can have a `lease`."""
+        fields = {"key": key, "value": Value(value), **condition(if_version, if_absent)}
+        return Operation("put", key, fields, ttl=ttl, lease=lease, keep_ttl=keep_ttl)
 
     @staticmethod
     def set_ttl(key: str, ttl: float | None, *, if_version: int | None = None) -> "Operation":
         """Changes when a key expires, or makes it permanent."""
-        return Operation("set_ttl", key, new_ttl(key, ttl, if_version))
+        return Operation("set_ttl", key, new_ttl(key, ttl, if_version), ttl=ttl)
 
     @staticmethod
     def delete(key: str, *, if_version: int | None = None) -> "Operation":
@@ -48,28 +63,48 @@ class Operation:
     @staticmethod
     def cas(key: str, old: object, new: object, *, keep_ttl: bool = False) -> "Operation":
         """Writes a key if it has the value `old`."""
-        return _write("test_and_set", {"key": key, "old": Value(old), "new": Value(new)}, keep_ttl)
+        return Operation("test_and_set", key, {"key": key, "old": Value(old), "new": Value(new)}, keep_ttl=keep_ttl)
 
     @staticmethod
     def patch(key: str, patch: Patch, *, if_version: int | None = None, keep_ttl: bool = False) -> "Operation":
         """Changes a part of a document."""
-        return _write("patch", {"key": key, **patch_field(patch), **condition(if_version)}, keep_ttl)
+        return Operation("patch", key, {"key": key, **patch_field(patch), **condition(if_version)}, keep_ttl=keep_ttl)
 
     @staticmethod
     def incr(key: str, by: float = 1, *, keep_ttl: bool = False) -> "Operation":
         """Adds to a number."""
-        return _write("add_on_number", {"key": key, "by": Value(by)}, keep_ttl)
+        return Operation("add_on_number", key, {"key": key, "by": Value(by)}, keep_ttl=keep_ttl)
 
     @staticmethod
     def update_list(
         key: str, *, add: Iterable[object] = (), remove: Iterable[object] = (), keep_ttl: bool = False
     ) -> "Operation":
         """Prepends `add` to a list, and removes the first occurrence of each of `remove`."""
-        return _write("add_del_on_list", {"key": key, **list_change(add, remove)}, keep_ttl)
+        return Operation("add_del_on_list", key, {"key": key, **list_change(add, remove)}, keep_ttl=keep_ttl)
+
+    @property
+    def _is_write(self) -> bool:
+        return self._kind != "get"
+
+    @property
+    def _version(self) -> int | None:
+        """The version that its condition requires. 0 stands for a key that does not exist."""
+        required = self._fields.get("condition")
+        return None if required is None else int(required.get("version", 0))
+
+    def _for_plain_key(self) -> Message:
+        if self._keeps_ttl:
+            return {"keep_ttl": {self._kind: self._fields}}
+        if self._kind == "put" and self._ttl is not None:
+            return {"put_for": with_ttl(self._fields, self._ttl)}
+        return {self._kind: self._fields}
 
 
-def _write(kind: str, fields: Message, keep_ttl: bool) -> Operation:
-    return Operation("keep_ttl", fields["key"], {kind: fields}) if keep_ttl else Operation(kind, fields["key"], fields)
+def operation_list(operations: Iterable[Operation]) -> list[Operation]:
+    listed = list(operations)
+    if not all(isinstance(operation, Operation) for operation in listed):
+        raise TypeError("pass a list of operations, such as [kvnode.Operation.incr(key)]")
+    return listed
 
 
 def new_ttl(key: str, ttl: float | None, if_version: int | None) -> Message:
@@ -78,6 +113,13 @@ def new_ttl(key: str, ttl: float | None, if_version: int | None) -> Message:
         return {"key": key, "none": True, **condition(if_version)}
     check_ttl(ttl)
     return {"key": key, "ttl_milliseconds": math.ceil(ttl * 1000), **condition(if_version)}
+
+
+def check_condition(if_version: int | None, if_absent: bool) -> None:
+    if if_version is not None and if_absent:
+        raise ValueError("pass either if_version or if_absent")
+    if if_version is not None and if_version < 1:
+        raise ValueError("a version is at least 1; use if_absent=True for a key that must not exist")
 
 
 def condition(if_version: int | None, if_absent: bool = False) -> Message:
@@ -92,3 +134,15 @@ def with_ttl(put: Message, ttl: float) -> Message:
     """Returns the request for a put that expires."""
     check_ttl(ttl)
     return {"put": put, "ttl_milliseconds": math.ceil(ttl * 1000)}
+
+
+def patch_field(patch: Patch) -> Message:
+    if not isinstance(patch, (Mapping, list, tuple)):
+        raise TypeError(f"a patch is a dict or a list of operations, not {type(patch).__name__}")
+    return {"merge_patch" if isinstance(patch, Mapping) else "json_patch": Value(patch)}
+
+
+def list_change(add: Iterable[object], remove: Iterable[object]) -> Message:
+    if any(isinstance(elements, (str, bytes, Mapping)) for elements in (add, remove)):
+        raise TypeError("add and remove take a list of elements, such as [element]")
+    return {"add": list(map(Value, add)), "remove": list(map(Value, remove))}

@@ -1,20 +1,19 @@
-"""A transaction over plain keys.
+"""The part of a transaction that is on plain keys.
 
-Invariants:
-1. Every read that the function has seen is in the log before the commit.
-2. Only puts of keys in the log travel with the commit, because every release can repeat exactly those.
+Invariant: every read that the function has seen is in the log before the commit.
 """
 
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from ._keys import Patch
-from ._log import OPERATIONS_PER_CALL_MAX, Log
+from ._collection_transaction import CollectionTransaction
+from ._draft import Draft, Results
+from ._log import OPERATIONS_PER_CALL_MAX, VALUE_OMITTED, Log, error_code
 from ._operation import Operation
-from ._transaction import Buffered, Transaction, reads_have_changed
+from ._transaction import Transaction
 from ._transport import Transport
-from ._wire import Message
+from ._wire import Message, reads_have_changed
 from .errors import Error
 
 # A longer log is not sent with further reads, because their traffic would grow quadratically.
@@ -25,57 +24,33 @@ class PlainTransaction(Transaction):
     """The asynchronous form of `kvnode.PlainTransaction`."""
 
     def __init__(
-        self, transport: Transport, conflicts: int = 0, expected: Sequence[str] = (), reads_together: bool = False
+        self,
+        transport: Transport,
+        conflicts: int,
+        collection: CollectionTransaction,
+        expected: Sequence[str] = (),
+        reads_together: bool = False,
     ) -> None:
-        super().__init__(transport)
-        self._conflicts = conflicts
+        super().__init__(transport, conflicts)
+        self._collection = collection
         self._log = Log(transport, conflicts)
         # The keys of the previous attempt, which are fetched as soon as one of them is needed.
         self._expected = dict.fromkeys(expected)
         self._reads_together = reads_together
-        self._used: dict[str, None] = {}
         # The keys that were read without the log.
         self._unlogged: list[str] = []
-        self._operations: dict[str, list[Operation]] = {}
+        # The results of the operations that went into the log before the commit.
+        self._prepared: Sequence[Message] = ()
         # Whether all that was read so far is known to have held at one instant.
         self._is_consistent = True
         # Whether the log has reserved keys and has no writes yet, so that validating it releases them.
         self._must_release = False
-        self._has_failed = False
 
-    def put(self, key: str, value: object, *, ttl: float | None = None, keep_ttl: bool = False) -> Buffered:
-        """Like `kvnode.PlainTransaction.put`."""
-        operation = Operation.put(key, value, ttl=ttl, keep_ttl=keep_ttl)
-        super().put(key, value)
-        self._overwrite(key, operation)
-        return Buffered()
-
-    def delete(self, key: str) -> Buffered:
-        super().delete(key)
-        self._overwrite(key, Operation.delete(key))
-        return Buffered()
-
-    def patch(self, key: str, patch: Patch) -> Buffered:
-        """Like `KeySpace.patch`, at the commit. The transaction raises its error."""
+    def collection(self, name: str) -> CollectionTransaction:
+        """Like `kvnode.PlainTransaction.collection`."""
         self._check_open()
-        operation = Operation.patch(key, patch)
-        self._writes.pop(key, None)
-        self._operations.setdefault(key, []).append(operation)
-        return Buffered()
-
-    def _overwrite(self, key: str, operation: Operation) -> None:
-        earlier = self._operations.setdefault(key, [])
-        # A patch stays, because it may fail. So does a write whose TTL this one keeps.
-        last = earlier[-1]._kind if earlier else "patch"
-        if last != "patch" and (operation._kind != "keep_ttl" or last == "keep_ttl"):
-            earlier.pop()
-        earlier.append(operation)
-
-    async def _value(self, key: str, default: Any) -> Any:
-        if key in self._writes:
-            return await super()._value(key, default)
-        self._used[key] = None
-        return await self._patched(key) if key in self._operations else await super()._value(key, default)
+        self._collection._choose(name)
+        return self._collection
 
     async def _patched(self, key: str) -> Any:
         """Has a node apply a key's patches in a log that is never committed."""
@@ -107,6 +82,10 @@ class PlainTransaction(Transaction):
         if any(self._reads[key] != state for key, state in found.items()):
             raise reads_have_changed()
 
+    async def _complete_log(self) -> None:
+        unlogged, self._unlogged = self._unlogged, []
+        self._check_unchanged(await self._log.read(unlogged))
+
     async def _release(self) -> None:
         """Releases the keys that a retry has reserved. If that fails, the reservations expire."""
         if self._must_release:
@@ -114,8 +93,8 @@ class PlainTransaction(Transaction):
             with suppress(Error):
                 await self._log.validate()
 
-    async def _validate(self) -> None:
-        self._has_failed = True
+    async def _validate_failed(self) -> None:
+        """Raises `ConflictError` unless the reads of a failed attempt have held at one instant."""
         await self._release()
         if not self._is_consistent:
             log = Log(self._transport, self._conflicts)
@@ -123,27 +102,40 @@ class PlainTransaction(Transaction):
             if len(self._used) > OPERATIONS_PER_CALL_MAX:
                 await log.validate()
 
-    async def _commit(self) -> None:
-        self._check_unchanged(await self._log.read(self._unlogged))
-        operations = [operation for of_key in self._operations.values() for operation in of_key]
-        if not operations and self._is_consistent:
+    async def _validate_read_only(self) -> None:
+        """Ends an attempt that has only read plain keys."""
+        if self._is_consistent:
             await self._release()
-            return
-        self._must_release = False
-        if not operations:
-            await self._log.validate()
-        elif len(operations) <= OPERATIONS_PER_CALL_MAX and all(map(self._may_go_with_commit, operations)):
-            await self._log.commit(operations)
         else:
-            # A patch reads its key, and may fail on what it finds.
+            await self._complete_log()
+            self._must_release = False
+            await self._log.validate()
+
+    async def _add_reads(self, draft: Draft, is_mixed: bool) -> None:
+        # The log of a failed attempt may have writes. And a collection's reads must hold together with current ones.
+        if self._log.has_writes or (is_mixed and self._log.is_snapshot):
+            self._log, self._unlogged = Log(self._transport, self._conflicts), list(self._used)
+        await self._complete_log()
+        self._must_release = False
+        draft.log = self._log
+
+    async def _add_writes(self, draft: Draft) -> None:
+        operations = self._all_operations()
+        # A patch may fail because the function has seen inconsistent reads, which a denial would not show.
+        has_patch = not self._listed and any(operation._kind == "patch" for operation in operations)
+        if has_patch or len(operations) > OPERATIONS_PER_CALL_MAX:
             self._is_consistent &= all(operation._key in self._reads for operation in operations)
-            await self._log.prepare(operations)
-            await self._log.commit()
+            self._prepared = await self._log.prepare(operations)
+        else:
+            draft.operations, draft.is_whole = operations, bool(self._listed)
 
-    def _may_go_with_commit(self, operation: Operation) -> bool:
-        return operation._kind in ("put", "put_for") and operation._key in self._reads
+    def _results(self, results: Results) -> list[Any] | None:
+        found = self._prepared or results.plain
+        if len(found) != len(self._listed) or any(error_code(result) == VALUE_OMITTED for result in found):
+            return None
+        return [_decode(result) for result in found]
 
-    def _next_attempt(self) -> "PlainTransaction":
-        # An attempt that writes nothing cannot conflict if it reads one state.
-        together = self._has_failed or not self._operations
-        return PlainTransaction(self._transport, self._conflicts + 1, list(self._used), together)
+
+def _decode(result: Message) -> Any:
+    ((kind, fields),) = result.items()
+    return fields["existed"] if kind == "delete" else fields.get("value")

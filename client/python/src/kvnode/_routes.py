@@ -33,12 +33,14 @@ def routing_key(request: Message) -> str | None:
     if "stale" in request:
         # A near replica is better than a far leader.
         return None
+    if request.get("collection"):
+        return str(request["collection"])
     if "operations" in request:
-        # A transaction is decided in the partition of its first write.
+        # A transaction without a collection is decided in the partition of its first write.
         operations: list[Message] = request["operations"]
         writes = (operation for operation in operations if "get" not in operation)
         return _key_in(next(writes, operations[0])) if operations else None
-    return request.get("collection") or _key_in(request)
+    return _key_in(request)
 
 
 def _key_in(message: Message) -> str | None:

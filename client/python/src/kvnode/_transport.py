@@ -1,7 +1,7 @@
 """Sends a call to one node after another, for as long as that is safe.
 
 Invariants:
-1. A write is sent again only if every earlier attempt was refused, or did not leave this machine in full.
+1. A write without an ID is sent again only if every earlier attempt was refused, or did not leave this machine in full.
 2. A write is reported as not applied only if every attempt was.
 3. A read is never reported as possibly applied.
 """
@@ -17,6 +17,7 @@ from typing import Protocol, TypeVar
 
 from . import _wire
 from ._attempt import CANNOT_CONNECT, CONFIRMED_FOR_S, Attempt, Stream, of_read
+from ._cache import Cache
 from ._discovery import Discovery
 from ._nodes import Node, Nodes
 from ._routes import routing_key
@@ -45,6 +46,8 @@ class Effect(enum.Enum):
     WRITE = enum.auto()
     # A write whose outcome any node can tell, so that it need not wait for a silent one.
     COMMIT = enum.auto()
+    # A commit whose first sending has an unknown outcome. No error of a later one changes that, so it goes on.
+    REPEATED_COMMIT = enum.auto()
 
 
 class Closeable(Protocol):
@@ -63,6 +66,9 @@ class Transport:
         self._discovery = Discovery(nodes) if route_to_leader else None
         # The watches, leases and locks that end with the client.
         self.dependents: weakref.WeakSet[Closeable] = weakref.WeakSet()
+        # Points for commits, and the features that the ring has refused because it is too old.
+        self.points: Cache[str] = Cache()
+        self.refusals: Cache[bool] = Cache()
         self._is_closing = self._is_closed = False
 
     async def close(self) -> None:
@@ -95,13 +101,14 @@ class Transport:
         timeout_s: float,
         attempt_s: float | None = None,
         is_urgent: bool = False,
+        default_key: str | None = None,
     ) -> tuple[Message, float]:
         """Also returns when the successful attempt was sent.
 
         `attempt_s` is for renewals. It limits every attempt, and the call does not wait behind the client's others.
         An urgent call leaves its first node sooner if that is silent.
         """
-        key = routing_key(request) if self.nodes.members else None
+        key = (routing_key(request) or default_key) if self.nodes.members else None
         return await self._run(method, request, key, effect, timeout_s, attempt_s, is_urgent, Attempt.finish)
 
     async def stream(self, method: str, request: Message) -> Stream:
@@ -127,6 +134,7 @@ class Transport:
         receive: Callable[[Attempt], Work[T]],
     ) -> T:
         is_write = effect in (Effect.WRITE, Effect.COMMIT)
+        is_repeated = effect is Effect.REPEATED_COMMIT
         body = _wire.dumps(request)
         self._note_use()
         deadline = time.monotonic() + timeout_s
@@ -149,12 +157,14 @@ class Transport:
                 limit_s = max(deadline - began, step_s)
                 if attempt_s is not None:
                     limit_s = min(limit_s, (attempt_s + path_s) * growth)
+                elif is_repeated:
+                    limit_s = min(limit_s, self.timeout_s)
                 elif not is_write and (len(nodes) > 1 or node.has_old_connection(CONFIRMED_FOR_S)):
                     # That leaves time for another node, or for a new connection.
                     limit_s = min(limit_s, timeout_s * ATTEMPT_SHARE * growth)
                 # Another refusal would come too late, and "not applied" would become "outcome unknown".
                 is_late = refusal_took_s > 0 and began + refusal_took_s >= deadline
-                may_leave = has_choice and effect is not Effect.WRITE
+                may_leave = len(nodes) > 1 if is_repeated else has_choice and effect is not Effect.WRITE
                 try:
                     with Attempt(self.nodes, node, may_leave, is_urgent and may_leave and not failures) as attempt:
                         if attempt_s is None:
@@ -167,7 +177,9 @@ class Transport:
                         result = await attempt.exchange(method, body, limit_s, receive)
                 except Error as error:
                     is_unknown = isinstance(error, OutcomeUnknownError)
-                    if error.code == _wire.COMMIT_UNKNOWN or not (is_unknown or _is_node_specific(error)):
+                    if error.code == _wire.COMMIT_UNKNOWN or not (
+                        is_unknown or is_repeated or _is_node_specific(error)
+                    ):
                         raise
                     log.debug("%s failed at %s: %s: %s", method, node.target, error.code, error.cause)
                     self.nodes.avoid(node)
@@ -184,7 +196,7 @@ class Transport:
                     return result
             pause_s = jittered(min(BACKOFF_MIN_S * 2 ** min(rounds, 8), BACKOFF_MAX_S))
             is_hopeless = all(isinstance(error, AccessDeniedError) for error in failures.values())
-            if is_hopeless or time.monotonic() + pause_s >= deadline:
+            if (is_hopeless and not is_repeated) or time.monotonic() + pause_s >= deadline:
                 raise _most_telling(failures, effect)
             await self.runtime.sleep(pause_s)
             rounds += 1

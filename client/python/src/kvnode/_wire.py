@@ -42,6 +42,14 @@ CLASSES: tuple[tuple[type[errors.NotAppliedError], tuple[str, ...]], ...] = (
 )
 
 
+class SecondCollectionError(errors.RejectedError, ValueError):
+    """A call names two collections. Programs written for release 0.7 catch it as a ValueError."""
+
+    @staticmethod
+    def of(cause: str, fix: str) -> "SecondCollectionError":
+        return SecondCollectionError("KV-REQ-001", "a transaction or a write can use only one collection", cause, fix)
+
+
 class Value:
     """A checked copy of a Python value, for use in a request."""
 
@@ -137,10 +145,21 @@ def not_committed(cause: str) -> errors.ConflictError:
     return errors.ConflictError(TRANSACTION_CONFLICT, message, cause, "retry, or raise its timeout")
 
 
-def error_of_operation(failure: Message) -> errors.Error:
-    """Returns the exception for the error of one operation in a transaction."""
+def reads_have_changed() -> errors.ConflictError:
+    return not_committed("other clients changed the keys that it read")
+
+
+def is_unknown_field(error: errors.Error) -> bool:
+    """Whether a node has refused a request because it is older than one of its fields."""
+    return "unknown field" in error.cause
+
+
+def error_of_operation(failure: Message, is_denial: bool = False) -> errors.Error:
+    """Returns the exception for the error of one operation in a transaction, or for the denial of a commit."""
     facts = dict(failure["metadata"])
     report = {name: facts.pop(name) for name in ("code", "cause", "fix", "outcome")}
+    if is_denial:
+        report["outcome"] = "not_done"
     message = failure["message"].removeprefix(f"{report['code']}: ").removesuffix(f": {report['cause']}")
     return error_of({**report, "message": message, "facts": facts})
 
@@ -165,6 +184,12 @@ def key_list(keys: Iterable[str]) -> list[str]:
     if isinstance(keys, (str, bytes)):
         raise TypeError("pass a list of keys, such as [key]")
     return list(keys)
+
+
+def check_collection(name: str) -> None:
+    if not name:
+        # Some calls would take it for the plain keys.
+        raise errors.RejectedError("KV-REQ-001", "no collection was given", "the name is empty", "name a collection")
 
 
 def check_ttl(ttl: float) -> None:

@@ -2,6 +2,7 @@
 
 - Await what calls the ring or waits. The reads of a mirror do neither.
 - A write inside a transaction is sent with the commit, so it works with and without `await`.
+- Do not await `collection`, `tx.collection` and `lease_by_id`, which make no call.
 - Iterate over `ls`, `find`, `history` and a watch with `async for`.
 - Open a lock, lease, watch, mirror or snapshot with `async with`. A cancelled task then leaves none of them behind.
 - A write or a transaction that is cancelled may still be applied, as after an `OutcomeUnknownError`.
@@ -11,6 +12,7 @@ from collections.abc import Iterable
 
 from . import _client
 from ._collection import Collection
+from ._collection_transaction import CollectionTransaction
 from ._credentials import Credentials, FilePath
 from ._keys import KeySpace, Matches
 from ._lease import Lease
@@ -21,7 +23,7 @@ from ._opening import Opening
 from ._plain_transaction import PlainTransaction
 from ._snapshot import Snapshot
 from ._tasks import Tasks
-from ._transaction import CollectionTransaction, Transaction
+from ._transaction import Transaction
 from ._transport import Transport
 from ._watch import Watch
 

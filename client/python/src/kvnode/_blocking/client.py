@@ -1,16 +1,15 @@
 """The client, and its plain keys."""
 
 from collections.abc import Callable, Iterable
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from .. import _client
 from .._credentials import Credentials, FilePath
 from .._nodes import Nodes
-from .._operation import Operation
 from .._transport import Transport
 from .collection import Collection
 from .keys import KeySpace
-from .locks import Lock
+from .locks import Guards, Lock, inner_guards
 from .snapshot import Snapshot
 from .threads import Threads, run, run_opening
 from .transactions import PlainTransaction, call_body
@@ -69,30 +68,16 @@ class Client(KeySpace):
         """
         return run_opening(Snapshot, self._inner.snapshot(ttl=ttl))
 
-    def transaction(self, body: Callable[[PlainTransaction], T], *, timeout: float = 30) -> T:
-        """Like `KeySpace.transaction`. If the response to the commit is lost, it asks any node for the outcome."""
-        return run(self._inner.transaction(lambda tx: call_body(body, PlainTransaction(tx)), timeout=timeout))
+    def transaction(self, body: Callable[[PlainTransaction], T], *, timeout: float = 30, holding: Guards = None) -> T:
+        """Like `KeySpace.transaction`. With `tx.collection(name)`, it also reads and writes one collection.
 
-    def get_many(self, keys: Iterable[str], default: Any = None) -> list[Any]:
-        """Returns the values that the keys had at one instant, in their order, with `default` for a missing key.
-
-        Up to 1000 keys with 64 MiB of values take one call. More can raise `ConflictError` if they keep changing.
+        Plain keys together with a collection or with `holding` need a ring at feature level 6.
         """
-        return run(self._inner.get_many(keys, default))
-
-    def commit(self, operations: Iterable[Operation], *, timeout: float = 30) -> list[Any] | None:
-        """Runs operations in order as one transaction, at most once. If one fails, it raises that error.
-
-        Up to 1000 operations take one call, which the server retries after a conflict, so it suits contended keys.
-
-        Returns:
-            For each operation, the value of a `get`, the sum of an `incr`, whether a deleted key existed, or None.
-            None instead of the list means that it has committed, but that the results were lost or exceeded 64 MiB.
-
-        Raises:
-            OutcomeUnknownError: The response was lost, and no node could tell the outcome in time.
-        """
-        return run(self._inner.commit(operations, timeout=timeout))
+        return run(
+            self._inner.transaction(
+                lambda tx: call_body(body, PlainTransaction(tx)), timeout=timeout, holding=inner_guards(holding)
+            )
+        )
 
     def close(self) -> None:
         """Ends its watches, mirrors and snapshots, revokes its leases and locks, and closes its connections."""

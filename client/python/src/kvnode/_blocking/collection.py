@@ -6,8 +6,9 @@ from typing import TypeVar
 from .. import _collection
 from .._collection import Undo
 from .._feed import Event
+from .._lease import LeaseOrId, LeaseRef
 from .keys import KeySpace
-from .locks import Lease, Lock
+from .locks import Guards, Lease, Lock, inner_guards
 from .threads import iterate, run, run_opening
 from .transactions import CollectionTransaction, call_body
 from .watches import Watch
@@ -34,13 +35,15 @@ class Collection(KeySpace):
         if_version: int | None = None,
         if_absent: bool = False,
         keep_ttl: bool = False,
-        lease: Lease | None = None,
+        lease: LeaseOrId | None = None,
     ) -> int:
-        """Like `KeySpace.put`. The key is deleted when `lease` ends. A `ttl` is rounded up to whole seconds."""
-        inner = None if lease is None else lease._inner
+        """Like `KeySpace.put`. The key is deleted when `lease` ends, which is a lease or its ID.
+
+        A `ttl` is rounded up to whole seconds.
+        """
         return run(
             self._inner.put(
-                key, value, ttl=ttl, if_version=if_version, if_absent=if_absent, keep_ttl=keep_ttl, lease=inner
+                key, value, ttl=ttl, if_version=if_version, if_absent=if_absent, keep_ttl=keep_ttl, lease=lease
             )
         )
 
@@ -55,20 +58,26 @@ class Collection(KeySpace):
         return Watch(run(self._inner.watch_from(revision, prefix, where, params)))
 
     def transaction(
-        self, body: Callable[[CollectionTransaction], T], *, timeout: float = 30, holding: Lock | None = None
+        self, body: Callable[[CollectionTransaction], T], *, timeout: float = 30, holding: Guards = None
     ) -> T:
-        """Like `KeySpace.transaction`, for up to 1000 reads and writes. All reads see one revision.
+        """Like `KeySpace.transaction`, for up to 10,000 reads and 1000 writes. All reads see one revision.
 
-        With `holding`, it raises `ConflictError` unless that lock of this collection is held at the commit.
+        Below feature level 6, the limit is 1000 reads and writes together, and a lost response leaves the outcome
+        unknown.
         """
-        lock = None if holding is None else holding._inner
         return run(
-            self._inner.transaction(lambda tx: call_body(body, CollectionTransaction(tx)), timeout=timeout, holding=lock)
+            self._inner.transaction(
+                lambda tx: call_body(body, CollectionTransaction(tx)), timeout=timeout, holding=inner_guards(holding)
+            )
         )
 
     def lease(self, ttl: float = 10) -> Lease:
         """Grants a lease, and renews it in the background. Its keys are deleted `ttl` after this process has ended."""
         return run_opening(Lease, self._inner.lease(ttl))
+
+    def lease_by_id(self, id: int) -> LeaseRef:
+        """Names a lease of this collection for `holding` or `put`. It makes no call, and does not renew the lease."""
+        return self._inner.lease_by_id(id)
 
     def lock(self, name: str, *, ttl: float = 10, timeout: float | None = None, holder: str = "") -> Lock:
         """Waits for a lock, in the order of arrival, and acquires it. It is not reentrant.

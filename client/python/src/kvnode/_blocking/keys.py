@@ -4,7 +4,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, TypeVar
 
 from .. import _keys
-from .._keys import Entry, Index, Patch, Stale
+from .._keys import Entry, Index, Stale
+from .._operation import Operation, Patch
+from .locks import Guards, inner_guards
 from .threads import iterate, run, run_next
 from .transactions import Transaction, call_body
 from .watches import Mirror, Watch
@@ -194,14 +196,53 @@ class KeySpace:
         """Loads the keys with a prefix into a local mapping, which then follows their changes."""
         return Mirror(run(self._inner.mirror(prefix, where, params)))
 
-    def transaction(self, body: Callable[[Transaction], T], *, timeout: float = 30) -> T:
+    def transaction(self, body: Callable[[Transaction], T], *, timeout: float = 30, holding: Guards = None) -> T:
         """Calls `body`, commits its reads and writes atomically, and returns its result.
 
         After a conflict it calls `body` again, for up to `timeout`, so that should have no other side effects.
         If `body` raises an exception, nothing is written. The caller gets it only if the reads were consistent,
         except for `KeyboardInterrupt` and `SystemExit`, which end the transaction at once.
+        If the response to the commit is lost, it asks any node for the outcome, for up to `timeout`.
+
+        Args:
+            holding: A lock, a lease, or a list of them, which must still be held at the commit. They belong to one
+                collection, which is the only one that the transaction may use. An int is the ID of a lease there.
+
+        Raises:
+            ConflictError: A lock is lost (KV-CON-002), or the transaction had conflicts until `timeout` (KV-TX-001).
+            NotFoundError: A lease has ended (KV-COL-003).
+            OutcomeUnknownError: The response was lost, and no node could tell the outcome in time.
         """
-        return run(self._inner.transaction(lambda tx: call_body(body, Transaction(tx)), timeout=timeout))
+        guards = inner_guards(holding)
+        return run(
+            self._inner.transaction(lambda tx: call_body(body, Transaction(tx)), timeout=timeout, holding=guards)
+        )
+
+    def get_many(self, keys: Iterable[str], default: Any = None) -> list[Any]:
+        """Returns the values that the keys had at one instant, in their order, with `default` for a missing key.
+
+        Up to 1000 keys with 64 MiB of values take one call. More plain keys can raise `ConflictError` if they keep
+        changing.
+        """
+        return run(self._inner.get_many(keys, default))
+
+    def commit(
+        self, operations: Iterable[Operation], *, timeout: float = 30, holding: Guards = None
+    ) -> list[Any] | None:
+        """Runs operations in order as one transaction, at most once. If one fails, it raises that error.
+
+        Up to 1000 operations take one commit and no reads, so it suits contended keys. A collection takes no more than
+        those, and counts a condition as two more, or four for `cas`. If the operations write one of its keys twice,
+        the client reads that key first. `holding` is as for `transaction`.
+
+        Returns:
+            For each operation, the value of a `get`, the sum of an `incr`, whether a deleted key existed, or None.
+            None instead of the list means that it has committed, but that the results were lost or exceeded 64 MiB.
+
+        Raises:
+            OutcomeUnknownError: The response was lost, and no node could tell the outcome in time.
+        """
+        return run(self._inner.commit(operations, timeout=timeout, holding=inner_guards(holding)))
 
     def add_index(self, field: str, prefix: str = "") -> None:
         """Defines an index, such as one of "spec.replicas". It makes `find` faster, and never changes its result."""

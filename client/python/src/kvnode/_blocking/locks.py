@@ -1,6 +1,9 @@
 """Leases and locks."""
 
-from .. import _lease, _lock
+from collections.abc import Sequence
+from typing import Any
+
+from .. import _holding, _lease, _lock
 from .threads import abandons_if_interrupted, run
 
 
@@ -98,3 +101,12 @@ class Lock:
 
     def _abandon(self) -> None:
         self.lease._abandon()
+
+
+Guard = Lock | Lease | _lease.LeaseRef | int
+Guards = Guard | Sequence[Guard] | None
+
+
+def inner_guards(guards: Guards) -> list[Any]:
+    """Converts the argument `holding` for the shared code, which also checks it."""
+    return [each._inner if isinstance(each, (Lock, Lease)) else each for each in _holding.listed_guards(guards)]

@@ -4,9 +4,9 @@ import inspect
 from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
 
-from .. import _plain_transaction, _transaction
-from .._keys import Patch
-from .locks import Lease
+from .. import _collection_transaction, _plain_transaction, _transaction
+from .._lease import LeaseOrId
+from .._operation import Patch
 from .threads import call_back, run
 
 T = TypeVar("T")
@@ -24,16 +24,20 @@ class Transaction:
         return run(self._inner.get(key, default))
 
     def get_many(self, keys: Iterable[str], default: Any = None) -> list[Any]:
-        """Like `get` for each key, in their order. Up to 1000 plain keys take one call."""
+        """Like `get` for each key, in their order. Up to 1000 keys take one call."""
         return run(self._inner.get_many(keys, default))
 
-    def put(self, key: str, value: object) -> None:
-        """Writes a key at the commit, without a TTL or lease."""
-        self._inner.put(key, value)
+    def put(self, key: str, value: object, *, ttl: float | None = None, keep_ttl: bool = False) -> None:
+        """Writes a key at the commit. It expires `ttl` after that, or with `keep_ttl` when it would have anyway."""
+        self._inner.put(key, value, ttl=ttl, keep_ttl=keep_ttl)
 
     def delete(self, key: str) -> None:
         """Deletes a key at the commit."""
         self._inner.delete(key)
+
+    def patch(self, key: str, patch: Patch) -> None:
+        """Like `KeySpace.patch`, at the commit. The transaction raises its error."""
+        self._inner.patch(key, patch)
 
 
 class PlainTransaction(Transaction):
@@ -44,29 +48,35 @@ class PlainTransaction(Transaction):
 
     _inner: _plain_transaction.PlainTransaction
 
-    def put(self, key: str, value: object, *, ttl: float | None = None, keep_ttl: bool = False) -> None:
-        """Writes a key at the commit. It expires `ttl` after that, or with `keep_ttl` when it would have anyway."""
-        self._inner.put(key, value, ttl=ttl, keep_ttl=keep_ttl)
+    def collection(self, name: str) -> "CollectionTransaction":
+        """Returns the part of this transaction that is in a collection. Both parts are committed, or neither.
 
-    def patch(self, key: str, patch: Patch) -> None:
-        """Like `KeySpace.patch`, at the commit. The transaction raises its error."""
-        self._inner.patch(key, patch)
+        Raises:
+            RejectedError: The transaction already uses another collection, or holds a lock or lease of another one.
+        """
+        return CollectionTransaction(self._inner.collection(name))
 
 
 class CollectionTransaction(Transaction):
-    """One attempt of `Collection.transaction`."""
+    """One attempt of `Collection.transaction`, or the collection's part of an attempt of `Client.transaction`."""
 
-    _inner: _transaction.CollectionTransaction
+    _inner: _collection_transaction.CollectionTransaction
 
     def put(
-        self, key: str, value: object, *, ttl: float | None = None, lease: Lease | None = None, keep_ttl: bool = False
+        self,
+        key: str,
+        value: object,
+        *,
+        ttl: float | None = None,
+        lease: LeaseOrId | None = None,
+        keep_ttl: bool = False,
     ) -> None:
-        """Writes a key at the commit. It is deleted after `ttl` or when `lease` ends.
+        """Writes a key at the commit. It is deleted after `ttl` or when `lease` ends, which is a lease or its ID.
 
         Without either, the key becomes permanent, unless you pass `keep_ttl`.
         The transaction raises `NotFoundError` if the lease has ended before the commit.
         """
-        self._inner.put(key, value, ttl=ttl, lease=None if lease is None else lease._inner, keep_ttl=keep_ttl)
+        self._inner.put(key, value, ttl=ttl, lease=lease, keep_ttl=keep_ttl)
 
 
 async def call_body(body: Callable[[Attempt], T], transaction: Attempt) -> T:

@@ -1,0 +1,245 @@
+"""A commit is applied at most once: its point, its repetitions, and the way back to the calls of older rings."""
+
+import contextlib
+import os
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
+
+import kvnode
+from kvnode import Operation, _attempt, _cache
+from support import Case, Proxy, shared_ring
+
+COMMIT, POINT = "transactions/commit", "transactions/point"
+
+
+def increment(part, key):
+    part.put(key, part.get(key, 0) + 1)
+
+
+class Counters(Case):
+    def kinds(self, kv):
+        """Returns each kind of transaction as its key space, a function that counts, and what it has counted."""
+        name, items = self.name, kv.collection(self.name)
+
+        def mixed(tx):
+            increment(tx, name + "/mixed")
+            increment(tx.collection(name), "mixed")
+
+        return [
+            (kv, lambda tx: increment(tx, name), lambda: {kv.get(name)}),
+            (items, lambda tx: increment(tx, "alone"), lambda: {items.get("alone")}),
+            (kv, mixed, lambda: {kv.get(name + "/mixed"), items.get("mixed")}),
+        ]
+
+    @contextlib.contextmanager
+    def sendings(self, intercept):
+        """Passes each sending to `intercept`, with its method, its body, and a function that makes it."""
+        exchange = _attempt.Attempt.exchange
+
+        async def intercepted(attempt, method, body, *options):
+            return await intercept(method, body, lambda: exchange(attempt, method, body, *options))
+
+        with mock.patch.object(_attempt.Attempt, "exchange", intercepted):
+            yield
+
+
+class Commits(Counters):
+    def test_a_lost_request_or_response_is_sent_again_and_applied_once(self):
+        proxy = self.closing(Proxy(shared_ring().endpoints[0]))
+        kv = self.client(proxy.endpoint)
+        for keys, count, counted in self.kinds(kv):
+            body = mock.Mock(side_effect=count)
+            for fault in ("lose_response_to", "lose_request"):
+                setattr(proxy, fault, b"commit_id")
+                keys.transaction(body)
+            self.assertEqual((counted(), body.call_count), ({2}, 2))
+        items, proxy.lose_response_to = kv.collection(self.name), b"commit_id"
+        self.assertIn(
+            items.commit([Operation.incr("listed"), Operation.put("expiring", 1, ttl=600)]), (None, [1, None])
+        )
+        self.assertEqual((items.get_many(["listed", "expiring"]), proxy.losses), ([1, 1], 7))
+
+    def test_a_commit_that_a_proxy_repeats_is_applied_once(self):
+        async def repeat(method, body, send):
+            if method == COMMIT:
+                shared_ring().call(method, **kvnode._wire.loads(body))
+            return await send()
+
+        with self.sendings(repeat):
+            for keys, count, counted in self.kinds(self.client()):
+                keys.transaction(count)
+                self.assertEqual(counted(), {1})
+
+    def test_after_a_lost_response_no_error_is_a_verdict(self):
+        refusals = [
+            kvnode.ConflictError("KV-TX-001", "conflict", "cause", "fix"),
+            kvnode.AccessDeniedError("KV-ACC-002", "denied", "cause", "fix"),
+            kvnode.RejectedError("KV-REQ-004", "unknown path", "cause", "fix"),
+        ]
+
+        async def lose_and_refuse(method, body, send):
+            if method != COMMIT:
+                return await send()
+            bodies.append(body)
+            if len(bodies) == 1:
+                await send()
+                raise kvnode.OutcomeUnknownError("KV-CONN-003", "lost", "cause", "fix")
+            if len(bodies) <= 1 + len(refusals):
+                raise refusals[len(bodies) - 2]
+            return await send()
+
+        for keys, count, counted in self.kinds(self.client(shared_ring().endpoints[0], route_to_leader=False)):
+            bodies = []
+            with self.sendings(lose_and_refuse):
+                keys.transaction(count)
+            self.assertEqual((counted(), len(bodies), len(set(bodies))), ({1}, 5, 1))
+
+    def test_an_error_status_never_makes_the_function_run_again(self):
+        async def refuse(method, body, send):
+            if method == COMMIT:
+                raise kvnode.ConflictError("KV-TX-001", "conflict", "cause", "fix")
+            return await send()
+
+        for keys, count, _ in self.kinds(self.client()):
+            body = mock.Mock(side_effect=count)
+            with self.sendings(refuse), self.fails(kvnode.NotAppliedError, "KV-TX-001"):
+                keys.transaction(body)
+            self.assertEqual(body.call_count, 1)
+
+    def test_a_point_serves_many_commits_but_not_a_large_one(self):
+        kv = self.client(route_to_leader=False)
+        for keys in (kv, kv.collection(self.name)):
+            with self.calls(kv) as sent:
+                for value in (1, 2, "x" * (256 << 10), 3):
+                    keys.commit([Operation.put(self.name, value)])
+            self.assertEqual([method for method, _ in sent], [POINT, COMMIT, COMMIT, POINT, COMMIT, COMMIT])
+            self.assertGreater(sent[3][1]["commit_bytes"], 256 << 10)
+
+    def test_a_point_of_a_recreated_ring_is_reported_and_dropped(self):
+        ring = self.own_ring(1)
+        items = self.client(ring.endpoints).collection("items")
+        with mock.patch.object(_cache.Stopwatch, "elapsed_s", 0):
+            items.commit([Operation.incr("n")])
+            ring.kill(0)
+            ring.start()
+            with self.fails(kvnode.OutcomeUnknownError, "KV-TX-005"):
+                items.commit([Operation.incr("n")])
+            self.assertEqual(items.commit([Operation.incr("n")]), [1])
+
+    def test_the_cache_is_bounded_and_its_entries_expire(self):
+        cache = _cache.Cache()
+        for key in range(3 * _cache.ENTRIES_MAX):
+            cache.put(key, "value", 600)
+        cache.put("expired", "value", 0)
+        self.assertLessEqual(len(cache._entries), _cache.ENTRIES_MAX)
+        self.assertIsNone(cache.get("expired"))
+
+
+class ShortRetention(Counters):
+    """A ring that keeps commit IDs for 1.5 s, and forgets some all the time."""
+
+    RETENTION_S = 1.5
+
+    def setUp(self):
+        with mock.patch.dict(os.environ, WIRE_TEST_COMMIT_RETENTION_MS=str(int(self.RETENTION_S * 1000))):
+            self.ring = self.own_ring(1)
+        self.kv, stop = self.client(self.ring.endpoints), threading.Event()
+        other, pool = self.closing(kvnode.Client(self.ring.endpoints)), ThreadPoolExecutor(1)
+
+        def keep_busy():
+            while not stop.wait(0.05):
+                # These keys cover all partitions.
+                for number in range(48):
+                    other.commit([Operation.incr(f"busy/{number}")])
+                other.collection(self.name).commit([Operation.incr("busy")])
+
+        self.addCleanup(pool.submit(keep_busy).result)
+        self.addCleanup(stop.set)
+
+    def test_a_function_that_is_slower_than_the_retention_commits_at_its_first_attempt(self):
+        def run_slowly(kind):
+            keys, count, counted = kind
+            keys.transaction(count)
+            body = mock.Mock(side_effect=lambda tx: (count(tx), time.sleep(4 * self.RETENTION_S)))
+            keys.transaction(body)
+            return counted(), body.call_count
+
+        with ThreadPoolExecutor(3) as pool:
+            self.assertEqual(list(pool.map(run_slowly, self.kinds(self.kv))), [({2}, 1)] * 3)
+
+    def test_a_repetition_beyond_the_retention_is_unknown_and_applies_nothing(self):
+        proxy = self.closing(Proxy(self.ring.endpoints[0]))
+        items = self.client(proxy.endpoint).collection(self.name)
+
+        def count(tx):
+            increment(tx, "n")
+            proxy.lose_response_to, proxy.refuses = b"commit_id", True
+            threading.Timer(4 * self.RETENTION_S, setattr, (proxy, "refuses", False)).start()
+
+        body = mock.Mock(side_effect=count)
+        with self.fails(kvnode.OutcomeUnknownError, "KV-TX-005"):
+            items.transaction(body)
+        self.assertEqual((items.get("n"), body.call_count), (1, 1))
+
+
+class WithoutCommit(Counters):
+    """The nodes seem to be of release 0.7, which has neither `Point` nor the fields that came with it."""
+
+    def setUp(self):
+        async def as_older_node(method, body, send):
+            self.methods.append(method)
+            if method in (POINT, COMMIT):
+                raise kvnode.RejectedError("KV-REQ-004", "unknown path", method, "check the path")
+            if b"ends_with_keys" in body:
+                raise kvnode.RejectedError("KV-REQ-001", "malformed", "ends_with_keys: unknown field", "remove it")
+            response = await send()
+            if method == "transactions/execute":
+                response[0].pop("point_lifetime_milliseconds", None)
+            return response
+
+        self.methods, patches = [], self.closing(contextlib.ExitStack())
+        patches.enter_context(self.sendings(as_older_node))
+        self.proxy = self.closing(Proxy(shared_ring().endpoints[0]))
+        self.kv = self.client(self.proxy.endpoint)
+        self.items = self.kv.collection(self.name)
+
+    def test_plain_keys_and_a_collection_commit_and_ask_for_a_point_only_once(self):
+        for keys, count, counted in self.kinds(self.kv)[:2]:
+            keys.transaction(count)
+            with ThreadPoolExecutor(3) as pool:
+                list(pool.map(keys.transaction, [count] * 6))
+            keys.transaction(lambda tx: (tx.put(self.name + "/ttl", 1, ttl=600), tx.delete(self.name + "/none")))
+            self.assertEqual((counted(), keys.commit([Operation.incr(self.name + "/ttl")])), ({7}, [2]))
+            with self.fails(kvnode.ConflictError, "KV-CON-001"):
+                keys.commit([Operation.put(self.name + "/ttl", 0, if_absent=True)])
+        self.items.put("ttl", 1, ttl=600)
+        self.assertEqual([self.methods.count(each) for each in (POINT, COMMIT, "collections/grant")], [2, 0, 3])
+
+    def test_a_lost_call_is_confirmed_for_plain_keys_and_unknown_in_a_collection(self):
+        (_, plain, plain_count), (_, alone, alone_count), _ = self.kinds(self.kv)
+        self.proxy.lose_response_to = b"commit_id"
+        self.kv.transaction(plain)
+        self.proxy.lose_request = b"commit_id"
+        self.assertEqual(self.kv.commit([Operation.incr(self.name)]), [2])
+        self.proxy.lose_response_to = b'"put"'
+        self.assertRaises(kvnode.OutcomeUnknownError, self.items.transaction, alone)
+        self.assertEqual((plain_count(), alone_count(), self.proxy.losses), ({2}, {1}, 3))
+
+    def test_locks_still_guard_a_collection(self):
+        locks = [self.items.lock(name, ttl=600) for name in ("first", "second")]
+        self.items.transaction(lambda tx: increment(tx, "n"), holding=locks)
+        self.items.delete(locks[1].key)
+        with self.fails(kvnode.ConflictError, "KV-CON-002") as caught:
+            self.items.transaction(lambda tx: increment(tx, "n"), holding=locks)
+        self.assertEqual((self.items.get("n"), caught.exception.facts["key"]), (1, locks[1].key))
+
+    def test_what_needs_the_new_call_says_so_and_asks_every_time(self):
+        (_, plain, plain_count), (_, alone, alone_count), (_, mixed, mixed_count) = self.kinds(self.kv)
+        lock = self.items.lock("leader", ttl=600)
+        for keys, body, holding in ((self.kv, mixed, None), (self.kv, plain, lock), (self.items, alone, lock.lease)):
+            with self.fails(kvnode.RejectedError, "KV-BAK-013") as caught:
+                keys.transaction(body, holding=holding)
+            self.assertIn("kvnode upgrade finish", caught.exception.fix)
+        self.assertEqual((plain_count() | alone_count() | mixed_count(), self.methods.count(POINT)), ({None}, 3))
