@@ -40,16 +40,20 @@ var ErrLockLost = errors.New("lock lost")
 // The codes of docs/reference/errors.md that the client reports or acts on.
 const (
 	codeUnauthenticated     = "KV-ACC-002"
+	codeUpgradeUnfinished   = "KV-BAK-013"
 	codeSettingInvalid      = "KV-CFG-004"
 	codeCompacted           = "KV-COL-001"
 	codeRevisionFuture      = "KV-COL-002"
 	codeLeaseNotFound       = "KV-COL-003"
+	codeChangeTooLarge      = "KV-COL-005"
 	codeLockLost            = "KV-COL-006"
 	codeQuotaExceeded       = "KV-COL-008"
 	codeKeyExists           = "KV-CON-001"
 	codeVersionDiffers      = "KV-CON-002"
 	codeValueDiffers        = "KV-CON-003"
 	codeKeyLocked           = "KV-CON-004"
+	codePatchTestFailed     = "KV-CON-005"
+	codePatchPathNotFound   = "KV-CON-006"
 	codeCannotConnect       = "KV-CONN-001"
 	codeNotKvnode           = "KV-CONN-002"
 	codeConnectionLost      = "KV-CONN-003"
@@ -63,6 +67,7 @@ const (
 	codeRequestMalformed    = "KV-REQ-001"
 	codeValueOmitted        = "KV-REQ-002"
 	codeUnsupported         = "KV-REQ-003"
+	codePathUnknown         = "KV-REQ-004"
 	codeTooManyConnections  = "KV-REQ-005"
 	codeRequestsFull        = "KV-REQ-007"
 	codeSnapshotLost        = "KV-SNAP-001"
@@ -76,6 +81,7 @@ const (
 	codeCommitUnknown       = "KV-TX-005"
 	codeValueMalformed      = "KV-VAL-002"
 	codeWrongType           = "KV-VAL-003"
+	codePatchTooLarge       = "KV-VAL-004"
 )
 
 const (
@@ -96,7 +102,9 @@ type Error struct {
 	isUnknown bool
 	// Whether another node, or the same one a little later, may answer differently.
 	isTransient bool
-	wrapped     error
+	// Whether it is the error status of a commit, which is no verdict on copies of the request.
+	isOfOneSending bool
+	wrapped        error
 }
 
 func (e *Error) Error() string {
@@ -127,6 +135,10 @@ func malformed(cause, fix string) *Error {
 
 func clientClosed() *Error {
 	return notApplied(nil, codeCannotConnect, "the call was not sent", "the client is closed", "create a new client")
+}
+
+func unnamedCollection() *Error {
+	return malformed("the name of the collection is empty", "name a collection")
 }
 
 func keyNotFound(key string) *Error {

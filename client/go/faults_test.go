@@ -27,7 +27,10 @@ func TestALostWriteIsUnknownAndALostReadIsRepeated(t *testing.T) {
 	p.inject("Collections/Edit", loseResponse)
 	fails(t, errorOf(keys.Put(ctx, key, 1, WithTTL(time.Hour))), codeConnectionLost, ErrOutcomeUnknown)
 	equal(t, valueOf(keys.KeySpace, key), int64(1))
-	p.inject("Collections/Edit", loseResponse)
+
+	// Before feature level 6, the commit of a collection has no ID.
+	p.isOld.Store(true)
+	p.inject("Collections/Edit", nil, loseResponse)
 	fails(t, transfer(ctx, keys.KeySpace, "a", "b"), codeConnectionLost, ErrOutcomeUnknown)
 	equal(t, valueOf(keys.KeySpace, "b"), int64(1))
 }
@@ -41,8 +44,9 @@ func TestALostGrantIsRepeatedOnlyIfTheNodeChoosesItsID(t *testing.T) {
 	fails(t, err, codeConnectionLost, ErrOutcomeUnknown)
 }
 
-func TestALostCommitIsAppliedExactlyOnce(t *testing.T) {
+func TestALostCommitByExecuteIsAppliedExactlyOnce(t *testing.T) {
 	p := newProxy(t, sharedRing(t))
+	p.isOld.Store(true)
 	kv, a, b := p.client(t), t.Name()+"a", t.Name()+"b"
 	// The request arrives only after the client has learnt that it was not applied.
 	late := make(chan func(), 1)
@@ -76,14 +80,17 @@ func TestALostCommitIsAppliedExactlyOnce(t *testing.T) {
 }
 
 func TestACommitThatNoNodeConfirmsStaysUnknown(t *testing.T) {
-	p := newProxy(t, sharedRing(t))
-	asking, cancel := context.WithCancel(ctx)
-	p.inject("Transactions/Execute", nil, loseResponse, loseRequest, func(func()) bool {
-		cancel()
-		return false
-	})
-	fails(t, transfer(asking, p.client(t).KeySpace, t.Name()+"a", t.Name()+"b"), "", ErrOutcomeUnknown, context.Canceled)
-	equal(t, valueOf(sharedClient(t).KeySpace, t.Name()+"b"), int64(1))
+	for method, reads := range map[string][]fault{"Transactions/Execute": {nil}, commitCall: nil} {
+		p, prefix := newProxy(t, sharedRing(t)), t.Name()+method
+		p.isOld.Store(method != commitCall)
+		asking, cancel := context.WithCancel(ctx)
+		p.inject(method, append(reads, loseResponse, loseRequest, func(func()) bool {
+			cancel()
+			return false
+		})...)
+		fails(t, transfer(asking, p.client(t).KeySpace, prefix+"a", prefix+"b"), "", ErrOutcomeUnknown, context.Canceled)
+		equal(t, valueOf(sharedClient(t).KeySpace, prefix+"b"), int64(1))
+	}
 }
 
 func TestCancellationAtAnyPointReportsATrueOutcomeAndLeavesNoLock(t *testing.T) {
@@ -138,7 +145,13 @@ func TestCallsGoToTheLeaderOfTheirKey(t *testing.T) {
 	}
 	for _, op := range []Op{OpPut("k", 1), OpPut("k", 1, WithTTL(time.Hour)), OpAdd("k", 1, KeepTTL()), OpDelete("k")} {
 		equal(t, routingKey(&pb.ExecuteRequest{Operations: must(plainOps([]Op{OpGet("other"), op}))}), "k")
+		commit := &pb.CommitRequest{Operations: must(plainOps([]Op{OpGet("other"), op}))}
+		equal(t, routingKey(commit), "k")
+		commit.Collection = "c"
+		equal(t, routingKey(commit), "c")
 	}
+	equal(t, routingKey(&pb.PointRequest{Decider: &pb.PointRequest_Key{Key: "k"}}), "k")
+	equal(t, routingKey(&pb.PointRequest{Decider: &pb.PointRequest_Collection{Collection: "c"}}), "c")
 	until(t, "calls go to several nodes", func() bool {
 		kv.transport.refreshIfDue()
 		called := map[*node]bool{}
@@ -151,13 +164,12 @@ func TestCallsGoToTheLeaderOfTheirKey(t *testing.T) {
 
 func TestACommitWithoutOperationsGoesToTheLeaderOfItsFirstWrite(t *testing.T) {
 	log, p := &txLog{transport: sharedClient(t).transport}, t.Name()
-	validation := &pb.ExecuteRequest{Commit: true}
 	must(log.prepare(ctx, []Op{OpGet(p + "read")}, false))
-	equal(t, log.keyFor(validation), p+"read")
+	equal(t, log.keyFor(nil), p+"read")
 	must(log.prepare(ctx, []Op{OpGet(p + "other"), OpPut(p+"first", 1)}, false))
 	must(log.prepare(ctx, []Op{OpPut(p+"second", 1)}, false))
-	equal(t, log.keyFor(validation), p+"first")
-	equal(t, log.keyFor(&pb.ExecuteRequest{Operations: must(plainOps([]Op{OpGet("next")}))}), "next")
+	equal(t, log.keyFor(nil), p+"first")
+	equal(t, log.keyFor(must(plainOps([]Op{OpGet("next")}))), "next")
 }
 
 func awaitRoutes(t *testing.T, kv *Client, members int) (r *routes) {

@@ -33,6 +33,26 @@ func (k KeySpace) Get(ctx context.Context, key string, target any) error {
 	return entry.Decode(target)
 }
 
+// GetMany reads each key into its target, as they all were at one instant.
+// A key that does not exist leaves its target as it is. Up to 1000 keys take one call.
+func (k KeySpace) GetMany(ctx context.Context, targets map[string]any) error {
+	keys, values := sortedKeys(targets), make([]*pb.Value, len(targets))
+	// Only the last attempt may change the targets.
+	err := k.transact(ctx, lastAttempt{readsTogether: true}, func(tx *Tx) error {
+		err := tx.fetch(keys)
+		for i, key := range keys {
+			values[i] = tx.fetched[key].GetValue()
+		}
+		return err
+	})
+	for i := 0; i < len(keys) && err == nil; i++ {
+		if values[i] != nil {
+			err = Entry{Key: keys[i], Value: decode(values[i])}.Decode(targets[keys[i]])
+		}
+	}
+	return err
+}
+
 // Entry returns a key's value with its version. A missing key is [ErrNotFound].
 func (k KeySpace) Entry(ctx context.Context, key string) (Entry, error) {
 	if !k.isCollection {
@@ -84,12 +104,18 @@ func (k KeySpace) Patch(ctx context.Context, key string, patch any, options ...O
 // Without an error, the transaction has committed. The results are nil if their response was lost.
 // In a collection, only one operation may write each key.
 func (k KeySpace) Commit(ctx context.Context, ops ...Op) (results []Result, err error) {
-	if k.isCollection {
-		return k.edit(ctx, ops, nil)
+	if k.isCollection && k.collection == "" {
+		return nil, unnamedCollection()
 	}
 	err = retryConflicts(ctx, func(conflicts uint32) (bool, error) {
-		results, err = (&txLog{transport: k.transport, conflicts: conflicts}).commitInOneCall(ctx, ops)
-		return hasCode(err, codeTransactionConflict), err
+		c := &commit{transport: k.transport, conflicts: conflicts, log: &txLog{transport: k.transport, conflicts: conflicts}}
+		if k.isCollection {
+			c.collection, c.itemOps = k.collection, ops
+		} else {
+			c.plainOps = ops
+		}
+		results, err = c.send(ctx)
+		return allowsRerun(err), err
 	})
 	return results, err
 }
@@ -115,7 +141,7 @@ func (k KeySpace) filter(q Query) (filter *pb.Filter, err error) {
 	switch {
 	case k.isCollection && k.collection == "":
 		// A listing would take it for the plain keys.
-		return nil, malformed("the name of the collection is empty", "name a collection")
+		return nil, unnamedCollection()
 	case q.Reverse:
 		return nil, malformed("only a listing without an expression or a snapshot can be reversed", "leave out Reverse")
 	case q.Revision != 0 && !k.isCollection:

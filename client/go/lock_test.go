@@ -69,7 +69,7 @@ func TestALostLockIsNoticedAndFencesTransactions(t *testing.T) {
 		}
 	}
 	ok(keys.Transact(ctx, write(1)))
-	fails(t, kv.Transact(ctx, write(1)), codeRequestMalformed)
+	fails(t, kv.Collection("other").Transact(ctx, write(1)), codeRequestMalformed)
 	must(keys.Delete(ctx, lock.Key))
 	fails(t, keys.Transact(ctx, write(2)), codeVersionDiffers, ErrConflict)
 	until(t, "the loss is noticed", func() bool { return lock.Context().Err() != nil })

@@ -26,10 +26,18 @@ type Op struct {
 	value, old *pb.Value
 	condition  *pb.Condition
 	ttl        time.Duration
-	lease      *Lease
+	lease      *leaseName
 	keepsTTL   bool
+	// For a patch in a transaction: the document that it leads to.
+	patched *pb.Value
 	// Why the operation is invalid. The call that gets it reports this.
 	err error
+}
+
+// leaseName identifies a lease. Without a collection, it is in that of the operation.
+type leaseName struct {
+	collection string
+	id         int64
 }
 
 // Result is the result of an [Op].
@@ -74,7 +82,17 @@ func WithTTL(ttl time.Duration) Option {
 func WithLease(lease *Lease) Option {
 	return func(op *Op) {
 		op.allow("WithLease", lease != nil && op.ttl == 0 && !op.keepsTTL, opPut)
-		op.lease = lease
+		if lease != nil {
+			op.lease = &leaseName{lease.keys.collection, lease.ID}
+		}
+	}
+}
+
+// WithLeaseID is [WithLease] for a lease that another process may have granted. [Lease.ID] and [Entry.Lease] are such IDs.
+func WithLeaseID(id int64) Option {
+	return func(op *Op) {
+		op.allow("WithLeaseID", id != 0 && op.ttl == 0 && !op.keepsTTL, opPut)
+		op.lease = &leaseName{id: id}
 	}
 }
 

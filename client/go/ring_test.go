@@ -19,9 +19,14 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/emptypb"
+
+	pb "kvnode/v1"
 )
 
 // The limit on anything that should happen soon. No test measures how long it takes.
@@ -139,6 +144,8 @@ type ring struct {
 	secret []string
 	// Whether the nodes have data directories.
 	isDurable bool
+	// Further variables for the nodes.
+	env []string
 }
 
 func newRing(size int) *ring {
@@ -158,8 +165,9 @@ func sharedRing(t *testing.T) *ring {
 	return shared
 }
 
-func ownRing(t *testing.T, size int) *ring {
+func ownRing(t *testing.T, size int, env ...string) *ring {
 	r := newRing(size)
+	r.env = env
 	t.Cleanup(r.close)
 	r.startAll(t)
 	return r
@@ -186,7 +194,7 @@ func (r *ring) endpoints() string { return strings.Join(r.addresses, ",") }
 
 func (r *ring) command(args ...string) *exec.Cmd {
 	command := exec.Command(os.Getenv("WIRE_TEST_BINARY"), append(args, r.secret...)...)
-	command.Dir, command.Env = r.folder, []string{"WIRE_TEST_PARTITIONS=16", "WIRE_TEST_SKIP_PROBATION=1"}
+	command.Dir, command.Env = r.folder, append([]string{"WIRE_TEST_PARTITIONS=16", "WIRE_TEST_SKIP_PROBATION=1"}, r.env...)
 	// No node outlives a test that panics.
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	return command
@@ -279,11 +287,16 @@ func loseResponse(forward func()) bool {
 type proxy struct {
 	net.Listener
 	upstream *grpc.ClientConn
+	// Whether it makes the node look like one of release 0.7, which has no Point and no Commit.
+	isOld atomic.Bool
 
 	mutex       sync.Mutex
 	connections []net.Conn
 	faults      map[string][]fault
 	calls       map[string]int
+	// The error statuses that replace some calls, and the requests since inject.
+	statuses map[string][]error
+	requests map[string][][]byte
 }
 
 func newProxy(t *testing.T, r *ring) *proxy {
@@ -292,6 +305,8 @@ func newProxy(t *testing.T, r *ring) *proxy {
 		upstream: must(grpc.Dial(r.addresses[0]+":8000", grpc.WithInsecure())),
 		faults:   map[string][]fault{},
 		calls:    map[string]int{},
+		statuses: map[string][]error{},
+		requests: map[string][][]byte{},
 	}
 	server := grpc.NewServer(grpc.UnknownServiceHandler(p.handle))
 	go server.Serve(p)
@@ -310,7 +325,28 @@ func (p *proxy) client(t *testing.T) *Client {
 func (p *proxy) inject(method string, faults ...fault) {
 	p.mutex.Lock()
 	defer p.mutex.Unlock()
-	p.faults[method], p.calls[method] = faults, 0
+	p.faults[method], p.calls[method], p.statuses[method], p.requests[method] = faults, 0, nil, nil
+}
+
+// answer replaces the calls since inject with error statuses. A nil status leaves a call to its fault.
+func (p *proxy) answer(method string, statuses ...error) {
+	p.mutex.Lock()
+	defer p.mutex.Unlock()
+	p.statuses[method] = statuses
+}
+
+// request decodes one of the requests since inject.
+func request[M proto.Message](p *proxy, method string, i int, message M) M {
+	p.mutex.Lock()
+	defer p.mutex.Unlock()
+	ok(proto.Unmarshal(p.requests[method][i], message))
+	return message
+}
+
+// nodeError returns an error status in the form of a node's.
+func nodeError(grpcCode codes.Code, code, outcome string) error {
+	facts := map[string]string{"code": code, "outcome": outcome, "cause": "the test says so", "fix": "none"}
+	return must(status.New(grpcCode, "the call failed").WithDetails(&errdetails.ErrorInfo{Domain: "kvnode", Metadata: facts})).Err()
 }
 
 // count returns the number of calls since inject.
@@ -330,15 +366,22 @@ func (p *proxy) Accept() (net.Conn, error) {
 	return connection, err
 }
 
-func (p *proxy) nextFault(method string) (next fault) {
+func (p *proxy) nextFault(method string, request proto.Message) (next fault, answer error) {
 	p.mutex.Lock()
 	defer p.mutex.Unlock()
 	method = strings.TrimPrefix(method, "/kvnode.v1.")
 	if faults := p.faults[method]; p.calls[method] < len(faults) {
 		next = faults[p.calls[method]]
 	}
+	if statuses := p.statuses[method]; p.calls[method] < len(statuses) {
+		answer = statuses[p.calls[method]]
+	}
+	if p.isOld.Load() && (method == "Transactions/Point" || method == "Transactions/Commit") {
+		answer = status.Error(codes.Unimplemented, method)
+	}
 	p.calls[method]++
-	return next
+	p.requests[method] = append(p.requests[method], must(proto.Marshal(request)))
+	return next, answer
 }
 
 func (p *proxy) handle(_ any, stream grpc.ServerStream) error {
@@ -351,7 +394,9 @@ func (p *proxy) handle(_ any, stream grpc.ServerStream) error {
 	// A fault may forward the call after this function has returned.
 	var err error
 	forward := func() { err = p.upstream.Invoke(ctx, method, proto.Clone(request), response) }
-	if fault := p.nextFault(method); fault == nil {
+	if fault, answer := p.nextFault(method, request); answer != nil {
+		return answer
+	} else if fault == nil {
 		forward()
 	} else if !fault(forward) {
 		p.mutex.Lock()
@@ -363,6 +408,12 @@ func (p *proxy) handle(_ any, stream grpc.ServerStream) error {
 	}
 	if err != nil {
 		return err
+	}
+	if p.isOld.Load() && strings.HasSuffix(method, "/Execute") {
+		old := &pb.ExecuteResponse{}
+		ok(proto.Unmarshal(must(proto.Marshal(response)), old))
+		old.PointLifetimeMilliseconds = 0
+		return stream.SendMsg(old)
 	}
 	return stream.SendMsg(response)
 }

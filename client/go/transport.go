@@ -2,6 +2,7 @@ package kvnode
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -25,7 +26,11 @@ const (
 	// It must not be applied twice.
 	write effect = iota
 	// A write whose outcome any node can tell, so that it need not wait for a silent one.
-	commit
+	queryable
+	// Like queryable, and the ring applies it at most once. The transport asks for its outcome by repeating it.
+	deduplicated
+	// Such a repetition. No error but KV-TX-005 ends it, since an error says nothing about the earlier sendings.
+	repetition
 	// It changes something, and is safe to repeat.
 	idempotent
 	// It changes nothing, or only creates something that expires.
@@ -47,18 +52,21 @@ var effects = map[string]effect{
 
 	"Snapshots/Find": read, "Snapshots/Get": read, "Snapshots/ListCollections": read, "Snapshots/ListKeys": read,
 	"Snapshots/Open": read, "Snapshots/Release": idempotent,
+
+	"Transactions/Commit": deduplicated, "Transactions/Point": read,
 }
 
 // transport sends a call to one node after another, for as long as that is safe.
 //
 // Invariants:
-//  1. A write is sent again only if every earlier attempt was refused, or was not sent.
+//  1. A write is sent again only if every earlier attempt was refused or was not sent, or if the ring deduplicates it.
 //  2. A write is reported as not applied only if every attempt was.
 //  3. A read is never reported as possibly applied.
 type transport struct {
 	pool      *pool
 	timeout   time.Duration
 	isRouting bool
+	points    pointCache
 
 	createdAt    time.Time
 	refreshDue   atomic.Int64
@@ -75,6 +83,8 @@ type call struct {
 	key string
 	// If set, the exchange lasts until this ends, and the call's own context only limits the retries.
 	lifetime context.Context
+	// For a repetition: the failure that has left the outcome unknown.
+	lost *Error
 }
 
 // Invoke implements [grpc.ClientConnInterface].
@@ -98,7 +108,16 @@ func (t *transport) unary(ctx context.Context, method string, request, response 
 
 // complete makes a call that has one response.
 func (t *transport) complete(ctx context.Context, c call) error {
-	ctx, cancel := withDefaultTimeout(ctx, t.timeout)
+	err := t.runWithin(ctx, t.timeout, c)
+	if c.effect == deduplicated && errors.Is(err, ErrOutcomeUnknown) && !hasCode(err, codeCommitUnknown) {
+		c.effect, c.lost = repetition, err.(*Error)
+		return t.runWithin(ctx, 2*t.timeout, c)
+	}
+	return err
+}
+
+func (t *transport) runWithin(ctx context.Context, defaultTimeout time.Duration, c call) error {
+	ctx, cancel := withDefaultTimeout(ctx, defaultTimeout)
 	defer cancel()
 	_, err := t.run(ctx, c)
 	return err
@@ -117,7 +136,7 @@ func (t *transport) run(ctx context.Context, c call) (*exchange, error) {
 	if c.key == "" {
 		c.key = routingKey(c.request)
 	}
-	r := retries{call: c}
+	r := retries{call: c, reported: c.lost}
 	for ; ; r.round++ {
 		nodes, mayPass := []*node{t.pool.first(c.key)}, false
 		for i := 0; i < len(nodes); i++ {
@@ -132,11 +151,11 @@ func (t *transport) run(ctx context.Context, c call) (*exchange, error) {
 				return e, nil
 			}
 			r.record(failure)
-			mayPass = mayPass || failure.kind != ErrAccessDenied
+			mayPass = mayPass || failure.kind != ErrAccessDenied || r.effect == repetition
 			if failure.isTransient && ctx.Err() != context.Canceled {
 				nodes[i].avoid()
 			}
-			if !failure.isTransient || failure.isUnknown && r.isWrite() {
+			if r.endsWith(failure) {
 				return nil, r.failure(ctx)
 			}
 			if i == 0 {
@@ -178,6 +197,9 @@ func (t *transport) try(ctx context.Context, n *node, r *retries) (*exchange, *E
 	case failure == nil && !r.isStream:
 		e.close()
 	case failure == nil:
+	case failure.Code == codeNotKvnode && r.method == pointMethod:
+		// An older node does not know the method.
+		failure = notApplied(nil, codeUnsupported, "the ring has no call Commit", n.address+" does not implement Point", "upgrade the node")
 	case failure.Code == codeNoQuorum:
 		r.refusalTook = time.Since(began)
 	case failure.Code == codeUnauthenticated && t.pool.identity.current(0).token != a.token:
@@ -193,22 +215,34 @@ func routingKey(request proto.Message) string {
 		return ""
 	}
 	switch r := request.(type) {
+	case *pb.PointRequest:
+		return r.GetCollection() + r.GetKey()
+	case *pb.CommitRequest:
+		if r.Collection != "" {
+			return r.Collection
+		}
+		return firstWrittenKey(r.Operations)
 	case interface{ GetOperations() []*pb.Operation }:
-		// A transaction is decided in the partition of its first write.
-		for _, op := range r.GetOperations() {
-			if op.GetGet() == nil {
-				return keyInside(op)
-			}
-		}
-		if ops := r.GetOperations(); len(ops) > 0 {
-			return keyInside(ops[0])
-		}
+		return firstWrittenKey(r.GetOperations())
 	case *pb.PutForRequest, *pb.PutForOperation, *pb.KeepTtlRequest:
 		return keyInside(request)
 	case interface{ GetCollection() string }:
 		return r.GetCollection()
 	case interface{ GetKey() string }:
 		return r.GetKey()
+	}
+	return ""
+}
+
+// firstWrittenKey returns the key whose partition decides a transaction. Without a write, it is the first key.
+func firstWrittenKey(operations []*pb.Operation) string {
+	for _, op := range operations {
+		if op.GetGet() == nil {
+			return keyInside(op)
+		}
+	}
+	if len(operations) > 0 {
+		return keyInside(operations[0])
 	}
 	return ""
 }
@@ -235,7 +269,16 @@ type retries struct {
 	refusalTook time.Duration
 }
 
-func (r *retries) isWrite() bool { return r.effect == write || r.effect == commit }
+func (r *retries) isWrite() bool {
+	return r.effect == write || r.effect == queryable || r.effect == deduplicated
+}
+
+func (r *retries) endsWith(failure *Error) bool {
+	if r.effect == repetition {
+		return failure.Code == codeCommitUnknown
+	}
+	return !failure.isTransient || failure.isUnknown && r.isWrite()
+}
 
 func (r *retries) grown(d time.Duration) time.Duration {
 	if r.round > 8 {
@@ -246,6 +289,8 @@ func (r *retries) grown(d time.Duration) time.Duration {
 
 func (r *retries) rank(e *Error) int {
 	switch {
+	case e.isUnknown && r.effect == repetition:
+		return 6
 	case !e.isTransient && e.Code != codeCannotConnect:
 		// This is the ring's answer to the call.
 		return 5

@@ -2,23 +2,14 @@ package kvnode
 
 import (
 	"context"
-	"crypto/rand"
-	"errors"
-	"fmt"
 	"time"
 
 	pb "kvnode/v1"
 )
 
-const (
-	operationsPerCallMax = 1000
-	// The ring remembers the ID of a commit for a minute.
-	commitRemembered = 50 * time.Second
-)
+const operationsPerCallMax = 1000
 
 // txLog is what the ring has read and prepared for one attempt of a transaction on plain keys.
-//
-// Invariant: after a lost response, a commit is reported as not applied only while the ring must still remember its ID.
 type txLog struct {
 	transport *transport
 	conflicts uint32
@@ -26,21 +17,27 @@ type txLog struct {
 	// The key of its first write, or else of its first read.
 	firstKey  string
 	hasWrites bool
+	// When its first call was sent, and the shortest time after that for which a response lets it stand for a point.
+	startedAt     time.Time
+	pointLifetime time.Duration
 }
 
-// keyFor returns the key whose leader should get a request. A commit may have no operations of its own.
-func (l *txLog) keyFor(request *pb.ExecuteRequest) string {
-	if len(request.Operations) == 0 {
+// point returns the point that the log stands for. That of an empty log is never fresh.
+func (l *txLog) point() point { return point{freshUntil: l.startedAt.Add(l.pointLifetime)} }
+
+// keyFor returns the key whose leader should get a request with these operations, of which a commit may have none.
+func (l *txLog) keyFor(operations []*pb.Operation) string {
+	if len(operations) == 0 {
 		return l.firstKey
 	}
-	return routingKey(request)
+	return firstWrittenKey(operations)
 }
 
 func (l *txLog) execute(ctx context.Context, request *pb.ExecuteRequest, effect effect) (*pb.ExecuteResponse, error) {
 	request.Log, request.Conflicts = l.encoded, l.conflicts
 	response := &pb.ExecuteResponse{}
 	return response, l.transport.complete(ctx, call{
-		method: "/kvnode.v1.Transactions/Execute", request: request, response: response, effect: effect, key: l.keyFor(request),
+		method: "/kvnode.v1.Transactions/Execute", request: request, response: response, effect: effect, key: l.keyFor(request.Operations),
 	})
 }
 
@@ -51,13 +48,14 @@ func (l *txLog) prepare(ctx context.Context, ops []Op, together bool) (results [
 		return nil, err
 	}
 	if !l.hasWrites && (l.firstKey == "" || !onlyReads(ops)) {
-		l.firstKey, l.hasWrites = routingKey(&pb.ExecuteRequest{Operations: wire}), !onlyReads(ops)
+		l.firstKey, l.hasWrites = firstWrittenKey(wire), !onlyReads(ops)
 	}
 	for len(wire) > 0 {
 		part := wire
 		if len(part) > operationsPerCallMax {
 			part = part[:operationsPerCallMax]
 		}
+		sentAt := time.Now()
 		response, err := l.execute(ctx, &pb.ExecuteRequest{Operations: part, OnlyReads: together}, read)
 		if err != nil {
 			return nil, err
@@ -65,7 +63,25 @@ func (l *txLog) prepare(ctx context.Context, ops []Op, together bool) (results [
 		if len(response.Results) != len(part) {
 			return nil, resultsMissing().ofRead()
 		}
+		lifetime := time.Duration(response.PointLifetimeMilliseconds) * time.Millisecond
+		if l.startedAt.IsZero() {
+			l.startedAt, l.pointLifetime = sentAt, lifetime
+		}
+		l.pointLifetime = shorter(l.pointLifetime, lifetime)
 		l.encoded, results, wire = response.Log, append(results, response.Results...), wire[len(part):]
+	}
+	return results, nil
+}
+
+// prepareAll is like prepare, but fails if an operation prevents the commit.
+func (l *txLog) prepareAll(ctx context.Context, ops []Op, together bool) ([]Result, error) {
+	wire, err := l.prepare(ctx, ops, together)
+	if err != nil {
+		return nil, err
+	}
+	results := plainResults(ops, wire)
+	if err := firstFailure(ops, results); err != nil {
+		return nil, err
 	}
 	return results, nil
 }
@@ -74,93 +90,6 @@ func (l *txLog) prepare(ctx context.Context, ops []Op, together bool) (results [
 func (l *txLog) validate(ctx context.Context) error {
 	_, err := l.execute(ctx, &pb.ExecuteRequest{Commit: true}, read)
 	return err
-}
-
-// commitInOneCall lets the node retry after a conflict. It takes more calls only if it must.
-func (l *txLog) commitInOneCall(ctx context.Context, ops []Op) ([]Result, error) {
-	if len(ops) <= operationsPerCallMax && !onlyReads(ops) {
-		// Below feature level 4, a node may refuse a commit ID for keys that are not in the log.
-		if results, err := l.commit(ctx, ops); !hasCode(err, codeKeyNotInLog) {
-			return results, err
-		}
-	}
-	return l.prepareAndCommit(ctx, ops)
-}
-
-func (l *txLog) prepareAndCommit(ctx context.Context, ops []Op) ([]Result, error) {
-	isOneState := onlyReads(ops) && len(ops) <= operationsPerCallMax
-	wire, err := l.prepare(ctx, ops, isOneState)
-	if err != nil {
-		return nil, err
-	}
-	results := plainResults(ops, wire)
-	switch err = firstFailure(ops, results); {
-	case err != nil || isOneState:
-	case onlyReads(ops):
-		err = l.validate(ctx)
-	default:
-		_, err = l.commit(ctx, nil)
-	}
-	if err != nil {
-		return nil, err
-	}
-	return results, nil
-}
-
-// commit runs operations and commits, at most once. After a lost response, their results may be missing.
-func (l *txLog) commit(ctx context.Context, ops []Op) ([]Result, error) {
-	wire, err := plainOps(ops)
-	if err != nil {
-		return nil, err
-	}
-	request := &pb.ExecuteRequest{Operations: wire, Commit: true, CommitId: make([]byte, 16)}
-	if _, err := rand.Read(request.CommitId); err != nil {
-		return nil, malformed("there is no random commit ID: "+err.Error(), "check the system's source of randomness")
-	}
-	forgottenAt := time.Now().Add(commitRemembered)
-	response, err := l.execute(ctx, request, commit)
-	if errors.Is(err, ErrOutcomeUnknown) {
-		response, err = l.repeat(ctx, request, forgottenAt, err.(*Error))
-	}
-	if err != nil {
-		return nil, err
-	}
-	results := plainResults(ops, response.Results)
-	if response.Committed {
-		return results, nil
-	}
-	if err := firstFailure(ops, results); err != nil {
-		return nil, err
-	}
-	return nil, notApplied(nil, codeOperationFailed, "the transaction was not committed",
-		fmt.Sprintf("its operation on key %q failed", response.GetFailedKey()), "check that key's value")
-}
-
-// repeat asks any node for the outcome of a commit. Most answers say nothing about the first sending.
-func (l *txLog) repeat(ctx context.Context, request *pb.ExecuteRequest, forgottenAt time.Time, lost *Error) (
-	*pb.ExecuteResponse, error,
-) {
-	asking, cancel := withDefaultTimeout(ctx, 2*l.transport.timeout)
-	defer cancel()
-	asking, cancel = context.WithDeadline(asking, forgottenAt)
-	defer cancel()
-	request.RepeatedCommit = true
-	response, err := l.execute(asking, request, idempotent)
-	// Round drops the monotonic clock, which stops while the machine is suspended.
-	isRemembered := time.Now().Before(forgottenAt) && time.Now().Before(forgottenAt.Round(0))
-	switch {
-	case err == nil && response.Committed:
-		return response, nil
-	case hasCode(err, codeTransactionConflict) && isRemembered:
-		return nil, err
-	case hasCode(err, codeCommitUnknown) && isRemembered && err.(*Error).Facts["fenced"] != "":
-		// The ring had no record of the ID, and now keeps the first sending from committing.
-		return nil, transactionConflict("its request was lost: " + lost.Cause)
-	case hasCode(err, codeCommitUnknown):
-		return nil, err
-	}
-	lost.wrapped = ended(asking)
-	return nil, lost
 }
 
 // firstFailure returns the first error that prevents a commit.

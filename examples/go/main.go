@@ -15,6 +15,7 @@ var errUsage = errors.New(`usage:
   example transaction ENDPOINT[,ENDPOINT...] FROM TO AMOUNT
   example watch ENDPOINT[,ENDPOINT...] COLLECTION
   example lock ENDPOINT[,ENDPOINT...] NAME SECONDS
+  example assign ENDPOINT[,ENDPOINT...] JOB WORKER
 If the ring requires a login, set KVNODE_TOKEN_FILE to a file with a credential.`)
 
 func run(ctx context.Context, args []string) error {
@@ -34,6 +35,8 @@ func run(ctx context.Context, args []string) error {
 		return watch(ctx, kv.Collection(args[2]))
 	case args[0] == "lock" && len(args) == 4 && notANumber == nil:
 		return hold(ctx, kv, args[2], number)
+	case args[0] == "assign" && len(args) == 4:
+		return assign(ctx, kv, args[2], args[3])
 	}
 	return errUsage
 }
