@@ -186,7 +186,7 @@ impl Partition {
 
     /// Reports a conflict that is already certain, without a log entry.
     fn answer_if_overwritten(&self, ctx: &mut Context, request: &LockRequest) -> bool {
-        let keys = self.records.overwritten_keys(&request.action);
+        let keys = self.records.overwritten_keys(&request.action, self.log.chosen());
         let is_certain = !keys.is_empty() && self.is_unapplied(request.seq);
         if is_certain {
             request.caller.respond(ctx, AttemptResult::Applied(CommandResult::Conflict(keys)));

@@ -35,7 +35,8 @@ impl Records {
     }
 
     /// The keys because of which an action can only ever end in a conflict, unless it has been applied already.
-    pub fn overwritten_keys(&self, action: &Action) -> Vec<Key> {
+    /// `chosen` is the index of the last decided entry.
+    pub fn overwritten_keys(&self, action: &Action, chosen: Index) -> Vec<Key> {
         if let Action::Conclude(conclusion) = action
             && conclusion.ticket.is_some_and(|ticket| self.commits.was_committed(&ticket.id).is_some())
         {
@@ -44,7 +45,7 @@ impl Records {
         // Such a denial needs no fence, but the same proof as any other. A restore can bring the key's version
         // back, and leaves a horizon only where there is such state.
         if let Action::ConcludeOnce(conclusion) = action
-            && (self.tx_state.is_none() || self.find_verdict(&conclusion.ticket).is_some())
+            && (self.tx_state.is_none() || self.find_verdict(&conclusion.ticket, chosen).is_some())
         {
             return Vec::new();
         }
@@ -208,7 +209,7 @@ impl Records {
         }
     }
 
-    pub(super) fn was_read_after(&self, read: ReadPoint, version: Index) -> bool {
+    fn was_read_after(&self, read: ReadPoint, version: Index) -> bool {
         read.recovery_id == recovery_id(self.applied) && read.version >= version
     }
 }

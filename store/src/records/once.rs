@@ -25,6 +25,7 @@ use super::Records;
 use crate::collection::EditResult;
 use crate::command::CommandResult;
 use crate::record::Index;
+use crate::recovery::recovery_id;
 use crate::transaction::access::Evaluation;
 use crate::transaction::once::{
     CHANGED_KEYS_MAX, CollectionDenial, CollectionPart, Concluded, Guard, ONCE_IDS_MAX, OnceConclusion,
@@ -33,12 +34,14 @@ use crate::transaction::once::{
 
 impl Records {
     /// The answer to every further sending of a commit. `None` proves that no sending has had an outcome.
-    pub(super) fn find_verdict(&self, ticket: &OnceTicket) -> Option<CommandResult> {
+    ///
+    /// `reached` is the log's index, because the records do not know of a salvage until an entry follows it.
+    pub(super) fn find_verdict(&self, ticket: &OnceTicket, reached: Index) -> Option<CommandResult> {
         let tx_state = self.tx_state.as_ref();
         let horizon = tx_state.map_or(0, |tx_state| tx_state.horizon.ids);
         // A point that this log has not reached is from another history, such as that of a later copy of the disks.
-        let is_covered = self.was_read_after(ticket.point, horizon)
-            && ticket.point.version <= self.version_at(self.applied.saturating_sub(1));
+        let is_covered = ticket.point.recovery_id == recovery_id(reached)
+            && (horizon..=self.version_at(reached)).contains(&ticket.point.version);
         match tx_state.and_then(|tx_state| tx_state.once_ids.was_committed(&ticket.id)) {
             Some(true) => Some(CommandResult::Committed),
             Some(false) => Some(CommandResult::Conflict(Vec::new())),
@@ -49,7 +52,7 @@ impl Records {
 
     /// Denies a commit, unless it has an outcome.
     pub(super) fn fence_once(&mut self, index: Index, ticket: &OnceTicket) -> CommandResult {
-        self.find_verdict(ticket).unwrap_or_else(|| {
+        self.find_verdict(ticket, self.applied.saturating_sub(1)).unwrap_or_else(|| {
             self.record_verdict(index, ticket, false);
             CommandResult::Conflict(Vec::new())
         })
@@ -60,7 +63,7 @@ impl Records {
         if self.is_decided(conclusion.tx) {
             return Some(CommandResult::Aborted);
         }
-        self.find_verdict(&conclusion.ticket)
+        self.find_verdict(&conclusion.ticket, self.applied.saturating_sub(1))
     }
 
     pub(super) fn conclude_once(&mut self, index: Index, conclusion: &OnceConclusion) -> CommandResult {

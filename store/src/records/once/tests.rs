@@ -93,10 +93,12 @@ fn an_overwritten_key_denies_a_commit_without_an_entry_only_with_proof() {
     let Action::ConcludeOnce(conclusion) = &mut other else { unreachable!() };
     conclusion.ticket.id.seq = 2;
     log.execute(action.clone());
-    assert_eq!(log.records.overwritten_keys(&other), [key("n")]);
-    assert_eq!(log.records.overwritten_keys(&action), []);
+    assert_eq!(log.records.overwritten_keys(&other, log.index), [key("n")]);
+    let salvaged = log.index + (1 << RECOVERY_ID_SHIFT);
+    assert_eq!(log.records.overwritten_keys(&other, salvaged), [], "the lost entries may have applied it");
+    assert_eq!(log.records.overwritten_keys(&action, log.index), []);
     log.apply(&FORGET);
-    assert_eq!(log.records.overwritten_keys(&action), []);
+    assert_eq!(log.records.overwritten_keys(&action, log.index), []);
 }
 
 #[test]
