@@ -3385,6 +3385,32 @@ pub struct HistoryResponse {
     /// Why it cannot use that destination. Empty if it can.
     #[prost(string, tag = "11")]
     pub backup_problem: ::prost::alloc::string::String,
+    /// Like hot_keys, for the keys of collections.
+    #[prost(message, repeated, tag = "12")]
+    pub collection_hot_keys: ::prost::alloc::vec::Vec<CollectionHotKeys>,
+    /// The watches that the node serves.
+    #[prost(message, optional, tag = "13")]
+    pub watchers: ::core::option::Option<Watchers>,
+}
+/// The hot keys of one collection.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CollectionHotKeys {
+    /// The collection's name.
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    /// Its hot keys.
+    #[prost(message, repeated, tag = "2")]
+    pub keys: ::prost::alloc::vec::Vec<HotKey>,
+}
+/// The numbers of a node's open watches.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Watchers {
+    /// Those of plain keys.
+    #[prost(uint64, tag = "1")]
+    pub plain: u64,
+    /// Those of collections.
+    #[prost(uint64, tag = "2")]
+    pub collections: u64,
 }
 /// A transaction that a node coordinated.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3426,6 +3452,29 @@ pub struct RecentTransaction {
     /// How long before this response it ended. Unaffected by clock skew.
     #[prost(uint64, optional, tag = "12")]
     pub age_milliseconds: ::core::option::Option<u64>,
+    /// Its part in a collection, if it has one. The fields above have only its
+    /// plain keys.
+    #[prost(message, optional, tag = "13")]
+    pub collection: ::core::option::Option<TransactionCollection>,
+}
+/// What a transaction did in a collection.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TransactionCollection {
+    /// The collection's name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The first few keys on which it had a conflict.
+    #[prost(string, repeated, tag = "2")]
+    pub conflict_keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The first few of its keys.
+    #[prost(message, repeated, tag = "3")]
+    pub keys: ::prost::alloc::vec::Vec<TransactionKey>,
+    /// The number of its keys.
+    #[prost(uint32, tag = "4")]
+    pub keys_count: u32,
+    /// The number of keys that it writes.
+    #[prost(uint32, tag = "5")]
+    pub writes_count: u32,
 }
 /// A phase of a transaction.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
