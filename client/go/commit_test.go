@@ -211,6 +211,7 @@ func TestTheRetentionOfCommitIDsLimitsNeitherAFunctionNorADelay(t *testing.T) {
 		equal(t, []any{valueOf(direct.KeySpace, "slow"), valueOf(direct.KeySpace, "mixed")}, []any{int64(1), int64(1)})
 	})
 
+	forgotten := 0
 	forEachKindOfCommit(t, r, func(t *testing.T, p *proxy, c counter) {
 		keepBusy(t, direct, c.key)
 		p.inject(commitCall, func(forward func()) bool {
@@ -222,9 +223,11 @@ func TestTheRetentionOfCommitIDsLimitsNeitherAFunctionNorADelay(t *testing.T) {
 		// The ring has forgotten the ID, and must not take the repetition for a new commit or for a conflict.
 		if err := c.add(); err != nil {
 			fails(t, err, codeCommitUnknown, ErrOutcomeUnknown)
+			forgotten++
 		}
 		c.is(t, 1)
 	})
+	equal(t, forgotten > 0, true)
 }
 
 func TestARingWithoutCommitServesAllButMixedTransactions(t *testing.T) {
