@@ -4,7 +4,7 @@
 
 use super::collections::{collection_key, prepare_edit};
 use super::kv::{BatchResults, Finisher, malformed};
-use super::transactions::{commit_id_bytes, decode_log};
+use super::transaction_fields::{commit_id_bytes, decode_log};
 use crate::GrpcApi;
 use crate::limits::{COMMIT, check_operations};
 use core::time::Duration;

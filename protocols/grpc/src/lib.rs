@@ -19,6 +19,7 @@ mod limits;
 mod locks;
 mod plain_keys;
 mod snapshots;
+mod transaction_fields;
 mod transactions;
 mod users;
 

@@ -2,53 +2,22 @@
 //!
 //! Between calls, a transaction exists only as the log that the client carries, so any node serves any call.
 
-use super::kv::{BatchResults, Finisher, PreparedOperation, malformed};
+use super::kv::{BatchResults, Finisher};
+use super::transaction_fields::{commit_id_bytes, decode_log};
 use crate::limits::{EXECUTE, check_operations, refusal_of_unread};
 use crate::{GrpcApi, RpcResult, commits};
-use errors::{Diagnostic, LOG_MALFORMED, REQUEST_MALFORMED};
 use http_server::protocol::OverConnectionLimit;
-use messages::Request as CoreRequest;
 use messages::api::{TxOutcome, TxRequest, TxResponse};
-use messages::tx::{Step, TxLog};
-use proto::client_api::WireError;
 use proto::error::ApiError;
 use proto::transaction_log;
 use proto::v1::transactions_server::Transactions;
 use proto::v1::{self, ExecuteRequest, ExecuteResponse};
-use runtime::budget::{Account, Class};
-use service::error::{failure, transaction_conflict};
-use service::limits::check_log_keys;
+use runtime::budget::Account;
+use service::error::transaction_conflict;
 use sha2::{Digest, Sha256};
 use store::{CommitId, CommitSessionId};
 use tokio::time::Instant;
 use tonic::{Request, Response, async_trait};
-
-/// The memory of a decoded log entry, assuming that the nodes of its map are half full.
-const LOG_ENTRY_BYTES: usize = 192;
-const COMMIT_ID_BYTES: usize = 16;
-
-impl GrpcApi {
-    /// Converts an operation to a transaction step.
-    #[allow(clippy::wildcard_enum_match_arm, reason = "an operation becomes no other request")]
-    pub(crate) fn step(&self, op: v1::Operation) -> Result<(Step, Finisher), ApiError> {
-        let PreparedOperation { request, finish } = self.operation(op)?;
-        let step = match request {
-            CoreRequest::Get { key } => Step { key, change: None },
-            CoreRequest::Change { key, change } => Step { key, change: Some(change) },
-            CoreRequest::ReadStale { .. } => return Err(malformed(WireError::StaleInTransaction)),
-            _ => return Err(malformed(WireError::NoValue)),
-        };
-        Ok((step, finish))
-    }
-}
-
-pub(crate) fn commit_id_bytes(bytes: &[u8]) -> Result<[u8; COMMIT_ID_BYTES], ApiError> {
-    bytes.try_into().map_err(|_| {
-        let cause = format!("it has {} bytes", bytes.len());
-        let fix = "generate 16 random bytes for each commit, or in JSON a UUID";
-        Diagnostic::new(REQUEST_MALFORMED, "the commit_id is malformed", cause, fix).into()
-    })
-}
 
 /// Derives the commit ID from a client's 16 bytes. All of them are hashed, since a client may put a fixed
 /// number into the first half. Only a session's last commit is remembered, so each commit is its own session.
@@ -58,16 +27,6 @@ fn commit_id(bytes: &[u8]) -> Result<Option<CommitId>, ApiError> {
     }
     let [a, b, c, d, e, f, g, h, ..] = <[u8; 32]>::from(Sha256::digest(commit_id_bytes(bytes)?));
     Ok(Some(CommitId { session: CommitSessionId(u64::from_be_bytes([a, b, c, d, e, f, g, h])), seq: 1 }))
-}
-
-pub(crate) fn decode_log(account: &Account, log: &[u8], is_repeated: bool) -> Result<TxLog, ApiError> {
-    check_log_keys(log).map_err(|f| refusal_of_unread(is_repeated, failure(&f, "")))?;
-    let log_bytes = transaction_log::keys(log) * LOG_ENTRY_BYTES;
-    account.hold(Class::Requests, log_bytes).map_err(|report| refusal_of_unread(is_repeated, report))?;
-    transaction_log::decode(log).map_err(|e| {
-        let fix = "send the log of the previous response unchanged, or an empty log to begin";
-        Diagnostic::new(LOG_MALFORMED, "the transaction log is malformed", e.to_string(), fix).into()
-    })
 }
 
 impl GrpcApi {
@@ -151,6 +110,7 @@ impl Transactions for GrpcApi {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::transaction_fields::COMMIT_ID_BYTES;
 
     #[test]
     fn every_byte_of_a_commits_id_counts() {
