@@ -8,6 +8,7 @@
 //     KVNODE_TOKEN_FILE=app.credential java -cp "classes:$CLASSPATH" GrpcTransaction [HOST:PORT [TIMES]]
 //
 // HOST should resolve to all nodes, and be in their certificates. Leave out the variable if the ring requires no login.
+// The ring must be at feature level 6.
 
 import com.google.gson.Gson;
 import com.google.protobuf.ByteString;
@@ -16,7 +17,6 @@ import io.grpc.Grpc;
 import io.grpc.InsecureChannelCredentials;
 import io.grpc.ManagedChannel;
 import io.grpc.Metadata;
-import io.grpc.Status;
 import io.grpc.StatusRuntimeException;
 import io.grpc.TlsChannelCredentials;
 import io.grpc.stub.MetadataUtils;
@@ -33,8 +33,11 @@ import kvnode.v1.KvOuterClass.GetRequest;
 import kvnode.v1.KvOuterClass.Operation;
 import kvnode.v1.KvOuterClass.PutRequest;
 import kvnode.v1.TransactionsGrpc;
+import kvnode.v1.TransactionsOuterClass.CommitRequest;
+import kvnode.v1.TransactionsOuterClass.CommitResponse;
 import kvnode.v1.TransactionsOuterClass.ExecuteRequest;
 import kvnode.v1.TransactionsOuterClass.ExecuteResponse;
+import kvnode.v1.TransactionsOuterClass.PointRequest;
 import kvnode.v1.ValueOuterClass.Value;
 
 public class GrpcTransaction {
@@ -91,27 +94,29 @@ public class GrpcTransaction {
             // A missing key has no `get`, and so counts as 0.
             long have = read.getResults(0).getGet().getValue().getIntegerValue();
             long had = read.getResults(1).getGet().getValue().getIntegerValue();
-            // The channel may send the commit several times. The id makes sure that it is applied at most once.
+            // With the point and the id, the commit is applied at most once, however often and however late it arrives.
+            ByteString point = stub.point(PointRequest.newBuilder().setKey(source).build()).getPoint();
             byte[] id = new byte[16];
             RANDOM.nextBytes(id);
-            ExecuteResponse done;
+            CommitResponse done;
             try {
-                done = stub.execute(ExecuteRequest.newBuilder()
+                done = stub.commit(CommitRequest.newBuilder()
+                        .setCommitId(ByteString.copyFrom(id))
+                        .setPoint(point)
                         .setLog(read.getLog())
                         .addOperations(put(source, have - amount))
                         .addOperations(put(target, had + amount))
-                        .setCommit(true)
-                        .setCommitId(ByteString.copyFrom(id))
                         .setConflicts(conflicts)
                         .build());
             } catch (StatusRuntimeException error) {
-                if (error.getStatus().getCode() == Status.Code.ABORTED) {
-                    continue;
-                }
+                // An error speaks only for the channel's last sending, so only a denial lets the transaction start again.
                 throw new IllegalStateException("it is not known whether the amount was moved", error);
             }
             if (!done.getCommitted()) {
-                throw new IllegalStateException("nothing was moved, because the operation on " + done.getFailedKey() + " failed");
+                if ("KV-TX-001".equals(done.getDenial().getMetadataMap().get("code"))) {
+                    continue;
+                }
+                throw new IllegalStateException("nothing was moved: " + done.getDenial().getMessage());
             }
             System.out.println(source + ": " + (have - amount) + ", " + target + ": " + (had + amount));
             return;

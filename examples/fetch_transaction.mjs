@@ -3,15 +3,15 @@
 //     kvnode secret ca --token-file app.credential >ca.pem
 //     NODE_EXTRA_CA_CERTS=ca.pem KVNODE_TOKEN_FILE=app.credential node examples/fetch_transaction.mjs [URL[,URL...] [TIMES]]
 //
-// Leave out the variables if the ring requires no login.
+// Leave out the variables if the ring requires no login. The ring must be at feature level 6.
 /* eslint-env node */
 
 import { randomUUID } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 
-// The ring remembers a commit's id for a minute, so the last attempt must start well before that.
-const RETRY_MS = 30000;
+// A later repetition of a commit is safe too, but the ring may no longer be able to tell its outcome.
+const RETRY_MS = 60000;
 // A node reports a missing quorum within this time.
 const ATTEMPT_MS = 7000;
 
@@ -20,7 +20,7 @@ const credentialFile = process.env.KVNODE_TOKEN_FILE;
 const headers = credentialFile ? { authorization: `Bearer ${readFileSync(credentialFile, "utf8").trim()}` } : {};
 let current = 0;
 
-// Sends a request to one node after another. Use it only for reads, and for commits that have a commit_id.
+// Sends a request to one node after another. Use it only for reads and for transactions/commit.
 async function call(method, request) {
   const body = JSON.stringify(request);
   const deadline = Date.now() + RETRY_MS;
@@ -31,6 +31,8 @@ async function call(method, request) {
       const response = await fetch(`${nodes[current]}/kvnode/v1/${method}`, { method: "POST", headers, body, signal });
       const answer = await response.json();
       if (![502, 503, 504].includes(response.status)) return answer;
+      // No node can tell the outcome of this commit.
+      if (answer.error.error_code === "KV-TX-005") return answer;
       failure = answer.error;
     } catch (error) {
       failure = { message: String(error.cause || error) };
@@ -47,10 +49,14 @@ async function transfer(source, target, amount) {
     if (read.error) throw new Error(`nothing was moved: ${read.error.message}`);
     const [have, had] = read.results.map((result) => (result.get ? result.get.value : 0));
     const operations = [{ put: { key: source, value: have - amount } }, { put: { key: target, value: had + amount } }];
-    const done = await call("transactions/execute", { log: read.log, operations, commit: true, commit_id: randomUUID(), conflicts });
-    if (done.error && done.error.code === "KV-TX-001") continue;
+    // With the point and the id, the commit is applied at most once, however often and however late it arrives.
+    const { point, error } = await call("transactions/point", { key: source });
+    if (error) throw new Error(`nothing was moved: ${error.message}`);
+    const done = await call("transactions/commit", { commit_id: randomUUID(), point, log: read.log, operations, conflicts });
+    // An error speaks only for the last sending, so only a denial lets the transaction start again.
     if (done.error) throw new Error(`it is not known whether the amount was moved: ${done.error.message}`);
-    if (!done.committed) throw new Error(`nothing was moved, because the operation on ${done.failed_key} failed`);
+    if (!done.committed && done.denial.error_code === "KV-TX-001") continue;
+    if (!done.committed) throw new Error(`nothing was moved: ${done.denial.message}`);
     console.log(`${source}: ${have - amount}, ${target}: ${had + amount}`);
     return;
   }

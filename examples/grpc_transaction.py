@@ -6,6 +6,7 @@
     KVNODE_TOKEN_FILE=app.credential env/bin/python examples/grpc_transaction.py [HOST:PORT [TIMES]]
 
 HOST should resolve to all nodes, and be in their certificates. Leave out the variable if the ring requires no login.
+The ring must be at feature level 6.
 """
 
 import base64
@@ -53,25 +54,27 @@ def put(key: str, number: int) -> object:
 
 
 def transfer(channel: grpc.Channel, source: str, target: str, amount: int) -> None:
-    execute = services.TransactionsStub(channel).Execute
+    stub = services.TransactionsStub(channel)
     gets = [kv.Operation(get=kv.GetRequest(key=key)) for key in (source, target)]
     for conflicts in itertools.count():
-        read = execute(tx.ExecuteRequest(operations=gets, conflicts=conflicts))
+        read = stub.Execute(tx.ExecuteRequest(operations=gets, conflicts=conflicts))
         # A missing key has no `get`, and so counts as 0.
         have, had = (result.get.value.integer_value for result in read.results)
         puts = [put(source, have - amount), put(target, had + amount)]
-        # The channel may send this several times. The id makes sure that it is applied at most once.
-        commit = tx.ExecuteRequest(
-            log=read.log, operations=puts, commit=True, commit_id=uuid.uuid4().bytes, conflicts=conflicts
+        # With the point and the id, the commit is applied at most once, however often and however late it arrives.
+        point = stub.Point(tx.PointRequest(key=source)).point
+        commit = tx.CommitRequest(
+            commit_id=uuid.uuid4().bytes, point=point, log=read.log, operations=puts, conflicts=conflicts
         )
         try:
-            done = execute(commit)
+            done = stub.Commit(commit)
         except grpc.RpcError as error:
-            if error.code() == grpc.StatusCode.ABORTED:
-                continue
+            # An error speaks only for the channel's last sending, so only a denial lets the transaction start again.
             raise RuntimeError("it is not known whether the amount was moved") from error
         if not done.committed:
-            raise RuntimeError(f"nothing was moved, because the operation on {done.failed_key} failed")
+            if done.denial.metadata["code"] == "KV-TX-001":
+                continue
+            raise RuntimeError(f"nothing was moved: {done.denial.message}")
         print(f"{source}: {have - amount}, {target}: {had + amount}", flush=True)
         return
 
