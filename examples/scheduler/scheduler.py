@@ -1,0 +1,71 @@
+"""Assigns jobs to workers. Run several: one is elected, and the others stand by."""
+
+import os
+import socket
+import sys
+import time
+from collections import Counter, deque
+
+import kvnode
+from service import TTL, run_forever
+
+# A worker gets this many jobs at once, when it has fewer than that left.
+BATCH_JOBS = 20
+# No job is assigned while the outbox has this many events, so the collection stays small without a consumer.
+OUTBOX_EVENTS_MAX = 500
+IDLE_SECONDS = 0.1
+
+
+def assign(kv: kvnode.Client, lock: kvnode.Lock, keys: list[str], worker: kvnode.Entry) -> None:
+    """Gives a worker those of the jobs that are neither done nor claimed."""
+
+    def claim_jobs(tx: kvnode.PlainTransaction) -> None:
+        control = tx.collection("control")
+        jobs = tx.get_many(keys)
+        claims = control.get_many(f"claim/{key}" for key in keys)
+        for key, job, claim in zip(keys, jobs, claims, strict=True):
+            if job and job["state"] != "done" and not claim:
+                tx.put(key, {**job, "state": "running", "worker": worker.key, "attempts": job["attempts"] + 1})
+                control.put(f"claim/{key}", {"worker": worker.key, "token": lock.token}, lease=worker.lease)
+
+    kv.transaction(claim_jobs, holding=lock)
+
+
+def schedule(kv: kvnode.Client, lock: kvnode.Lock, queued: kvnode.Mirror, running: kvnode.Mirror) -> None:
+    """Runs until the ring refuses an assignment. The mirrors may lag, because `assign` reads each job again."""
+    backlog: deque[str] = deque()
+    while True:
+        entries = list(kv.collection("control").find())
+        workers = {entry.key: entry for entry in entries if entry.key.startswith("worker/")}
+        load = Counter(entry.value["worker"] for entry in entries if entry.key.startswith("claim/"))
+        events = sum(entry.key.startswith("outbox/") for entry in entries)
+        worker = min(workers.values(), key=lambda entry: load[entry.key], default=None)
+
+        backlog = backlog or deque(sorted(queued))
+        orphans = [key for key, job in running.items() if job["worker"] not in workers]
+        if not (orphans or backlog) or not worker or load[worker.key] >= BATCH_JOBS or events >= OUTBOX_EVENTS_MAX:
+            time.sleep(IDLE_SECONDS)
+            continue
+
+        keys = orphans[:BATCH_JOBS]
+        while backlog and len(keys) < BATCH_JOBS:
+            keys.append(backlog.popleft())
+        try:
+            assign(kv, lock, keys, worker)
+        except kvnode.NotFoundError:  # the worker's lease has just ended
+            backlog.extendleft(reversed(keys))
+
+
+def lead(kv: kvnode.Client) -> None:
+    holder = f"{socket.gethostname()}:{os.getpid()}"
+    with (
+        kv.collection("control").lock("scheduler", ttl=TTL, holder=holder) as lock,
+        kv.mirror("job/", 'state == "queued"') as queued,
+        kv.mirror("job/", 'state == "running"') as running,
+    ):
+        print(f"elected with the token {lock.token}", file=sys.stderr)
+        schedule(kv, lock, queued, running)
+
+
+if __name__ == "__main__":
+    run_forever(lead)
