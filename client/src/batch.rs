@@ -3,6 +3,7 @@
 use crate::attempts::Effect;
 use crate::calls::{kv, patch_request, set_ttl_request, ttl_milliseconds};
 use crate::error::Error;
+use crate::lease_ref::LeaseRef;
 use crate::route::Target;
 use crate::{Client, Condition, Patch, Value};
 use proto::client_api::{condition_to_wire, value_from_wire, value_to_wire};
@@ -14,27 +15,37 @@ use std::time::Duration;
 
 /// One operation of a batch or transaction.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Operation(pub(crate) Op);
+pub struct Operation {
+    pub(crate) kind: Op,
+    /// The collection of its key, if it names one.
+    pub(crate) collection: Option<String>,
+    /// The lease of a put.
+    pub(crate) lease: Option<LeaseRef>,
+}
 
 impl Operation {
+    pub(crate) fn of(kind: Op) -> Operation {
+        Operation { kind, collection: None, lease: None }
+    }
+
     /// Whether this is a get or a delete, for which a missing key is a result rather than a failure.
     pub fn is_read_or_delete(&self) -> bool {
-        matches!(self.0, Op::Get(_) | Op::Delete(_))
+        matches!(self.kind, Op::Get(_) | Op::Delete(_))
     }
 
     pub(crate) fn is_get(&self) -> bool {
-        matches!(self.0, Op::Get(_))
+        matches!(self.kind, Op::Get(_))
     }
 
     pub(crate) fn is_unconditional_put(&self) -> bool {
-        let (Op::Put(put) | Op::PutFor(v1::PutForOperation { put: Some(put), .. })) = &self.0 else {
+        let (Op::Put(put) | Op::PutFor(v1::PutForOperation { put: Some(put), .. })) = &self.kind else {
             return false;
         };
         put.condition == condition_to_wire(Condition::Always)
     }
 
     pub(crate) fn key(&self) -> &str {
-        match &self.0 {
+        match &self.kind {
             Op::Get(r) => &r.key,
             Op::Put(r) => &r.key,
             Op::PutFor(r) => r.put.as_ref().map_or("", |put| &put.key),
@@ -54,61 +65,72 @@ impl Operation {
 
     /// As [`Client::get`].
     pub fn get(key: &str) -> Operation {
-        Operation(Op::Get(v1::GetRequest { key: key.to_owned(), stale: None }))
+        Operation::of(Op::Get(v1::GetRequest { key: key.to_owned(), stale: None }))
     }
 
     /// As [`Client::put_if`].
     pub fn put(key: &str, value: &Value, condition: Condition) -> Operation {
         let (value, condition) = (Some(value_to_wire(value)), condition_to_wire(condition));
-        Operation(Op::Put(v1::PutRequest { key: key.to_owned(), value, condition }))
+        Operation::of(Op::Put(v1::PutRequest { key: key.to_owned(), value, condition }))
     }
 
     /// As [`Client::put_for`]. It needs nodes of 0.6, and in a transaction feature level 4.
     pub fn put_for(key: &str, value: &Value, condition: Condition, ttl: Duration) -> Operation {
         let (value, condition) = (Some(value_to_wire(value)), condition_to_wire(condition));
         let put = Some(v1::PutRequest { key: key.to_owned(), value, condition });
-        Operation(Op::PutFor(v1::PutForOperation { put, ttl_milliseconds: ttl_milliseconds(ttl) }))
+        Operation::of(Op::PutFor(v1::PutForOperation { put, ttl_milliseconds: ttl_milliseconds(ttl) }))
+    }
+
+    /// Like [`Operation::put`], and attaches the key to a lease. The key must be in the lease's collection.
+    pub fn put_with(key: &str, value: &Value, condition: Condition, lease: impl Into<LeaseRef>) -> Operation {
+        Operation { lease: Some(lease.into()), ..Operation::put(key, value, condition) }
     }
 
     /// As [`Client::patch_if`]. It needs nodes of 0.6, and in a transaction feature level 4.
     pub fn patch(key: &str, patch: &Patch, condition: Condition) -> Operation {
-        Operation(Op::Patch(patch_request(key, patch, condition)))
+        Operation::of(Op::Patch(patch_request(key, patch, condition)))
     }
 
     /// As [`Client::set_ttl`].
     pub fn set_ttl(key: &str, ttl: Option<Duration>, condition: Condition) -> Operation {
-        Operation(Op::SetTtl(set_ttl_request(key, ttl, condition)))
+        Operation::of(Op::SetTtl(set_ttl_request(key, ttl, condition)))
     }
 
     /// Makes this write leave the key's time of expiry as it is. A missing key is created without a TTL. For plain keys it needs
-    /// feature level 5. A get, a delete and a write that sets a TTL stay as they are.
+    /// feature level 5. A get, a delete and a write that sets a TTL or a lease stay as they are.
     pub fn keeping_ttl(self) -> Operation {
-        Operation(self.0.keeping_ttl())
+        if self.lease.is_some() { self } else { Operation { kind: self.kind.keeping_ttl(), ..self } }
+    }
+
+    /// Makes this an operation on a key of the collection `name`. All operations of a transaction may name only one
+    /// collection, and those of a batch none.
+    pub fn in_collection(self, name: &str) -> Operation {
+        Operation { collection: Some(name.to_owned()), ..self }
     }
 
     /// As [`Client::delete_if`].
     pub fn delete(key: &str, condition: Condition) -> Operation {
         let condition = condition_to_wire(condition);
-        Operation(Op::Delete(v1::DeleteRequest { key: key.to_owned(), condition }))
+        Operation::of(Op::Delete(v1::DeleteRequest { key: key.to_owned(), condition }))
     }
 
     /// As [`Client::test_and_set`].
     pub fn test_and_set(key: &str, old: &Value, new: &Value) -> Operation {
         let (old, new) = (Some(value_to_wire(old)), Some(value_to_wire(new)));
-        Operation(Op::TestAndSet(v1::TestAndSetRequest { key: key.to_owned(), old, new }))
+        Operation::of(Op::TestAndSet(v1::TestAndSetRequest { key: key.to_owned(), old, new }))
     }
 
     /// As [`Client::add_on_number`].
     pub fn add_on_number(key: &str, by: &Value) -> Operation {
         let by = Some(value_to_wire(by));
-        Operation(Op::AddOnNumber(v1::AddOnNumberRequest { key: key.to_owned(), by }))
+        Operation::of(Op::AddOnNumber(v1::AddOnNumberRequest { key: key.to_owned(), by }))
     }
 
     /// As [`Client::add_del_on_list`].
     pub fn add_del_on_list(key: &str, add: &[Value], remove: &[Value]) -> Operation {
         let list = |l: &[Value]| l.iter().map(value_to_wire).collect();
         let (add, remove) = (list(add), list(remove));
-        Operation(Op::AddDelOnList(v1::AddDelOnListRequest { key: key.to_owned(), add, remove }))
+        Operation::of(Op::AddDelOnList(v1::AddDelOnListRequest { key: key.to_owned(), add, remove }))
     }
 }
 
@@ -134,10 +156,21 @@ impl Client {
     /// Runs independent operations in one call: there is no atomicity and no order among them, and each has its
     /// own result. The outer error means that there are no results at all.
     pub async fn batch(&self, operations: &[Operation]) -> Result<Vec<Result<Answer, Error>>, Error> {
+        if let Some(operation) = operations.iter().find(|o| o.collection.is_some() || o.lease.is_some()) {
+            let cause = format!(
+                "its operation on key \"{}\" names a collection or a lease",
+                errors::key_text(operation.key())
+            );
+            return Err(Error::misuse(
+                "a batch can use only plain keys",
+                cause,
+                "run the operations with Client::commit",
+            ));
+        }
         let effect = if operations.iter().all(Operation::is_get) { Effect::Read } else { Effect::Write };
         let target = Target::of(operations.first().map(Operation::key));
         let call = |c| {
-            let operations = operations.iter().map(|o| o.0.clone().into()).collect();
+            let operations = operations.iter().map(|o| o.kind.clone().into()).collect();
             async move { kv(c).batch(v1::BatchRequest { operations }).await }
         };
         let (answer, node) = self.run_within(self.0.config.deadline, target, effect, call).await?;

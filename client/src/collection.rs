@@ -5,7 +5,7 @@ mod edit;
 mod history;
 mod lease;
 mod lock;
-mod operations;
+pub(crate) mod operations;
 mod range;
 mod watch;
 
@@ -21,6 +21,7 @@ use crate::channel::Channel;
 use crate::error::Error;
 use crate::find::{Filter, Find, FindPage};
 use crate::hedge::Retry;
+use crate::lease_ref::LeaseRef;
 use crate::plain_keys::check_order;
 use crate::pool::Node;
 use crate::route::Target;
@@ -233,12 +234,16 @@ impl Collection {
         self.edit_as(edit, Effect::Write).await
     }
 
-    async fn edit_as(&self, edit: Edit, effect: Effect) -> Result<Edited, Error> {
+    pub(crate) async fn edit_as(&self, edit: Edit, effect: Effect) -> Result<Edited, Error> {
         let (answer, node) = self.send_edit(edit, effect).await?;
         Edited::of(answer, &node.address)
     }
 
-    async fn send_edit(&self, edit: Edit, effect: Effect) -> Result<(v1::EditResponse, Arc<Node>), Error> {
+    pub(crate) async fn send_edit(
+        &self,
+        edit: Edit,
+        effect: Effect,
+    ) -> Result<(v1::EditResponse, Arc<Node>), Error> {
         let request = &v1::EditRequest { collection: self.name.to_string(), ..edit.0 };
         let call = |channel| async move {
             CollectionsClient::new(channel).max_decoding_message_size(usize::MAX).edit(request.clone()).await
@@ -277,9 +282,24 @@ impl Collection {
     /// Grants a lease that is not renewed, and returns its ID. Its keys are deleted after `ttl` (at least one
     /// second).
     pub async fn grant(&self, ttl: Duration) -> Result<i64, Error> {
+        self.grant_as(ttl, false).await
+    }
+
+    /// Like [`Collection::grant`], for a lease that only gives keys a TTL. From feature level 6 on, it also ends when its last
+    /// key is deleted or moves to another lease.
+    pub async fn grant_for_keys(&self, ttl: Duration) -> Result<i64, Error> {
+        self.grant_as(ttl, true).await
+    }
+
+    /// Names a lease of this collection that was granted elsewhere.
+    pub fn lease_by_id(&self, id: i64) -> LeaseRef {
+        LeaseRef { collection: Some(self.name.to_string()), id }
+    }
+
+    async fn grant_as(&self, ttl: Duration, ends_with_keys: bool) -> Result<i64, Error> {
         let ttl_seconds = u32::try_from(ttl.as_millis().div_ceil(1000)).unwrap_or(u32::MAX).max(1);
         let request =
-            v1::GrantRequest { collection: self.name.to_string(), ttl_seconds, ..Default::default() };
+            v1::GrantRequest { collection: self.name.to_string(), ttl_seconds, lease: 0, ends_with_keys };
         // Safe to retry: a surplus lease expires.
         Ok(call!(self, true, grant, request)?.0.lease)
     }

@@ -11,6 +11,9 @@ use store::Value;
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
 
+/// The endpoint of an error that no node has reported.
+pub(crate) const THE_CLIENT: &str = "the client";
+
 /// Whether a failed operation may have taken effect. The two cases are never confused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
@@ -134,6 +137,21 @@ impl Error {
             status: Code::Unauthenticated,
             endpoint: endpoint.to_owned(),
         }))
+    }
+
+    /// A request that the client refuses to send.
+    pub(crate) fn misuse(message: &str, cause: impl Into<String>, fix: impl Into<String>) -> Error {
+        Error::of_client(errors::Diagnostic::new(
+            errors::REQUEST_MALFORMED,
+            message,
+            cause.into(),
+            fix.into(),
+        ))
+    }
+
+    /// An error that the client has found by itself, in the variant that a node's answer would have.
+    pub(crate) fn of_client(report: errors::Diagnostic) -> Error {
+        classify_detail(Detail::of(report, THE_CLIENT), None)
     }
 
     pub(crate) fn has_code(&self, code: &errors::Code) -> bool {

@@ -7,7 +7,7 @@ pub use pages::{Listed, Listing, Pages};
 
 use crate::{
     Answer, Client, Collection, Condition, Deleted, Description, Entry, Error, Item, Operation, Patch, Stale,
-    Ttl, Value, v1,
+    Transaction, Ttl, Value, v1,
 };
 use proto::operations::OperationKind;
 use std::time::Duration;
@@ -20,8 +20,7 @@ use std::time::Duration;
 /// - `Condition::Version(0)` holds for a missing key;
 /// - a string equals the same bytes;
 /// - a TTL is rounded up to whole seconds;
-/// - an addition or a patch leaves a TTL running, whereas it removes or restarts that of a plain key;
-/// - a transaction may write each key only once.
+/// - an addition or a patch leaves a TTL running, whereas it removes or restarts that of a plain key.
 ///
 /// ```no_run
 /// use client::{Client, Value};
@@ -143,7 +142,8 @@ impl Keys {
         Ok(self.describe(key).await?.map(|found| found.ttl))
     }
 
-    /// As [`Client::set_ttl`]. A key in a collection moves to a new lease, or to none. Its former lease and that lease's other keys stay.
+    /// As [`Client::set_ttl`]. A key in a collection moves to a new lease, or to none. Its former lease ends only if that
+    /// was granted for a TTL and has no other keys.
     pub async fn set_ttl(
         &self,
         key: &str,
@@ -166,7 +166,7 @@ impl Keys {
     /// Runs one operation with [`Operation::keeping_ttl`].
     pub async fn write_keeping_ttl(&self, write: Operation) -> Result<Answer, Error> {
         let operation = write.keeping_ttl();
-        match (&self.0, &operation.0) {
+        match (&self.0, &operation.kind) {
             (Kind::Collection(collection), _) => collection.apply_one(operation).await,
             (Kind::Plain(client), OperationKind::KeepTtl(write)) => {
                 client.keep_ttl(operation.key(), write).await
@@ -224,14 +224,37 @@ impl Keys {
         }
     }
 
-    /// As [`Client::prepare_and_commit`]. In a collection it is one edit, so a lost response is [`Error::Unknown`].
+    /// As [`Client::prepare_and_commit`]. In a collection, as [`Collection::commit`].
     pub async fn commit(
         &self,
         operations: &[Operation],
     ) -> Result<Option<Vec<Result<Answer, Error>>>, Error> {
         match &self.0 {
             Kind::Plain(client) => client.prepare_and_commit(operations).await,
-            Kind::Collection(collection) => collection.apply(operations).await.map(Some),
+            Kind::Collection(collection) => collection.commit(operations).await,
+        }
+    }
+
+    /// As [`Client::get_many`].
+    pub async fn get_many(
+        &self,
+        keys: impl IntoIterator<Item = impl AsRef<str>>,
+    ) -> Result<Vec<Option<Entry>>, Error> {
+        match &self.0 {
+            Kind::Plain(client) => client.get_many(keys).await,
+            Kind::Collection(collection) => collection.get_many(keys).await,
+        }
+    }
+
+    /// As [`Client::transaction`].
+    pub async fn transaction<T, F, A>(&self, body: F) -> Result<T, Error>
+    where
+        F: Fn(Transaction) -> A,
+        A: Future<Output = Result<T, Error>>,
+    {
+        match &self.0 {
+            Kind::Plain(client) => client.transaction(body).await,
+            Kind::Collection(collection) => collection.transaction(body).await,
         }
     }
 }

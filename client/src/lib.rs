@@ -38,6 +38,7 @@ pub mod forward;
 mod hedge;
 mod key_watch;
 mod keys;
+mod lease_ref;
 mod link;
 mod plain_keys;
 mod pool;
@@ -64,6 +65,7 @@ pub use error::{Detail, Error, Outcome};
 pub use find::{Document, Filter, Find, FindPage};
 pub use key_watch::{KeyChanges, KeyWatch, Mirror, Start};
 pub use keys::{Keys, Listed, Listing, Pages};
+pub use lease_ref::LeaseRef;
 pub use plain_keys::{Description, KeyPage, ListedKey, Ttl};
 pub use proto::v1;
 pub use snapshot::Snapshot;
@@ -71,7 +73,7 @@ pub use stale::Stale;
 pub use store::patch::Patch;
 pub use store::{Condition, Data, Value};
 pub use tls::Files;
-pub use transaction::Transaction;
+pub use transaction::{Fenced, Guard, Transaction};
 
 use attempts::Effect;
 use authorization::{Authorization, TokenProvider};
@@ -282,6 +284,7 @@ impl Builder {
             endpoints,
             discovered: RwLock::new(BTreeMap::new()),
             routes: RwLock::default(),
+            points: transaction::Points::default(),
             refreshed: RwLock::new(None),
             is_refused: AtomicBool::new(false),
             cursor: AtomicUsize::new(0),
@@ -303,6 +306,7 @@ struct Inner {
     /// Members that are reachable at their advertised address, by node ID.
     discovered: RwLock<BTreeMap<String, Arc<Node>>>,
     routes: RwLock<Routes>,
+    points: transaction::Points,
     refreshed: RwLock<Option<Instant>>,
     /// Whether a node has refused to name the members at the last refresh.
     is_refused: AtomicBool,

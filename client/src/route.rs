@@ -4,7 +4,7 @@
 
 use crate::pool::Node;
 use proto::v1;
-use ring::{Partitions, Space};
+use ring::{PartitionId, Partitions, Space};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,8 +72,13 @@ impl Routes {
         node.cloned()
     }
 
+    /// The partition of a key, if the client has a view of the ring.
+    pub(crate) fn partition_of(&self, key: &str) -> Option<PartitionId> {
+        Some(self.partitions.as_ref()?.locate(key.as_bytes()).0)
+    }
+
     fn leader_of(&self, key: &str) -> Option<&Arc<Node>> {
-        let partition = self.partitions.as_ref()?.locate(key.as_bytes()).0;
+        let partition = self.partition_of(key)?;
         self.leaders.get(usize::try_from(partition.0).ok()?)?.as_ref().filter(|node| node.is_healthy())
     }
 

@@ -53,7 +53,7 @@ impl Compare {
 
 /// An atomic change to a collection, applied in one revision. It may write each key at most once.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Edit(pub(super) v1::EditRequest);
+pub struct Edit(pub(crate) v1::EditRequest);
 
 impl Edit {
     /// Creates an empty edit.
@@ -155,7 +155,7 @@ pub enum Outcome {
 }
 
 impl Edited {
-    pub(super) fn of(answer: v1::EditResponse, endpoint: &str) -> Result<Edited, Error> {
+    pub(crate) fn of(answer: v1::EditResponse, endpoint: &str) -> Result<Edited, Error> {
         let result = |r: v1::EditResult| match r.kind {
             Some(Done::Put(_)) => Ok(Outcome::Put),
             Some(Done::Delete(d)) => Ok(Outcome::Deleted(d.count)),

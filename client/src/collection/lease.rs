@@ -7,6 +7,7 @@
 
 use super::{Collection, CollectionsClient};
 use crate::error::Error;
+use crate::lease_ref::LeaseRef;
 use proto::v1;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -113,6 +114,12 @@ impl Lease {
         self.collection.revoke(self.id).await?;
         self.is_revoked = true;
         Ok(())
+    }
+}
+
+impl From<&Lease> for LeaseRef {
+    fn from(lease: &Lease) -> LeaseRef {
+        lease.collection.lease_by_id(lease.id)
     }
 }
 

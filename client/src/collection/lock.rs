@@ -108,6 +108,11 @@ impl Lock {
         self.0.lost().await;
     }
 
+    /// The holder's key in the lock's queue. With the token, it names the lock to another process; see [`crate::Guard::lock`].
+    pub fn key(&self) -> &str {
+        &self.0.key
+    }
+
     /// The lease that holds the lock.
     pub fn lease(&self) -> &Lease {
         &self.0.lease
@@ -135,6 +140,11 @@ impl Leadership {
     /// Waits until the leadership is lost; see [`Lock::lost`].
     pub async fn lost(&self) {
         self.place.lost().await;
+    }
+
+    /// The leader's key in the election's queue; see [`Lock::key`].
+    pub fn key(&self) -> &str {
+        &self.place.key
     }
 
     /// The lease that holds the leadership.

@@ -9,9 +9,9 @@ use super::{Collection, Compare, Edit, Edited, Item, Outcome, Page, Range, Span}
 use crate::attempts::Effect;
 use crate::error::{Detail, Error};
 use crate::find::optional_value;
-use crate::{Answer, Condition, Operation};
+use crate::{Answer, Condition, Operation, Value};
 use errors::{Diagnostic, key_text};
-use proto::client_api::{condition_from_wire, condition_to_wire};
+use proto::client_api::{condition_from_wire, condition_to_wire, value_from_wire};
 use proto::operations::OperationKind as Op;
 use proto::v1;
 use proto::v1::compare::{Relation, Target};
@@ -24,19 +24,19 @@ use proto::v1::update_item::Kind as Update;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::Duration;
-use store::ChangeRefusal;
 use store::collection::condition;
+use store::{ChangeRefusal, Record};
 
 /// What an operation requires of its key.
-enum Requirement<'a> {
+pub(crate) enum Requirement<'a> {
     Condition(Condition),
     Value(&'a v1::Value),
     Exists,
 }
 
 impl Requirement<'_> {
-    fn of(operation: &Operation) -> Option<Requirement<'_>> {
-        let condition = match &operation.0 {
+    pub(crate) fn of(operation: &Operation) -> Option<Requirement<'_>> {
+        let condition = match &operation.kind {
             Op::Put(r) | Op::KeepTtl(Write::Put(r)) => r.condition,
             Op::SetTtl(r) if r.condition == condition_to_wire(Condition::Always) => {
                 return Some(Requirement::Exists);
@@ -70,8 +70,27 @@ impl Requirement<'_> {
         })
     }
 
-    fn error(&self, key: &str, found: Option<&Item>, endpoint: &str) -> Error {
-        let version = found.map_or(0, |item| item.changed);
+    /// Whether it holds for a key in this state, as its comparison would.
+    pub(crate) fn holds_for(&self, found: Option<&Record>) -> bool {
+        match *self {
+            Requirement::Condition(wanted) => match condition::expected_revision(wanted) {
+                None => true,
+                Some(0) => found.is_none(),
+                Some(revision) => found.is_some_and(|record| record.version == revision),
+            },
+            Requirement::Exists => found.is_some(),
+            Requirement::Value(old) => {
+                let old = value_from_wire(Some(old.clone())).ok();
+                found
+                    .and_then(|record| record.value.as_ref())
+                    .zip(old)
+                    .is_some_and(|(now, old)| is_same_value(now, &old))
+            }
+        }
+    }
+
+    pub(crate) fn error(&self, key: &str, found: Option<&Record>, endpoint: &str) -> Error {
+        let version = found.map_or(0, |record| record.version);
         let (code, problem) = match *self {
             Requirement::Exists => return not_found(key, endpoint),
             Requirement::Value(_) if found.is_none() => return not_found(key, endpoint),
@@ -88,11 +107,19 @@ impl Requirement<'_> {
         let fix = "read the key again and retry with its current version or value";
         let report = Diagnostic::new(code, format!("key \"{}\" {problem}", key_text(key)), cause, fix);
         let detail = Detail::of(report.with("key", key_text(key)).with("version", version), endpoint);
-        Error::Conflict { detail, version, value: found.and_then(|item| item.value.clone()) }
+        Error::Conflict { detail, version, value: found.and_then(|record| record.value.clone()) }
     }
 }
 
-fn not_found(key: &str, endpoint: &str) -> Error {
+/// In a collection, a string equals the same bytes.
+fn is_same_value(a: &Value, b: &Value) -> bool {
+    fn raw(value: &Value) -> Option<&[u8]> {
+        value.as_str().map(str::as_bytes).or_else(|| value.as_binary())
+    }
+    a == b || (raw(a).is_some() && raw(a) == raw(b))
+}
+
+pub(crate) fn not_found(key: &str, endpoint: &str) -> Error {
     let (message, cause) =
         (format!("key \"{}\" not found", key_text(key)), "it was never written or has been deleted");
     let report =
@@ -107,7 +134,7 @@ fn append(edit: Edit, operation: &Operation, lease: i64) -> Option<Edit> {
     let keep = |value| {
         Kind::Put(v1::PutItem { key: key.to_owned(), value, keeps_lease: true, ..Default::default() })
     };
-    Some(match operation.0.clone() {
+    Some(match operation.kind.clone() {
         Op::SetTtl(_) => edit.and(put(None)),
         Op::KeepTtl(Write::Put(r)) => {
             // Only a key that exists can keep its lease.
@@ -115,7 +142,7 @@ fn append(edit: Edit, operation: &Operation, lease: i64) -> Option<Edit> {
             edit.edit(replace.otherwise(Edit::new().and(put(r.value))))
         }
         Op::KeepTtl(Write::TestAndSet(r)) => edit.and(keep(r.new)),
-        Op::KeepTtl(update) => append(edit, &Operation(update.into()), lease)?,
+        Op::KeepTtl(update) => append(edit, &Operation::of(update.into()), lease)?,
         Op::Get(_) => edit.read(Range::of(Span::key(key))),
         Op::Put(r) => edit.and(put(r.value)),
         Op::PutFor(r) => edit.and(put(r.put?.value)),
@@ -157,50 +184,40 @@ pub(super) fn answer(
     }
 }
 
-impl Collection {
-    pub(crate) async fn apply_one(&self, operation: Operation) -> Result<Answer, Error> {
-        self.apply(&[operation]).await?.pop().expect("each operation has a result")
+/// The TTL that an operation gives its key.
+pub(crate) fn ttl_ms(operation: &Operation) -> Option<u64> {
+    if let Op::PutFor(v1::PutForOperation { ttl_milliseconds: ttl_ms, .. })
+    | Op::SetTtl(v1::SetTtlRequest { ttl: Some(Ttl::TtlMilliseconds(ttl_ms)), .. }) = operation.kind
+    {
+        Some(ttl_ms)
+    } else {
+        None
     }
+}
 
-    /// Applies all operations or none. Among the results, a get of a missing key is [`Error::NotFound`].
-    pub(crate) async fn apply(&self, operations: &[Operation]) -> Result<Vec<Result<Answer, Error>>, Error> {
-        let mut leases = BTreeMap::new();
-        let result = self.grant_and_apply(operations, &mut leases).await;
-        // Without a quorum, revoking would only delay the error. A lease that is left expires.
-        if result.as_ref().is_err_and(|e| e.outcome() == crate::Outcome::NotDone && !e.is_no_quorum()) {
-            for lease in leases.into_values() {
-                if self.revoke(lease).await.is_err() {
-                    break;
-                }
-            }
-        }
-        result
-    }
+/// The leases that were granted for the TTLs of one edit, by TTL.
+#[derive(Debug, Default)]
+pub(crate) struct TtlLeases(BTreeMap<u64, i64>);
 
-    /// Records the lease of each TTL in `leases`.
-    async fn grant_and_apply(
-        &self,
+impl TtlLeases {
+    /// Grants the leases that the operations need, and returns their edit.
+    pub(crate) async fn prepare_edit(
+        &mut self,
+        collection: &Collection,
         operations: &[Operation],
-        leases: &mut BTreeMap<u64, i64>,
-    ) -> Result<Vec<Result<Answer, Error>>, Error> {
-        let (mut edit, mut explanation, mut requirements) = (Edit::new(), Edit::new(), Vec::new());
+    ) -> Result<Edit, Error> {
+        let (mut edit, mut explanation) = (Edit::new(), Edit::new());
         for operation in operations {
-            let mut lease = 0;
-            if let Op::PutFor(v1::PutForOperation { ttl_milliseconds: ttl_ms, .. })
-            | Op::SetTtl(v1::SetTtlRequest { ttl: Some(Ttl::TtlMilliseconds(ttl_ms)), .. }) = operation.0
-            {
-                lease = match leases.entry(ttl_ms) {
-                    Entry::Occupied(granted) => *granted.get(),
-                    Entry::Vacant(place) => {
-                        let granted = self.grant(Duration::from_millis(ttl_ms)).await;
-                        *place.insert(granted.map_err(|e| e.of_lease_for(operation.key()))?)
-                    }
-                };
-            }
+            let lease = match ttl_ms(operation).map(|ttl_ms| self.0.entry(ttl_ms)) {
+                None => operation.lease.as_ref().map_or(0, |lease| lease.id),
+                Some(Entry::Occupied(granted)) => *granted.get(),
+                Some(Entry::Vacant(place)) => {
+                    let granted = collection.grant_for_keys(Duration::from_millis(*place.key())).await;
+                    *place.insert(granted.map_err(|e| e.of_lease_for(operation.key()))?)
+                }
+            };
             edit = append(edit, operation, lease).expect("an operation has all its fields");
-            if let Some(requirement) = Requirement::of(operation)
-                && let Some((compare, read)) = requirement.check(operation.key())
-            {
+            if let Some((compare, read)) = Requirement::of(operation).and_then(|r| r.check(operation.key())) {
                 // Among several requirements, each is checked again to find the one that has failed.
                 explanation = match operations {
                     [_] => explanation.read(read),
@@ -209,28 +226,66 @@ impl Collection {
                     }
                 };
                 edit = edit.when(compare);
-                requirements.push((operation.key(), requirement));
             }
         }
-        let effect = if operations.iter().all(Operation::is_get) { Effect::Read } else { Effect::Write };
-        let (response, node) = self.send_edit(edit.otherwise(explanation), effect).await?;
-        let endpoint = &node.address;
-        if response.succeeded {
-            let mut results = response.results.into_iter();
-            return Ok(operations
-                .iter()
-                .map(|o| answer(o.key(), results.next(), response.revision, endpoint))
-                .collect());
-        }
-        for ((key, requirement), result) in requirements.iter().zip(Edited::of(response, endpoint)?.results) {
-            match result {
-                Outcome::Read(page) => return Err(requirement.error(key, page.items.first(), endpoint)),
-                Outcome::Edited(check) if !check.succeeded => {
-                    return Err(requirement.error(key, check.items().next(), endpoint));
+        Ok(edit.otherwise(explanation))
+    }
+
+    /// Revokes the leases if `error` proves that their edit was not applied.
+    pub(crate) async fn revoke_after(self, collection: &Collection, error: &Error) {
+        // Without a quorum, revoking would only delay the error. A lease that is left expires.
+        if error.outcome() == crate::Outcome::NotDone && !error.is_no_quorum() {
+            for lease in self.0.into_values() {
+                if collection.revoke(lease).await.is_err() {
+                    break;
                 }
-                Outcome::Edited(_) | Outcome::Put | Outcome::Deleted(_) => {}
             }
         }
-        Err(Error::malformed_response(endpoint, "an edit has failed although its conditions hold"))
+    }
+}
+
+/// The results of the operations in the response to their edit, or the error of the requirement that has failed. Among the
+/// results, a get of a missing key is [`Error::NotFound`].
+pub(crate) fn answers(
+    operations: &[Operation],
+    response: v1::EditResponse,
+    endpoint: &str,
+) -> Result<Vec<Result<Answer, Error>>, Error> {
+    if response.succeeded {
+        let mut results = response.results.into_iter();
+        return Ok(operations
+            .iter()
+            .map(|o| answer(o.key(), results.next(), response.revision, endpoint))
+            .collect());
+    }
+    let requirements = operations.iter().filter_map(|o| Some((o.key(), Requirement::of(o)?)));
+    let checked = requirements.filter(|(key, requirement)| requirement.check(key).is_some());
+    let record = |item: &Item| Record { version: item.changed, value: item.value.clone() };
+    for ((key, requirement), result) in checked.zip(Edited::of(response, endpoint)?.results) {
+        let found = match result {
+            Outcome::Read(page) => page.items.first().map(record),
+            Outcome::Edited(check) if !check.succeeded => check.items().next().map(record),
+            Outcome::Edited(_) | Outcome::Put | Outcome::Deleted(_) => continue,
+        };
+        return Err(requirement.error(key, found.as_ref(), endpoint));
+    }
+    Err(Error::malformed_response(endpoint, "an edit has failed although its conditions hold"))
+}
+
+impl Collection {
+    /// Applies a single operation, which needs no commit.
+    pub(crate) async fn apply_one(&self, operation: Operation) -> Result<Answer, Error> {
+        let effect = if operation.is_get() { Effect::Read } else { Effect::Write };
+        let (operations, mut leases) = ([operation], TtlLeases::default());
+        let applied = async {
+            let (response, node) =
+                self.send_edit(leases.prepare_edit(self, &operations).await?, effect).await?;
+            answers(&operations, response, &node.address)
+        };
+        let result = applied.await;
+        if let Err(error) = &result {
+            leases.revoke_after(self, error).await;
+        }
+        result?.pop().expect("each operation has a result")
     }
 }

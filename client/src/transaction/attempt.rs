@@ -1,184 +1,342 @@
-//! One run of a transaction's closure, and what it has seen.
+//! One run of a transaction: its plain keys, its collection and its guards.
 //!
-//! Invariant: every read that the closure has seen is in the log before any write is, and before the commit.
+//! Invariants:
+//! 1. An operation that would add a second collection sends nothing, and the attempt can no longer commit.
+//! 2. An attempt with plain keys and a collection ends with a commit even if it writes nothing, because only that proves that
+//!    its reads held at one instant.
 
-use super::log::{Answers, Log, OPERATIONS_PER_CALL_MAX, Reads, not_committed};
-use crate::batch::{Answer, Operation};
+use super::commit::commit;
+use super::draft::{CollectionDraft, Committed, Draft, Turn};
+use super::failure::Failure;
+use super::guard::{Guard, check_locks, lock_reads, second_collection};
+use super::items::{CollectionPart, ExpectedItems};
+use super::log::{Answers, Log, OPERATIONS_PER_CALL_MAX, check_answers};
+use super::plain::{PlainPart, Prefetch};
+use super::retries::Retries;
+use crate::Client;
+use crate::attempts::Effect;
+use crate::batch::Operation;
 use crate::error::Error;
+use errors::key_text;
 use std::collections::BTreeSet;
 use tokio::time::Instant;
 
-/// A longer log is not sent with further reads, because their traffic would grow quadratically.
-const CARRIED_LOG_BYTES_MAX: usize = 2048;
-
-/// The keys that an attempt is expected to need. They are fetched in one call.
+/// The keys that an attempt is expected to read.
 #[derive(Debug, Default)]
-pub(super) struct Prefetch {
-    pub(super) keys: BTreeSet<String>,
-    /// Whether to read them from one state. An attempt that needs no other keys and commits no write then cannot conflict.
-    pub(super) together: bool,
+pub(super) struct Expected {
+    pub(super) plain: Prefetch,
+    pub(super) items: Option<ExpectedItems>,
+}
+
+/// The operations of one kind of keys, in a transaction that is a list of operations.
+#[derive(Debug, Default)]
+struct Staged {
+    /// Those that the commit runs.
+    operations: Vec<Operation>,
+    /// The results, if they have run before the commit.
+    answers: Option<Answers>,
 }
 
 #[derive(Debug)]
 pub(super) struct Attempt {
-    log: Log,
-    /// The log before its first write, if it has reserved keys.
-    reserving: Option<Log>,
-    prefetch: Prefetch,
-    reads: Reads,
-    /// The keys that were read without the log.
-    unlogged: Vec<String>,
-    /// The keys that were read from one state.
-    consistent: BTreeSet<String>,
-    /// The keys on whose stored state some result depends.
-    used: BTreeSet<String>,
-    /// The keys of its writes, which only the log can read.
-    written: BTreeSet<String>,
-    /// The calls that have written or have read a write, for replaying them.
-    calls: Vec<(Vec<Operation>, Answers)>,
+    client: Client,
+    conflicts: u32,
+    deadline: Instant,
+    guards: Vec<Guard>,
+    plain: PlainPart,
+    uses_plain_keys: bool,
+    /// It exists once the transaction, a guard or an operation has named a collection.
+    items: Option<CollectionPart>,
+    expected_items: Option<ExpectedItems>,
+    turn: Turn,
+    staged_plain: Staged,
+    staged_items: Staged,
+    /// For each staged operation, whether it is in the collection.
+    staged_order: Vec<bool>,
+    /// The error of an operation that does not fit into this transaction.
+    misuse: Option<Error>,
+    /// Whether it has ended with an error that had to be validated.
+    has_failed: bool,
 }
 
 impl Attempt {
-    pub(super) fn new(log: Log, prefetch: Prefetch) -> Attempt {
-        Attempt {
-            log,
-            reserving: None,
-            prefetch,
-            reads: Reads::new(),
-            unlogged: Vec::new(),
-            consistent: BTreeSet::new(),
-            used: BTreeSet::new(),
-            written: BTreeSet::new(),
-            calls: Vec::new(),
+    /// Fails if the transaction's own `collection` and its guards name several collections.
+    pub(super) fn new(
+        client: &Client,
+        collection: Option<&str>,
+        guards: &[Guard],
+        retries: &Retries,
+        expected: Expected,
+    ) -> Result<Attempt, Error> {
+        let mut attempt = Attempt {
+            client: client.clone(),
+            conflicts: retries.conflicts,
+            deadline: retries.deadline,
+            guards: guards.to_vec(),
+            plain: PlainPart::new(Log::new(client, retries.conflicts), expected.plain),
+            uses_plain_keys: false,
+            items: None,
+            expected_items: expected.items,
+            turn: Turn::default(),
+            staged_plain: Staged::default(),
+            staged_items: Staged::default(),
+            staged_order: Vec::new(),
+            misuse: None,
+            has_failed: false,
+        };
+        if let Some(name) = collection.or_else(|| guards.iter().find_map(|guard| guard.collection.as_deref()))
+        {
+            attempt.choose_collection(name)?;
         }
+        Ok(attempt)
+    }
+
+    fn choose_collection(&mut self, name: &str) -> Result<(), Error> {
+        self.guards.iter().try_for_each(|guard| guard.check_collection(name))?;
+        let part = self.items.get_or_insert_with(|| {
+            CollectionPart::new(self.client.collection(name), self.conflicts, self.expected_items.take())
+        });
+        if part.collection.name() == name {
+            return Ok(());
+        }
+        let (first, second) = (key_text(part.collection.name()), key_text(name));
+        Err(second_collection(
+            format!("it already uses the collection \"{first}\", and now asks for \"{second}\""),
+            format!(
+                "keep those keys in tx.collection(\"{first}\") under a prefix, or in the plain keys of kv.transaction"
+            ),
+        ))
+    }
+
+    fn admit(&mut self, operation: &Operation) -> Result<(), Error> {
+        match (&operation.collection, &operation.lease) {
+            (None, None) => self.uses_plain_keys = true,
+            (None, Some(_)) => {
+                return Err(Error::misuse(
+                    "a plain key cannot be attached to a lease; nothing was applied",
+                    format!("the key \"{}\" is in no collection", key_text(operation.key())),
+                    "write it in the lease's collection with tx.collection(name).put_with, or give it a TTL with put_for",
+                ));
+            }
+            (Some(name), lease) => {
+                self.choose_collection(name)?;
+                lease.iter().try_for_each(|lease| Guard::from(lease.clone()).check_collection(name))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn admit_all(&mut self, operations: &[Operation]) -> Result<(), Error> {
+        let admitted = operations.iter().try_for_each(|operation| self.admit(operation));
+        admitted.inspect_err(|error| self.misuse = Some(error.clone()))
     }
 
     pub(super) async fn run(&mut self, operations: &[Operation]) -> Result<Answers, Error> {
-        if operations.iter().all(|o| o.is_get() && !self.written.contains(o.key())) {
-            let keys: BTreeSet<String> = operations.iter().map(|o| o.key().to_owned()).collect();
-            self.fetch(keys.clone()).await?;
-            self.used.extend(keys);
-            return Ok(operations.iter().filter_map(|o| self.reads.get(o.key()).cloned()).collect());
-        }
-        self.send(operations).await
+        self.admit_all(operations)?;
+        let order = order_of(operations);
+        let Some(part) = self.items.as_mut().filter(|_| order.contains(&true)) else {
+            return self.plain.run(operations).await;
+        };
+        let (in_collection, plain) = split(operations);
+        let items = part.run(&in_collection, &mut self.turn).await?;
+        let plain = if plain.is_empty() { Vec::new() } else { self.plain.run(&plain).await? };
+        Ok(merge(&order, plain, items))
     }
 
-    /// Adds the keys to `reads`.
-    async fn fetch(&mut self, mut keys: BTreeSet<String>) -> Result<(), Error> {
-        let together = core::mem::take(&mut self.prefetch.together);
-        if together || !keys.is_disjoint(&self.prefetch.keys) {
-            keys.append(&mut self.prefetch.keys);
-        }
-        keys.retain(|key| !self.reads.contains_key(key) && !self.written.contains(key));
-        let listed: Vec<String> = keys.iter().cloned().collect();
-        if self.calls.is_empty() && self.log.size_bytes() > CARRIED_LOG_BYTES_MAX {
-            self.reads.extend(self.log.separate_for_reads().read(listed, false).await?);
-            self.unlogged.extend(keys);
-        } else if together && keys.len() <= OPERATIONS_PER_CALL_MAX {
-            self.reads.extend(self.log.read(listed, true).await?);
-            self.consistent = keys;
+    /// Takes all operations of a transaction, and leaves as many as possible to the commit. With `prepares`, those on plain keys
+    /// run before it, unless the transaction has had a conflict.
+    pub(super) async fn stage(&mut self, operations: &[Operation], prepares: bool) -> Result<(), Error> {
+        self.admit_all(operations)?;
+        self.staged_order = order_of(operations);
+        let (in_collection, plain) = split(operations);
+        if let Some(part) = &mut self.items
+            && writes_a_key_twice(&in_collection)
+        {
+            let answers = part.run(&in_collection, &mut self.turn).await?;
+            check_answers(&in_collection, &answers)?;
+            self.staged_items.answers = Some(answers);
         } else {
-            self.reads.extend(self.log.read(listed, false).await?);
-            if self.log.is_retried() && self.calls.is_empty() && !keys.is_empty() {
-                self.reserving = Some(self.log.clone());
-            }
+            self.staged_items.operations = in_collection;
         }
-        Ok(())
-    }
-
-    /// Runs operations against the log, in one call.
-    async fn send(&mut self, operations: &[Operation]) -> Result<Answers, Error> {
-        // Only a log's first call can read one state, so that prefetch comes before any write.
-        self.fetch(BTreeSet::new()).await?;
-        self.complete_log().await?;
-        let answers = self.log.execute(operations).await?;
-        for operation in operations {
-            if !operation.is_unconditional_put() && !self.written.contains(operation.key()) {
-                self.used.insert(operation.key().to_owned());
-            }
-            if !operation.is_get() {
-                self.written.insert(operation.key().to_owned());
-            }
-        }
-        self.calls.push((operations.to_vec(), answers.clone()));
-        Ok(answers)
-    }
-
-    async fn complete_log(&mut self) -> Result<(), Error> {
-        let reads = self.log.read(self.unlogged.clone(), false).await?;
-        self.check_unchanged(&reads)?;
-        self.unlogged.clear();
-        Ok(())
-    }
-
-    fn check_unchanged(&self, reads: &Reads) -> Result<(), Error> {
-        reads
-            .iter()
-            .try_for_each(|(key, now)| self.reads.get(key).map_or(Ok(()), |seen| check_same(seen, now)))
-    }
-
-    fn is_known_consistent(&self) -> bool {
-        self.used.len() <= 1 || self.used.is_subset(&self.consistent)
-    }
-
-    /// Releases the keys that a retry has reserved, by committing its reads. Otherwise the reservations expire.
-    pub(super) async fn release(&mut self) {
-        if let Some(log) = self.reserving.take() {
-            _ = log.validate().await;
-        }
-    }
-
-    pub(super) async fn commit(&mut self, deadline: Instant) -> Result<(), Error> {
-        self.complete_log().await?;
-        if self.written.is_empty() && self.is_known_consistent() {
-            self.release().await;
-            return Ok(());
-        }
-        self.reserving = None;
-        if self.written.is_empty() {
-            self.log.validate().await
+        if plain.len() > OPERATIONS_PER_CALL_MAX || (prepares && self.conflicts == 0) {
+            self.staged_plain.answers = Some(self.plain.prepare(&plain).await?);
         } else {
-            self.log.commit(&[], deadline).await.map(drop)
-        }
-    }
-
-    /// Fails with a conflict unless one state explains every result that the closure has seen. It commits no write.
-    pub(super) async fn validate(&self) -> Result<(), Error> {
-        if self.is_known_consistent() {
-            return Ok(());
-        }
-        let (mut log, keys) = (self.log.separate(), self.used.iter().cloned().collect());
-        self.check_unchanged(&log.read(keys, true).await?)?;
-        if self.used.len() > OPERATIONS_PER_CALL_MAX {
-            log.validate().await?;
-        }
-        // The result of a write does not tell which version it has read, so the write is tried on that state.
-        for (operations, answers) in &self.calls {
-            let replayed = log.execute(operations).await?;
-            answers.iter().zip(&replayed).try_for_each(|(seen, now)| check_same(seen, now))?;
+            self.staged_plain.operations = plain;
         }
         Ok(())
     }
 
-    /// What the next attempt should fetch. After `has_failed`, it is expected to end without a commit again.
-    pub(super) fn into_prefetch(mut self, has_failed: bool) -> Prefetch {
-        let together = has_failed || self.written.is_empty();
-        self.used.retain(|key| together || self.reads.contains_key(key));
-        Prefetch { keys: self.used, together }
+    fn has_writes(&self) -> bool {
+        let mut staged = self.staged_plain.operations.iter().chain(&self.staged_items.operations);
+        self.plain.has_writes()
+            || self.items.as_ref().is_some_and(CollectionPart::has_writes)
+            || staged.any(|o| !o.is_get())
+    }
+
+    fn is_mixed(&self) -> bool {
+        self.uses_plain_keys && self.items.is_some()
+    }
+
+    /// Ends the attempt after its closure has returned `result`. Also returns the results of the staged operations, unless they
+    /// were lost.
+    pub(super) async fn finish<T>(
+        &mut self,
+        result: Result<T, Error>,
+    ) -> Result<(T, Option<Answers>), Failure> {
+        let ended = match (result, self.misuse.take()) {
+            (result, Some(misuse)) => Err(Failure::Transaction(result.err().unwrap_or(misuse))),
+            (Err(error), None) => Err(self.validated(error).await),
+            (Ok(out), None) => match self.commit().await {
+                Ok(committed) => Ok((out, self.staged_answers(committed))),
+                // The closure has ignored an error, which may follow from inconsistent reads.
+                Err(Failure::Attempt(error)) if error.has_code(errors::TRANSACTION_OPERATION_FAILED) => {
+                    Err(self.validated(error).await)
+                }
+                Err(failure) => Err(failure),
+            },
+        };
+        self.release().await;
+        ended
+    }
+
+    async fn commit(&mut self) -> Result<Committed, Failure> {
+        if self.items.is_none() && !self.guards.is_empty() {
+            return Err(Failure::Transaction(Error::misuse(
+                "the collection of the lease is unknown; nothing was applied",
+                "the transaction holds a bare ID, and uses no collection",
+                "hold kv.collection(name).lease_by_id(id)",
+            )));
+        }
+        let writes = self.items.as_ref().map(CollectionPart::writes).transpose().map_err(Failure::Attempt)?;
+        self.plain.complete_log().await.map_err(Failure::Attempt)?;
+        let has_writes = self.has_writes();
+        let is_staged = !self.staged_plain.operations.is_empty() || !self.staged_items.operations.is_empty();
+        if !has_writes && !is_staged && !self.is_mixed() && self.guards.iter().all(|g| g.as_lock().is_some())
+        {
+            return self.end_read_only().await.map(|()| Committed::empty()).map_err(Failure::Attempt);
+        }
+        self.plain.leave_release_to_commit();
+        let writes = writes.unwrap_or_default();
+        let operations = if writes.is_empty() { &self.staged_items.operations } else { &writes };
+        let collection = self.items.as_ref().map(|part| CollectionDraft {
+            collection: &part.collection,
+            guards: &self.guards,
+            reads: part.reads(),
+            operations,
+        });
+        let draft = Draft {
+            client: &self.client,
+            conflicts: self.conflicts,
+            deadline: self.deadline,
+            log: self.uses_plain_keys.then_some(self.plain.log()),
+            operations: &self.staged_plain.operations,
+            collection,
+            has_writes,
+        };
+        commit(&draft, &mut self.turn).await
+    }
+
+    /// Ends an attempt that has only read one kind of keys, which logs nothing.
+    async fn end_read_only(&mut self) -> Result<(), Error> {
+        match &self.items {
+            // A lock that was held before the reads and still is, was also held at their revision.
+            Some(part) if !self.guards.is_empty() => check_locks(
+                &self.guards,
+                &part.collection.edit_as(lock_reads(&self.guards), Effect::Read).await?,
+            ),
+            None if !self.plain.is_known_consistent() => {
+                self.plain.leave_release_to_commit();
+                self.plain.log().validate().await
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    fn staged_answers(&mut self, committed: Committed) -> Option<Answers> {
+        let complete = |staged: &mut Staged, answers: Option<Answers>| {
+            staged.answers.take().or(answers.filter(|all| check_answers(&staged.operations, all).is_ok()))
+        };
+        let plain = complete(&mut self.staged_plain, committed.plain)?;
+        Some(merge(&self.staged_order, plain, complete(&mut self.staged_items, committed.items)?))
+    }
+
+    /// Returns `error` if one state explains every result that the closure has seen, and otherwise a conflict.
+    async fn validated(&mut self, error: Error) -> Failure {
+        self.has_failed = needs_validation(&error);
+        if self.has_failed
+            && let Err(failure) = self.validate().await
+        {
+            return failure;
+        }
+        Failure::Attempt(error)
+    }
+
+    async fn validate(&mut self) -> Result<(), Failure> {
+        let Some(part) = self.items.as_ref().filter(|part| part.has_reads() && self.plain.has_reads()) else {
+            // The reads of a collection have one revision. Those of plain keys must not wait for their own reservations.
+            self.plain.release().await;
+            return self.plain.validate().await.map_err(Failure::Attempt);
+        };
+        let log = self.plain.log_of_reads().await.map_err(Failure::Attempt)?;
+        let collection = CollectionDraft {
+            collection: &part.collection,
+            guards: &[],
+            reads: part.reads(),
+            operations: &[],
+        };
+        let draft = Draft {
+            client: &self.client,
+            conflicts: self.conflicts,
+            deadline: self.deadline,
+            log: Some(&log),
+            operations: &[],
+            collection: Some(collection),
+            has_writes: false,
+        };
+        commit(&draft, &mut self.turn).await.map(drop)
+    }
+
+    /// Releases the keys that a retry has reserved, unless a commit has.
+    async fn release(&mut self) {
+        self.plain.release().await;
+        if let (Some(part), Some(reservation)) = (&self.items, self.turn.reservation.take()) {
+            part.decider().release(reservation).await;
+        }
+    }
+
+    /// What the next attempt should fetch.
+    pub(super) fn into_expected(self) -> Expected {
+        let commit_bytes = self.has_writes().then_some(self.turn.commit_bytes);
+        // One state of the plain keys would not spare a mixed attempt its commit, so that reserves them instead.
+        let together = !self.is_mixed() && (self.has_failed || !self.plain.has_writes());
+        let items = self.items.map_or(self.expected_items, |part| part.into_expected(commit_bytes));
+        Expected { plain: self.plain.into_prefetch(together), items }
     }
 }
 
-/// Compares two results of an operation, which may come from different nodes.
-fn check_same(seen: &Result<Answer, Error>, now: &Result<Answer, Error>) -> Result<(), Error> {
-    let is_same = match (seen, now) {
-        // The version of a missing key moves with the deletions of other keys.
-        (Ok(seen), Ok(now)) => seen == now || (!seen.existed && !now.existed),
-        (Err(Error::NotFound(_)), Err(Error::NotFound(_))) => true,
-        (Err(seen), Err(now)) => seen.detail().map(|d| &d.metadata) == now.detail().map(|d| &d.metadata),
-        (Ok(_), Err(_)) | (Err(_), Ok(_)) => false,
-    };
-    if is_same {
-        return Ok(());
-    }
-    Err(not_committed("other clients changed the keys that it read"))
+/// An outage does not follow from what was read, and an unknown outcome must never lead to a retry.
+fn needs_validation(error: &Error) -> bool {
+    !matches!(error, Error::Unavailable(_) | Error::CannotConnect { .. } | Error::Unknown(_))
+        && !error.has_code(errors::TRANSACTION_CONFLICT)
+}
+
+fn writes_a_key_twice(operations: &[Operation]) -> bool {
+    let mut written = BTreeSet::new();
+    operations.iter().any(|operation| !operation.is_get() && !written.insert(operation.key()))
+}
+
+/// For each operation, whether it is in a collection.
+fn order_of(operations: &[Operation]) -> Vec<bool> {
+    operations.iter().map(|operation| operation.collection.is_some()).collect()
+}
+
+/// The operations in a collection, and those on plain keys.
+fn split(operations: &[Operation]) -> (Vec<Operation>, Vec<Operation>) {
+    operations.iter().cloned().partition(|operation| operation.collection.is_some())
+}
+
+/// Puts the results of both kinds back into the order of their operations.
+fn merge(order: &[bool], plain: Answers, items: Answers) -> Answers {
+    let (mut plain, mut items) = (plain.into_iter(), items.into_iter());
+    order.iter().filter_map(|is_item| if *is_item { items.next() } else { plain.next() }).collect()
 }

@@ -1,34 +1,27 @@
 //! The calls of `Transactions.Execute`, and the transaction log that they carry.
-//!
-//! Invariant: after a lost response, a commit is reported as not applied only while the ring must still remember its id.
 
 use crate::Client;
-use crate::attempts::{Effect, jittered};
+use crate::attempts::Effect;
 use crate::batch::{Answer, Operation, decode_results};
-use crate::error::{Detail, Error};
+use crate::error::Error;
 use crate::route::Target;
 use bytes::Bytes;
 use proto::v1;
 use proto::v1::transactions_client::TransactionsClient;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
-use std::time::{Duration, SystemTime};
-use tokio::time::{Instant, sleep, timeout_at};
-use tonic::Code;
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// The server's limit. A transaction can span several calls.
 pub(super) const OPERATIONS_PER_CALL_MAX: usize = 1000;
-/// The ring remembers a commit for a minute. After that, a node of 0.5 reports a conflict even if it was applied.
-const COMMIT_REMEMBERED: Duration = Duration::from_secs(50);
-/// The pause before a commit is repeated.
-const REPEAT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The result of each operation.
 pub(super) type Answers = Vec<Result<Answer, Error>>;
 /// The result of a get of each key.
 pub(super) type Reads = BTreeMap<String, Result<Answer, Error>>;
 /// A response, and the endpoint that sent it.
-type Response = (v1::ExecuteResponse, String);
+pub(super) type Response = (v1::ExecuteResponse, String);
 
 /// What the ring has read and prepared for one attempt of a transaction.
 #[derive(Clone, Debug)]
@@ -38,11 +31,22 @@ pub(super) struct Log {
     encoded: Bytes,
     /// Its calls go to the leader of this key.
     first_key: OnceLock<String>,
+    /// The least key that it has read or written, with the written ones first. A node takes the same for the log's point.
+    decider: Option<(bool, String)>,
+    /// When its first call was sent, and for how long after that it can stand for a point.
+    point_lifetime: Option<(Instant, Duration)>,
 }
 
 impl Log {
     pub(super) fn new(client: &Client, conflicts: u32) -> Log {
-        Log { client: client.clone(), conflicts, encoded: Bytes::new(), first_key: OnceLock::new() }
+        Log {
+            client: client.clone(),
+            conflicts,
+            encoded: Bytes::new(),
+            first_key: OnceLock::new(),
+            decider: None,
+            point_lifetime: None,
+        }
     }
 
     /// An empty log for a separate transaction.
@@ -60,23 +64,38 @@ impl Log {
         self.conflicts > 0
     }
 
+    pub(super) fn encoded(&self) -> Bytes {
+        self.encoded.clone()
+    }
+
+    /// The key whose partition should decide its commit.
+    pub(super) fn decider(&self) -> Option<&str> {
+        self.decider.as_ref().map(|(_, key)| key.as_str())
+    }
+
+    /// Whether a commit of it needs no other point.
+    pub(super) fn stands_for_point(&self) -> bool {
+        self.decider.is_some()
+            && self.point_lifetime.is_some_and(|(sent, lifetime)| sent.elapsed() < lifetime)
+    }
+
     pub(super) fn size_bytes(&self) -> usize {
         self.encoded.len()
     }
 
-    fn request(&self, operations: &[Operation]) -> v1::ExecuteRequest {
+    pub(super) fn request(&self, operations: &[Operation]) -> v1::ExecuteRequest {
         if let Some(first) = operations.first() {
             self.first_key.get_or_init(|| first.key().to_owned());
         }
         v1::ExecuteRequest {
             log: self.encoded.clone(),
-            operations: operations.iter().map(|o| o.0.clone().into()).collect(),
+            operations: operations.iter().map(|o| o.kind.clone().into()).collect(),
             conflicts: self.conflicts,
             ..v1::ExecuteRequest::default()
         }
     }
 
-    async fn call(&self, request: &v1::ExecuteRequest, effect: Effect) -> Result<Response, Error> {
+    pub(super) async fn call(&self, request: &v1::ExecuteRequest, effect: Effect) -> Result<Response, Error> {
         let call = |channel| {
             let mut service = TransactionsClient::new(channel).max_decoding_message_size(usize::MAX);
             let request = request.clone();
@@ -93,15 +112,28 @@ impl Log {
         Ok((response.into_inner(), node.address.clone()))
     }
 
-    async fn extend(&mut self, request: v1::ExecuteRequest) -> Result<Answers, Error> {
+    async fn extend(&mut self, operations: &[Operation], only_reads: bool) -> Result<Answers, Error> {
+        let (request, sent) = (v1::ExecuteRequest { only_reads, ..self.request(operations) }, Instant::now());
         let (response, endpoint) = self.call(&request, Effect::Read).await?;
         self.encoded = response.log;
-        decode_results(response.results, request.operations.len(), &endpoint)
+        let lifetime = Duration::from_millis(response.point_lifetime_milliseconds.into());
+        let (_, shortest) = self.point_lifetime.get_or_insert((sent, lifetime));
+        *shortest = lifetime.min(*shortest);
+        let answers = decode_results(response.results, operations.len(), &endpoint)?;
+        // The key of any other result, such as one that is too long, may be missing from the log.
+        let logged = operations
+            .iter()
+            .zip(&answers)
+            .filter(|(_, answer)| matches!(answer, Ok(_) | Err(Error::NotFound(_))));
+        let least =
+            logged.map(|(o, _)| (o.is_get(), o.key())).min().map(|(is_get, key)| (is_get, key.to_owned()));
+        self.decider = self.decider.take().into_iter().chain(least).min();
+        Ok(answers)
     }
 
     /// Runs operations in one call, without committing them.
     pub(super) async fn execute(&mut self, operations: &[Operation]) -> Result<Answers, Error> {
-        self.extend(self.request(operations)).await
+        self.extend(operations, false).await
     }
 
     /// Reads any number of keys. With `together`, the first call of a log reads one state.
@@ -109,8 +141,7 @@ impl Log {
         let mut reads = Reads::new();
         while !keys.is_empty() {
             let gets: Vec<_> = keys.iter().take(OPERATIONS_PER_CALL_MAX).map(|k| Operation::get(k)).collect();
-            let request = v1::ExecuteRequest { only_reads: together, ..self.request(&gets) };
-            let answers = self.extend(request).await?;
+            let answers = self.extend(&gets, together).await?;
             for (index, (key, answer)) in keys.iter().zip(answers).enumerate() {
                 // A value that did not fit in the response is requested again.
                 if index == 0 || !answer.as_ref().is_err_and(|e| e.has_code(errors::TOO_MANY_OPERATIONS)) {
@@ -126,64 +157,6 @@ impl Log {
     pub(super) async fn validate(&self) -> Result<(), Error> {
         self.call(&v1::ExecuteRequest { commit: true, ..self.request(&[]) }, Effect::Read).await.map(drop)
     }
-
-    /// Runs operations and commits, at most once. After a lost response, their results may be missing.
-    pub(super) async fn commit(
-        &self,
-        operations: &[Operation],
-        deadline: Instant,
-    ) -> Result<Option<Answers>, Error> {
-        let commit_id = rand::random::<[u8; 16]>().to_vec().into();
-        let request = v1::ExecuteRequest { commit: true, commit_id, ..self.request(operations) };
-        #[allow(clippy::disallowed_methods, reason = "a wrong wall clock only leaves an outcome unknown")]
-        let (forgotten_at, sent_at) = (Instant::now() + COMMIT_REMEMBERED, SystemTime::now());
-        let (response, endpoint) = match self.call(&request, Effect::Write).await {
-            Err(lost @ Error::Unknown(_)) => {
-                self.repeat(request, deadline, forgotten_at, sent_at).await.ok_or(lost)??
-            }
-            result => result?,
-        };
-        let answers = decode_results(response.results, operations.len(), &endpoint).ok();
-        if response.committed {
-            return Ok(answers);
-        }
-        check_answers(operations, &answers.unwrap_or_default())?;
-        Err(operation_failed(response.failed_key.unwrap_or_default(), endpoint))
-    }
-
-    /// Repeats a commit until a node has a final answer, or returns `None` when it is too late for one.
-    async fn repeat(
-        &self,
-        request: v1::ExecuteRequest,
-        deadline: Instant,
-        forgotten_at: Instant,
-        sent_at: SystemTime,
-    ) -> Option<Result<Response, Error>> {
-        let request = v1::ExecuteRequest { repeated_commit: true, ..request };
-        loop {
-            sleep(jittered(REPEAT_PAUSE)).await;
-            if Instant::now() >= deadline.min(forgotten_at) {
-                return None;
-            }
-            let result = timeout_at(forgotten_at, self.call(&request, Effect::Write)).await.ok()?;
-            // The monotonic clock stops while the machine is suspended.
-            let is_remembered =
-                Instant::now() < forgotten_at && sent_at.elapsed().is_ok_and(|age| age < COMMIT_REMEMBERED);
-            let is_final = match &result {
-                Ok((response, _)) => response.committed,
-                Err(e) if e.has_code(errors::TRANSACTION_CONFLICT) => is_remembered,
-                // Without a log, the node cannot tell how long ago the commit was first sent.
-                Err(e) if is_remembered && e.detail().is_some_and(|d| d.metadata.contains_key("fenced")) => {
-                    return Some(Err(not_committed("its request was lost, or its node was too slow")));
-                }
-                // Any other failure says nothing about the first attempt.
-                Err(e) => e.has_code(errors::COMMIT_UNKNOWN),
-            };
-            if is_final {
-                return Some(result);
-            }
-        }
-    }
 }
 
 /// Returns the first error of an operation, except that a get or a delete may find no key.
@@ -196,30 +169,4 @@ pub(super) fn check_answers(
         Err(e) => Err(e.clone()),
         Ok(_) => Ok(()),
     })
-}
-
-/// A conflict that the client has found by itself. The transaction runs again.
-pub(super) fn not_committed(cause: &str) -> Error {
-    let detail = Box::new(Detail {
-        code: errors::TRANSACTION_CONFLICT.code.into(),
-        message: "the transaction was not committed".into(),
-        cause: cause.into(),
-        fix: "retry, or raise the deadline".into(),
-        metadata: BTreeMap::new(),
-        status: Code::Aborted,
-        endpoint: "the client".into(),
-    });
-    Error::Conflict { detail, version: 0, value: None }
-}
-
-fn operation_failed(key: String, endpoint: String) -> Error {
-    Error::Rejected(Box::new(Detail {
-        code: errors::TRANSACTION_OPERATION_FAILED.code.into(),
-        message: format!("the transaction was not committed: its operation on key \"{key}\" failed"),
-        cause: "the operation returned an error with the reason".into(),
-        fix: "return the operation's error from the closure".into(),
-        metadata: BTreeMap::from([("key".to_owned(), key)]),
-        status: Code::FailedPrecondition,
-        endpoint,
-    }))
 }

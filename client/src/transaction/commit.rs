@@ -1,0 +1,166 @@
+//! Commits a transaction of plain keys, of a collection, or of both, at most once.
+//!
+//! Invariants:
+//! 1. The ID, the point and the call are chosen before the first sending, and never change.
+//! 2. A response is the verdict for all sendings. An error status speaks only for the sending that it answers.
+//! 3. A commit that writes lets its transaction run again only if a response has denied it.
+//!
+//! Source: `docs/design/commits.md`.
+
+use super::draft::{Committed, Draft, REPEAT_PAUSE, Turn};
+use super::failure::{Failure, not_committed, operation_failed};
+use super::guard::Guard;
+use super::legacy;
+use super::log::{Log, check_answers};
+use super::points::{LARGE_COMMIT_BYTES, new_commit_id};
+use crate::Client;
+use crate::attempts::{Effect, jittered};
+use crate::batch::decode_results;
+use crate::collection::Edit;
+use crate::collection::operations::{TtlLeases, answers};
+use crate::error::Error;
+use crate::route::Target;
+use bytes::Bytes;
+use prost::Message;
+use proto::v1;
+use proto::v1::transactions_client::TransactionsClient;
+use tokio::time::{Instant, sleep};
+
+/// A response, and the endpoint that sent it.
+type Response = (v1::CommitResponse, String);
+
+/// Succeeds if the commit was applied.
+pub(super) async fn commit(draft: &Draft<'_>, turn: &mut Turn) -> Result<Committed, Failure> {
+    let Some(part) = &draft.collection else { return commit_with(draft, Edit::new(), turn).await };
+    let mut leases = TtlLeases::default();
+    let result = match leases.prepare_edit(part.collection, part.operations).await {
+        Ok(edit) => commit_with(draft, edit, turn).await,
+        Err(error) => Err(Failure::Transaction(error)),
+    };
+    if let Err(failure) = &result {
+        leases.revoke_after(part.collection, failure.error()).await;
+    }
+    result
+}
+
+async fn commit_with(draft: &Draft<'_>, edit: Edit, turn: &mut Turn) -> Result<Committed, Failure> {
+    let mut request = request(draft, edit);
+    turn.commit_bytes = request.encoded_len();
+    let Some(point) = choose_point(draft, turn).await.map_err(Failure::Transaction)? else {
+        return legacy::commit(draft, Edit(request.edit.unwrap_or_default())).await.map_err(Failure::Attempt);
+    };
+    request.point = point;
+    let sent = Instant::now();
+    let (mut response, endpoint) =
+        send(draft, &request).await.map_err(|error| without_verdict(draft, error))?;
+    // If the log has stood for the point, the next one belongs to an unknown partition.
+    if !request.point.is_empty()
+        && let Some(next) = response.next_point.take()
+    {
+        draft.decider().remember(next, sent);
+    }
+    verdict(draft, response, &endpoint).map_err(Failure::Attempt)
+}
+
+fn request(draft: &Draft<'_>, edit: Edit) -> v1::CommitRequest {
+    let mut request = v1::CommitRequest {
+        commit_id: new_commit_id(),
+        log: draft.log.map(Log::encoded).unwrap_or_default(),
+        operations: draft.operations.iter().map(|o| o.kind.clone().into()).collect(),
+        conflicts: draft.conflicts,
+        ..Default::default()
+    };
+    if let Some(part) = &draft.collection {
+        part.collection.name().clone_into(&mut request.collection);
+        request.reads.clone_from(&part.reads);
+        request.edit = (!part.operations.is_empty()).then_some(edit.0);
+        request.holding = part.guards.iter().map(Guard::to_wire).collect();
+    }
+    request
+}
+
+/// Returns an empty point if the log stands for it, and `None` if the ring or the collection lacks `Commit`.
+async fn choose_point(draft: &Draft<'_>, turn: &mut Turn) -> Result<Option<Bytes>, Error> {
+    let (decider, size_bytes) = (draft.decider(), turn.commit_bytes);
+    if let Some(reservation) = turn.reservation.take() {
+        if reservation.serves(size_bytes) {
+            return Ok(Some(reservation.point));
+        }
+        decider.release(reservation).await;
+    }
+    if size_bytes < LARGE_COMMIT_BYTES
+        && draft.collection.is_none()
+        && draft.log.is_some_and(Log::stands_for_point)
+    {
+        return Ok(Some(Bytes::new()));
+    }
+    if decider.lacks_commit() && !draft.needs_commit_call() {
+        return Ok(None);
+    }
+    decider.point(size_bytes).await
+}
+
+/// Sends a request until it has a response. The error is "not applied" only if every sending was refused.
+async fn send(draft: &Draft<'_>, request: &v1::CommitRequest) -> Result<Response, Error> {
+    // A slow closure may have used up the transaction's time, which must not leave its outcome unknown.
+    let deadline = draft.deadline.max(Instant::now() + draft.client.transaction_deadline());
+    let lost = match call(draft.client, draft.decider().target(), request).await {
+        Err(lost @ Error::Unknown(_)) if !lost.has_code(errors::COMMIT_UNKNOWN) => lost,
+        result => return result,
+    };
+    loop {
+        sleep(jittered(REPEAT_PAUSE)).await;
+        if Instant::now() >= deadline {
+            return Err(lost);
+        }
+        // The leader may be the node that has lost the first response.
+        match call(draft.client, Target::Endpoint, request).await {
+            Err(error) if !error.has_code(errors::COMMIT_UNKNOWN) => {}
+            result => return result,
+        }
+    }
+}
+
+/// Fails over only while the request is refused.
+async fn call(client: &Client, target: Target<'_>, request: &v1::CommitRequest) -> Result<Response, Error> {
+    let call = |channel| async move {
+        TransactionsClient::new(channel).max_decoding_message_size(usize::MAX).commit(request.clone()).await
+    };
+    let (response, node) = client.run_within(client.attempt_timeout(), target, Effect::Write, call).await?;
+    Ok((response.into_inner(), node.address.clone()))
+}
+
+fn without_verdict(draft: &Draft<'_>, error: Error) -> Failure {
+    let is_point_refused = error.has_code(errors::COMMIT_UNKNOWN);
+    if is_point_refused {
+        draft.client.0.points.clear();
+    }
+    if draft.has_writes {
+        Failure::Transaction(error)
+    } else if is_point_refused {
+        Failure::Attempt(not_committed("the ring no longer accepts its point"))
+    } else {
+        Failure::Transaction(error.of_read())
+    }
+}
+
+fn verdict(draft: &Draft<'_>, response: v1::CommitResponse, endpoint: &str) -> Result<Committed, Error> {
+    let plain = decode_results(response.results, draft.operations.len(), endpoint).ok();
+    let edited = response.edit.filter(|edited| !edited.results.is_empty());
+    let items = edited.map(|edited| answers(draft.item_operations(), edited, endpoint));
+    if response.committed {
+        let items =
+            if draft.item_operations().is_empty() { Some(Vec::new()) } else { items.and_then(Result::ok) };
+        return Ok(Committed { plain, items });
+    }
+    let Some(denial) = response.denial.map(|denial| Error::from_result(denial, endpoint)) else {
+        return Err(Error::malformed_response(endpoint, "a commit is neither applied nor denied"));
+    };
+    if denial.has_code(errors::TRANSACTION_OPERATION_FAILED) {
+        check_answers(draft.operations, &plain.unwrap_or_default())?;
+        let key = denial.detail().and_then(|detail| detail.metadata.get("key").cloned());
+        return Err(operation_failed(key.unwrap_or_default(), endpoint.to_owned()));
+    }
+    // The reads of a failed edit tell which of its conditions does not hold.
+    Err(items.and_then(Result::err).unwrap_or(denial))
+}

@@ -1,0 +1,102 @@
+//! The loop that runs a transaction until it commits.
+//!
+//! Invariants:
+//! 1. The closure runs again only if its last commit was certainly not applied.
+//! 2. Its result or error reaches the caller only if its reads have held at one instant.
+
+use super::attempt::{Attempt, Expected};
+use super::failure::Failure;
+use super::guard::Guard;
+use super::handle::{Transaction, entry_of};
+use super::log::Answers;
+use super::plain::Prefetch;
+use super::retries::Retries;
+use crate::batch::Operation;
+use crate::error::Error;
+use crate::{Client, Entry};
+
+/// Runs transactions that commit only while locks and leases are held; see [`Client::holding`].
+///
+/// The guards and the transaction's other keys must be in one collection, or else be plain keys. A lost lock is
+/// [`Error::Conflict`] with the code `KV-CON-002`, and a lost lease [`Error::NotFound`] with `KV-COL-003`. Neither is retried.
+#[derive(Clone, Debug)]
+pub struct Fenced {
+    client: Client,
+    /// The collection of the operations that name none.
+    collection: Option<String>,
+    guards: Vec<Guard>,
+}
+
+impl Fenced {
+    pub(super) fn new(client: &Client, collection: Option<&str>) -> Fenced {
+        Fenced { client: client.clone(), collection: collection.map(str::to_owned), guards: Vec::new() }
+    }
+
+    /// Requires one more lock or lease.
+    pub fn holding(mut self, guard: impl Into<Guard>) -> Fenced {
+        self.guards.push(guard.into());
+        self
+    }
+
+    /// As [`Client::transaction`].
+    pub async fn transaction<T, F, A>(&self, body: F) -> Result<T, Error>
+    where
+        F: Fn(Transaction) -> A,
+        A: Future<Output = Result<T, Error>>,
+    {
+        Ok(self.run_attempts(Expected::default(), body).await?.0)
+    }
+
+    /// As [`Client::commit`].
+    pub async fn commit(&self, operations: &[Operation]) -> Result<Option<Answers>, Error> {
+        self.commit_operations(operations, false).await
+    }
+
+    pub(super) async fn commit_operations(
+        &self,
+        operations: &[Operation],
+        prepares: bool,
+    ) -> Result<Option<Answers>, Error> {
+        if operations.iter().all(Operation::is_get) {
+            return self.read_together(operations).await.map(Some);
+        }
+        let stage = |tx: Transaction| async move { tx.stage(operations, prepares).await };
+        Ok(self.run_attempts(Expected::default(), stage).await?.1)
+    }
+
+    pub(super) async fn get_many(&self, gets: &[Operation]) -> Result<Vec<Option<Entry>>, Error> {
+        self.read_together(gets).await?.into_iter().map(entry_of).collect()
+    }
+
+    async fn read_together(&self, gets: &[Operation]) -> Result<Answers, Error> {
+        let together = self.guards.is_empty() && gets.iter().all(|get| get.collection.is_none());
+        let expected = Expected { plain: Prefetch { together, ..Prefetch::default() }, items: None };
+        Ok(self.run_attempts(expected, |tx| async move { tx.run(gets).await }).await?.0)
+    }
+
+    /// Returns the closure's result, and those of the operations that it has staged.
+    async fn run_attempts<T, F, A>(
+        &self,
+        mut expected: Expected,
+        body: F,
+    ) -> Result<(T, Option<Answers>), Error>
+    where
+        F: Fn(Transaction) -> A,
+        A: Future<Output = Result<T, Error>>,
+    {
+        let mut retries = Retries::new(&self.client);
+        loop {
+            let attempt =
+                Attempt::new(&self.client, self.collection.as_deref(), &self.guards, &retries, expected)?;
+            let tx = Transaction::begin(attempt, self.collection.clone());
+            let result = body(tx.clone()).await;
+            let mut attempt = tx.end().await?;
+            match attempt.finish(result).await {
+                Ok(done) => return Ok(done),
+                Err(Failure::Transaction(error)) => return Err(error),
+                Err(Failure::Attempt(error)) => retries.back_off(error).await?,
+            }
+            expected = attempt.into_expected();
+        }
+    }
+}

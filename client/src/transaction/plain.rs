@@ -1,0 +1,215 @@
+//! What one attempt of a transaction has done with plain keys, and what it has seen.
+//!
+//! Invariant: every read that the closure has seen is in the log before any write is, and before the commit.
+
+use super::failure::not_committed;
+use super::log::{Answers, Log, OPERATIONS_PER_CALL_MAX, Reads, check_answers};
+use crate::batch::{Answer, Operation};
+use crate::error::Error;
+use std::collections::BTreeSet;
+
+/// A longer log is not sent with further reads, because their traffic would grow quadratically.
+const CARRIED_LOG_BYTES_MAX: usize = 2048;
+
+/// The keys that an attempt is expected to need. They are fetched in one call.
+#[derive(Debug, Default)]
+pub(super) struct Prefetch {
+    pub(super) keys: BTreeSet<String>,
+    /// Whether to read them from one state. An attempt that needs no other keys and commits no write then cannot conflict.
+    pub(super) together: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct PlainPart {
+    log: Log,
+    /// The log before its first write, if it has reserved keys.
+    reserving: Option<Log>,
+    prefetch: Prefetch,
+    reads: Reads,
+    /// The keys that were read without the log.
+    unlogged: Vec<String>,
+    /// The keys that were read from one state.
+    consistent: BTreeSet<String>,
+    /// The keys on whose stored state some result depends.
+    used: BTreeSet<String>,
+    /// The keys of its writes, which only the log can read.
+    written: BTreeSet<String>,
+    /// The calls that have written or have read a write, for replaying them.
+    calls: Vec<(Vec<Operation>, Answers)>,
+}
+
+impl PlainPart {
+    pub(super) fn new(log: Log, prefetch: Prefetch) -> PlainPart {
+        PlainPart {
+            log,
+            reserving: None,
+            prefetch,
+            reads: Reads::new(),
+            unlogged: Vec::new(),
+            consistent: BTreeSet::new(),
+            used: BTreeSet::new(),
+            written: BTreeSet::new(),
+            calls: Vec::new(),
+        }
+    }
+
+    pub(super) async fn run(&mut self, operations: &[Operation]) -> Result<Answers, Error> {
+        if operations.iter().all(|o| o.is_get() && !self.written.contains(o.key())) {
+            let keys: BTreeSet<String> = operations.iter().map(|o| o.key().to_owned()).collect();
+            self.fetch(keys.clone()).await?;
+            self.used.extend(keys);
+            return Ok(operations.iter().filter_map(|o| self.reads.get(o.key()).cloned()).collect());
+        }
+        self.send(operations).await
+    }
+
+    /// Runs all operations of a transaction, and fails if one of them does. Its errors need no validation, because each follows
+    /// from the state of one key.
+    pub(super) async fn prepare(&mut self, operations: &[Operation]) -> Result<Answers, Error> {
+        let mut answers = Vec::with_capacity(operations.len());
+        for part in operations.chunks(OPERATIONS_PER_CALL_MAX) {
+            answers.extend(self.log.execute(part).await?);
+        }
+        check_answers(operations, &answers)?;
+        self.written.extend(operations.iter().filter(|o| !o.is_get()).map(|o| o.key().to_owned()));
+        Ok(answers)
+    }
+
+    pub(super) fn log(&self) -> &Log {
+        &self.log
+    }
+
+    pub(super) fn has_reads(&self) -> bool {
+        !self.used.is_empty()
+    }
+
+    pub(super) fn has_writes(&self) -> bool {
+        !self.written.is_empty()
+    }
+
+    /// Adds the keys to `reads`.
+    async fn fetch(&mut self, mut keys: BTreeSet<String>) -> Result<(), Error> {
+        let together = core::mem::take(&mut self.prefetch.together);
+        if together || !keys.is_disjoint(&self.prefetch.keys) {
+            keys.append(&mut self.prefetch.keys);
+        }
+        keys.retain(|key| !self.reads.contains_key(key) && !self.written.contains(key));
+        let listed: Vec<String> = keys.iter().cloned().collect();
+        if self.calls.is_empty() && self.log.size_bytes() > CARRIED_LOG_BYTES_MAX {
+            self.reads.extend(self.log.separate_for_reads().read(listed, false).await?);
+            self.unlogged.extend(keys);
+        } else if together && keys.len() <= OPERATIONS_PER_CALL_MAX {
+            self.reads.extend(self.log.read(listed, true).await?);
+            self.consistent = keys;
+        } else {
+            self.reads.extend(self.log.read(listed, false).await?);
+            if self.log.is_retried() && self.calls.is_empty() && !keys.is_empty() {
+                self.reserving = Some(self.log.clone());
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs operations against the log, in one call.
+    async fn send(&mut self, operations: &[Operation]) -> Result<Answers, Error> {
+        // Only a log's first call can read one state, so that prefetch comes before any write.
+        self.fetch(BTreeSet::new()).await?;
+        self.complete_log().await?;
+        let answers = self.log.execute(operations).await?;
+        for operation in operations {
+            if !operation.is_unconditional_put() && !self.written.contains(operation.key()) {
+                self.used.insert(operation.key().to_owned());
+            }
+            if !operation.is_get() {
+                self.written.insert(operation.key().to_owned());
+            }
+        }
+        self.calls.push((operations.to_vec(), answers.clone()));
+        Ok(answers)
+    }
+
+    pub(super) async fn complete_log(&mut self) -> Result<(), Error> {
+        let reads = self.log.read(self.unlogged.clone(), false).await?;
+        self.check_unchanged(&reads)?;
+        self.unlogged.clear();
+        Ok(())
+    }
+
+    fn check_unchanged(&self, reads: &Reads) -> Result<(), Error> {
+        reads
+            .iter()
+            .try_for_each(|(key, now)| self.reads.get(key).map_or(Ok(()), |seen| check_same(seen, now)))
+    }
+
+    pub(super) fn is_known_consistent(&self) -> bool {
+        self.used.len() <= 1 || self.used.is_subset(&self.consistent)
+    }
+
+    /// Releases the keys that a retry has reserved, by committing its reads. Otherwise the reservations expire.
+    pub(super) async fn release(&mut self) {
+        if let Some(log) = self.reserving.take() {
+            _ = log.validate().await;
+        }
+    }
+
+    /// The log is about to be committed, which ends its reservations.
+    pub(super) fn leave_release_to_commit(&mut self) {
+        self.reserving = None;
+    }
+
+    /// Fails with a conflict unless one state explains every result that the closure has seen. It commits no write.
+    pub(super) async fn validate(&self) -> Result<(), Error> {
+        if self.is_known_consistent() {
+            return Ok(());
+        }
+        let (mut log, keys) = (self.log.separate(), self.used.iter().cloned().collect());
+        self.check_unchanged(&log.read(keys, true).await?)?;
+        if self.used.len() > OPERATIONS_PER_CALL_MAX {
+            log.validate().await?;
+        }
+        self.replay(log).await
+    }
+
+    /// Returns a log without writes. If that commits, its state explains every result that the closure has seen.
+    pub(super) async fn log_of_reads(&mut self) -> Result<Log, Error> {
+        if !self.has_writes() {
+            self.complete_log().await?;
+            self.leave_release_to_commit();
+            return Ok(self.log.clone());
+        }
+        let mut log = self.log.separate_for_reads();
+        self.check_unchanged(&log.read(self.used.iter().cloned().collect(), false).await?)?;
+        self.replay(log.clone()).await?;
+        Ok(log)
+    }
+
+    /// The result of a write does not tell which version it has read, so the write is tried on the state of `log`.
+    async fn replay(&self, mut log: Log) -> Result<(), Error> {
+        for (operations, answers) in &self.calls {
+            let replayed = log.execute(operations).await?;
+            answers.iter().zip(&replayed).try_for_each(|(seen, now)| check_same(seen, now))?;
+        }
+        Ok(())
+    }
+
+    /// What the next attempt should fetch. With `together`, it is expected to end without a commit.
+    pub(super) fn into_prefetch(mut self, together: bool) -> Prefetch {
+        self.used.retain(|key| together || self.reads.contains_key(key));
+        Prefetch { keys: self.used, together }
+    }
+}
+
+/// Compares two results of an operation, which may come from different nodes.
+fn check_same(seen: &Result<Answer, Error>, now: &Result<Answer, Error>) -> Result<(), Error> {
+    let is_same = match (seen, now) {
+        // The version of a missing key moves with the deletions of other keys.
+        (Ok(seen), Ok(now)) => seen == now || (!seen.existed && !now.existed),
+        (Err(Error::NotFound(_)), Err(Error::NotFound(_))) => true,
+        (Err(seen), Err(now)) => seen.detail().map(|d| &d.metadata) == now.detail().map(|d| &d.metadata),
+        (Ok(_), Err(_)) | (Err(_), Ok(_)) => false,
+    };
+    if is_same {
+        return Ok(());
+    }
+    Err(not_committed("other clients changed the keys that it read"))
+}
