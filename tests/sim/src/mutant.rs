@@ -160,6 +160,7 @@ impl MutantNode {
         self.read_early_for_peer(from, &message);
         self.confirmations.observe_inbound(from, &message);
         self.status_checks.mutate_inbound(&mut message);
+        self.mutate_once_ticket(&mut message);
         match &mut message {
             Message::Log { partition, message } => self.mutate_inbound_paxos(from, *partition, message),
             Message::LeadershipCheckReply { check_id, promise_count } => {

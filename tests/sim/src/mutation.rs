@@ -52,6 +52,11 @@ pub enum Rule {
     AbortApplied,
     SendingsAsked,
     RestoreChecked,
+    PointChecked,
+    DenialFenced,
+    GuardsConcluded,
+    IdKept,
+    PointKept,
     ExpiryWaits,
     RecoveryEpochGrows,
     EventsComplete,
@@ -191,7 +196,7 @@ const fn resource_mutation(rule: Rule, name: &'static str, how: &'static str) ->
 }
 
 /// All mutations.
-pub const RULES: [Mutation; 92] = [
+pub const RULES: [Mutation; 97] = [
     under_harsh_faults(
         3,
         mutation(Rule::PromiseKept, "promise-kept", "a nacked proposal gets a vote", Profile::Crash),
@@ -423,6 +428,15 @@ pub const RULES: [Mutation; 92] = [
     ),
     commit_mutation(Rule::CutsConfirmed, "cuts-confirmed", "a leader confirms its pins without a quorum"),
     commit_mutation(Rule::RestoreChecked, "restore-checked", "a read point stays valid after a restore"),
+    commit_mutation(Rule::PointChecked, "point-checked", "a partition takes every point for a current one"),
+    commit_mutation(Rule::DenialFenced, "denial-fenced", "a denial only looks the commit id up"),
+    commit_mutation(
+        Rule::GuardsConcluded,
+        "guards-concluded",
+        "a lock or lease is only read before the commit",
+    ),
+    commit_mutation(Rule::IdKept, "id-kept", "a client starts again with a new id after an error"),
+    commit_mutation(Rule::PointKept, "point-kept", "a client renews its point after the first sending"),
     commit_mutation(
         Rule::ExpiryWaits,
         "expiry-waits",

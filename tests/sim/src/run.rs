@@ -11,6 +11,7 @@ mod autoscaler;
 mod clients;
 mod healed;
 mod lasting;
+mod limits;
 mod overload;
 mod probes;
 mod promises;
@@ -44,6 +45,7 @@ use crate::workload::Workload;
 use autoscaler::Survival;
 use core::time::Duration;
 use dht::DhtNode;
+use limits::Limit;
 use messages::api::RecoveryReport;
 use messages::{Reply, Request, RequestId};
 use proxy::Proxy;
@@ -141,6 +143,10 @@ struct Run<M> {
     read_backs: Vec<(NodeId, Key)>,
     repetitions: Repetitions,
     proxy: Proxy,
+    /// The limit that is reached now, and until when.
+    limit: Option<(Limit, Time)>,
+    /// The open requests that set or remove a quota.
+    open_quota_calls: BTreeSet<RequestId>,
     collections: collections::CollectionClients,
     /// The open requests of clients of collections.
     open_collection_calls: BTreeMap<RequestId, collections::PendingCollectionCall>,
@@ -182,15 +188,14 @@ impl<M: Machine> Run<M> {
             operator: Operator::new(settings).filter(|_| settings.scaling.is_none()),
             history: History::default(),
             open: BTreeMap::new(),
-            clients: TxClients::new(
-                SimRng::new(seed, RngStream::Transactions),
-                settings.scenario == Scenario::Commits,
-            ),
+            clients: TxClients::new(settings),
             open_txs: BTreeMap::new(),
             next_calls: Vec::new(),
             read_backs: Vec::new(),
             repetitions: Repetitions::new(settings),
             proxy: Proxy::new(seed),
+            limit: None,
+            open_quota_calls: BTreeSet::new(),
             collections: collections::CollectionClients::new(SimRng::new(seed, RngStream::Collections)),
             open_collection_calls: BTreeMap::new(),
             locks: LockClients::new(settings),
@@ -426,6 +431,7 @@ impl<M: Machine> Run<M> {
                 self.cluster.schedule(POLL_INTERVAL, SimTimer::Poll);
                 self.operate(Operator::tick)?;
                 self.send_held_calls()?;
+                self.vary_limits()?;
                 self.contend_while_level_rises();
                 self.complete();
                 if self.is_loading
@@ -489,6 +495,7 @@ impl<M: Machine> Run<M> {
                 history::ClientOutcome::Unknown => unknown,
             } += 1;
         }
+        self.cluster.coverage().merge(&self.clients.coverage);
         let mut faults = self.nemesis.tally().clone();
         faults.extend(self.operator.iter().flat_map(Operator::tally));
         SimOutcome {

@@ -82,6 +82,8 @@ pub struct Settings {
     pub has_resources: bool,
     /// Whether watchers keep copies of the plain keys: see [`crate::watcher`].
     pub has_watchers: bool,
+    /// Whether the nodes are full at times, or a collection is at its quota.
+    pub reaches_limits: bool,
     /// The mutation that all nodes run with, if any.
     pub mutation: Option<&'static mutation::Mutation>,
 }
@@ -135,6 +137,7 @@ impl Settings {
             liveness_rounds: 0,
             has_resources: false,
             has_watchers: false,
+            reaches_limits: false,
             mutation: None,
         };
         if profile == Profile::Swarm {
@@ -237,7 +240,7 @@ impl Settings {
         self.config.ping_interval * 2 + Duration::from_millis(300)
     }
 
-    /// Whether no commit id expires during the run, so that a proxy may repeat any commit that has one.
+    /// Whether no commit id expires during the run, so that a proxy may repeat any `Execute` that has one.
     pub fn keeps_commit_ids(&self) -> bool {
         self.config.commit_id_retention == LONG_RETENTION
     }

@@ -2,6 +2,7 @@
 
 pub mod anomalies;
 pub mod graph;
+pub mod guards;
 pub mod history;
 pub mod ledger;
 pub(crate) mod values;

@@ -131,6 +131,17 @@ impl<M: Machine> Cluster<M> {
         self.drain_effects(node)
     }
 
+    /// Lets something outside the core take all memory of every process, or give it back.
+    pub fn set_memory_taken(&mut self, is_taken: bool) {
+        self.transcript.note(self.now, "memory taken", &[u64::from(is_taken)]);
+        self.transcript.line(self.now, format_args!("all memory is taken: {is_taken}"));
+        for p in self.processes.values_mut() {
+            let limit_bytes =
+                self.settings.topology.config_at(p.me.addr, &self.settings.config).memory_bytes_max;
+            p.machine.set_external_bytes(if is_taken { limit_bytes } else { 0 }, 0);
+        }
+    }
+
     /// Pauses a process, as `SIGSTOP` does.
     pub fn pause(&mut self, node: NodeId) {
         if let Some(p) = self.processes.get_mut(&node) {

@@ -79,6 +79,31 @@ impl CollectionHistory {
         last.is_some_and(|r| r.items.iter().any(|i| i.lease != LeaseId::NONE))
     }
 
+    /// The revisions at which watches have seen each key deleted.
+    pub fn deletions(&self) -> BTreeMap<&Key, BTreeSet<u64>> {
+        let mut deletions: BTreeMap<&Key, BTreeSet<u64>> = BTreeMap::new();
+        for revision in self.watches.iter().flat_map(|watch| &watch.revisions) {
+            for event in revision.events.iter().filter(|event| event.current.value.is_none()) {
+                deletions.entry(&event.current.key).or_default().insert(revision.revision);
+            }
+        }
+        deletions
+    }
+
+    /// The revision after which the watch responses have no gaps.
+    pub fn known_after(&self) -> u64 {
+        let mut spans: Vec<(u64, u64)> = self.watches.iter().map(|t| (t.after, t.up_to)).collect();
+        spans.sort_unstable();
+        let (mut from, mut end) = (0, 0);
+        for (after, up_to) in spans {
+            if after > end {
+                from = after;
+            }
+            end = end.max(up_to);
+        }
+        from
+    }
+
     /// Records that a response carried this revision.
     pub fn note_revision(&mut self, invoked: u64, completed: u64, revision: u64, at: Time) {
         self.observed_revisions.push((invoked, completed, revision, at));
@@ -89,7 +114,7 @@ impl CollectionHistory {
 /// undetected clock jump of up to `jump`.
 pub fn check(seen: &CollectionHistory, drift_per_mille: u64, jump: Duration) -> Result<(), String> {
     let mut history = merge_watches(seen)?;
-    let known_after = known_after(seen);
+    let known_after = seen.known_after();
     let history = history.split_off(&(known_after + 1));
     check_writes(seen, &history, known_after)?;
     check_ranges(seen, &history, known_after)?;
@@ -130,20 +155,6 @@ fn merge_watches(seen: &CollectionHistory) -> Result<History, String> {
         }
     }
     Ok(all)
-}
-
-/// The revision after which the watch responses have no gaps.
-fn known_after(seen: &CollectionHistory) -> u64 {
-    let mut spans: Vec<(u64, u64)> = seen.watches.iter().map(|t| (t.after, t.up_to)).collect();
-    spans.sort_unstable();
-    let (mut from, mut end) = (0, 0);
-    for (after, up_to) in spans {
-        if after > end {
-            from = after;
-        }
-        end = end.max(up_to);
-    }
-    from
 }
 
 fn check_writes(seen: &CollectionHistory, history: &History, known_after: u64) -> Result<(), String> {
@@ -254,7 +265,9 @@ fn check_leases(
     Ok(())
 }
 
-/// The unique id stored in a value.
+/// The unique id that a value is, or that it begins with.
 fn number(value: &Value) -> u64 {
-    if let Data::Int(i) = value.decode() { u64::try_from(&i).unwrap_or(0) } else { 0 }
+    let data = value.decode();
+    let first = if let Data::List(items) = &data { items.first() } else { Some(&data) };
+    if let Some(Data::Int(i)) = first { u64::try_from(i).unwrap_or(0) } else { 0 }
 }

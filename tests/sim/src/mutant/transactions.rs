@@ -5,10 +5,13 @@ use messages::api::{TxOutcome, TxRequest, TxResponse};
 use messages::cut::CutMessage;
 use messages::message::{AttemptResult, PartitionOp};
 use messages::{Failure, Message, Reply, RequestId};
+use paxos::EntryPayload;
 use ring::{NodeRef, PartitionId};
 use std::collections::BTreeSet;
+use store::collection::{Collection, KeyRange, PageBudget, RangeQuery};
 use store::transaction::access::{Access, Accesses, Evaluation};
-use store::{Action, CommandResult, Intent, ObservedState, SessionSeq, TxId, TxStatus};
+use store::transaction::once::{Guard, OnceTicket};
+use store::{Action, Command, CommandResult, Intent, ObservedState, SessionSeq, TxId, TxStatus};
 
 /// The status checks that a node makes for its blocked reads.
 #[derive(Debug, Default)]
@@ -57,9 +60,41 @@ impl MutantNode {
                     point.version = restored.map_or(point.version, |p| p.records.version_at(p.log.chosen()));
                 }
             }
+            Rule::GuardsConcluded => self.read_guards_early(call),
             Rule::OneCallResolved if call.log.entries.is_empty() => call.is_retry = false,
             Rule::OldLogsResolved if has_old_log => call.is_retry = false,
             Rule::DenialProved if has_old_log => _ = self.to_deny.insert(id),
+            _ => {}
+        }
+    }
+
+    /// Drops the guards that are held now, if this node leads their partition.
+    fn read_guards_early(&self, call: &mut TxRequest) {
+        let Some(once) = &mut call.once else { return };
+        let replica = once.point.and_then(|point| self.partition(point.partition));
+        if let (Some(part), Some(p)) = (&mut once.collection, replica.filter(|p| p.log.is_serving())) {
+            let collection = p.records.collections().get(&part.name);
+            part.guards.retain(|guard| !is_held(&collection, guard));
+        }
+    }
+
+    /// Mutates the id and point of a commit that reach a leader.
+    pub(super) fn mutate_once_ticket(&self, message: &mut Message) {
+        let Message::Attempt { partition, op: PartitionOp::Execute(_, action), .. } = message else { return };
+        let Some(p) = self.partition(*partition) else { return };
+        let is_concluded = |ticket: &OnceTicket| {
+            p.log.retained().any(|(_, entry)| {
+                matches!(&entry.command, EntryPayload::Apply(Command::Execute { action: Action::ConcludeOnce(c), .. })
+                    if c.ticket == *ticket)
+            })
+        };
+        let current = p.records.read_point(p.log.chosen());
+        match (self.rule, action) {
+            (Rule::PointChecked, Action::ConcludeOnce(conclusion)) => conclusion.ticket.point = current,
+            (Rule::PointChecked, Action::FenceOnce(ticket)) => ticket.point = current,
+            (Rule::DenialFenced, Action::FenceOnce(ticket)) if !is_concluded(ticket) => {
+                ticket.id.seq += 1 << 32
+            }
             _ => {}
         }
     }
@@ -127,6 +162,17 @@ impl MutantNode {
     }
 }
 
+fn is_held(collection: &Collection, guard: &Guard) -> bool {
+    match guard {
+        Guard::Lease(lease) => collection.lease(*lease).is_some(),
+        Guard::Lock { key, token } => {
+            let one = PageBudget { keys_max: 1, bytes_max: u64::MAX };
+            let page = collection.page(&RangeQuery::of(KeyRange::one(key.clone())), one);
+            page.is_ok_and(|page| page.items.iter().any(|item| item.create_revision == *token))
+        }
+    }
+}
+
 fn mutate_action(rule: Rule, partition: PartitionId, seq: &mut SessionSeq, action: &mut Action) {
     match (rule, action) {
         (Rule::VersionsCompared, Action::Lock { keys, .. } | Action::Commit { keys, .. }) => {
@@ -150,6 +196,7 @@ fn mutate_action(rule: Rule, partition: PartitionId, seq: &mut SessionSeq, actio
             }
         }
         (_, Action::Conclude(conclusion)) => mutate_accesses(rule, partition, &mut conclusion.accesses),
+        (_, Action::ConcludeOnce(conclusion)) => mutate_accesses(rule, partition, &mut conclusion.accesses),
         (_, Action::Prepare { accesses, .. }) => mutate_accesses(rule, partition, accesses),
         _ => {}
     }

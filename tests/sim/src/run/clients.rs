@@ -49,7 +49,7 @@ impl<M: Machine> Run<M> {
         // In a mix, each operation is of any kind.
         let kind = is_mixed.then(|| self.workload.draw().below(3));
         if self.settings.scenario.uses_transactions() && kind.is_none_or(|kind| kind == 0) {
-            let at = self.cluster.timestamp().0;
+            let at = self.cluster.timestamp();
             let (open, request) = self.clients.begin(client, at);
             return self.issue_tx(open, request, node.id);
         }
@@ -123,14 +123,17 @@ impl<M: Machine> Run<M> {
             && self.open_collection_calls.is_empty()
             && self.open_lock_calls.is_empty()
             && self.open_tenant_calls.is_empty()
+            && self.open_quota_calls.is_empty()
+            && self.limit.is_none()
     }
 
     pub(super) fn issue_tx(
         &mut self,
-        open: PendingTx,
+        mut open: PendingTx,
         request: Request,
         node: ring::NodeId,
     ) -> Result<(), Violation> {
+        open.on_sent(node);
         if self.delays_first_attempt(&open, &request) {
             self.complete_tx(open, None);
             return Ok(());
@@ -152,18 +155,18 @@ impl<M: Machine> Run<M> {
     pub(super) fn issue_next_calls(&mut self) -> Result<(), Violation> {
         for (node, key) in core::mem::take(&mut self.read_backs) {
             let (open, request) =
-                self.clients.final_read(self.settings.clients, vec![key], self.cluster.timestamp().0);
+                self.clients.final_read(self.settings.clients, vec![key], self.cluster.timestamp());
             self.issue_tx(open, request, node)?;
         }
         for (open, request) in core::mem::take(&mut self.next_calls) {
-            // Delay the retry of an in-doubt commit, so that other transactions can run in between.
-            if open.is_in_doubt() && self.is_loading && self.workload.draw().chance(995) {
+            // Delay a slow commit, and the retry of an in-doubt one, so that other transactions can run in between.
+            if (open.is_in_doubt() || open.is_slow()) && self.is_loading && self.workload.draw().chance(995) {
                 self.next_calls.push((open, request));
                 continue;
             }
             let serving = self.cluster.serving();
-            match self.workload.draw().pick(&serving) {
-                Some(node) => self.issue_tx(open, request, node.id)?,
+            match open.required_node().or_else(|| Some(self.workload.draw().pick(&serving)?.id)) {
+                Some(node) => self.issue_tx(open, request, node)?,
                 None => {
                     let client = open.client();
                     self.clients.give_up(open);
@@ -178,7 +181,7 @@ impl<M: Machine> Run<M> {
     }
 
     pub(super) fn complete_tx(&mut self, open: PendingTx, reply: Option<Reply>) {
-        let at = self.cluster.timestamp().0;
+        let at = self.cluster.timestamp();
         let client = open.client();
         let reply = self.reply_for_client(&open, reply);
         if matches!(&reply, Some(Reply::Transacted(t)) if matches!(t.outcome, TxOutcome::Committed(_))) {
@@ -217,6 +220,7 @@ impl<M: Machine> Run<M> {
             }
             let now = self.cluster.now();
             self.repetitions.ledger.on_reply(now, done.id, done.reply.as_ref(), self.cluster.coverage());
+            self.open_quota_calls.remove(&done.id);
             self.on_first_sending_ended(done.id);
             self.on_stale_reply(done.id, done.reply.as_ref());
             if let Some(Reply::Recovered(report)) = done.reply {

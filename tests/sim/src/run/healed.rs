@@ -17,10 +17,10 @@ impl<M: Machine> Run<M> {
         }
         for _ in 0..TRIES_MAX {
             let before = self.clients.outcome_counts;
-            let key_sets = self.clients.keys().into_iter().map(|k| vec![k]).chain([self.clients.accounts()]);
+            let key_sets = self.clients.keys().into_iter().map(|k| vec![k]).chain(self.clients.banks());
             let mut issued = 0;
             for keys in key_sets {
-                let at = self.cluster.timestamp().0;
+                let at = self.cluster.timestamp();
                 let next = self.clients.final_read(self.settings.clients, keys, at);
                 self.next_calls.push(next);
                 issued += 1;
@@ -90,9 +90,12 @@ impl<M: Machine> Run<M> {
 
     pub(super) fn check_serializability(&self) -> Result<(), Violation> {
         self.repetitions.ledger.check()?;
-        if let Some(text) = &self.clients.totals.1 {
-            return violated("I5", text.clone());
-        }
+        self.clients.check()?;
+        self.repetitions
+            .ledger
+            .guards
+            .check(&self.clients.collection)
+            .or_else(|text| violated("guards", text))?;
         match crate::transactions::check(self.clients.txns()) {
             Ok(()) => Ok(()),
             Err(a) => violated("I5", a.to_string()),

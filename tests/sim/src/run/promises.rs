@@ -5,8 +5,10 @@
 //! 1. No lock, decision, commit id or job is left, and every key with a short TTL expires.
 //! 2. Transactions that only read the same keys all commit, and none is asked to abort.
 //! 3. Large transactions in one call commit beside a stream of small ones. No call takes long, unless a leader or a replica moves.
+//! 4. The watches of the collection show each commit as one revision.
 
 use super::{HEAL_TIME, Run};
+use crate::collections;
 use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
 use crate::run_kind::Scenario;
@@ -33,6 +35,8 @@ impl<M: Machine> Run<M> {
         }
         self.cluster.drop_late_messages(self.settings.network.delay * 30);
         self.until_idle()?;
+        self.remove_quota()?;
+        self.check_revisions()?;
         self.until_replicas_have_caught_up()?;
         if self.operator.is_none() {
             self.repetitions.ledger.on_ids_lost();
@@ -41,6 +45,7 @@ impl<M: Machine> Run<M> {
                 2 => self.restore_into_same_ring()?,
                 _ => self.lose_quorums_and_salvage()?,
             }
+            self.clients.on_recovered(self.cluster.now());
         }
         self.release_held_calls()?;
         self.until_idle()?;
@@ -50,6 +55,21 @@ impl<M: Machine> Run<M> {
         self.check_shared_reads()?;
         self.check_large_transactions()?;
         self.until_idle()
+    }
+
+    /// Lets the watcher catch up, and checks the collection's history. A restore would end that history.
+    fn check_revisions(&mut self) -> Result<(), Violation> {
+        let end = self.cluster.now() + self.settings.scaled(HEAL_TIME);
+        self.clients.take_is_watcher_current();
+        while !self.clients.take_is_watcher_current() {
+            if self.cluster.now() > end {
+                return violated("I6", "the watcher of the collection does not catch up".to_owned());
+            }
+            self.begin_tx(TxKind::Watch)?;
+            self.until_idle()?;
+        }
+        collections::check(&self.clients.collection, 0, Duration::ZERO)
+            .or_else(|text| violated("collections", text))
     }
 
     /// Waits until no transaction runs.
@@ -71,14 +91,15 @@ impl<M: Machine> Run<M> {
     }
 
     fn begin_tx(&mut self, kind: TxKind) -> Result<(), Violation> {
-        let at = self.cluster.timestamp().0;
+        let at = self.cluster.timestamp();
         self.next_calls.push(self.clients.begin_kind(self.settings.clients, kind, at));
         self.issue_next_calls()
     }
 
     fn uncommitted(&self) -> u64 {
         let [_, aborted, unknown] = self.clients.outcome_counts;
-        aborted + unknown
+        // The clients have checked that the points of late commits were older than the shortened retention.
+        aborted + unknown - self.clients.late_commits
     }
 
     fn check_shared_reads(&mut self) -> Result<(), Violation> {

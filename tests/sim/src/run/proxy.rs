@@ -3,8 +3,8 @@
 //! The copy goes to any node, at once or late, and either beside the first sending or after its reply. The client gets one of the two
 //! replies.
 //!
-//! Invariant: a commit is copied only if it must not be applied twice, however late the copy is decided. That holds if the ring keeps
-//! its ids for the whole run, or if the commit overwrites a version that it has read.
+//! Any commit with a point may be copied. `Execute` protects a commit only while its id is kept, so such a commit is copied only if
+//! the ring keeps its ids for the whole run, or if it overwrites a version that it has read.
 
 use super::Run;
 use crate::cluster::SimTimer;
@@ -59,10 +59,11 @@ impl<M: Machine> Run<M> {
     /// A copy of this request, if the proxy will send one.
     pub(super) fn copy_for_proxy(&mut self, request: &Request) -> Option<Box<TxRequest>> {
         let Request::Transact(call) = request else { return None };
-        let is_copied = self.nemesis.is_proxy_repeating(self.cluster.now())
-            && call.op.is_some()
+        let is_protected = call.op.is_some()
             && call.may_write()
-            && (self.settings.keeps_commit_ids() || overwrites_a_version(call))
+            && (self.settings.keeps_commit_ids() || overwrites_a_version(call));
+        let is_copied = self.nemesis.is_proxy_repeating(self.cluster.now())
+            && (call.once.is_some() || is_protected)
             && self.proxy.draw.chance(500);
         is_copied.then(|| call.clone())
     }
@@ -73,7 +74,7 @@ impl<M: Machine> Run<M> {
         let delay = match draw.below(5) {
             0 | 1 => Duration::ZERO,
             2 | 3 => draw.heavy_tailed(self.settings.network.delay * 3),
-            _ => draw.millis(50, 3000),
+            _ => draw.millis(50, 5000),
         };
         let due =
             if draw.chance(500) { Due::At(self.cluster.now() + delay) } else { Due::After(first, delay) };
@@ -85,7 +86,8 @@ impl<M: Machine> Run<M> {
             self.cluster.schedule(delay, SimTimer::Proxy);
         }
         self.repetitions.ledger.on_copied(&call);
-        self.proxy.copies.push(CallCopy { call, due, waiting });
+        let call = if waiting.is_some() { Some(call) } else { self.hold_or_return_copy(call) };
+        self.proxy.copies.extend(call.map(|call| CallCopy { call, due, waiting }));
     }
 
     /// Starts the delay of a copy that has waited for the end of this request.

@@ -8,9 +8,11 @@ use crate::operator::Operator;
 use crate::run_kind::Scenario;
 use crate::settings::Settings;
 use crate::settings::commits::RETENTION_MAX;
-use crate::transactions::ledger::CommitLedger;
+use crate::transactions::ledger::{CommitLedger, commit_id};
 use crate::transactions::workload::PendingTx;
+use messages::api::backup::BackupReply;
 use messages::api::{TxOutcome, TxRequest};
+use messages::cut::ClientSnapshotReply;
 use messages::{Failure, Reply, Request, RequestId};
 use ring::{NodeId, Time};
 
@@ -19,7 +21,7 @@ const BURST: usize = 24;
 
 #[derive(Debug)]
 enum HeldCall {
-    /// Its client has given up waiting for it.
+    /// A first sending or a proxy's copy, which no client waits for.
     FirstAttempt(Box<TxRequest>),
     FollowUp(Box<(PendingTx, Request)>),
 }
@@ -41,7 +43,7 @@ impl Repetitions {
 }
 
 impl<M: Machine> Run<M> {
-    fn disturbs_clients(&mut self, per_mille: u64) -> bool {
+    pub(super) fn disturbs_clients(&mut self, per_mille: u64) -> bool {
         self.settings.scenario == Scenario::Commits
             && self.is_loading
             && self.workload.draw().chance(per_mille)
@@ -66,6 +68,15 @@ impl<M: Machine> Run<M> {
         is_delayed
     }
 
+    /// Sometimes holds back a proxy's copy of a commit with a point, and otherwise returns it.
+    pub(super) fn hold_or_return_copy(&mut self, call: Box<TxRequest>) -> Option<Box<TxRequest>> {
+        if call.once.is_none() || !self.disturbs_clients(300) {
+            return Some(call);
+        }
+        self.hold_call(HeldCall::FirstAttempt(call));
+        None
+    }
+
     /// Sometimes holds back a repetition or the read of a snapshot, while its client goes on with other transactions.
     pub(super) fn hold_or_return(&mut self, mut next: (PendingTx, Request)) -> Option<(PendingTx, Request)> {
         let may_be_late = next.0.is_in_doubt() || matches!(next.1, Request::Sweep(_));
@@ -79,14 +90,14 @@ impl<M: Machine> Run<M> {
 
     /// Sometimes loses the reply to a commit. A denial that is not binding becomes an unknown outcome.
     pub(super) fn reply_for_client(&mut self, open: &PendingTx, reply: Option<Reply>) -> Option<Reply> {
-        if matches!(&reply, Some(Reply::Swept(swept)) if swept.page.next.is_none()) {
-            self.cluster.coverage().count("snapshot read");
-        }
+        reply.iter().for_each(|reply| self.count_cut(reply));
         let ledger = &self.repetitions.ledger;
         let is_copied = !open.is_in_doubt() && open.can_retry_commit() && ledger.is_copied(open.commit_id());
         // A node that cannot serve a sending knows nothing of the other one.
         let Some(Reply::Transacted(response)) = &reply else { return reply.filter(|_| !is_copied) };
-        if is_copied
+        if open.has_point() {
+            return if self.disturbs_clients(200) { None } else { reply };
+        } else if is_copied
             && matches!(response.outcome, TxOutcome::Conflict(_) | TxOutcome::Failed(_))
             && !ledger.covers_all_sendings(self.cluster.now(), open.commit_id())
         {
@@ -102,6 +113,23 @@ impl<M: Machine> Run<M> {
         } else {
             Some(Reply::Failed(Failure::CommitUnknown))
         }
+    }
+
+    /// Counts the snapshots and backups that a reply belongs to.
+    fn count_cut(&mut self, reply: &Reply) {
+        let is_amid_commit = || self.open_txs.values().any(|open| open.has_point() && open.is_mixed());
+        let point = if matches!(reply, Reply::Swept(swept) if swept.page.next.is_none()) {
+            "snapshot read"
+        } else if matches!(reply, Reply::ClientSnapshot(ClientSnapshotReply::Opened(_))) && is_amid_commit() {
+            "snapshot amid a mixed commit"
+        } else if matches!(reply, Reply::Backup(step) if matches!(**step, Ok(BackupReply::Begun { .. })))
+            && is_amid_commit()
+        {
+            "backup amid a mixed commit"
+        } else {
+            return;
+        };
+        self.cluster.coverage().count(point);
     }
 
     /// Sends any request of a transactional client.
@@ -146,8 +174,9 @@ impl<M: Machine> Run<M> {
             HeldCall::FollowUp(next) => self.next_calls.push(*next),
             HeldCall::FirstAttempt(call) => {
                 let Some(node) = self.workload.draw().pick(&self.cluster.serving()) else { return Ok(()) };
-                if call.op.is_some_and(|id| self.repetitions.ledger.is_denied(id)) {
-                    self.cluster.coverage().count("first attempt after its denial");
+                if commit_id(&call).is_some_and(|id| self.repetitions.ledger.is_denied(id)) {
+                    let form = if call.once.is_some() { "commit with a point" } else { "first attempt" };
+                    self.cluster.coverage().count(&format!("{form} after its denial"));
                 }
                 self.deliver_tx_call(node.id, call)?;
             }
@@ -161,7 +190,7 @@ impl<M: Machine> Run<M> {
             && self.operator.as_ref().is_some_and(Operator::is_upgrade_finishing);
         if is_due && !core::mem::replace(&mut self.repetitions.has_contended, true) {
             for _ in 0..BURST {
-                let at = self.cluster.timestamp().0;
+                let at = self.cluster.timestamp();
                 self.next_calls.push(self.clients.begin(self.settings.clients, at));
             }
         }

@@ -3,8 +3,10 @@
 use super::{FORM_TIME, HEAL_TIME, Run, TRIES_MAX};
 use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
+use crate::transactions::values::collection;
 use messages::api::backup::{BackupReply, BackupRequest};
 use messages::{Reply, Request};
+use store::admin::AdminStep;
 use store::backup::BackupEntry;
 use store::{Change, Condition};
 
@@ -33,11 +35,11 @@ impl<M: Machine> Run<M> {
         let entries = self.back_up()?;
         let change = Change::Delete { condition: Condition::Always };
         for entry in &entries {
-            self.call_until_served(&Request::Change {
-                key: entry.routing_key().clone(),
-                change: change.clone(),
-            })?;
+            if let BackupEntry::Key { key, .. } = entry {
+                self.call_until_served(&Request::Change { key: key.clone(), change: change.clone() })?;
+            }
         }
+        self.backup_step(BackupRequest::Administer { collection: collection(), step: AdminStep::Delete })?;
         self.cluster.coverage().count("restore into the same ring");
         self.restore(entries)
     }
@@ -78,7 +80,7 @@ impl<M: Machine> Run<M> {
     }
 
     /// Sends a request to the first node until it does not fail.
-    fn call_until_served(&mut self, request: &Request) -> Result<Reply, Violation> {
+    pub(super) fn call_until_served(&mut self, request: &Request) -> Result<Reply, Violation> {
         let end = self.cluster.now() + self.settings.scaled(HEAL_TIME);
         while let Some(node) = self.cluster.serving().first().filter(|_| self.cluster.now() < end) {
             let id = self.call(node.id, request.clone())?;

@@ -34,6 +34,7 @@ pub(crate) fn load_time(settings: &Settings) -> Duration {
 pub(super) fn apply(settings: &mut Settings, draw: &mut SimRng) {
     settings.config.commit_id_retention = draw.millis(200, RETENTION_MS_MAX);
     settings.think_time = draw.millis(5, 100);
+    settings.reaches_limits = draw.chance(400);
     settings.records_check_interval = 128;
     // A swarm's shortest queue would turn away the reads of a single large transaction, even in the calm period.
     settings.config.waiting_per_partition_max = settings.config.waiting_per_partition_max.max(64);

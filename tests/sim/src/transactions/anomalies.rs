@@ -6,6 +6,7 @@
 //! Invariants:
 //! 1. A history that is rejected cannot have come from a strictly serializable store.
 //! 2. A transaction of unknown outcome counts as committed if and only if one of its writes was observed.
+//! 3. Of the attempts of one call of the application, at most one writes.
 //!
 //! Source: Adya 1999 for the names (G0, G1a, G1b, G1c, G-single, G2); Elle (Kingsbury, Alvaro 2020) for the method;
 //! real-time order uses one barrier node per completion, which keeps the number of edges linear.
@@ -56,6 +57,7 @@ pub fn check(txns: &[RecordedTx]) -> Result<(), Anomaly> {
     observations.gather()?;
     observations.take_reads()?;
     observations.lists_keep_all()?;
+    observations.calls_apply_once()?;
     let order = observations.order()?;
     observations.uncommitted_reads_are_current(&order)?;
     let graph = observations.dependencies(&order);
@@ -145,6 +147,16 @@ impl Observations<'_> {
                         format!("  {t}\n=>{reader}"),
                     );
                 }
+            }
+        }
+        Ok(())
+    }
+
+    fn calls_apply_once(&self) -> Result<(), Anomaly> {
+        let mut applied = BTreeMap::new();
+        for t in self.live.iter().filter_map(|i| self.txns.get(*i)).filter(|t| !t.writes.is_empty()) {
+            if let Some(earlier) = applied.insert(t.call, t) {
+                return anomaly("a call was applied twice", format!("  {earlier}\n=>{t}"));
             }
         }
         Ok(())

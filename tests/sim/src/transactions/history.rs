@@ -54,6 +54,8 @@ pub struct Write {
 pub struct RecordedTx {
     /// The client that ran it.
     pub client: usize,
+    /// The call of the application of which it is an attempt.
+    pub call: u64,
     /// The sequence number of its invocation.
     pub invoked: u64,
     /// The sequence number of its completion; `None` if the outcome is unknown.

@@ -5,18 +5,21 @@
 //! 2. The repetition of a commit in one call applies nothing, and is never answered with "not applied".
 //! 3. No transaction commits with a failed condition.
 //! 4. While its id is kept, a conflict or a failed condition holds for all sendings, marked as repetitions or not.
+//! 5. All responses to a commit with a point agree, however late they come.
+//! 6. Of the commits of one call of the application, at most one is applied.
 //!
-//! A log without read points is fenced only for `commit_id_retention`, which is very short in these runs. The denial of such a
+//! A commit without a point whose log has no read points is fenced only for `commit_id_retention`, which is very short in these runs. The denial of such a
 //! commit is therefore binding only if every other sending had ended when the repetition arrived.
 
+use super::guards::GuardHistory;
 use crate::coverage::Coverage;
 use crate::invariants::{Violation, violated};
 use core::time::Duration;
-use messages::api::{TxOutcome, TxRequest};
+use messages::api::{TxOutcome, TxRequest, TxResponse};
 use messages::{Failure, Reply, RequestId};
 use ring::Time;
 use std::collections::BTreeMap;
-use store::{Change, CommitId, ObservedState};
+use store::{Change, CommitId, CommitSessionId, ObservedState};
 
 /// What has become of the sendings of one commit.
 #[derive(Debug, Default)]
@@ -51,7 +54,16 @@ pub struct CommitLedger {
     /// Each call, with the number of its commit's sendings that had been answered when it arrived.
     open: BTreeMap<RequestId, (TxRequest, u32)>,
     commits: BTreeMap<CommitId, Sendings>,
+    /// The commit that has written for each call of the application.
+    applied: BTreeMap<CommitSessionId, CommitId>,
     violation: Option<Violation>,
+    /// What the responses say about locks and leases.
+    pub guards: GuardHistory,
+}
+
+/// The id of a commit, whether or not it has a point.
+pub fn commit_id(call: &TxRequest) -> Option<CommitId> {
+    call.op.or(call.once.as_ref().map(|once| once.id))
 }
 
 impl CommitLedger {
@@ -62,13 +74,15 @@ impl CommitLedger {
             outlasts_run,
             open: BTreeMap::new(),
             commits: BTreeMap::new(),
+            applied: BTreeMap::new(),
             violation: None,
+            guards: GuardHistory::default(),
         }
     }
 
     /// Records that a call has left its client.
     pub fn on_sent(&mut self, call: &TxRequest) {
-        if let Some(id) = call.op {
+        if let Some(id) = commit_id(call) {
             self.commits.entry(id).or_default().unsettled += 1;
         }
     }
@@ -97,7 +111,8 @@ impl CommitLedger {
     pub fn on_reply(&mut self, now: Time, id: RequestId, reply: Option<&Reply>, coverage: &mut Coverage) {
         let Some(((call, answered), reply)) = self.open.remove(&id).zip(reply) else { return };
         let result = check_conditions(&call, reply, coverage)
-            .and_then(|()| self.settle(now, &call, answered, reply, coverage));
+            .and_then(|()| self.settle(now, &call, answered, reply, coverage))
+            .and_then(|()| self.check_call(&call, reply));
         self.violation = self.violation.take().or(result.err());
     }
 
@@ -122,7 +137,19 @@ impl CommitLedger {
     }
 
     fn sendings(&mut self, call: &TxRequest) -> Option<&mut Sendings> {
-        self.commits.get_mut(&call.op?)
+        self.commits.get_mut(&commit_id(call)?)
+    }
+
+    fn check_call(&mut self, call: &TxRequest, reply: &Reply) -> Result<(), Violation> {
+        let (Some(id), Reply::Transacted(response)) = (commit_id(call), reply) else { return Ok(()) };
+        self.guards.record(call, response);
+        if matches!(response.outcome, TxOutcome::Committed(_))
+            && call.may_write_any_key()
+            && let Some(other) = self.applied.insert(id.session, id).filter(|other| *other != id)
+        {
+            return violated("at most once", format!("a call was applied as {other:?}, and again: {call:?}"));
+        }
+        Ok(())
     }
 
     fn settle(
@@ -139,8 +166,12 @@ impl CommitLedger {
         sendings.answered += 1;
         if *reply == Reply::Failed(Failure::CommitUnknown) && sendings.is_applied {
             count_repetition(call, "forgotten", coverage);
+            count_sending(call, sendings, "forgotten", coverage);
         }
         let Reply::Transacted(response) = reply else { return Ok(()) };
+        if call.once.is_some() {
+            return settle_verdict(sendings, call, response, coverage);
+        }
         let broken = |what| violated("at most once", format!("{what}: {call:?} was answered {response:?}"));
         let is_committed = matches!(response.outcome, TxOutcome::Committed(_));
         if call.may_write() {
@@ -173,6 +204,49 @@ impl CommitLedger {
         } else {
             Ok(())
         }
+    }
+}
+
+/// Records the response to a commit with a point.
+fn settle_verdict(
+    sendings: &mut Sendings,
+    call: &TxRequest,
+    response: &TxResponse,
+    coverage: &mut Coverage,
+) -> Result<(), Violation> {
+    let broken = |what| violated("at most once", format!("{what}: {call:?} was answered {response:?}"));
+    let is_committed = matches!(response.outcome, TxOutcome::Committed(_));
+    // Only the sending that has concluded the commit gets a new point.
+    let is_applied = is_committed && response.next_point.is_some();
+    if is_applied && sendings.is_applied {
+        return broken("a commit was applied twice");
+    } else if is_committed && !is_applied && !call.only_releases() {
+        count_sending(call, sendings, "committed earlier", coverage);
+    } else if !is_committed && sendings.is_denied {
+        count_sending(call, sendings, "denied earlier", coverage);
+    }
+    sendings.is_applied |= is_applied;
+    sendings.is_committed |= is_committed;
+    sendings.is_denied |= !is_committed;
+    if sendings.is_committed && sendings.is_denied {
+        broken("a commit was applied and denied")
+    } else {
+        Ok(())
+    }
+}
+
+/// Counts the answer to a further sending of a commit with a point.
+fn count_sending(call: &TxRequest, sendings: &Sendings, answer: &str, coverage: &mut Coverage) {
+    let Some(once) = &call.once else { return };
+    let forms = [
+        ("whose log is its point", once.point.is_none()),
+        ("with a point in one call", call.log.entries.is_empty()),
+        ("with a point and a collection", once.collection.is_some()),
+        ("with a point behind a proxy", sendings.is_copied),
+        ("with a point after a recovery", sendings.kept_until == Some(Time(0))),
+    ];
+    for (form, _) in forms.into_iter().filter(|(_, applies)| *applies) {
+        coverage.count(&format!("commit {form}: {answer}"));
     }
 }
 

@@ -1,22 +1,51 @@
-//! The keys and values of the transaction workload. The second letter of a key says what it is:
+//! The keys and values of the transaction workload. A plain key begins with `t`, and a key of the collection with `c`. The
+//! second letter says what it is:
 //!
 //! | letter | key |
 //! |---|---|
 //! | `l` | a list of write ids, newest first |
 //! | `r`, `w` | a register; large transactions use all of those with `w` |
 //! | `b` | an account |
+//! | `m` | an account of a second bank, which has keys of both kinds |
 //! | `d` | a register that is created and deleted |
 //! | `e` | a register that always has a short TTL |
 //! | `o` | a register that only one transaction uses |
+//! | `k`, `h` | a lock, and the key of a lease |
+//!
+//! Every value begins with the id of its write.
 
 use super::history::Read;
 use num_bigint::BigInt;
 use store::patch::Patch;
 use store::transaction::access::EVALUATED_BYTES_MAX;
-use store::{Change, Condition, Data, Key, Value};
+use store::{Change, Condition, Data, Key, LeaseId, Value};
 
 pub(super) fn key(kind: char, n: u64) -> Key {
     Key::new(format!("t{kind}{n}").as_bytes())
+}
+
+/// The collection that transactions use.
+pub(crate) fn collection() -> Key {
+    Key::new(b"control")
+}
+
+/// The key of the collection that corresponds to a plain key.
+pub(super) fn item(key: &Key) -> Key {
+    Key::new(&[b"c", &key.as_bytes()[1..]].concat())
+}
+
+pub(super) fn is_item(key: &Key) -> bool {
+    key.as_bytes().starts_with(b"c")
+}
+
+/// The key that exists for as long as this lease.
+pub(super) fn lease_key(lease: LeaseId) -> Key {
+    item(&key('h', lease.0.unsigned_abs()))
+}
+
+/// Whether this is the key of a lock or a lease, which no program reads or writes.
+pub(super) fn is_hold_key(key: &Key) -> bool {
+    matches!(key.as_bytes().get(1), Some(b'k' | b'h'))
 }
 
 pub(super) fn int(n: u64) -> Data {
@@ -25,7 +54,7 @@ pub(super) fn int(n: u64) -> Data {
 
 /// The value of a register. A large one is more than a partition evaluates by itself.
 pub(super) fn tagged(content: i64, write: u64, is_large: bool) -> Value {
-    let mut items = vec![Data::Int(BigInt::from(content)), int(write)];
+    let mut items = vec![int(write), Data::Int(BigInt::from(content))];
     items.extend(is_large.then(|| Data::Bytes(vec![0; EVALUATED_BYTES_MAX])));
     Value::encode(&Data::List(items))
 }
@@ -38,7 +67,7 @@ pub(super) fn decode_writes(key: &Key, value: &Value) -> (Vec<u64>, i64) {
     let write = |i: &i64| u64::try_from(*i).unwrap_or(u64::MAX);
     match (key.as_bytes().get(1), ints.as_slice()) {
         (Some(b'l'), all) => (all.iter().map(write).collect(), 0),
-        (_, [content, last, ..]) => (vec![write(last)], *content),
+        (_, [last, content, ..]) => (vec![write(last)], *content),
         (_, _) => (Vec::new(), 0),
     }
 }

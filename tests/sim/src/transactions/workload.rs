@@ -4,26 +4,49 @@
 //! over all accounts, interleaved with single-key operations. A commit of unknown outcome is retried with
 //! the same transaction log at a random node.
 //!
-//! A *varied* workload adds commit ids in one call, conditions, patches, TTLs, large values, large transactions and
-//! snapshots. Its logs may omit their values, or lack the trailer like those of release 0.5.
+//! Half of the transactions commit with a point where the ring allows that. The others are those of a client of release 0.7.
+//!
+//! A *varied* workload adds commit ids in one call, conditions, patches, TTLs, large values, large transactions,
+//! snapshots and backups. Its logs may omit their values, or lack the trailer like those of release 0.5. It also uses
+//! keys of a collection beside the plain ones, with locks, leases and a watcher.
 //!
 //! Invariants:
 //! 1. Every write has a unique id that is stored in its value.
-//! 2. Transfers preserve the total of all accounts.
+//! 2. Transfers preserve the total of each bank's accounts.
+//! 3. The commit ids of all attempts of one call of the application have the same session.
 
+mod backups;
+mod edits;
+mod holds;
+mod items;
+mod points;
 mod programs;
 mod snapshots;
+mod watches;
 
 pub use programs::TxKind;
 
 use super::history::{ObservedOutcome, RecordedTx};
-use super::values::{decode_writes, is_deletable, read_of};
-use crate::rng::SimRng;
-use messages::api::{TxOutcome, TxRequest, TxResponse};
+use super::values::{decode_writes, is_deletable, is_item, read_of};
+use crate::collections::CollectionHistory;
+use crate::coverage::Coverage;
+use crate::invariants::{Violation, violated};
+use crate::mutation::Rule;
+use crate::rng::{RngStream, SimRng};
+use crate::run_kind::Scenario;
+use crate::settings::Settings;
+use core::time::Duration;
+use holds::Hold;
+use items::ItemDraft;
+use messages::api::{Denial, TxOutcome, TxRequest, TxResponse};
 use messages::tx::{Step, TxLog, TxLogTrailer};
 use messages::{Failure, Reply, Request};
+use points::{KnownPoint, PointState};
+use ring::{NodeId, Time};
 use std::collections::BTreeMap;
-use store::{CommitId, CommitSessionId, Key};
+use store::transaction::once::{CollectionDenial, Guard};
+use store::{CommitId, CommitSessionId, Key, Value};
+use watches::ExpectedRevision;
 
 /// The number of accounts in most runs, and in the remaining ones.
 const ACCOUNTS: [u64; 2] = [6, 60];
@@ -31,6 +54,26 @@ const ACCOUNTS: [u64; 2] = [6, 60];
 const BALANCE: i64 = 100;
 const CONFLICTS_MAX: u32 = 4;
 const COMMIT_RETRIES_MAX: u32 = 3;
+
+/// A client's follow-up request, if it has one.
+type Next = Option<(PendingTx, Request)>;
+
+/// The request that a transaction is waiting for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// An `Execute`, or the request of a kind that has no other stage.
+    Executing,
+    /// The point that reserves its keys of the collection.
+    Reserving,
+    ReadingItems,
+    AwaitingPoint,
+    /// The commit with a point.
+    Committing,
+    /// The edit that commits without a point.
+    Editing,
+    /// The commit that only ends its reservation.
+    Releasing,
+}
 
 /// A transaction in flight.
 #[derive(Clone, Debug)]
@@ -54,9 +97,58 @@ pub struct PendingTx {
     is_read_only: bool,
     /// The contents of registers that its reads showed.
     seen: BTreeMap<Key, i64>,
+    stage: Stage,
+    /// Whether its reads are complete.
+    has_read: bool,
+    /// Whether its client is of release 0.8 or later.
+    knows_points: bool,
+    point: PointState,
+    items: ItemDraft,
+    /// Whether it has yet to reserve its keys of the collection.
+    reserves_items: bool,
+    /// What it must hold, and whether its commit deletes the lock's key.
+    hold: Option<Hold>,
+    releases_hold: bool,
+    /// The revision after which it watches.
+    watched_after: u64,
+    /// The backup that it reads, and the node of its last request.
+    backup: Option<u64>,
+    node: Option<NodeId>,
 }
 
 impl PendingTx {
+    /// The first attempt of a call by a client of release 0.7.
+    fn new(client: usize, call: u64, plan: TxKind, keys: Vec<Key>, at: u64) -> PendingTx {
+        let (outcome, reads, writes) = (ObservedOutcome::Unknown, Vec::new(), Vec::new());
+        PendingTx {
+            txn: RecordedTx { client, call, invoked: at, completed: None, outcome, reads, writes },
+            plan,
+            keys,
+            log: TxLog::default(),
+            steps: Vec::new(),
+            op: CommitId { session: CommitSessionId(call), seq: 1 },
+            is_committing: false,
+            conflicts: 0,
+            commit_retries: 0,
+            is_in_doubt: false,
+            is_retryable: false,
+            is_id_refused: false,
+            is_read_only: false,
+            seen: BTreeMap::new(),
+            stage: Stage::Executing,
+            has_read: false,
+            knows_points: false,
+            point: PointState::default(),
+            items: ItemDraft::default(),
+            reserves_items: false,
+            hold: None,
+            releases_hold: false,
+            watched_after: 0,
+            backup: None,
+            node: None,
+        }
+    }
+
     /// The client that runs it.
     pub fn client(&self) -> usize {
         self.txn.client
@@ -91,6 +183,51 @@ impl PendingTx {
     pub fn can_retry_commit(&self) -> bool {
         self.is_committing && self.is_retryable
     }
+
+    /// Whether other clients should get time to change what it has read in the collection. That holds for half of the calls.
+    pub fn is_slow(&self) -> bool {
+        self.has_read && self.uses_collection() && self.commit_retries == 0 && self.txn.call.is_multiple_of(2)
+    }
+
+    /// Whether it has sent a commit with a point.
+    pub fn has_point(&self) -> bool {
+        self.stage == Stage::Committing
+    }
+
+    /// Records the node that gets its request.
+    pub fn on_sent(&mut self, node: NodeId) {
+        self.node = Some(node);
+    }
+
+    /// The node that must get its next request, if that matters.
+    pub fn required_node(&self) -> Option<NodeId> {
+        self.backup.and(self.node)
+    }
+
+    fn may_write(&self) -> bool {
+        let has_changes = self.steps.iter().any(|step| step.change.is_some()) || self.items.has_changes();
+        has_changes || self.releases_hold || self.log.written_keys().next().is_some()
+    }
+
+    /// Records a read, if it is the first of its key.
+    fn record_read(&mut self, key: &Key, value: Option<&Value>, version: u64) {
+        if let Some(value) = value {
+            self.seen.entry(key.clone()).or_insert_with(|| decode_writes(key, value).1);
+        }
+        let identifies_write = value.is_some() || !is_deletable(key);
+        if identifies_write && !self.txn.reads.iter().any(|r| r.key == *key) {
+            self.txn.reads.push(read_of(key, value, version));
+        }
+    }
+
+    /// Records the reads of a call's steps.
+    fn take_reads(&mut self, results: &[Reply]) {
+        for (step, reply) in core::mem::take(&mut self.steps).iter().zip(results) {
+            if let Reply::Value { value, version } | Reply::Refused { value, version, .. } = reply {
+                self.record_read(&step.key, value.as_ref(), *version);
+            }
+        }
+    }
 }
 
 /// The transactional clients of a run.
@@ -98,30 +235,64 @@ impl PendingTx {
 pub struct TxClients {
     draw: SimRng,
     is_varied: bool,
+    has_upgrade: bool,
+    /// The rule that the run violates, which may be one for clients.
+    broken: Option<Rule>,
+    /// The time for which the ring certainly keeps commit ids.
+    retention: Duration,
+    now: Time,
+    /// The end of the last restore or forced recovery.
+    recovered_at: Option<Time>,
     accounts: u64,
     last_write: u64,
     started: u64,
+    /// The cached points, by the collection or the plain key that decides.
+    points: BTreeMap<Key, KnownPoint>,
+    /// The latest leases, newest first.
+    holds: Vec<Hold>,
+    /// The last revision that the watcher has received, and whether it was the current one.
+    followed: u64,
+    is_watcher_current: bool,
+    /// The commit of each write in the collection.
+    expected: BTreeMap<u64, ExpectedRevision>,
     txns: Vec<RecordedTx>,
+    violation: Option<Violation>,
+    /// What the clients have seen of the collection.
+    pub collection: CollectionHistory,
+    /// The cases that they have reached.
+    pub coverage: Coverage,
     /// By outcome: committed, aborted, unknown.
     pub outcome_counts: [u64; 3],
-    /// The number of bank totals checked, and the first wrong one.
-    pub totals: (u64, Option<String>),
+    /// The outcomes that are unknown because a point was too old.
+    pub late_commits: u64,
 }
 
 impl TxClients {
     /// Creates clients with an empty history.
-    pub fn new(draw: SimRng, is_varied: bool) -> TxClients {
-        let accounts = ACCOUNTS[usize::from(draw.clone().chance(250))];
-        let txns = Vec::new();
+    pub fn new(settings: &Settings) -> TxClients {
+        let draw = SimRng::new(settings.seed, RngStream::Transactions);
         TxClients {
+            accounts: ACCOUNTS[usize::from(draw.clone().chance(250))],
             draw,
-            is_varied,
-            accounts,
+            is_varied: settings.scenario == Scenario::Commits,
+            has_upgrade: settings.plan.as_ref().is_some_and(|plan| plan.upgrade_from.is_some()),
+            broken: settings.mutation.map(|mutation| mutation.rule),
+            retention: settings.commit_id_retention_min(),
+            now: Time(0),
+            recovered_at: None,
             last_write: 0,
             started: 0,
-            txns,
+            points: BTreeMap::new(),
+            holds: Vec::new(),
+            followed: 0,
+            is_watcher_current: false,
+            expected: BTreeMap::new(),
+            txns: Vec::new(),
+            violation: None,
+            collection: CollectionHistory::default(),
+            coverage: Coverage::default(),
             outcome_counts: [0; 3],
-            totals: (0, None),
+            late_commits: 0,
         }
     }
 
@@ -130,59 +301,84 @@ impl TxClients {
         &self.txns
     }
 
+    /// Returns the first violation that a client has noticed by itself.
+    pub fn check(&self) -> Result<(), Violation> {
+        self.violation.clone().map_or(Ok(()), Err)
+    }
+
+    fn complain(&mut self, invariant: &'static str, text: String) {
+        self.violation = self.violation.take().or(violated::<()>(invariant, text).err());
+    }
+
     /// Whether a varied workload departs from the plain one this time.
     fn varies(&mut self, per_mille: u64) -> bool {
         self.is_varied && self.draw.chance(per_mille)
     }
 
-    /// Starts a read of one key, or a read-only transaction over several.
-    pub fn final_read(&mut self, client: usize, keys: Vec<Key>, at: u64) -> (PendingTx, Request) {
-        let plan = if keys.len() == 1 { TxKind::Get } else { TxKind::Total };
-        self.attempt(client, plan, keys, 0, at)
+    fn next_write(&mut self) -> u64 {
+        self.last_write += 1;
+        self.last_write
     }
 
-    fn attempt(
-        &mut self,
-        client: usize,
-        plan: TxKind,
-        keys: Vec<Key>,
-        conflicts: u32,
-        at: u64,
-    ) -> (PendingTx, Request) {
-        let txn = RecordedTx {
-            client,
-            invoked: at,
-            completed: None,
-            outcome: ObservedOutcome::Unknown,
-            reads: Vec::new(),
-            writes: Vec::new(),
-        };
-        let op = CommitId { session: CommitSessionId(self.draw.bits()), seq: 1 };
-        let log = TxLog::default();
-        let (is_committing, is_in_doubt, is_retryable) = (false, false, false);
-        let mut open = PendingTx {
-            txn,
-            plan,
-            keys,
-            log,
-            steps: Vec::new(),
-            op,
-            is_committing,
-            conflicts,
-            commit_retries: 0,
-            is_in_doubt,
-            is_retryable,
-            is_id_refused: false,
-            is_read_only: conflicts > 0 && matches!(plan, TxKind::Total | TxKind::MultiRead)
-                || self.varies(200),
-            seen: BTreeMap::new(),
-        };
+    /// Starts a read of one key, or a read-only transaction over several.
+    pub fn final_read(&mut self, client: usize, keys: Vec<Key>, at: (u64, Time)) -> (PendingTx, Request) {
+        self.now = at.1;
+        self.read_keys(client, keys, at.0)
+    }
+
+    fn read_keys(&mut self, client: usize, keys: Vec<Key>, at: u64) -> (PendingTx, Request) {
+        let plan = if matches!(&keys[..], [key] if !is_item(key)) { TxKind::Get } else { TxKind::Total };
+        let mut open = PendingTx::new(client, self.draw.bits(), plan, keys, at);
+        open.knows_points = open.is_mixed();
+        self.start(open)
+    }
+
+    fn start(&mut self, mut open: PendingTx) -> (PendingTx, Request) {
+        let is_retried_read = open.conflicts > 0 && matches!(open.plan, TxKind::Total | TxKind::MultiRead);
+        // The hint covers only plain keys.
+        open.is_read_only = (is_retried_read || self.varies(200)) && !open.keys.iter().any(is_item);
         let request = self.first_request(&mut open);
         (open, request)
     }
 
+    /// The next attempt of the same call, unless it has had too many.
+    fn rerun(&mut self, last: &PendingTx, at: u64) -> Next {
+        let conflicts = last.conflicts + 1;
+        if conflicts >= CONFLICTS_MAX {
+            return None;
+        }
+        let open = PendingTx {
+            op: CommitId { seq: last.op.seq + 1, ..last.op },
+            conflicts,
+            knows_points: last.knows_points,
+            reserves_items: last.knows_points && (last.may_write() || !last.txn.writes.is_empty()),
+            hold: last.hold.clone(),
+            releases_hold: last.releases_hold,
+            ..PendingTx::new(last.client(), last.txn.call, last.plan, last.keys.clone(), at)
+        };
+        Some(self.start(open))
+    }
+
+    /// The request that runs the steps, or the first of several.
     fn call(&mut self, open: &mut PendingTx, commit: bool) -> Request {
-        open.is_committing = commit;
+        open.items.take_steps(&mut open.steps);
+        if !commit {
+            let reads_items = !open.items.gets.is_empty() && (open.steps.is_empty() || self.draw.chance(500));
+            return if reads_items { self.read_items(open) } else { self.execute(open, false) };
+        }
+        let needs_point = open.may_write() || open.is_mixed();
+        if open.knows_points && (needs_point || !open.uses_collection() && self.draw.chance(250)) {
+            self.commit_with_point(open)
+        } else if open.uses_collection() {
+            self.commit_by_edit(open)
+        } else {
+            self.execute(open, true)
+        }
+    }
+
+    fn execute(&mut self, open: &mut PendingTx, commit: bool) -> Request {
+        (open.stage, open.is_committing) = (Stage::Executing, commit);
+        open.point.on_execute(self.now);
         let is_known = |s: &Step| open.log.entries.contains_key(&s.key);
         let has_log = !open.log.entries.is_empty() && open.steps.iter().all(is_known);
         let tries_id = self.is_varied && !open.is_id_refused && !open.txn.writes.is_empty();
@@ -203,19 +399,29 @@ impl TxClients {
     }
 
     /// Handles a reply and returns the client's follow-up request, if any.
-    pub fn on_reply(
-        &mut self,
-        mut open: PendingTx,
-        reply: Option<Reply>,
-        at: u64,
-    ) -> Option<(PendingTx, Request)> {
+    pub fn on_reply(&mut self, open: PendingTx, reply: Option<Reply>, at: (u64, Time)) -> Next {
+        self.now = at.1;
+        match (open.plan, open.stage) {
+            (TxKind::ClientSnapshot, _) => self.on_snapshot_reply(open, reply, at.0),
+            (TxKind::Backup, _) => self.on_backup_reply(open, reply, at.0),
+            (TxKind::Watch | TxKind::ListItems, _) => self.on_query_reply(open, reply, at.0),
+            (TxKind::Acquire, _) => self.on_acquire_reply(open, reply),
+            (TxKind::Release, _) => None,
+            (_, Stage::Executing) => self.on_executed(open, reply, at.0),
+            (_, Stage::Reserving) => self.on_reserved(open, reply),
+            (_, Stage::ReadingItems) => self.on_items_read(open, reply, at.0),
+            (_, Stage::AwaitingPoint) => self.on_point(open, reply, at.0),
+            (_, Stage::Committing) => self.on_commit_reply(open, reply, at.0),
+            (_, Stage::Editing) => self.on_edited(open, reply, at.0),
+            (_, Stage::Releasing) => self.end(open, ObservedOutcome::Committed, at.0),
+        }
+    }
+
+    fn on_executed(&mut self, mut open: PendingTx, reply: Option<Reply>, at: u64) -> Next {
         match reply {
-            _ if open.plan == TxKind::ClientSnapshot => self.on_snapshot_reply(open, reply, at),
             Some(Reply::Value { value, version }) => {
                 let key = open.keys.first()?.clone();
-                if value.is_some() || !is_deletable(&key) {
-                    open.txn.reads.push(read_of(&key, value.as_ref(), version));
-                }
+                open.record_read(&key, value.as_ref(), version);
                 self.end(open, ObservedOutcome::Committed, at)
             }
             Some(Reply::Changed { version, .. }) => {
@@ -224,36 +430,12 @@ impl TxClients {
                 }
                 self.end(open, ObservedOutcome::Committed, at)
             }
-            Some(Reply::Transacted(t)) => match t.outcome {
-                TxOutcome::Open => Some(self.on_open(open, *t, at)),
-                TxOutcome::Committed(versions) => {
-                    let mut seen = self.take_reads(&mut open, &t.results);
-                    seen.extend(core::mem::take(&mut open.seen));
-                    for w in open.txn.writes.iter_mut().filter(|w| !w.is_overwritten) {
-                        w.version = versions.iter().find(|v| v.0 == w.key).map(|v| v.1);
-                    }
-                    self.add_up(&open, &seen);
-                    self.end(open, ObservedOutcome::Committed, at)
-                }
-                TxOutcome::Failed(_) => {
-                    if open.log.entries.is_empty() {
-                        let seen = self.take_reads(&mut open, &t.results);
-                        self.require_consistent_reads(&open, &seen, at);
-                    }
-                    self.end(open, ObservedOutcome::Aborted, at)
-                }
-                TxOutcome::Conflict(_) | TxOutcome::Denied(_) => {
-                    let (client, plan, keys) = (open.txn.client, open.plan, open.keys.clone());
-                    let conflicts = open.conflicts + 1;
-                    self.end(open, ObservedOutcome::Aborted, at);
-                    (conflicts < CONFLICTS_MAX).then(|| self.attempt(client, plan, keys, conflicts, at))
-                }
-            },
+            Some(Reply::Transacted(response)) => self.on_outcome(open, *response, at),
             Some(Reply::Refused { .. }) => self.end(open, ObservedOutcome::Aborted, at),
             Some(Reply::Failed(Failure::CommitUnknown)) => self.end(open, ObservedOutcome::Unknown, at),
             Some(Reply::Failed(Failure::KeyNotInLog)) if !open.is_in_doubt && !open.is_id_refused => {
                 open.is_id_refused = true;
-                let request = self.call(&mut open, true);
+                let request = self.execute(&mut open, true);
                 Some((open, request))
             }
             Some(Reply::Failed(f)) if !matches!(f, Failure::Unknown { .. }) && !open.is_in_doubt => {
@@ -268,41 +450,103 @@ impl TxClients {
                 {
                     return self.end(open, ObservedOutcome::Unknown, at);
                 }
-                let request = self.call(&mut open, true);
+                let request = self.execute(&mut open, true);
                 Some((open, request))
             }
             _ => self.end(open, ObservedOutcome::Unknown, at),
         }
     }
 
-    /// The next call of an open transaction.
-    fn on_open(&mut self, mut open: PendingTx, response: TxResponse, at: u64) -> (PendingTx, Request) {
-        let is_first = core::mem::replace(&mut open.log, response.log).entries.is_empty();
-        if is_first {
-            let seen = self.take_reads(&mut open, &response.results);
-            if open.is_read_only {
-                self.require_consistent_reads(&open, &seen, at);
+    /// Handles the response to an `Execute` or to a commit with a point.
+    fn on_outcome(&mut self, mut open: PendingTx, response: TxResponse, at: u64) -> Next {
+        match response.outcome {
+            TxOutcome::Open => self.on_open(open, response, at),
+            TxOutcome::Committed(versions) => {
+                open.take_reads(&response.results);
+                for w in open.txn.writes.iter_mut().filter(|w| !w.is_overwritten) {
+                    w.version = versions.iter().find(|v| v.0 == w.key).map(|v| v.1);
+                }
+                if let Some(edited) = &response.edited {
+                    self.on_items_committed(&mut open, edited, at);
+                }
+                self.add_up(&open);
+                self.end(open, ObservedOutcome::Committed, at)
             }
-            open.seen = seen.clone();
-            open.steps = self.second_half(&mut open, &seen);
-        } else {
-            open.steps.clear();
+            TxOutcome::Failed(_) => {
+                if !open.has_read {
+                    open.take_reads(&response.results);
+                    self.require_consistent_reads(&open, at);
+                }
+                self.end(open, ObservedOutcome::Aborted, at)
+            }
+            TxOutcome::Conflict(_) | TxOutcome::Denied(Denial::Collection(CollectionDenial::Changed(_))) => {
+                self.on_conflict(open, at)
+            }
+            TxOutcome::Denied(Denial::Collection(CollectionDenial::ConditionFailed(edited))) => {
+                self.on_condition_failed(open, &edited, at)
+            }
+            TxOutcome::Denied(Denial::Collection(CollectionDenial::GuardLost(guard))) => {
+                self.holds.retain(|hold| hold.guard != guard && Guard::Lease(hold.lease) != guard);
+                self.end(open, ObservedOutcome::Aborted, at)
+            }
+            TxOutcome::Denied(_) => self.end(open, ObservedOutcome::Aborted, at),
         }
+    }
+
+    fn on_conflict(&mut self, open: PendingTx, at: u64) -> Next {
+        let next = self.rerun(&open, at);
+        self.end(open, ObservedOutcome::Aborted, at);
+        next
+    }
+
+    /// The next call of an open transaction.
+    fn on_open(&mut self, mut open: PendingTx, response: TxResponse, at: u64) -> Next {
+        open.log = response.log;
+        open.point.on_log(response.point_lifetime);
         if self.varies(250) {
             open.log.entries.values_mut().for_each(|entry| entry.value = None);
         }
+        if open.has_read {
+            open.steps.clear();
+            return self.send_writes(open, true);
+        }
+        open.take_reads(&response.results);
+        if open.is_read_only {
+            self.require_consistent_reads(&open, at);
+        }
+        self.on_read(open, at)
+    }
+
+    /// Continues a transaction that has read its plain keys or those of the collection.
+    fn on_read(&mut self, mut open: PendingTx, at: u64) -> Next {
+        if !open.steps.is_empty() || !open.items.gets.is_empty() {
+            let request = self.call(&mut open, false);
+            return Some((open, request));
+        }
+        open.has_read = true;
+        // A retry may find that nothing is left to do.
+        if !open.uses_collection() || open.conflicts == 0 || self.draw.chance(750) {
+            open.steps = self.second_half(&mut open);
+        }
+        if open.uses_collection() && !open.is_mixed() && open.steps.is_empty() {
+            return self.end_reads(open, at);
+        }
         // Some clients send their writes before the commit.
-        let commits = !is_first || !self.varies(250);
-        if commits && open.log.trailer.ttls.is_empty() && self.varies(150) {
+        let commits = open.log.entries.is_empty() || !self.varies(250);
+        self.send_writes(open, commits)
+    }
+
+    fn send_writes(&mut self, mut open: PendingTx, commits: bool) -> Next {
+        if commits && !open.knows_points && open.log.trailer.ttls.is_empty() && self.varies(150) {
             open.log.trailer = TxLogTrailer::default();
         }
         let request = self.call(&mut open, commits);
-        (open, request)
+        Some((open, request))
     }
 
     /// Records the reads so far as a transaction of their own, so that they must be of one state even without a commit.
-    fn require_consistent_reads(&mut self, open: &PendingTx, seen: &BTreeMap<Key, i64>, at: u64) {
-        self.add_up(open, seen);
+    fn require_consistent_reads(&mut self, open: &PendingTx, at: u64) {
+        self.add_up(open);
         self.txns.push(RecordedTx {
             completed: Some(at),
             outcome: ObservedOutcome::Committed,
@@ -311,45 +555,30 @@ impl TxClients {
         });
     }
 
-    /// Records the external reads of a call, and returns the register contents that it observed.
-    fn take_reads(&mut self, open: &mut PendingTx, results: &[Reply]) -> BTreeMap<Key, i64> {
-        let mut seen = BTreeMap::new();
-        for (step, reply) in open.steps.iter().zip(results) {
-            let (Reply::Value { value, version } | Reply::Refused { value, version, .. }) = reply else {
-                continue;
-            };
-            if let Some(v) = value {
-                seen.insert(step.key.clone(), decode_writes(&step.key, v).1);
-            }
-            let identifies_write = value.is_some() || !is_deletable(&step.key);
-            if identifies_write && !open.txn.reads.iter().any(|r| r.key == step.key) {
-                open.txn.reads.push(read_of(&step.key, value.as_ref(), *version));
-            }
-        }
-        seen
-    }
-
-    /// Checks that a committed bank total equals the initial total.
-    fn add_up(&mut self, open: &PendingTx, seen: &BTreeMap<Key, i64>) {
-        if !matches!(open.plan, TxKind::Total | TxKind::Audit | TxKind::ClientSnapshot)
-            || !open.keys.iter().all(|k| k.as_bytes().get(1) == Some(&b'b'))
-        {
+    /// Checks the total of each bank of which a consistent read has all accounts.
+    fn add_up(&mut self, open: &PendingTx) {
+        // A transfer has two reads, and no bank is that small.
+        if open.txn.reads.len() <= 2 {
             return;
         }
-        let total: i64 = open.keys.iter().map(|k| seen.get(k).copied().unwrap_or(BALANCE)).sum();
-        self.totals.0 += 1;
-        let expected = BALANCE * i64::try_from(self.accounts).unwrap_or(0);
-        if total != expected && self.totals.1.is_none() {
-            self.totals.1 = Some(format!("accounts add up to {total}, not {expected}: {}", open.txn));
+        for accounts in self.banks() {
+            if accounts.iter().all(|key| open.txn.reads.iter().any(|read| read.key == *key)) {
+                let total: i64 = accounts.iter().map(|k| open.seen.get(k).copied().unwrap_or(BALANCE)).sum();
+                let expected: i64 = accounts.iter().map(|_| BALANCE).sum();
+                if total != expected {
+                    self.complain("I5", format!("accounts add up to {total}, not {expected}: {}", open.txn));
+                }
+            }
         }
     }
 
-    fn end(
-        &mut self,
-        mut open: PendingTx,
-        outcome: ObservedOutcome,
-        at: u64,
-    ) -> Option<(PendingTx, Request)> {
+    /// Ends a transaction that has had no verdict.
+    fn abandon(&mut self, open: PendingTx, at: u64) -> Next {
+        let outcome = if open.is_in_doubt { ObservedOutcome::Unknown } else { ObservedOutcome::Aborted };
+        self.end(open, outcome, at)
+    }
+
+    fn end(&mut self, mut open: PendingTx, outcome: ObservedOutcome, at: u64) -> Next {
         let [committed, aborted, unknown] = &mut self.outcome_counts;
         *match outcome {
             ObservedOutcome::Committed => committed,

@@ -32,6 +32,7 @@ mod outcomes;
 mod overload;
 mod patches;
 mod placement;
+mod points;
 mod random_bootstrap;
 mod rejoin;
 mod repeated_commits;

@@ -2,12 +2,14 @@
 
 use super::{BALANCE, PendingTx, TxClients};
 use crate::transactions::history::Write;
-use crate::transactions::values::{int, is_expiring, key, patch, tagged};
+use crate::transactions::values::{int, is_expiring, is_item, item, key, patch, tagged};
 use core::time::Duration;
 use messages::Request;
+use messages::api::backup::BackupRequest;
 use messages::cut::{ClientSnapshotRequest, ClientSnapshotTerms};
 use messages::tx::Step;
-use std::collections::{BTreeMap, BTreeSet};
+use ring::Time;
+use std::collections::BTreeSet;
 use store::{Change, Condition, Data, Key, Value};
 
 /// Lists are replaced after this many transactions, because every read returns the whole list.
@@ -16,6 +18,8 @@ const LISTS: u64 = 3;
 const REGISTERS: u64 = 4;
 /// Keys that are repeatedly created and deleted.
 const TOGGLES: u64 = 3;
+/// The accounts of the second bank in each kind of key.
+const MIXED_ACCOUNTS: u64 = 3;
 const EXPIRING: u64 = 12;
 /// The number of keys in a large transaction.
 const WIDE: u64 = 48;
@@ -60,7 +64,47 @@ pub enum TxKind {
     LargeWrite,
     /// Opens a snapshot, and reads many keys from it.
     ClientSnapshot,
+    /// Takes a backup of the ring.
+    Backup,
+    /// Waits for changes of the collection, and reads a plain key that was written with them.
+    Watch,
+    /// Reads all keys of the collection.
+    ListItems,
+    /// Gets a lease and a lock, for transactions to hold.
+    Acquire,
+    /// Ends a lease or a lock.
+    Release,
 }
+
+/// The kinds of keys that a transaction uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Scope {
+    Plain,
+    Collection,
+    Mixed,
+}
+
+impl TxKind {
+    /// Whether it can use keys of the collection, and hold a lock or a lease.
+    fn can_use_collection(self) -> bool {
+        use TxKind::{Append, Audit, Blind, Claim, MultiRead, Skew, Toggle, Total, Transfer};
+        [Append, Audit, Blind, Claim, MultiRead, Skew, Toggle, Total, Transfer].contains(&self)
+    }
+}
+
+/// What the clients of a varied workload do beside their transactions, each as often as its share.
+const CHORES: &[TxKind] = &[
+    TxKind::Acquire,
+    TxKind::Acquire,
+    TxKind::Acquire,
+    TxKind::Release,
+    TxKind::Release,
+    TxKind::Watch,
+    TxKind::Watch,
+    TxKind::Watch,
+    TxKind::ListItems,
+    TxKind::Backup,
+];
 
 /// The further kinds of a varied workload, each as often as its share.
 const VARIED_KINDS: &[TxKind] = &[
@@ -88,8 +132,13 @@ impl TxClients {
     /// Every key that was used or may be.
     pub fn keys(&self) -> Vec<Key> {
         let all = [('l', self.lists_from() + LISTS), ('r', REGISTERS), ('b', self.accounts), ('d', TOGGLES)];
-        let wide = self.is_varied.then_some(('w', WIDE));
-        all.iter().chain(&wide).flat_map(|(kind, n)| (0..*n).map(|i| key(*kind, i))).collect()
+        let of_kind = |&(kind, count): &(char, u64)| (0..count).map(move |i| key(kind, i));
+        let mut keys: Vec<Key> = all.iter().flat_map(of_kind).collect();
+        if self.is_varied {
+            keys.extend(all.iter().filter(|(kind, _)| *kind != 'b').flat_map(of_kind).map(|key| item(&key)));
+            keys.extend(of_kind(&('w', WIDE)).chain(mixed_accounts()));
+        }
+        keys
     }
 
     /// The keys that are used now.
@@ -99,8 +148,12 @@ impl TxClients {
         all.iter().flat_map(|(kind, from, n)| (*from..from + n).map(|i| key(*kind, i))).collect()
     }
 
-    /// The accounts.
-    pub fn accounts(&self) -> Vec<Key> {
+    /// The accounts of each bank.
+    pub fn banks(&self) -> Vec<Vec<Key>> {
+        [self.accounts()].into_iter().chain(self.is_varied.then(mixed_accounts)).collect()
+    }
+
+    fn accounts(&self) -> Vec<Key> {
         (0..self.accounts).map(|i| key('b', i)).collect()
     }
 
@@ -115,7 +168,8 @@ impl TxClients {
     }
 
     /// The next transaction of a client, and its first request.
-    pub fn begin(&mut self, client: usize, at: u64) -> (PendingTx, Request) {
+    pub fn begin(&mut self, client: usize, at: (u64, Time)) -> (PendingTx, Request) {
+        self.now = at.1;
         let plan = match self.draw.below(20) {
             0..=4 => TxKind::Append,
             5..=8 => TxKind::Skew,
@@ -128,11 +182,56 @@ impl TxClients {
             _ => TxKind::Put,
         };
         let plan = if self.varies(450) { self.draw.pick(VARIED_KINDS).unwrap_or(plan) } else { plan };
-        self.begin_kind(client, plan, at)
+        let plan = if self.varies(130) { self.draw.pick(CHORES).unwrap_or(plan) } else { plan };
+        let plan = if plan == TxKind::Release && self.holds.is_empty() { TxKind::Acquire } else { plan };
+        let mut open = self.first_attempt(client, plan, at.0);
+        if plan.can_use_collection() && self.is_varied {
+            self.add_collection(&mut open);
+        }
+        self.start(open)
     }
 
-    /// A transaction of this kind, and its first request.
-    pub fn begin_kind(&mut self, client: usize, plan: TxKind, at: u64) -> (PendingTx, Request) {
+    /// Sometimes moves keys of a transaction to the collection, and makes it hold a lock or a lease.
+    fn add_collection(&mut self, open: &mut PendingTx) {
+        let scope = match self.draw.below(10) {
+            0..=1 => Scope::Collection,
+            2..=6 if open.knows_points => Scope::Mixed,
+            _ => Scope::Plain,
+        };
+        let is_plain = scope == Scope::Plain;
+        if matches!(open.plan, TxKind::Total | TxKind::Audit) {
+            if scope == Scope::Mixed {
+                open.keys = mixed_accounts();
+            }
+        } else {
+            if open.plan == TxKind::Transfer && (!is_plain || self.draw.chance(300)) {
+                open.keys = self.some('m', MIXED_ACCOUNTS, 2, 2);
+            }
+            // The first bank has only plain keys, so that snapshots can add it up.
+            for key in open.keys.iter_mut().filter(|key| !is_plain && key.as_bytes()[1] != b'b') {
+                if scope == Scope::Collection || self.draw.chance(500) {
+                    *key = item(key);
+                }
+            }
+            if scope == Scope::Collection {
+                open.keys.retain(is_item);
+                open.keys.extend(open.keys.is_empty().then(|| item(&key('r', 0))));
+            }
+        }
+        if open.knows_points && self.draw.chance(400) {
+            open.hold = self.pick_hold();
+            open.releases_hold = open.hold.is_some() && self.draw.chance(100);
+        }
+    }
+
+    /// A transaction of this kind without the collection, and its first request.
+    pub fn begin_kind(&mut self, client: usize, plan: TxKind, at: (u64, Time)) -> (PendingTx, Request) {
+        self.now = at.1;
+        let open = self.first_attempt(client, plan, at.0);
+        self.start(open)
+    }
+
+    fn first_attempt(&mut self, client: usize, plan: TxKind, at: u64) -> PendingTx {
         let present = self.present_keys();
         self.started += 1;
         let keys = match plan {
@@ -140,7 +239,8 @@ impl TxClients {
             TxKind::Skew => self.some('r', REGISTERS, 1, 3),
             TxKind::Transfer => self.some('b', self.accounts, 2, 2),
             TxKind::ClientSnapshot if self.draw.chance(700) => {
-                present.into_iter().chain((0..WIDE).map(|i| key('w', i))).collect()
+                let plain_accounts = mixed_accounts().into_iter().filter(|key| !is_item(key));
+                present.into_iter().chain(plain_accounts).chain((0..WIDE).map(|i| key('w', i))).collect()
             }
             TxKind::Total | TxKind::Audit | TxKind::ClientSnapshot => self.accounts(),
             TxKind::Claim => [self.some('d', TOGGLES, 1, 2), self.some('l', LISTS, 1, 1)].concat(),
@@ -159,8 +259,14 @@ impl TxClients {
                 some.into_iter().collect()
             }
             TxKind::Get => self.draw.pick(&present).into_iter().collect(),
+            TxKind::Backup | TxKind::Watch | TxKind::ListItems | TxKind::Acquire | TxKind::Release => {
+                Vec::new()
+            }
         };
-        self.attempt(client, plan, keys, 0, at)
+        PendingTx {
+            knows_points: self.draw.chance(500),
+            ..PendingTx::new(client, self.draw.bits(), plan, keys, at)
+        }
     }
 
     /// The first request of a transaction.
@@ -173,6 +279,11 @@ impl TxClients {
                     user: None,
                 }))
             }
+            (TxKind::Backup, _) => Request::Backup(Box::new(BackupRequest::Begin)),
+            (TxKind::Watch, _) => self.watch(open),
+            (TxKind::ListItems, _) => TxClients::list_items(),
+            (TxKind::Acquire, _) => self.grant(open),
+            (TxKind::Release, _) => self.release(),
             (TxKind::Get, Some(key)) => Request::Get { key },
             (TxKind::Put, Some(key)) => {
                 let step = self.write(open, key.clone(), None);
@@ -183,7 +294,7 @@ impl TxClients {
             }
             (TxKind::Audit | TxKind::Small | TxKind::LargeRead | TxKind::LargeWrite, _) => {
                 open.steps = gets(&open.keys);
-                let writes = self.second_half(open, &BTreeMap::new());
+                let writes = self.second_half(open);
                 open.steps.extend(writes);
                 self.call(open, true)
             }
@@ -215,8 +326,7 @@ impl TxClients {
 
     /// A write with a new unique id.
     fn write(&mut self, open: &mut PendingTx, key: Key, content: Option<i64>) -> Step {
-        self.last_write += 1;
-        let write = self.last_write;
+        let write = self.next_write();
         let is_append = key.as_bytes().get(1) == Some(&b'l');
         for w in open.txn.writes.iter_mut().filter(|w| w.key == key && !is_append) {
             w.is_overwritten = true;
@@ -250,7 +360,7 @@ impl TxClients {
             Condition::Always
         };
         if is_expiring(key) && open.seen.contains_key(key) {
-            patch("replace", "/1", write)
+            patch("replace", "/0", write)
         } else if is_expiring(key) {
             Change::PutFor { value, condition, ttl_ms: self.draw.between(20, 3000) }
         } else if may_vary && self.varies(100) {
@@ -261,8 +371,8 @@ impl TxClients {
     }
 
     /// The steps after the reads.
-    pub(super) fn second_half(&mut self, open: &mut PendingTx, seen: &BTreeMap<Key, i64>) -> Vec<Step> {
-        let keys = open.keys.clone();
+    pub(super) fn second_half(&mut self, open: &mut PendingTx) -> Vec<Step> {
+        let (keys, seen) = (open.keys.clone(), open.seen.clone());
         match open.plan {
             TxKind::Transfer => {
                 let amount = i64::try_from(self.draw.between(1, 30)).unwrap_or(1);
@@ -277,7 +387,7 @@ impl TxClients {
             }
             TxKind::Skew => {
                 let Some(k) = self.draw.pick(&keys) else { return Vec::new() };
-                let k = if self.draw.chance(300) { key('r', self.draw.below(REGISTERS)) } else { k };
+                let k = if self.draw.chance(300) { self.register_beside(&k) } else { k };
                 let mut steps = vec![self.write(open, k.clone(), None)];
                 if self.draw.chance(150) {
                     steps.push(self.write(open, k, None));
@@ -294,7 +404,8 @@ impl TxClients {
                 keys.into_iter().map(|k| step(self, open, k)).collect()
             }
             TxKind::Audit => {
-                let register = key('r', self.draw.below(REGISTERS));
+                let Some(account) = self.draw.pick(&keys) else { return Vec::new() };
+                let register = self.register_beside(&account);
                 vec![self.write(open, register, None)]
             }
             TxKind::SharedRead => keys.into_iter().take(1).map(|k| self.write(open, k, None)).collect(),
@@ -308,7 +419,22 @@ impl TxClients {
             | TxKind::Blind
             | TxKind::Get
             | TxKind::ClientSnapshot
+            | TxKind::Backup
+            | TxKind::Watch
+            | TxKind::ListItems
+            | TxKind::Acquire
+            | TxKind::Release
             | TxKind::Put => Vec::new(),
         }
     }
+
+    /// Any register that is the same kind of key as `other`.
+    fn register_beside(&mut self, other: &Key) -> Key {
+        let register = key('r', self.draw.below(REGISTERS));
+        if is_item(other) { item(&register) } else { register }
+    }
+}
+
+fn mixed_accounts() -> Vec<Key> {
+    (0..MIXED_ACCOUNTS).map(|i| key('m', i)).flat_map(|plain| [item(&plain), plain]).collect()
 }

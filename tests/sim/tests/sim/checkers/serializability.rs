@@ -24,6 +24,7 @@ fn txn(from: u64, to: u64, reads: &[(&str, u64, u64)], writes: &[(&str, u64, u64
     };
     RecordedTx {
         client: 0,
+        call: from << 32 | to << 16 | writes.first().map_or(0, |w| w.1),
         invoked: from,
         completed: Some(to),
         outcome: ObservedOutcome::Committed,
@@ -62,6 +63,14 @@ fn serial_transactions_are_accepted() {
         txn(5, 6, &[("x", 3, 20), ("y", 2, 11)], &[]),
     ];
     assert_eq!(check(&all), Ok(()));
+}
+
+#[test]
+fn two_attempts_of_one_call_must_not_both_take_effect() {
+    let first = with(ObservedOutcome::Unknown, txn(1, 2, &[], &[("x", 1, 0)]));
+    let second = RecordedTx { call: first.call, ..txn(5, 6, &[], &[("x", 2, 20)]) };
+    assert_eq!(check(&[first.clone(), second.clone()]), Ok(()));
+    assert_eq!(found(&[first, txn(3, 4, &[("x", 1, 10)], &[]), second]), "a call was applied twice");
 }
 
 #[test]

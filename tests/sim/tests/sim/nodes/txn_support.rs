@@ -1,10 +1,13 @@
 //! Requests and replies for the scripts that test transactions.
 
 use messages::api::{TxOutcome, TxRequest};
+use messages::commit::{CommitPoint, OnceCommit, PointRequest};
 use messages::tx::{Step, TxLog};
 use messages::{Reply, Request};
 use sim::hosts::Hosts;
-use store::{Change, CommitId, CommitSessionId, Condition, Key, Value};
+use store::collection::{Op, Put, Txn};
+use store::transaction::once::CollectionPart;
+use store::{Change, CollectionEdit, CommitId, CommitSessionId, Condition, Key, LeaseId, Value};
 
 pub(super) fn get(key: &str) -> Step {
     Step { key: Key::new(key.as_bytes()), change: None }
@@ -63,4 +66,49 @@ pub(super) fn value(h: &mut Hosts, key: &str) -> Option<Value> {
     let reply = h.call(1, sim::hosts::get(key));
     let Reply::Value { value, .. } = reply else { panic!("{reply:?}") };
     value
+}
+
+pub(super) fn name(text: &str) -> Key {
+    Key::new(text.as_bytes())
+}
+
+/// The collection that transactions use.
+pub(super) fn control() -> Key {
+    name("control")
+}
+
+pub(super) fn put_item(key: &str, value: Value, lease: LeaseId) -> Op {
+    Op::Put(Put { key: name(key), value: Some(value), lease: Some(lease), include_previous: false })
+}
+
+pub(super) fn edit_of(success: Vec<Op>) -> CollectionEdit {
+    CollectionEdit::Txn(Txn { success, ..Txn::default() })
+}
+
+/// A commit's part in the collection, without reads and guards.
+pub(super) fn part(ops: Vec<Op>) -> CollectionPart {
+    let edit = (!ops.is_empty()).then(|| edit_of(ops));
+    CollectionPart { name: control(), guards: Vec::new(), reads: Vec::new(), edit }
+}
+
+/// The request for the collection's point that reserves these keys.
+pub(super) fn reserving(reserved_keys: Vec<Key>, conflicts: u32) -> PointRequest {
+    PointRequest { conflicts, reserved_keys, ..PointRequest::new(control(), true) }
+}
+
+pub(super) fn point(h: &mut Hosts, request: PointRequest) -> CommitPoint {
+    let reply = h.call(1, Request::Point(Box::new(request)));
+    let Reply::Point { point, .. } = reply else { panic!("{reply:?}") };
+    *point
+}
+
+/// A commit with a point, in one call.
+pub(super) fn once(
+    id: u64,
+    point: CommitPoint,
+    steps: Vec<Step>,
+    collection: Option<CollectionPart>,
+) -> TxRequest {
+    let id = CommitId { session: CommitSessionId(id), seq: 1 };
+    TxRequest { once: Some(Box::new(OnceCommit { id, point: Some(point), collection })), ..one_call(steps) }
 }

@@ -40,7 +40,8 @@ fn invariants_of(name: &str) -> &'static [&'static str] {
         "repetition-marked" | "ids-recorded" | "forgotten-unknown" | "horizon-checked" | "fences-outlast"
         | "ring-checked" | "one-call-resolved" | "old-logs-resolved" | "denial-proved" => &["at most once"],
         "abort-applied" | "cuts-resolved" | "locks-confirmed" | "wound-recorded" => HISTORY,
-        "sendings-asked" => &["at most once"],
+        "sendings-asked" | "point-checked" | "denial-fenced" | "id-kept" | "point-kept" => &["at most once"],
+        "guards-concluded" => &["guards"],
         "refusal-heeded" => &["conditions"],
         "ttl-installed" | "ttl-restarted" => &["expiry"],
         "reads-shared" => &["real conflicts"],
