@@ -251,7 +251,7 @@ impl Command {
             Command::Agent(c) => return block_on(false, c.run(target))?,
             Command::RunUnder(c) => return Err(c.run()),
             Command::Guard(c) => return block_on(false, c.run())?,
-            Command::Txn(c) => block_on(false, c.run(target))??,
+            Command::Txn(c) => block_on(false, c.run(target, env))??,
             Command::Status(c) => block_on(false, c.run(target))??,
             Command::Members(c) => block_on(false, c.run(target))??,
             Command::Ring(c) => block_on(false, c.run(target))??,

@@ -14,9 +14,11 @@ mod confirm;
 mod input;
 mod key_file;
 mod keys;
+mod lease_id;
 mod left_behind;
 mod local;
 mod local_node;
+mod lock_variables;
 #[doc(hidden)]
 pub mod operation;
 mod options;

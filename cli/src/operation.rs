@@ -4,6 +4,7 @@
 //! JSON, and can express any key and value.
 
 use crate::input::usage;
+use crate::lease_id::parse_lease_id;
 use crate::options::duration;
 use crate::patch_text;
 use crate::value_types::text_as_bytes;
@@ -14,18 +15,34 @@ use serde_json::Value as Json;
 
 /// The word before a write that keeps the key's time of expiry.
 const KEEP_TTL: &str = "keep-ttl";
+/// The word before the name of an operation's collection.
+const IN: &str = "in";
 
 /// An operation with its key.
 #[derive(Clone, Debug)]
 pub struct ParsedOperation {
     /// The key.
     pub key: String,
+    /// The collection that it names.
+    pub(super) collection: Option<String>,
     pub(super) operation: Operation,
+    /// Whether it attaches its key to a lease.
+    pub(super) has_lease: bool,
     /// The same operation with byte values, for a key that was written from a file.
     bytes_variant: Option<Operation>,
 }
 
 impl ParsedOperation {
+    fn new(key: &str, operation: Operation) -> ParsedOperation {
+        ParsedOperation {
+            key: key.to_owned(),
+            collection: None,
+            operation,
+            has_lease: false,
+            bytes_variant: None,
+        }
+    }
+
     /// Whether `e` reports a value mismatch on this operation's key.
     pub(super) fn is_refused_by(&self, e: &Error) -> bool {
         let is_it = |d: &Detail| {
@@ -52,6 +69,7 @@ impl ParsedOperation {
 
 fn invalid_operation(text: &str, why: &str) -> Diagnostic {
     let fix = "use get KEY, put KEY VALUE, put-for KEY TIME VALUE, patch KEY JSON, del KEY, incr KEY [N], cas KEY OLD NEW or ttl KEY TIME; \
+               in a collection, start with 'in COLLECTION', which also allows put-with KEY LEASE VALUE; \
                for spaces in a key or around a value, use JSON: '[\"put\", \"a key\", \" a value \"]'";
     usage(format!("'{}' is not a valid operation", errors::abbreviate(text)), why, fix)
 }
@@ -63,7 +81,22 @@ pub(super) fn operation(text: &str, is_json: bool) -> Result<ParsedOperation, Di
     parsed.map_err(|why| invalid_operation(text, &why))
 }
 
+/// Splits off the prefix `in COLLECTION`, if there is one.
+fn split_collection(text: &str) -> (Option<&str>, &str) {
+    let (IN, rest) = word(text) else { return (None, text) };
+    let (name, rest) = word(rest);
+    (Some(name), rest)
+}
+
 fn parse_words(text: &str, is_json: bool) -> Result<ParsedOperation, String> {
+    let (collection, text) = split_collection(text);
+    if collection.is_some() && word(text).1.is_empty() {
+        return Err("'in' must be followed by a collection and an operation".into());
+    }
+    Ok(ParsedOperation { collection: collection.map(str::to_owned), ..parse_ttl_words(text, is_json)? })
+}
+
+fn parse_ttl_words(text: &str, is_json: bool) -> Result<ParsedOperation, String> {
     match word(text) {
         (KEEP_TTL, write) => parse_plain_words(write, is_json)?.keeping_ttl(word(write).0),
         _ => parse_plain_words(text, is_json),
@@ -92,6 +125,10 @@ fn parse_plain_words(text: &str, is_json: bool) -> Result<ParsedOperation, Strin
             (_, "") => return Err("it needs a time to live and a value".into()),
             (ttl, text) => put_for(key, ttl, &value(text)?)?,
         },
+        "put-with" => match word(rest) {
+            (_, "") => return Err("it needs the ID of a lease and a value".into()),
+            (lease, text) => return put_with(key, parse_lease_id(lease), &value(text)?),
+        },
         "patch" if !is_alone => patch(key, rest)?,
         "ttl" => set_ttl(key, rest.trim())?,
         "incr" => {
@@ -108,10 +145,13 @@ fn parse_plain_words(text: &str, is_json: bool) -> Result<ParsedOperation, Strin
         "get" | "del" => return Err("it takes only a key".into()),
         "put" | "patch" => return Err("it has no value".into()),
         _ => {
-            return Err("it must start with get, put, put-for, patch, del, incr, cas, ttl or keep-ttl".into());
+            return Err(
+                "it must start with get, put, put-for, put-with, patch, del, incr, cas, ttl, keep-ttl or in"
+                    .into(),
+            );
         }
     };
-    Ok(ParsedOperation { key: key.to_owned(), operation, bytes_variant: None })
+    Ok(ParsedOperation::new(key, operation))
 }
 
 /// Splits off the first word and the whitespace after it.
@@ -124,6 +164,12 @@ fn word(text: &str) -> (&str, &str) {
 fn put_for(key: &str, ttl: &str, value: &Value) -> Result<Operation, String> {
     let ttl = duration(ttl).map_err(|why| format!("its time to live is not valid: {why}"))?;
     Ok(Operation::put_for(key, value, Condition::Always, ttl))
+}
+
+fn put_with(key: &str, lease: Result<i64, String>, value: &Value) -> Result<ParsedOperation, String> {
+    let lease = lease.map_err(|why| format!("its lease is not valid: {why}"))?;
+    let put = Operation::put_with(key, value, Condition::Always, lease);
+    Ok(ParsedOperation { has_lease: true, ..ParsedOperation::new(key, put) })
 }
 
 fn set_ttl(key: &str, ttl: &str) -> Result<Operation, String> {
@@ -145,9 +191,8 @@ fn cas(key: &str, old: &Value, new: &Value) -> ParsedOperation {
         Operation::test_and_set(key, &old_bytes, &text_as_bytes(new).unwrap_or_else(|| new.clone()))
     });
     ParsedOperation {
-        key: key.to_owned(),
-        operation: Operation::test_and_set(key, old, new),
         bytes_variant: of_bytes,
+        ..ParsedOperation::new(key, Operation::test_and_set(key, old, new))
     }
 }
 
@@ -155,6 +200,15 @@ fn cas(key: &str, old: &Value, new: &Value) -> ParsedOperation {
 fn parse_json(text: &str) -> Result<ParsedOperation, String> {
     let all = crate::input::read_json(text)?;
     match all.as_array().map(Vec::as_slice).unwrap_or_default() {
+        [first, Json::String(name), rest @ ..] if first == IN && !name.is_empty() => {
+            Ok(ParsedOperation { collection: Some(name.clone()), ..parse_ttl_array(rest)? })
+        }
+        all => parse_ttl_array(all),
+    }
+}
+
+fn parse_ttl_array(all: &[Json]) -> Result<ParsedOperation, String> {
+    match all {
         [first, write @ ..] if first == KEEP_TTL => {
             parse_array(write)?.keeping_ttl(write.first().and_then(Json::as_str).unwrap_or_default())
         }
@@ -177,6 +231,7 @@ fn parse_array(all: &[Json]) -> Result<ParsedOperation, String> {
         ("del", []) => Operation::delete(key, Condition::Always),
         ("put", [v]) => Operation::put(key, &value(v)?, Condition::Always),
         ("put-for", [Json::String(ttl), v]) => put_for(key, ttl, &value(v)?)?,
+        ("put-with", [Json::String(lease), v]) => return put_with(key, parse_lease_id(lease), &value(v)?),
         ("ttl", [Json::String(ttl)]) => set_ttl(key, ttl)?,
         ("patch", [document]) => patch(key, &document.to_string())?,
         ("incr", []) => Operation::add_on_number(key, &Value::encode(&Data::Int(1.into()))),
@@ -189,7 +244,7 @@ fn parse_array(all: &[Json]) -> Result<ParsedOperation, String> {
             ));
         }
     };
-    Ok(ParsedOperation { key: key.clone(), operation, bytes_variant: None })
+    Ok(ParsedOperation::new(key, operation))
 }
 
 /// The lines of a file with their numbers, without empty ones and those that start with `#`.
@@ -210,7 +265,9 @@ pub fn parse_lines(text: &str, is_json: bool) -> Result<Vec<ParsedOperation>, Di
 /// Warnings about a file of plain values that its author may have meant differently. Scripts may rely on such values, so they are not refused.
 pub(super) fn warnings(text: &str) -> Vec<String> {
     let first = |is_doubtful: fn(&str) -> bool, what: &str| {
-        let has_value = |line: &str| matches!(word(line).0, "put" | "put-for" | "cas" | KEEP_TTL);
+        let has_value = |line: &str| {
+            matches!(word(split_collection(line).1).0, "put" | "put-for" | "put-with" | "cas" | KEEP_TTL)
+        };
         let (number, _) = operation_lines(text).find(|(_, line)| has_value(line) && is_doubtful(line))?;
         Some(format!("line {number}: {what}; if that is intended, write the operation as JSON"))
     };
@@ -228,7 +285,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_text_is_an_operation_or_an_error(
-            text in "(.{0,20}|(get|put|put-for|patch|del|incr|cas|\\[|\\]|\\{|\\}|\"|,|:|k|-?[0-9]{1,30}|1e[0-9]{1,9}| ){0,12})",
+            text in "(.{0,20}|(in|get|put|put-for|put-with|patch|del|incr|cas|\\[|\\]|\\{|\\}|\"|,|:|k|-?[0-9]{1,30}|1e[0-9]{1,9}| ){0,12})",
             is_json: bool,
         ) {
             if let Ok(written) = operation(&text, is_json) {
@@ -278,6 +335,22 @@ mod tests {
     }
 
     #[test]
+    fn any_operation_can_name_its_collection() {
+        let v = Value::string("v");
+        let leased = Operation::put_with("k", &v, Condition::Always, 31);
+        for (text, expected) in [
+            ("in c get k", &Operation::get("k")),
+            ("in c keep-ttl put k v", &Operation::put("k", &v, Condition::Always).keeping_ttl()),
+            ("in c put-with k 1f v", &leased),
+            (r#"["in", "c", "put-with", "k", "1f", "v"]"#, &leased),
+        ] {
+            same(text, "k", expected);
+            assert_eq!(operation(text, false).expect(text).collection.as_deref(), Some("c"));
+        }
+        assert_eq!(warnings("in c put a one \n").len(), 1);
+    }
+
+    #[test]
     fn invalid_operations_are_rejected() {
         for good in ["get a", "put a b c", "del a", "incr a", "incr a -5", "cas a 1 2"] {
             assert!(operation(good, false).is_ok(), "{good}");
@@ -292,6 +365,16 @@ mod tests {
             "keep-ttl keep-ttl put a b",
             r#"["keep-ttl", "put-for", "a", "1s", 1]"#,
             "cas a 1",
+            "in",
+            "in c",
+            "in put a b",
+            "in c in d get a",
+            "keep-ttl in c put a b",
+            "in c put-with a 1f",
+            "in c put-with a 0 v",
+            "in c keep-ttl put-with a 1f v",
+            r#"["in", "", "get", "a"]"#,
+            r#"["in", "c"]"#,
             "get a b",
             "incr a x",
             "",

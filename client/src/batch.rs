@@ -21,11 +21,13 @@ pub struct Operation {
     pub(crate) collection: Option<String>,
     /// The lease of a put.
     pub(crate) lease: Option<LeaseRef>,
+    /// Whether the reads of its commit prove that its key exists.
+    pub(crate) is_key_present: bool,
 }
 
 impl Operation {
     pub(crate) fn of(kind: Op) -> Operation {
-        Operation { kind, collection: None, lease: None }
+        Operation { kind, collection: None, lease: None, is_key_present: false }
     }
 
     /// Whether this is a get or a delete, for which a missing key is a result rather than a failure.

@@ -4,6 +4,7 @@ use crate::client_error::diagnose;
 use crate::confirm::{confirm, has_terminal};
 use crate::input::usage;
 use crate::keys::show::{key_line, lease_text, time_text};
+use crate::lease_id::parse_lease_id;
 use crate::options::ClientOptions;
 use crate::output::{Output, columns, rows};
 use clap::{Args, Subcommand};
@@ -16,8 +17,6 @@ use std::time::Duration;
 
 /// How many leases are read at once.
 const READS_MAX: usize = 16;
-/// The hexadecimal digits of an ID. Random IDs have more digits than this in decimal.
-const ID_DIGITS_MAX: usize = 16;
 const NAME_COLLECTION: &str = "name the collection with --collection NAME";
 
 /// List, show or revoke the leases of collections
@@ -48,7 +47,7 @@ enum LeaseCommand {
         kvnode lease show 5c1e0a97d3b2f864 --collection etcd -o json")]
     Show {
         /// The lease's ID, in hexadecimal
-        #[arg(value_parser = parse_id)]
+        #[arg(value_parser = parse_lease_id)]
         id: i64,
     },
     /// End a lease now, which deletes its keys and releases its locks
@@ -56,23 +55,12 @@ enum LeaseCommand {
         kvnode lease revoke 5c1e0a97d3b2f864 --collection locks --yes")]
     Revoke {
         /// The lease's ID, in hexadecimal
-        #[arg(value_parser = parse_id)]
+        #[arg(value_parser = parse_lease_id)]
         id: i64,
         /// Do not ask on a terminal
         #[arg(long)]
         yes: bool,
     },
-}
-
-/// Parses an ID in hexadecimal or, if it is too long for that, in decimal as in the JSON field `lease`.
-fn parse_id(text: &str) -> Result<i64, String> {
-    let text = errors::text::trimmed(text);
-    let digits = text.strip_prefix("0x").unwrap_or(text);
-    let id = match digits.len() {
-        ..=ID_DIGITS_MAX => u64::from_str_radix(digits, 16).map(u64::cast_signed).ok(),
-        _ => text.parse().ok(),
-    };
-    id.filter(|id| *id != 0).ok_or_else(|| "it must be an ID that 'kvnode lease list' shows".to_owned())
 }
 
 /// The error for a search that has found nothing, but may have missed collections.
@@ -232,22 +220,5 @@ impl Lease {
         let row = vec![lease_text(id), key_line(&collection), lease.keys.len().to_string()];
         let output = Output::new("", json, rows(&["LEASE", "COLLECTION", "KEYS"], vec![row]));
         Ok(Output { notes: vec![format!("revoked {name}, which had {keys}")], has_changed: true, ..output })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_id_is_read_as_any_command_shows_it() {
-        for id in [1, 0x10, 0x5c1e_0a97_d3b2_f864, -2] {
-            assert_eq!(parse_id(&lease_text(id)), Ok(id));
-        }
-        assert_eq!(
-            (parse_id("0x1f"), parse_id("6637754537328441444")),
-            (Ok(31), Ok(6_637_754_537_328_441_444))
-        );
-        assert!(["", "0", "lock", "5c1e0a97d3b2f8645"].iter().all(|wrong| parse_id(wrong).is_err()));
     }
 }

@@ -4,6 +4,7 @@
 
 use crate::child::{Deadline, Forward, GRACE, Running};
 use crate::client_error::diagnose;
+use crate::lock_variables;
 use crate::options::ClientOptions;
 use crate::output::print_stderr;
 use clap::Args;
@@ -21,6 +22,8 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 /// Run a command while holding a lock.
 #[derive(Debug, Args)]
 #[command(after_help = "Waits for the lock, then runs the command with a fencing token in LOCK_TOKEN.\n\
+    LOCK_COLLECTION, LOCK_KEY and LOCK_LEASE name the lock and its lease, so that\n\
+    'kvnode txn --holding-lock' commits only while the lock is held.\n\
     The command and all its descendants are stopped before the lock is released,\n\
     and before it can expire if it cannot be renewed (exit code 4).\n\
     Only --wait limits the wait for the lock; --timeout limits each request.\n\
@@ -154,7 +157,7 @@ impl Lock {
         }
         let mut expires_at = lease.expires_at();
         let (mut terminate, mut kill) = stop_times(expires_at, lease.ttl());
-        let variables = [("LOCK_TOKEN", lock.token().to_string())];
+        let variables = lock_variables::of_lock(&self.collection, lock);
         let deadline = Some(Deadline::new(terminate, kill));
         let mut running = Running::start(&self.command, &variables, Forward::ToGroup, deadline)?;
         let loss = loop {

@@ -34,7 +34,12 @@ pub(crate) async fn missing_key(
     let (other, advice) = other_space(collection);
     let exists = async { stale.get(&kv.keys(other), key).await.is_ok_and(|read| read.value.is_some()) };
     if timeout(TIMEOUT, exists).await != Ok(true) {
-        return not_found(key);
+        let report = not_found(key);
+        if collection.is_some() {
+            return report;
+        }
+        let fix = format!("{}; for a key in a collection, add --collection NAME", report.fix);
+        return Diagnostic { fix, ..report };
     }
     let cause = match collection {
         None => {

@@ -136,6 +136,7 @@ fn append(edit: Edit, operation: &Operation, lease: i64) -> Option<Edit> {
     };
     Some(match operation.kind.clone() {
         Op::SetTtl(_) => edit.and(put(None)),
+        Op::KeepTtl(Write::Put(r)) if operation.is_key_present => edit.and(keep(r.value)),
         Op::KeepTtl(Write::Put(r)) => {
             // Only a key that exists can keep its lease.
             let replace = Edit::new().when(Compare::present(key)).and(keep(r.value.clone()));

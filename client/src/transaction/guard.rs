@@ -24,6 +24,11 @@ impl Guard {
         Guard::of_lock(Some(collection.to_owned()), key, token)
     }
 
+    /// A lease that was granted elsewhere, by its ID.
+    pub fn lease(collection: &str, id: i64) -> Guard {
+        Guard { collection: Some(collection.to_owned()), kind: Kind::Lease(id) }
+    }
+
     fn of_lock(collection: Option<String>, key: &str, token: u64) -> Guard {
         Guard { collection, kind: Kind::Lock(v1::HeldLock { key: key.to_owned(), token }) }
     }

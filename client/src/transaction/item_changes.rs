@@ -34,11 +34,19 @@ pub(super) struct Written {
 }
 
 impl Written {
-    /// The one operation that has this effect.
-    pub(super) fn to_operation(&self, key: &str) -> Operation {
+    /// The one operation that has this effect. `read` is the key's state, if the commit checks that.
+    pub(super) fn to_operation(&self, key: &str, read: Option<&Record>) -> Operation {
         let Some(value) = &self.value else { return Operation::delete(key, Condition::Always) };
         match self.expiry {
-            Expiry::Unchanged => Operation::put(key, value, Condition::Always).keeping_ttl(),
+            Expiry::Unchanged => {
+                let put = Operation::put(key, value, Condition::Always);
+                // Unless an edit knows whether the key exists, it carries the value for both cases.
+                match read.map(|record| record.value.is_some()) {
+                    None => put.keeping_ttl(),
+                    Some(true) => Operation { is_key_present: true, ..put.keeping_ttl() },
+                    Some(false) => put,
+                }
+            }
             Expiry::Lease(lease) => Operation::put_with(key, value, Condition::Always, lease),
             Expiry::AfterMs(ttl_ms) => {
                 Operation::put_for(key, value, Condition::Always, Duration::from_millis(ttl_ms))

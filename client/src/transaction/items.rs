@@ -162,7 +162,8 @@ impl CollectionPart {
         if let Some(key) = &self.failed_key {
             return Err(operation_failed(key.clone(), THE_CLIENT.to_owned()));
         }
-        Ok(self.written.iter().map(|(key, written)| written.to_operation(key)).collect())
+        let read = |key: &String| if self.used.contains(key) { self.fetched.get(key) } else { None };
+        Ok(self.written.iter().map(|(key, written)| written.to_operation(key, read(key))).collect())
     }
 
     /// What the next attempt should fetch. `commit_bytes` is the size of this attempt's commit, if it has written.

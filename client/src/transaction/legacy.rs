@@ -41,7 +41,7 @@ fn unsupported(collection: &str) -> Error {
         errors::UPGRADE_UNFINISHED,
         "the ring cannot commit plain keys together with a collection or a lock, or require a lease; nothing was applied",
         format!("it is below feature level 6, or \"{}\" is the service registry", key_text(collection)),
-        "upgrade all nodes and run 'kvnode upgrade finish'",
+        "upgrade all nodes and run 'kvnode upgrade finish --endpoint HOST:PORT'",
     );
     Error::Rejected(Detail::of(report, THE_CLIENT))
 }

@@ -322,7 +322,7 @@ async fn write_collection(
         let lease = match leases.get(&seconds) {
             Some(lease) => *lease,
             None => {
-                let granted = client.collection(name).grant(Duration::from_secs(seconds)).await;
+                let granted = client.collection(name).grant_for_keys(Duration::from_secs(seconds)).await;
                 granted.map_err(|e| task.failed(diagnose(e)))?
             }
         };
