@@ -18,6 +18,7 @@ mod version_4;
 mod version_5;
 mod version_6;
 mod version_7;
+mod version_8;
 mod witnesses;
 
 use bytes::{Bytes, BytesMut};
@@ -41,6 +42,7 @@ fn golden(section: &str) -> BTreeMap<&'static str, Bytes> {
         include_str!("version-5.txt"),
         include_str!("version-6.txt"),
         include_str!("version-7.txt"),
+        include_str!("version-8.txt"),
     ];
     let lines = files.into_iter().flat_map(str::lines).filter_map(|line| {
         let (label, hex) = line.strip_prefix(section)?.strip_prefix('/')?.split_once(' ')?;
@@ -105,6 +107,7 @@ fn the_messages_of_later_versions_keep_their_bytes_and_need_their_version() {
         (Protocol::V5, version_5::all()),
         (Protocol::V6, version_6::all()),
         (Protocol::V7, version_7::all()),
+        (Protocol::V8, version_8::all()),
     ] {
         assert_frames(&format!("message-{version}"), &samples);
         for (label, message) in samples {
