@@ -56,6 +56,7 @@ use proposals::Proposals;
 pub(crate) use quota::SERVICE_REGISTRY;
 use reads::{PendingRead, ReadTarget};
 use reservations::Reservations;
+pub(crate) use reservations::further_reservation_bytes;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::VecDeque;
 use store::change_log::ChangeLog;

@@ -60,6 +60,8 @@ const TTL_BYTES: usize = 200;
 const TTL_OVERHEAD_BYTES: usize = 150;
 /// Approximate memory of a decision or a commit ID.
 const OUTCOME_BYTES: usize = 64;
+/// What a commit ID takes beyond that, in the list by age.
+const ID_OVERHEAD_BYTES: usize = 32;
 /// An idle partition keeps the last result of each session. This much is part of a replica's fixed overhead.
 const IDLE_BYTES: usize = 4 << 10;
 
@@ -248,6 +250,7 @@ impl Records {
         self.records.rounding_bytes()
             + self.collections.overhead_bytes()
             + TTL_OVERHEAD_BYTES * self.expiring.len()
+            + (ID_OVERHEAD_BYTES * self.commit_ids_len()).saturating_sub(IDLE_BYTES)
     }
 
     pub(crate) fn violate(&mut self, invariant: &'static str) {

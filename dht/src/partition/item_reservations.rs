@@ -2,66 +2,72 @@
 //!
 //! They are in the same table as those of plain keys, under names that no plain key can have, and follow the same rules.
 //! A transaction reserves all its keys of a collection with one read, which is answered when it has its turn at each.
-//! Only transactions on keys wait for them. Revocations and expiries of leases never do.
+//! Only transactions on keys wait for them. Revocations and expiries of leases never do, nor do releases of locks.
 
-use super::reservations::ITEM_RESERVATIONS_MAX;
+use super::points::ItemTurn;
 use super::{AttemptCaller, AttemptEffect, Partition, ReadTarget};
 use crate::context::Context;
-use core::time::Duration;
 use messages::commit::{ItemReservation, PointRead};
 use std::collections::BTreeSet;
 use store::collection::{KeyRange, Op, RangeEnd, Txn};
 use store::key::RESERVED;
 use store::{Action, Key};
 
-/// A read of a point that has reserved keys of a collection.
-#[derive(Clone, Debug)]
-pub(super) struct ItemTurn {
-    /// The names of its reservations, in order.
-    pub(super) names: Vec<Key>,
-    started_us: u64,
-    extra_retention: Duration,
-}
+/// What the names of one collection's reservations begin with. They are contiguous, and in the order of its keys.
+struct Prefix(Vec<u8>);
 
-/// The name under which a key of a collection is reserved. The names of one collection are contiguous, and in the order of its keys.
-fn name_of(collection: &Key, key: &Key) -> Key {
-    let len = ring::to_u64(collection.as_bytes().len()).to_be_bytes();
-    Key::new(&[&[RESERVED], &len[4..], collection.as_bytes(), key.as_bytes()].concat())
-}
-
-/// The names of all keys of a collection that an action may write.
-pub(super) fn written_names(action: &Action) -> Vec<KeyRange> {
-    let mut names = Vec::new();
-    if let Some((collection, edit)) = action.edit()
-        && let Some(txn) = edit.txn()
-    {
-        add_written_names(collection, txn, &mut names);
+impl Prefix {
+    /// A hash stands for the collection's name, which may be long. A collision would only make a write wait.
+    fn of(ctx: &Context, collection: &Key) -> Prefix {
+        let (_, _, offset) = ctx.partitions.locate(collection.as_bytes());
+        Prefix([&[RESERVED][..], &offset.to_be_bytes()].concat())
     }
-    names
-}
 
-fn add_written_names(collection: &Key, txn: &Txn, names: &mut Vec<KeyRange>) {
-    for op in txn.success.iter().chain(&txn.failure) {
-        match op {
-            Op::Range(_) => {}
-            Op::Put(put) => names.push(KeyRange::one(name_of(collection, &put.key))),
-            Op::Update(update) => names.push(KeyRange::one(name_of(collection, &update.key))),
-            Op::Delete { span, .. } => {
-                let until = match &span.until {
-                    RangeEnd::SingleKey => RangeEnd::SingleKey,
-                    RangeEnd::Before(end) => RangeEnd::Before(name_of(collection, end)),
-                    RangeEnd::Unbounded => {
-                        KeyRange::prefix(name_of(collection, &Key::new(b"")).as_bytes()).until
-                    }
-                };
-                names.push(KeyRange { from: name_of(collection, &span.from), until });
+    fn name(&self, key: &Key) -> Key {
+        Key::new(&[&self.0, key.as_bytes()].concat())
+    }
+
+    fn names(&self, span: &KeyRange) -> KeyRange {
+        let until = match &span.until {
+            RangeEnd::SingleKey => RangeEnd::SingleKey,
+            RangeEnd::Before(end) => RangeEnd::Before(self.name(end)),
+            RangeEnd::Unbounded => KeyRange::prefix(&self.0).until,
+        };
+        KeyRange { from: self.name(&span.from), until }
+    }
+
+    fn add_written(&self, txn: &Txn, names: &mut Vec<KeyRange>) {
+        for op in txn.success.iter().chain(&txn.failure) {
+            match op {
+                Op::Range(_) => {}
+                Op::Put(put) => names.push(KeyRange::one(self.name(&put.key))),
+                Op::Update(update) => names.push(KeyRange::one(self.name(&update.key))),
+                Op::Delete { span, .. } => names.push(self.names(span)),
+                Op::Txn(nested) => self.add_written(nested, names),
             }
-            Op::Txn(nested) => add_written_names(collection, nested, names),
         }
     }
 }
 
 impl Partition {
+    /// The names of the keys of a collection for whose reservations an action has to wait.
+    pub(super) fn written_names(&self, ctx: &Context, action: &Action) -> Vec<KeyRange> {
+        let mut names = Vec::new();
+        if let Some((collection, edit)) = action.edit()
+            && let Some(txn) = edit.txn()
+            && !(matches!(action, Action::Edit { .. }) && self.only_deletes_a_leased_key(collection, txn))
+        {
+            Prefix::of(ctx, collection).add_written(txn, &mut names);
+        }
+        names
+    }
+
+    /// That is how a lock is released. The key could also vanish at any time with its lease.
+    fn only_deletes_a_leased_key(&self, collection: &Key, txn: &Txn) -> bool {
+        let [Op::Delete { span, .. }] = &txn.success[..] else { return false };
+        span.until == RangeEnd::SingleKey && self.records.collections().get(collection).has_lease(&span.from)
+    }
+
     /// Reserves the keys of a read of a point as far as there is room, and begins that read.
     pub(super) fn read_point(
         &mut self,
@@ -74,9 +80,10 @@ impl Partition {
             return self.handle_read(ctx, caller, ReadTarget::Point(extra_retention));
         };
         self.pending.locks.raise_clock(turn.clock_us);
-        let mut names: Vec<Key> = keys.iter().map(|key| name_of(&collection, key)).collect();
+        let prefix = Prefix::of(ctx, &collection);
+        let mut names: Vec<Key> = keys.iter().map(|key| prefix.name(key)).collect();
         names.sort_unstable();
-        names.retain(|name| self.pending.reservations.add(ctx, name, &turn, ITEM_RESERVATIONS_MAX));
+        names.retain(|name| self.pending.reservations.add(ctx, name, &turn));
         let turn = ItemTurn { names, started_us: turn.started_us, extra_retention };
         self.handle_read(ctx, caller, ReadTarget::ReservedItems(Box::new(turn)))
     }

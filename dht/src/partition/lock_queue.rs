@@ -10,7 +10,6 @@
 //!
 //! Source: Rosenkrantz et al. 1978, System level concurrency control for distributed database systems (wound-wait).
 
-use super::item_reservations::written_names;
 use super::{AttemptCaller, AttemptEffect, Partition, ProposalKey};
 use crate::context::Context;
 use core::time::Duration;
@@ -96,6 +95,12 @@ impl LockQueue {
         self.waiting.iter().any(|request| request.is_overdue(ctx))
     }
 
+    /// The size of the waiting requests that change a collection.
+    fn edit_bytes(&self) -> usize {
+        let actions = self.waiting.iter().map(|request| &request.action);
+        actions.filter(|action| action.edit().is_some()).map(Action::size_bytes).sum()
+    }
+
     fn proposed_locks(&self) -> impl Iterator<Item = (&Key, LockMode)> {
         self.proposed.iter().flat_map(|(_, locks)| locks).map(|(key, mode)| (key, *mode))
     }
@@ -110,19 +115,19 @@ impl Partition {
         seq: SessionSeq,
         action: Action,
     ) -> AttemptEffect {
-        let queue = &mut self.pending.locks;
+        let queue = &self.pending.locks;
         let is_idle = queue.waiting.is_empty()
             && queue.proposed.is_empty()
             && self.records.has_no_locks()
             && self.pending.reservations.is_empty();
         let may_wait = !queue.waiting.is_empty() || !self.pending.reservations.is_empty();
-        let written_items = if may_wait { written_names(&action) } else { Vec::new() };
+        let written_items = if may_wait { self.written_names(ctx, &action) } else { Vec::new() };
         let needs_no_turn =
             action.locks().next().is_none() && action.accesses().is_none() && written_items.is_empty();
         if is_idle && matches!(action, Action::Change { .. }) || needs_no_turn {
             return self.propose(ctx, caller, Command::Execute { seq, action });
         }
-        let accesses = action.accesses();
+        let (queue, accesses) = (&mut self.pending.locks, action.accesses());
         queue.clock_us = queue.clock_us.max(self.records.clock_us()).max(accesses.map_or(0, |a| a.clock_us));
         ctx.tx_clock.observe(ctx.now, queue.clock_us);
         let seniority =
@@ -159,6 +164,9 @@ impl Partition {
         };
         if !self.must_wait(ctx, &request, is_claimed) {
             return self.grant(ctx, request);
+        } else if request.action.edit().is_some() && queue.edit_bytes() >= ctx.config.undecided_bytes_max {
+            // The waiting edits may all be proposed at once.
+            caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
         } else if caller.waits_for_locks {
             self.pending.locks.waiting.insert(position, request);
         } else {
@@ -280,6 +288,9 @@ impl Partition {
             }
             if must_wait {
                 self.pending.locks.waiting.push(request);
+            } else if let Some(rejection) = self.check_quota(ctx, &request.seq, &request.action) {
+                // The check at its arrival did not count the edits that were waiting too.
+                request.caller.respond(ctx, AttemptResult::Rejected(rejection));
             } else {
                 self.grant(ctx, request);
             }

@@ -9,11 +9,21 @@ use messages::message::AttemptResult;
 use paxos::Index;
 use ring::Time;
 use std::collections::VecDeque;
+use store::Key;
 
 /// A point is kept for at most this many further retention times.
 const EXTRA_RETENTIONS_MAX: u32 = 10;
 /// Points whose postponements end within this fraction of the retention time share one.
 const GRANULARITY_DIVISOR: u32 = 4;
+
+/// A read of a point that has reserved keys of a collection.
+#[derive(Clone, Debug)]
+pub(super) struct ItemTurn {
+    /// The names of its reservations, in order.
+    pub(super) names: Vec<Key>,
+    pub(super) started_us: u64,
+    pub(super) extra_retention: Duration,
+}
 
 /// Until when (in running time) the ids after each version are kept. Both ascend.
 #[derive(Debug, Default)]

@@ -4,7 +4,7 @@
 //! once the records include every entry that another member may have known as decided at that time.
 
 use super::blocked::KeyRead;
-use super::item_reservations::ItemTurn;
+use super::points::ItemTurn;
 use super::{AttemptCaller, AttemptEffect, Partition};
 use crate::context::Context;
 use core::time::Duration;

@@ -11,10 +11,11 @@
 //! Source: `docs/design/transactions.md`, "Reservations".
 
 use super::blocked::KeyRead;
-use super::item_reservations::ItemTurn;
+use super::points::ItemTurn;
 use super::{AttemptCaller, AttemptEffect, Partition, ReadTarget};
 use crate::context::Context;
 use core::time::Duration;
+use messages::message::PartitionOp;
 use messages::tx::{ReservingRead, Turn, TurnEnd};
 use paxos::EntryPayload;
 use ring::Time;
@@ -26,7 +27,7 @@ use store::{Command, Key};
 /// The most reservations in a partition, and the most reads that wait for their turns. The end of a turn visits them all.
 const RESERVATIONS_MAX: usize = 1024;
 /// The same for the keys of collections, of which one transaction can have 10,000 in a partition.
-pub(super) const ITEM_RESERVATIONS_MAX: usize = 16 << 10;
+const ITEM_RESERVATIONS_MAX: usize = 16 << 10;
 /// The memory of a reservation and its waiting read, without the key.
 const RESERVATION_BYTES: usize = 256;
 
@@ -43,6 +44,8 @@ struct Reservation {
 pub(super) struct Reservations {
     /// By key, and then by the start of the transaction.
     all: BTreeMap<(Key, u64), Reservation>,
+    /// How many of them are of keys of collections.
+    items: usize,
     /// The reads that have passed their leadership checks.
     waiting: Vec<(AttemptCaller, KeyRead)>,
     /// The same for the keys of collections, and the number of their keys.
@@ -81,14 +84,18 @@ impl Reservations {
         self.all.get(&(key.clone(), started_us)).is_some_and(|own| !own.has_turn)
     }
 
-    /// Reserves a key, unless there are `count_max` reservations. Returns whether the transaction has reserved it.
-    pub(super) fn add(&mut self, ctx: &Context, key: &Key, turn: &Turn, count_max: usize) -> bool {
+    /// Reserves a key, unless there are too many reservations of its kind. Returns whether the transaction has reserved it.
+    pub(super) fn add(&mut self, ctx: &Context, key: &Key, turn: &Turn) -> bool {
         let (name, wait_max) = ((key.clone(), turn.started_us), ctx.config.lock_age_max);
-        if self.all.len() >= count_max {
+        let is_item = key.is_reserved();
+        if is_item && self.items >= ITEM_RESERVATIONS_MAX
+            || !is_item && self.all.len() - self.items >= RESERVATIONS_MAX
+        {
             return self.all.contains_key(&name);
         }
         self.all.entry(name).or_insert_with(|| {
             self.bytes += size_bytes(key);
+            self.items += usize::from(is_item);
             let duration = Duration::from_millis(turn.duration_ms).min(wait_max);
             Reservation { duration, until: ctx.now + wait_max, has_turn: false }
         });
@@ -116,10 +123,17 @@ impl Reservations {
         let mut keys = BTreeSet::new();
         for ((key, _), ended) in self.all.extract_if(.., |(_, started_us), r| has_ended(*started_us, r)) {
             self.bytes -= size_bytes(&key);
+            self.items -= usize::from(key.is_reserved());
             keys.extend(ended.has_turn.then_some(key));
         }
         keys
     }
+}
+
+/// About the memory of the reservations that an operation asks for, beyond that of one key.
+pub(crate) fn further_reservation_bytes(op: &PartitionOp) -> usize {
+    let PartitionOp::Point(read) = op else { return 0 };
+    read.reservation.iter().flat_map(|reservation| &reservation.keys).skip(1).map(size_bytes).sum()
 }
 
 impl Partition {
@@ -135,7 +149,7 @@ impl Partition {
         read: ReservingRead,
     ) -> AttemptEffect {
         let ReservingRead { key, value_bytes_max, turn } = read;
-        if self.pending.reservations.add(ctx, &key, &turn, RESERVATIONS_MAX) {
+        if self.pending.reservations.add(ctx, &key, &turn) {
             self.pending.locks.raise_clock(turn.clock_us);
         }
         let read = KeyRead { key, wants_point: true, value_bytes_max, started_us: Some(turn.started_us) };

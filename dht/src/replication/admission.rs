@@ -4,7 +4,7 @@ use super::backlog::Input;
 use super::{PartitionNotice, Replicas, compares};
 use crate::context::Context;
 use crate::context::disk::space;
-use crate::partition::{AttemptCaller, Partition};
+use crate::partition::{AttemptCaller, Partition, further_reservation_bytes};
 use messages::collections::Query;
 use messages::message::{AttemptResult, PartitionOp, Rejection};
 use paxos::{Entry, EntryPayload, PaxosBody, PaxosMessage, SyncPoint};
@@ -85,7 +85,11 @@ impl Replicas {
         if !matches!(op, PartitionOp::Reserve(_) | PartitionOp::Point(_)) {
             return self.admit_attempt(ctx, id, caller, op, None);
         }
-        let op = if self.has_room_to_reserve(ctx) { op } else { without_reservation(op) };
+        let op = if self.has_room_to_reserve(ctx, further_reservation_bytes(&op)) {
+            op
+        } else {
+            without_reservation(op)
+        };
         self.handle_attempt(ctx, id, caller, op);
         if let Some(p) = self.all.get_mut(id).filter(|p| p.has_reservations()) {
             self.usage.recount(p);

@@ -93,9 +93,9 @@ impl Replicas {
         (self.unused_bytes(ctx).saturating_sub(self.usage.index_bytes) / 2).max(partitions * store::PIN_BYTES)
     }
 
-    /// Whether a transaction may reserve a further key.
-    pub(super) fn has_room_to_reserve(&self, ctx: &Context) -> bool {
-        self.usage.reservation_bytes < self.unused_bytes(ctx) / RESERVATIONS_DIVISOR
+    /// Whether a transaction may reserve a key, and others that take `further_bytes`.
+    pub(super) fn has_room_to_reserve(&self, ctx: &Context, further_bytes: usize) -> bool {
+        self.usage.reservation_bytes + further_bytes < self.unused_bytes(ctx) / RESERVATIONS_DIVISOR
     }
 
     /// The headroom that calls have not borrowed, and no write waits for.

@@ -13,6 +13,11 @@ impl Collection {
         self.leases.get(&lease)
     }
 
+    /// Whether a key exists, and is attached to a lease.
+    pub fn has_lease(&self, key: &Key) -> bool {
+        self.live_version(key).is_some_and(|version| version.lease != LeaseId::NONE)
+    }
+
     /// All leases.
     pub fn leases(&self) -> impl Iterator<Item = (LeaseId, &Lease)> {
         self.leases_after(None)

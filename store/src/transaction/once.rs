@@ -9,7 +9,7 @@ use crate::record::Index;
 use ring::PartitionId;
 use serde::{Deserialize, Serialize};
 
-/// The most IDs of such commits that a partition keeps. They take 16 MiB. Each further ID displaces the oldest, which
+/// The most IDs of such commits that a partition keeps. They take about 24 MiB. Each further ID displaces the oldest, which
 /// is safe, but shortens the time in which a client can learn an outcome.
 pub const ONCE_IDS_MAX: usize = if cfg!(test) { 64 } else { 1 << 18 };
 /// The most changed keys that a denial names.
