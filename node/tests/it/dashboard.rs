@@ -1,6 +1,8 @@
 //! The JSON API behind the dashboard's pages of keys, leases, locks and services.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod collections;
+
 use crate::common::folder::Folder;
 use crate::common::launch::{self, Requests, kvnode};
 use harness::http::Headers;
@@ -78,7 +80,7 @@ fn a_save_keeps_the_ttl_or_lease_and_checks_the_version() {
         assert!(read()["ttl_milliseconds"].is_null());
     }
     let leases = page.ok("collections/leases", json!({ "collection": "jobs" }));
-    assert_eq!(leases["count"], 1, "the refused save left no lease: {leases}");
+    assert_eq!(leases["count"], 0, "neither the removed TTL nor the refused save left a lease: {leases}");
     let delete = |version| {
         page.ask("collections/delete", json!({ "collection": "jobs", "key": "k", "if": version })).0
     };
@@ -193,6 +195,7 @@ fn a_user_sees_only_what_it_may_read_and_revokes_only_what_it_may_write() {
     for view in [
         "keys",
         "value",
+        "previews",
         "leases",
         "lease",
         "locks",
@@ -201,10 +204,10 @@ fn a_user_sees_only_what_it_may_read_and_revokes_only_what_it_may_write() {
         "services/hosts",
         "changes",
     ] {
-        let body =
-            json!({ "collection": "secret", "key": "k", "lease": "1", "after": "1", "or_stale": true });
+        let body = json!({ "collection": "secret", "key": "k", "lease": "1", "after": "1", "keys": [{ "key": "k" }], "or_stale": true });
         assert_eq!(reader.ask(&format!("collections/{view}"), body).0, 403, "{view}");
     }
+    assert_eq!(reader.ask("previews", json!({ "keys": [{ "key": "secret" }] })).0, 403);
     let found = reader.ok("collections/value", json!({ "collection": "public", "key": "k" }));
     let change = json!({ "collection": "public", "key": "k", "if": found["version"], "value": text("w"), "lease": found["lease"] });
     for verb in ["collections/put", "collections/delete", "collections/revoke"] {

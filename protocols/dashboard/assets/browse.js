@@ -2,6 +2,7 @@
 
 import { find, watchKeys } from "./documents.js";
 import { ask, bytes, h, patchRows, plural, scroll, shown, table, text } from "./dom.js";
+import { previews } from "./previews.js";
 import { href, keyHref } from "./route.js";
 import { pager, panel, pause, read, task, timeLeft, whileVisible } from "./view.js";
 
@@ -40,13 +41,13 @@ function expiry(k) {
 
 /** A card with the list. `show` takes the parameters of the URL. */
 export function browse() {
-  const t = table("Keys found", [["Key"], ["Version", "num"], ["Size", "num plain"], ["TTL", "num"]]);
+  const t = table("Keys found", [["Key"], ["Value"], ["Version", "num"], ["Size", "num plain"], ["TTL", "num"]]);
   const title = h("h2", {});
   const view = panel(scroll(t, "Keys found", " tall"));
   const unseen = h("p", { class: "said note", hidden: true }), warnings = h("p", { class: "said note", id: "warnings", hidden: true });
   const mistake = h("div", { class: "value", id: "mistake", hidden: true }), pace = h("span", { class: "badge", id: "pace", hidden: true });
   const pages = pager("Pages of keys", (from) => href("keys", { collection: params.collection, ...listOf(params), from }));
-  const reading = task();
+  const reading = task(), values = previews();
   let params = {}, listed = "", keys = [];
 
   function draw() {
@@ -57,12 +58,12 @@ export function browse() {
       if (collection && params.where && k.key.includes("\ufffd")) name.href = href("keys", { collection, prefix: k.key.split("\ufffd")[0] });
       if (k.folder) {
         const inside = href("keys", { collection, prefix: k.key });
-        return { key: `/${k.key}`, cls: "folder", cells: [{ ...name, href: inside }, "", { text: "", cls: "plain" }, ""] };
+        return { key: `/${k.key}`, cls: "folder", cells: [{ ...name, href: inside }, "", "", { text: "", cls: "plain" }, ""] };
       }
       const isChosen = k.hex ? k.hex === params.hex : k.key === params.key;
       return {
         key: k.hex ? `#${k.hex}` : `=${k.key}`, cls: isChosen ? "chosen" : "",
-        cells: [name, { text: k.version, cls: "num" }, { text: bytes(k.bytes), cls: "num plain" }, { text: expiry(k), cls: "num" }],
+        cells: [name, values.cell(k), { text: k.version, cls: "num" }, { text: bytes(k.bytes), cls: "num plain" }, { text: expiry(k), cls: "num" }],
       };
     }));
     t.element.classList.toggle("collected", Boolean(collection));
@@ -103,6 +104,7 @@ export function browse() {
     const answer = await (where ? find(params, KEYS_MAX, signal)
       : read(collection ? "collections/keys" : "browse", { collection, prefix, from, folders: !flat, keys_max: KEYS_MAX }, signal));
     if (!signal.aborted) present(answer);
+    if (!signal.aborted && !answer.error) await values.load(collection, keys, signal).then(draw);
     const isCurrent = !answer.error && !answer.stale;
     const folders = collection ? 0 : keys.filter((k) => k.folder).length;
     return { ...answer, isCurrent, rest: pause(Math.max(CHANGE_MS, folders * REST_PER_FOLDER_MS, isCurrent ? REST_PER_READ * (performance.now() - began) : 0)) };
@@ -153,6 +155,7 @@ export function browse() {
     const wanted = href("keys", { collection: params.collection, ...listOf(params) });
     if (wanted !== listed) {
       keys = [];
+      values.clear();
       view.loading();
       pages.hide();
       unseen.hidden = warnings.hidden = mistake.hidden = pace.hidden = true;

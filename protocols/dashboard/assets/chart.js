@@ -20,12 +20,13 @@ const axis = (unit, v) => (unit === rate && v < 10 ? String(Number(v.toPrecision
 /** Writes what is counted. */
 export const whole = (n) => (n === null ? "–" : count(Math.round(n)));
 
-/** A chart of series [label, field] of the history's points. `unit` writes a value; it shows at least `spanMin` ms. */
+/** A chart of series [label, field, class of its colour] of the history's points. `unit` writes a value; it shows at least `spanMin` ms. */
 export function chart(title, series, unit, spanMin = 60000) {
   const svg = s("svg", { role: "img", "aria-label": `${title}: no data yet` });
+  const colour = (i) => series[i][2] ?? `k${i}`;
   const values = series.map(() => h("b"));
   const legend = h("div", { class: "legend" }, series.map(([label], i) =>
-    h("span", {}, h("i", { class: `k${i}` }), `${label} `, values[i])));
+    h("span", {}, h("i", { class: colour(i) }), `${label} `, values[i])));
   const tip = h("div", { class: "tip", hidden: true });
   const element = h("div", { class: "chart" }, svg, legend, tip);
   const cross = s("line", { class: "cross", y1: TOP, y2: HEIGHT - BOTTOM, visibility: "hidden" });
@@ -61,8 +62,8 @@ export function chart(title, series, unit, spanMin = 60000) {
       }
       const d = runs.map((run) => `M${run.map((at) => at.join(" ")).join("L")}`).join("");
       // A point without neighbours would be no line.
-      const alone = runs.filter((run) => run.length === 1).map(([[cx, cy]]) => s("circle", { cx, cy, r: 2, class: `k${i}` }));
-      return [s("path", { d, class: `k${i}` }), ...alone];
+      const alone = runs.filter((run) => run.length === 1).map(([[cx, cy]]) => s("circle", { cx, cy, r: 2, class: colour(i) }));
+      return [s("path", { d, class: colour(i) }), ...alone];
     });
     svg.replaceChildren(...lines.flat(), ...times, ...paths, cross);
     const latest = all[all.length - 1] ?? {};

@@ -7,6 +7,7 @@ import { stateCell } from "./dom.js";
  * @property {number} at Its position as a part of the circle.
  * @property {number} partitions The partitions of which it has a replica.
  * @property {number} share Its part of all replicas.
+ * @property {number} dataShare Its part of all data. In an empty ring, that is its part of the replicas.
  * @property {number} leads The partitions that it leads.
  * @property {string} health Its state or its first problem.
  * @property {"well" | "troubled" | "down"} tone
@@ -46,10 +47,11 @@ export function ringNodes(members, chord) {
   const held = shares(chord), all = current(members);
   const zones = [...new Set(all.map((m) => m.zone).filter(Boolean))].sort();
   const colours = new Map(zones.map((zone, i) => [zone, ZONE_COLOURS[i % ZONE_COLOURS.length]]));
+  const total = all.reduce((sum, m) => sum + m.data_bytes, 0);
   return all.map((m) => {
-    const health = stateCell(m).text;
+    const health = stateCell(m).text, dataShare = total ? m.data_bytes / total : held.get(m.node)?.share ?? 0;
     return {
-      ...m, partitions: 0, share: 0, leads: 0, ...held.get(m.node), health, at: partOfCircle(m.end),
+      ...m, partitions: 0, share: 0, leads: 0, ...held.get(m.node), dataShare, health, at: partOfCircle(m.end),
       tone: !isUp(m) ? "down" : health === "alive" ? "well" : "troubled", colour: colours.get(m.zone) ?? (zones.length ? "k7" : "k0"),
     };
   }).sort((a, b) => (a.end < b.end ? -1 : 1));

@@ -54,7 +54,7 @@ export function collectionPicker(label, noneText, choose) {
 
 /** A card that lists the collections. Their names lead to `page`. */
 export function collectionTable(page) {
-  const list = table("Collections", [["Collection"], ["Keys", "num"], ["Leases", "num"], ["Memory", "num"], ["Quota"]]);
+  const list = table("Collections", [["Collection"], ["Keys", "num"], ["Leases", "num"], ["Data", "num"], ["Quota"]]);
   const partial = h("p", { class: "said note", hidden: true }, "This list is incomplete. To open a collection that it lacks, choose ", h("em", {}, "Another collection"), ".");
   const view = panel(scroll(list, "Collections", " tall"));
   function update(answer) {
@@ -65,7 +65,7 @@ export function collectionTable(page) {
       key: c.name,
       cells: [
         { text: shown(c.name), cls: "wrap mono", href: href(page, { collection: c.name }) }, { text: count(c.keys), cls: "num" },
-        { text: count(c.leases), cls: "num", href: c.leases ? href("leases", { collection: c.name }) : undefined }, { text: bytes(c.bytes), cls: "num" },
+        { text: count(c.leases), cls: "num", href: c.leases ? href("leases", { collection: c.name }) : undefined }, { text: bytes(c.data_memory_bytes), cls: "num" },
         quotaCell(c),
       ],
     })));

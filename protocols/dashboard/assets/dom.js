@@ -108,6 +108,9 @@ export const count = (n) => NUMBERS.format(n);
 
 export const plural = (n, what) => `${count(n)} ${what}${n === 1 ? "" : "s"}`;
 
+/** What a size named "Data" includes, on every page. */
+export const DATA_MEANS = "Data is the memory of the current keys, values and leases, without history.";
+
 export function bytes(n) {
   if (n === null || n === undefined) return "–";
   const units = ["B", "KiB", "MiB", "GiB", "TiB"];

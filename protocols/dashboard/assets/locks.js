@@ -36,7 +36,8 @@ export function lockCard(revokeCell) {
   }
 
   function present(answer) {
-    const none = answer.next || params.locks_from ? "There is no lock among the keys of this page. Go on, or search by name."
+    const none = answer.next ? "This collection is too large to search at once, so it may have locks that are not shown. Go to the next page, or search by name."
+      : params.locks_from ? "There are no more locks."
       : answer.stale ? "The replica that answered knows of no such lock." : params.prefix ? "No lock with such a name is held." : "No lock is held.";
     if (!view.show(answer, () => !answer.locks.length && none)) return pages.hide();
     patchRows(t.body, answer.locks.flatMap((lock) => rows(lock, Boolean(answer.stale))));

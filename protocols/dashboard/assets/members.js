@@ -1,7 +1,7 @@
 // The overview's table of nodes: the state of each, and its use of memory, disk and CPU.
 
 import { brief } from "./chord.js";
-import { bytes, count, h, isGone, patchRows, scroll, span, stateCell, table, text } from "./dom.js";
+import { DATA_MEANS, bytes, count, h, isGone, patchRows, scroll, span, stateCell, table, text } from "./dom.js";
 import { href } from "./route.js";
 
 /** A larger ring shows only its first rows, until the reader asks for all. */
@@ -14,9 +14,9 @@ const ADDRESSES = new Intl.Collator("en", { numeric: true });
 /** @typedef {{words: string, part?: number}} Usage `part` is missing if there is no limit, or no figure. */
 
 /** @type {(member: object) => Usage} */
-function memory({ kind, resources: used, bytes: held, bytes_max: limit }) {
+function data({ kind, resources: used, data_bytes: size, bytes_max: limit }) {
   if (kind === "gateway") return { words: "holds no data" };
-  const [size, max] = used ? [used.data_bytes, used.data_bytes_max] : [held, limit];
+  const max = used?.data_bytes_max ?? limit;
   return max ? { words: `${bytes(size)} of ${bytes(max)}`, part: size / max } : { words: bytes(size) };
 }
 
@@ -49,7 +49,7 @@ function listed({ members, health }) {
   const missing = new Map(health.missing.map((m) => [m.node, { ...m, state: "dead", problems: [] }]));
   const known = members.filter((m) => missing.has(m.node) || m.is_self || !(isGone(m) || m.state === "suspected"));
   return [...new Map([...missing, ...known.map((m) => [m.node, m])]).values()].map((m) => {
-    const isMissing = missing.has(m.node), usage = [memory, disk, cpu].map((of) => (isMissing ? { words: "" } : of(m)));
+    const isMissing = missing.has(m.node), usage = [data, disk, cpu].map((of) => (isMissing ? { words: "" } : of(m)));
     const isTroubled = m.state !== "alive" || m.problems.length > 0 || usage.slice(0, 2).some(({ part }) => part >= NEARLY_FULL);
     return { ...m, usage, isMissing, urgency: isMissing ? 2 : Number(isTroubled) };
   });
@@ -72,7 +72,7 @@ function row(m, status) {
 /** Each column with its class, and the figure by which it sorts, highest first. Ties are sorted by address. */
 const COLUMNS = [
   ["Node", "", () => 0], ["State", "", (m) => m.urgency],
-  ...["Memory", "Disk", "CPU"].map((name, i) => [name, "usage", (m) => m.usage[i].part ?? -1]),
+  ...["Data", "Disk", "CPU"].map((name, i) => [name, "usage", (m) => m.usage[i].part ?? -1]),
   ["Keys", "num minor", (m) => m.keys ?? -1], ["Version", "minor"],
 ];
 
@@ -98,5 +98,5 @@ export function memberTable() {
     text(summary, showsAll ? "" : `${count(rest.length)} more, ${troubled ? `${count(troubled)} of them in trouble` : "all of them up"}`);
     text(more, showsAll ? "Show fewer" : `Show all ${count(all.length)} nodes`);
   }
-  return { element: h("div", { class: "card", id: "members" }, scroll(list, "Nodes"), footer), update };
+  return { element: h("div", { class: "card", id: "members" }, scroll(list, "Nodes"), footer, h("p", { class: "soft small aside" }, DATA_MEANS)), update };
 }

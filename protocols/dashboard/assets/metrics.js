@@ -8,9 +8,9 @@ import { panel } from "./view.js";
 const CHARTS = [
   ["Operations per second", [["reads", "gets"], ["writes", "changes"]], rate],
   ["Latency (slowest node)", [["p50", "p50"], ["p99", "p99"]], (us) => (us === null ? "–" : micros(Math.round(us)))],
-  ["Conflicts and failed operations per second", [["conflicts", "refused"], ["failed", "failed"]], rate],
+  ["Conflicts and failed operations per second", [["conflicts", "refused", "k7"], ["failed", "failed", "k-bad"]], rate],
   ["Bytes sent between nodes per second", [["sent", "sent"]], bytes],
-  ["Memory for data", [["bytes", "bytes"]], bytes],
+  ["Data in memory, counting all replicas", [["data", "data"], ["with history", "bytes", "k7"]], bytes],
   ["CPU, in cores", [["cores", "cpu"]], (cores) => (cores === null ? "–" : String(Number(cores.toPrecision(2))))],
   ["Size of the data directory", [["bytes", "disk"]], bytes],
   ["Keys stored, counting all replicas", [["keys", "keys"]], whole],

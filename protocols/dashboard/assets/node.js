@@ -1,6 +1,6 @@
 // Node: what this node holds and does, its peers, its settings, and the way out.
 
-import { ask, bytes, count, errorBox, h, isGone, micros, patchRows, plural, scroll, span, stateCell, table, text } from "./dom.js";
+import { DATA_MEANS, ask, bytes, count, errorBox, h, isGone, micros, patchRows, plural, scroll, span, stateCell, table, text } from "./dom.js";
 import { current, percent, shares } from "./chord.js";
 import { colour, live, watch } from "./live.js";
 import { log } from "./log.js";
@@ -130,7 +130,7 @@ export function node() {
         stateCell(m),
         { text: m.is_self || isGone(m) ? "–" : micros(m.round_trip_microseconds), cls: "num" },
         { text: m.is_self ? "–" : `${m.heard_ago_milliseconds < 60000 ? `${(m.heard_ago_milliseconds / 1000).toFixed(1)} s` : span(Math.round(m.heard_ago_milliseconds / 60000) * 60)} ago`, cls: "num" },
-        { text: count(m.keys), cls: "num" }, { text: bytes(m.bytes), cls: "num" },
+        { text: count(m.keys), cls: "num" }, { text: bytes(m.data_bytes), cls: "num" },
       ],
     })));
   }
@@ -148,7 +148,7 @@ export function node() {
     "Command line: ", h("code", {}, `kvnode status --endpoint ${location.host}`))),
   h("div", { class: "grid two" }, h("section", { class: "card" }, h("h2", {}, "This node"), who.element),
     h("section", { class: "card" }, h("h2", {}, "Internals"), work.element)),
-  h("section", { class: "card" }, h("h2", {}, "Peers"), scroll(peers, "Peers", " tall")), sending.element,
+  h("section", { class: "card" }, h("h2", {}, "Peers"), scroll(peers, "Peers", " tall"), h("p", { class: "soft small aside" }, DATA_MEANS)), sending.element,
   h("div", { class: "grid two" }, h("section", { class: "card" }, h("h2", {}, "Readiness"), scroll(checks, "Readiness")), drain()),
   tail.element, h("section", { class: "card" }, h("h2", {}, "Settings"), settingsView.element));
   return { element, close: () => { stop(); tail.close(); } };

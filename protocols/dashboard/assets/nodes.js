@@ -7,7 +7,7 @@ import { bytes, count, h, isGone, micros, patchedRows, scroll, stateCell, table 
 const inOrder = (address) => address.replace(/\d+/g, (digits) => digits.padStart(5, "0"));
 const COLUMNS = [
   ["Node", (m) => inOrder(m.overlay_address), "", "minmax(0, 1fr)"], ["State", (m) => m.state, "", "5.8rem"],
-  ["Share", (m) => m.share, "num", "4.6rem"], ["Keys", (m) => m.keys, "num", "4.2rem"], ["Data", (m) => m.bytes, "num", "5.2rem"],
+  ["Share", (m) => m.dataShare, "num", "4.6rem"], ["Keys", (m) => m.keys, "num", "4.2rem"], ["Data", (m) => m.data_bytes, "num", "5.2rem"],
   ["Round trip", (m) => m.round_trip_microseconds ?? -1, "num", "5.7rem"],
 ];
 
@@ -38,8 +38,8 @@ export function nodeTable(choose, pin) {
     made: (tr) => { tr.tabIndex = -1; },
     cells: [
       nameOf(m),
-      stateCell(m), { text: percent(m.share), cls: "num" },
-      { text: count(m.keys), cls: "num" }, { text: bytes(m.bytes), cls: "num" },
+      stateCell(m), { text: percent(m.dataShare), cls: "num", title: `of all data, in ${percent(m.share)} of the replicas` },
+      { text: count(m.keys), cls: "num" }, { text: bytes(m.data_bytes), cls: "num" },
       { text: isGone(m) || m.is_self ? "–" : micros(m.round_trip_microseconds), cls: "num" },
     ],
   });

@@ -24,7 +24,7 @@ const isIn = (m) => m.state === "alive" || m.state === "leaving";
 /** The sum falls when a node goes down, so it then says what it has counted. */
 function stored(members) {
   const up = members.filter(isIn), isAnyDown = members.some((m) => m.state === "suspected" || m.state === "dead");
-  return [bytes(up.reduce((sum, m) => sum + m.bytes, 0)), isAnyDown ? ` on ${plural(up.length, "live node")}` : ""];
+  return [bytes(up.reduce((sum, m) => sum + m.data_bytes, 0)), isAnyDown ? ` on ${plural(up.length, "live node")}` : ""];
 }
 
 export function overview() {

@@ -1,4 +1,4 @@
-// The Chord ring as a picture. Positions run clockwise from the top, and each node is a disc whose area is its share.
+// The Chord ring as a picture. Positions run clockwise from the top, and each node is a disc whose area is its share of the data.
 
 import { brief, percent } from "./chord.js";
 import { s } from "./dom.js";
@@ -13,6 +13,8 @@ const CHARACTER = 7.4, LINE = 15;
 const FEW = 12;
 /** A narrower picture shows zones by colour alone. */
 const WIDE = 480;
+/** The disc of a node without data, in pixels. */
+const RADIUS_MIN = 4;
 const LINE_KINDS = ["successor", "finger", "transfer", "outrun", "lookup"];
 
 const clamp = (x, least, most) => Math.min(Math.max(x, least), most);
@@ -62,16 +64,17 @@ function layout(nodes, width) {
   const isFew = nodes.length <= FEW, most = Math.floor(clamp(width * (isFew ? 0.19 : 0.15) / CHARACTER, 9, 17));
   const isNamed = isFew || nodes.length * (LINE + 4) < FULL * (width / 2 - most * CHARACTER);
   const labels = !isNamed ? [] : names(nodes, most).map((name, i) => {
-    const n = nodes[i], second = n.tone !== "well" ? n.health : n.kind === "gateway" ? n.kind : percent(n.share);
+    const n = nodes[i], second = n.tone !== "well" ? n.health : n.kind === "gateway" ? n.kind : percent(n.dataShare);
     return (isFew ? [name, width >= WIDE && n.zone, second] : [name]).filter(Boolean).map((words) => clipped(words, most));
   });
   const longest = Math.max(0, ...labels.flat().map((words) => words.length)) * CHARACTER;
   const largest = clamp(width * 0.8 / nodes.length, 1.6, width / 26), margin = largest + 11;
   const radius = Math.min(width / 2 - margin - longest, width * (isFew ? 0.36 : 0.47));
-  const share = Math.max(...nodes.map((n) => n.share)) || 1, fitting = Math.min(largest, Math.max(1.6, radius * 2.1 / nodes.length));
+  const share = Math.max(...nodes.map((n) => n.dataShare)) || 1, fitting = Math.min(largest, Math.max(1.6, radius * 2.1 / nodes.length));
   const gap = Math.min(0.5, 0.7 * FULL / nodes.length);
   const spots = new Map(angles(nodes, gap).map((angle, i) => [nodes[i].node, {
-    angle, part: nodes[i].at, at: polar(angle, radius), label: labels[i], r: fitting * Math.max(nodes[i].tone === "well" ? 0.4 : 0.75, Math.sqrt(nodes[i].share / share)),
+    angle, part: nodes[i].at, at: polar(angle, radius), label: labels[i],
+    r: Math.max(nodes[i].tone === "well" ? Math.min(RADIUS_MIN, 0.4 * fitting) : 0.75 * fitting, fitting * Math.sqrt(nodes[i].dataShare / share)),
   }]));
   const height = isFew ? 2 * (radius + margin + Math.max(0, ...labels.map((lines) => lines.length)) * LINE) : width;
   return { spots, radius, height, isFew, reach: radius + fitting + 9 };
@@ -138,7 +141,7 @@ export function picture() {
 
   /** @type {(nodes: RingNode[], width: number) => void} */
   function place(nodes, width) {
-    const now = JSON.stringify([width, nodes.map((n) => [n.node, n.end, n.share, n.health, n.zone, n.colour])]);
+    const now = JSON.stringify([width, nodes.map((n) => [n.node, n.end, percent(n.dataShare), n.health, n.zone, n.colour])]);
     if (now === placed) return;
     placed = now;
     version += 1;

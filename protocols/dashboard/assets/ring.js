@@ -1,7 +1,7 @@
 // Ring: the picture, where a key is, the chosen node's neighbours, and the table of nodes.
 
 import { brief, neighbours, partOfCircle, partners, percent, ringNodes } from "./chord.js";
-import { ask, bytes, count, errorBox, h, plural } from "./dom.js";
+import { DATA_MEANS, ask, bytes, count, errorBox, h, plural } from "./dom.js";
 import { entries, legend } from "./legend.js";
 import { live, watch } from "./live.js";
 import { nodeTable } from "./nodes.js";
@@ -117,7 +117,7 @@ export function ring(params) {
     tip.hidden = !n;
     if (!n) return;
     tip.replaceChildren(h("strong", {}, n.overlay_address), h("br"), `${n.health}${n.zone ? `, zone ${n.zone}` : ""}`,
-      h("br"), `${percent(n.share)}, ${plural(n.keys, "key")}, ${bytes(n.bytes)}`);
+      h("br"), `${percent(n.dataShare)} of the data: ${plural(n.keys, "key")}, ${bytes(n.data_bytes)}`, h("br"), `${percent(n.share)} of the replicas`);
     tip.style.left = `${Math.max(0, Math.min(e.clientX - box.x + 14, box.width - tip.offsetWidth))}px`;
     tip.style.top = `${e.clientY - box.y + 14}px`;
   });
@@ -135,10 +135,10 @@ export function ring(params) {
   const stop = watch(update);
   const element = h("div", { class: "grid two", id: "ring" },
     h("section", { class: "card" }, h("h1", {}, "Ring"),
-      h("p", { class: "soft small" }, "Each node is at its Chord position, and its area is its share of the replicas. Choose one to see its successors, its fingers and the nodes that share its data."),
+      h("p", { class: "soft small" }, "Each node is at its Chord position, and its area is its share of the data. Choose one to see its successors, its fingers and the nodes that share its data."),
       frame, explained.element, h("div", { class: "lines-of" }, related.element)),
     h("div", {}, h("section", { class: "card" }, labelled("Locate a key or collection", key), failure, h("div", { class: "lines-of", "aria-live": "polite" }, found.element)),
-      h("section", { class: "card" }, h("h2", {}, "Nodes"), table.element)));
+      h("section", { class: "card" }, h("h2", {}, "Nodes"), table.element, h("p", { class: "soft small aside" }, DATA_MEANS))));
   queueMicrotask(() => update("all"));
   return { element, close: () => { stop(); resizing.disconnect(); locating.stop(); surveying.stop(); } };
 }

@@ -11,7 +11,8 @@ const UNITS = { KiB: 2 ** 10, MiB: 2 ** 20, GiB: 2 ** 30 };
 const facts = (c) => factList([
   ["Keys", h("a", { href: href("keys", { collection: c.name }) }, count(c.keys))],
   ["Leases", h("a", { href: href("leases", { collection: c.name }) }, count(c.leases))],
-  ["Memory", bytes(c.bytes)], ["Data", bytes(c.data_bytes)], ["Quota", quotaCell(c).text],
+  ["Data", bytes(c.data_memory_bytes)], ["History", bytes(c.bytes - c.data_bytes)],
+  ["Quota", quotaCell(c).text], ["Counted for a quota", bytes(c.data_bytes)],
   ["Operations/s", rate(c.operations_per_second)], ["Leader", c.leader?.overlay_address ?? "–"],
 ]);
 

@@ -1,6 +1,6 @@
 // The page of collections: their size, quota, rate and leader.
 
-import { bytes, count, h, patchRows, rate, scroll, shown, table } from "./dom.js";
+import { DATA_MEANS, bytes, count, h, patchRows, rate, scroll, shown, table } from "./dom.js";
 import { quotaCell } from "./quota.js";
 import { go, href } from "./route.js";
 import { space } from "./space.js";
@@ -11,7 +11,7 @@ const REFRESH_MS = 3000;
 export function collections() {
   const name = textInput("name");
   const list = table("Collections", [
-    ["Collection"], ["Keys", "num"], ["Leases", "num"], ["Memory", "num"], ["Data", "num"], ["Quota"], ["Operations/s", "num"], ["Leader"],
+    ["Collection"], ["Keys", "num"], ["Leases", "num"], ["Data", "num"], ["History", "num"], ["Quota"], ["Operations/s", "num"], ["Leader"],
   ]);
   const view = panel(scroll(list, "List of collections", " tall"));
   const partial = h("p", { class: "said note", hidden: true }, "This list is incomplete: a node did not answer, or there are too many to show. Search by prefix for others.");
@@ -24,7 +24,7 @@ export function collections() {
     cls: c.name === params.collection ? "chosen" : "",
     cells: [
       { text: shown(c.name), cls: "wrap mono", href: href("collections", { prefix: params.prefix, collection: c.name }) },
-      ...[count(c.keys), count(c.leases), bytes(c.bytes), bytes(c.data_bytes)].map((text) => ({ text, cls: "num" })),
+      ...[count(c.keys), count(c.leases), bytes(c.data_memory_bytes), bytes(c.bytes - c.data_bytes)].map((text) => ({ text, cls: "num" })),
       quotaCell(c), { text: rate(c.operations_per_second), cls: "num" },
       c.leader ? { text: c.leader.overlay_address, cls: "mono", href: href("ring", { node: c.leader.node }) } : "–",
     ],
@@ -52,7 +52,7 @@ export function collections() {
 
   const element = h("div", {},
     h("form", { class: "card", onsubmit: submitted(() => go("collections", { prefix: name.value })) }, h("h1", {}, "Collections"),
-      h("p", { class: "soft small" }, "Each is a key space of its own. Its quota limits its data: the keys and leases, without the history that its memory includes."),
+      h("p", { class: "soft small" }, `Each is a key space of its own. ${DATA_MEANS} The sizes are estimates for one copy.`),
       h("div", { class: "row" }, labelled("Name or prefix", name, "grow"), h("button", { class: "main", type: "submit" }, "Search"),
         h("button", { type: "button", onclick: () => go("collections", { collection: name.value }) }, "Open"))),
     chosen.element, h("section", { class: "card" }, view.element, partial));

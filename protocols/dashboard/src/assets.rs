@@ -28,6 +28,7 @@ assets! {
     "/ui/app.js" "app.js" JS;
     "/ui/dom.js" "dom.js" JS;
     "/ui/live.js" "live.js" JS;
+    "/ui/previews.js" "previews.js" JS;
     "/ui/overview.js" "overview.js" JS;
     "/ui/ring.js" "ring.js" JS;
     "/ui/picture.js" "picture.js" JS;

@@ -55,6 +55,7 @@ async fn read(api: &Api, view: &str, body: &Json) -> Option<Answer> {
     let answer = match view {
         "keys" => keys::page(reader, body).await,
         "value" => keys::value(reader, body).await,
+        "previews" => keys::previews(reader, body).await,
         "leases" => leases::page(reader, body).await,
         "lease" => leases::one(reader, body).await,
         "locks" => locks::page(reader, body).await,

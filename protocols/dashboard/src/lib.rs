@@ -20,6 +20,7 @@ mod live;
 mod overview;
 mod paging;
 mod port;
+mod previews;
 mod response;
 mod transact;
 mod transfers;
@@ -201,7 +202,7 @@ impl Dashboard {
         Some(json!({
             "status": status::status(status),
             "health": overview::health_json(&overview),
-            "members": overview::members_json(&members, &info.history),
+            "members": overview::members_json(&members, &overview, &info.history),
             "inside": internals_json(&stats, under_replicated, info.queued_messages()),
             "ready": checks,
             "rates": info.history.rates().json(),
@@ -241,7 +242,7 @@ impl Dashboard {
                     return error_json(&wrong_method(&Method::GET, "/ui/api/transactions"));
                 };
                 let me = v1::Node { id: s.node.id.to_string(), overlay_address: s.node.addr.to_string() };
-                (200, self.api.info().recent.json(&me, &|key| caller.may_see_key(key)))
+                (200, self.api.activity_json(&me))
             }
             "transfers" => into_response(self.transfers.json(&self.api).await),
             "log" => {
@@ -287,6 +288,7 @@ impl Dashboard {
             "leave" => into_response(self.leave().await),
             "transact" => into_response(transact::handle(&self.api, &body).await),
             "browse" => into_response(browse::page(&self.api, &body).await),
+            "previews" => into_response(previews::of_plain_keys(&self.api, &body).await),
             "users" => into_response(users::users(&self.api, &body).await),
             "roles" => into_response(users::roles(&self.api, &body).await),
             "bench/start" => into_response(self.bench.start(&self.api, &self.shutdown, &body)),

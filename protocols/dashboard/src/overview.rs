@@ -24,11 +24,16 @@ pub(super) fn health_json(overview: &Overview) -> Json {
     })
 }
 
-/// The members as the command line prints them. Those that respond and have been polled also have `resources`.
-pub(super) fn members_json(members: &[Member], history: &MetricsHistory) -> Json {
+/// The members as the command line prints them, each with `data_bytes`: the size that all pages show. Those that respond and have been
+/// polled also have `resources`.
+pub(super) fn members_json(members: &[Member], overview: &Overview, history: &MetricsHistory) -> Json {
     let mut all = status::members(members)["members"].take();
-    for (index, member) in members.iter().enumerate().filter(|(_, member)| is_alive(member)) {
-        if let Some(used) = member.node.as_ref().and_then(|node| history.resources(&node.id)) {
+    for (index, member) in members.iter().enumerate() {
+        let Some(node) = &member.node else { continue };
+        let resources = if is_alive(member) { history.resources(&node.id) } else { None };
+        let gossiped_bytes = overview.data_bytes.get(&node.id).copied().unwrap_or(member.bytes);
+        all[index]["data_bytes"] = json!(resources.map_or(gossiped_bytes, |used| used.data_bytes));
+        if let Some(used) = resources {
             all[index]["resources"] = json!({
                 "cpu_millicores": used.cpu_millicores, "cores": used.cores,
                 "data_bytes": used.data_bytes, "data_bytes_max": used.data_bytes_max,

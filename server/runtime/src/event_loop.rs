@@ -22,6 +22,7 @@ mod core_handle;
 mod fair_queue;
 mod io_loop;
 mod iteration_meter;
+mod key_sampling;
 mod thread;
 mod waiter;
 mod window;
@@ -49,7 +50,7 @@ use rustc_hash::FxHashMap;
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
-use telemetry::metrics::{OperationKind, outcome};
+use telemetry::metrics::outcome;
 use telemetry::recent::RecentActivity;
 use telemetry::traces::Tracer;
 use tokio::sync::mpsc;
@@ -251,9 +252,8 @@ impl EventLoop {
             (submission, self.cached_now());
         self.0.admission.borrow_mut().record_requests(now, 1);
         let operation = operation_kind(&request);
-        if operation.is_some_and(|kind| kind != OperationKind::Probe) {
-            self.record_hot_keys(&request);
-        }
+        let compared =
+            operation.and_then(|kind| key_sampling::record_keys(&self.0.recent.hot, &request, kind));
         let state = &mut *self.0.state.borrow_mut();
         state.request_last += 1;
         let id = RequestId(state.request_last);
@@ -266,7 +266,7 @@ impl EventLoop {
         let began = Time(began.0.saturating_sub((Time(0) + waited).0));
         state.operations += usize::from(operation.is_some());
         let (handler, span) = (Some(handler), span.map(Box::new));
-        let waiter = ReplyWaiter { handler, place: None, began, unread, operation, deadline, span };
+        let waiter = ReplyWaiter { handler, place: None, began, unread, operation, deadline, span, compared };
         let tenant = tenant.filter(|_| takes_turns(&request, operation));
         match tenant {
             Some(tenant) if !state.fair_queue.arrive(now, tenant) => {
@@ -302,16 +302,6 @@ impl EventLoop {
             }
         }
         turns > 0
-    }
-
-    /// Records the request's keys in the hot-key statistics.
-    fn record_hot_keys(&self, request: &Request) {
-        let hot = &self.0.recent.hot;
-        if let Request::Get { key } | Request::Change { key, .. } = request {
-            hot.record_access(key);
-        } else if let Request::Transact(t) = request {
-            t.steps.iter().for_each(|s| hot.record_access(&s.key));
-        }
     }
 
     /// Runs an iteration whenever one is due. Never returns.
@@ -443,6 +433,9 @@ impl EventLoop {
     fn complete(&self, now: Time, id: RequestId, reply: Reply) {
         let Some(waiter) = self.0.state.borrow_mut().remove(now, id) else { return };
         let Some(handler) = waiter.handler else { return };
+        if let Some(compared) = waiter.compared {
+            compared.record_reply(&self.0.recent.hot, &reply);
+        }
         if let Some(kind) = waiter.operation {
             self.0.peers.traffic().record_operation(kind, &reply, now.since(waiter.began) + waiter.unread);
             if let (Some(tracer), Some(span)) = (&self.0.state.borrow().tracer, waiter.span) {

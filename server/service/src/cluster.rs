@@ -280,16 +280,16 @@ impl Api {
     pub async fn history(&self, after_ms: u64) -> Result<HistoryResponse, ApiError> {
         let me = node(self.node_status().await?.node);
         let samples = self.info.history.samples_after(&me.id, after_ms);
-        let recent = &self.info.recent;
-        let may_see = |key: &[u8]| self.handle.caller().may_see_key(key);
-        let (transactions, hot_keys) = (recent.after(after_ms, &may_see), recent.hot_keys(&may_see));
+        let activity = self.activity_report(after_ms);
         let (logins, certificates) = (Some(self.info.access.local_logins()), own_certificates(&self.info));
         let (audit_problem, backups) = (own_audit_problem(&self.info), self.own_backup_findings());
         Ok(HistoryResponse {
             node: Some(me),
             samples,
-            transactions,
-            hot_keys,
+            transactions: activity.transactions,
+            hot_keys: activity.hot_keys,
+            collection_hot_keys: activity.collection_hot_keys,
+            watchers: activity.watchers,
             logins,
             certificates,
             audit_problem,

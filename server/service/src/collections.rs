@@ -12,6 +12,7 @@ mod lease_lists;
 mod list;
 mod lock_queue;
 mod range;
+mod size;
 mod slots;
 mod stale;
 mod watch;
@@ -22,6 +23,7 @@ pub use cursor::WatchCursor;
 pub use hub::{WatchHub, WatchListener};
 pub use list::KeyListing;
 pub use lock_queue::{Predecessor, QueueEntry, QueuePosition, WaitQueue};
+pub use size::data_memory_bytes;
 pub use slots::needs_slot;
 pub use stale::{Stale, query_request};
 pub use watch::Watch;
@@ -380,6 +382,11 @@ impl Collections {
     ) -> Result<(Arc<WatchHub>, u64), CollectionError> {
         self.check_range_permission(collection, span)?;
         self.on_behalf_of(Caller::default()).subscribe(collection).await
+    }
+
+    /// The number of watchers of collections at this node.
+    pub(crate) fn watchers(&self) -> u64 {
+        self.hubs.watchers()
     }
 
     /// Waits before a retry.

@@ -3,6 +3,7 @@
 use crate::drain::Drain;
 use crate::error::phase_text;
 use crate::virtual_nodes::VirtualNodes;
+use crate::watcher_count::WatcherCount;
 use auth::AccessControl;
 use config::Settings;
 use messages::api::{NodeStatus, Phase};
@@ -49,6 +50,8 @@ pub struct ServerInfo {
     pub budget: Arc<Budget>,
     /// Recent transactions and hot keys.
     pub recent: Arc<RecentActivity>,
+    /// The open watches of plain keys.
+    pub plain_watchers: Arc<WatcherCount>,
     /// The transport, if there is one.
     pub peers: Option<Arc<Peers>>,
     /// The state of the data directory, if the node has one.
@@ -89,6 +92,7 @@ impl ServerInfo {
             traffic: Arc::default(),
             budget: Arc::default(),
             recent: Arc::default(),
+            plain_watchers: Arc::default(),
             peers: None,
             disk: None,
             repair: None,

@@ -5,6 +5,7 @@
 //!
 //! Administrative calls return the messages of `kvnode.v1` as plain data, so that a report has one definition.
 
+mod activity;
 mod availability;
 pub mod backup;
 pub mod cluster;
@@ -44,6 +45,7 @@ mod transactions;
 pub mod users;
 mod verify;
 pub mod virtual_nodes;
+pub mod watcher_count;
 
 use auth::Caller;
 use collections::Collections;

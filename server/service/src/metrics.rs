@@ -35,6 +35,9 @@ impl Api {
             self.info.access.audit_log().map_or(0, |log| log.lines_lost()),
         );
         self.scrape_backups(&mut page);
+        let watchers = self.watchers();
+        page.count("kvnode_watchers", &["plain"], watchers.plain);
+        page.count("kvnode_watchers", &["collection"], watchers.collections);
         let dead_hosts = self.catalog.last_known().map_or(0, |view| failures::hosts(&view, scraper).count);
         page.count("kvnode_hosts_dead", &[], u64::from(dead_hosts));
         let memory = crate::memory::to_proto(&self.info.budget);

@@ -36,6 +36,9 @@ pub struct Overview {
     pub causes: Vec<Cause>,
     /// How many of the failing instances are on dead hosts.
     pub instances_on_dead_hosts: usize,
+    /// The memory of each member's data without history, by ID. It is from gossip, which carries only large changes, and may not
+    /// have reached this node yet.
+    pub data_bytes: BTreeMap<String, u64>,
 }
 
 /// Whether a member cannot return under its ID, or has been replaced.
@@ -61,6 +64,7 @@ impl Api {
         let quotas = self.full_quotas.finding(&self.handle, &s, QUOTAS_GRACE).await;
         let findings = findings::all(self, &s, &members, quotas);
         let missing = self.awaited_members(&s, &members).await?;
+        let loads = members.iter().map(|m| &m.info).filter(|m| m.load.data_bytes_max > 0);
         Ok(Overview {
             causes: causes::group(findings.clone(), &missing),
             instances_on_dead_hosts: self
@@ -68,6 +72,7 @@ impl Api {
                 .last_known()
                 .map_or(0, |view| failures::instances_on_dead_hosts(&view)),
             status: self.status_with(&s, findings).await,
+            data_bytes: loads.map(|m| (m.node.id.to_string(), m.load.data_bytes)).collect(),
             responding: members.iter().filter(|m| m.condition.is_live()).count(),
             missing: missing.into_iter().map(node).collect(),
         })

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use telemetry::history::{NODES_MAX, SAMPLE_INTERVAL, with_local_times};
 use telemetry::moment::Moment;
+use telemetry::recent::ActivityReport;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -126,7 +127,13 @@ impl SamplePoller {
                         has_refused: false,
                     };
                     reports.record(info, &m.client_address, report);
-                    info.recent.add(node, answer.transactions, answer.hot_keys);
+                    let activity = ActivityReport {
+                        transactions: answer.transactions,
+                        hot_keys: answer.hot_keys,
+                        collection_hot_keys: answer.collection_hot_keys,
+                        watchers: answer.watchers,
+                    };
+                    info.recent.add(node, activity);
                     info.history.add(node, with_local_times(answer.samples));
                 }
                 failed => {

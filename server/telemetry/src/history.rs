@@ -228,6 +228,7 @@ struct TimeBucket {
     rates: Rates,
     keys: u64,
     bytes: u64,
+    data_bytes: Option<u64>,
     sent: f64,
     tolerated: Option<u32>,
     cores_used: Option<f64>,
@@ -242,6 +243,7 @@ impl TimeBucket {
         self.bytes += s.bytes;
         if let Some(used) = s.resources {
             *self.cores_used.get_or_insert(0.0) += f64::from(used.cpu_millicores) / 1000.0;
+            self.data_bytes = Some(self.data_bytes.unwrap_or(0).saturating_add(used.data_bytes));
             self.disk_bytes = Some(self.disk_bytes.unwrap_or(0).saturating_add(used.disk_used_bytes));
         }
         self.tolerated = Some(self.tolerated.map_or(s.tolerated_failures, |t| t.min(s.tolerated_failures)));
@@ -252,6 +254,7 @@ impl TimeBucket {
         json["at"] = json!(at);
         json["keys"] = json!(self.keys);
         json["bytes"] = json!(self.bytes);
+        json["data"] = json!(self.data_bytes);
         json["cpu"] = json!(self.cores_used);
         json["disk"] = json!(self.disk_bytes);
         json["sent"] = json!(self.sent);

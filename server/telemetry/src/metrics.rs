@@ -15,5 +15,5 @@ pub use exposition::Exposition;
 pub use platform::resident_bytes;
 pub use registry::{METRICS, Metric, MetricKind, find};
 pub use scrape::{CoreState, ProcessState, scrape};
-pub use traffic::outcome;
 pub use traffic::{IntervalStats, LongestIterations, LookupOutcome, OperationKind, OutcomeKind, Traffic};
+pub use traffic::{has_failed_comparison, outcome};

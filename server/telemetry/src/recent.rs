@@ -1,46 +1,58 @@
-//! Recently finished transactions and hot keys: this node's own, and those polled from the other members.
+//! Recently finished transactions, hot keys and watchers: this node's own, and those polled from the other members.
 //!
 //! Invariants:
 //! 1. The numbers of retained local and remote transactions are bounded, whatever clients do.
-//! 2. A reader gets no key, and no transaction that names a key, for which its `may_see` is false.
+//! 2. A reader gets no name of a key or collection, and no transaction with one, for which its `may_see` is false.
+//! 3. The fields that release 0.7 reads name nothing of a collection, because it takes every name in them for a plain key.
+
+mod names;
+mod transaction;
+
+pub use names::{Name, NameFilter, Shown};
 
 use super::hot_keys::HotKeys;
 use crate::moment::Moment;
-use core::time::Duration;
-use messages::Failure;
-use messages::tx_report::{TxEnd, TxReport};
+use messages::tx_report::TxReport;
+use names::shown;
 use parking_lot::Mutex;
-use proto::v1::{HotKey, Node, RecentTransaction, TransactionEnd, TransactionKey, TransactionPhase};
-use ring::Time;
+use proto::v1::{CollectionHotKeys, HotKey, Node, RecentTransaction, Watchers};
 use serde_json::{Value as Json, json};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
-use store::Key;
+use transaction::{from_report, is_visible, to_json};
 
 /// Limit on retained local transactions, and separately on those of all other nodes together.
 const TRANSACTIONS_MAX: usize = 200;
 /// Limit on the transactions sent to another node in one response.
 const SHARED_TRANSACTIONS_MAX: usize = 50;
-/// Limit on other nodes whose hot keys are kept.
+/// Limit on the reported hot keys of each kind, and on those shown.
+const HOT_KEYS_MAX: usize = 20;
+/// Limit on other nodes whose hot keys and watchers are kept.
 const NODES_MAX: usize = 200;
-/// Longer keys are truncated for display.
-const KEY_SHOWN_BYTES_MAX: usize = 96;
-/// How long another node's hot keys stay valid.
-const HOT_KEYS_TTL_MS: u64 = 60_000;
+/// How long another node's hot keys and watchers stay valid.
+const REPORT_TTL_MS: u64 = 60_000;
 /// The length of a sample interval, to convert counts to rates.
 const SAMPLE_INTERVAL_SECONDS: f64 = 5.0;
 
-/// What surrounds the key in the reason of a failed transaction. Other nodes report only the text.
-const FAILED_REASON: (&str, &str) = ("the operation on ", " failed");
+/// What a node reports to one reader.
+#[derive(Clone, Debug, Default)]
+pub struct ActivityReport {
+    /// Its latest transactions, oldest first.
+    pub transactions: Vec<RecentTransaction>,
+    /// Its hot plain keys.
+    pub hot_keys: Vec<HotKey>,
+    /// The hot keys of collections.
+    pub collection_hot_keys: Vec<CollectionHotKeys>,
+    /// Its open watches. `None` if the node is too old to report them, or collections.
+    pub watchers: Option<Watchers>,
+}
 
-/// Whether a reader may learn the name of a key.
-pub type KeyFilter<'a> = &'a dyn Fn(&[u8]) -> bool;
-
-/// The hot keys that another node reported.
+/// The last report of another node, without its transactions.
 #[derive(Debug)]
-struct RemoteHotKeys {
+struct RemoteReport {
     address: String,
     received_at: Moment,
-    keys: Vec<HotKey>,
+    report: ActivityReport,
 }
 
 #[derive(Debug, Default)]
@@ -49,7 +61,7 @@ struct Inner {
     last: u64,
     /// Remote transactions by node id and number, each with its end time and the node's address.
     others: BTreeMap<(String, u64), (Moment, String, RecentTransaction)>,
-    hot: BTreeMap<String, RemoteHotKeys>,
+    reports: BTreeMap<String, RemoteReport>,
 }
 
 /// Recent transactions and hot keys. The event loop records them, and the dashboard and the API read them.
@@ -60,96 +72,13 @@ pub struct RecentActivity {
     pub hot: HotKeys,
 }
 
-fn display_key(key: &Key) -> String {
-    let text = String::from_utf8_lossy(key.as_bytes());
-    if text.len() <= KEY_SHOWN_BYTES_MAX {
-        return text.into_owned();
-    }
-    format!("{}…", &text[..text.floor_char_boundary(KEY_SHOWN_BYTES_MAX)])
-}
-
-fn saturating_u32(n: usize) -> u32 {
-    u32::try_from(n).unwrap_or(u32::MAX)
-}
-
-fn microseconds(d: Duration) -> u64 {
-    u64::try_from(d.as_micros()).unwrap_or(u64::MAX)
-}
-
-fn outcome_of(r: &TxReport) -> (TransactionEnd, String) {
-    let not_done = |reason: &str| (TransactionEnd::NotDone, reason.to_owned());
-    match &r.end {
-        TxEnd::Committed => (TransactionEnd::Committed, String::new()),
-        TxEnd::Failed(key) => {
-            (TransactionEnd::Failed, [FAILED_REASON.0, &display_key(key), FAILED_REASON.1].concat())
-        }
-        TxEnd::Conflict if r.conflict_keys.is_empty() => {
-            (TransactionEnd::Conflict, "it was aborted because it kept other operations waiting".to_owned())
-        }
-        TxEnd::Conflict => (TransactionEnd::Conflict, "its keys were changed or locked by others".to_owned()),
-        TxEnd::GuardLost => (TransactionEnd::Failed, "its lock or lease was no longer held".to_owned()),
-        TxEnd::EditFailed => {
-            (TransactionEnd::Failed, "a condition or an operation in its collection failed".to_owned())
-        }
-        TxEnd::Error(f) => match f {
-            Failure::NotReady { .. }
-            | Failure::AwaitingRestore
-            | Failure::Stalled
-            | Failure::UpgradeNotFinished => not_done("the node is not ready"),
-            Failure::Unavailable { .. } | Failure::TooStale { .. } => not_done("no quorum responded"),
-            Failure::Busy => not_done("a queue is full"),
-            Failure::Full => not_done("memory or disk is full"),
-            Failure::QuotaExceeded => not_done("the collection has reached its quota"),
-            Failure::KeyReserved
-            | Failure::KeyTwice
-            | Failure::KeyNotInLog
-            | Failure::PointUnfit
-            | Failure::TooManyKeys { .. } => not_done("invalid keys"),
-            Failure::KeyTooLong { .. }
-            | Failure::ValueTooLong { .. }
-            | Failure::TooMuchEdited { .. }
-            | Failure::TooMuchRead { .. }
-            | Failure::TooManyRemoved { .. } => not_done("too large"),
-            Failure::Unknown { .. } | Failure::CommitUnknown => {
-                (TransactionEnd::Unknown, "no node could confirm the outcome".to_owned())
-            }
-        },
-    }
-}
-
-fn is_visible(t: &RecentTransaction, may_see: KeyFilter<'_>) -> bool {
-    let failed = t.reason.strip_prefix(FAILED_REASON.0).and_then(|rest| rest.strip_suffix(FAILED_REASON.1));
-    let keys = t.keys.iter().map(|k| &k.key).chain(&t.conflict_keys).map(String::as_str);
-    keys.chain(failed).all(|key| may_see(key.as_bytes()))
-}
-
-fn from_report(number: u64, at_milliseconds: u64, r: &TxReport) -> RecentTransaction {
-    let (end, reason) = outcome_of(r);
-    let phase = |(phase, at): &(messages::tx_report::TxPhase, Time)| TransactionPhase {
-        name: phase.name().to_owned(),
-        after_microseconds: microseconds(at.since(r.began)),
-    };
-    let key = |(key, written): &(Key, bool)| TransactionKey { key: display_key(key), written: *written };
-    RecentTransaction {
-        number,
-        at_milliseconds,
-        took_microseconds: microseconds(r.ended.since(r.began)),
-        end: i32::from(end),
-        reason,
-        phases: r.phases.iter().map(phase).collect(),
-        conflicts: r.conflicts,
-        conflict_keys: r.conflict_keys.iter().map(display_key).collect(),
-        keys: r.keys.iter().map(key).collect(),
-        keys_count: saturating_u32(r.keys_count),
-        writes_count: saturating_u32(r.writes_count),
-        age_milliseconds: None,
-    }
-}
-
 impl RecentActivity {
     /// Records a client's finished transaction.
     pub fn record(&self, report: &TxReport) {
-        report.conflict_keys.iter().for_each(|k| self.hot.record_conflict(k));
+        report.conflict_keys.iter().for_each(|key| self.hot.record_conflicts(None, key, 1));
+        if let Some(part) = &report.collection {
+            part.conflict_keys.iter().for_each(|key| self.hot.record_conflicts(Some(&part.name), key, 1));
+        }
         let mut inner = self.inner.lock();
         inner.last += 1;
         if inner.own.len() >= TRANSACTIONS_MAX {
@@ -160,31 +89,39 @@ impl RecentActivity {
         inner.own.push_back((now, transaction));
     }
 
-    /// This node's latest transactions after a timestamp of its clock, with their ages filled in.
-    pub fn after(&self, milliseconds: u64, may_see: KeyFilter<'_>) -> Vec<RecentTransaction> {
+    /// This node's report, with its latest transactions after a timestamp of its clock and their ages.
+    pub fn report(&self, after_ms: u64, watchers: Watchers, may_see: NameFilter<'_>) -> ActivityReport {
+        let (mut hot_keys, mut by_collection, mut in_collections) =
+            (Vec::new(), BTreeMap::<_, Vec<_>>::new(), 0);
+        for hot in self.hot.top() {
+            let operations_per_second = hot.operations / SAMPLE_INTERVAL_SECONDS;
+            let key = HotKey { key: shown(&hot.key), operations_per_second, conflicts: hot.conflicts };
+            match hot.collection.as_ref().map(shown) {
+                None if hot_keys.len() < HOT_KEYS_MAX && may_see(Name::key(&key.key)) => hot_keys.push(key),
+                Some(name) if in_collections < HOT_KEYS_MAX && may_see(Name::key_in(&name, &key.key)) => {
+                    in_collections += 1;
+                    by_collection.entry(name).or_default().push(key);
+                }
+                None | Some(_) => {}
+            }
+        }
+        let collection_hot_keys = by_collection
+            .into_iter()
+            .map(|(collection, keys)| CollectionHotKeys { collection, keys })
+            .collect();
         let inner = self.inner.lock();
-        let skipped = inner.own.len().saturating_sub(SHARED_TRANSACTIONS_MAX);
-        let latest = inner.own.iter().skip(skipped).filter(|(_, t)| t.at_milliseconds > milliseconds);
-        latest
-            .filter(|(_, t)| is_visible(t, may_see))
+        let latest = inner.own.iter().skip(inner.own.len().saturating_sub(SHARED_TRANSACTIONS_MAX));
+        let transactions = latest
+            .filter(|(_, t)| t.at_milliseconds > after_ms && is_visible(t, may_see))
             .map(|(ended, t)| RecentTransaction { age_milliseconds: Some(ended.age()), ..t.clone() })
-            .collect()
+            .collect();
+        ActivityReport { transactions, hot_keys, collection_hot_keys, watchers: Some(watchers) }
     }
 
-    /// The hot keys of this node.
-    pub fn hot_keys(&self, may_see: KeyFilter<'_>) -> Vec<HotKey> {
-        let to_proto = |h: super::hot_keys::KeyActivity| HotKey {
-            key: display_key(&h.key),
-            operations_per_second: h.operations / SAMPLE_INTERVAL_SECONDS,
-            conflicts: h.conflicts,
-        };
-        self.hot.top().into_iter().filter(|h| may_see(h.key.as_bytes())).map(to_proto).collect()
-    }
-
-    /// Merges the transactions and hot keys that another node reported.
-    pub fn add(&self, node: &Node, transactions: Vec<RecentTransaction>, keys: Vec<HotKey>) {
+    /// Merges what another node reported.
+    pub fn add(&self, node: &Node, mut report: ActivityReport) {
         let mut inner = self.inner.lock();
-        let now = Moment::now();
+        let (now, transactions) = (Moment::now(), core::mem::take(&mut report.transactions));
         let latest = transactions.iter().map(|t| t.at_milliseconds).max().unwrap_or(0);
         for t in transactions.into_iter().take(SHARED_TRANSACTIONS_MAX) {
             // If the node reports no ages, its latest transaction counts as just finished.
@@ -197,64 +134,65 @@ impl RecentActivity {
                 inner.others.iter().min_by_key(|(_, (ended, _, _))| *ended).map(|(node, _)| node.clone());
             oldest.and_then(|node| inner.others.remove(&node));
         }
-        inner.hot.retain(|_, o| o.received_at.until(now) < HOT_KEYS_TTL_MS);
-        if inner.hot.len() < NODES_MAX || inner.hot.contains_key(&node.id) {
+        inner.reports.retain(|_, remote| remote.received_at.until(now) < REPORT_TTL_MS);
+        if inner.reports.len() < NODES_MAX || inner.reports.contains_key(&node.id) {
             let address = node.overlay_address.clone();
-            inner.hot.insert(node.id.clone(), RemoteHotKeys { address, received_at: now, keys });
+            inner.reports.insert(node.id.clone(), RemoteReport { address, received_at: now, report });
         }
     }
 
-    /// All transactions, newest first, and the hot keys. `me` is this node.
-    pub fn json(&self, me: &Node, may_see: KeyFilter<'_>) -> Json {
-        let own_keys = self.hot_keys(may_see);
+    /// The transactions of all nodes, newest first, their hot keys and their watchers. `me` and `watchers` are this node's.
+    pub fn json(&self, me: &Node, watchers: Watchers, may_see: NameFilter<'_>) -> Json {
+        let own_report = self.report(u64::MAX, watchers, may_see);
         let inner = self.inner.lock();
         let own = inner.own.iter().map(|(ended, t)| (*ended, me.id.as_str(), me.overlay_address.as_str(), t));
         let others = inner.others.iter();
         let others = others.map(|((id, _), (ended, address, t))| (*ended, id.as_str(), address.as_str(), t));
         let mut all: Vec<_> = own.chain(others).filter(|(_, _, _, t)| is_visible(t, may_see)).collect();
-        all.sort_by_key(|(ended, id, _, t)| (std::cmp::Reverse(*ended), *id, std::cmp::Reverse(t.number)));
-        all.truncate(TRANSACTIONS_MAX);
-        let transactions: Vec<Json> = all.into_iter().map(transaction).collect();
-        let own = own_keys.iter().map(|k| (me.overlay_address.as_str(), k));
-        let others = inner.hot.values().flat_map(|o| o.keys.iter().map(|k| (o.address.as_str(), k)));
-        let others = others.filter(|(_, k)| may_see(k.key.as_bytes()));
-        json!({ "transactions": transactions, "hot_keys": hottest(own.chain(others)) })
+        all.sort_by_key(|(ended, id, _, t)| (Reverse(*ended), *id, Reverse(t.number)));
+        let transactions: Json = all.into_iter().take(TRANSACTIONS_MAX).map(to_json).collect();
+
+        let current = inner.reports.values().filter(|remote| remote.received_at.age() < REPORT_TTL_MS);
+        let mut reports = vec![(me.overlay_address.as_str(), &own_report)];
+        reports.extend(current.map(|remote| (remote.address.as_str(), &remote.report)));
+        let watchers: Vec<Watchers> = reports.iter().filter_map(|(_, report)| report.watchers).collect();
+        let sum = |count: fn(&Watchers) -> u64| watchers.iter().map(count).fold(0, u64::saturating_add);
+        json!({
+            "transactions": transactions, "hot_keys": hottest(&reports, may_see),
+            "watchers": { "plain": sum(|w| w.plain), "collections": sum(|w| w.collections) },
+            "nodes_without_collections": reports.len() - watchers.len(),
+        })
     }
 }
 
-fn transaction((ended, id, address, t): (Moment, &str, &str, &RecentTransaction)) -> Json {
-    let phases: Vec<Json> =
-        t.phases.iter().map(|p| json!({ "name": p.name, "after": p.after_microseconds })).collect();
-    let keys: Vec<Json> = t.keys.iter().map(|k| json!({ "key": k.key, "written": k.written })).collect();
-    let end = t.end().as_str_name().trim_start_matches("TRANSACTION_END_").to_ascii_lowercase();
-    json!({
-        "node": id, "overlay_address": address, "number": t.number, "at": ended.unix_ms(),
-        "took": t.took_microseconds, "end": end, "reason": t.reason, "phases": phases,
-        "conflicts": t.conflicts, "conflict_keys": t.conflict_keys, "keys": keys,
-        "keys_count": t.keys_count, "writes_count": t.writes_count,
-    })
-}
-
-/// Sums the nodes' reports per key, and returns the hottest keys.
-fn hottest<'a>(reports: impl Iterator<Item = (&'a str, &'a HotKey)>) -> Vec<Json> {
-    let mut by_key: BTreeMap<&str, (f64, f64, Vec<&str>)> = BTreeMap::new();
-    for (address, k) in reports {
-        let all = by_key.entry(k.key.as_str()).or_default();
-        all.0 += k.operations_per_second;
-        all.1 += k.conflicts;
-        all.2.push(address);
+/// Sums the nodes' reports per key, and returns the hottest keys. Each report comes with its node's address.
+fn hottest(reports: &[(&str, &ActivityReport)], may_see: NameFilter<'_>) -> Json {
+    let mut by_key: BTreeMap<_, (f64, f64, Vec<&str>)> = BTreeMap::new();
+    for (address, report) in reports {
+        let plain = report.hot_keys.iter().filter(|k| may_see(Name::key(&k.key))).map(|k| (None, k));
+        let others = report.collection_hot_keys.iter().flat_map(|c| {
+            let visible = c.keys.iter().filter(|k| may_see(Name::key_in(&c.collection, &k.key)));
+            visible.map(|k| (Some(&c.collection), k))
+        });
+        for (collection, k) in plain.chain(others) {
+            let sums = by_key.entry((collection, &k.key)).or_default();
+            sums.0 += k.operations_per_second;
+            sums.1 += k.conflicts;
+            sums.2.push(address);
+        }
     }
     let mut all: Vec<_> = by_key.into_iter().collect();
-    let weight = |x: &(&str, (f64, f64, Vec<&str>))| x.1.0 + x.1.1;
-    all.sort_by(|a, b| weight(b).total_cmp(&weight(a)));
-    let one = |(key, (operations, conflicts, nodes)): (&str, (f64, f64, Vec<&str>))| json!({ "key": key, "operations": operations, "conflicts": conflicts, "nodes": nodes });
-    all.into_iter().take(20).map(one).collect()
+    all.sort_by(|(_, a), (_, b)| (b.0 + b.1).total_cmp(&(a.0 + a.1)));
+    let one = |((collection, key), (operations, conflicts, nodes))| json!({ "collection": collection, "key": key, "operations": operations, "conflicts": conflicts, "nodes": nodes });
+    all.into_iter().take(HOT_KEYS_MAX).map(one).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use messages::tx_report::TxPhase;
+    use messages::tx_report::{CollectionReport, TxEnd, TxPhase};
+    use ring::Time;
+    use store::Key;
 
     fn report(end: TxEnd) -> TxReport {
         TxReport {
@@ -275,6 +213,10 @@ mod tests {
         Node { id: id.to_owned(), overlay_address: format!("{id}:1") }
     }
 
+    fn whole_report(of: &RecentActivity) -> ActivityReport {
+        of.report(0, Watchers::default(), &|_| true)
+    }
+
     #[test]
     fn local_and_remote_transactions_are_merged_without_duplicates() {
         let recent = RecentActivity::default();
@@ -282,9 +224,9 @@ mod tests {
         let other = RecentActivity::default();
         other.record(&report(TxEnd::Committed));
         for _ in 0..2 {
-            recent.add(&node("b"), other.after(0, &|_| true), other.hot_keys(&|_| true));
+            recent.add(&node("b"), whole_report(&other));
         }
-        let all = recent.json(&node("a"), &|_| true);
+        let all = recent.json(&node("a"), Watchers::default(), &|_| true);
         let transactions = all["transactions"].as_array().expect("a list");
         assert_eq!(transactions.len(), 2, "{all}");
         let own = transactions.iter().find(|t| t["node"] == "a").expect("the local transaction");
@@ -315,15 +257,75 @@ mod tests {
             at.record(&TxReport { keys: vec![(shown.clone(), true), (hidden.clone(), false)], ..visible() });
             at.record(&TxReport { conflict_keys: vec![hidden.clone()], ..visible() });
             at.record(&TxReport { end: TxEnd::Failed(hidden.clone()), ..visible() });
-            at.hot.record_access(&shown);
+            at.hot.record_access(None, &shown);
         }
-        recent.add(&node("b"), other.after(0, &|_| true), other.hot_keys(&|_| true));
-        let may_see = |key: &[u8]| key == b"shown";
-        let all = recent.json(&node("a"), &may_see);
+        recent.add(&node("b"), whole_report(&other));
+        let may_see = |name: Name<'_>| name == Name::key("shown");
+        let all = recent.json(&node("a"), Watchers::default(), &may_see);
         assert!(!all.to_string().contains("hidden"), "{all}");
         let count = |name: &str| all[name].as_array().map(Vec::len);
         assert_eq!((count("transactions"), count("hot_keys")), (Some(2), Some(1)));
-        assert_eq!((recent.after(0, &may_see).len(), recent.hot_keys(&may_see).len()), (1, 1));
+        let own = recent.report(0, Watchers::default(), &may_see);
+        assert_eq!((own.transactions.len(), own.hot_keys.len()), (1, 1));
+    }
+
+    /// A node with a conflict on each of these keys of a collection.
+    fn with_conflicts(keys: &[(&str, &str)]) -> RecentActivity {
+        let recent = RecentActivity::default();
+        for (name, key) in
+            keys.iter().map(|(name, key)| (Key::new(name.as_bytes()), Key::new(key.as_bytes())))
+        {
+            let (conflict_keys, keys) = (vec![key.clone()], vec![(key, true)]);
+            let collection =
+                Some(CollectionReport { name, conflict_keys, keys, keys_count: 1, writes_count: 1 });
+            recent.record(&TxReport {
+                conflict_keys: Vec::new(),
+                keys: Vec::new(),
+                collection,
+                ..report(TxEnd::Conflict)
+            });
+        }
+        recent
+    }
+
+    #[test]
+    fn the_keys_of_a_collection_are_shown_by_the_permissions_inside_it_at_every_node() {
+        let keys = [("jobs", "shown"), ("jobs", "hidden"), ("hidden", "shown")];
+        let (recent, watchers) = (with_conflicts(&keys), Watchers { plain: 3, collections: 1 });
+        recent.add(&node("b"), with_conflicts(&keys).report(0, watchers, &|_| true));
+        let may_see = |name: Name<'_>| {
+            matches!(name, Name::Key(_))
+                || [Name::collection("jobs"), Name::key_in("jobs", "shown")].contains(&name)
+        };
+        let all = recent.json(&node("a"), watchers, &may_see);
+        let text = format!("{all} {:?}", recent.report(0, watchers, &may_see));
+        assert!(!text.contains("hidden"), "{text}");
+        assert_eq!(
+            all["hot_keys"],
+            json!([{ "collection": "jobs", "key": "shown", "operations": 0.0, "conflicts": 2.0, "nodes": ["a:1", "b:1"] }])
+        );
+        assert_eq!(all["watchers"], json!({ "plain": 6, "collections": 2 }));
+        let transactions = all["transactions"].as_array().expect("a list");
+        assert_eq!(transactions.len(), 2, "{all}");
+        for t in transactions {
+            assert_eq!(
+                (&t["collection"]["name"], &t["collection"]["conflict_keys"]),
+                (&json!("jobs"), &json!(["shown"]))
+            );
+            assert_eq!(t["reason"], "its keys were changed or locked by others");
+        }
+    }
+
+    #[test]
+    fn the_fields_that_release_0_7_reads_name_nothing_of_a_collection() {
+        let ActivityReport { mut transactions, hot_keys, .. } =
+            whole_report(&with_conflicts(&[("secret", "secret")]));
+        assert!(transactions[0].collection.take().is_some());
+        let old = ActivityReport { transactions, hot_keys, ..ActivityReport::default() };
+        assert!(!format!("{old:?}").contains("secret"), "{old:?}");
+        let recent = RecentActivity::default();
+        recent.add(&node("b"), old);
+        assert_eq!(recent.json(&node("a"), Watchers::default(), &|_| true)["nodes_without_collections"], 1);
     }
 
     #[test]
@@ -332,10 +334,13 @@ mod tests {
         for i in 0..1000 {
             recent.record(&report(TxEnd::Committed));
             let one = RecentTransaction { number: i, at_milliseconds: i, ..RecentTransaction::default() };
-            recent.add(&node(&format!("n{i}")), vec![one], Vec::new());
+            recent.add(
+                &node(&format!("n{i}")),
+                ActivityReport { transactions: vec![one], ..ActivityReport::default() },
+            );
         }
         let inner = recent.inner.lock();
         assert_eq!((inner.own.len(), inner.others.len()), (TRANSACTIONS_MAX, TRANSACTIONS_MAX));
-        assert_eq!((inner.hot.len(), inner.last), (NODES_MAX, 1000));
+        assert_eq!((inner.reports.len(), inner.last), (NODES_MAX, 1000));
     }
 }

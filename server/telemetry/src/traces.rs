@@ -156,7 +156,8 @@ impl Tracer {
     ) -> Option<OpenSpan> {
         let name = match kind {
             OperationKind::Get => "kvnode get",
-            OperationKind::Change => "kvnode change",
+            OperationKind::Change | OperationKind::ConditionalChange => "kvnode change",
+            OperationKind::Point => "kvnode point",
             OperationKind::Transaction => "kvnode transaction",
             OperationKind::Probe => return None,
         };

@@ -7,6 +7,7 @@ use errors::text::shell_word;
 use messages::collections::{CollectionListing, CollectionSummary};
 use serde_json::{Value as Json, json};
 use service::Api;
+use service::collections::data_memory_bytes;
 use store::Key;
 
 /// A row of the list. Only a user who may monitor the ring learns the leader.
@@ -14,7 +15,7 @@ pub(super) fn summary_json(api: &Api, c: &CollectionSummary) -> Json {
     let leader = c.leader.filter(|_| api.handle().caller().may(Permission::Monitor));
     json!({
         "name": names::text(&c.name), "keys": c.keys, "leases": c.leases, "bytes": c.bytes, "data_bytes": c.data_bytes,
-        "quota_bytes": c.quota_bytes, "is_at_quota": c.is_at_quota(), "operations_per_second": c.operations_per_second,
+        "data_memory_bytes": data_memory_bytes(c), "quota_bytes": c.quota_bytes, "is_at_quota": c.is_at_quota(), "operations_per_second": c.operations_per_second,
         "leader": leader.map(|node| json!({ "node": node.id.to_string(), "overlay_address": node.addr.to_string() })),
     })
 }

@@ -3,6 +3,7 @@
 use super::names::{NameBudget, hex, hex_field, key_json, key_of, lease_text, text};
 use super::reader::{LeaseState, Reader};
 use crate::browse::folder_of;
+use crate::previews::{Previews, requested};
 use crate::response::{Answer, JsonResponse, api_error_json, bad_request, field};
 use crate::values::value_json;
 use core::time::Duration;
@@ -108,6 +109,18 @@ pub(super) async fn value(reader: &mut Reader<'_>, body: &Json) -> Answer {
     json["writes"] = json!(item.version);
     json["ttl_milliseconds"] = json!(remaining_ms(reader, item.lease).await?);
     Ok(json)
+}
+
+/// The beginnings of the values of some keys.
+pub(super) async fn previews(reader: &mut Reader<'_>, body: &Json) -> Answer {
+    let mut previews = Previews::default();
+    for key in requested(body)? {
+        let item = reader.get(key_of(key)?).await.map_err(|e| api_error_json(&e))?;
+        if !previews.push(item.as_ref().and_then(|item| item.value.as_ref())) {
+            break;
+        }
+    }
+    Ok(previews.json())
 }
 
 /// Long-polls for changes after a revision, and returns none on timeout. `lost` tells the page to reload the

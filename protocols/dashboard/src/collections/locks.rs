@@ -1,11 +1,11 @@
 //! The locks and elections in a collection.
 //!
-//! The store does not know of locks, so a page of keys is scanned for their names, which also works as a stale read. Each queue is
-//! then read by itself, because it may reach beyond that page.
+//! The store does not know of locks, so a page of keys is scanned for their names, which also works as a stale read. If more keys
+//! follow, the keys of the leases are searched instead, since every lock has a lease. Each queue is then read by itself.
 
 use super::keys::{span_of, successor};
 use super::names::{NameBudget, hex, key_json, lease_text};
-use super::reader::Reader;
+use super::reader::{LeaseState, Reader};
 use crate::response::{Answer, api_error_json, field};
 use crate::values::truncated_json;
 use formats::locks::{self, KeyFacts};
@@ -13,9 +13,12 @@ use proto::error::ApiError;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 use store::collection::{CollectionItem, KeyRange, OrderBy, Projection, RangeOrder, RangeQuery};
+use store::{Key, LeaseId};
 
 /// Limit on the keys scanned for one response.
 const SCANNED_MAX: u64 = 20_000;
+/// Limit on the leases whose keys are searched for one response.
+const SEARCHED_LEASES_MAX: usize = 250;
 /// Limit on locks per response.
 const LOCKS_MAX: usize = 20;
 /// Limit on the entries listed for each lock, the holder included.
@@ -23,12 +26,9 @@ const QUEUE_MAX: u64 = 10;
 /// Limit on the text of an entry's value.
 const VALUE_BYTES_MAX: usize = 200;
 
-fn lock_name(item: &CollectionItem) -> Option<&str> {
-    locks::lock_name(KeyFacts {
-        key: item.key.as_bytes(),
-        lease: item.lease.0,
-        create_revision: item.create_revision,
-    })
+fn lock_name(key: &Key, lease: LeaseId) -> Option<&str> {
+    // The revision decides only the place in the queue.
+    locks::lock_name(KeyFacts { key: key.as_bytes(), lease: lease.0, create_revision: 0 })
 }
 
 /// The holder and the first waiters of a lock, or `None` if it has just been released. Any key under the lock's name
@@ -50,7 +50,7 @@ async fn lock_json(
     let entry = |item: &CollectionItem| {
         let mut json = key_json(&item.key);
         json["lease"] = json!(lease_text(item.lease));
-        json["is_queued"] = json!(lock_name(item) == Some(name));
+        json["is_queued"] = json!(lock_name(&item.key, item.lease) == Some(name));
         json["token"] = json!(item.create_revision.to_string());
         json["value"] = json!(item.value.as_ref().map(|value| truncated_json(value, VALUE_BYTES_MAX)));
         json
@@ -65,17 +65,49 @@ async fn lock_json(
     }))
 }
 
-/// The locks among the next keys with the request's `prefix`. `next` is set if keys remain to be scanned.
+/// All keys of a range that queue for a lock, found through their leases. `None` if there are too many leases, or they cannot be read.
+async fn queued_keys(
+    reader: &mut Reader<'_>,
+    span: &KeyRange,
+) -> Result<Option<BTreeMap<Key, LeaseId>>, ApiError> {
+    if !reader.may_list_leases() {
+        return Ok(None);
+    }
+    let (ids, mut queued) = (reader.lease_ids().await?, BTreeMap::new());
+    if ids.len() > SEARCHED_LEASES_MAX {
+        return Ok(None);
+    }
+    for id in ids {
+        match reader.lease(id).await? {
+            LeaseState::Live(lease) => {
+                let keys =
+                    lease.keys.into_iter().filter(|key| span.contains(key) && lock_name(key, id).is_some());
+                queued.extend(keys.map(|key| (key, id)));
+            }
+            LeaseState::Ended => {}
+            LeaseState::UnknownWithoutQuorum => return Ok(None),
+        }
+    }
+    Ok(Some(queued))
+}
+
+/// The next locks with the request's `prefix`. `next` is set if keys remain to be searched.
 pub(super) async fn page(reader: &mut Reader<'_>, body: &Json) -> Answer {
     let span = span_of(body, field(body, "prefix"))?;
     let range = RangeQuery { projection: Projection::Keys, limit: SCANNED_MAX, ..RangeQuery::of(span) };
     let scanned = reader.list(&range).await.map_err(|e| api_error_json(&e))?;
     let mut next = scanned.items.last().filter(|_| scanned.has_more).map(|item| successor(&item.key));
+    let mut keys: Vec<_> = scanned.items.into_iter().map(|item| (item.key, item.lease)).collect();
+    if next.is_some()
+        && let Some(queued) = queued_keys(reader, &range.span).await.map_err(|e| api_error_json(&e))?
+    {
+        (keys, next) = (queued.into_iter().collect(), None);
+    }
     let (mut locks, mut budget) = (BTreeMap::new(), NameBudget::default());
-    for item in &scanned.items {
-        let Some(name) = lock_name(item).filter(|name| !locks.contains_key(name)) else { continue };
+    for (key, lease) in &keys {
+        let Some(name) = lock_name(key, *lease).filter(|name| !locks.contains_key(name)) else { continue };
         if locks.len() == LOCKS_MAX || budget.is_spent() {
-            next = Some(item.key.clone());
+            next = Some(key.clone());
             break;
         }
         locks.insert(name, lock_json(reader, name, &mut budget).await.map_err(|e| api_error_json(&e))?);

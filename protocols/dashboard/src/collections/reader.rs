@@ -1,6 +1,7 @@
 //! The reads of one collection that make up a view, with the caller's permissions and a fallback to stale reads.
 
 use crate::fallback::Fallback;
+use auth::{Permission, Scope};
 use core::time::Duration;
 use messages::collections::LeaseView;
 use proto::error::ApiError;
@@ -92,6 +93,11 @@ impl<'a> Reader<'a> {
 
     pub(super) async fn get(&mut self, key: Key) -> Result<Option<CollectionItem>, ApiError> {
         Ok(self.list(&RangeQuery::of(KeyRange::one(key))).await?.items.pop())
+    }
+
+    /// Whether the caller may list the leases, which takes the permission for the whole collection.
+    pub(super) fn may_list_leases(&self) -> bool {
+        self.api.handle().caller().may(Permission::ReadIn(&self.collection, Scope::All))
     }
 
     pub(super) async fn lease_ids(&mut self) -> Result<Vec<LeaseId>, ApiError> {

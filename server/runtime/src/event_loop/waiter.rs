@@ -1,6 +1,7 @@
 //! Callers that wait for a reply from the core.
 
 use super::fair_queue::InFlight;
+use super::key_sampling::ComparedKey;
 use crate::budget::Tenant;
 use core::time::Duration;
 use messages::collections::Query;
@@ -9,7 +10,7 @@ use messages::stale::StaleTarget;
 use messages::{Reply, Request};
 use ring::Time;
 use store::Change;
-use store::collection::RangeEnd;
+use store::collection::{RangeEnd, Txn};
 use telemetry::metrics::OperationKind;
 use telemetry::traces::{OpenSpan, TraceParent};
 
@@ -59,6 +60,7 @@ pub(super) struct ReplyWaiter {
     pub(super) operation: Option<OperationKind>,
     pub(super) deadline: Option<Time>,
     pub(super) span: Option<Box<OpenSpan>>,
+    pub(super) compared: Option<Box<ComparedKey>>,
 }
 
 /// Whether a request waits for its tenant's turn. A renewal does not, because its lease would expire meanwhile.
@@ -106,13 +108,22 @@ pub(super) fn request_bytes(request: &Request) -> usize {
     }
 }
 
+fn writes_only_if_comparisons_hold(txn: &Txn) -> bool {
+    !txn.compares.is_empty() && !txn.is_read_only() && !txn.writes_on_failure()
+}
+
 /// The operation kind under which metrics count a request, if any.
 pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
     match request {
         Request::Get { key } if key.as_bytes().starts_with(PROBE_KEY) => Some(OperationKind::Probe),
         Request::Get { .. } => Some(OperationKind::Get),
         Request::Change { .. } => Some(OperationKind::Change),
-        Request::Transact(_) | Request::Point(_) => Some(OperationKind::Transaction),
+        Request::Point(_) => Some(OperationKind::Point),
+        Request::Transact(transaction) if transaction.only_releases() => Some(OperationKind::Point),
+        Request::Transact(_) => Some(OperationKind::Transaction),
+        Request::Edit { edit, .. } if edit.txn().is_some_and(writes_only_if_comparisons_hold) => {
+            Some(OperationKind::ConditionalChange)
+        }
         Request::Edit { .. } => Some(OperationKind::Change),
         // A watch's waiting time is not this node's latency.
         Request::Query { query: Query::Changes { .. }, .. } | Request::WatchKeys(_) => None,

@@ -9,6 +9,7 @@
 //! 2. A cursor goes live only if the hub is not past its position, so no revision is missed in the change-over.
 
 use super::hub::{WatchHub, WatchListener};
+use crate::watcher_count::CountedWatcher;
 use std::sync::Arc;
 use store::collection::KeyRange;
 
@@ -35,6 +36,7 @@ pub struct WatchCursor {
     /// Everything up to this revision was delivered, not counting what the hub has delivered since.
     delivered_up_to: u64,
     skips_to: u64,
+    _counted: CountedWatcher,
 }
 
 impl WatchCursor {
@@ -46,6 +48,7 @@ impl WatchCursor {
         }
         let skips_to = from.map_or(now, |from| from.saturating_sub(1));
         Some(WatchCursor {
+            _counted: hub.watchers.add(),
             hub,
             subscription: None,
             created_at: now,

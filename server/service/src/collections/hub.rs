@@ -11,6 +11,7 @@
 
 use super::changes::WatchBatch;
 use super::{CollectionError, Collections};
+use crate::watcher_count::WatcherCount;
 use core::fmt::Debug;
 use core::time::Duration;
 use http::Extensions;
@@ -51,6 +52,14 @@ impl WatchHubs {
         all.insert(name.clone(), Arc::downgrade(&hub));
         task::spawn(poll_leader(collections.clone(), name.clone(), Arc::downgrade(&hub)));
         hub
+    }
+
+    /// The number of watchers of all collections but the ring's own.
+    pub(super) fn watchers(&self) -> u64 {
+        let all = self.0.lock();
+        let hubs =
+            all.iter().filter(|(name, _)| !name.is_ring_collection()).filter_map(|(_, hub)| hub.upgrade());
+        hubs.map(|hub| hub.watchers.get()).sum()
     }
 }
 
@@ -139,23 +148,28 @@ impl HubState {
 
 /// The shared subscription to one collection.
 #[derive(Debug)]
-pub struct WatchHub(Mutex<HubState>);
+pub struct WatchHub {
+    state: Mutex<HubState>,
+    /// Its cursors, whether they are live or behind.
+    pub(super) watchers: WatcherCount,
+}
 
 impl WatchHub {
     pub(super) fn new(up_to: u64) -> WatchHub {
         let (subscription, spans) = (BTreeMap::new(), SubscriptionIndex::default());
-        WatchHub(Mutex::new(HubState {
+        let state = Mutex::new(HubState {
             up_to,
             subscriptions: subscription,
             index: spans,
             last_id: 0,
             last_response: Instant::now(),
-        }))
+        });
+        WatchHub { state, watchers: WatcherCount::default() }
     }
 
     /// The time since the leader last responded.
     pub fn since_last_response(&self) -> Duration {
-        self.0.lock().last_response.elapsed()
+        self.state.lock().last_response.elapsed()
     }
 
     /// Subscribes a listener that has everything up to `after`, and returns the subscription's ID. Returns
@@ -166,7 +180,7 @@ impl WatchHub {
         after: u64,
         listener: Arc<dyn WatchListener>,
     ) -> Option<u64> {
-        let state = &mut *self.0.lock();
+        let state = &mut *self.state.lock();
         if state.up_to > after {
             return None;
         }
@@ -178,19 +192,19 @@ impl WatchHub {
 
     /// Ends a subscription. Returns the revision up to which everything was delivered.
     pub(super) fn unsubscribe(&self, id: u64) -> u64 {
-        let state = &mut *self.0.lock();
+        let state = &mut *self.state.lock();
         state.remove(id);
         state.up_to
     }
 
     /// Runs `act` with delivery paused, passing the revision up to which everything was delivered.
     pub fn with_delivery_paused<T>(&self, act: impl FnOnce(u64) -> T) -> T {
-        let state = self.0.lock();
+        let state = self.state.lock();
         act(state.up_to)
     }
 
     fn publish(&self, revisions: Vec<RevisionEvents>, up_to: u64) {
-        let state = &mut *self.0.lock();
+        let state = &mut *self.state.lock();
         let before = state.up_to;
         revisions.into_iter().filter(|r| r.revision > before).for_each(|revision| state.notify(revision));
         state.up_to = before.max(up_to);
@@ -199,7 +213,7 @@ impl WatchHub {
 
     /// Revisions that the hub needs were compacted, so every listener has to catch up on its own.
     fn on_compacted(&self, first: u64) {
-        let state = &mut *self.0.lock();
+        let state = &mut *self.state.lock();
         for subscription in core::mem::take(&mut state.subscriptions).into_values() {
             subscription.listener.fall_behind(state.up_to.max(subscription.after));
         }
@@ -210,7 +224,7 @@ impl WatchHub {
 
 async fn poll_leader(collections: Collections, name: Key, hub: Weak<WatchHub>) {
     loop {
-        let Some(after) = hub.upgrade().map(|hub| hub.0.lock().up_to) else { return };
+        let Some(after) = hub.upgrade().map(|hub| hub.state.lock().up_to) else { return };
         // Previous values are always fetched. Watchers that do not want them drop them.
         let changes = collections.changes(&name, after, true).await;
         let Some(live_hub) = hub.upgrade() else { return };
@@ -293,7 +307,7 @@ mod tests {
         assert_eq!(*all[3].0.woken_after.lock(), [1, 2]);
         assert!(hub.subscribe(&KeyRange::all(), 6, late).is_none(), "it would miss revision 7");
         assert!(all.into_iter().all(|(_, id)| hub.unsubscribe(id) == 7));
-        let state = hub.0.lock();
+        let state = hub.state.lock();
         assert!(
             state.subscriptions.len() == 1 && state.index.single.is_empty() && state.index.ranges.len() == 1
         );
@@ -310,6 +324,6 @@ mod tests {
             (2, Some(5002)),
             "catching up must not need earlier revisions, which may be compacted"
         );
-        assert!(hub.0.lock().subscriptions.is_empty() && hub.0.lock().index.ranges.is_empty());
+        assert!(hub.state.lock().subscriptions.is_empty() && hub.state.lock().index.ranges.is_empty());
     }
 }

@@ -10,6 +10,7 @@ use super::shared_reads::{Change, SharedRead};
 use super::{DocumentFilter, Find, too_new};
 use crate::Api;
 use crate::error::{closed, failure, unexpected};
+use crate::watcher_count::CountedWatcher;
 use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
 use errors::Diagnostic;
@@ -94,6 +95,7 @@ pub struct KeyWatcher {
     delivered_reads: Vec<Arc<SharedRead>>,
     delivered_page: Option<Grant>,
     memory: Grant,
+    _counted: CountedWatcher,
 }
 
 fn position_lost(cause: &str) -> ApiError {
@@ -159,6 +161,7 @@ impl Api {
             delivered_reads: Vec::new(),
             delivered_page: None,
             memory: self.account().grant(Class::Events),
+            _counted: self.info.plain_watchers.add(),
         };
         watcher.memory.resize(watcher.size_bytes())?;
         Ok(watcher)

@@ -277,6 +277,12 @@ pub const METRICS: &[Metric] = &[
         &["reason"],
         "Requests of this node to abort a holder of locks, by reason: an older transaction was waiting (older), or the holder made no progress (stalled)",
     ),
+    metric(
+        Gauge,
+        "kvnode_watchers",
+        &["kind"],
+        "Open watches at this node, by kind of keys: plain or collection",
+    ),
     gauge("kvnode_log_entries", "Entries in the logs of this node's replicas"),
     gauge("kvnode_peer_messages_waiting", "Messages queued for sending to other nodes"),
     gauge("kvnode_snapshots_outgoing", "Outgoing snapshot transfers in progress"),
@@ -291,7 +297,7 @@ pub const METRICS: &[Metric] = &[
         Counter,
         "kvnode_aborts_total",
         &["reason"],
-        "Refused writes and transactions by reason: exists, not_found, version, value, type, size, locked or conflict",
+        "Refused writes and transactions by reason: exists, not_found, version, value, type, size, locked, conflict, comparison or guard_lost",
     ),
     metric(
         Counter,

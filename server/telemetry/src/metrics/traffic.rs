@@ -2,14 +2,15 @@
 
 use crate::latency::Latency;
 use hdrhistogram::Histogram;
-use messages::api::TxOutcome;
+use messages::api::{Denial, TxOutcome};
 use messages::counters::MessageKind;
 use messages::{Event, Failure, Reply};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use store::ChangeRefusal;
+use store::transaction::once::CollectionDenial;
+use store::{ChangeRefusal, StoreError};
 
 /// The upper bound of the interval's latency histogram.
 const LATENCY_MICROSECONDS_MAX: u64 = 60_000_000;
@@ -23,6 +24,10 @@ pub enum OperationKind {
     Change,
     /// A call within a transaction: the commit, or a step before it.
     Transaction,
+    /// A write to a collection that changes nothing unless its comparisons hold. It has the label of a change.
+    ConditionalChange,
+    /// A request for a commit's point, or the release of a reservation. Only its failures are counted.
+    Point,
     /// A read by the node's readiness probe.
     Probe,
 }
@@ -32,7 +37,8 @@ impl OperationKind {
     pub fn name(self) -> &'static str {
         match self {
             OperationKind::Get => "get",
-            OperationKind::Change => "change",
+            OperationKind::Change | OperationKind::ConditionalChange => "change",
+            OperationKind::Point => "point",
             OperationKind::Transaction => "transaction",
             OperationKind::Probe => "probe",
         }
@@ -80,13 +86,23 @@ pub enum LookupOutcome {
 }
 
 pub(super) const LOOKUP_OUTCOMES: [&str; 3] = ["current", "stale", "failed"];
-pub(super) const ABORT_REASONS: [&str; 8] =
-    ["exists", "not_found", "version", "value", "type", "size", "locked", "conflict"];
+pub(super) const ABORT_REASONS: [&str; 10] = [
+    "exists",
+    "not_found",
+    "version",
+    "value",
+    "type",
+    "size",
+    "locked",
+    "conflict",
+    "comparison",
+    "guard_lost",
+];
 pub(super) const FAILURE_REASONS: [&str; 8] =
     ["not_ready", "unavailable", "busy", "full", "quota", "too_long", "wrong_keys", "unknown"];
 pub(super) const MEMBER_EVENTS: [&str; 4] = ["up", "suspected", "dead", "left"];
 
-fn abort_reason(r: &ChangeRefusal) -> &'static str {
+fn refusal_reason(r: &ChangeRefusal) -> &'static str {
     match r {
         ChangeRefusal::Exists => "exists",
         ChangeRefusal::NotFound => "not_found",
@@ -122,18 +138,58 @@ fn failure_reason(f: &Failure) -> &'static str {
     }
 }
 
-/// The outcome under which a reply is counted.
+/// The failure in a reply, which includes a commit that is denied for lack of room.
+fn failure(reply: &Reply) -> Option<&Failure> {
+    if let Reply::Failed(failure) = reply {
+        Some(failure)
+    } else if let Reply::Transacted(t) = reply
+        && let TxOutcome::Denied(Denial::Failure(failure)) = &t.outcome
+    {
+        Some(failure)
+    } else {
+        None
+    }
+}
+
+/// Whether a reply is that to an edit whose comparisons did not hold.
+pub fn has_failed_comparison(reply: &Reply) -> bool {
+    let Reply::Edited(edited) = reply else { return false };
+    matches!(&**edited, Ok(result) if result.txn.as_ref().is_some_and(|txn| !txn.succeeded))
+}
+
+/// The reason under which a reply counts as an abort, if it does.
+#[allow(clippy::wildcard_enum_match_arm, reason = "only writes and transactions are aborted")]
+fn abort_reason(kind: OperationKind, reply: &Reply) -> Option<&'static str> {
+    match reply {
+        Reply::Refused { refusal, .. } => Some(refusal_reason(refusal)),
+        Reply::Transacted(t) => match &t.outcome {
+            outcome if outcome.is_conflict() => Some("conflict"),
+            TxOutcome::Denied(Denial::Collection(CollectionDenial::GuardLost(_))) => Some("guard_lost"),
+            TxOutcome::Denied(Denial::Collection(CollectionDenial::ConditionFailed(_))) => Some("comparison"),
+            _ => None,
+        },
+        Reply::Edited(edited) => match &**edited {
+            Err(StoreError::Refused { refusal, .. }) => Some(refusal_reason(refusal)),
+            _ if kind == OperationKind::ConditionalChange && has_failed_comparison(reply) => {
+                Some("comparison")
+            }
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+/// The outcome under which a reply is counted. An edit that a collection has evaluated is done, whatever the result.
 pub fn outcome(reply: &Reply) -> OutcomeKind {
-    if let Reply::Refused { .. } = reply {
+    if let Some(failure) = failure(reply) {
+        let is_unknown = matches!(failure, Failure::Unknown { .. } | Failure::CommitUnknown);
+        if is_unknown { OutcomeKind::Unknown } else { OutcomeKind::NotDone }
+    } else if let Reply::Refused { .. } = reply {
         OutcomeKind::Refused
     } else if let Reply::Transacted(t) = reply
         && matches!(t.outcome, TxOutcome::Conflict(_) | TxOutcome::Failed(_) | TxOutcome::Denied(_))
     {
         OutcomeKind::Refused
-    } else if let Reply::Failed(Failure::Unknown { .. } | Failure::CommitUnknown) = reply {
-        OutcomeKind::Unknown
-    } else if let Reply::Failed(_) = reply {
-        OutcomeKind::NotDone
     } else {
         OutcomeKind::Done
     }
@@ -146,7 +202,7 @@ pub struct IntervalStats {
     pub gets: u64,
     /// Successful writes and transaction calls.
     pub changes: u64,
-    /// Operations refused because of the key's state.
+    /// Operations refused because of the key's state, in a collection too.
     pub refused: u64,
     /// Operations that failed or whose outcome is unknown.
     pub failed: u64,
@@ -258,32 +314,32 @@ impl Traffic {
 
     /// Records a completed operation.
     pub fn record_operation(&self, kind: OperationKind, reply: &Reply, took: Duration) {
-        let outcome = outcome(reply);
+        let (outcome, abort) = (outcome(reply), abort_reason(kind, reply));
+        let kind = if kind == OperationKind::ConditionalChange { OperationKind::Change } else { kind };
         let mut all = self.operations.lock();
         let all = &mut *all;
         *all.by_outcome.entry((kind, outcome)).or_default() += 1;
         if kind == OperationKind::Probe {
             return;
         }
+        if let Some(failure) = failure(reply) {
+            *all.failures.entry(failure_reason(failure)).or_default() += 1;
+            all.interval.failed += 1;
+        }
+        if kind == OperationKind::Point {
+            return;
+        }
         all.latency.entry(kind).or_default().record(took);
         let microseconds = u64::try_from(took.as_micros()).unwrap_or(u64::MAX).max(1);
         all.interval.latency.saturating_record(microseconds);
-        match (kind, outcome) {
-            (OperationKind::Get, OutcomeKind::Done) => all.interval.gets += 1,
-            (_, OutcomeKind::Done) => all.interval.changes += 1,
-            (_, OutcomeKind::Refused) => all.interval.refused += 1,
-            (_, OutcomeKind::NotDone | OutcomeKind::Unknown) => all.interval.failed += 1,
+        match outcome {
+            OutcomeKind::Done if kind == OperationKind::Get => all.interval.gets += 1,
+            OutcomeKind::Done if abort.is_none() => all.interval.changes += 1,
+            OutcomeKind::Done | OutcomeKind::Refused => all.interval.refused += 1,
+            OutcomeKind::NotDone | OutcomeKind::Unknown => {}
         }
-        if let Reply::Refused { refusal, .. } = reply {
-            *all.aborts.entry(abort_reason(refusal)).or_default() += 1;
-        }
-        if let Reply::Transacted(t) = reply
-            && t.outcome.is_conflict()
-        {
-            *all.aborts.entry("conflict").or_default() += 1;
-        }
-        if let Reply::Failed(failure) = reply {
-            *all.failures.entry(failure_reason(failure)).or_default() += 1;
+        if let Some(reason) = abort {
+            *all.aborts.entry(reason).or_default() += 1;
         }
     }
 
@@ -337,6 +393,60 @@ impl Traffic {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use messages::api::TxResponse;
+    use store::collection::TxnResult;
+    use store::transaction::once::Guard;
+    use store::{EditResult, LeaseId};
+
+    fn denied(denial: Denial) -> Reply {
+        TxResponse::ended(TxOutcome::Denied(denial)).into()
+    }
+
+    #[test]
+    fn each_denial_of_a_commit_is_counted_under_its_reason() {
+        let t = Traffic::default();
+        for denial in [
+            Denial::Collection(CollectionDenial::Changed(Vec::new())),
+            Denial::Collection(CollectionDenial::GuardLost(Guard::Lease(LeaseId(1)))),
+            Denial::Collection(CollectionDenial::ConditionFailed(EditResult { revision: 2, txn: None })),
+            Denial::Failure(Failure::Full),
+            Denial::Failure(Failure::QuotaExceeded),
+        ] {
+            t.record_operation(OperationKind::Transaction, &denied(denial), Duration::ZERO);
+        }
+        let all = t.operations.lock();
+        assert_eq!(all.aborts, BTreeMap::from([("comparison", 1), ("conflict", 1), ("guard_lost", 1)]));
+        assert_eq!(all.failures, BTreeMap::from([("full", 1), ("quota", 1)]));
+        assert_eq!(all.by_outcome[&(OperationKind::Transaction, OutcomeKind::NotDone)], 2);
+        assert_eq!((all.interval.refused, all.interval.failed), (3, 2));
+    }
+
+    #[test]
+    fn a_failed_comparison_is_an_abort_only_if_it_prevents_a_write_and_stays_a_done_change() {
+        let t = Traffic::default();
+        for kind in [OperationKind::Change, OperationKind::ConditionalChange] {
+            for succeeded in [false, true] {
+                let result =
+                    EditResult { revision: 2, txn: Some(TxnResult { succeeded, results: Vec::new() }) };
+                t.record_operation(kind, &Reply::Edited(Box::new(Ok(result))), Duration::ZERO);
+            }
+        }
+        let all = t.operations.lock();
+        assert_eq!(all.aborts, BTreeMap::from([("comparison", 1)]));
+        assert_eq!(all.by_outcome, BTreeMap::from([((OperationKind::Change, OutcomeKind::Done), 4)]));
+        assert_eq!((all.interval.changes, all.interval.refused), (3, 1));
+    }
+
+    #[test]
+    fn a_point_counts_only_if_it_fails() {
+        let t = Traffic::default();
+        let released = TxResponse::ended(TxOutcome::Committed(Vec::new())).into();
+        for reply in [released, Reply::Failed(Failure::Busy)] {
+            t.record_operation(OperationKind::Point, &reply, Duration::from_secs(1));
+        }
+        let i = t.take_interval();
+        assert_eq!((i.changes, i.failed, i.latency_microseconds(0.5)), (0, 1, None));
+    }
 
     #[test]
     fn interval_stats_reset_and_exclude_probes() {

@@ -3,8 +3,8 @@
 import base64
 import re
 
-from common import edit, look_up, nodes, run, save, search, watched
-from playwright.sync_api import expect
+from common import edit, go, look_up, nodes, run, save, search, watched
+from playwright.sync_api import BrowserContext, expect
 
 
 def collected(context):
@@ -49,3 +49,21 @@ def from_etcd(context):
     expect(tab.locator("#entry pre.value")).to_have_text("odd key")
     tab.close()
     print("etcd's keys: a hint leads to them; binary keys and values are labelled")
+
+
+def observed(context: BrowserContext) -> None:
+    """Another node shows a commit in a collection, its conflict and its hot key. Failures are red."""
+    tab, api = watched(context, nodes[1][0], "transactions"), f"http://{nodes[0][0]}/kvnode/v1/transactions"
+    for number in (1, 2):
+        point = tab.request.post(f"{api}/point", data={"collection": "busy"}).json()["point"]
+        commit = {"commit_id": base64.b64encode(bytes([number] * 16)).decode(), "point": point, "collection": "busy",
+                  "reads": [{"key": "claim/7"}], "edit": {"then": [{"put": {"key": "claim/7", "value": "v"}}]}}
+        assert tab.request.post(f"{api}/commit", data=commit).ok
+    rows = tab.get_by_role("table", name="Transactions, newest first").locator("tbody tr").filter(has_text="in busy: writes claim/7")
+    expect(rows.locator(".badge")).to_have_text(["conflict", "committed"], timeout=20000)
+    expect(rows.first).to_contain_text("claim/7 in busy")
+    expect(tab.get_by_role("table", name="Hot keys").get_by_role("row").filter(has_text="claim/7").get_by_role("link")).to_have_text("busy")
+    go(tab, "metrics")
+    expect(tab.locator(".legend span", has_text="failed").locator("i")).to_have_css("background-color", "rgb(179, 38, 30)")
+    tab.close()
+    print("transactions: a collection's commit, conflict and hot key are shown at another node")

@@ -36,6 +36,7 @@ def filtered(context: BrowserContext) -> None:
         expect(listed(tab)).to_have_text(["user/bob"])
         tab.reload()
         expect(listed(tab)).to_have_text(["user/bob"])
+        expect(tab.locator("#browse .preview")).to_contain_text('"city":"Oslo"')
         tab.fill("#where", "active == True")
         search(tab, "user/")
         expect(tab.locator("#warnings")).to_contain_text("True")
@@ -64,6 +65,7 @@ def followed(context: BrowserContext) -> None:
         put(collection, "live/2", "new")
         # Sooner than a page that cannot watch would read again.
         expect(listed(tab)).to_have_text(["live/1", "live/2"], timeout=8000)
+        expect(tab.locator("#browse .preview")).to_have_text(["third", "new"])
         tab.wait_for_timeout(2000)
         expect(tab.locator("#editor textarea")).to_have_value("mine")
         expect(tab.locator("#editor textarea")).to_be_focused()

@@ -40,6 +40,8 @@ def main():
         pages.benchmark(context)
         ring.held_by_all(context)
         ring.pictured(context)
+        ring.uneven(context)
+        collected.observed(context)
         pages.alive(context)
         pages.by_keyboard(context)
         pages.look_at_all(browser)

@@ -96,14 +96,14 @@ def a_host_dies(tab: Page) -> None:
 
 
 def one(tab: Page) -> None:
-    healthy(tab, "1 node is up", ["Memory", "Disk", "CPU"])
+    healthy(tab, "1 node is up", ["Data", "Disk", "CPU"])
     shutil.rmtree(json.loads(run("status", "-o", "json"))["durability"]["disk"]["path"])
     outage(tab, "No quorum: too few nodes can vote", "was deleted or replaced")
     expect(rows(tab)).to_contain_text("disk gone")
 
 
 def three(tab: Page) -> None:
-    healthy(tab, "3 nodes are up", ["Memory", "Disk", "CPU"])
+    healthy(tab, "3 nodes are up", ["Data", "Disk", "CPU"])
     folders(tab)
     a_host_dies(tab)
     go(tab, "overview")
@@ -126,7 +126,7 @@ def three(tab: Page) -> None:
 
 
 def fifty(tab: Page) -> None:
-    healthy(tab, "50 nodes are up", ["Memory", "CPU"])
+    healthy(tab, "50 nodes are up", ["Data", "CPU"])
     tab.get_by_role("button", name="Show all 50 nodes").click()
     expect(rows(tab).locator("[data-label=CPU]")).to_have_text([PERCENT] * 50)
     tab.get_by_role("button", name="Show fewer").click()

@@ -34,7 +34,7 @@ def pictured(context: BrowserContext) -> None:
     """Each node once, its successors, a key's replicas and leader, and a transfer."""
     tab = watched(context, nodes[0][0], "ring")
     picture = tab.locator("#picture")
-    expect(picture.locator(".node.well")).to_contain_text(["33.3 %"] * 3)
+    expect(picture.locator(".node.well")).to_contain_text([re.compile(r"3[2-4]\.\d %")] * 3, timeout=20000)
     picture.locator(".node.self circle").last.click()
     expect(picture.locator(".lines .successor")).to_have_count(2)
     expect(tab.get_by_role("list", name="Chosen node")).to_contain_text("this node's own tables")
@@ -58,6 +58,28 @@ def pictured(context: BrowserContext) -> None:
     expect(picture.locator(".lines .transfer")).to_have_count(0)
     tab.close()
     print("the picture: nodes, successors, a key's replicas and leader, a transfer")
+
+
+def uneven(context: BrowserContext) -> None:
+    """Three of seven nodes hold nearly all data, in equal shares of the replicas."""
+    tab = watched(context, nodes[0][0], "ring")
+    expect(tab.locator("#picture .node")).to_have_count(3)
+    radii, words = tab.evaluate(
+        """async () => {
+        const [{ live }, { ringNodes }, { picture }, { entries }] = await Promise.all(['live', 'chord', 'picture', 'legend'].map((m) => import(`/ui/${m}.js`)));
+        const members = [0, 1, 2, 3, 4, 5, 6].map((i) => ({
+          ...live.state.members[0], node: `n${i}`, end: String(i).padEnd(32, '0'), data_bytes: i < 3 ? 7e6 : 1e5,
+        }));
+        const all = ringNodes(members, { holders: members.map(({ node }) => ({ node, partitions: 10 })), leaders: [] }), drawing = picture();
+        drawing.place(all, 600);
+        return [[...drawing.element.querySelectorAll('.node circle:first-child')].map((c) => c.r.baseVal.value),
+          entries(all, { impaired: [], relayed_links: [] }, { transfers: [] }).flat().join(' ')];
+      }"""
+    )
+    assert min(radii[:3]) > 5 * max(radii[3:]), radii
+    assert "3 of 7 nodes hold 98 % of the data" in words, words
+    tab.close()
+    print("the picture: three nodes with 98 % of the data stand out")
 
 
 def large_ring(context):

@@ -1,0 +1,44 @@
+//! Recent transactions, hot keys and watchers, as far as a caller may see their names.
+
+use crate::Api;
+use auth::{Caller, Permission, Scope};
+use proto::v1::{Node, Watchers};
+use serde_json::Value as Json;
+use store::Key;
+use store::collection::KeyRange;
+use telemetry::recent::{ActivityReport, Name, Shown};
+
+fn may_see(caller: &Caller, name: Name<'_>) -> bool {
+    let may_read_in = |collection: Shown<'_>, scope: Scope<'_>| {
+        // A prefix of a collection's name grants all of its keys. Any other permission is for the exact name.
+        caller.may_see_key(collection.start())
+            || matches!(collection, Shown::Whole(name) if caller.may(Permission::ReadIn(&Key::new(name.as_bytes()), scope)))
+    };
+    match name {
+        Name::Key(key) => caller.may_see_key(key.start()),
+        Name::Collection(collection) => may_read_in(collection, Scope::Any),
+        Name::KeyIn(collection, Shown::Whole(key)) => {
+            may_read_in(collection, Scope::Key(&Key::new(key.as_bytes())))
+        }
+        Name::KeyIn(collection, Shown::Prefix(start)) => {
+            may_read_in(collection, Scope::Range(&KeyRange::prefix(start.as_bytes())))
+        }
+    }
+}
+
+impl Api {
+    /// The open watches at this node.
+    pub(crate) fn watchers(&self) -> Watchers {
+        Watchers { plain: self.info.plain_watchers.get(), collections: self.collections.watchers() }
+    }
+
+    /// This node's own activity, with the transactions after a timestamp of its clock.
+    pub(crate) fn activity_report(&self, after_ms: u64) -> ActivityReport {
+        self.info.recent.report(after_ms, self.watchers(), &|name| may_see(self.handle.caller(), name))
+    }
+
+    /// The activity of all nodes, for the dashboard. `me` is this node.
+    pub fn activity_json(&self, me: &Node) -> Json {
+        self.info.recent.json(me, self.watchers(), &|name| may_see(self.handle.caller(), name))
+    }
+}
