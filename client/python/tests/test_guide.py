@@ -51,7 +51,16 @@ class Guide(Case):
         self.assertEqual(successes(lambda user: guide.register(kv, user, "ann")), 1)
         self.assertEqual(successes(lambda guest: guide.book(kv, guest, 2)), 2)
         self.assertEqual([len(list(kv.ls(prefix))) for prefix in ("user/", "booking/")], [1, 2])
-        self.assertEqual((guide.publish(kv, 8, "new"), guide.publish(kv, 7, "old")), (True, False))
+        with kv.collection("control").lease(60) as lease:
+            self.assertEqual(successes(lambda _: guide.claim(kv, 7, lease.id)), 1)
+
+        def plan_after_a_long_pause():
+            (held,) = kv.collection("control").find("planner/")
+            ring.output("lease", "revoke", f"{held.lease:x}", "--yes")
+            guide.publish(kv, lambda: "new")
+            return "old"
+
+        self.assertRaises((kvnode.ConflictError, kvnode.LockLostError), guide.publish, kv, plan_after_a_long_pause)
         self.assertEqual(kv.get("plan/text"), "new")
 
 
@@ -65,23 +74,12 @@ class Recipes(Case):
         for entry in self.kv.collection(collection).find(prefix):
             self.ring.output("lease", "revoke", f"{entry.lease:x}", "--yes")
 
-    def test_each_job_goes_to_one_worker_and_outlives_a_worker_that_fails(self):
-        recipes, kv, done = self.recipes, self.kv, []
-        for number in range(12):
-            recipes.submit(kv, f"{number:02}", number)
-        self.assertRaises(ZeroDivisionError, recipes.run_jobs, kv, lambda task: 1 / task)
-        # This worker cannot finish its first job, or claim the second.
-        with self.assertRaises(kvnode.NotFoundError):
-            recipes.run_jobs(kv, lambda _: self.revoke_leases("queue", "claim/"))
-        successes(lambda _: recipes.run_jobs(kv, done.append))
-        self.assertEqual((sorted(done), list(kv.collection("queue").ls())), (list(range(12)), []))
-
     def test_one_candidate_leads_until_it_loses_its_lock(self):
         recipes, kv, tokens, stop = self.recipes, self.kv, {}, threading.Event()
         self.assertIsNone(recipes.leader(kv))
 
         def lead(name):
-            recipes.lead(kv, name, lambda token: tokens.setdefault(name, token) and not stop.is_set())
+            recipes.lead(kv, name, lambda lock: tokens.setdefault(name, lock.token) and not stop.is_set())
 
         with ThreadPoolExecutor() as pool:
             try:
@@ -107,17 +105,6 @@ class Recipes(Case):
         self.assertEqual(wait_time(kv, "bob", 3), 0)
         kv.set_ttl("hits/ann", 0.1)
         until(lambda: wait_time(kv, "ann", 3) == 0)
-
-    def test_a_holder_that_was_superseded_cannot_write(self):
-        recipes, kv = self.recipes, self.kv
-
-        def slow_report():
-            self.revoke_leases("locks", "report/")
-            recipes.publish(kv, lambda: "new")
-            return "old"
-
-        self.assertRaises(recipes.Superseded, recipes.publish, kv, slow_report)
-        self.assertEqual(kv.get("report/text"), "new")
 
     def test_the_table_names_existing_methods(self):
         page = (PACKAGE / "../../docs/guide/recipes.md").read_text()

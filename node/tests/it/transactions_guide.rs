@@ -5,9 +5,10 @@
 mod examples;
 
 use crate::common::launch;
-use client::{Client, Value};
-use examples::{book, deposit, number, publish, register, total, transfer};
+use client::{Client, Error, Span, Value};
+use examples::{book, claim, deposit, number, publish, register, total, transfer};
 use futures_util::future::try_join_all;
+use std::time::Duration;
 
 #[test]
 fn the_guide_shows_the_code_that_is_tested() {
@@ -33,6 +34,13 @@ async fn the_examples_keep_their_invariants_under_concurrent_calls() {
     assert_eq!(total(kv).await, Ok(100));
     assert_eq!(successes(try_join_all(callers.map(|user| register(kv, user, "ann"))).await.unwrap()), 1);
     assert_eq!(successes(try_join_all(callers.map(|guest| book(kv, guest, 2))).await.unwrap()), 2);
-    assert_eq!((publish(kv, 8, "new").await, publish(kv, 7, "old").await), (Ok(true), Ok(false)));
+
+    let control = kv.collection("control");
+    let lock = control.lock("planner", Duration::from_secs(60)).await.unwrap();
+    let lease = lock.lease().id();
+    assert_eq!(successes(try_join_all(callers.map(|_| claim(kv, "7", lease))).await.unwrap()), 1);
+    assert_eq!(publish(kv, &lock, "new").await, Ok(()));
+    control.delete(Span::key(lock.key())).await.unwrap();
+    assert!(matches!(publish(kv, &lock, "old").await, Err(Error::Conflict { .. })));
     assert_eq!(kv.get("plan/text").await.unwrap().unwrap().value, Value::string("new"));
 }

@@ -1,6 +1,6 @@
 //! The Rust blocks of `docs/guide/transactions.md`.
 
-use client::{Client, Condition, Data, Entry, Error, Find, Operation, Value};
+use client::{Client, Condition, Data, Entry, Error, Find, Lock, Operation, Value};
 use std::time::Duration;
 
 pub(super) fn number(value: Option<&Value>) -> i64 {
@@ -76,14 +76,20 @@ pub(super) async fn book(kv: &Client, guest: &str, seats: i64) -> Result<bool, E
     .await
 }
 
-pub(super) async fn publish(kv: &Client, token: i64, plan: &str) -> Result<bool, Error> {
+pub(super) async fn claim(kv: &Client, job: &str, lease_id: i64) -> Result<bool, Error> {
     kv.transaction(|tx| async move {
-        if number(value(&tx.get("plan/token").await?)) > token {
+        let (control, key) = (tx.collection("control"), format!("claim/{job}"));
+        if control.get(&key).await?.is_some() {
             return Ok(false);
         }
-        tx.put("plan/token", &Value::int(token)).await?;
-        tx.put("plan/text", &Value::string(plan)).await?;
+        tx.put(&format!("job/{job}"), &Value::string("running")).await?;
+        control.put_with(&key, &Value::string("taken"), lease_id).await?;
         Ok(true)
     })
     .await
+}
+
+pub(super) async fn publish(kv: &Client, lock: &Lock, plan: &str) -> Result<(), Error> {
+    kv.holding(lock).transaction(|tx| async move { tx.put("plan/text", &Value::string(plan)).await }).await?;
+    Ok(())
 }
