@@ -8,6 +8,7 @@ mod access;
 mod changes;
 mod cursor;
 mod hub;
+pub(crate) mod lease_ids;
 mod lease_lists;
 mod list;
 mod lock_queue;
@@ -236,7 +237,8 @@ impl Collections {
         id: Option<LeaseId>,
         ttl_s: u64,
     ) -> Result<(LeaseId, EditResult), CollectionError> {
-        self.grant_with(collection, id, |lease| CollectionEdit::Grant { lease, ttl_s }).await
+        self.grant_with(collection, id, lease_ids::ordinary, |lease| CollectionEdit::Grant { lease, ttl_s })
+            .await
     }
 
     /// The same for a lease that only gives keys a TTL. From feature level 6 on, it ends with its last key.
@@ -246,18 +248,20 @@ impl Collections {
         id: Option<LeaseId>,
         ttl_s: u64,
     ) -> Result<(LeaseId, EditResult), CollectionError> {
-        self.grant_with(collection, id, |lease| CollectionEdit::GrantForKeys { lease, ttl_s }).await
+        let new_id = |random| lease_ids::for_keys(random, ttl_s);
+        self.grant_with(collection, id, new_id, |lease| CollectionEdit::GrantForKeys { lease, ttl_s }).await
     }
 
     async fn grant_with(
         &self,
         collection: &Key,
         id: Option<LeaseId>,
+        new_id: impl Fn(u64) -> LeaseId,
         grant: impl Fn(LeaseId) -> CollectionEdit,
     ) -> Result<(LeaseId, EditResult), CollectionError> {
         loop {
-            let random_id = getrandom::u64().map_err(|_| CollectionError::UnexpectedReply)? >> 1;
-            let lease = id.unwrap_or(LeaseId(i64::try_from(random_id).unwrap_or(0)));
+            let random = getrandom::u64().map_err(|_| CollectionError::UnexpectedReply)?;
+            let lease = id.unwrap_or_else(|| new_id(random));
             match self.edit(collection, grant(lease)).await {
                 Err(CollectionError::Store(StoreError::LeaseExists)) if id.is_none() => {}
                 // Clients treat ID 0 as "no lease".

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! 1. A key is written only if it has the value and the lease that the revision gave it, or has stayed deleted.
-//! 2. Locks, Consul's sessions and the keys of ended leases are neither revived nor removed.
+//! 2. Locks, Consul's sessions and the keys of ended leases are neither revived nor removed. A lease that only gave keys
+//!    a TTL is the exception, because it also ends when they are deleted or written again.
 //! 3. The caller needs permission to write every key of the revision, and learns none of them otherwise.
 //! 4. All keys are checked before the first edit, and no error after that edit says that nothing was applied.
 //! 5. After its first edit, an undo skips keys that change and waits out refusals, because it may hold the last copy of the values.
@@ -46,6 +47,8 @@ struct Undo {
     revision: u64,
     skips_changed: bool,
     plan: Plan,
+    /// The leases that exist, if any key had one.
+    leases: BTreeSet<LeaseId>,
     memory: Grant,
     /// The revisions of the edits so far.
     written: Vec<u64>,
@@ -130,6 +133,7 @@ impl Api {
             revision,
             skips_changed: request.skip_changed,
             plan: Plan::new(events, &leases, self.is_consul_collection(collection)),
+            leases,
             memory,
             written: Vec::new(),
         })
@@ -184,6 +188,7 @@ impl Undo {
 
     async fn write(&mut self, part_bytes: usize) -> Result<(), ApiError> {
         while let Some(part) = self.plan.next_part(part_bytes) {
+            self.grant_missing_leases(&part).await?;
             let (mut revision, mut result) = self.transact(|| self.plan.edit_of_all(&part)).await?;
             if !result.succeeded {
                 if !self.skips_changed && self.written.is_empty() {
@@ -197,6 +202,16 @@ impl Undo {
             let freed =
                 part.iter().enumerate().map(|(key, places)| self.plan.complete(places, is_written(key)));
             self.memory.force(self.memory.bytes().saturating_sub(freed.sum()));
+        }
+        Ok(())
+    }
+
+    async fn grant_missing_leases(&mut self, keys: &[Vec<usize>]) -> Result<(), ApiError> {
+        for (lease, ttl_s) in self.plan.missing_leases(keys, &self.leases) {
+            match self.api.collections().grant_for_keys(&self.collection, Some(lease), ttl_s).await {
+                Ok(_) | Err(CollectionError::Store(StoreError::LeaseExists)) => _ = self.leases.insert(lease),
+                Err(error) => return Err(self.failed(error)),
+            }
         }
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! Decides what an undo does to each key, and builds its edits.
 
+use crate::collections::lease_ids::ttl_of;
 use consul_keys::layout::Kind;
 use formats::locks::{KeyFacts, lock_name};
 use proto::client_api::CONFLICT_VALUE_BYTES_MAX;
@@ -69,7 +70,9 @@ fn skip_reasons(
             Some("it belongs to a lock")
         } else {
             let lease = previous_lease(event);
-            (lease != LeaseId::NONE && !leases.contains(&lease)).then_some("its lease has ended")
+            // A lease that only gave keys a TTL has ended with them, and is granted again.
+            (lease != LeaseId::NONE && !leases.contains(&lease) && ttl_of(lease).is_none())
+                .then_some("its lease has ended")
         }
     };
     events.iter().map(reason).collect()
@@ -127,6 +130,19 @@ impl Plan {
     /// The steps that have yet to be written, in the order of their keys.
     pub(super) fn pending(&self) -> impl ExactSizeIterator<Item = &Step> {
         self.pending.values().map(|place| &self.steps[*place])
+    }
+
+    /// The ended leases that these keys need, with their TTLs in seconds.
+    pub(super) fn missing_leases(
+        &self,
+        keys: &[Vec<usize>],
+        live: &BTreeSet<LeaseId>,
+    ) -> BTreeMap<LeaseId, u64> {
+        let needed = keys.iter().flatten().map(|place| previous_lease(&self.steps[*place].event));
+        needed
+            .filter(|lease| !live.contains(lease))
+            .filter_map(|lease| Some((lease, ttl_of(lease)?)))
+            .collect()
     }
 
     /// The key to which a record belongs. Only Consul's keys have several records.
