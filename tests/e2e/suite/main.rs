@@ -58,6 +58,7 @@ mod runner;
 mod scalaris;
 mod scalaris_clients;
 mod scaling;
+mod scheduler;
 mod stale_reads;
 mod status_counts;
 mod stubs;
@@ -227,6 +228,7 @@ const CASES: &[Case] = &[
     case("placement::large_collections_fill_unequal_nodes", placement::large_collections, Need::Nothing),
     case("scaling::a_memory_only_ring_goes_from_3_to_20_to_3", scaling::memory_only, Need::Faults),
     case("scaling::a_durable_ring_goes_from_3_to_20_to_3", scaling::durable, Need::Faults),
+    case("scheduler::the_example_records_each_result_once_through_faults", scheduler::faults, Need::Go),
     case("memory::values_that_do_not_fit_are_refused_in_time", memory::small_containers, Need::Nothing),
     case("memory::it_returns_to_the_system_after_a_mass_deletion", memory::mass_deletion, Need::Nothing),
     case("budget::every_protocol_withstands_the_same_abuse", budget::every_protocol, Need::Nothing),
