@@ -104,10 +104,11 @@ export function browse() {
     const answer = await (where ? find(params, KEYS_MAX, signal)
       : read(collection ? "collections/keys" : "browse", { collection, prefix, from, folders: !flat, keys_max: KEYS_MAX }, signal));
     if (!signal.aborted) present(answer);
-    if (!signal.aborted && !answer.error) await values.load(collection, keys, signal).then(draw);
     const isCurrent = !answer.error && !answer.stale;
     const folders = collection ? 0 : keys.filter((k) => k.folder).length;
-    return { ...answer, isCurrent, rest: pause(Math.max(CHANGE_MS, folders * REST_PER_FOLDER_MS, isCurrent ? REST_PER_READ * (performance.now() - began) : 0)) };
+    const rest = pause(Math.max(CHANGE_MS, folders * REST_PER_FOLDER_MS, isCurrent ? REST_PER_READ * (performance.now() - began) : 0));
+    const previewed = !signal.aborted && !answer.error && values.load(collection, keys, signal).then(draw);
+    return { ...answer, isCurrent, rest: Promise.all([rest, previewed]) };
   }
 
   async function followCollection(signal) {
