@@ -1,15 +1,20 @@
 //! The faults that every client library must survive. Each scenario runs the Rust, Go and both Python clients at once.
 //!
-//! Invariants, which [`load`] checks in each scenario:
+//! Invariants, which [`load`] and [`effects`] check in each scenario:
 //! 1. An acknowledged write is applied once, a refused one never, and one with an unknown outcome at most once.
 //! 2. A transaction is applied as a whole.
 
+mod command_line_driver;
 mod driver;
+mod effects;
+mod holding_proxy;
+pub(crate) mod late_commits;
 mod load;
 mod lossy_proxy;
 mod retrying_proxy;
 mod rust_driver;
 pub(crate) mod site;
+pub(crate) mod slow_functions;
 pub(crate) mod taken_address;
 pub(crate) mod values;
 
@@ -36,7 +41,7 @@ const FILE_RELOADED: Duration = Duration::from_secs(4);
 fn survives(site: &mut Site, endpoints: &str, faults: impl FnOnce(&mut Site, &Load) -> Res<()>) -> Res<()> {
     let mut clients = Client::all(site, |_| endpoints.to_owned())?;
     load::each(&mut clients, Client::watch_and_lock)?;
-    load::during(&mut clients, &Write::ALL, |load| load.advance(site).and_then(|()| faults(site, load)))?;
+    load::during(&mut clients, &Write::all(), |load| load.advance(site).and_then(|()| faults(site, load)))?;
     load::each(&mut clients, |client| {
         client.driver.expect("held", "true")?;
         client.check_only_single_writes_failed()
@@ -61,12 +66,12 @@ pub(crate) fn silent() -> Res<()> {
     let endpoints = site.endpoints();
     survives(&mut site, &endpoints, |site, load| {
         (0..NODES).try_for_each(|index| {
-            site.node(index)?.signal("STOP")?;
+            site.pause(index)?;
             load.advance(site)?;
             if index == 0 {
                 sleep(LOCK_TTL);
             }
-            site.node(index)?.signal("CONT")?;
+            site.resume(index)?;
             site.wait_healthy()
         })
     })
@@ -127,7 +132,7 @@ pub(crate) fn lost_messages() -> Res<()> {
             proxy.arm(loss, "missing", 0);
             client.driver.expect("get missing", "0")?;
             ensure(proxy.disarm(), || "the read has lost nothing".to_owned())?;
-            for write in [Write::Single, Write::Transfer, Write::Commit, Write::Locked] {
+            for write in [Write::all(), vec![Write::Locked]].concat() {
                 for passed in 0.. {
                     proxy.arm(loss, &client.key(write), passed);
                     let reply = client.write(write, None)?;
@@ -155,15 +160,15 @@ pub(crate) fn retrying_proxy() -> Res<()> {
     for client in &mut clients {
         "shared".clone_into(&mut client.source);
     }
-    load::during(&mut clients, &[Write::Transfer, Write::Commit], |load| {
+    load::during(&mut clients, &Write::counted_and(&[Write::Transfer, Write::Commit]), |load| {
         (0..NODES).try_for_each(|index| {
             load.advance(&site)?;
             site.kill(index)?;
             sleep(FAULT_TIME);
             site.restart(index)?;
-            site.node(index)?.signal("STOP")?;
+            site.pause(index)?;
             sleep(FAULT_TIME);
-            site.node(index)?.signal("CONT")?;
+            site.resume(index)?;
             site.wait_healthy()
         })
     })?;
@@ -175,7 +180,7 @@ pub(crate) fn retrying_proxy() -> Res<()> {
 pub(crate) fn restore() -> Res<()> {
     let mut site = Site::start(&[])?;
     let mut clients = Client::all(&site, |_| site.endpoints())?;
-    load::during(&mut clients, &Write::ALL, |load| load.advance(&site))?;
+    load::during(&mut clients, &Write::all(), |load| load.advance(&site))?;
     let backup = site.path("ring.backup");
     site.run(&["backup", &backup])?;
     load::each(&mut clients, |client| {
@@ -186,15 +191,14 @@ pub(crate) fn restore() -> Res<()> {
 
     site.recreate(&["--await-restore"])?;
     load::each(&mut clients, |client| client.driver.expect_refusal("add early", ""))?;
-    until("the backup is restored", TIMEOUT, || site.run(&["restore", &backup]))?;
-    site.wait_healthy()?;
+    site.restore(&backup)?;
     load::each(&mut clients, |Client { driver, .. }| {
         driver.expect("get late", "0")?;
         driver.expect("get early", "0")?;
         driver.expect_refusal("next", "KV-COL-001")?;
         until("the lock counts as lost", TIMEOUT, || driver.expect("held", "false"))
     })?;
-    load::during(&mut clients, &Write::ALL, |load| load.advance(&site))?;
+    load::during(&mut clients, &Write::all(), |load| load.advance(&site))?;
     load::each(&mut clients, |client| client.check_only_single_writes_failed())?;
     load::check_ledgers(&site, &clients)
 }
@@ -204,7 +208,7 @@ pub(crate) fn cancellation() -> Res<()> {
     let site = Site::start(&[])?;
     let mut clients = Client::all(&site, |_| site.endpoints())?;
     load::each(&mut clients, |client| {
-        for write in [Write::Single, Write::Transfer, Write::Commit, Write::Locked] {
+        for write in [Write::all(), vec![Write::Locked]].concat() {
             // The delay grows until the call succeeds a few times, so that it is cut at every stage on any machine.
             let (mut delay, mut successes, mut failures) = (Duration::from_micros(1), 0, 0);
             while successes < 5 {
@@ -227,17 +231,17 @@ pub(crate) fn fork() -> Res<()> {
     let mut clients = [Client::new(Driver::start(Language::Python, &site.endpoints(), None)?)];
     clients[0].watch_and_lock()?;
     for _ in 0..3 {
-        load::during(&mut clients, &Write::ALL, |load| load.advance(&site))?;
+        load::during(&mut clients, &Write::all(), |load| load.advance(&site))?;
         let [client] = &mut clients;
         client.driver.expect("fork", "")?;
         client.driver.expect("held", "false")?;
-        for write in Write::ALL.repeat(10) {
+        for write in Write::all().repeat(10) {
             client.write(write, None)?;
         }
         client.driver.expect("exit", "")?;
         client.driver.expect("held", "true")?;
     }
-    load::during(&mut clients, &Write::ALL, |load| load.advance(&site))?;
+    load::during(&mut clients, &Write::all(), |load| load.advance(&site))?;
     clients[0].check_only_single_writes_failed()?;
     load::check_ledgers(&site, &clients)
 }

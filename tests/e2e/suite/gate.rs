@@ -13,6 +13,8 @@ pub(crate) const CASES: &[&str] = &[
     "languages::the_python_package_passes_its_tests",
     "client_faults::a_killed_node",
     "client_faults::only_a_single_write",
+    "client_faults::a_commit_that_is_held",
+    "client_faults::a_wrong_client",
     "scalaris::the_suites_of_its_clients_pass",
     "erlang::erl_calls_every_function",
     "etcd::random_calls_are_answered_as_etcd_does",

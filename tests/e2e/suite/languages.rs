@@ -21,27 +21,34 @@ const TRANSFERS: usize = 6;
 /// Makes the command for an example, without its arguments.
 type Example<'a> = &'a dyn Fn(&str) -> Command;
 
-/// Go in GOPATH mode, with the folder, the cache and the race detector of `.ci/go`, so that gRPC is compiled only once.
-fn go_build() -> Command {
-    let (mut go, root) = (Command::new("go"), target_dir().join("go"));
+/// Go in GOPATH mode, with the cache and the race detector of `.ci/go`, so that gRPC is compiled only once.
+fn go_build(root: &Path) -> Command {
+    let mut go = Command::new("go");
     go.env("GO111MODULE", "off").env("GOPATH", format!("{}:{GO_LIBRARIES}", root.display()));
-    go.env("GOCACHE", root.join("cache")).args(["build", "-race"]);
+    go.env("GOCACHE", target_dir().join("go/cache")).args(["build", "-race"]);
     go
 }
 
 /// It also compiles gRPC, which would otherwise starve the running cases.
 pub(crate) fn go_missing() -> Option<String> {
     let python = output(Command::new("python3").arg("--version"));
-    python.and_then(|_| output(go_build().arg("google.golang.org/grpc"))).err()
+    python.and_then(|_| output(go_build(&target_dir().join("go")).arg("google.golang.org/grpc"))).err()
 }
 
 /// Builds a program that imports the Go package.
 pub(crate) fn build_go(name: &str, sources: &[PathBuf]) -> Res<PathBuf> {
-    let (folder, program) = (target_dir().join("go/src"), scratch("go")?.join(name));
-    let link = |()| std::os::unix::fs::symlink(workspace().join("client/go"), folder.join("kvnode"));
+    build_go_with(name, workspace(), sources)
+}
+
+/// The same with the package of another checkout.
+pub(crate) fn build_go_with(name: &str, checkout: &Path, sources: &[PathBuf]) -> Res<PathBuf> {
+    // The workspace's package has the same place as for `.ci/go`, and so is cached too.
+    let root = if checkout == workspace() { target_dir().join("go") } else { checkout.join("go") };
+    let (folder, program) = (root.join("src"), scratch("go")?.join(name));
+    let link = |()| std::os::unix::fs::symlink(checkout.join("client/go"), folder.join("kvnode"));
     match std::fs::create_dir_all(&folder).and_then(link) {
         Err(e) if e.kind() != ErrorKind::AlreadyExists => Err(format!("cannot link the Go package: {e}")),
-        Ok(()) | Err(_) => output(go_build().arg("-o").arg(&program).args(sources)).map(|_| program),
+        Ok(()) | Err(_) => output(go_build(&root).arg("-o").arg(&program).args(sources)).map(|_| program),
     }
 }
 

@@ -314,6 +314,31 @@ const CASES: &[Case] = &[
         client_faults::values::run,
         Need::Go,
     ),
+    concurrent(
+        "client_faults::a_commit_that_is_held_beyond_the_retention_is_applied_at_most_once",
+        client_faults::late_commits::held,
+        Need::Go,
+    ),
+    concurrent(
+        "client_faults::a_wrong_client_is_caught_with_a_doubled_effect",
+        client_faults::late_commits::wrong_clients,
+        Need::Go,
+    ),
+    concurrent(
+        "client_faults::a_node_that_is_paused_beyond_the_retention_doubles_no_commit",
+        client_faults::late_commits::paused,
+        Need::Go,
+    ),
+    concurrent(
+        "client_faults::a_restored_ring_refuses_the_commits_of_the_old_one",
+        client_faults::late_commits::restored,
+        Need::Go,
+    ),
+    concurrent(
+        "client_faults::a_function_of_three_minutes_commits_in_a_busy_ring",
+        client_faults::slow_functions::run,
+        Need::Go,
+    ),
     concurrent("client_faults::clients_carry_on_after_a_restore", client_faults::restore, Need::Go),
     concurrent(
         "client_faults::a_rotated_credential_needs_no_restart",
@@ -333,6 +358,7 @@ const CASES: &[Case] = &[
     ),
     concurrent("stubs::python_fails_over_with_the_service_configuration", stubs::python, Need::Stubs),
     concurrent("stubs::pythons_channel_follows_a_name_and_repeats_calls", stubs::python_channel, Need::Stubs),
+    concurrent("stubs::a_node_that_returns_from_a_pause_repeats_no_commit", stubs::python_pause, Need::Stubs),
     case("stubs::java_fails_over_with_the_service_configuration", stubs::java, Need::Stubs),
     concurrent("stubs::fetch_fails_over_with_commit_ids", stubs::fetch, Need::Stubs),
     concurrent("languages::java_classes_keep_their_names", languages::java_names, Need::Protoc),

@@ -35,7 +35,7 @@ class Channel(unittest.TestCase):
             proxy.close()
 
     def after_a_lost_response(self, stub, method, request):
-        """The request ends with MARKER."""
+        """The request contains MARKER."""
         proxy = self.proxy()
         proxy.lose_response_to = MARKER
         try:
@@ -45,8 +45,10 @@ class Channel(unittest.TestCase):
 
     def test_a_large_commit_is_retried(self):
         large = example.kv.PutRequest(key="large", value=example.values.Value(bytes_value=bytes(2 << 20)))
-        request = example.tx.ExecuteRequest(operations=[example.kv.Operation(put=large)], commit=True, commit_id=MARKER)
-        self.assertTrue(self.after_a_lost_response(example.services.TransactionsStub, "Execute", request).committed)
+        stub = example.services.TransactionsStub
+        point = stub(self.connect(ENDPOINT)).Point(example.tx.PointRequest(key="large", commit_bytes=2 << 20)).point
+        request = example.tx.CommitRequest(operations=[example.kv.Operation(put=large)], point=point, commit_id=MARKER)
+        self.assertTrue(self.after_a_lost_response(stub, "Commit", request).committed)
 
     def test_a_retried_grant_succeeds_unless_it_has_chosen_its_id(self):
         messages, services = grpc.protos_and_services("kvnode/v1/collections.proto")

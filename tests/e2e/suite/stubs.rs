@@ -10,6 +10,7 @@ use harness::python::{GRPC, interpreter, run};
 use harness::{Res, machines};
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 /// The name with the addresses of all nodes.
 const NAME: &str = "ring.test";
@@ -89,6 +90,16 @@ pub(crate) fn python_channel() -> Res<()> {
     let site = named(Site::start(&[])?)?;
     let script = workspace().join("tests/e2e/suite/stub_channel.py");
     run(&interpreter(GRPC)?, &script, &[&site.node(0)?.endpoint(), &site.path("hosts")]).map(drop)
+}
+
+/// The retention outlasts the 10 s in which the channel leaves a silent node.
+pub(crate) fn python_pause() -> Res<()> {
+    let site = named(Site::start_forgetful(&[], Duration::from_secs(20))?)?;
+    let script = workspace().join("tests/e2e/suite/stub_pause.py");
+    let (pid, ips) = (site.node(0)?.pid().to_string(), site.ips.map(|ip| ip.to_string()));
+    let printed = run(&interpreter(GRPC)?, &script, &[NAME, &pid, &ips[0], &ips[1], &ips[2]])?;
+    print!("{printed}");
+    Ok(())
 }
 
 /// The ring has no TLS, because Debian builds Netty without ALPN, which gRPC needs for that.

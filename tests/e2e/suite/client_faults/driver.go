@@ -108,6 +108,59 @@ func toWords(value any) string {
 	return fmt.Sprint(value)
 }
 
+const collection = "effects"
+
+var errBlocked = fmt.Errorf("a counter is no number: %w", kvnode.ErrNotApplied)
+
+// parts returns the transaction's part for each kind of keys.
+func parts(tx *kvnode.Tx, space string) []*kvnode.Tx {
+	if space != "Mixed" {
+		return []*kvnode.Tx{tx}
+	}
+	// The driver must also compile with the package of release 0.7, which lacks this method.
+	return []*kvnode.Tx{tx, any(tx).(interface{ Collection(string) *kvnode.Tx }).Collection(collection)}
+}
+
+func raiseCounters(parts []*kvnode.Tx, key string, wait time.Duration) error {
+	counters := make([]any, len(parts))
+	for i, part := range parts {
+		counters[i] = int64(0)
+		if err := part.GetMany(map[string]any{"other": new(any), key: &counters[i]}); err != nil {
+			return err
+		}
+	}
+	time.Sleep(wait)
+	for i, part := range parts {
+		counter, isNumber := counters[i].(int64)
+		if !isNumber {
+			return errBlocked
+		}
+		part.Put(key, counter+1)
+	}
+	return nil
+}
+
+func (s *state) count(ctx context.Context, space, form, key string, wait time.Duration) error {
+	keys, runs := s.kv.KeySpace, 0
+	if space == "Collection" {
+		keys = s.kv.Collection(collection).KeySpace
+	}
+	if form == "OneCall" && space != "Mixed" {
+		_, err := keys.Commit(ctx, kvnode.OpGet("other"), kvnode.OpAdd(key, 1))
+		return err
+	}
+	return keys.Transact(ctx, func(tx *kvnode.Tx) error {
+		if form == "Function" {
+			return raiseCounters(parts(tx, space), key, wait)
+		}
+		runs++
+		for _, part := range parts(tx, space) {
+			part.Put(fmt.Sprint(key, "/", runs), 1)
+		}
+		return nil
+	})
+}
+
 func (s *state) execute(ctx context.Context, command string, args []string) (value any, err error) {
 	switch command {
 	case "put":
@@ -134,6 +187,8 @@ func (s *state) execute(ctx context.Context, command string, args []string) (val
 		})
 	case "commit":
 		_, err = s.kv.Commit(ctx, kvnode.OpPut(args[2], 1, kvnode.IfAbsent()), kvnode.OpAdd(args[0], -1), kvnode.OpAdd(args[1], 1))
+	case "count":
+		err = s.count(ctx, args[0], args[1], args[2], duration(args[3], time.Second))
 	case "locked":
 		var lock *kvnode.Lock
 		if lock, err = s.kv.Lock(ctx, args[0], time.Hour); err == nil {

@@ -1,4 +1,4 @@
-"""The driver of both Python clients; see driver.rs. Arguments: Python|Asyncio ENDPOINTS CREDENTIAL_FILE.
+"""The driver of the Python clients; see driver.rs. Arguments: Python|Asyncio|OldPython ENDPOINTS CREDENTIAL_FILE.
 
 It cancels a blocking call with an exception from a signal handler, and an asynchronous one by cancelling its task.
 """
@@ -6,12 +6,14 @@ It cancels a blocking call with an exception from a signal handler, and an async
 import asyncio
 import contextlib
 import inspect
+import itertools
 import json
 import logging
 import os
 import signal
 import struct
 import sys
+import time
 
 import kvnode
 import kvnode.aio
@@ -19,11 +21,16 @@ from kvnode import Operation
 
 IS_ASYNC = sys.argv[1] == "Asyncio"
 kv = (kvnode.aio.Client if IS_ASYNC else kvnode.Client)(sys.argv[2], token_file=sys.argv[3] or None)
+COLLECTION = "effects"
 opened = {}
 
 
 class Interrupted(BaseException):
     pass
+
+
+class BlockedError(Exception):
+    """A counter is no number."""
 
 
 async def result(call):
@@ -37,6 +44,38 @@ def move(tx, keys, values):
 
 async def move_async(tx, keys):
     move(tx, keys, await tx.get_many(keys, 0))
+
+
+def finish(coroutine):
+    """Runs a coroutine that never suspends, and so needs no event loop."""
+    with contextlib.suppress(StopIteration):
+        coroutine.send(None)
+
+
+async def count(space: str, form: str, key: str, wait_s: int) -> None:
+    keys, runs = kv.collection(COLLECTION) if space == "Collection" else kv, itertools.count()
+
+    def parts(tx):
+        return [tx, tx.collection(COLLECTION)] if space == "Mixed" else [tx]
+
+    async def raise_counters(tx) -> None:
+        counters = [(await result(part.get_many(["other", key], 0)))[1] for part in parts(tx)]
+        await result((asyncio.sleep if IS_ASYNC else time.sleep)(wait_s))
+        for part, counter in zip(parts(tx), counters, strict=True):
+            if not isinstance(counter, int):
+                raise BlockedError
+            part.put(key, counter + 1)
+
+    async def create_keys(tx) -> None:
+        run = next(runs)
+        for part in parts(tx):
+            part.put(f"{key}/{run}", 1)
+
+    if form == "OneCall" and space != "Mixed":
+        await result(keys.commit([Operation.get("other"), Operation.incr(key)]))
+    else:
+        body = raise_counters if form == "Function" else create_keys
+        await result(keys.transaction(body if IS_ASYNC else lambda tx: finish(body(tx))))
 
 
 def interrupt(_number, frame):
@@ -118,6 +157,8 @@ async def execute(words):
         case ["commit", source, target, receipt]:
             operations = [Operation.put(receipt, 1, if_absent=True), Operation.incr(source, -1), Operation.incr(target)]
             await result(kv.commit(operations))
+        case ["count", space, form, key, seconds]:
+            await count(space, form, key, int(seconds))
         case ["locked", name] if IS_ASYNC:
             async with kv.lock(name, ttl=3600):
                 pass
@@ -149,7 +190,7 @@ async def serve():
     while line := await asyncio.to_thread(sys.stdin.readline) if IS_ASYNC else sys.stdin.readline():
         try:
             answer = f"ok {await execute(line.split())}"
-        except kvnode.NotAppliedError as error:
+        except (kvnode.NotAppliedError, BlockedError) as error:
             answer = f"not-applied {error!r}"
         except (kvnode.OutcomeUnknownError, asyncio.CancelledError, Interrupted) as error:
             answer = f"unknown {error!r}"
@@ -160,6 +201,5 @@ logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")
 if IS_ASYNC:
     asyncio.run(serve())
 else:
-    # Nothing suspends, so it needs no event loop, which would not survive a fork.
-    with contextlib.suppress(StopIteration):
-        serve().send(None)
+    # An event loop would not survive a fork.
+    finish(serve())

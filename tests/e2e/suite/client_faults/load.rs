@@ -1,6 +1,7 @@
 //! The writes of all clients, and the ledgers of their outcomes.
 
 use super::driver::{Driver, Language, Reply};
+use super::effects::{self, Call, Effects, Form, Space};
 use super::site::{Site, TIMEOUT};
 use harness::Res;
 use harness::poll::{ensure, until};
@@ -24,15 +25,43 @@ pub(super) enum Write {
     Commit,
     /// Takes and releases a lock, and changes no key.
     Locked,
+    /// A transaction whose [effects](super::effects) are counted for each call.
+    Counted(Space, Form),
 }
 
 impl Write {
+    pub(super) const COUNTED: [Write; 6] = [
+        Write::Counted(Space::Plain, Form::Function),
+        Write::Counted(Space::Plain, Form::OneCall),
+        Write::Counted(Space::Collection, Form::Function),
+        Write::Counted(Space::Collection, Form::OneCall),
+        Write::Counted(Space::Mixed, Form::Function),
+        Write::Counted(Space::Mixed, Form::OneCall),
+    ];
+    /// Those whose calls all add to one key.
+    const SUMMED: [Write; 3] = [Write::Single, Write::Transfer, Write::Commit];
+
+    /// These, and the counted ones.
+    pub(super) fn counted_and(others: &[Write]) -> Vec<Write> {
+        [others, &Write::COUNTED].concat()
+    }
+
     /// Those that change a key.
-    pub(super) const ALL: [Write; 3] = [Write::Single, Write::Transfer, Write::Commit];
+    pub(super) fn all() -> Vec<Write> {
+        Write::counted_and(&Write::SUMMED)
+    }
+
+    pub(super) fn is_possible_in(self, language: Language) -> bool {
+        Language::ALL.contains(&language) || matches!(self, Write::Counted(_, Form::OneCall))
+    }
 }
 
 pub(super) struct Client {
     pub(super) driver: Driver,
+    /// A part of its keys. Clients that make the same kind of write need different names.
+    pub(super) name: String,
+    /// How long the function of a counted transaction takes.
+    pub(super) function_time: Duration,
     /// The key from which its transfers take. If clients share it, a transfer may give up after many conflicts.
     pub(super) source: String,
     ledger: Vec<(Write, Reply)>,
@@ -43,6 +72,8 @@ pub(super) struct Client {
 impl Client {
     pub(super) fn new(driver: Driver) -> Client {
         Client {
+            name: format!("{:?}", driver.language),
+            function_time: Duration::ZERO,
             source: format!("source-{:?}", driver.language),
             driver,
             ledger: Vec::new(),
@@ -62,9 +93,22 @@ impl Client {
         self.driver.expect(&format!("lock {:?} {}", self.driver.language, LOCK_TTL.as_secs()), "")
     }
 
-    /// The key that counts its writes of this kind.
+    /// The key that counts its writes of this kind, or the prefix of such keys.
     pub(super) fn key(&self, write: Write) -> String {
-        format!("{:?}-{write:?}", self.driver.language)
+        if let Write::Counted(space, form) = write {
+            return effects::prefix(&self.name, space, form);
+        }
+        format!("{}-{write:?}", self.name)
+    }
+
+    /// The key of the write with this place in the ledger.
+    fn key_at(&self, write: Write, index: usize) -> String {
+        format!("{}/{index:06}", self.key(write))
+    }
+
+    /// The key that only its next write has.
+    pub(super) fn next_key(&self, write: Write) -> String {
+        self.key_at(write, self.ledger.len())
     }
 
     pub(super) fn write(&mut self, write: Write, cancel_after: Option<Duration>) -> Res<Reply> {
@@ -72,11 +116,14 @@ impl Client {
         let command = match write {
             Write::Single => format!("add {key}"),
             Write::Transfer => format!("transfer {source} {key}"),
-            Write::Commit => format!("commit {source} {key} {key}/{}", self.ledger.len()),
+            Write::Commit => format!("commit {source} {key} {}", self.next_key(write)),
             Write::Locked => format!("locked {key}"),
+            Write::Counted(space, form) => {
+                format!("count {space:?} {form:?} {} {}", self.next_key(write), self.function_time.as_secs())
+            }
         };
         let cancel = cancel_after.map(|delay| format!("cancel {} ", delay.as_micros()));
-        let reply = self.driver.ask(&(cancel.unwrap_or_default() + &command))?;
+        let reply = self.driver.ask_slow(&(cancel.unwrap_or_default() + &command), self.function_time)?;
         self.ledger.push((write, reply.clone()));
         Ok(reply)
     }
@@ -175,9 +222,23 @@ pub(super) fn during(
     })
 }
 
+/// The counted calls of these clients.
+pub(super) fn calls(clients: &[Client]) -> Vec<Call> {
+    let mut calls = Vec::new();
+    for client in clients {
+        for (index, (write, reply)) in client.ledger.iter().enumerate() {
+            if let Write::Counted(space, _) = *write {
+                calls.push(Call { key: client.key_at(*write, index), space, reply: reply.clone() });
+            }
+        }
+    }
+    calls
+}
+
 /// Compares the ring's keys with the outcomes that the clients have reported.
 pub(super) fn check_ledgers(site: &Site, clients: &[Client]) -> Res<()> {
-    let counted = || clients.iter().flat_map(|client| Write::ALL.map(|write| (client, write)));
+    Effects::default().check(site, &calls(clients))?;
+    let summed = clients.iter().flat_map(|client| Write::SUMMED.map(|write| (client, write)));
     // One snapshot, because a write with an unknown outcome may still be applied.
     let listing = site.run(&["ls", "", "--values", "--snapshot"])?;
     let value = |key: &str| {
@@ -186,7 +247,7 @@ pub(super) fn check_ledgers(site: &Site, clients: &[Client]) -> Res<()> {
     };
     let sources: BTreeSet<&str> = clients.iter().map(|client| client.source.as_str()).collect();
     let mut total = sources.into_iter().map(value).sum::<Res<i64>>()?;
-    for (client, write) in counted() {
+    for (client, write) in summed {
         let count = |is_kind: fn(&Reply) -> bool| {
             client.ledger.iter().map(|(kind, reply)| i64::from(*kind == write && is_kind(reply))).sum::<i64>()
         };

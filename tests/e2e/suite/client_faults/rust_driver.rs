@@ -1,11 +1,17 @@
 //! The [driver](super::driver) of the Rust client. It cancels a call by dropping its future.
 
+use super::effects::COLLECTION;
 use super::values::{from_words, to_words};
-use client::{Client, Condition, Data, Entry, Error, Lock, Operation, Outcome, Span, Value, Watch};
+use client::{
+    Client, Condition, Data, Entry, Error, Lock, Operation, Outcome, Span, Transaction, Value, Watch,
+};
 use harness::Res;
 use std::io::{BufRead, BufReader, PipeReader, PipeWriter, Write};
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
+
+/// The result of a counted call that has written nothing.
+const BLOCKED: &str = "a counter is no number";
 
 struct State {
     kv: Client,
@@ -20,6 +26,44 @@ fn number(entry: Option<&Entry>) -> i64 {
 
 fn whole(text: &str) -> u64 {
     text.parse().expect("the scenarios send numbers")
+}
+
+/// The transaction's part for each kind of keys.
+fn parts(tx: Transaction, space: &str) -> Vec<Transaction> {
+    let in_collection = (space == "Mixed").then(|| tx.collection(COLLECTION));
+    [tx].into_iter().chain(in_collection).collect()
+}
+
+/// Returns whether the counters were numbers.
+async fn raise_counters(parts: Vec<Transaction>, key: &str, wait: Duration) -> Result<bool, Error> {
+    let mut counters = Vec::new();
+    for part in &parts {
+        counters.push(part.get_many(["other", key]).await?.remove(1));
+    }
+    sleep(wait).await;
+    if counters.iter().flatten().any(|entry| !matches!(entry.value.decode(), Data::Int(_))) {
+        return Ok(false);
+    }
+    for (part, counter) in parts.iter().zip(counters) {
+        part.put(key, &Value::int(number(counter.as_ref()) + 1)).await?;
+    }
+    Ok(true)
+}
+
+/// Returns whether the call has written.
+async fn count(kv: &Client, space: &str, form: &str, key: &str, wait: Duration) -> Result<bool, Error> {
+    let (collection, add) = (kv.collection(COLLECTION), || Operation::add_on_number(key, &Value::int(1)));
+    let mut operations = vec![Operation::get("other"), add()];
+    if space == "Mixed" {
+        operations.push(add().in_collection(COLLECTION));
+    }
+    let raise = |tx| raise_counters(parts(tx, space), key, wait);
+    match (space, form) {
+        ("Collection", "OneCall") => collection.commit(&operations).await.map(|_| true),
+        (_, "OneCall") => kv.commit(&operations).await.map(|_| true),
+        ("Collection", _) => collection.transaction(raise).await,
+        _ => kv.transaction(raise).await,
+    }
 }
 
 impl State {
@@ -51,6 +95,11 @@ impl State {
                 ];
                 kv.commit(&operations).await?;
             }
+            ["count", space, form, key, seconds] => {
+                if !count(kv, space, form, key, Duration::from_secs(whole(seconds))).await? {
+                    return Ok(BLOCKED.to_owned());
+                }
+            }
             ["locked", name] => locks.lock(name, Duration::from_secs(3600)).await?.unlock().await?,
             ["lock", name, ttl] => self.lock = Some(locks.lock(name, Duration::from_secs(whole(ttl))).await?),
             ["held"] => {
@@ -78,6 +127,7 @@ impl State {
             all => Ok(self.execute(all).await),
         };
         match result {
+            Ok(Ok(value)) if value == BLOCKED => format!("not-applied {value}"),
             Ok(Ok(value)) => format!("ok {value}"),
             Ok(Err(error)) if error.outcome() == Outcome::NotDone => format!("not-applied {error:?}"),
             Ok(Err(error)) => format!("unknown {error:?}"),

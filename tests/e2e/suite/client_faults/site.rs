@@ -5,7 +5,7 @@ use harness::binary::{empty_scratch, scratch};
 use harness::poll::{ensure, until};
 use harness::process::Node;
 use harness::ring::NODES;
-use harness::{Res, Ring, cli};
+use harness::{Res, Ring, cli, http};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::thread::sleep;
@@ -25,22 +25,31 @@ pub(crate) struct Site {
     nodes: [Option<Node>; NODES],
     flags: Vec<&'static str>,
     is_secured: bool,
+    /// How long the nodes keep commit ids, if not for the default time.
+    retention: Option<Duration>,
+    is_paused: [bool; NODES],
 }
 
 impl Site {
     pub(crate) fn start(flags: &[&'static str]) -> Res<Site> {
-        Site::start_with(flags, false)
+        Site::start_with(flags, false, None)
+    }
+
+    /// A ring that keeps commit ids only for this long.
+    pub(crate) fn start_forgetful(flags: &[&'static str], retention: Duration) -> Res<Site> {
+        Site::start_with(flags, false, Some(retention))
     }
 
     pub(crate) fn start_secured(flags: &[&'static str]) -> Res<Site> {
-        let site = Site::start_with(flags, true)?;
+        let site = Site::start_with(flags, true, None)?;
         site.replace_credential(&site.run(&["user", "add", "app", "--write", "", "--credential"])?)?;
         Ok(site)
     }
 
-    fn start_with(flags: &[&'static str], is_secured: bool) -> Res<Site> {
+    fn start_with(flags: &[&'static str], is_secured: bool, retention: Option<Duration>) -> Res<Site> {
         let (folder, ips) = (empty_scratch("site")?, [2, 3, 4].map(loopback));
-        let mut site = Site { folder, ips, nodes: [const { None }; NODES], flags: Vec::new(), is_secured };
+        let (nodes, is_paused) = ([const { None }; NODES], [false; NODES]);
+        let mut site = Site { folder, ips, nodes, flags: Vec::new(), is_secured, retention, is_paused };
         if is_secured {
             cli::run(&["secret", "new", &site.path(SECRET)])?;
         }
@@ -61,6 +70,9 @@ impl Site {
         let node =
             Ring::at(&[self.ips[index]]).flags(&self.flags).flags(&["--data-dir", &data.to_string_lossy()]);
         let node = node.env(&[("WIRE_TEST_PARTITIONS", "16"), ("WIRE_TEST_SKIP_PROBATION", "1")]);
+        let retention_ms = self.retention.map(|retention| retention.as_millis().to_string());
+        let node =
+            node.env(retention_ms.as_deref().map(|ms| ("WIRE_TEST_COMMIT_RETENTION_MS", ms)).as_slice());
         let node = if self.is_secured { node.flags(&["--secret-file", &secret]) } else { node };
         self.nodes[index] = Some(node.join(&self.ips)?);
         Ok(())
@@ -80,8 +92,13 @@ impl Site {
         replaced.map_err(|e| format!("cannot write the credential: {e}"))
     }
 
+    /// The nodes that run and are not paused.
+    fn awake(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().zip(self.is_paused).filter(|(_, is_paused)| !is_paused).flat_map(|(node, _)| node)
+    }
+
     pub(crate) fn endpoints(&self) -> String {
-        self.nodes.iter().flatten().map(Node::endpoint).collect::<Vec<_>>().join(",")
+        self.awake().map(Node::endpoint).collect::<Vec<_>>().join(",")
     }
 
     pub(crate) fn node(&self, index: usize) -> Res<&Node> {
@@ -90,6 +107,22 @@ impl Site {
 
     pub(crate) fn kill(&mut self, index: usize) -> Res<()> {
         self.nodes[index].take().ok_or_else(|| format!("node {index} does not run"))?.kill()
+    }
+
+    pub(super) fn pause(&mut self, index: usize) -> Res<()> {
+        self.is_paused[index] = true;
+        self.node(index)?.signal("STOP")
+    }
+
+    pub(super) fn resume(&mut self, index: usize) -> Res<()> {
+        self.is_paused[index] = false;
+        self.node(index)?.signal("CONT")
+    }
+
+    /// Loads a backup into a ring that awaits it, and waits until the ring is healthy.
+    pub(super) fn restore(&self, backup: &str) -> Res<()> {
+        until("the backup is restored", TIMEOUT, || self.run(&["restore", backup]))?;
+        self.wait_healthy()
     }
 
     /// Starts a killed node, and waits until the ring is healthy.
@@ -127,6 +160,19 @@ impl Site {
                 self.run(&["healthcheck", "--endpoint", &endpoint])?;
                 let status = self.output(&["status", "--endpoint", &endpoint])?;
                 ensure(status.stdout.contains("can lose 1 node"), || format!("{status:?}"))
+            })
+        })
+    }
+
+    /// Waits until the ring has no commit id, for at least the shortened retention.
+    pub(super) fn wait_ids_forgotten(&self) -> Res<()> {
+        sleep(self.retention.ok_or("the ring keeps ids for too long")?);
+        self.wait("the commit ids are forgotten", || {
+            self.awake().try_for_each(|node| {
+                let (_, metrics) = http::get(node.client_addr(), "/metrics")?;
+                let ids =
+                    metrics.lines().find_map(|line| line.strip_prefix("kvnode_transaction_commit_ids "));
+                ensure(ids == Some("0"), || format!("{} has {ids:?}", node.ip()))
             })
         })
     }
