@@ -81,7 +81,7 @@ fn many_ids_are_forgotten_in_slices_and_none_is_left() {
     let mut h = Hosts::with(1, Config { commit_id_retention: Duration::from_secs(20), ..config() }).formed(3);
     h.cluster.set_records_check_interval(4096);
     let ([leader, ..], point) = (h.roles(), plain_point(&mut h, "k"));
-    for batch in (0..IDS as u64).step_by(100) {
+    for batch in (0..ring::to_u64(IDS)).step_by(100) {
         let request = |id| Request::Transact(Box::new(once(id, point, vec![add("k", 1)], None)));
         let open: Vec<_> = (batch..batch + 100).map(|id| h.submit(leader, request(id))).collect();
         assert!(open.into_iter().all(|id| h.reply(id).as_ref().is_some_and(is_committed)));
