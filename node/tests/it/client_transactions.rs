@@ -15,7 +15,15 @@ use std::time::Duration;
 type Calls = Arc<Mutex<Vec<TxRequest>>>;
 
 async fn start() -> (FaultyNode, Client) {
-    let node = FaultyNode::start().await;
+    connect(FaultyNode::start().await).await
+}
+
+/// A ring in which the client commits with `Execute`.
+async fn start_below_level_6() -> (FaultyNode, Client) {
+    connect(FaultyNode::below_level_6().await).await
+}
+
+async fn connect(node: FaultyNode) -> (FaultyNode, Client) {
     let builder = Client::builder([node.addr.to_string()]).deadline(Duration::from_secs(120));
     (node, builder.connect().await.unwrap())
 }
@@ -50,7 +58,7 @@ fn unknown() -> Reply {
 #[tokio::test]
 async fn a_conflict_after_a_lost_commit_is_believed_only_while_the_ring_remembers_its_id() {
     for (outage_s, runs_again) in [(1, true), (70, false)] {
-        let (node, kv) = start().await;
+        let (node, kv) = start_below_level_6().await;
         let has_recovered = Arc::new(AtomicBool::new(false));
         let is_up = Arc::clone(&has_recovered);
         let calls = intercept(&node, move |call| match is_up.load(Ordering::SeqCst) {
@@ -73,18 +81,19 @@ async fn a_conflict_after_a_lost_commit_is_believed_only_while_the_ring_remember
 
 #[tokio::test]
 async fn a_commit_that_a_resumed_node_refuses_is_sent_again_by_the_client_and_by_stubs() {
-    let (node, kv) = start().await;
-    let mut refusal = Some(Reply::Failed(Failure::Stalled));
-    let calls = intercept(&node, move |call| if call.commit { refusal.take() } else { None });
-    kv.transaction(|tx| async move { tx.add_on_number("a", &Value::int(1)).await }).await.unwrap();
-    assert_eq!(calls.lock().iter().filter(|call| call.commit).count(), 2);
-    assert_eq!(number(kv.get("a").await.unwrap().map(|entry| entry.value)), 1);
+    for (node, kv) in [start().await, start_below_level_6().await] {
+        let mut refusal = Some(Reply::Failed(Failure::Stalled));
+        let calls = intercept(&node, move |call| if call.commit { refusal.take() } else { None });
+        kv.transaction(|tx| async move { tx.add_on_number("a", &Value::int(1)).await }).await.unwrap();
+        assert_eq!(calls.lock().iter().filter(|call| call.commit).count(), 2);
+        assert_eq!(number(kv.get("a").await.unwrap().map(|entry| entry.value)), 1);
 
-    // The service configuration of stubs retries this status.
-    intercept(&node, |_| Some(Reply::Failed(Failure::Stalled)));
-    let impatient = Client::builder([node.addr.to_string()]).deadline(Duration::from_millis(500));
-    let error = impatient.connect().await.unwrap().commit(&transfer()).await.unwrap_err();
-    assert_eq!(error.detail().unwrap().status, tonic::Code::Unavailable, "{error:?}");
+        // The service configuration of stubs retries this status.
+        intercept(&node, |_| Some(Reply::Failed(Failure::Stalled)));
+        let impatient = Client::builder([node.addr.to_string()]).deadline(Duration::from_millis(500));
+        let error = impatient.connect().await.unwrap().commit(&transfer()).await.unwrap_err();
+        assert_eq!(error.detail().unwrap().status, tonic::Code::Unavailable, "{error:?}");
+    }
 }
 
 fn transfer() -> [Operation; 2] {
@@ -217,7 +226,7 @@ async fn a_commit_takes_one_call_and_writes_all_or_nothing() {
     let calls = intercept(&node, |_| None);
     let answers = kv.commit(&transfer()).await.unwrap().unwrap();
     assert_eq!(answers.into_iter().map(|a| number(a.unwrap().value)).collect::<Vec<_>>(), [-1, 1]);
-    assert_eq!(calls.lock().iter().map(|call| call.op.is_some()).collect::<Vec<_>>(), [true]);
+    assert_eq!(calls.lock().iter().map(|call| call.once.is_some()).collect::<Vec<_>>(), [true]);
     let failing = [Operation::get("none"), Operation::put("a", &Value::int(0), Condition::Absent)];
     assert_eq!(code(&kv.commit(&[transfer(), failing].concat()).await.unwrap_err()), "KV-CON-001");
     assert_eq!(numbers(kv.get_many(["a", "b"]).await.unwrap()), [-1, 1]);
@@ -225,7 +234,7 @@ async fn a_commit_takes_one_call_and_writes_all_or_nothing() {
 
 #[tokio::test]
 async fn a_commit_whose_request_was_lost_is_fenced_and_runs_again() {
-    let (node, kv) = start().await;
+    let (node, kv) = start_below_level_6().await;
     let mut replies = [unknown()].into_iter();
     let calls = intercept(&node, move |_| replies.next());
     assert!(kv.commit(&transfer()).await.unwrap().is_some());
@@ -236,7 +245,7 @@ async fn a_commit_whose_request_was_lost_is_fenced_and_runs_again() {
 
 #[tokio::test]
 async fn a_commit_does_not_run_again_unless_its_node_reports_a_fence() {
-    let (node, kv) = start().await;
+    let (node, kv) = start_below_level_6().await;
     let mut is_first = true;
     // Without a status, the node cannot tell that no member runs an earlier release.
     node.inject(move |request| {
@@ -249,7 +258,7 @@ async fn a_commit_does_not_run_again_unless_its_node_reports_a_fence() {
 
 #[tokio::test]
 async fn the_refusal_of_an_old_node_leads_to_two_calls_unless_the_commit_was_repeated() {
-    let (node, kv) = start().await;
+    let (node, kv) = start_below_level_6().await;
     let refusal = || Reply::Failed(Failure::KeyNotInLog);
     intercept(&node, move |call| (call.op.is_some() && call.log.entries.is_empty()).then(refusal));
     kv.commit(&transfer()).await.unwrap().unwrap();
@@ -274,24 +283,29 @@ fn txn(node: &FaultyNode, operations: &[&str]) -> (i32, String, String) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_command_line_leaves_the_retry_to_the_server_after_a_conflict() {
-    let (node, _) = start().await;
-    let calls = intercept(&node, |call| (call.commit && call.steps.is_empty()).then(conflict));
-    let operations = ["incr a -1", "put b x", "get c", "del d"];
-    assert_eq!(txn(&node, &operations).1, "a\t-1\nb\ttrue\nc\tnot found\nd\tfalse\n");
-    let sent: Vec<_> = calls.lock().iter().map(|call| (call.steps.len(), call.op.is_some())).collect();
-    assert_eq!(sent, [(4, false), (0, true), (4, true)]);
+    for (node, _) in [start().await, start_below_level_6().await] {
+        let calls = intercept(&node, |call| (call.commit && call.steps.is_empty()).then(conflict));
+        let operations = ["incr a -1", "put b x", "get c", "del d"];
+        assert_eq!(txn(&node, &operations).1, "a\t-1\nb\ttrue\nc\tnot found\nd\tfalse\n");
+        let sent: Vec<_> = calls
+            .lock()
+            .iter()
+            .map(|call| (call.steps.len(), call.op.is_some() || call.once.is_some()))
+            .collect();
+        assert_eq!(sent, [(4, false), (0, true), (4, true)]);
 
-    let committed = || ended(TxOutcome::Committed(Vec::new()));
-    for (replies, result) in
-        [(vec![unknown(), committed()], "0"), (vec![conflict(), unknown(), committed()], "unknown")]
-    {
-        let mut replies = replies.into_iter();
-        intercept(&node, move |call| if call.commit { replies.next() } else { None });
-        let (exit, out, err) = txn(&node, &["incr a"]);
-        assert_eq!(
-            (exit, out, err.contains("were lost")),
-            (0, format!("a\t{result}\n"), result == "unknown")
-        );
+        let committed = || ended(TxOutcome::Committed(Vec::new()));
+        for (replies, result) in
+            [(vec![unknown(), committed()], "0"), (vec![conflict(), unknown(), committed()], "unknown")]
+        {
+            let mut replies = replies.into_iter();
+            intercept(&node, move |call| if call.commit { replies.next() } else { None });
+            let (exit, out, err) = txn(&node, &["incr a"]);
+            assert_eq!(
+                (exit, out, err.contains("were lost")),
+                (0, format!("a\t{result}\n"), result == "unknown")
+            );
+        }
     }
 }
 

@@ -45,6 +45,8 @@ pub(crate) enum Fault {
     Hold,
     /// The core gets this request first.
     After(Request),
+    /// The core runs it, and its reply is replaced by an unknown outcome.
+    LoseReply,
 }
 
 fn fault_of_key(request: &Request) -> Option<Fault> {
@@ -80,6 +82,7 @@ struct Shared {
     other_member: Option<NodeRef>,
     held: Vec<(RequestId, Request)>,
     released: Vec<(RequestId, Request)>,
+    losing_replies: Vec<RequestId>,
     changes: u64,
     /// The CPU time of the event loop's thread when it last polled the core.
     polled_at: Option<Duration>,
@@ -102,6 +105,10 @@ impl Core for FaultyCore {
             None => self.node.handle_request(now, id, request),
             Some(Fault::Reply(reply)) => self.replies.push_back(Effect::Reply { id, reply }),
             Some(Fault::Hold) => shared.held.push((id, request)),
+            Some(Fault::LoseReply) => {
+                shared.losing_replies.push(id);
+                self.node.handle_request(now, id, request);
+            }
             Some(Fault::After(first)) => {
                 self.node.handle_request(now, INJECTED, first);
                 self.node.handle_request(now, id, request);
@@ -116,7 +123,11 @@ impl Core for FaultyCore {
 
         let mut effects = std::iter::from_fn(|| self.replies.pop_front().or_else(|| self.node.poll_effect()));
         let mut effect = effects.find(|effect| !matches!(effect, Effect::Reply { id: INJECTED, .. }))?;
-        let Effect::Reply { reply, .. } = &mut effect else { return Some(effect) };
+        let Effect::Reply { id, reply } = &mut effect else { return Some(effect) };
+        if let Some(index) = shared.losing_replies.iter().position(|losing| losing == id) {
+            shared.losing_replies.swap_remove(index);
+            *reply = Reply::Failed(Failure::Unknown { waited: Duration::ZERO });
+        }
         match reply {
             Reply::Changed { .. } | Reply::Refused { .. } | Reply::Failed(Failure::Unknown { .. }) => {
                 shared.changes += 1
@@ -263,20 +274,27 @@ impl FaultyNode {
     }
 
     pub(crate) async fn start_with(flags: &[(&'static str, &str)]) -> FaultyNode {
-        let (node, setup) = FaultyNode::prepare(flags).await;
+        let (node, setup) = FaultyNode::prepare(flags, Protocol::NEWEST).await;
+        node.run_on_thread(setup)
+    }
+
+    /// A node whose ring is at feature level 5, and so has no points for commits.
+    pub(crate) async fn below_level_6() -> FaultyNode {
+        let (node, setup) = FaultyNode::prepare(&[], Protocol::V7).await;
         node.run_on_thread(setup)
     }
 
     /// A node whose core takes no more requests, while the client port still listens.
     pub(crate) async fn stopped() -> FaultyNode {
-        let ((node, mut setup), (handle, calls)) = (FaultyNode::prepare(&[]).await, NodeHandle::channel(1));
+        let ((node, mut setup), (handle, calls)) =
+            (FaultyNode::prepare(&[], Protocol::NEWEST).await, NodeHandle::channel(1));
         setup.calls = calls;
         FaultyNode { handle, ..node }.run_on_thread(setup)
     }
 
     /// A node in the test's own runtime, which must be local, so that the test can pause time. It ends with that runtime.
     pub(crate) async fn on_local_runtime() -> FaultyNode {
-        let (node, setup) = FaultyNode::prepare(&[]).await;
+        let (node, setup) = FaultyNode::prepare(&[], Protocol::NEWEST).await;
         tokio::task::spawn_local(run(setup, CancellationToken::new()));
         node
     }
@@ -286,14 +304,19 @@ impl FaultyNode {
         FaultyNode { _running: Some(start(LoopSetup { io_threads, ..setup }).unwrap()), ..self }
     }
 
-    async fn prepare(flags: &[(&'static str, &str)]) -> (FaultyNode, LoopSetup) {
+    async fn prepare(flags: &[(&'static str, &str)], peer_protocol_max: Protocol) -> (FaultyNode, LoopSetup) {
         let limits = [("key-bytes-max", "1KiB"), ("value-bytes-max", "1MiB"), ("max-memory", "1GiB")];
         let settings = Settings::from_flags(&[&limits, flags].concat()).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (addr, clock) = (listener.local_addr().unwrap(), Clock::start());
         let me = NodeRef { id: NodeId(addr.port().into()), addr: "127.0.0.1:14195".parse().unwrap() };
 
-        let config = dht::Config { partitions: 16, reports_transactions: false, ..settings.core.clone() };
+        let config = dht::Config {
+            partitions: 16,
+            reports_transactions: false,
+            peer_protocol_max,
+            ..settings.core.clone()
+        };
         let mut node = DhtNode::new(config, me, Some(addr), 7, clock.now());
         let create = Request::Start { seeds: Vec::new(), skip_probation: true, replication_factor: None };
         node.handle_request(clock.now(), INJECTED, create);

@@ -94,7 +94,7 @@ const STEPS: &[(&str, [Option<Expected>; 2])] = &[
     ("txn put_r/1_a put_r/2_b put_r/3_c put_r0_d", both(OK)),
     ("ls r/ --reverse --values", both((0, "r/3\tc\nr/2\tb\nr/1\ta\n"))),
     ("ls r/ --reverse --stale --limit 2", both((0, "r/3\nr/2\n"))),
-    ("txn incr_n incr_n", differs((0, "n\t6\n"), (2, "change the same key"))),
+    ("txn incr_n incr_n", both((0, "n\t6\n"))),
 ];
 
 #[test]
