@@ -41,8 +41,9 @@ pub(super) fn check(ctx: &Context, request: &TxRequest) -> Option<Failure> {
 pub(super) fn complete_commit(ctx: &Context, request: &mut TxRequest) -> Option<Reply> {
     let point = request.once.as_ref()?.point;
     if !ctx.ring_has(Capability::CommitPoints) {
-        // Only a node that knows the level gives out points. This node soon will, so a retry helps.
-        let is_imminent = point.is_some_and(|point| Some(point.ring) == ctx.ring);
+        // Only a node that knows the level gives out points, or lets a log stand for one. This node soon will, so a retry helps.
+        let ring = point.map(|point| point.ring).or(request.log.trailer.ring);
+        let is_imminent = ring.is_some() && ring == ctx.ring;
         return Some(Reply::Failed(if is_imminent { Failure::Busy } else { Failure::UpgradeNotFinished }));
     }
     let Some(point) = point.or_else(|| point_of_log(ctx, request)) else {

@@ -5,7 +5,7 @@ use super::txn_support::*;
 use dht::Config;
 use messages::api::backup::BackupRequest;
 use messages::api::{Denial, TxOutcome, TxRequest};
-use messages::commit::{CommitPoint, PointRequest};
+use messages::commit::{CommitPoint, OnceCommit, PointRequest};
 use messages::tx::Step;
 use messages::{Failure, Reply, Request};
 use sim::hosts::Hosts;
@@ -14,7 +14,7 @@ use std::time::Duration;
 use store::admin::AdminStep;
 use store::collection::{KeyRange, Op};
 use store::transaction::once::{CollectionPart, Guard};
-use store::{CollectionEdit, LeaseId, Value};
+use store::{CollectionEdit, CommitId, CommitSessionId, LeaseId, Value};
 
 const RETENTION_MS: u64 = 1000;
 const FORGOTTEN: Reply = Reply::Failed(Failure::CommitUnknown);
@@ -239,6 +239,12 @@ fn a_mixed_transaction_is_refused_until_the_upgrade_from_0_7_is_finished() {
     }
     let request = Request::Point(Box::new(PointRequest::new(control(), true)));
     assert_eq!(h.call(1, request), Reply::Failed(Failure::UpgradeNotFinished));
+    // A client sends this only if another node has already learnt the level, and may not fall back to another call.
+    let id = CommitId { session: CommitSessionId(9), seq: 1 };
+    let without_point = Some(Box::new(OnceCommit { id, point: None, collection: None }));
+    let log = open(&mut h, vec![get("k")]);
+    let early = TxRequest { log, once: without_point, ..one_call(vec![add("k", 1)]) };
+    assert_eq!(call(&mut h, 1, early), Reply::Failed(Failure::Busy));
     h.finish_upgrade(1, false);
     let point = control_point(&mut h);
     commit(
