@@ -4,6 +4,7 @@
 mod audit;
 mod bounds;
 mod collections;
+mod commits;
 mod documents;
 mod files;
 mod grants;

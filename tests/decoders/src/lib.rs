@@ -97,23 +97,30 @@ pub const ALL: [(&str, Decoder); 18] = [
 ];
 
 /// The gRPC methods whose requests have repeated fields, each with a function that decodes and converts a request.
-pub const GRPC_METHODS: [(&str, Decoder); 7] = [
+pub const GRPC_METHODS: [(&str, Decoder); 8] = [
     ("/kvnode.v1.Kv/Put", |m| drop(v1::PutRequest::decode(m).map(|r| value_from_wire(r.value)))),
     ("/kvnode.v1.Kv/AddDelOnList", |m| {
         drop(v1::AddDelOnListRequest::decode(m).map(|r| list_from_wire(r.remove)))
     }),
     ("/kvnode.v1.Kv/Batch", |m| drop(v1::BatchRequest::decode(m))),
     ("/kvnode.v1.Transactions/Execute", |m| drop(v1::ExecuteRequest::decode(m))),
+    ("/kvnode.v1.Transactions/Commit", |m| {
+        drop(
+            v1::CommitRequest::decode(m)
+                .map(|r| (proto::tokens::decode_point(&r.point), r.edit.map(edit_from_wire))),
+        )
+    }),
     ("/kvnode.v1.Collections/Edit", |m| drop(v1::EditRequest::decode(m).map(edit_from_wire))),
     ("/etcdserverpb.KV/Txn", |m| drop(TxnRequest::decode(m))),
     ("/etcdserverpb.Cluster/MemberAdd", |m| drop(MemberAddRequest::decode(m))),
 ];
 
 /// The methods of the native JSON API whose requests have values or lists.
-pub const JSON_PATHS: [&str; 4] = [
+pub const JSON_PATHS: [&str; 5] = [
     "/kvnode/v1/kv/put",
     "/kvnode/v1/kv/add_del_on_list",
     "/kvnode/v1/transactions/execute",
+    "/kvnode/v1/transactions/commit",
     "/kvnode/v1/collections/edit",
 ];
 

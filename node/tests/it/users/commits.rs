@@ -1,0 +1,70 @@
+//! Permissions for the two halves of a commit.
+
+use super::NodeWithUsers;
+use crate::commits::id;
+use crate::json_api::{assert_error, call_with};
+use serde_json::{Value as Json, json};
+
+async fn call_as(ring: &NodeWithUsers, token: &str, method: &str, request: &Json) -> (u16, Json) {
+    let authorization = format!("Bearer {token}");
+    call_with(ring.node.client_addr(), method, &[("authorization", &authorization)], &request.to_string())
+        .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_user_with_permission_for_one_half_changes_and_learns_nothing_of_the_other() {
+    let ring = NodeWithUsers::start();
+    let plain = ring.add_user(&["plain", "--write", "job/"]);
+    let inside = ring.add_user(&["inside", "--collection", "control", "--write", "claim/"]);
+    let as_root = async |method, request: Json| {
+        let (status, response) = call_as(&ring, &ring.root, method, &request).await;
+        assert_eq!(status, 200, "{response}");
+        response
+    };
+    let grant = async || {
+        as_root("collections/grant", json!({ "collection": "control", "ttl_seconds": 600 })).await["lease"]
+            .take()
+    };
+    let (unused, foreign) = (grant().await, grant().await);
+    let put = |key: &str, lease: &Json| json!({ "then": [{ "put": { "key": key, "value": "secret", "lease": lease } }] });
+    let mut hidden = put("hidden", &foreign);
+    hidden["collection"] = "control".into();
+    let revision = as_root("collections/edit", hidden).await["revision"].take();
+    as_root("kv/put", json!({ "key": "job/1", "value": "secret" })).await;
+    let point = as_root("transactions/point", json!({ "collection": "control" })).await["point"].take();
+
+    let (write, read) =
+        (json!([{ "put": { "key": "job/1", "value": 1 } }]), json!([{ "get": { "key": "job/1" } }]));
+    let condition = json!({ "conditions": [{ "span": { "key": "hidden" }, "value": "secret" }] });
+    for (token, mut commit) in [
+        (&plain, json!({ "operations": write, "edit": put("claim/1", &json!(0)) })),
+        (&plain, json!({ "operations": write, "edit": condition })),
+        (&plain, json!({ "operations": write, "reads": [{ "key": "hidden", "changed": revision }] })),
+        (
+            &plain,
+            json!({ "operations": write, "holding": [{ "lock": { "key": "hidden", "token": revision } }] }),
+        ),
+        (&plain, json!({ "operations": write, "holding": [{ "lease": foreign }] })),
+        // A lease makes the node submit the edit with its own permissions, which must not extend to the plain keys.
+        (&inside, json!({ "operations": write, "edit": put("claim/1", &unused) })),
+        (&inside, json!({ "operations": read, "edit": put("claim/1", &unused) })),
+        (&inside, json!({ "reads": [{ "key": "hidden", "changed": 0 }], "edit": put("claim/1", &unused) })),
+        (&inside, json!({ "edit": put("claim/1", &foreign) })),
+    ] {
+        (commit["commit_id"], commit["point"], commit["collection"]) =
+            (id(1).into(), point.clone(), "control".into());
+        let error =
+            assert_error(call_as(&ring, token, "transactions/commit", &commit).await, (403, "KV-ACC-003"));
+        assert!(!error.to_string().contains("secret"), "{error}");
+    }
+    for (token, request) in
+        [(&plain, json!({ "collection": "control" })), (&inside, json!({ "key": "job/1" }))]
+    {
+        assert_error(call_as(&ring, token, "transactions/point", &request).await, (403, "KV-ACC-003"));
+    }
+    assert_eq!(as_root("kv/get", json!({ "key": "job/1" })).await["value"], "secret");
+    assert_eq!(as_root("collections/range", json!({ "collection": "control" })).await["revision"], revision);
+
+    let own = json!({ "commit_id": id(1), "point": point, "collection": "control", "edit": put("claim/1", &unused) });
+    assert_eq!(call_as(&ring, &inside, "transactions/commit", &own).await.1["committed"], true);
+}
