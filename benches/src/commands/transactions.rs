@@ -1,9 +1,11 @@
-//! Transactions on plain keys in a ring of three durable nodes, compared with three members of etcd on the same disk.
+//! Transactions in a ring of three durable nodes, compared with three members of etcd or another build on the same disk.
 //!
 //! The two take turns in short rounds, and a ratio is the median of the rounds' ratios, so it does not depend on the
 //! machine's changing speed.
 
 pub(super) mod bank;
+mod collection;
+mod points;
 mod round;
 
 use bank::{BankApi, Teller};
@@ -12,13 +14,17 @@ use benches::report::{median, rounded};
 use benches::{durable_ring, etcd_cluster_with, runtime};
 use clap::{ValueEnum, value_parser};
 use harness::binary::scratch;
-use harness::{Etcd, Res, Ring};
+use harness::{Res, Ring};
 use round::{BankSystem, RoundFigures};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The connections to each system. Every client has its own.
 const CLIENTS_MAX: usize = 64;
 const ACCOUNTS_MAX: u32 = 1000;
+const ETCD: &str = "etcd";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Settings {
@@ -31,6 +37,9 @@ pub(crate) struct Settings {
     /// Rounds of each workload, after one that warms up; the tables have their medians
     #[arg(long, default_value_t = 5, value_parser = value_parser!(u32).range(1..))]
     rounds: u32,
+    /// Compare with this build of kvnode instead of etcd
+    #[arg(long, value_name = "PROGRAM")]
+    baseline: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -39,6 +48,10 @@ enum BankWorkload {
     Transfer,
     /// The same with 10 accounts
     TransferHot,
+    /// The same with 10 accounts in a collection
+    CollectionHot,
+    /// Like transfer, while a lock is held. It is compared with this build's transfers without the lock
+    FencedTransfer,
     /// 64 clients transfer between 1,000 accounts in one call; those of etcd still need two
     OneCall,
     /// The same with 10 accounts
@@ -71,8 +84,8 @@ impl BankWorkload {
 
     fn clients_and_accounts(self) -> (usize, u32) {
         match self {
-            Self::Transfer | Self::OneCall => (CLIENTS_MAX, ACCOUNTS_MAX),
-            Self::TransferHot | Self::OneCallHot => (CLIENTS_MAX, 10),
+            Self::Transfer | Self::FencedTransfer | Self::OneCall => (CLIENTS_MAX, ACCOUNTS_MAX),
+            Self::TransferHot | Self::CollectionHot | Self::OneCallHot => (CLIENTS_MAX, 10),
             Self::SharedRead => (16, 17),
             Self::ReadAll | Self::WriteAll | Self::RewriteAll => (16, ACCOUNTS_MAX),
             Self::List => (1, 11),
@@ -82,7 +95,13 @@ impl BankWorkload {
     /// The figures by which the systems are compared.
     fn headlines(self) -> Vec<Column> {
         match self {
-            Self::Transfer | Self::TransferHot | Self::OneCall | Self::OneCallHot | Self::SharedRead => {
+            Self::CollectionHot => vec![RATE, ABORTS],
+            Self::Transfer
+            | Self::TransferHot
+            | Self::FencedTransfer
+            | Self::OneCall
+            | Self::OneCallHot
+            | Self::SharedRead => {
                 vec![RATE]
             }
             Self::ReadAll | Self::WriteAll => {
@@ -96,18 +115,20 @@ impl BankWorkload {
     }
 }
 
-/// The rounds of one workload, for kvnode and for etcd.
+/// The rounds of one workload, for this build and for what it is compared with.
 async fn alternate(
     settings: &Settings,
     work: BankWorkload,
     systems: &[BankSystem; 2],
 ) -> Res<[Vec<RoundFigures>; 2]> {
-    let mut rounds = [Vec::new(), Vec::new()];
+    let ([own, other], mut rounds) = (systems, [Vec::new(), Vec::new()]);
+    let is_fenced = work == BankWorkload::FencedTransfer;
+    let sides = [(own, work), if is_fenced { (own, BankWorkload::Transfer) } else { (other, work) }];
     for number in 0..=settings.rounds {
         for side in if number.is_multiple_of(2) { [0, 1] } else { [1, 0] } {
-            let label = format!("{}, {}, round {number}", work.name(), systems[side].name);
-            let measured =
-                round::measure(&systems[side], work, number, Duration::from_millis(settings.milliseconds));
+            let (system, work) = sides[side];
+            let label = format!("{}, {}, round {number}", work.name(), system.name);
+            let measured = round::measure(system, work, number, Duration::from_millis(settings.milliseconds));
             let figures = measured.await.map_err(|e| format!("{label}: {e}"))?;
             eprintln!(
                 "{label}: {}",
@@ -119,55 +140,66 @@ async fn alternate(
     Ok(rounds)
 }
 
-fn print_tables(results: &[(BankWorkload, [Vec<RoundFigures>; 2])]) {
+fn print_tables(other_name: &str, results: &[(BankWorkload, [Vec<RoundFigures>; 2])]) {
     let cell = |rounds: &[RoundFigures], (_, of): Column| rounded(median(rounds.iter().map(of).collect()));
-    println!("| workload | figure | kvnode | etcd | ratio |\n|---|---|--:|--:|--:|");
-    for (work, [own, etcd]) in results {
+    println!("| workload | figure | kvnode | {other_name} | ratio |\n|---|---|--:|--:|--:|");
+    for (work, [own, other]) in results {
         for column @ (name, of) in work.headlines() {
-            let ratio = median(own.iter().zip(etcd).map(|(own, etcd)| of(own) / of(etcd)).collect());
+            let ratio = median(own.iter().zip(other).map(|(own, other)| of(own) / of(other)).collect());
             println!(
                 "| {} | {name} | {} | {} | {ratio:.2} |",
                 work.name(),
                 cell(own, column),
-                cell(etcd, column)
+                cell(other, column)
             );
         }
     }
-    println!("\n| kvnode; etcd | {} |\n|---|--:|--:|--:|--:|", DETAILS.map(|(name, _)| name).join(" | "));
-    for (work, [own, etcd]) in results {
-        let cells = DETAILS.map(|column| format!("{}; {}", cell(own, column), cell(etcd, column)));
+    println!(
+        "\n| kvnode; {other_name} | {} |\n|---|--:|--:|--:|--:|",
+        DETAILS.map(|(name, _)| name).join(" | ")
+    );
+    for (work, [own, other]) in results {
+        let cells = DETAILS.map(|column| format!("{}; {}", cell(own, column), cell(other, column)));
         println!("| {} | {} |", work.name(), cells.join(" | "));
     }
 }
 
-async fn compare(settings: &Settings, ring: &Ring, etcd: &Etcd) -> Res<()> {
-    let nodes = Servers::connect(ring.client_addrs(), CLIENTS_MAX, None).await?;
-    let members = Servers::connect(etcd.client_addrs(), CLIENTS_MAX, None).await?;
-    let has_one_call_ids = Teller::has_one_call_ids(nodes.channels()[0].clone()).await?;
-    if !has_one_call_ids {
-        println!("This kvnode refuses a commit id in one call, so those transactions have none.\n");
+async fn connect(name: &'static str, addrs: Vec<SocketAddr>, pids: Vec<u32>) -> Res<BankSystem> {
+    let servers = Servers::connect(addrs, CLIENTS_MAX, None).await?;
+    let api = if name == ETCD { BankApi::Etcd } else { Teller::probe(servers.channels()[0].clone()).await? };
+    if api == (BankApi::Execute { has_one_call_ids: false }) {
+        println!("The build '{name}' refuses a commit id in one call, so those transactions have none.\n");
     }
-    let systems = [
-        BankSystem {
-            name: "kvnode",
-            api: BankApi::Kvnode { has_one_call_ids },
-            servers: nodes,
-            pids: ring.pids(),
-        },
-        BankSystem { name: "etcd", api: BankApi::Etcd, servers: members, pids: etcd.pids() },
-    ];
+    Ok(BankSystem { name, api, servers, pids, points: Arc::default() })
+}
+
+async fn compare(settings: &Settings, ring: &Ring, other: impl Future<Output = Res<BankSystem>>) -> Res<()> {
+    let systems = [connect("kvnode", ring.client_addrs(), ring.pids()).await?, other.await?];
     let mut results = Vec::new();
     for work in if settings.only.is_empty() { BankWorkload::value_variants() } else { &settings.only } {
+        if *work == BankWorkload::FencedTransfer && systems[0].api != BankApi::Commit {
+            println!("This kvnode cannot hold a lock in a transaction of plain keys.\n");
+            continue;
+        }
         results.push((*work, alternate(settings, *work, &systems).await?));
     }
-    print_tables(&results);
+    print_tables(systems[1].name, &results);
     Ok(())
 }
 
 pub(crate) fn run(settings: &Settings) -> Res<()> {
     let disk = scratch("transactions")?;
-    let etcd = etcd_cluster_with(&disk, &["--max-txn-ops", &ACCOUNTS_MAX.to_string()])?;
     let ring = durable_ring(&disk, &[])?;
+    if let Some(program) = &settings.baseline {
+        let other =
+            Ring::processes_from(22, 3).program(program).start_durable(&scratch("transactions-baseline")?)?;
+        return runtime()?.block_on(compare(
+            settings,
+            &ring,
+            connect("baseline", other.client_addrs(), other.pids()),
+        ));
+    }
+    let etcd = etcd_cluster_with(&disk, &["--max-txn-ops", &ACCOUNTS_MAX.to_string()])?;
     etcd.wait_healthy()?;
-    runtime()?.block_on(compare(settings, &ring, &etcd))
+    runtime()?.block_on(compare(settings, &ring, connect(ETCD, etcd.client_addrs(), etcd.pids())))
 }

@@ -47,7 +47,7 @@ pub(super) async fn prepare(nodes: &[Channel]) -> Res<()> {
 }
 
 fn teller(channel: Channel) -> Teller {
-    Teller { api: BankApi::Kvnode { has_one_call_ids: false }, channel, bank: "bank".to_owned() }
+    Teller::new(BankApi::Execute { has_one_call_ids: false }, channel, "bank")
 }
 
 impl CountedOperation {

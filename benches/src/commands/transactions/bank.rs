@@ -2,86 +2,161 @@
 //!
 //! A client of etcd reads in one call, and commits if the revisions are unchanged, as etcd's STM does. No client pauses before a retry.
 
+use super::points::{self, Points};
 use harness::Res;
 use proto::etcd::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use proto::etcd::etcdserverpb::kv_client::KvClient as EtcdClient;
 use proto::etcd::etcdserverpb::{self as etcd, request_op, response_op};
 use proto::v1::kv_client::KvClient;
+use proto::v1::point_request::Decider;
 use proto::v1::transactions_client::TransactionsClient;
-use proto::v1::{self, ExecuteRequest, ExecuteResponse, operation, operation_result, value};
+use proto::v1::{self, CommitRequest, ExecuteRequest, ExecuteResponse, operation, operation_result, value};
+use std::sync::Arc;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BankApi {
-    Kvnode { has_one_call_ids: bool },
+    /// kvnode from 0.8 on.
+    Commit,
+    /// An earlier release.
+    Execute {
+        has_one_call_ids: bool,
+    },
     Etcd,
+}
+
+/// Where a bank of kvnode keeps its accounts. Its collection has the bank's name.
+#[derive(Clone, Debug)]
+pub(crate) enum Accounts {
+    Plain,
+    /// In plain keys, which are written only while this lock of the collection is held.
+    Fenced(v1::Guard),
+    InCollection,
 }
 
 /// An account and the amount that is added to it. With 0, the account is only read.
 pub(crate) type Posting = (u32, i64);
 
 /// One client. Each call is one attempt, which fails with `ABORTED` after a conflict.
+#[derive(Clone)]
 pub(crate) struct Teller {
     pub(crate) api: BankApi,
     pub(crate) channel: Channel,
     /// The prefix of the accounts' keys, which a slash follows.
     pub(crate) bank: String,
+    pub(crate) accounts: Accounts,
+    pub(crate) points: Arc<Points>,
 }
 
 impl Teller {
-    /// Whether a node accepts a commit id for a transaction in one call. Release 0.5 does not.
-    pub(crate) async fn has_one_call_ids(channel: Channel) -> Res<bool> {
-        let teller =
-            Teller { api: BankApi::Kvnode { has_one_call_ids: true }, channel, bank: "probe".to_owned() };
-        match teller.write_all(1, 0, 0).await {
-            Ok(()) => Ok(true),
-            Err(status) if status.code() == Code::InvalidArgument => Ok(false),
+    /// A client of plain keys, with points of its own.
+    pub(crate) fn new(api: BankApi, channel: Channel, bank: &str) -> Teller {
+        Teller { api, channel, bank: bank.to_owned(), accounts: Accounts::Plain, points: Arc::default() }
+    }
+
+    /// The newest way to commit that a node of kvnode has. Release 0.5 takes no commit id for a transaction in one call.
+    pub(crate) async fn probe(channel: Channel) -> Res<BankApi> {
+        let request =
+            v1::PointRequest { decider: Some(Decider::Key("probe".to_owned())), ..Default::default() };
+        match points::fetch(&channel, request).await {
+            Ok(_) => return Ok(BankApi::Commit),
+            Err(status) if status.code() == Code::Unimplemented => {}
+            Err(status) => return Err(status.to_string()),
+        }
+        match Teller::new(BankApi::Execute { has_one_call_ids: true }, channel, "probe")
+            .write_all(1, 0, 0)
+            .await
+        {
+            Ok(()) => Ok(BankApi::Execute { has_one_call_ids: true }),
+            Err(status) if status.code() == Code::InvalidArgument => {
+                Ok(BankApi::Execute { has_one_call_ids: false })
+            }
             Err(status) => Err(status.to_string()),
         }
     }
 
-    fn key(&self, account: u32) -> String {
+    pub(super) fn key(&self, account: u32) -> String {
         format!("{}/{account:04}", self.bank)
     }
 
+    /// The new balances of the accounts that these postings change.
+    pub(super) fn writes(
+        &self,
+        postings: &[Posting],
+        balances: Vec<i64>,
+    ) -> impl Iterator<Item = (String, i64)> {
+        let written = postings.iter().copied().zip(balances).filter(|((_, amount), _)| *amount != 0);
+        written.map(|((account, amount), balance)| (self.key(account), balance + amount))
+    }
+
     pub(crate) async fn read_then_commit(&self, postings: &[Posting], conflicts: u32) -> Result<(), Status> {
+        if matches!(self.accounts, Accounts::InCollection) {
+            return self.transfer_items(postings, conflicts).await;
+        }
         let keys = postings.iter().map(|(account, _)| self.key(*account)).collect::<Vec<_>>();
-        let writes = |balances: Vec<i64>| {
-            let written = postings.iter().copied().zip(balances).filter(|((_, amount), _)| *amount != 0);
-            written.map(|((account, amount), balance)| (self.key(account), balance + amount))
-        };
-        if matches!(self.api, BankApi::Etcd) {
+        if self.api == BankApi::Etcd {
             let (balances, unchanged) = self.etcd_read(keys).await?;
-            return self.etcd_txn(unchanged, writes(balances).map(etcd_put).collect()).await.map(drop);
+            return self
+                .etcd_txn(unchanged, self.writes(postings, balances).map(etcd_put).collect())
+                .await
+                .map(drop);
         }
         let request = ExecuteRequest { conflicts, ..Default::default() };
         let read = self
             .execute(ExecuteRequest { operations: keys.into_iter().map(get).collect(), ..request.clone() })
             .await?;
-        let (operations, commit_id) = (writes(balances(&read)?).map(put).collect(), commit_id().into());
-        self.execute(ExecuteRequest { log: read.log, operations, commit: true, commit_id, ..request })
-            .await
-            .map(drop)
+        let operations = self.writes(postings, balances(&read)?).map(put).collect();
+        if self.api != BankApi::Commit {
+            let commit_id = commit_id().into();
+            return self
+                .execute(ExecuteRequest { log: read.log, operations, commit: true, commit_id, ..request })
+                .await
+                .map(drop);
+        }
+        let (mut commit, mut decider) =
+            (CommitRequest { log: read.log, operations, conflicts, ..Default::default() }, None);
+        if let Accounts::Fenced(lock) = &self.accounts {
+            (commit.collection, commit.holding) = (self.bank.clone(), vec![lock.clone()]);
+            decider = Some(Decider::Collection(self.bank.clone()));
+        }
+        self.points.commit(&self.channel, decider, commit).await
+    }
+
+    /// Commits operations in one call. The first of them is on this account.
+    async fn commit_at_once(
+        &self,
+        first: u32,
+        operations: Vec<v1::Operation>,
+        conflicts: u32,
+    ) -> Result<(), Status> {
+        if let BankApi::Execute { has_one_call_ids } = self.api {
+            return self.execute(one_call(operations, has_one_call_ids, conflicts)).await.map(drop);
+        }
+        let commit = CommitRequest { operations, conflicts, ..Default::default() };
+        self.points.commit(&self.channel, Some(Decider::Key(self.key(first))), commit).await
     }
 
     /// etcd cannot add, so its client reads first.
     pub(crate) async fn add(&self, postings: [Posting; 2], conflicts: u32) -> Result<(), Status> {
-        let BankApi::Kvnode { has_one_call_ids } = self.api else {
+        if self.api == BankApi::Etcd {
             return self.read_then_commit(&postings, conflicts).await;
-        };
+        }
         let additions = postings.map(|(account, amount)| {
             let request = v1::AddOnNumberRequest { key: self.key(account), by: Some(integer(amount)) };
             v1::Operation::from(operation::Kind::AddOnNumber(request))
         });
-        self.execute(one_call(additions.to_vec(), has_one_call_ids, conflicts)).await.map(drop)
+        self.commit_at_once(postings[0].0, additions.to_vec(), conflicts).await
     }
 
     pub(crate) async fn read_all(&self, accounts: u32, conflicts: u32) -> Result<Vec<i64>, Status> {
         let keys = (0..accounts).map(|account| self.key(account));
         match self.api {
             BankApi::Etcd => Ok(self.etcd_read(keys.collect()).await?.0),
-            BankApi::Kvnode { .. } => {
+            _ if matches!(self.accounts, Accounts::InCollection) => {
+                Ok(self.read_items(keys.collect()).await?.0)
+            }
+            BankApi::Commit | BankApi::Execute { .. } => {
                 balances(&self.execute(one_call(keys.map(get).collect(), false, conflicts)).await?)
             }
         }
@@ -91,8 +166,9 @@ impl Teller {
         let writes = (0..accounts).map(|account| (self.key(account), balance));
         match self.api {
             BankApi::Etcd => self.etcd_txn(Vec::new(), writes.map(etcd_put).collect()).await.map(drop),
-            BankApi::Kvnode { has_one_call_ids } => {
-                self.execute(one_call(writes.map(put).collect(), has_one_call_ids, conflicts)).await.map(drop)
+            _ if matches!(self.accounts, Accounts::InCollection) => self.write_items(writes).await,
+            BankApi::Commit | BankApi::Execute { .. } => {
+                self.commit_at_once(0, writes.map(put).collect(), conflicts).await
             }
         }
     }
@@ -166,7 +242,7 @@ fn one_call(operations: Vec<v1::Operation>, has_id: bool, conflicts: u32) -> Exe
     ExecuteRequest { operations, commit: true, commit_id, conflicts, ..Default::default() }
 }
 
-fn integer(number: i64) -> v1::Value {
+pub(super) fn integer(number: i64) -> v1::Value {
     v1::Value { kind: Some(value::Kind::IntegerValue(number)) }
 }
 
@@ -193,6 +269,6 @@ fn balances(response: &ExecuteResponse) -> Result<Vec<i64>, Status> {
     read.collect::<Option<_>>().ok_or_else(no_balance)
 }
 
-fn no_balance() -> Status {
+pub(super) fn no_balance() -> Status {
     Status::internal("an account has no balance")
 }

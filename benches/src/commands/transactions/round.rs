@@ -6,7 +6,8 @@
 //! 3. Rates count only the time in which all clients run. Latencies include retries, and the calls that end after that time.
 
 use super::BankWorkload;
-use super::bank::{BankApi, Posting, Teller};
+use super::bank::{Accounts, BankApi, Posting, Teller};
+use super::points::Points;
 use benches::closed_loop::{LoadResult, Servers, gather};
 use benches::keys::Keys;
 use benches::report::median;
@@ -32,6 +33,7 @@ pub(super) struct BankSystem {
     pub(super) api: BankApi,
     pub(super) servers: Servers,
     pub(super) pids: Vec<u32>,
+    pub(super) points: Arc<Points>,
 }
 
 pub(super) struct RoundFigures {
@@ -145,8 +147,16 @@ pub(super) async fn measure(
     time: Duration,
 ) -> Res<RoundFigures> {
     let ((client_count, accounts), channels) = (work.clients_and_accounts(), system.servers.channels());
-    let teller = |channel| Teller { api: system.api, channel, bank: work.name() };
-    let auditor = teller(channels.last().ok_or("there are no connections")?.clone());
+    let last = channels.last().ok_or("there are no connections")?;
+    let mut auditor =
+        Teller { points: Arc::clone(&system.points), ..Teller::new(system.api, last.clone(), &work.name()) };
+    if work == BankWorkload::FencedTransfer {
+        let lock = auditor.lock(format!("round-{round}")).await;
+        auditor.accounts = Accounts::Fenced(lock.map_err(|status| status.to_string())?);
+    } else if work == BankWorkload::CollectionHot && system.api != BankApi::Etcd {
+        auditor.accounts = Accounts::InCollection;
+    }
+    let teller = |channel| Teller { channel, ..auditor.clone() };
     retry(|conflicts| auditor.write_all(accounts, BALANCE, conflicts)).await?;
 
     let clock = CpuClock::new()?;
