@@ -77,6 +77,9 @@ impl Backups {
             BackupRequest::Administer { collection, step } => {
                 collection::begin(ctx, &collection, step).unwrap_or_else(|error| Next::Reply(Err(error)))
             }
+            BackupRequest::BeginLink { .. } | BackupRequest::Probe { .. } => {
+                Next::Reply(Err(BackupError::UpgradeNotFinished))
+            }
             BackupRequest::Next { backup } => self.streams.read(ctx, gateway, backup),
             BackupRequest::End { backup } => {
                 self.streams.end(ctx, gateway, backup);

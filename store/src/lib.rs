@@ -10,6 +10,7 @@ pub mod change_log;
 pub mod collection;
 pub mod collections;
 pub mod command;
+pub mod delta;
 pub mod digest;
 mod digest_writer;
 pub mod expiry;

@@ -507,9 +507,10 @@ impl Caller {
             BackupRequest::Begin | BackupRequest::BeginPartial { .. } => {
                 (Permission::Read(&[]), "backup", true)
             }
-            BackupRequest::Next { .. } | BackupRequest::End { .. } => {
-                (Permission::Read(&[]), "backup", false)
-            }
+            BackupRequest::BeginLink { .. }
+            | BackupRequest::Probe { .. }
+            | BackupRequest::Next { .. }
+            | BackupRequest::End { .. } => (Permission::Read(&[]), "backup", false),
             BackupRequest::BeginRestore { .. } => (Permission::Write(&[]), "restore", true),
             BackupRequest::Load { .. } | BackupRequest::FinishRestore { .. } => {
                 (Permission::Write(&[]), "restore", false)

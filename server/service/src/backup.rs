@@ -58,6 +58,12 @@ fn backup_error_of(collection: &str, error: &BackupError) -> ApiError {
                 .to_owned(),
             "start it again; if it keeps failing, check the nodes' free memory and the speed of the destination",
         ),
+        BackupError::PositionInvalid => (
+            errors::BACKUP_INTERRUPTED,
+            "the chain of backups cannot be continued",
+            "the ring was restored, salvaged or repaired since the last point".to_owned(),
+            "wait for the full backup that begins the next chain",
+        ),
         BackupError::Restoring => (
             errors::RESTORE_UNFINISHED,
             "the ring is closed",

@@ -6,7 +6,12 @@ use paxos::Index;
 use store::Key;
 use store::admin::AdminStep;
 use store::backup::BackupEntry;
+use store::delta::BackupChange;
 use store::restore::RestoreId;
+
+/// Where each partition of a ring stood at a cut, in an encoding that only the core reads. Files store these bytes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CutPosition(pub Vec<u8>);
 
 /// A step of a backup or a restore. All need feature level 1.
 #[derive(Clone, Debug, PartialEq)]
@@ -71,6 +76,18 @@ pub enum BackupRequest {
         /// The step.
         step: AdminStep,
     },
+    /// Pins one consistent instant of the whole ring for a chain of backups. The reply is [`BackupReply::LinkBegun`]. It needs
+    /// feature level 6.
+    BeginLink {
+        /// With the position of an earlier cut, `Next` returns the changes since then. Without one, it returns all entries.
+        since: Option<CutPosition>,
+    },
+    /// Asks whether clients' data may have changed since a cut, without holding back writes. The reply is [`BackupReply::Probed`].
+    /// It needs feature level 6.
+    Probe {
+        /// The position of that cut.
+        since: CutPosition,
+    },
 }
 
 /// The result of a [`BackupRequest`].
@@ -96,6 +113,33 @@ pub enum BackupReply {
         entries: Vec<BackupEntry>,
         /// Whether the backup is complete.
         is_last: bool,
+    },
+    /// The instant of a base or a delta is pinned.
+    LinkBegun {
+        /// The backup's id.
+        backup: u64,
+        /// No version or revision in the ring was higher.
+        version_max: Index,
+        /// For a base, about the number of entries.
+        entries_estimate: u64,
+        /// What a later delta starts from.
+        position: CutPosition,
+        /// The number of partitions. With the next field, it determines the partition of each key.
+        partitions: u32,
+        /// The number of copies with which the ring was founded.
+        founding_replicas: u8,
+    },
+    /// Some changes of a delta, in no particular order. `Next` returns them in place of `Entries`.
+    Changes {
+        /// About 2 MiB at most, unless values are large. There may be none.
+        changes: Vec<BackupChange>,
+        /// Whether the delta is complete.
+        is_last: bool,
+    },
+    /// The answer to a probe.
+    Probed {
+        /// If this is false, clients' data was as at the cut when the probe began.
+        has_changed: bool,
     },
     /// The ring is closed to clients.
     RestoreBegun {
@@ -133,6 +177,9 @@ pub enum BackupError {
     CollectionRestoreEnded,
     /// A version is above [`store::restore::FIRST_VERSION_MAX`], or in a restore above [`store::restore::RESTORED_VERSION_MAX`].
     VersionTooHigh,
+    /// No delta can start from this position, because the ring was restored, salvaged or repaired since, or is another ring. A
+    /// new base is needed.
+    PositionInvalid,
     /// An ordinary failure, such as a missing quorum, full memory, or a value above this ring's limit.
     Failed(Failure),
 }

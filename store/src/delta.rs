@@ -1,0 +1,59 @@
+//! The changes that take the state at one cut to exactly the state at a later one.
+//!
+//! Invariant: the changes of one delta are in no particular order, and at most one of them names a given key, lease or quota.
+//!
+//! Source: `docs/design/cuts.md`, "Deltas".
+
+use crate::backup::{BackupEntry, BackupPosition};
+use crate::key::Key;
+use serde::{Deserialize, Serialize};
+
+/// One statement of a delta about the state at its cut.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupChange {
+    /// This entry exists. It may have been the same before.
+    Put(BackupEntry),
+    /// This entry does not exist. It may have been absent before.
+    Delete(BackupPosition),
+    /// This entry of a listed scope exists, and has not changed.
+    Keep(BackupPosition),
+    /// This collection of a listed partition exists. Its entries are as before, unless other changes name them.
+    KeepCollection(Key),
+    /// The delta names all that exists in this scope, because the deletions there are not known.
+    List(ListedScope),
+}
+
+/// A part of a ring's data of which a delta can give a complete list.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum ListedScope {
+    /// The plain keys of the partition with this number. Each one that exists has a `Put` or a `Keep`.
+    Keys(u32),
+    /// The collections of the partition with this number. Each one that exists has a `KeepCollection`. The others have lost
+    /// their keys, leases and quotas.
+    Collections(u32),
+    /// The keys of a collection. Each one that exists has a `Put` or a `Keep`.
+    Items(Key),
+    /// The leases of a collection. Each one that exists has a `Put` or a `Keep`.
+    Leases(Key),
+}
+
+impl BackupChange {
+    /// An upper bound of its encoded size.
+    pub fn size_bytes(&self) -> usize {
+        let names_bytes = match self {
+            BackupChange::Put(entry) => return entry.size_bytes(),
+            BackupChange::Delete(position) | BackupChange::Keep(position) => match position {
+                BackupPosition::Item(name, key) => name.as_bytes().len() + key.as_bytes().len(),
+                BackupPosition::Key(name) | BackupPosition::Lease(name, _) | BackupPosition::Quota(name) => {
+                    name.as_bytes().len()
+                }
+            },
+            BackupChange::KeepCollection(name)
+            | BackupChange::List(ListedScope::Items(name) | ListedScope::Leases(name)) => {
+                name.as_bytes().len()
+            }
+            BackupChange::List(ListedScope::Keys(_) | ListedScope::Collections(_)) => 0,
+        };
+        24 + names_bytes
+    }
+}
