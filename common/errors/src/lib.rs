@@ -355,6 +355,10 @@ catalogue! {
     UPGRADE_UNFINISHED = "KV-BAK-013", FailedPrecondition, 409, Condition, NotDone;
     /// The backup lacks some partitions, and `--partial` was not given.
     BACKUP_PARTIAL = "KV-BAK-014", InvalidArgument, 400, Storage, NotDone;
+    /// The file is a delta, which is only read together with its chain.
+    BACKUP_DELTA = "KV-BAK-015", InvalidArgument, 400, Storage, NotDone;
+    /// A link of a chain of backups is missing, or belongs to another chain.
+    BACKUP_CHAIN_BROKEN = "KV-BAK-016", InvalidArgument, 400, Storage, NotDone;
     /// The bucket or directory of the backups cannot be used.
     DESTINATION_UNUSABLE = "KV-BAK-020", Internal, 500, Storage, NotDone;
     /// The backup is encrypted, and its key was not given.
