@@ -1,65 +1,157 @@
-//! The plain keys that a replica has changed lately, from which their watches are served.
+//! What a replica has changed lately. Watches of plain keys are served from it, and deltas learn from it what was removed.
 //!
 //! It is local to the replica: no command depends on it, and no snapshot has it.
 //!
-//! Invariant: it has every change of the entries after its floor, under the index of the entry that applied the change.
-//! A version would not do, because that of a transaction's write is the index of its lock.
+//! Invariant: each of its two logs has every change of the entries after its floor, under the index of the entry that applied the
+//! change. A version would not do, because that of a transaction's write is the index of its lock.
 
+use crate::collection::LeaseId;
 use crate::key::Key;
 use crate::record::Index;
 use std::collections::VecDeque;
 
-/// Changed keys without their values, oldest first.
-#[derive(Debug, Default)]
-pub struct ChangeLog {
-    changes: VecDeque<(Index, Key)>,
+/// A change of a client's collection that its history does not show.
+#[derive(Debug)]
+pub(crate) struct CollectionChange {
+    pub(crate) name: Key,
+    /// The lease that was granted or has ended. Without one, the collection was replaced or removed, or its quota was set.
+    pub(crate) lease: Option<LeaseId>,
+}
+
+/// Changes of one kind, oldest first.
+#[derive(Debug)]
+pub(crate) struct IndexedLog<T> {
+    changes: VecDeque<(Index, T)>,
     floor: Index,
-    key_bytes: usize,
+    name_bytes: usize,
+}
+
+impl<T> IndexedLog<T> {
+    fn starting_at(floor: Index) -> IndexedLog<T> {
+        IndexedLog { changes: VecDeque::new(), floor, name_bytes: 0 }
+    }
+
+    pub(crate) fn floor(&self) -> Index {
+        self.floor
+    }
+
+    pub(crate) fn after(&self, index: Index) -> impl Iterator<Item = &(Index, T)> {
+        self.changes.range(self.changes.partition_point(|(changed, _)| *changed <= index)..)
+    }
+
+    fn bytes(&self) -> usize {
+        self.changes.capacity() * size_of::<(Index, T)>() + self.name_bytes
+    }
+
+    fn used_bytes(&self) -> usize {
+        self.changes.len() * size_of::<(Index, T)>() + self.name_bytes
+    }
+
+    fn forget_oldest(&mut self, name: impl Fn(&T) -> &Key) {
+        if let Some((index, change)) = self.changes.pop_front() {
+            self.floor = self.floor.max(index);
+            self.name_bytes -= name(&change).heap_bytes();
+        }
+    }
+}
+
+/// The names of what has changed, without values.
+#[derive(Debug)]
+pub struct ChangeLog {
+    keys: IndexedLog<Key>,
+    collections: IndexedLog<CollectionChange>,
+    /// No later entry has changed a key, a lease or the quota of a client's collection.
+    collection_changed: Index,
+}
+
+impl Default for ChangeLog {
+    fn default() -> ChangeLog {
+        ChangeLog::starting_at(0)
+    }
 }
 
 impl ChangeLog {
     /// The log of a replica whose changes up to this entry are not known.
     pub fn starting_at(floor: Index) -> ChangeLog {
-        ChangeLog { floor, ..ChangeLog::default() }
+        let (keys, collections) = (IndexedLog::starting_at(floor), IndexedLog::starting_at(floor));
+        ChangeLog { keys, collections, collection_changed: floor }
     }
 
     pub(crate) fn record(&mut self, index: Index, key: &Key) {
-        self.key_bytes += key.heap_bytes();
-        self.changes.push_back((index, key.clone()));
+        self.keys.name_bytes += key.heap_bytes();
+        self.keys.changes.push_back((index, key.clone()));
+    }
+
+    /// Records a [`CollectionChange`].
+    pub(crate) fn record_collection(&mut self, index: Index, name: &Key, lease: Option<LeaseId>) {
+        self.record_item(index);
+        self.push_collection(index, name, lease);
+    }
+
+    /// Records that an empty collection was dropped. That changes no data, but its tombstones are gone.
+    pub(crate) fn record_drop(&mut self, index: Index, name: &Key) {
+        self.push_collection(index, name, None);
+    }
+
+    fn push_collection(&mut self, index: Index, name: &Key, lease: Option<LeaseId>) {
+        self.collections.name_bytes += name.heap_bytes();
+        self.collections.changes.push_back((index, CollectionChange { name: name.clone(), lease }));
+    }
+
+    /// Records that some key of a collection has changed. The collection's history knows which.
+    #[inline]
+    pub(crate) fn record_item(&mut self, index: Index) {
+        self.collection_changed = self.collection_changed.max(index);
     }
 
     #[inline]
     pub(crate) fn latest(&self) -> Option<Index> {
-        self.changes.back().map(|(index, _)| *index)
+        self.keys.changes.back().map(|(index, _)| *index)
     }
 
-    /// The last entry whose changes may be missing.
+    /// No later entry has changed clients' data.
+    pub(crate) fn last_change(&self) -> Index {
+        self.latest().unwrap_or(0).max(self.keys.floor).max(self.collection_changed)
+    }
+
+    pub(crate) fn keys(&self) -> &IndexedLog<Key> {
+        &self.keys
+    }
+
+    pub(crate) fn collections(&self) -> &IndexedLog<CollectionChange> {
+        &self.collections
+    }
+
+    /// The last entry whose changes of plain keys may be missing.
     pub fn floor(&self) -> Index {
-        self.floor
+        self.keys.floor
     }
 
-    /// The changes of the entries after `index`.
+    /// The plain keys that the entries after `index` have changed.
     pub fn after(&self, index: Index) -> impl Iterator<Item = &(Index, Key)> {
-        self.changes.range(self.changes.partition_point(|(changed, _)| *changed <= index)..)
+        self.keys.after(index)
     }
 
     /// Its memory.
     pub fn bytes(&self) -> usize {
-        self.changes.capacity() * size_of::<(Index, Key)>() + self.key_bytes
+        self.keys.bytes() + self.collections.bytes()
     }
 
-    /// If it takes more than `bytes_max`, forgets the oldest changes until it takes half of that, and can double again.
+    /// If it takes more than `bytes_max`, forgets the oldest changes of its larger log until it takes half of that, and can double again.
     pub fn trim(&mut self, bytes_max: usize) {
         if self.bytes() <= bytes_max {
             return;
         }
-        while self.changes.len() * size_of::<(Index, Key)>() + self.key_bytes > bytes_max / 2
-            && let Some((index, key)) = self.changes.pop_front()
-        {
-            self.floor = self.floor.max(index);
-            self.key_bytes -= key.heap_bytes();
+        let ChangeLog { keys, collections, .. } = self;
+        while keys.used_bytes() + collections.used_bytes() > bytes_max / 2 {
+            if keys.used_bytes() >= collections.used_bytes() {
+                keys.forget_oldest(|key| key);
+            } else {
+                collections.forget_oldest(|change| &change.name);
+            }
         }
-        self.changes.shrink_to_fit();
+        keys.changes.shrink_to_fit();
+        collections.changes.shrink_to_fit();
     }
 }
 
@@ -79,5 +171,15 @@ mod tests {
         assert_eq!((log.floor(), log.after(log.floor()).count()), (6, 2));
         log.trim(0);
         assert_eq!((log.floor(), log.bytes()), (8, 0));
+    }
+
+    #[test]
+    fn many_leases_do_not_displace_few_keys() {
+        let mut log = ChangeLog::default();
+        log.record(1, &Key::new(b"k"));
+        (2..100).for_each(|index| log.record_collection(index, &Key::new(b"c"), Some(LeaseId(1))));
+        log.trim(1000);
+        assert!(log.bytes() <= 500 && log.collections().floor() > 80);
+        assert_eq!((log.floor(), log.last_change()), (0, 99));
     }
 }

@@ -14,6 +14,7 @@ use crate::ttl::LeaseCheckpoint;
 use crate::value::Value;
 use core::ops::Bound;
 use std::borrow::Cow;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The name of the staged copy that a restore of this collection loads. It sorts after the names of clients.
@@ -219,7 +220,7 @@ impl Collections {
         removed
     }
 
-    /// Applies a log entry to a collection. Also returns the collection, if nothing is left of it.
+    /// Applies a log entry to a collection. Also returns the collection, if it existed and nothing is left of it.
     pub(crate) fn change<T>(
         &mut self,
         name: &Key,
@@ -228,13 +229,14 @@ impl Collections {
     ) -> (T, Option<Collection>) {
         let existing =
             self.all.entry(name.clone()).and_modify(|collection| self.totals.subtract(name, collection));
+        let has_existed = matches!(existing, Entry::Occupied(_));
         let collection = existing.or_insert_with(|| Collection::new(self.dropped));
         let done = change(collection, observer);
         collection.purge(observer);
         self.violation = self.violation.or(collection.violation);
         if collection.is_droppable() && !name.is_reserved() {
             self.dropped = self.dropped.max(collection.revision());
-            return (done, self.all.remove(name));
+            return (done, self.all.remove(name).filter(|_| has_existed));
         }
         self.totals.add(name, collection);
         (done, None)

@@ -5,6 +5,7 @@
 
 pub mod admin;
 pub mod backup;
+pub mod chain;
 pub mod change;
 pub mod change_log;
 pub mod collection;

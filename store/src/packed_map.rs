@@ -141,6 +141,23 @@ impl<F: Fields> PackedMap<F> {
         Cursor::new(&self.root, first..end.map_or(self.len(), |end| self.root.rank(end, false)))
     }
 
+    /// The entries after `after`, in order, without the subtrees in which no revision is above `floor`.
+    pub(crate) fn iter_newer(
+        &self,
+        after: Option<&Key>,
+        floor: Option<u64>,
+    ) -> impl Iterator<Item = Stored<'_, F>> + use<'_, F> {
+        let mut cursor = self.iter_from(after.map_or(Bound::Unbounded, Bound::Excluded));
+        let skips = move |summary: Summary| floor.is_some_and(|floor| summary.newest <= floor);
+        core::iter::from_fn(move || {
+            loop {
+                if let Passed::Entry(entry) = cursor.step(Direction::Ascending, &skips)? {
+                    return Some(entry);
+                }
+            }
+        })
+    }
+
     /// The entry of one key, if there is one.
     pub(crate) fn only(&self, key: &Key) -> Cursor<'_, F> {
         Cursor::of_key(&self.root, key)

@@ -93,7 +93,7 @@ pub struct Records {
     pub(crate) garbage: Garbage,
     /// The last entry that was applied to this copy of the state.
     applied: Index,
-    /// The latest changes of plain keys. Its owner trims it, and starts it again when the state comes from a snapshot.
+    /// The latest changes. Its owner trims it, and starts it again when the state comes from a snapshot.
     pub change_log: ChangeLog,
     /// Collects the keys that are written, if they are asked for.
     replaced: Option<Vec<Replaced>>,

@@ -1,7 +1,7 @@
 //! Reading a collection for a backup, and loading one from it.
 
 use super::history::KeyTotals;
-use super::{Collection, CollectionItem, KEY_BYTES, KeyVersion, Lease, LeaseId};
+use super::{Collection, CollectionItem, KEY_BYTES, KeyVersion, Lease, LeaseId, VersionRef};
 use crate::key::Key;
 use crate::record::Index;
 use core::ops::Bound;
@@ -19,6 +19,17 @@ impl Collection {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let histories = self.histories.iter_from(from);
         histories.map(move |(key, history)| (key, history.live_at(revision).map(|version| version.item(key))))
+    }
+
+    /// The keys after `after`, each with its last version or tombstone up to `revision`. Most of those that have not changed
+    /// since the revision `floor` are left out.
+    pub(crate) fn versions_newer(
+        &self,
+        after: Option<&Key>,
+        floor: Option<Index>,
+        revision: Index,
+    ) -> impl Iterator<Item = (&Key, Option<VersionRef<'_>>)> + use<'_> {
+        self.histories.iter_newer(after, floor).map(move |(key, history)| (key, history.up_to(revision)))
     }
 
     /// Moves to a later revision without an event, and compacts the history before it.

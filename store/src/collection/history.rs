@@ -297,6 +297,19 @@ impl Histories {
         self.map.iter_from(start).map(|stored| (stored.key, self.history(stored)))
     }
 
+    /// The keys after `after`, except for most of those that have not changed since the revision `floor`.
+    pub(super) fn iter_newer(
+        &self,
+        after: Option<&Key>,
+        floor: Option<Index>,
+    ) -> impl Iterator<Item = (&Key, KeyHistory<'_>)> + use<'_> {
+        // The summaries of subtrees know only the revisions that are stored.
+        let is_later = |deletion: &Deletion| Some(deletion.tombstone.mod_revision) > floor;
+        let is_summarized = Some(self.restored_at) <= floor && !self.deletions.iter().any(is_later);
+        let newer = self.map.iter_newer(after, if is_summarized { floor } else { None });
+        newer.map(|stored| (stored.key, self.history(stored)))
+    }
+
     /// The deleted keys whose tombstones are not stored yet.
     #[inline]
     pub(super) fn unstored(&self) -> KeyTotals {

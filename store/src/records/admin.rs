@@ -28,6 +28,7 @@ impl Records {
         match step {
             AdminStep::SetQuota { quota_bytes } => {
                 self.change_collection(name, |c, _| c.quota_bytes = *quota_bytes);
+                self.log_replacement(name);
             }
             AdminStep::Delete => {
                 if !self.replace_collection(name, None) {
@@ -92,8 +93,12 @@ impl Records {
         if let Some(new) = &new {
             self.resend_collection(name, new);
         }
+        let exists = new.is_some();
         let former = self.collections.replace(name, new);
         let existed = former.is_some();
+        if existed || exists {
+            self.log_replacement(name);
+        }
         self.retire(name, former.unwrap_or_default());
         existed
     }

@@ -10,6 +10,7 @@
 //! Source: `docs/design/cuts.md`, "Backup and restore".
 
 pub(super) mod cut;
+mod delta;
 
 use super::Records;
 use crate::backup::{BackupEntry, BackupPage, BackupPosition, PinId, PinSummary};
@@ -20,6 +21,7 @@ use crate::key::Key;
 use crate::record::{Index, RecordRef};
 use crate::transaction::{Decision, Intent, Lock, TxId};
 use core::ops::Bound;
+use delta::LinkPin;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -40,9 +42,15 @@ pub(crate) struct Pin {
     /// The collections that were replaced as a whole, as they were then.
     kept: BTreeMap<Key, Arc<Collection>>,
     saved_bytes: usize,
+    /// Set if the backup is a link of a chain.
+    link: Option<Box<LinkPin>>,
 }
 
 impl Pin {
+    fn is_readable(&self, id: PinId, index: Index) -> bool {
+        self.id == id && self.summary.index == index && self.link.as_ref().is_none_or(|link| link.is_resolved)
+    }
+
     fn save(&mut self, position: BackupPosition, entry: Option<BackupEntry>) {
         // The entry has the size of the key, but a key that was absent has no entry.
         let key_bytes = if let BackupPosition::Key(key) = &position { key.heap_bytes() } else { 0 };
@@ -85,6 +93,13 @@ impl Pin {
         }
     }
 
+    /// A delta has to visit a collection even if nothing is left of it.
+    pub(super) fn keep_dropped_collection(&mut self, name: &Key, former: &Arc<Collection>) {
+        if self.link.is_some() {
+            self.keep_collection(name, former);
+        }
+    }
+
     pub(super) fn discard(self, garbage: &mut Garbage) {
         garbage.add(self.saved.into_iter());
         self.kept.into_values().filter_map(Arc::into_inner).for_each(|unused| unused.discard(garbage));
@@ -114,7 +129,7 @@ impl Records {
             return (pin.id == id).then(|| pin.summary.clone());
         }
         self.unpin(id.backup);
-        if self.pins.iter().filter(|pin| pin.is_of_backup).count() >= PINS_MAX {
+        if !self.has_room_for_backup() {
             return None;
         }
         let mut pin = Pin { is_of_backup: true, ..self.pin_plain_keys(id, index) };
@@ -130,6 +145,11 @@ impl Records {
         let summary = pin.summary.clone();
         self.pins.push(pin);
         Some(summary)
+    }
+
+    /// Whether another backup can pin these records.
+    pub fn has_room_for_backup(&self) -> bool {
+        self.pins.iter().filter(|pin| pin.is_of_backup).count() < PINS_MAX
     }
 
     fn pin_plain_keys(&self, id: PinId, index: Index) -> Pin {
@@ -151,6 +171,7 @@ impl Records {
             saved: BTreeMap::new(),
             kept: BTreeMap::new(),
             saved_bytes: 0,
+            link: None,
         };
         for key in locks.keys() {
             pin.save(BackupPosition::Key(key.clone()), self.current_entry(key));
@@ -184,7 +205,7 @@ impl Records {
         committed: &[TxId],
         bytes_max: usize,
     ) -> Option<BackupPage> {
-        let pin = self.pins.iter().find(|pin| pin.id == id && pin.summary.index == index)?;
+        let pin = self.pins.iter().find(|pin| pin.is_readable(id, index))?;
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let mut saved = pin.saved.range((from, Bound::Unbounded)).map(|(position, _)| position).peekable();
         let mut current = self.current_entries(pin, after).peekable();
@@ -252,13 +273,21 @@ impl Records {
         mut start: Option<Bound<&'a Key>>,
     ) -> impl Iterator<Item = (&'a Key, &'a Collection)> {
         core::iter::from_fn(move || {
-            let names = (start?, Bound::Unbounded);
-            let kept = pin.kept.range::<Key, _>(names).next().map(|(name, kept)| (name, &**kept));
-            let current = self.collections.all.range::<Key, _>(names).find(|(name, _)| is_of_clients(name));
-            let next = kept.into_iter().chain(current).min_by_key(|(name, _)| *name)?;
+            let next = self.next_pinned_collection(pin, start?)?;
             start = Some(Bound::Excluded(next.0));
             Some(next)
         })
+    }
+
+    fn next_pinned_collection<'a>(
+        &'a self,
+        pin: &'a Pin,
+        from: Bound<&Key>,
+    ) -> Option<(&'a Key, &'a Collection)> {
+        let names = (from, Bound::Unbounded);
+        let kept = pin.kept.range::<Key, _>(names).next().map(|(name, kept)| (name, &**kept));
+        let current = self.collections.all.range::<Key, _>(names).find(|(name, _)| is_of_clients(name));
+        kept.into_iter().chain(current).min_by_key(|(name, _)| *name)
     }
 
     fn entry(&self, key: &Key, record: RecordRef<'_>) -> Option<BackupEntry> {

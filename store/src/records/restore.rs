@@ -66,6 +66,7 @@ impl Records {
     pub(crate) fn raise_revision(&mut self, version: Index, name: &Key, above: Index) -> CommandResult {
         let version = self.raise_version(version, above.saturating_add(1).min(FIRST_VERSION_MAX));
         self.change_collection(name, |c, _| c.restart_at(version));
+        self.log_replacement(name);
         CommandResult::Done { version, value: None }
     }
 

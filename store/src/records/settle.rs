@@ -1,12 +1,14 @@
-//! The work that commands leave for later, and the local state that follows a collection: snapshots, pins and reports.
+//! The work that commands leave for later, and the local state that follows a collection: snapshots, pins, reports and
+//! the change log.
 //!
 //! A command takes its whole effect when it is applied. If it deletes or frees much, the replica is *unsettled* until
 //! [`Records::settle`] has caught up. No result depends on when that happens.
 
 use super::backup::Pin;
 use super::{Records, Replaced};
+use crate::change_log::ChangeLog;
 use crate::collection::{Collection, Lease, LeaseId, Observer, VersionRef};
-use crate::collections::Collections;
+use crate::collections::{Collections, is_of_clients};
 use crate::garbage::Garbage;
 use crate::key::Key;
 use crate::record::Index;
@@ -20,6 +22,9 @@ struct Dependents<'a> {
     outgoing: &'a mut [OutgoingSnapshot],
     pins: &'a mut [Pin],
     replaced: Option<&'a mut Vec<Replaced>>,
+    /// Only for a collection of clients.
+    change_log: Option<&'a mut ChangeLog>,
+    applied: Index,
 }
 
 impl Dependents<'_> {
@@ -34,6 +39,7 @@ impl Observer for Dependents<'_> {
     fn on_key_written(&mut self, key: &Key, revision: Index, before: Option<VersionRef<'_>>) {
         self.resend(key, revision);
         self.pins.iter_mut().for_each(|pin| pin.save_item(self.name, key, revision, before));
+        self.change_log.iter_mut().for_each(|log| log.record_item(self.applied));
         if let Some(replaced) = &mut self.replaced {
             let previous = before.and_then(VersionRef::value).map(ValueRef::to_value);
             replaced.push(Replaced { collection: Some(self.name.clone()), key: key.clone(), previous });
@@ -47,6 +53,7 @@ impl Observer for Dependents<'_> {
     fn on_lease_changed(&mut self, id: LeaseId, before: Option<&Lease>) {
         self.outgoing.iter_mut().for_each(|snapshot| snapshot.mark_lease(self.name, id));
         self.pins.iter_mut().for_each(|pin| pin.save_lease(self.name, id, before));
+        self.change_log.iter_mut().for_each(|log| log.record_collection(self.applied, self.name, Some(id)));
     }
 }
 
@@ -78,7 +85,8 @@ impl Records {
 
     fn with_dependents<'a>(&'a mut self, name: &'a Key) -> (&'a mut Collections, Dependents<'a>) {
         let (outgoing, pins, replaced) = (&mut self.outgoing, &mut self.pins, self.replaced.as_mut());
-        (&mut self.collections, Dependents { name, outgoing, pins, replaced })
+        let (change_log, applied) = (is_of_clients(name).then_some(&mut self.change_log), self.applied);
+        (&mut self.collections, Dependents { name, outgoing, pins, replaced, change_log, applied })
     }
 
     /// Applies a log entry to a collection, which is created or dropped as needed.
@@ -89,10 +97,29 @@ impl Records {
     ) -> T {
         let (collections, mut dependents) = self.with_dependents(name);
         let (done, dropped) = collections.change(name, &mut dependents, change);
-        if let Some(dropped) = dropped.filter(|dropped| dropped.item_count() > 0) {
-            self.retire(name, dropped);
+        if let Some(dropped) = dropped {
+            self.on_dropped(name, dropped);
         }
         done
+    }
+
+    fn on_dropped(&mut self, name: &Key, dropped: Collection) {
+        if is_of_clients(name) {
+            self.change_log.record_drop(self.applied, name);
+        }
+        if dropped.item_count() > 0 {
+            self.retire(name, dropped);
+        } else if !self.pins.is_empty() {
+            let dropped = Arc::new(dropped);
+            self.pins.iter_mut().for_each(|pin| pin.keep_dropped_collection(name, &dropped));
+        }
+    }
+
+    /// Records that a collection was replaced or removed, or has changed in another way that has no event.
+    pub(super) fn log_replacement(&mut self, name: &Key) {
+        if is_of_clients(name) {
+            self.change_log.record_collection(self.applied, name, None);
+        }
     }
 
     /// Takes a collection that was removed. Pins keep it for as long as they need it.

@@ -34,8 +34,10 @@ impl Records {
     }
 
     /// Gives the keys that were locked at the cut the writes of the transactions that had committed, which are in order.
-    pub fn resolve_cut(&mut self, cut: u64, committed: &[TxId]) {
-        let Some(pin) = self.pins.iter_mut().find(|pin| pin.is_of_cut(cut)) else { return };
+    /// `id` is that of a snapshot's cut, or of a link's pins.
+    pub fn resolve_cut(&mut self, id: u64, committed: &[TxId]) {
+        let is_meant = |pin: &Pin| pin.is_of_cut(id) || pin.link.is_some() && pin.id.backup == id;
+        let Some(pin) = self.pins.iter_mut().find(|pin| is_meant(pin)) else { return };
         for (key, lock) in pin.locks.iter().filter(|(_, lock)| committed.binary_search(&lock.tx).is_ok()) {
             let position = BackupPosition::Key(key.clone());
             let entry = pin.resolve(&position, &[lock.tx]);
@@ -43,6 +45,7 @@ impl Records {
             pin.saved.insert(position, entry);
         }
         pin.locks.clear();
+        pin.link.iter_mut().for_each(|link| link.is_resolved = true);
     }
 
     /// The state at a cut, if this replica has its pin.

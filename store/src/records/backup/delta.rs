@@ -1,0 +1,323 @@
+//! The pins of a chain of backups, and the changes that take an earlier cut to such a pin.
+//!
+//! Writes are found by their versions, and a collection's deletions by their tombstones. Whatever leaves no trace in the state comes
+//! from the change log: before the first change is read, the pin saves the deleted plain keys and the changed leases that the log
+//! names. It has saved the locked keys from the start. Where the log or a history has a gap, the delta lists all that exists.
+//!
+//! Invariants:
+//! 1. The pages of a delta name each key, lease and quota at most once, with its pinned state.
+//! 2. A page depends only on its cursor, so it can be read again.
+//! 3. A pin is not read before its locks are resolved.
+//!
+//! Source: `docs/design/cuts.md`, "Deltas".
+
+mod plan;
+#[cfg(test)]
+mod tests;
+
+use super::{Pin, Records, lease_entry};
+use crate::backup::{BackupEntry, BackupPosition, PinId};
+use crate::chain::{DeltaCursor, DeltaPageBuilder, PartitionMark, PartitionProgress};
+use crate::collection::{Collection, LeaseId};
+use crate::delta::{BackupChange, ListedScope};
+use crate::key::Key;
+use crate::record::{Index, RecordRef};
+use crate::transaction::Intent;
+use core::ops::{Bound, ControlFlow};
+use plan::DeltaPlan;
+use ring::PartitionId;
+
+/// What a page counts for each entry that it passes.
+const STEP_BYTES: usize = 4;
+/// What it counts for a search in a tree.
+const SEARCH_BYTES: usize = 64;
+
+/// What the pin of a base or a delta has beyond that of a backup.
+#[derive(Debug)]
+pub(super) struct LinkPin {
+    pub(super) is_resolved: bool,
+    /// The version of the last removal of a plain key.
+    removed: Index,
+    plan: Option<DeltaPlan>,
+}
+
+/// The pinned state of an entry, compared to the earlier cut.
+enum EntryState {
+    /// It exists, and may have changed.
+    Written(Box<BackupEntry>),
+    Unchanged,
+    /// It does not exist, and may have existed.
+    Deleted,
+    /// It exists at neither cut.
+    Absent,
+}
+
+impl EntryState {
+    fn of(entry: Option<BackupEntry>) -> EntryState {
+        entry.map_or(EntryState::Deleted, |entry| EntryState::Written(Box::new(entry)))
+    }
+
+    fn of_saved_key(entry: Option<&BackupEntry>, since: Index) -> EntryState {
+        match entry {
+            Some(entry) if entry.version() <= since => EntryState::Unchanged,
+            Some(_) | None => EntryState::of(entry.cloned()),
+        }
+    }
+}
+
+impl Records {
+    /// Where the current state stands, whose last log entry is `index`.
+    pub fn progress(&self, index: Index) -> PartitionProgress {
+        let version = self.version_at(index);
+        let writes = self.locks.values().filter(|lock| lock.intent != Intent::Keep);
+        let watermark = writes.map(|lock| lock.version.saturating_sub(1)).fold(version, Index::min);
+        PartitionProgress {
+            mark: PartitionMark { index, version, watermark },
+            changed: self.change_log.last_change(),
+            entries: ring::to_u64(self.len() + self.collections.lease_count()),
+            restore: self.restore_state(),
+        }
+    }
+
+    /// Like [`Records::pin`], for a base or a delta. The pin can be read after [`Records::resolve_cut`].
+    pub fn pin_for_link(&mut self, id: PinId, index: Index) -> Option<PartitionProgress> {
+        self.unpin(id.backup);
+        let entries = self.pin(id, index)?.entries;
+        let link = LinkPin { is_resolved: false, removed: self.removed, plan: None };
+        self.pins.last_mut()?.link = Some(Box::new(link));
+        Some(PartitionProgress { entries, ..self.progress(index) })
+    }
+
+    /// Adds the changes since a mark that follow `cursor` to a page, until that is full. Returns the next cursor, or `None` if
+    /// there is no such pin at `index`, or if tombstones that the delta relies on were compacted between two pages.
+    pub fn read_delta(
+        &mut self,
+        partition: PartitionId,
+        (id, index): (PinId, Index),
+        since: PartitionMark,
+        cursor: &DeltaCursor,
+        page: &mut DeltaPageBuilder,
+    ) -> Option<DeltaCursor> {
+        let place = self.pins.iter().position(|pin| pin.is_readable(id, index))?;
+        page.count_work(SEARCH_BYTES);
+        if self.plan_delta(place, since, page)?.is_break() {
+            return Some(DeltaCursor::Start);
+        }
+        let pin = &self.pins[place];
+        let plan = pin.link.as_ref()?.plan.as_ref()?;
+        let mut reader = DeltaReader { records: self, pin, plan, since, page };
+        if let DeltaCursor::Item { collection, is_listed: false, .. } = cursor
+            && reader.lists_items(collection, self.pinned_collection(pin, collection)?)
+        {
+            return None;
+        }
+        Some(reader.read(partition, cursor).break_value().unwrap_or(DeltaCursor::End))
+    }
+
+    fn pinned_collection<'a>(&'a self, pin: &'a Pin, name: &Key) -> Option<&'a Collection> {
+        pin.kept.get(name).map(|kept| &**kept).or_else(|| self.collections.all.get(name))
+    }
+}
+
+/// Fills one page. Each of its steps breaks with the next cursor when the page is full.
+struct DeltaReader<'a> {
+    records: &'a Records,
+    pin: &'a Pin,
+    plan: &'a DeltaPlan,
+    since: PartitionMark,
+    page: &'a mut DeltaPageBuilder,
+}
+
+impl<'a> DeltaReader<'a> {
+    fn read(&mut self, partition: PartitionId, cursor: &DeltaCursor) -> ControlFlow<DeltaCursor> {
+        let missing = Collection::default();
+        let (records, pin) = (self.records, self.pin);
+        let collection = |name: &Key| records.pinned_collection(pin, name).unwrap_or(&missing);
+        let mut done = match cursor {
+            DeltaCursor::Start => {
+                if self.plan.lists_keys() {
+                    self.page.push(BackupChange::List(ListedScope::Keys(partition.0)));
+                }
+                if self.plan.lists_collections() {
+                    self.page.push(BackupChange::List(ListedScope::Collections(partition.0)));
+                }
+                self.read_keys(None)?;
+                None
+            }
+            DeltaCursor::Key(key) => {
+                self.read_keys(Some(key))?;
+                None
+            }
+            DeltaCursor::Lease(name, id) => {
+                self.read_leases(name, collection(name), Some(*id))?;
+                self.begin_items(name, collection(name))?;
+                Some(name)
+            }
+            DeltaCursor::Item { collection: name, key, is_listed } => {
+                self.read_items(name, collection(name), Some(key), *is_listed)?;
+                Some(name)
+            }
+            DeltaCursor::Collection(name) => Some(name),
+            DeltaCursor::End => return ControlFlow::Continue(()),
+        };
+        while let Some(name) = self.collection_after(done) {
+            self.read_collection(name, collection(name))?;
+            self.page.count_work(SEARCH_BYTES);
+            if self.page.is_full() {
+                return ControlFlow::Break(DeltaCursor::Collection(name.clone()));
+            }
+            done = Some(name);
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// The next collection that the pin has, or that was removed before it.
+    fn collection_after(&self, done: Option<&Key>) -> Option<&'a Key> {
+        let from = done.map_or(Bound::Unbounded, Bound::Excluded);
+        let pinned = self.records.next_pinned_collection(self.pin, from).map(|(name, _)| name);
+        pinned.into_iter().chain(self.plan.next_replaced(from)).min()
+    }
+
+    fn read_keys(&mut self, after: Option<&Key>) -> ControlFlow<DeltaCursor> {
+        let (records, watermark, is_listed) = (self.records, self.since.watermark, self.plan.lists_keys());
+        let first = BackupPosition::Key(after.cloned().unwrap_or_else(|| Key::new(b"")));
+        let saved = self.saved_from(first, after.is_none()).map_while(|(position, entry)| {
+            let BackupPosition::Key(key) = position else { return None };
+            Some((key, EntryState::of_saved_key(entry.as_ref(), watermark)))
+        });
+        let current = records.records.iter_newer(after, (!is_listed).then_some(watermark)).map(|stored| {
+            let (key, record) = (stored.key, RecordRef::of(stored));
+            let is_written = record.version > watermark;
+            (key, if is_written { EntryState::of(records.entry(key, record)) } else { EntryState::Unchanged })
+        });
+        self.add(overlay(saved, current), is_listed, |key| BackupPosition::Key(key.clone()))
+            .map_break(|key| DeltaCursor::Key(key.clone()))
+    }
+
+    fn read_collection(&mut self, name: &Key, collection: &Collection) -> ControlFlow<DeltaCursor> {
+        if self.plan.lists_collections() {
+            self.page.push(BackupChange::KeepCollection(name.clone()));
+        }
+        if self.plan.restates(name) {
+            let position = BackupPosition::Quota(name.clone());
+            let quota = self.pin.saved.get(&position).cloned().flatten();
+            self.page.push(quota.map_or(BackupChange::Delete(position), BackupChange::Put));
+            self.page.push(BackupChange::List(ListedScope::Leases(name.clone())));
+        }
+        self.read_leases(name, collection, None)?;
+        self.begin_items(name, collection)
+    }
+
+    fn read_leases(
+        &mut self,
+        name: &Key,
+        collection: &Collection,
+        after: Option<LeaseId>,
+    ) -> ControlFlow<DeltaCursor> {
+        let is_listed = self.plan.restates(name);
+        let first = BackupPosition::Lease(name.clone(), after.unwrap_or(LeaseId(i64::MIN)));
+        let saved = self.saved_from(first, after.is_none()).map_while(|(position, entry)| {
+            let BackupPosition::Lease(owner, id) = position else { return None };
+            (owner == name).then(|| (*id, EntryState::of(entry.clone())))
+        });
+        let current = is_listed.then(|| collection.leases_after(after)).into_iter().flatten();
+        let current = current.map(|(id, lease)| (id, EntryState::of(lease_entry(name, id, Some(lease)).1)));
+        self.add(overlay(saved, current), is_listed, |id| BackupPosition::Lease(name.clone(), id))
+            .map_break(|id| DeltaCursor::Lease(name.clone(), id))
+    }
+
+    /// Whether the history of a collection may lack a deletion since the earlier cut.
+    fn lists_items(&self, name: &Key, collection: &Collection) -> bool {
+        // An empty one may only stand for a collection that was removed.
+        collection.compacted() > self.since.version.saturating_add(1)
+            || self.plan.restates(name) && collection.item_count() == 0
+    }
+
+    fn begin_items(&mut self, name: &Key, collection: &Collection) -> ControlFlow<DeltaCursor> {
+        let is_listed = self.lists_items(name, collection);
+        if is_listed {
+            self.page.push(BackupChange::List(ListedScope::Items(name.clone())));
+        } else if collection.revision() <= self.since.version {
+            return ControlFlow::Continue(());
+        }
+        self.read_items(name, collection, None, is_listed)
+    }
+
+    fn read_items(
+        &mut self,
+        name: &Key,
+        collection: &Collection,
+        after: Option<&Key>,
+        is_listed: bool,
+    ) -> ControlFlow<DeltaCursor> {
+        let (since, pinned) = (self.since.version, self.pin.summary.version_max);
+        let first = BackupPosition::Item(name.clone(), after.cloned().unwrap_or_else(|| Key::new(b"")));
+        let saved = self.saved_from(first, after.is_none()).map_while(|(position, entry)| {
+            let BackupPosition::Item(owner, key) = position else { return None };
+            (owner == name).then(|| (key, EntryState::of_saved_key(entry.as_ref(), since)))
+        });
+        let versions = collection.versions_newer(after, (!is_listed).then_some(since), pinned);
+        let current = versions.map(|(key, version)| {
+            let state = match version {
+                Some(version) if version.mod_revision > since => EntryState::of(
+                    version
+                        .value()
+                        .map(|_| BackupEntry::Item { collection: name.clone(), item: version.item(key) }),
+                ),
+                Some(version) if version.value().is_some() => EntryState::Unchanged,
+                Some(_) | None => EntryState::Absent,
+            };
+            (key, state)
+        });
+        self.add(overlay(saved, current), is_listed, |key| BackupPosition::Item(name.clone(), key.clone()))
+            .map_break(|key| DeltaCursor::Item { collection: name.clone(), key: key.clone(), is_listed })
+    }
+
+    fn saved_from(
+        &self,
+        first: BackupPosition,
+        is_included: bool,
+    ) -> impl Iterator<Item = (&'a BackupPosition, &'a Option<BackupEntry>)> + use<'a> {
+        let from = if is_included { Bound::Included(first) } else { Bound::Excluded(first) };
+        self.pin.saved.range((from, Bound::Unbounded))
+    }
+
+    /// Adds the changes of one scope, and breaks with the name at which the page has become full.
+    fn add<N: Copy>(
+        &mut self,
+        states: impl Iterator<Item = (N, EntryState)>,
+        is_listed: bool,
+        position: impl Fn(N) -> BackupPosition,
+    ) -> ControlFlow<N> {
+        for (name, state) in states {
+            match state {
+                EntryState::Written(entry) => self.page.push(BackupChange::Put(*entry)),
+                EntryState::Unchanged if is_listed => self.page.push(BackupChange::Keep(position(name))),
+                EntryState::Deleted if !is_listed => self.page.push(BackupChange::Delete(position(name))),
+                EntryState::Unchanged | EntryState::Deleted | EntryState::Absent => {
+                    self.page.count_work(STEP_BYTES)
+                }
+            }
+            if self.page.is_full() {
+                return ControlFlow::Break(name);
+            }
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+/// Merges the states that a pin has saved with the current ones, whose places they take. Both are in order.
+fn overlay<N: Ord>(
+    saved: impl Iterator<Item = (N, EntryState)>,
+    current: impl Iterator<Item = (N, EntryState)>,
+) -> impl Iterator<Item = (N, EntryState)> {
+    let (mut saved, mut current) = (saved.peekable(), current.peekable());
+    core::iter::from_fn(move || {
+        let Some(first) = saved.next_if(|(name, _)| current.peek().is_none_or(|(next, _)| name <= next))
+        else {
+            return current.next();
+        };
+        current.next_if(|(name, _)| *name == first.0);
+        Some(first)
+    })
+}

@@ -1,0 +1,127 @@
+//! What a delta takes from the change log. That is read first, and in pages like the rest, because it is not sorted by name.
+
+use super::super::{Records, SAVED_KEY_BYTES, lease_entry};
+use super::SEARCH_BYTES;
+use crate::backup::BackupPosition;
+use crate::chain::{DeltaPageBuilder, PartitionMark};
+use crate::change_log::{CollectionChange, IndexedLog};
+use crate::key::Key;
+use crate::record::Index;
+use core::ops::{Bound, ControlFlow};
+use std::collections::BTreeSet;
+
+/// How far one log has been read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LogProgress {
+    After(Index),
+    Complete,
+    /// It has lost some of the changes.
+    Gap,
+}
+
+impl LogProgress {
+    /// Passes the further changes up to the entry `end` to `take`, until the page is full.
+    fn advance<T>(
+        &mut self,
+        log: &IndexedLog<T>,
+        end: Index,
+        page: &mut DeltaPageBuilder,
+        mut take: impl FnMut(&T),
+    ) -> ControlFlow<()> {
+        let LogProgress::After(start) = *self else { return ControlFlow::Continue(()) };
+        if start < end && start < log.floor() {
+            *self = LogProgress::Gap;
+            return ControlFlow::Continue(());
+        }
+        let mut reached = start;
+        for (index, change) in log.after(start).take_while(|(index, _)| *index <= end) {
+            // The changes of one entry stay together.
+            if page.is_full() && start < reached && reached < *index {
+                *self = LogProgress::After(reached);
+                return ControlFlow::Break(());
+            }
+            take(change);
+            page.count_work(SEARCH_BYTES);
+            reached = *index;
+        }
+        *self = LogProgress::Complete;
+        ControlFlow::Continue(())
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct DeltaPlan {
+    since: PartitionMark,
+    keys: LogProgress,
+    collections: LogProgress,
+    /// The collections that were replaced or removed, or whose quota was set.
+    replaced: BTreeSet<Key>,
+}
+
+impl DeltaPlan {
+    /// Whether the deleted plain keys are not known.
+    pub(super) fn lists_keys(&self) -> bool {
+        self.keys == LogProgress::Gap
+    }
+
+    /// Whether the removed collections are not known.
+    pub(super) fn lists_collections(&self) -> bool {
+        self.collections == LogProgress::Gap
+    }
+
+    /// Whether the delta has the quota and all leases of a collection.
+    pub(super) fn restates(&self, name: &Key) -> bool {
+        self.lists_collections() || self.replaced.contains(name)
+    }
+
+    pub(super) fn next_replaced(&self, from: Bound<&Key>) -> Option<&Key> {
+        self.replaced.range::<Key, _>((from, Bound::Unbounded)).next()
+    }
+}
+
+impl Records {
+    /// Continues to read the change log for the pin at this place, and breaks if the page is full before that is done. Returns
+    /// `None` unless the pin is a link's, and has served no delta since another mark.
+    pub(super) fn plan_delta(
+        &mut self,
+        place: usize,
+        since: PartitionMark,
+        page: &mut DeltaPageBuilder,
+    ) -> Option<ControlFlow<()>> {
+        let Records { pins, change_log, records, collections, .. } = self;
+        let pin = &mut pins[place];
+        let (link, start, end) = (pin.link.as_mut()?, LogProgress::After(since.index), pin.summary.index);
+        if link.plan.as_ref().is_some_and(|plan| plan.since != since) {
+            return None;
+        }
+        let keys = if link.removed > since.version { start } else { LogProgress::Complete };
+        let mut plan = link.plan.take().unwrap_or(DeltaPlan {
+            since,
+            keys,
+            collections: start,
+            replaced: BTreeSet::new(),
+        });
+        // Whatever the pin has not saved yet still has its pinned state.
+        let mut flow = plan.keys.advance(change_log.keys(), end, page, |key| {
+            if records.get(key).is_none() {
+                pin.save(BackupPosition::Key(key.clone()), None);
+            }
+        });
+        if flow.is_continue() {
+            flow = plan.collections.advance(change_log.collections(), end, page, |change| match change {
+                CollectionChange { name, lease: Some(id) } => {
+                    let collection = pin.kept.get(name).map(|kept| &**kept).or(collections.all.get(name));
+                    let (position, entry) = lease_entry(name, *id, collection.and_then(|c| c.lease(*id)));
+                    pin.save(position, entry);
+                }
+                CollectionChange { name, lease: None } => {
+                    if plan.replaced.insert(name.clone()) {
+                        pin.saved_bytes += SAVED_KEY_BYTES + name.heap_bytes();
+                    }
+                }
+            });
+        }
+        pin.link.as_mut()?.plan = Some(plan);
+        Some(flow)
+    }
+}
