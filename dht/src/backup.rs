@@ -1,19 +1,24 @@
 //! Coordinates backups and restores. Each request is a series of phases, and a phase runs one operation on each of
 //! several partitions and waits for all results.
 //!
-//! Source: `docs/design/cuts.md`, "Backup and restore".
+//! Source: `docs/design/cuts.md`, "Backup and restore" and "Deltas".
 
+mod chain;
 mod collection;
 mod cut;
 mod restore;
+mod sources;
 mod stream;
 
 use crate::context::Context;
+use crate::cut::{Cuts, OpenedLink};
 use crate::gateway::{Gateway, GatewayOp, OperationResult, Waiter, limits};
+use crate::replication::Replicas;
 use cut::Cut;
 use messages::api::backup::{BackupError, BackupReply, BackupRequest};
 use messages::api::{Failure, Reply, RequestId};
 use messages::backup::{BackupOp, BackupOpResult};
+use messages::chain::ChainPosition;
 use messages::compat::Capability;
 use messages::message::{AttemptResult, Rejection};
 use rand_core::RngCore;
@@ -31,6 +36,7 @@ enum Phase {
     Pin(Cut),
     Confirm(Cut),
     Pages(u64),
+    Probe(ChainPosition),
     Restore(RestorePhase),
     Collection { if_aborted: BackupError },
 }
@@ -61,6 +67,8 @@ impl Backups {
         &mut self,
         ctx: &mut Context,
         gateway: &mut Gateway,
+        replicas: &Replicas,
+        cuts: &mut Cuts,
         id: RequestId,
         request: BackupRequest,
     ) {
@@ -77,9 +85,21 @@ impl Backups {
             BackupRequest::Administer { collection, step } => {
                 collection::begin(ctx, &collection, step).unwrap_or_else(|error| Next::Reply(Err(error)))
             }
-            BackupRequest::BeginLink { .. } | BackupRequest::Probe { .. } => {
+            BackupRequest::BeginLink { .. } | BackupRequest::Probe { .. }
+                if !ctx.ring_has(Capability::Deltas) =>
+            {
                 Next::Reply(Err(BackupError::UpgradeNotFinished))
             }
+            BackupRequest::BeginLink { since } => {
+                match since.map(|since| chain::decode(ctx, &since)).transpose() {
+                    Ok(since) => return cuts.begin_link(ctx, id, since),
+                    Err(error) => Next::Reply(Err(error)),
+                }
+            }
+            BackupRequest::Probe { since } => match chain::decode(ctx, &since) {
+                Ok(since) => chain::probe(ctx, replicas, since),
+                Err(error) => Next::Reply(Err(error)),
+            },
             BackupRequest::Next { backup } => self.streams.read(ctx, gateway, backup),
             BackupRequest::End { backup } => {
                 self.streams.end(ctx, gateway, backup);
@@ -95,6 +115,17 @@ impl Backups {
             }
         };
         self.proceed(ctx, gateway, id, next);
+    }
+
+    /// Begins a base or a delta whose cut is taken.
+    pub(crate) fn on_link_opened(&mut self, ctx: &mut Context, gateway: &mut Gateway, link: OpenedLink) {
+        if let Some((request, since)) = link.request {
+            let result = chain::open(ctx, &mut self.streams, since.as_ref(), &link.cut);
+            ctx.reply(request, Reply::Backup(Box::new(result)));
+        }
+        if !self.streams.contains(link.cut.pin.backup) {
+            chain::release(ctx, gateway, &link.cut);
+        }
     }
 
     pub(crate) fn on_result(
@@ -130,6 +161,7 @@ impl Backups {
             Phase::Pin(cut) => cut.on_pinned(ctx, gateway, results),
             Phase::Confirm(cut) => cut.on_confirmed(ctx, gateway, &mut self.streams, results),
             Phase::Pages(backup) => Next::Reply(self.streams.on_pages(ctx, gateway, backup, results)),
+            Phase::Probe(since) => Next::Reply(chain::end_probe(ctx, &since, results)),
             Phase::Restore(phase) => phase.end(ctx, results),
             Phase::Collection { if_aborted } => Next::Reply(collection::end(&if_aborted, results)),
         };

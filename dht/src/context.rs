@@ -93,6 +93,8 @@ pub(crate) struct Context {
     pub(crate) waited: Duration,
     pub(crate) rounds: Rounds,
     pub(crate) totals: Totals,
+    /// Identifies the latest repair of any replica that this node has heard of. A repair changes values without their versions.
+    pub(crate) last_repair: Option<u64>,
     last_id: u64,
 }
 
@@ -138,6 +140,7 @@ impl Context {
             waited: Duration::ZERO,
             rounds: Rounds::default(),
             totals: Totals::default(),
+            last_repair: None,
             last_id: 0,
         }
     }

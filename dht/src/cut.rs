@@ -3,7 +3,10 @@
 //! Every node has three roles: it forwards its clients' requests (`opening`), takes the cuts if the gateways choose it
 //! (`coordinator`), and keeps the pins of the partitions that it led (`participant`). A read is a sweep, and needs only the pins.
 //!
-//! Source: `docs/design/cuts.md`, "Snapshots for clients".
+//! The *links* of a chain of backups, which are its base and its deltas, get their cuts in the same way. Such a cut also makes a
+//! backup's pins, which `backup` then reads and releases.
+//!
+//! Source: `docs/design/cuts.md`, "Snapshots for clients" and "Deltas".
 
 mod coordinator;
 mod opening;
@@ -14,10 +17,11 @@ use crate::replication::Replicas;
 use coordinator::CutCoordinator;
 use core::time::Duration;
 use messages::api::{Reply, RequestId};
+use messages::chain::{ChainCut, ChainPosition};
 use messages::cut::{ClientSnapshotId, ClientSnapshotRequest, CutMessage};
 use messages::message::Message;
 use opening::Openings;
-use participant::CutParticipant;
+use participant::{CutParticipant, CutPurpose};
 use ring::{NodeRef, Time};
 
 /// The pause after a hold is this many times as long, so that writes are held back for at most 5 % of the time.
@@ -33,6 +37,14 @@ fn send(ctx: &mut Context, to: NodeRef, message: CutMessage) {
 
 fn ring_members(ctx: &Context) -> Vec<NodeRef> {
     ctx.members.in_ring().map(|m| m.node).collect()
+}
+
+/// The cut of a link, for this gateway.
+#[derive(Debug)]
+pub(crate) struct OpenedLink {
+    /// The request with the position of its earlier cut, unless it has already been answered.
+    pub(crate) request: Option<(RequestId, Option<ChainPosition>)>,
+    pub(crate) cut: ChainCut,
 }
 
 /// This node's part in snapshots.
@@ -54,13 +66,18 @@ impl Cuts {
         }
     }
 
+    /// Asks for the cut of a link. [`Cuts::on_message`] returns it, unless the request fails here.
+    pub(crate) fn begin_link(&mut self, ctx: &mut Context, id: RequestId, since: Option<ChainPosition>) {
+        self.openings.begin_link(ctx, id, since);
+    }
+
     pub(crate) fn on_message(
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
         from: NodeRef,
         message: CutMessage,
-    ) {
+    ) -> Option<OpenedLink> {
         let Cuts { openings, coordinator, participant } = self;
         match message {
             CutMessage::Open(reader, terms) => {
@@ -70,7 +87,12 @@ impl Cuts {
             }
             CutMessage::Opened(snapshot) => openings.on_opened(ctx, snapshot),
             CutMessage::Waiting(reader, obstacle) => openings.on_waiting(reader, obstacle),
-            CutMessage::Pin(cut, hold) => participant.on_pin(ctx, replicas, from, cut, hold),
+            CutMessage::Pin(cut, hold) => {
+                participant.on_pin(ctx, replicas, from, cut, hold, CutPurpose::Snapshots)
+            }
+            CutMessage::PinLink(cut, hold, postpones_moves) => {
+                participant.on_pin(ctx, replicas, from, cut, hold, CutPurpose::Link { postpones_moves })
+            }
             CutMessage::Pinned(cut, pins) => coordinator.on_pinned(ctx, from, cut, pins),
             CutMessage::Refused(cut, obstacle, pause) => coordinator.on_refused(ctx, cut, obstacle, pause),
             CutMessage::Confirm(cut, confirmation) => {
@@ -79,9 +101,17 @@ impl Cuts {
             CutMessage::Confirmed(cut, partitions, pause) => {
                 coordinator.on_confirmed(ctx, from, cut, &partitions, pause)
             }
-            CutMessage::Abort(cut) => participant.drop_cut(ctx, replicas, cut),
+            CutMessage::Abort(cut) => participant.abort(ctx, replicas, cut),
             CutMessage::Release(snapshot) => participant.release(ctx, snapshot),
+            CutMessage::OpenLink(request) => coordinator.on_open_link(ctx, from, request),
+            CutMessage::LinkConfirmed(cut, pins, pause) => {
+                coordinator.on_link_confirmed(ctx, from, cut, pins, pause)
+            }
+            CutMessage::LinkOpened(request, cut) => {
+                return Some(OpenedLink { request: openings.take_link(request), cut });
+            }
         }
+        None
     }
 
     /// Whether this node's pins may be read for this snapshot.

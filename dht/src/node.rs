@@ -719,7 +719,10 @@ impl DhtNode {
     fn begin_backup_step(&mut self, id: RequestId, request: BackupRequest) {
         match self.admission_failure() {
             Some(failure) => self.ctx.reply(id, Reply::Backup(Box::new(Err(BackupError::Failed(failure))))),
-            None => self.backups.begin(&mut self.ctx, &mut self.gateway, id, request),
+            None => {
+                let (ctx, gateway) = (&mut self.ctx, &mut self.gateway);
+                self.backups.begin(ctx, gateway, &self.replicas, &mut self.cuts, id, request)
+            }
         }
     }
 

@@ -379,10 +379,12 @@ impl Partition {
                 BackupOp::Pin { id, hold_ms } => self.begin_pin(ctx, caller, id, hold_ms),
                 BackupOp::Confirm(id) => self.confirm_pin(ctx, caller, id),
                 BackupOp::Inspect => self.handle_read(ctx, caller, ReadTarget::RestoreState),
+                BackupOp::Progress => self.handle_read(ctx, caller, ReadTarget::Progress),
                 // These need no leader, and `Replicas` has answered them.
-                BackupOp::Page { .. } | BackupOp::KeepAlive(_) | BackupOp::Release(_) => {
-                    AttemptEffect::Nothing
-                }
+                BackupOp::Page { .. }
+                | BackupOp::Changes(_)
+                | BackupOp::KeepAlive(_)
+                | BackupOp::Release(_) => AttemptEffect::Nothing,
             },
             PartitionOp::Probe(probe) => {
                 self.handle_probe(ctx, caller, probe);

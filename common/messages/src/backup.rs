@@ -1,10 +1,12 @@
 //! Backup and restore: the coordinating node's operations on partitions.
 
+use crate::chain::{ChangesPage, ChangesRequest};
 use paxos::Index;
 use ring::NodeRef;
 use serde::{Deserialize, Serialize};
 use store::TxId;
 use store::backup::{BackupEntry, BackupPage, BackupPosition, PinId, PinSummary};
+use store::chain::PartitionProgress;
 use store::restore::RestoreState;
 
 /// An operation on one partition. Needs protocol 3.
@@ -34,6 +36,17 @@ pub enum BackupOp {
     KeepAlive(u64),
     /// Drops all pins of this backup at the receiver.
     Release(u64),
+    /// At the leader: reads where the partition stands, linearizably. Needs protocol 8.
+    Progress,
+    /// At the node that has the pins: reads a page of a delta. Needs protocol 8.
+    Changes(ChangesRequest),
+}
+
+impl BackupOp {
+    /// Approximate size on the wire, beyond that of any small message.
+    pub fn size_bytes(&self) -> usize {
+        if let BackupOp::Changes(request) = self { request.size_bytes() } else { 0 }
+    }
 }
 
 /// The result of a [`BackupOp`].
@@ -56,8 +69,17 @@ pub enum BackupOpResult {
     Done,
     /// To `Pin`: a restore is in progress.
     Restoring,
-    /// To `Pin` and `Page`: the pin has expired or was replaced.
+    /// To `Pin`, `Page` and `Changes`: the pin has expired or was replaced.
     Lost,
+    /// To `Progress`.
+    Progress {
+        /// Where the partition stands.
+        progress: PartitionProgress,
+        /// As in [`crate::chain::ChainPins`].
+        repair: Option<u64>,
+    },
+    /// To `Changes`.
+    Changes(ChangesPage),
 }
 
 impl BackupOpResult {
@@ -66,6 +88,8 @@ impl BackupOpResult {
         match self {
             BackupOpResult::Pinned(_, pin) => 24 * (pin.locked_by.len() + pin.commits.len()),
             BackupOpResult::Page(page) => page.entries.iter().map(BackupEntry::size_bytes).sum(),
+            BackupOpResult::Changes(page) => page.size_bytes(),
+            BackupOpResult::Progress { .. } => size_of::<PartitionProgress>(),
             BackupOpResult::Confirmed(_)
             | BackupOpResult::Inspected { .. }
             | BackupOpResult::Done

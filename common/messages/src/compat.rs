@@ -137,6 +137,8 @@ pub enum Capability {
     CommitPoints,
     /// A lease can end with its last key.
     LeasesForKeys,
+    /// A backup can be continued by deltas.
+    Deltas,
 }
 
 /// What a capability depends on.
@@ -198,7 +200,7 @@ impl Capability {
             | Self::Reservations
             | Self::ReadOnlyTxns
             | Self::CompareNotes => Need::Level(Level::L5),
-            Self::CommitPoints | Self::LeasesForKeys => Need::Level(Level::L6),
+            Self::CommitPoints | Self::LeasesForKeys | Self::Deltas => Need::Level(Level::L6),
         }
     }
 

@@ -1,7 +1,9 @@
-//! Snapshots for clients, and the cuts that they read. Between nodes they need peer protocol 6.
+//! Snapshots for clients, and the cuts that they read. Between nodes they need peer protocol 6. The same cuts serve
+//! the *links* of a chain of backups, which are its base and its deltas. Their messages need protocol 8.
 //!
 //! Source: `docs/design/cuts.md`, "Snapshots for clients".
 
+use crate::chain::{ChainCut, ChainPins};
 use crate::partition_set::PartitionSet;
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
@@ -56,7 +58,7 @@ pub enum CutObstacle {
     /// The last cut has held back writes too recently.
     #[default]
     Pause,
-    /// A node has [`CUTS_MAX`] cuts.
+    /// A node has [`CUTS_MAX`] cuts, or no room for the pins of another backup.
     TooMany,
     /// A restore is in progress.
     Restoring,
@@ -101,7 +103,7 @@ pub enum CutMessage {
     Open(u64, ClientSnapshotTerms),
     /// Replies to `Open`.
     Opened(ClientSnapshotId),
-    /// Tells the gateway why this reader still waits.
+    /// Tells the gateway why this reader or this request for a link still waits.
     Waiting(u64, CutObstacle),
     /// From the coordinator: holds back proposals for at most this time, and pins the partitions that the receiver leads.
     Pin(u64, Duration),
@@ -117,6 +119,14 @@ pub enum CutMessage {
     Abort(u64),
     /// From a gateway: ends a snapshot.
     Release(ClientSnapshotId),
+    /// From a gateway to the coordinator, repeatedly: asks for the cut of a link. The number identifies the request.
+    OpenLink(u64),
+    /// Replies to `OpenLink`.
+    LinkOpened(u64, ChainCut),
+    /// Like `Pin`, and also makes a backup's pins. If the flag is set, the partitions postpone their moves.
+    PinLink(u64, Duration, bool),
+    /// Like `Confirmed`, after `PinLink`.
+    LinkConfirmed(u64, ChainPins, Duration),
 }
 
 impl CutMessage {
@@ -128,7 +138,11 @@ impl CutMessage {
             }
             CutMessage::Confirm(_, second) => 24 * second.committed.len() + 32 * second.readers.len(),
             CutMessage::Confirmed(_, partitions, _) => partitions.size_bytes(),
+            CutMessage::LinkOpened(_, cut) => cut.nodes.iter().map(|(_, pins)| pins.size_bytes()).sum(),
+            CutMessage::LinkConfirmed(_, pins, _) => pins.size_bytes(),
             CutMessage::Open(..)
+            | CutMessage::OpenLink(_)
+            | CutMessage::PinLink(..)
             | CutMessage::Opened(_)
             | CutMessage::Waiting(..)
             | CutMessage::Pin(..)

@@ -7,6 +7,7 @@ pub mod api;
 pub mod backup;
 pub mod balance;
 pub mod bounded;
+pub mod chain;
 pub mod collections;
 pub mod commit;
 pub mod compat;

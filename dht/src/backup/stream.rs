@@ -2,21 +2,21 @@
 //!
 //! Invariant: a backup reads a late page again, and ends if it cannot read one, so `is_last` follows only a complete sequence.
 
+use super::sources::{EntrySources, Sources};
 use super::{Holders, Next, Phase, Results, backup_answer};
 use crate::context::Context;
-use crate::gateway::{Gateway, GatewayOp};
+use crate::gateway::Gateway;
 use core::time::Duration;
 use messages::api::Failure;
 use messages::api::backup::{BackupError, BackupReply};
 use messages::backup::{BackupOp, BackupOpResult};
 use messages::partition_set::PartitionSet;
-use paxos::Index;
 use ring::{NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
-use store::backup::{BackupEntry, BackupPosition, PinId, PinSummary};
+use store::backup::{PinId, PinSummary};
 use store::{Key, TxId};
 
-/// The most partitions that one request reads.
+/// The most pages that one request reads.
 const PAGES_PER_REQUEST: usize = 8;
 /// A backup ends at this many requests in a row with a page that has missed its deadline.
 const LATE_REQUESTS_MAX: u32 = 5;
@@ -31,22 +31,11 @@ pub(super) struct Pinned {
     pub(super) missing: PartitionSet,
 }
 
-/// A partition with unread entries.
-#[derive(Debug)]
-struct Source {
-    node: NodeRef,
-    index: Index,
-    committed: Vec<TxId>,
-    after: Option<BackupPosition>,
-}
-
 #[derive(Debug)]
 struct Stream {
     id: PinId,
-    /// The entries of other collections, and plain keys, are left out.
-    collection: Option<Key>,
     holders: Holders,
-    unread: BTreeMap<PartitionId, Source>,
+    sources: Sources,
     /// How many of them the next request reads. It grows by one with each request, and drops at a large page.
     pages: usize,
     /// How many of the latest requests in a row had a page that missed its deadline.
@@ -76,30 +65,16 @@ impl Streams {
             pins.iter().flat_map(|(id, (_, pin))| pin.commits.iter().map(move |name| (*id, *name)));
         let committed: BTreeSet<TxId> =
             decisions.map(|(partition, (session, seq))| TxId { partition, session, seq }).collect();
-        let (mut unread, mut version_max, mut entries_estimate) = (BTreeMap::new(), 0, 0_u64);
+        let (mut sources, mut version_max, mut entries_estimate) = (EntrySources::of(collection), 0, 0_u64);
         for (partition, (node, mut pin)) in pins {
             version_max = version_max.max(pin.version_max);
             entries_estimate = entries_estimate.saturating_add(pin.entries);
             pin.locked_by.retain(|tx| committed.contains(tx));
             if pin.entries > 0 || !pin.locked_by.is_empty() {
-                unread.insert(
-                    partition,
-                    Source { node, index: pin.index, committed: pin.locked_by, after: None },
-                );
+                sources.add(partition, node, pin.index, pin.locked_by);
             }
         }
-        let stream = Stream {
-            id,
-            collection,
-            holders,
-            unread,
-            pages: 1,
-            late_requests: 0,
-            is_reading: false,
-            read_at: ctx.now,
-            kept_alive_at: ctx.now,
-        };
-        self.0.insert(id.backup, stream);
+        self.insert(ctx, id, holders, Sources::Entries(sources));
         BackupReply::Begun {
             backup: id.backup,
             version_max,
@@ -107,6 +82,24 @@ impl Streams {
             missing,
             undecided_transactions,
         }
+    }
+
+    pub(super) fn insert(&mut self, ctx: &Context, id: PinId, holders: Holders, sources: Sources) {
+        let stream = Stream {
+            id,
+            holders,
+            sources,
+            pages: 1,
+            late_requests: 0,
+            is_reading: false,
+            read_at: ctx.now,
+            kept_alive_at: ctx.now,
+        };
+        self.0.insert(id.backup, stream);
+    }
+
+    pub(super) fn contains(&self, backup: u64) -> bool {
+        self.0.contains_key(&backup)
     }
 
     pub(super) fn read(&mut self, ctx: &mut Context, gateway: &mut Gateway, backup: u64) -> Next {
@@ -119,12 +112,7 @@ impl Streams {
             stream.kept_alive_at = ctx.now;
             stream.holders.notify(ctx, gateway, &BackupOp::KeepAlive(backup));
         }
-        let pages = stream.unread.iter().take(stream.pages).map(|(partition, source)| {
-            let (after, committed) = (source.after.clone(), source.committed.clone());
-            let op = BackupOp::Page { pin: (stream.id, source.index), after, committed };
-            (*partition, GatewayOp::Backup(Some(source.node), Box::new(op)))
-        });
-        Next::Run(Phase::Pages(backup), pages.collect())
+        Next::Run(Phase::Pages(backup), stream.sources.next_pages(stream.id, stream.pages))
     }
 
     pub(super) fn on_pages(
@@ -139,39 +127,30 @@ impl Streams {
         stream.pages = (stream.pages + 1).min(PAGES_PER_REQUEST);
         // A page holds at least one value, so it can be far larger than a chunk.
         let request_bytes = ctx.config.snapshot_chunk_bytes_max.saturating_mul(PAGES_PER_REQUEST);
-        let (mut entries, mut has_late_page) = (Vec::new(), false);
+        let mut has_late_page = false;
         for (partition, result) in results {
             let answer = backup_answer(result);
             // Several pages can take longer than their deadline on a slow link, above all while replicas move over it.
             if matches!(answer, Err(BackupError::Failed(Failure::Unavailable { .. } | Failure::Busy)))
-                && stream.unread.get(&partition).is_some_and(|source| ctx.member(source.node.id).is_live())
+                && stream.sources.node(partition).is_some_and(|node| ctx.member(node.id).is_live())
                 && stream.late_requests + 1 < LATE_REQUESTS_MAX
             {
                 (has_late_page, stream.pages) = (true, 1);
                 continue;
             }
-            let Ok(BackupOpResult::Page(page)) = answer else {
+            let page_bytes = answer.as_ref().map_or(0, BackupOpResult::size_bytes);
+            if answer.ok().and_then(|page| stream.sources.on_page(partition, page)).is_none() {
                 self.end(ctx, gateway, backup);
                 return Err(BackupError::Lost);
-            };
-            let page_bytes: usize = page.entries.iter().map(BackupEntry::size_bytes).sum();
-            stream.pages = (request_bytes / page_bytes.max(1)).clamp(1, stream.pages);
-            let is_wanted = |entry: &BackupEntry| {
-                let is_plain = matches!(entry, BackupEntry::Key { .. });
-                stream.collection.as_ref().is_none_or(|name| !is_plain && entry.routing_key() == name)
-            };
-            entries.extend(page.entries.into_iter().filter(is_wanted));
-            match page.next {
-                Some(next) => _ = stream.unread.entry(partition).and_modify(|s| s.after = Some(next)),
-                None => _ = stream.unread.remove(&partition),
             }
+            stream.pages = (request_bytes / page_bytes.max(1)).clamp(1, stream.pages);
         }
         stream.late_requests = if has_late_page { stream.late_requests + 1 } else { 0 };
-        let is_last = stream.unread.is_empty();
-        if is_last {
+        let reply = stream.sources.take_reply();
+        if stream.sources.is_exhausted() {
             self.end(ctx, gateway, backup);
         }
-        Ok(BackupReply::Entries { entries, is_last })
+        Ok(reply)
     }
 
     pub(super) fn end(&mut self, ctx: &mut Context, gateway: &mut Gateway, backup: u64) {

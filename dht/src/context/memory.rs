@@ -40,7 +40,7 @@ pub(crate) struct MemoryState {
     granted_bytes: usize,
     /// See [`MemoryUsage::transaction_bytes`].
     pub(crate) transaction_bytes: usize,
-    /// Whether any gateway has asked this node for changed keys.
+    /// Whether any gateway has asked this node for changed keys, for a watch or a chain of backups.
     pub(crate) is_watched: bool,
     /// Refused writes per second of the node's clock, for at most [`WINDOW_S`] seconds.
     refusals: VecDeque<(u64, u64)>,
@@ -90,7 +90,7 @@ impl MemoryState {
 }
 
 impl Context {
-    /// The limit on the change logs of all replicas together. Without watches, they only have to bridge a change of leaders.
+    /// The limit on the change logs of all replicas together. Without watches and deltas, they only have to bridge a change of leaders.
     pub(crate) fn change_log_bytes_max(&self) -> usize {
         (self.config.memory_bytes_max / 64).min(if self.memory.is_watched {
             CHANGE_LOG_BYTES_MAX

@@ -1,17 +1,18 @@
-//! Takes one cut at a time, for all snapshots that wait for one.
+//! Takes one cut at a time, for all snapshots that wait for one, and for the link that has waited longest.
 //!
 //! Invariants:
-//! 1. A snapshot gets only a cut whose second phase began after its request had arrived.
+//! 1. A snapshot or a link gets only a cut whose second phase began after its request had arrived.
 //! 2. The second phase begins after every partition is pinned, and the cut succeeds only if it confirms every partition. All of them
 //!    had their pinned state when that phase began.
 //! 3. Only pins whose locks and decisions were reported in the first phase are confirmed.
 
-use super::opening::REPEAT_INTERVAL;
+use super::opening::{LINKS_MAX, REPEAT_INTERVAL};
 use super::{PAUSE_FACTOR, PAUSE_MIN, READERS_MAX, ring_members, send};
 use crate::context::Context;
 use crate::context::timing::Timing;
 use crate::partition::HOLD_MAX;
 use core::time::Duration;
+use messages::chain::{ChainCut, ChainPins, link_pin};
 use messages::cut::{
     ClientSnapshotId, ClientSnapshotTerms, CutConfirmation, CutMessage, CutObstacle, CutPins,
 };
@@ -33,6 +34,13 @@ struct Reader {
 }
 
 #[derive(Debug)]
+struct LinkRequest {
+    gateway: NodeRef,
+    number: u64,
+    asked_at: Time,
+}
+
+#[derive(Debug)]
 enum CutPhase {
     Pin(Vec<(NodeRef, CutPins)>),
     /// With the readers that share the cut.
@@ -43,6 +51,8 @@ enum CutPhase {
 struct CutAttempt {
     cut: u64,
     phase: CutPhase,
+    /// If the cut is for the first of the waiting links, the pins that are confirmed so far.
+    link: Option<ChainCut>,
     /// The nodes that have yet to reply in this phase, and the partitions that no reply has named.
     awaited: BTreeMap<NodeId, NodeRef>,
     missing: PartitionSet,
@@ -55,9 +65,11 @@ struct CutAttempt {
 #[derive(Debug, Default)]
 pub(super) struct CutCoordinator {
     readers: BTreeMap<u64, Reader>,
+    links: VecDeque<LinkRequest>,
     attempt: Option<CutAttempt>,
     /// The latest snapshots, for a repeated request that has crossed its reply.
     opened: VecDeque<ClientSnapshotId>,
+    opened_link: Option<(u64, ChainCut)>,
     paused_until: Time,
     obstacle: CutObstacle,
     /// How long it last took to pin every partition.
@@ -87,15 +99,34 @@ impl CutCoordinator {
         }
     }
 
+    pub(super) fn on_open_link(&mut self, ctx: &mut Context, gateway: NodeRef, number: u64) {
+        if let Some(known) = self.links.iter_mut().find(|link| link.number == number) {
+            known.asked_at = ctx.now;
+            send(ctx, gateway, CutMessage::Waiting(number, self.obstacle));
+        } else if let Some((_, cut)) = self.opened_link.as_ref().filter(|(opened, _)| *opened == number) {
+            send(ctx, gateway, CutMessage::LinkOpened(number, cut.clone()));
+        } else if self.links.len() < LINKS_MAX {
+            self.links.push_back(LinkRequest { gateway, number, asked_at: ctx.now });
+        } else {
+            send(ctx, gateway, CutMessage::Waiting(number, CutObstacle::TooMany));
+        }
+    }
+
     fn pin(&mut self, ctx: &mut Context) {
         let cut = ctx.rng.next_u64();
         let hold = (HOLD_MIN + 2 * self.pin_time.max(ctx.round_trip_max())).min(HOLD_MAX);
         let nodes = ring_members(ctx).into_iter().filter(|node| ctx.member(node.id).votes(Vote::Possibly));
         let awaited: BTreeMap<_, _> = nodes.map(|node| (node.id, node)).collect();
-        awaited.values().for_each(|node| send(ctx, *node, CutMessage::Pin(cut, hold)));
+        let link = (!self.links.is_empty()).then(|| ChainCut { pin: link_pin(cut), nodes: Vec::new() });
+        let message = match link {
+            Some(_) => CutMessage::PinLink(cut, hold, self.obstacle == CutObstacle::Changed),
+            None => CutMessage::Pin(cut, hold),
+        };
+        awaited.values().for_each(|node| send(ctx, *node, message.clone()));
         self.attempt = Some(CutAttempt {
             cut,
             phase: CutPhase::Pin(Vec::new()),
+            link,
             awaited,
             missing: ctx.partitions.all().collect(),
             began: ctx.now,
@@ -126,7 +157,11 @@ impl CutCoordinator {
         }
         self.pin_time = ctx.now.since(attempt.began);
         attempt.hold = attempt.hold.min(self.pin_time);
-        attempt.phase = CutPhase::Confirm(self.readers.keys().copied().collect());
+        // The nodes take part in a link's cut even if they have no room for further snapshots.
+        let admits_readers = attempt.link.is_none() || self.obstacle != CutObstacle::TooMany;
+        let readers = admits_readers.then_some(&self.readers).into_iter().flatten();
+        let readers: Vec<_> = readers.map(|(id, reader)| (*id, reader.terms)).collect();
+        attempt.phase = CutPhase::Confirm(readers.iter().map(|(id, _)| *id).collect());
         (attempt.missing, attempt.deadline) =
             (ctx.partitions.all().collect(), ctx.now + ctx.timeout(Timing::Reply));
         let mut undecided: BTreeSet<TxId> =
@@ -139,11 +174,31 @@ impl CutCoordinator {
                 nonce: pins.nonce,
                 promise_count: ctx.process.promise_count(node.id),
                 committed: pins.locked_by.into_iter().filter(|tx| !undecided.contains(tx)).collect(),
-                readers: self.readers.iter().map(|(id, reader)| (*id, reader.terms)).collect(),
+                readers: readers.clone(),
             };
             attempt.awaited.insert(node.id, node);
             send(ctx, node, CutMessage::Confirm(attempt.cut, confirmation));
         }
+    }
+
+    pub(super) fn on_link_confirmed(
+        &mut self,
+        ctx: &mut Context,
+        from: NodeRef,
+        cut: u64,
+        pins: ChainPins,
+        pause: Duration,
+    ) {
+        let known = pins.partitions.iter().map(|(id, _)| *id).filter(|id| ctx.partitions.contains(*id));
+        let partitions: PartitionSet = known.collect();
+        if let Some(attempt) = &mut self.attempt
+            && attempt.cut == cut
+            && attempt.awaited.contains_key(&from.id)
+            && let Some(link) = &mut attempt.link
+        {
+            link.nodes.push((from, pins));
+        }
+        self.on_confirmed(ctx, from, cut, &partitions, pause);
     }
 
     pub(super) fn on_confirmed(
@@ -166,6 +221,12 @@ impl CutCoordinator {
                 self.opened.truncate(READERS_MAX - 1);
                 self.opened.push_front(ClientSnapshotId { cut, reader });
                 send(ctx, gateway, CutMessage::Opened(ClientSnapshotId { cut, reader }));
+            }
+            if let Some(link) = attempt.link.take()
+                && let Some(LinkRequest { gateway, number, .. }) = self.links.pop_front()
+            {
+                send(ctx, gateway, CutMessage::LinkOpened(number, link.clone()));
+                self.opened_link = Some((number, link));
             }
             (self.attempt, self.obstacle) = (None, CutObstacle::Pause);
         } else if attempt.awaited.is_empty() {
@@ -192,6 +253,13 @@ impl CutCoordinator {
         let pause = held * PAUSE_FACTOR + ctx.jitter(2 * PAUSE_MIN + held);
         self.pause(ctx, pause);
         self.obstacle = obstacle;
+        // Until its gateway asks again, a link without room for its pins lets the snapshots have their cuts.
+        if attempt.link.is_some()
+            && obstacle == CutObstacle::TooMany
+            && let Some(link) = self.links.pop_front()
+        {
+            send(ctx, link.gateway, CutMessage::Waiting(link.number, obstacle));
+        }
     }
 
     pub(super) fn handle_timeout(&mut self, ctx: &mut Context) {
@@ -202,13 +270,18 @@ impl CutCoordinator {
         }
         // A gateway that has stopped asking would never release its snapshot.
         self.readers.retain(|_, reader| ctx.now.since(reader.asked_at) <= 2 * REPEAT_INTERVAL);
-        if !self.readers.is_empty() {
+        self.links.retain(|link| ctx.now.since(link.asked_at) <= 2 * REPEAT_INTERVAL);
+        if self.is_awaited() {
             self.pin(ctx);
         }
     }
 
+    fn is_awaited(&self) -> bool {
+        !self.readers.is_empty() || !self.links.is_empty()
+    }
+
     pub(super) fn next_timeout(&self) -> Option<Time> {
-        let next_cut = (!self.readers.is_empty()).then_some(self.paused_until);
+        let next_cut = self.is_awaited().then_some(self.paused_until);
         self.attempt.as_ref().map(|attempt| attempt.deadline).or(next_cut)
     }
 }

@@ -1,9 +1,11 @@
-//! The gateway's side of opening a snapshot: it repeats the request until the coordinator has taken a cut.
+//! The gateway's side of opening a snapshot or a link: it repeats the request until the coordinator has taken a cut.
 
 use super::{READERS_MAX, send};
 use crate::context::Context;
 use core::time::Duration;
+use messages::api::backup::BackupError;
 use messages::api::{Failure, Reply, RequestId};
+use messages::chain::ChainPosition;
 use messages::cut::{ClientSnapshotId, ClientSnapshotReply, ClientSnapshotTerms, CutMessage, CutObstacle};
 use rand_core::RngCore;
 use ring::{NodeRef, PartitionId, Time};
@@ -12,18 +14,23 @@ use std::collections::BTreeMap;
 /// The time between two repetitions.
 pub(super) const REPEAT_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The most links that wait at one node.
+pub(super) const LINKS_MAX: usize = 8;
+
 #[derive(Debug)]
-struct Opening {
+struct Opening<T> {
     request: RequestId,
-    terms: ClientSnapshotTerms,
+    terms: T,
     deadline: Time,
     obstacle: CutObstacle,
 }
 
-/// The requests that wait for a cut, by reader.
+/// The requests that wait for a cut, by reader or by the number of a link's request.
 #[derive(Debug, Default)]
 pub(super) struct Openings {
-    waiting: BTreeMap<u64, Opening>,
+    waiting: BTreeMap<u64, Opening<ClientSnapshotTerms>>,
+    /// Each with the position from which its delta starts.
+    links: BTreeMap<u64, Opening<Option<ChainPosition>>>,
     wake_at: Option<Time>,
 }
 
@@ -33,11 +40,23 @@ fn coordinator(ctx: &Context) -> NodeRef {
     best.filter(|node| ctx.member(node.id).is_responsive()).unwrap_or(ctx.me)
 }
 
+fn link_error(ctx: &Context, obstacle: CutObstacle) -> BackupError {
+    match obstacle {
+        CutObstacle::Pause | CutObstacle::Changed => BackupError::NoConsistentCut,
+        CutObstacle::Restoring => BackupError::Restoring,
+        CutObstacle::NoLeader => {
+            BackupError::Failed(Failure::Unavailable { waited: ctx.config.operation_deadline })
+        }
+        CutObstacle::TooMany | CutObstacle::ShareUsed => BackupError::Failed(Failure::Busy),
+    }
+}
+
 impl Openings {
     pub(super) fn begin(&mut self, ctx: &mut Context, request: RequestId, terms: ClientSnapshotTerms) {
         // Requests that wait for their user's share leave half of the places to others.
-        let waits_for_share =
-            |o: &Opening| o.terms.user == terms.user && o.obstacle == CutObstacle::ShareUsed;
+        let waits_for_share = |o: &Opening<ClientSnapshotTerms>| {
+            o.terms.user == terms.user && o.obstacle == CutObstacle::ShareUsed
+        };
         if self.waiting.len() >= READERS_MAX / 2 && self.waiting.values().any(waits_for_share) {
             return ctx.reply(
                 request,
@@ -46,22 +65,50 @@ impl Openings {
         } else if self.waiting.len() >= READERS_MAX {
             return ctx.reply(request, Reply::Failed(Failure::Busy));
         }
-        let reader = ctx.rng.next_u64();
-        let deadline = ctx.now + ctx.config.operation_deadline.saturating_sub(ctx.waited);
-        self.waiting.insert(reader, Opening { request, terms, deadline, obstacle: CutObstacle::NoLeader });
-        self.wake_at = Some(self.wake_at.unwrap_or(ctx.now + REPEAT_INTERVAL));
+        let (reader, opening) = self.prepare(ctx, request, terms);
+        self.waiting.insert(reader, opening);
         send(ctx, coordinator(ctx), CutMessage::Open(reader, terms));
+    }
+
+    pub(super) fn begin_link(&mut self, ctx: &mut Context, request: RequestId, since: Option<ChainPosition>) {
+        if self.links.len() >= LINKS_MAX {
+            return ctx.reply(request, Reply::Backup(Box::new(Err(BackupError::Failed(Failure::Busy)))));
+        }
+        let (number, opening) = self.prepare(ctx, request, since);
+        self.links.insert(number, opening);
+        send(ctx, coordinator(ctx), CutMessage::OpenLink(number));
+    }
+
+    /// Gives a request its number and its deadline, and starts the repetitions.
+    fn prepare<T>(&mut self, ctx: &mut Context, request: RequestId, terms: T) -> (u64, Opening<T>) {
+        self.wake_at = Some(self.wake_at.unwrap_or(ctx.now + REPEAT_INTERVAL));
+        let deadline = ctx.now + ctx.config.operation_deadline.saturating_sub(ctx.waited);
+        (ctx.rng.next_u64(), Opening { request, terms, deadline, obstacle: CutObstacle::NoLeader })
+    }
+
+    fn stop_if_idle(&mut self) {
+        if self.waiting.is_empty() && self.links.is_empty() {
+            self.wake_at = None;
+        }
+    }
+
+    /// Ends the wait of a link, if it still waits.
+    pub(super) fn take_link(&mut self, number: u64) -> Option<(RequestId, Option<ChainPosition>)> {
+        let opening = self.links.remove(&number)?;
+        self.stop_if_idle();
+        Some((opening.request, opening.terms))
     }
 
     pub(super) fn on_opened(&mut self, ctx: &mut Context, snapshot: ClientSnapshotId) {
         if let Some(opening) = self.waiting.remove(&snapshot.reader) {
             ctx.reply(opening.request, Reply::ClientSnapshot(ClientSnapshotReply::Opened(snapshot)));
         }
-        self.wake_at.take_if(|_| self.waiting.is_empty());
+        self.stop_if_idle();
     }
 
     pub(super) fn on_waiting(&mut self, reader: u64, obstacle: CutObstacle) {
         self.waiting.entry(reader).and_modify(|opening| opening.obstacle = obstacle);
+        self.links.entry(reader).and_modify(|opening| opening.obstacle = obstacle);
     }
 
     pub(super) fn handle_timeout(&mut self, ctx: &mut Context) {
@@ -77,6 +124,14 @@ impl Openings {
         }
         for (reader, opening) in &self.waiting {
             send(ctx, to, CutMessage::Open(*reader, opening.terms));
+            self.wake_at = Some(next);
+        }
+        for (_, opening) in self.links.extract_if(.., |_, opening| opening.deadline < next) {
+            let error = link_error(ctx, opening.obstacle);
+            ctx.reply(opening.request, Reply::Backup(Box::new(Err(error))));
+        }
+        for number in self.links.keys() {
+            send(ctx, to, CutMessage::OpenLink(*number));
             self.wake_at = Some(next);
         }
     }

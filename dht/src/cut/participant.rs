@@ -1,10 +1,11 @@
-//! A leader's side of the cuts for snapshots: its hold, and the life of its pins.
+//! A leader's side of the cuts for snapshots and links: its hold, and the life of the snapshots' pins.
 //!
 //! Invariants:
 //! 1. A pin is read only if its partition's log ended at the pinned entry when the second phase arrived, and this node has
 //!    proved that it led then. The first phase therefore needs no leadership check.
 //! 2. A hold that has delayed a write is followed by a pause of [`PAUSE_FACTOR`] times its length, for any coordinator.
 //! 3. Pins give way to data: no write is refused for their memory, and the oldest cut ends when memory is short.
+//! 4. A link's pins are made with those of the snapshots, and share their fate until the cut is open. Then they are a backup's.
 
 use super::{PAUSE_FACTOR, PAUSE_MIN, READERS_MAX, send};
 use crate::context::Context;
@@ -13,6 +14,7 @@ use crate::partition::{HOLD_MAX, Partition};
 use crate::replication::Replicas;
 use crate::replication::proofs::LeadershipProofs;
 use core::time::Duration;
+use messages::chain::{ChainPins, link_pin};
 use messages::cut::{
     CLIENT_SNAPSHOT_TTL_MAX, CUTS_MAX, ClientSnapshotId, CutConfirmation, CutMessage, CutObstacle, CutPins,
 };
@@ -22,9 +24,23 @@ use ring::{NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
 use store::TxId;
 use store::backup::PinId;
+use store::chain::PartitionProgress;
 
 /// The longest pause after a hold that has delayed no write, and the wait for an obstacle without a known end.
 const IDLE_PAUSE: Duration = Duration::from_millis(100);
+
+/// What a cut is taken for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CutPurpose {
+    Snapshots,
+    /// Snapshots may share it.
+    Link {
+        postpones_moves: bool,
+    },
+}
+
+/// The partitions that a link has pinned.
+type LinkPartitions = Vec<(PartitionId, PartitionProgress)>;
 
 #[derive(Debug)]
 enum Stage {
@@ -43,6 +59,7 @@ struct Participation {
     coordinator: NodeRef,
     /// The partitions that this node led when the hold began, each with the end of its log.
     led: Vec<(PartitionId, Index)>,
+    link: Option<LinkPartitions>,
     stage: Stage,
     began: Time,
     hold_until: Option<Time>,
@@ -87,17 +104,19 @@ fn is_draining(replicas: &Replicas, (id, last): (PartitionId, Index)) -> bool {
     replicas.get(id).is_some_and(|p| p.log.is_leader() && p.log.chosen() < last)
 }
 
-fn pin(p: &mut Partition, cut: u64, pins: &mut CutPins) {
-    if p.log.is_leader() && !p.records.is_restoring() {
-        let (partition, summary) = (p.id, p.records.pin_for_cut(cut, p.log.chosen()));
-        pins.partitions.insert(partition);
-        pins.locked_by.extend(summary.locked_by);
-        pins.commits.extend(summary.commits.into_iter().map(|(session, seq)| TxId {
-            partition,
-            session,
-            seq,
-        }));
+fn pin(p: &mut Partition, cut: u64, pins: &mut CutPins, link: Option<&mut LinkPartitions>) {
+    if !p.log.is_leader() || p.records.is_restoring() {
+        return;
     }
+    let (partition, index) = (p.id, p.log.chosen());
+    if let Some(link) = link {
+        let Some(progress) = p.records.pin_for_link(link_pin(cut), index) else { return };
+        link.push((partition, progress));
+    }
+    let summary = p.records.pin_for_cut(cut, index);
+    pins.partitions.insert(partition);
+    pins.locked_by.extend(summary.locked_by);
+    pins.commits.extend(summary.commits.into_iter().map(|(session, seq)| TxId { partition, session, seq }));
 }
 
 impl CutParticipant {
@@ -108,31 +127,41 @@ impl CutParticipant {
         coordinator: NodeRef,
         cut: u64,
         hold: Duration,
+        purpose: CutPurpose,
     ) {
         let current = self.current.as_ref().map(|current| current.cut);
-        if current == Some(cut) || self.open.iter().any(|open| open.cut == cut) {
+        let is_open = self.open.iter().any(|open| open.cut == cut);
+        if current == Some(cut) || is_open || replicas.knows_backup(link_pin(cut).backup) {
             return;
         }
+        let is_link = purpose != CutPurpose::Snapshots;
+        // The next delta reads the change logs, also of the partitions that this node only comes to lead.
+        ctx.memory.is_watched |= is_link;
         let led: Vec<_> =
             replicas.iter().filter(|p| p.log.is_leader()).map(|p| (p.id, p.log.last())).collect();
         if led.is_empty() {
             return send(ctx, coordinator, CutMessage::Pinned(cut, CutPins::default()));
-        } else if let Some((obstacle, pause)) = self.obstacle(ctx, replicas) {
+        } else if let Some((obstacle, pause)) = self.obstacle(ctx, replicas, is_link) {
             return send(ctx, coordinator, CutMessage::Refused(cut, obstacle, pause));
         } else if let Some(abandoned) = current {
             self.drop_cut(ctx, replicas, abandoned);
         }
         let until = ctx.now + hold.min(HOLD_MAX);
         for (id, _) in &led {
-            replicas
-                .get_mut(*id)
-                .into_iter()
-                .for_each(|p| p.begin_hold(PinId { backup: cut, round: 0 }, until));
+            let Some(p) = replicas.get_mut(*id) else { continue };
+            p.begin_hold(PinId { backup: cut, round: 0 }, until);
+            if matches!(purpose, CutPurpose::Link { postpones_moves: true }) {
+                p.postpone_moves(ctx, until);
+            }
+        }
+        if is_link {
+            replicas.expect_pins(ctx, link_pin(cut).backup);
         }
         self.current = Some(Participation {
             cut,
             coordinator,
             led,
+            link: is_link.then(Vec::new),
             stage: Stage::Pinning(0, CutPins { nonce: ctx.next_id(), ..CutPins::default() }),
             began: ctx.now,
             hold_until: Some(until),
@@ -142,10 +171,14 @@ impl CutParticipant {
     }
 
     /// Why this node takes part in no cut now, and for how long.
-    fn obstacle(&self, ctx: &Context, replicas: &Replicas) -> Option<(CutObstacle, Duration)> {
+    fn obstacle(&self, ctx: &Context, replicas: &Replicas, is_link: bool) -> Option<(CutObstacle, Duration)> {
+        let has_room = || match is_link {
+            true => replicas.iter().all(|p| !p.log.is_leader() || p.records.has_room_for_backup()),
+            false => self.open.len() < CUTS_MAX,
+        };
         if self.paused_until > ctx.now || self.current.as_ref().is_some_and(|c| c.hold_until.is_some()) {
             Some((CutObstacle::Pause, self.paused_until.since(ctx.now)))
-        } else if self.open.len() >= CUTS_MAX {
+        } else if !has_room() {
             Some((CutObstacle::TooMany, IDLE_PAUSE))
         } else {
             let is_restoring = replicas.iter().any(|p| p.log.is_leader() && p.records.is_restoring());
@@ -189,11 +222,13 @@ impl CutParticipant {
 
     /// Pins or confirms the partitions that are ready for it, and replies after the last one.
     fn advance(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
-        let Some(Participation { cut, coordinator, led, stage, .. }) = &mut self.current else { return };
+        let Some(Participation { cut, coordinator, led, link, stage, .. }) = &mut self.current else {
+            return;
+        };
         match stage {
             Stage::Pinning(count, pins) => {
                 while let Some((id, _)) = led.get(*count).filter(|next| !is_draining(replicas, **next)) {
-                    replicas.change(*id, |p| pin(p, *cut, pins));
+                    replicas.change(*id, |p| pin(p, *cut, pins, link.as_mut()));
                     *count += 1;
                 }
                 if *count == led.len() {
@@ -218,21 +253,33 @@ impl CutParticipant {
     }
 
     fn open_cut(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
-        let Some(Participation { cut, coordinator, led, stage, .. }) = self.current.take() else { return };
+        let Some(Participation { cut, coordinator, led, link, stage, .. }) = self.current.take() else {
+            return;
+        };
         let Stage::Confirming(CutConfirmation { committed, readers, .. }, _, confirmed) = stage else {
             return;
         };
-        for (id, _) in led {
-            replicas.change(id, |p| match confirmed.contains(id) {
-                true => p.records.resolve_cut(cut, &committed),
-                false => p.records.unpin(cut),
-            });
+        for pins in [cut].into_iter().chain(link.as_ref().map(|_| link_pin(cut).backup)) {
+            for (id, _) in &led {
+                replicas.change(*id, |p| match confirmed.contains(*id) {
+                    true => p.records.resolve_cut(pins, &committed),
+                    false => p.records.unpin(pins),
+                });
+            }
         }
-        let readers = readers.into_iter().take(READERS_MAX);
+        // Only a link's cut gets here without room for its snapshots, which are then lost.
+        let readers = readers.into_iter().take(if self.open.len() < CUTS_MAX { READERS_MAX } else { 0 });
         let readers =
             readers.map(|(id, terms)| (id, (ctx.now + terms.ttl.min(CLIENT_SNAPSHOT_TTL_MAX), terms.user)));
         self.open.push(OpenCut::new(ctx.now, cut, readers.collect()));
-        send(ctx, coordinator, CutMessage::Confirmed(cut, confirmed, self.paused_until.since(ctx.now)));
+        let pause = self.paused_until.since(ctx.now);
+        let reply = if let Some(mut partitions) = link {
+            partitions.retain(|(id, _)| confirmed.contains(*id));
+            CutMessage::LinkConfirmed(cut, ChainPins { partitions, repair: ctx.last_repair }, pause)
+        } else {
+            CutMessage::Confirmed(cut, confirmed, pause)
+        };
+        send(ctx, coordinator, reply);
     }
 
     pub(super) fn is_open(&self, ctx: &Context, snapshot: ClientSnapshotId) -> bool {
@@ -253,10 +300,20 @@ impl CutParticipant {
         }
     }
 
-    pub(super) fn drop_cut(&mut self, ctx: &mut Context, replicas: &mut Replicas, cut: u64) {
+    /// Drops all that a failed cut has left, even if this node has confirmed its part.
+    pub(super) fn abort(&mut self, ctx: &mut Context, replicas: &mut Replicas, cut: u64) {
+        self.drop_cut(ctx, replicas, cut);
+        if replicas.knows_backup(link_pin(cut).backup) {
+            replicas.release_backup(ctx, link_pin(cut).backup);
+        }
+    }
+
+    fn drop_cut(&mut self, ctx: &mut Context, replicas: &mut Replicas, cut: u64) {
         if self.current.as_ref().is_some_and(|current| current.cut == cut) {
             self.end_hold(ctx, replicas);
-            self.current = None;
+            if self.current.take().is_some_and(|current| current.link.is_some()) {
+                replicas.release_backup(ctx, link_pin(cut).backup);
+            }
             replicas.unpin(cut);
         } else if let Some(position) = self.open.iter().position(|open| open.cut == cut) {
             self.open.remove(position);

@@ -149,7 +149,11 @@ impl DhtNode {
             }
             Message::Sweep(request) => self.finds.scans.begin(ctx, &mut self.replicas, from, *request),
             Message::SweepReply(reply) => self.sweeps.on_reply(ctx, from, *reply),
-            Message::Cut(message) => self.cuts.on_message(ctx, &mut self.replicas, from, *message),
+            Message::Cut(message) => {
+                if let Some(link) = self.cuts.on_message(ctx, &mut self.replicas, from, *message) {
+                    self.backups.on_link_opened(ctx, &mut self.gateway, link);
+                }
+            }
             Message::Verify(message) => self.verifier.on_message(ctx, &mut self.replicas, from, *message),
             Message::FreshnessCheck { check_id } => {
                 freshness::on_check(ctx, &self.replicas, from, check_id, None)

@@ -55,8 +55,7 @@ impl Partition {
         let until = ctx.now + Duration::from_millis(hold_ms.into()).min(HOLD_MAX);
         self.begin_hold(id, until);
         if id.round > 0 {
-            // A round has failed, perhaps because of a move. A move has several steps, so none may begin before the next round either.
-            self.pending.holds.moves_wait_until = until + ctx.timeout(Timing::AdminReply);
+            self.postpone_moves(ctx, until);
         }
         self.queue_read_after(caller, ReadTarget::Pin(id), self.log.last())
     }
@@ -72,6 +71,11 @@ impl Partition {
         let effect = self.queue_read(caller, ReadTarget::Confirm(self.log.last()));
         self.end_hold(ctx, id);
         effect
+    }
+
+    /// A cut has failed, perhaps because of a move. A move has several steps, so none may begin before the next cut either.
+    pub(crate) fn postpone_moves(&mut self, ctx: &Context, hold_until: Time) {
+        self.pending.holds.moves_wait_until = hold_until + ctx.timeout(Timing::AdminReply);
     }
 
     /// Whether a backup is repeating its cut, which a move of this partition would make fail again.

@@ -62,6 +62,7 @@ pub(super) enum ReadTarget {
     /// The end of the log when a backup's second read arrived.
     Confirm(Index),
     RestoreState,
+    Progress,
     /// The expiries that were due at this running time.
     Expiry(Time),
 }
@@ -184,6 +185,10 @@ impl Partition {
             ReadTarget::RestoreState => {
                 let (is_in_use, restore) = (self.records.is_in_use(), self.records.restore_state());
                 return caller.respond(ctx, backup(BackupOpResult::Inspected { is_in_use, restore }));
+            }
+            ReadTarget::Progress => {
+                let (progress, repair) = (self.records.progress(self.log.chosen()), ctx.last_repair);
+                return caller.respond(ctx, backup(BackupOpResult::Progress { progress, repair }));
             }
             ReadTarget::Txn(collection, query, cost_bytes) => {
                 self.pending.read_cost_bytes -= cost_bytes;

@@ -35,6 +35,10 @@ impl FormerReplicas {
         self.pinned.iter().filter(move |former| former.partition == id).map(|former| &former.records)
     }
 
+    pub(super) fn pinned_mut(&mut self, id: PartitionId) -> impl Iterator<Item = &mut Records> {
+        self.pinned.iter_mut().filter(move |former| former.partition == id).map(|former| &mut former.records)
+    }
+
     pub(super) fn expire_collections(&mut self, now: Time) {
         while self.collections.pop_front_if(|(until, _)| *until <= now).is_some() {}
     }

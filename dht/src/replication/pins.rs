@@ -6,8 +6,11 @@ use crate::context::Context;
 use crate::partition::AttemptCaller;
 use core::time::Duration;
 use messages::backup::{BackupOp, BackupOpResult};
+use messages::chain::{ChangesPage, ChangesRequest, DeltaSource};
 use messages::message::AttemptResult;
 use ring::PartitionId;
+use store::Records;
+use store::chain::{DeltaCursor, DeltaPageBuilder};
 
 /// How long pins outlive the last operation of their backup.
 const PIN_TTL: Duration = Duration::from_secs(90);
@@ -23,10 +26,17 @@ impl Replicas {
     ) -> bool {
         let result = match op {
             BackupOp::Pin { id, .. } => {
-                self.pin_deadlines.insert(id.backup, ctx.now + PIN_TTL);
+                self.expect_pins(ctx, id.backup);
                 return false;
             }
             BackupOp::Confirm(_) | BackupOp::Inspect => return false,
+            BackupOp::Progress => {
+                ctx.memory.is_watched = true;
+                return false;
+            }
+            BackupOp::Changes(request) => {
+                self.read_changes(ctx, request).map_or(BackupOpResult::Lost, BackupOpResult::Changes)
+            }
             BackupOp::Page { pin, after, committed } => {
                 let bytes_max = ctx.config.snapshot_chunk_bytes_max;
                 let mut all = self.get(id).map(|p| &p.records).into_iter().chain(self.former.pinned(id));
@@ -48,12 +58,47 @@ impl Replicas {
         true
     }
 
+    fn read_changes(&mut self, ctx: &Context, request: &ChangesRequest) -> Option<ChangesPage> {
+        let mut page = DeltaPageBuilder::new(ctx.config.snapshot_chunk_bytes_max);
+        let (mut cursor, mut completed) = (request.cursor.clone(), 0);
+        for &DeltaSource { partition, index, since } in &request.sources {
+            let mut read = |records: &mut Records| {
+                records.read_delta(partition, (request.pin, index), since, &cursor, &mut page)
+            };
+            let next = self.all.get_mut(partition).and_then(|p| {
+                let next = read(&mut p.records);
+                self.usage.recount(p);
+                next
+            });
+            cursor = next.or_else(|| self.former.pinned_mut(partition).find_map(read))?;
+            if cursor != DeltaCursor::End {
+                break;
+            }
+            (cursor, completed) = (DeltaCursor::Start, completed + 1);
+            if page.is_full() {
+                break;
+            }
+        }
+        Some(ChangesPage { changes: page.changes, completed, cursor })
+    }
+
+    /// Starts the life of the pins that a backup is about to make.
+    pub(crate) fn expect_pins(&mut self, ctx: &Context, backup: u64) {
+        self.pin_deadlines.insert(backup, ctx.now + PIN_TTL);
+    }
+
+    /// Whether a backup has made pins here lately. They may have been released.
+    pub(crate) fn knows_backup(&self, backup: u64) -> bool {
+        self.pin_deadlines.contains_key(&backup)
+    }
+
     pub(super) fn expire_pins(&mut self, ctx: &mut Context) {
         let expired: Vec<_> = self.pin_deadlines.extract_if(.., |_, at| *at <= ctx.now).collect();
         expired.into_iter().for_each(|(backup, _)| self.release_backup(ctx, backup));
     }
 
-    fn release_backup(&mut self, ctx: &mut Context, backup: u64) {
+    /// Drops the pins of a backup, also those of former replicas.
+    pub(crate) fn release_backup(&mut self, ctx: &mut Context, backup: u64) {
         self.unpin(backup);
         self.unpin_former(ctx, backup);
     }

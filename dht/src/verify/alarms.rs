@@ -100,6 +100,12 @@ impl Alarms {
         {
             return;
         }
+        // Every node derives the same number. Each round of a leader has another id.
+        let Divergence { round, ref minority, .. } = verdict.divergence;
+        let mix =
+            |hash: u64, number: u64| (hash.rotate_left(23) ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let numbers = [leader.0, u64::from(id.0), round].into_iter().chain(minority.iter().map(|n| n.id.0));
+        ctx.last_repair = Some(numbers.fold(0, mix));
         self.blamed.retain(|_, at| ctx.now.since(*at) <= REPORTED_FOR);
         for node in &verdict.blamed {
             ctx.emit(Event::ReplicaDiverged(id, *node));

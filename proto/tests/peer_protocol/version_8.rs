@@ -2,10 +2,17 @@
 
 use core::time::Duration;
 use messages::Message;
+use messages::backup::{BackupOp, BackupOpResult};
+use messages::chain::{ChainCut, ChainPins, ChangesPage, ChangesRequest, DeltaSource, link_pin};
 use messages::commit::{ItemReservation, PointRead};
+use messages::cut::CutMessage;
 use messages::message::{AttemptResult, PartitionOp};
 use messages::tx::Turn;
-use ring::PartitionId;
+use ring::{NodeId, NodeRef, PartitionId};
+use store::backup::{BackupEntry, BackupPosition};
+use store::chain::{DeltaCursor, PartitionMark, PartitionProgress};
+use store::delta::{BackupChange, ListedScope};
+use store::restore::RestoreState;
 use store::transaction::access::{Accesses, Evaluated, Evaluation};
 use store::transaction::commit_id::ReadPoint;
 use store::transaction::once::{
@@ -59,5 +66,57 @@ pub(crate) fn all() -> Vec<(String, Message)> {
         ("concluded", reply(AttemptResult::Applied(CommandResult::Concluded(Box::new(concluded))))),
         ("grant-for-keys", execute(Action::Edit { collection: Key::new(b"c"), edit: grant })),
     ];
-    samples.map(|(label, message)| (label.to_owned(), message)).into()
+    samples.into_iter().chain(of_chains()).map(|(label, message)| (label.to_owned(), message)).collect()
+}
+
+fn of_chains() -> Vec<(&'static str, Message)> {
+    let (key, name, time) = (|| Key::new(b"k"), || Key::new(b"c"), Duration::from_millis(80));
+    let (partition, operation, attempt, pin) = (PartitionId(1), 2, 3, link_pin(!9));
+    let of = |op| {
+        let op = PartitionOp::Backup(Box::new(op));
+        Message::Attempt { partition, operation, attempt, waits_for_locks: true, promise_count: 4, op }
+    };
+    let reply = |result| Message::AttemptReply {
+        operation,
+        attempt,
+        result: AttemptResult::Backup(Box::new(result)),
+    };
+    let cut = |message| Message::Cut(Box::new(message));
+
+    let mark = PartitionMark { index: 5, version: 7, watermark: 6 };
+    let progress = PartitionProgress { mark, changed: 4, entries: 8, restore: RestoreState::None };
+    let pins = ChainPins { partitions: vec![(partition, progress)], repair: Some(10) };
+    let node = NodeRef { id: NodeId(11), addr: ([10, 0, 0, 1], 14195).into() };
+    let sources = vec![DeltaSource { partition, index: 12, since: mark }];
+    let request = |cursor| of(BackupOp::Changes(ChangesRequest { pin, sources: sources.clone(), cursor }));
+    let changes = vec![
+        BackupChange::Put(BackupEntry::Quota { collection: name(), quota_bytes: 13 }),
+        BackupChange::Delete(BackupPosition::Key(key())),
+        BackupChange::Keep(BackupPosition::Item(name(), key())),
+        BackupChange::KeepCollection(name()),
+        BackupChange::List(ListedScope::Keys(1)),
+        BackupChange::List(ListedScope::Collections(1)),
+        BackupChange::List(ListedScope::Items(name())),
+        BackupChange::List(ListedScope::Leases(name())),
+    ];
+    vec![
+        ("open-link", cut(CutMessage::OpenLink(1))),
+        ("link-opened", cut(CutMessage::LinkOpened(1, ChainCut { pin, nodes: vec![(node, pins.clone())] }))),
+        ("pin-link", cut(CutMessage::PinLink(1, time, true))),
+        ("link-confirmed", cut(CutMessage::LinkConfirmed(1, pins, time))),
+        ("progress", of(BackupOp::Progress)),
+        ("progress-reply", reply(BackupOpResult::Progress { progress, repair: Some(10) })),
+        ("changes-from-start", request(DeltaCursor::Start)),
+        ("changes-after-key", request(DeltaCursor::Key(key()))),
+        ("changes-after-lease", request(DeltaCursor::Lease(name(), LeaseId(14)))),
+        (
+            "changes-after-item",
+            request(DeltaCursor::Item { collection: name(), key: key(), is_listed: true }),
+        ),
+        ("changes-after-collection", request(DeltaCursor::Collection(name()))),
+        (
+            "changes-reply",
+            reply(BackupOpResult::Changes(ChangesPage { changes, completed: 1, cursor: DeltaCursor::End })),
+        ),
+    ]
 }

@@ -120,7 +120,7 @@ pub enum BackupReply {
         backup: u64,
         /// No version or revision in the ring was higher.
         version_max: Index,
-        /// For a base, about the number of entries.
+        /// About the number of entries in the whole ring, also for a delta.
         entries_estimate: u64,
         /// What a later delta starts from.
         position: CutPosition,

@@ -47,13 +47,13 @@ pub fn size_estimate(message: &Message) -> usize {
                 PartitionOp::Point(read) => read.size_bytes(),
                 PartitionOp::Keys(query) => query.size_bytes(),
                 PartitionOp::Find(query) => query.size_bytes(),
+                PartitionOp::Backup(op) => op.size_bytes(),
                 PartitionOp::TxStatus(_)
                 | PartitionOp::CommitStatus(_)
                 | PartitionOp::ReadIndex
                 | PartitionOp::Probe(_)
                 | PartitionOp::OpenSession(_)
                 | PartitionOp::OpenNamedSession(_)
-                | PartitionOp::Backup(_)
                 | PartitionOp::FinishTx(..) => 0,
             },
             Message::AttemptReply { result: outcome, .. } => match outcome {

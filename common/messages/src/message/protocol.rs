@@ -7,6 +7,7 @@ use crate::backup::{BackupOp, BackupOpResult};
 use crate::balance::BalanceMessage;
 use crate::collections::{Query, QueryData, QueryResult};
 use crate::compat::{Capability, LevelMin, Protocol};
+use crate::cut::CutMessage;
 use crate::find::FindScope;
 use crate::greeting::Willingness;
 use crate::keys::KeyQuery;
@@ -101,7 +102,8 @@ impl Wire for Message {
             Self::LocalCollections { .. } => Capability::CollectionSummaries.protocol(),
             Self::SnapshotAbort { .. } => Capability::FlowControl.protocol(),
             Self::Sweep(request) => request.query.target.capability().protocol(),
-            Self::SweepReply(_) | Self::Cut(_) => Capability::Sweeps.protocol(),
+            Self::SweepReply(_) => Capability::Sweeps.protocol(),
+            Self::Cut(message) => message.needs(),
             Self::Verify(message) => message.needs(),
             Self::EndTurn { .. } => Capability::Reservations.protocol(),
             Self::TxProgress(_) => Capability::SharedLocks.protocol(),
@@ -115,6 +117,26 @@ impl Wire for Willingness {
         match self {
             Self::Willing | Self::Stopping => Capability::Greetings.protocol(),
             Self::SlowDisk => Capability::SlowDiskGreetings.protocol(),
+        }
+    }
+}
+
+impl Wire for CutMessage {
+    fn needs(&self) -> Protocol {
+        match self {
+            Self::Open(..)
+            | Self::Opened(_)
+            | Self::Waiting(..)
+            | Self::Pin(..)
+            | Self::Pinned(..)
+            | Self::Refused(..)
+            | Self::Confirm(..)
+            | Self::Confirmed(..)
+            | Self::Abort(_)
+            | Self::Release(_) => Capability::Sweeps.protocol(),
+            Self::OpenLink(_) | Self::LinkOpened(..) | Self::PinLink(..) | Self::LinkConfirmed(..) => {
+                Capability::Deltas.protocol()
+            }
         }
     }
 }
@@ -341,6 +363,7 @@ impl Wire for BackupOp {
                 Capability::Backups.protocol()
             }
             Self::Page { after, .. } => Capability::Backups.protocol().and(all(after)),
+            Self::Progress | Self::Changes(_) => Capability::Deltas.protocol(),
         }
     }
 }
@@ -352,6 +375,7 @@ impl Wire for BackupOpResult {
                 Capability::Backups.protocol()
             }
             Self::Inspected { restore, .. } => restore.needs(),
+            Self::Progress { .. } | Self::Changes(_) => Capability::Deltas.protocol(),
             Self::Page(page) => Capability::Backups
                 .protocol()
                 .and(page.entries.level_min().protocol_min())

@@ -1,0 +1,130 @@
+//! Turns a cut into a base or a delta, and probes whether a ring has changed since a position.
+//!
+//! Invariant: a delta begins, and a probe denies a change, only if the earlier position leads to the present one.
+//!
+//! Source: `docs/design/cuts.md`, "Deltas".
+
+use super::sources::{ChangeSources, EntrySources, Sources};
+use super::stream::Streams;
+use super::{Holders, Next, Phase, Results, backup_answer, on_all_leaders};
+use crate::context::Context;
+use crate::gateway::Gateway;
+use crate::replication::Replicas;
+use messages::api::backup::{BackupError, BackupReply, CutPosition};
+use messages::backup::{BackupOp, BackupOpResult};
+use messages::chain::{ChainCut, ChainPosition, DeltaSource};
+use ring::{NodeRef, PartitionId};
+use std::collections::{BTreeMap, BTreeSet};
+use store::chain::PartitionProgress;
+use store::restore::RestoreState;
+
+/// Decodes a position of this ring.
+pub(super) fn decode(ctx: &Context, position: &CutPosition) -> Result<ChainPosition, BackupError> {
+    let is_own = |p: &ChainPosition| Some(p.ring) == ctx.ring && p.marks.len() == ctx.partitions.all().len();
+    ChainPosition::decode(position).filter(is_own).ok_or(BackupError::PositionInvalid)
+}
+
+/// The position of a ring whose partitions have reported this, as the next of a chain if there is an earlier one.
+fn next_position(
+    ctx: &Context,
+    since: Option<&ChainPosition>,
+    partitions: &BTreeMap<PartitionId, PartitionProgress>,
+    repairs: BTreeSet<u64>,
+) -> Result<ChainPosition, BackupError> {
+    let is_complete = partitions.keys().copied().eq(ctx.partitions.all());
+    let ring = ctx.ring.filter(|_| is_complete).ok_or(BackupError::Lost)?;
+    if partitions.values().any(|progress| matches!(progress.restore, RestoreState::Loading(_))) {
+        return Err(BackupError::Restoring);
+    }
+    let position = ChainPosition::of(ring, &Vec::from_iter(partitions.values().copied()), repairs);
+    match since {
+        None => Ok(position),
+        // A leader that has restarted knows of no repair, but the next leader may.
+        Some(since) if since.leads_to(&position) => {
+            Ok(ChainPosition { repairs: since.repairs.clone(), ..position })
+        }
+        Some(_) => Err(BackupError::PositionInvalid),
+    }
+}
+
+fn holders(cut: &ChainCut) -> Holders {
+    Holders(cut.nodes.iter().filter_map(|(node, pins)| Some((*node, pins.partitions.first()?.0))).collect())
+}
+
+/// Drops the pins of a cut that nobody reads.
+pub(super) fn release(ctx: &mut Context, gateway: &mut Gateway, cut: &ChainCut) {
+    holders(cut).notify(ctx, gateway, &BackupOp::Release(cut.pin.backup));
+}
+
+/// Opens the stream of a base, or of a delta since a position.
+pub(super) fn open(
+    ctx: &Context,
+    streams: &mut Streams,
+    since: Option<&ChainPosition>,
+    cut: &ChainCut,
+) -> Result<BackupReply, BackupError> {
+    let mut pins: BTreeMap<PartitionId, (NodeRef, PartitionProgress)> = BTreeMap::new();
+    for (node, own) in &cut.nodes {
+        pins.extend(own.partitions.iter().map(|(id, progress)| (*id, (*node, *progress))));
+    }
+    let partitions: BTreeMap<_, _> = pins.iter().map(|(id, (_, progress))| (*id, *progress)).collect();
+    let leaders = cut.nodes.iter().filter(|(_, own)| !own.partitions.is_empty());
+    let position =
+        next_position(ctx, since, &partitions, leaders.filter_map(|(_, own)| own.repair).collect())?;
+    let sources = if let Some(since) = since {
+        let mut sources = ChangeSources::default();
+        for ((partition, (node, progress)), since) in pins.into_iter().zip(&since.marks) {
+            if progress.has_changed_since(since) {
+                sources.add(node, DeltaSource { partition, index: progress.mark.index, since: *since });
+            }
+        }
+        Sources::Changes(sources)
+    } else {
+        let mut sources = EntrySources::default();
+        for (partition, (node, progress)) in pins {
+            if progress.entries > 0 || progress.mark.has_write_locks() {
+                sources.add(partition, node, progress.mark.index, Vec::new());
+            }
+        }
+        Sources::Entries(sources)
+    };
+    streams.insert(ctx, cut.pin, holders(cut), sources);
+    Ok(BackupReply::LinkBegun {
+        backup: cut.pin.backup,
+        version_max: position.marks.iter().map(|mark| mark.version).max().unwrap_or(0),
+        entries_estimate: partitions.values().map(|progress| progress.entries).fold(0, u64::saturating_add),
+        position: position.encode(),
+        partitions: ctx.partitions.count(),
+        founding_replicas: ctx.partitions.space().factor(),
+    })
+}
+
+/// Reads the progress of every partition, unless a replica on this node already shows a change.
+pub(super) fn probe(ctx: &Context, replicas: &Replicas, since: ChainPosition) -> Next {
+    let has_changed = replicas.iter().any(|p| {
+        let changed = p.records.progress(p.log.chosen()).changed;
+        since.marks.get(p.id.index()).is_some_and(|mark| changed > mark.index)
+    });
+    if has_changed {
+        return Next::Reply(Ok(BackupReply::Probed { has_changed }));
+    }
+    Next::Run(Phase::Probe(since), on_all_leaders(ctx, &BackupOp::Progress))
+}
+
+pub(super) fn end_probe(
+    ctx: &Context,
+    since: &ChainPosition,
+    results: Results,
+) -> Result<BackupReply, BackupError> {
+    let (mut partitions, mut repairs) = (BTreeMap::new(), BTreeSet::new());
+    for (partition, result) in results {
+        let BackupOpResult::Progress { progress, repair } = backup_answer(result)? else {
+            return Err(BackupError::Lost);
+        };
+        partitions.insert(partition, progress);
+        repairs.extend(repair);
+    }
+    next_position(ctx, Some(since), &partitions, repairs)?;
+    let has_changed = partitions.values().zip(&since.marks).any(|(now, since)| now.has_changed_since(since));
+    Ok(BackupReply::Probed { has_changed })
+}

@@ -1,0 +1,164 @@
+//! What a stream has yet to read. Entries are read by partition, and a delta's changes by node, because most partitions have few.
+
+use super::Operations;
+use crate::gateway::GatewayOp;
+use messages::api::backup::BackupReply;
+use messages::backup::{BackupOp, BackupOpResult};
+use messages::chain::{ChangesPage, ChangesRequest, DeltaSource};
+use paxos::Index;
+use ring::{NodeRef, PartitionId};
+use std::collections::{BTreeMap, VecDeque};
+use store::backup::{BackupEntry, BackupPage, BackupPosition, PinId};
+use store::chain::DeltaCursor;
+use store::delta::BackupChange;
+use store::{Key, TxId};
+
+/// The most partitions that one page of changes covers.
+const PARTITIONS_PER_PAGE: usize = 128;
+
+/// A partition with unread entries.
+#[derive(Debug)]
+struct EntrySource {
+    node: NodeRef,
+    index: Index,
+    committed: Vec<TxId>,
+    after: Option<BackupPosition>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct EntrySources {
+    /// The entries of other collections, and plain keys, are left out.
+    collection: Option<Key>,
+    unread: BTreeMap<PartitionId, EntrySource>,
+    /// What the current request has read.
+    entries: Vec<BackupEntry>,
+}
+
+impl EntrySources {
+    pub(super) fn of(collection: Option<Key>) -> EntrySources {
+        EntrySources { collection, ..EntrySources::default() }
+    }
+
+    pub(super) fn add(&mut self, partition: PartitionId, node: NodeRef, index: Index, committed: Vec<TxId>) {
+        self.unread.insert(partition, EntrySource { node, index, committed, after: None });
+    }
+
+    fn on_page(&mut self, partition: PartitionId, page: BackupPage) {
+        let is_wanted = |entry: &BackupEntry| {
+            let is_plain = matches!(entry, BackupEntry::Key { .. });
+            self.collection.as_ref().is_none_or(|name| !is_plain && entry.routing_key() == name)
+        };
+        self.entries.extend(page.entries.into_iter().filter(is_wanted));
+        match page.next {
+            Some(next) => _ = self.unread.entry(partition).and_modify(|s| s.after = Some(next)),
+            None => _ = self.unread.remove(&partition),
+        }
+    }
+}
+
+/// The partitions with unread changes at one node.
+#[derive(Debug)]
+struct NodeSources {
+    node: NodeRef,
+    partitions: VecDeque<DeltaSource>,
+    /// How far the first of them was read.
+    cursor: DeltaCursor,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct ChangeSources {
+    /// Each node's operations run under the name of one of its partitions.
+    unread: BTreeMap<PartitionId, NodeSources>,
+    /// What the current request has read.
+    changes: Vec<BackupChange>,
+}
+
+impl ChangeSources {
+    pub(super) fn add(&mut self, node: NodeRef, source: DeltaSource) {
+        if let Some(known) = self.unread.values_mut().find(|known| known.node == node) {
+            known.partitions.push_back(source);
+        } else {
+            let sources = NodeSources { node, partitions: [source].into(), cursor: DeltaCursor::Start };
+            self.unread.insert(source.partition, sources);
+        }
+    }
+
+    fn on_page(&mut self, name: PartitionId, page: ChangesPage) -> Option<()> {
+        let sources = self.unread.get_mut(&name)?;
+        let asked = sources.partitions.len().min(PARTITIONS_PER_PAGE);
+        sources.partitions.drain(..usize::try_from(page.completed).ok().filter(|count| *count <= asked)?);
+        sources.cursor = page.cursor;
+        if sources.partitions.is_empty() {
+            self.unread.remove(&name);
+        }
+        self.changes.extend(page.changes);
+        Some(())
+    }
+}
+
+#[derive(Debug)]
+pub(super) enum Sources {
+    Entries(EntrySources),
+    Changes(ChangeSources),
+}
+
+impl Sources {
+    /// The operations that read the next page of at most `count` sources.
+    pub(super) fn next_pages(&self, pin: PinId, count: usize) -> Operations {
+        let at = |node, op| GatewayOp::Backup(Some(node), Box::new(op));
+        match self {
+            Sources::Entries(all) => {
+                Vec::from_iter(all.unread.iter().take(count).map(|(partition, source)| {
+                    let (after, committed) = (source.after.clone(), source.committed.clone());
+                    (
+                        *partition,
+                        at(source.node, BackupOp::Page { pin: (pin, source.index), after, committed }),
+                    )
+                }))
+            }
+            Sources::Changes(all) => Vec::from_iter(all.unread.iter().take(count).map(|(name, unread)| {
+                let sources = unread.partitions.iter().take(PARTITIONS_PER_PAGE).copied().collect();
+                let request = ChangesRequest { pin, sources, cursor: unread.cursor.clone() };
+                (*name, at(unread.node, BackupOp::Changes(request)))
+            })),
+        }
+    }
+
+    /// The node that an operation in this partition has asked.
+    pub(super) fn node(&self, partition: PartitionId) -> Option<NodeRef> {
+        match self {
+            Sources::Entries(all) => all.unread.get(&partition).map(|source| source.node),
+            Sources::Changes(all) => all.unread.get(&partition).map(|sources| sources.node),
+        }
+    }
+
+    /// Takes the result of an operation. Returns `None` if it is no page.
+    pub(super) fn on_page(&mut self, partition: PartitionId, result: BackupOpResult) -> Option<()> {
+        match (self, result) {
+            (Sources::Entries(all), BackupOpResult::Page(page)) => all.on_page(partition, page),
+            (Sources::Changes(all), BackupOpResult::Changes(page)) => all.on_page(partition, page)?,
+            (_, _) => return None,
+        }
+        Some(())
+    }
+
+    pub(super) fn is_exhausted(&self) -> bool {
+        match self {
+            Sources::Entries(all) => all.unread.is_empty(),
+            Sources::Changes(all) => all.unread.is_empty(),
+        }
+    }
+
+    /// What the current request has read.
+    pub(super) fn take_reply(&mut self) -> BackupReply {
+        let is_last = self.is_exhausted();
+        match self {
+            Sources::Entries(all) => {
+                BackupReply::Entries { entries: core::mem::take(&mut all.entries), is_last }
+            }
+            Sources::Changes(all) => {
+                BackupReply::Changes { changes: core::mem::take(&mut all.changes), is_last }
+            }
+        }
+    }
+}
