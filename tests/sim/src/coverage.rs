@@ -51,6 +51,21 @@ pub const EXPECTED: &[&str] = &[
     "message Verify",
 ];
 
+/// The points that a few seeds of the scenario `deltas` must reach.
+pub const EXPECTED_DELTAS: &[&str] = &[
+    "base",
+    "delta deletes an entry",
+    "delta keeps a collection",
+    "delta keeps an entry",
+    "delta lists a collection's keys",
+    "delta lists collections",
+    "delta lists leases",
+    "delta lists plain keys",
+    "delta puts an entry",
+    "link with a write lock",
+    "probe without a change",
+];
+
 /// The further points that a thorough campaign of durable rings must reach.
 pub const EXPECTED_DURABLE: &[&str] = &[
     "checkpoint in several chunks",

@@ -12,6 +12,7 @@ pub mod cluster;
 pub mod collections;
 pub mod consul_locks;
 pub mod coverage;
+pub mod deltas;
 pub mod fault;
 pub mod health;
 pub mod history;

@@ -1,7 +1,7 @@
 //! The simulator's command line: runs seeds, and prints totals and a replay command for each failure.
 
 use sim::report::Totals;
-use sim::settings::{autoscaler, swarm};
+use sim::settings::{autoscaler, deltas, swarm};
 use sim::{Profile, Scenario, Settings, SimOutcome, Storage, liveness, mutation, run_nodes};
 use std::cell::RefCell;
 use std::io::Write;
@@ -23,8 +23,8 @@ const USAGE: &str = "kvnode-sim: deterministic cluster simulation with fault inj
   --profile NAME     steady, messages, churn, crash, swarm or all (all)
   --nodes N          initial nodes, 1 to 30 (5; grow-shrink grows to 9; random in a swarm or with disks); the autoscaler's maximum
   --ops N            client operations per run (400)
-  --scenario NAME    load, hot, grow-shrink, transactions, commits, collections, consul-locks, key-spaces, autoscaler or salvage (load)
-  --storage NAME     memory, durable or upgrade (memory; random with commits and autoscaler); not with grow-shrink and salvage
+  --scenario NAME    load, hot, grow-shrink, transactions, commits, collections, consul-locks, key-spaces, autoscaler, deltas or salvage (load)
+  --storage NAME     memory, durable or upgrade (memory; random with commits, autoscaler and deltas); not with grow-shrink and salvage
   --liveness         after the safety phase, hold lasting faults beside a healthy core that must keep serving
   --rounds N         rounds of lasting faults; implies --liveness (4)
   --resources        model frames, memory and CPU time, and overload the ring with large and expensive requests
@@ -130,6 +130,7 @@ fn parse(args: impl Iterator<Item = String>) -> Result<Options, String> {
                     "consul-locks" => Scenario::ConsulLocks,
                     "key-spaces" => Scenario::KeySpaces,
                     "autoscaler" => Scenario::Autoscaler,
+                    "deltas" => Scenario::Deltas,
                     other => return Err(format!("no scenario {other}")),
                 }
             }
@@ -176,6 +177,12 @@ fn complete(mut o: Options) -> Result<Options, String> {
     }
     if o.scenario == Scenario::Commits && (o.has_watchers || o.has_resources || o.is_harsh) {
         return Err("the scenario commits excludes --watchers, --resources and --harsh".to_owned());
+    }
+    let has_other_clients = o.has_watchers || o.has_resources || o.liveness_rounds > 0;
+    if o.scenario == Scenario::Deltas && (has_other_clients || o.storage == Some(Storage::Upgrade)) {
+        return Err(
+            "the scenario deltas excludes --watchers, --resources, --liveness and upgrades".to_owned()
+        );
     }
     let has_extras = o.is_harsh || o.has_resources || o.liveness_rounds > 0 || o.replicas.is_some();
     if o.scenario == Scenario::Autoscaler && (has_extras || o.storage == Some(Storage::Upgrade)) {
@@ -249,6 +256,8 @@ fn settings(options: &Options, seed: u64) -> Settings {
         autoscaler::profile(seed)
     } else if matches!(scenario, Scenario::GrowShrink | Scenario::Salvage) {
         Profile::Steady
+    } else if scenario == Scenario::Deltas {
+        deltas::profile(seed)
     } else {
         Profile::All
     });
@@ -256,6 +265,8 @@ fn settings(options: &Options, seed: u64) -> Settings {
         autoscaler::storage(seed)
     } else if scenario == Scenario::Commits {
         sim::settings::commits::storage(seed)
+    } else if scenario == Scenario::Deltas {
+        deltas::storage(seed)
     } else {
         Storage::Memory
     });

@@ -12,6 +12,7 @@ mod announcements;
 mod availability;
 mod collections;
 mod cuts;
+mod deltas;
 mod durable;
 mod transactions;
 
@@ -79,6 +80,8 @@ pub struct MutantNode {
     to_deny: BTreeSet<RequestId>,
     status_checks: StatusChecks,
     confirmations: ForgedConfirmations,
+    /// The keys whose deletions are left out of deltas.
+    locked_at_cut: BTreeSet<Key>,
 }
 
 impl MutantNode {
@@ -101,6 +104,7 @@ impl MutantNode {
             to_deny: BTreeSet::new(),
             status_checks: StatusChecks::default(),
             confirmations: ForgedConfirmations::default(),
+            locked_at_cut: BTreeSet::new(),
         }
     }
 
@@ -161,6 +165,7 @@ impl MutantNode {
         self.confirmations.observe_inbound(from, &message);
         self.status_checks.mutate_inbound(&mut message);
         self.mutate_once_ticket(&mut message);
+        self.mutate_delta_request(&mut message);
         match &mut message {
             Message::Log { partition, message } => self.mutate_inbound_paxos(from, *partition, message),
             Message::LeadershipCheckReply { check_id, promise_count } => {
@@ -294,6 +299,7 @@ impl MutantNode {
     fn mutate_outbound(&mut self, to: NodeRef, mut message: Message) -> Option<Message> {
         self.collections.mutate_outbound(self.rule, to, &mut message);
         self.forge_confirmation(to, &message);
+        self.mutate_delta_page(&mut message);
         if !self.mutate_for_transactions(to, &mut message) {
             return None;
         }

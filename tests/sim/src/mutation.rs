@@ -103,6 +103,9 @@ pub enum Rule {
     ReplayBounded,
     HandoverAwaited,
     LeaveAnnounced,
+    WatermarkBelowLocks,
+    LockedKeysSent,
+    NamesListed,
 }
 
 /// The checks that a run needs in order to detect a mutation.
@@ -182,6 +185,10 @@ const fn stop_mutation(rule: Rule, name: &'static str, how: &'static str) -> Mut
     in_scenario(Scenario::Autoscaler, mutation(rule, name, how, Profile::Steady))
 }
 
+const fn delta_mutation(rule: Rule, name: &'static str, how: &'static str, profile: Profile) -> Mutation {
+    in_scenario(Scenario::Deltas, mutation(rule, name, how, profile))
+}
+
 const fn sync_mutation(rule: Rule, name: &'static str, how: &'static str, profile: Profile) -> Mutation {
     Mutation { storage: Storage::Durable, replicas: Some(3), ..mutation(rule, name, how, profile) }
 }
@@ -196,7 +203,7 @@ const fn resource_mutation(rule: Rule, name: &'static str, how: &'static str) ->
 }
 
 /// All mutations.
-pub const RULES: [Mutation; 97] = [
+pub const RULES: [Mutation; 100] = [
     under_harsh_faults(
         3,
         mutation(Rule::PromiseKept, "promise-kept", "a nacked proposal gets a vote", Profile::Crash),
@@ -604,6 +611,24 @@ pub const RULES: [Mutation; 97] = [
         Rule::LeaveAnnounced,
         "leave-announced",
         "a stopping node does not announce that it has left",
+    ),
+    delta_mutation(
+        Rule::WatermarkBelowLocks,
+        "watermark-below-locks",
+        "a delta has only the versions above the last cut",
+        Profile::Steady,
+    ),
+    delta_mutation(
+        Rule::LockedKeysSent,
+        "locked-keys-sent",
+        "a delta omits the deletions that are still in locks",
+        Profile::Steady,
+    ),
+    delta_mutation(
+        Rule::NamesListed,
+        "names-listed",
+        "a delta ignores a gap in the change log",
+        Profile::Churn,
     ),
 ];
 

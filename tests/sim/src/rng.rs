@@ -51,6 +51,8 @@ pub enum RngStream {
     AutoscalerSettings,
     /// Which nodes that autoscaler starts and stops, and when.
     Autoscaler,
+    /// The chains of backups, and the clients whose writes they follow.
+    Deltas,
 }
 
 /// A seeded random number generator.
@@ -82,6 +84,7 @@ impl SimRng {
             RngStream::Proxy => 18,
             RngStream::AutoscalerSettings => 19,
             RngStream::Autoscaler => 20,
+            RngStream::Deltas => 21,
         });
         SimRng(rng)
     }

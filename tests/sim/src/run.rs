@@ -8,6 +8,7 @@
 //! 3. Outside outage windows at least half of the operations are answered; without faults, 90 %.
 
 mod autoscaler;
+mod chains;
 mod clients;
 mod healed;
 mod lasting;
@@ -43,6 +44,7 @@ use crate::transactions::workload::{PendingTx, TxClients};
 use crate::watcher::WatchCounts;
 use crate::workload::Workload;
 use autoscaler::Survival;
+use chains::ChainClients;
 use core::time::Duration;
 use dht::DhtNode;
 use limits::Limit;
@@ -156,6 +158,7 @@ struct Run<M> {
     tenant: TenantClients,
     /// The client of each open request of the tenant or its operator.
     open_tenant_calls: BTreeMap<RequestId, usize>,
+    chains: ChainClients,
     stale_reader: StaleReader,
     watchers: Watchers,
     /// The requests of a script, each with its completion once there is one.
@@ -202,6 +205,7 @@ impl<M: Machine> Run<M> {
             open_lock_calls: BTreeMap::new(),
             tenant: TenantClients::new(seed, &settings.config),
             open_tenant_calls: BTreeMap::new(),
+            chains: ChainClients::new(seed),
             stale_reader: StaleReader::new(seed),
             watchers: Watchers::new(settings),
             awaited: BTreeMap::new(),
@@ -224,6 +228,7 @@ impl<M: Machine> Run<M> {
             | Scenario::Commits
             | Scenario::Collections
             | Scenario::KeySpaces
+            | Scenario::Deltas
             | Scenario::ConsulLocks => {
                 self.form(self.settings.nodes)?;
                 self.start_load();
@@ -262,6 +267,7 @@ impl<M: Machine> Run<M> {
             r.is_answered() && r.why_not_converged().is_none()
         })?;
         self.check_promises()?;
+        self.catch_up_chains()?;
         // The writes that follow would make up for a change that a watcher has missed.
         self.check_watchers()?;
         let keys: Vec<Key> = self.history.by_key().into_keys().collect();
@@ -428,6 +434,7 @@ impl<M: Machine> Run<M> {
         match note {
             None => return Ok(false),
             Some(SimTimer::Poll) => {
+                self.chains.check()?;
                 self.cluster.schedule(POLL_INTERVAL, SimTimer::Poll);
                 self.operate(Operator::tick)?;
                 self.send_held_calls()?;

@@ -57,6 +57,8 @@ pub enum Scenario {
     KeySpaces,
     /// A ring of up to `nodes` that grows and shrinks by starts and signals alone, while clients use keys, transactions and collections.
     Autoscaler,
+    /// A ring of a given size that is followed by chains of backups, while clients change every kind of entry.
+    Deltas,
 }
 
 impl Scenario {

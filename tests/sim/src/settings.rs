@@ -5,6 +5,7 @@
 
 pub mod autoscaler;
 pub mod commits;
+pub mod deltas;
 pub mod plan;
 pub mod swarm;
 
@@ -145,6 +146,8 @@ impl Settings {
         }
         if scenario == Scenario::Commits {
             commits::apply(&mut s, &mut d);
+        } else if scenario == Scenario::Deltas {
+            deltas::apply(&mut s, &mut d);
         }
         if scenario.uses_transactions() && profile != Profile::Steady && d.chance(300) {
             s.config.commit_id_retention = LONG_RETENTION;
@@ -276,6 +279,8 @@ impl Settings {
             Scenario::KeySpaces => " --scenario key-spaces",
             Scenario::Autoscaler if self.plan.is_none() => " --scenario autoscaler --storage memory",
             Scenario::Autoscaler => " --scenario autoscaler",
+            Scenario::Deltas if self.plan.is_none() => " --scenario deltas --storage memory",
+            Scenario::Deltas => " --scenario deltas",
         };
         let replicas = self.requested_replicas.map(|r| format!(" --replicas {r}")).unwrap_or_default();
         let broken = self.mutation.map(|r| format!(" --break {}", r.name)).unwrap_or_default();

@@ -44,6 +44,8 @@ impl<M: Machine> Run<M> {
         };
         if self.settings.scenario == Scenario::ConsulLocks {
             return self.issue_lock_call(client, node.id);
+        } else if self.settings.scenario == Scenario::Deltas {
+            return self.issue_chain_call(client, node.id);
         }
         self.count_issued();
         // In a mix, each operation is of any kind.
@@ -124,6 +126,7 @@ impl<M: Machine> Run<M> {
             && self.open_lock_calls.is_empty()
             && self.open_tenant_calls.is_empty()
             && self.open_quota_calls.is_empty()
+            && self.chains.open.is_empty()
             && self.limit.is_none()
     }
 
@@ -242,6 +245,10 @@ impl<M: Machine> Run<M> {
             if let Some(client) = self.open_tenant_calls.remove(&done.id) {
                 self.tenant.on_reply(client, done.reply, at);
                 self.schedule_client(client);
+                continue;
+            }
+            if let Some(client) = self.chains.open.remove(&done.id) {
+                self.on_chain_reply(client, done.reply);
                 continue;
             }
             if let Some(client) = self.open_lock_calls.remove(&done.id) {

@@ -10,6 +10,7 @@ mod bootstrap;
 mod catching_up;
 mod checkpoints;
 mod damage;
+mod deltas;
 mod disputes;
 mod distance;
 mod divergence;

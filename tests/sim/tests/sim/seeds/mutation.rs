@@ -54,6 +54,7 @@ fn invariants_of(name: &str) -> &'static [&'static str] {
         }
         "locks-compared" | "lock-delay-kept" => &["locks"],
         "quota-enforced" | "restore-whole" | "watchers-list-again" => &["key spaces"],
+        "watermark-below-locks" | "locked-keys-sent" | "names-listed" => &["deltas"],
         "ages-true" | "freshness-by-quorum" => &["stale reads"],
         "batch-synced" | "own-vote-synced" => &["synced quorum"],
         "prepare-synced"
@@ -144,6 +145,11 @@ fn each_broken_rule_of_transactions_is_detected_by_the_check_for_it() {
 #[test]
 fn wrong_ages_of_stale_reads_are_detected() {
     assert_detected(&[("ages-true", 8), ("freshness-by-quorum", 1)]);
+}
+
+#[test]
+fn each_broken_rule_of_deltas_makes_a_chain_differ_from_its_cut() {
+    assert_detected(&[("watermark-below-locks", 1), ("locked-keys-sent", 1), ("names-listed", 1)]);
 }
 
 #[test]
