@@ -4,7 +4,6 @@
 //!
 //! Source: `docs/design/cuts.md`, "Deltas".
 
-use crate::api::backup::CutPosition;
 use paxos::Index;
 use ring::{NodeRef, PartitionId, RingId};
 use serde::{Deserialize, Serialize};
@@ -21,7 +20,7 @@ pub const POSITION_FORMAT: u8 = 1;
 /// An upper bound of what a message encodes for one partition.
 const PARTITION_BYTES: usize = 80;
 
-/// A decoded [`CutPosition`].
+/// Where each partition of a ring stood at a cut. The server gets its encoding as a `CutPosition`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChainPosition {
     /// The ring.
@@ -73,7 +72,7 @@ impl ChainPosition {
     }
 
     /// The bytes for a file.
-    pub fn encode(&self) -> CutPosition {
+    pub fn encode(&self) -> Vec<u8> {
         let (mut last_index, mut last_offset) = (0, 0);
         let differences = self.marks.iter().map(|mark| {
             let offset = mark.version.wrapping_sub(mark.index);
@@ -89,13 +88,13 @@ impl ChainPosition {
             repairs: self.repairs.iter().copied().collect(),
             marks: differences.collect(),
         };
-        CutPosition(postcard::to_extend(&stored, vec![POSITION_FORMAT]).expect("numbers have an encoding"))
+        postcard::to_extend(&stored, vec![POSITION_FORMAT]).expect("numbers have an encoding")
     }
 
     /// Returns `None` if the bytes are no position, or one of another format.
-    pub fn decode(position: &CutPosition) -> Option<ChainPosition> {
+    pub fn decode(bytes: &[u8]) -> Option<ChainPosition> {
         let (stored, rest): (StoredPosition, _) =
-            postcard::take_from_bytes(position.0.strip_prefix(&[POSITION_FORMAT])?).ok()?;
+            postcard::take_from_bytes(bytes.strip_prefix(&[POSITION_FORMAT])?).ok()?;
         let (mut index, mut offset): (Index, Index) = (0, 0);
         let marks = stored.marks.into_iter().map(|(index_step, offset_step, locked)| {
             (index, offset) =
@@ -216,15 +215,15 @@ mod tests {
     #[test]
     fn a_position_keeps_its_bytes() {
         let encoded = position(&partitions()).encode();
-        assert_eq!(encoded.0.iter().map(|byte| format!("{byte:02x}")).collect::<String>(), GOLDEN);
+        assert_eq!(encoded.iter().map(|byte| format!("{byte:02x}")).collect::<String>(), GOLDEN);
         assert_eq!(ChainPosition::decode(&encoded), Some(position(&partitions())));
     }
 
     #[test]
     fn damaged_bytes_are_refused_or_give_another_position() {
         let original = position(&partitions());
-        let bytes = original.encode().0;
-        let decode = |bytes: &[u8]| ChainPosition::decode(&CutPosition(bytes.to_vec()));
+        let bytes = original.encode();
+        let decode = ChainPosition::decode;
         assert!((0..bytes.len()).all(|len| decode(&bytes[..len]).is_none()));
         assert_eq!(decode(&[&bytes[..], &[0]].concat()), None);
         assert_eq!(decode(&[&[POSITION_FORMAT + 1], &bytes[1..]].concat()), None);
@@ -239,7 +238,7 @@ mod tests {
     #[test]
     fn a_busy_partition_takes_about_five_bytes() {
         let busy = |n: u64| progress(50_000_000 + n * 7919 % 100_000, 1 << 32, 0, RestoreState::None);
-        assert!(position(&Vec::from_iter((0..1024).map(busy))).encode().0.len() <= 5 * 1024 + 40);
+        assert!(position(&Vec::from_iter((0..1024).map(busy))).encode().len() <= 5 * 1024 + 40);
     }
 
     #[test]

@@ -21,7 +21,7 @@ use store::restore::RestoreState;
 /// Decodes a position of this ring.
 pub(super) fn decode(ctx: &Context, position: &CutPosition) -> Result<ChainPosition, BackupError> {
     let is_own = |p: &ChainPosition| Some(p.ring) == ctx.ring && p.marks.len() == ctx.partitions.all().len();
-    ChainPosition::decode(position).filter(is_own).ok_or(BackupError::PositionInvalid)
+    ChainPosition::decode(&position.0).filter(is_own).ok_or(BackupError::PositionInvalid)
 }
 
 /// The position of a ring whose partitions have reported this, as the next of a chain if there is an earlier one.
@@ -93,7 +93,7 @@ pub(super) fn open(
         backup: cut.pin.backup,
         version_max: position.marks.iter().map(|mark| mark.version).max().unwrap_or(0),
         entries_estimate: partitions.values().map(|progress| progress.entries).fold(0, u64::saturating_add),
-        position: position.encode(),
+        position: CutPosition(position.encode()),
         partitions: ctx.partitions.count(),
         founding_replicas: ctx.partitions.space().factor(),
     })

@@ -54,14 +54,19 @@ pub const EXPECTED: &[&str] = &[
 /// The points that a few seeds of the scenario `deltas` must reach.
 pub const EXPECTED_DELTAS: &[&str] = &[
     "base",
-    "delta deletes an entry",
+    "delta deletes a collection's key",
+    "delta deletes a lease",
+    "delta deletes a plain key",
     "delta keeps a collection",
     "delta keeps an entry",
     "delta lists a collection's keys",
     "delta lists collections",
     "delta lists leases",
     "delta lists plain keys",
-    "delta puts an entry",
+    "delta puts a key of a mixed transaction",
+    "delta puts a key with a TTL",
+    "delta puts a lease",
+    "delta puts a quota",
     "link with a write lock",
     "probe without a change",
 ];

@@ -273,7 +273,7 @@ fn settings(options: &Options, seed: u64) -> Settings {
     let nodes = options.nodes.unwrap_or_else(|| match profile {
         _ if is_scaling => autoscaler::nodes(seed),
         _ if scenario == Scenario::GrowShrink => 9,
-        _ if scenario == Scenario::Commits => sim::settings::commits::nodes(seed),
+        _ if matches!(scenario, Scenario::Commits | Scenario::Deltas) => sim::settings::commits::nodes(seed),
         Profile::Swarm => swarm::nodes(seed),
         _ if storage != Storage::Memory => sim::settings::plan::nodes(seed),
         Profile::Steady | Profile::Messages | Profile::Churn | Profile::Crash | Profile::All => 5,

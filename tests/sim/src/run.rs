@@ -38,7 +38,7 @@ use crate::operator::Operator;
 use crate::order;
 use crate::rng::{RngStream, SimRng};
 use crate::run_kind::Scenario;
-use crate::settings::{Settings, commits};
+use crate::settings::{Settings, commits, deltas};
 use crate::stale::StaleCounts;
 use crate::transactions::workload::{PendingTx, TxClients};
 use crate::watcher::WatchCounts;
@@ -236,6 +236,8 @@ impl<M: Machine> Run<M> {
                     self.settings.scaled(LOAD_TIME) * u32::try_from(self.settings.ops / 400 + 1).unwrap_or(1);
                 let load_time = if self.settings.scenario == Scenario::Commits {
                     commits::load_time(&self.settings)
+                } else if self.settings.scenario == Scenario::Deltas {
+                    deltas::load_time(&self.settings)
                 } else {
                     limit
                 };

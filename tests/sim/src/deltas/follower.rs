@@ -1,7 +1,7 @@
 //! A schedule that takes a base and then deltas, each through any node, and checks them against the replicas.
 
-use super::Writers;
 use super::state::{ChainState, Entries, by_name, current_entries};
+use super::writers::{MIXED, Writers};
 use crate::cluster::Cluster;
 use crate::machine::Machine;
 use crate::rng::SimRng;
@@ -12,7 +12,7 @@ use messages::api::backup::{BackupError, BackupReply, BackupRequest, CutPosition
 use messages::chain::ChainPosition;
 use ring::{NodeId, PartitionId, Partitions, RingId, Space};
 use std::collections::BTreeMap;
-use store::backup::{BackupEntry, PinId};
+use store::backup::{BackupEntry, BackupPosition, PinId};
 use store::delta::{BackupChange, ListedScope};
 use store::{Index, Intent, Key, TxStatus};
 
@@ -172,8 +172,17 @@ impl ChainFollower {
 
 fn coverage_point(change: &BackupChange) -> &'static str {
     match change {
-        BackupChange::Put(_) => "delta puts an entry",
-        BackupChange::Delete(_) => "delta deletes an entry",
+        BackupChange::Put(BackupEntry::Key { ttl_ms: Some(_), .. }) => "delta puts a key with a TTL",
+        BackupChange::Put(BackupEntry::Item { collection, .. }) if collection.as_bytes() == MIXED => {
+            "delta puts a key of a mixed transaction"
+        }
+        BackupChange::Put(BackupEntry::Key { .. } | BackupEntry::Item { .. }) => "delta puts a key",
+        BackupChange::Put(BackupEntry::Lease { .. }) => "delta puts a lease",
+        BackupChange::Put(BackupEntry::Quota { .. }) => "delta puts a quota",
+        BackupChange::Delete(BackupPosition::Key(_)) => "delta deletes a plain key",
+        BackupChange::Delete(BackupPosition::Item(..)) => "delta deletes a collection's key",
+        BackupChange::Delete(BackupPosition::Lease(..)) => "delta deletes a lease",
+        BackupChange::Delete(BackupPosition::Quota(_)) => "delta deletes a quota",
         BackupChange::Keep(_) => "delta keeps an entry",
         BackupChange::KeepCollection(_) => "delta keeps a collection",
         BackupChange::List(ListedScope::Keys(_)) => "delta lists plain keys",
@@ -189,7 +198,7 @@ fn read_pins<M: Machine>(
     backup: u64,
     position: &CutPosition,
 ) -> Result<BTreeMap<PartitionId, Entries>, String> {
-    let marks = ChainPosition::decode(position).ok_or("a position cannot be decoded")?.marks;
+    let marks = ChainPosition::decode(&position.0).ok_or("a position cannot be decoded")?.marks;
     if marks.iter().any(|mark| mark.has_write_locks()) {
         cluster.coverage().count("link with a write lock");
     }

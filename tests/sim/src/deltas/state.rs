@@ -69,7 +69,7 @@ impl ChainState {
     }
 
     pub(super) fn decoded_position(&self) -> ChainPosition {
-        ChainPosition::decode(&self.position).expect("the ring has written it")
+        ChainPosition::decode(&self.position.0).expect("the ring has written it")
     }
 
     fn partition(&self, key: &Key) -> PartitionId {

@@ -3,7 +3,7 @@
 //! They never repeat a request, and most of their writes are not checked by themselves. The exceptions show that a link is one instant:
 //! a transaction gives all keys of a *group* the same value or deletes them, and a *counter* is never deleted.
 
-use super::ChainState;
+use super::state::ChainState;
 use crate::rng::SimRng;
 use core::time::Duration;
 use messages::api::TxRequest;
@@ -24,7 +24,7 @@ use store::{Change, CollectionEdit, CommitId, CommitSessionId, Condition, Index,
 /// The groups with an odd number also have a key in the collection [`MIXED`].
 const GROUPS: u64 = 4;
 const GROUP_KEYS: u64 = 3;
-const MIXED: &[u8] = b"mixed";
+pub(super) const MIXED: &[u8] = b"mixed";
 const COUNTERS: u64 = 3;
 const FREE_KEYS: u64 = 16;
 const COLLECTIONS: u64 = 3;

@@ -123,6 +123,9 @@ impl Settings {
         if self.scenario == Scenario::Commits {
             // Its large transactions would keep the nodes writing checkpoints.
             self.config.wal_slack_bytes *= 8;
+        } else if self.scenario == Scenario::Deltas {
+            // Restarts should also replay long logs, which fill the change logs again.
+            self.config.wal_slack_bytes *= 4;
         } else if self.scenario == Scenario::Autoscaler {
             // So would its large values. Its own steps stand in for the operator's faults.
             (self.disk.segment_bytes, self.config.wal_slack_bytes) = (256 << 10, 4 << 20);

@@ -13,10 +13,12 @@ use messages::cut::{CUTS_MAX, ClientSnapshotReply, ClientSnapshotRequest, Client
 use messages::{Failure, Reply, Request, RequestId};
 use ring::layout::PlacementRule;
 use ring::{Partitions, Space, Time};
+use sim::cluster::SimTimer;
 use sim::deltas::ChainState;
 use sim::hosts::{Hosts, durable_config};
 use sim::network::NetworkConditions;
 use sim::process::Release;
+use std::collections::BTreeMap;
 use store::admin::AdminStep;
 use store::collection::{Op, Put, Txn};
 use store::delta::BackupChange;
@@ -332,34 +334,30 @@ fn a_link_without_room_for_its_pins_is_refused_and_lets_snapshots_pass() {
     assert!(!has_pins(&h));
 }
 
-/// Keeps one write in flight at each host until `awaited` is answered or the time is over. Returns the longest of them, and that answer.
-fn write_until(
-    h: &mut Hosts,
-    nodes: u16,
-    awaited: Option<RequestId>,
-    time: Duration,
-) -> (Duration, Option<Reply>) {
-    let put = |h: &mut Hosts, host: u16| -> (RequestId, Time) {
-        (h.put(host, &format!("key {host}")), h.cluster.now())
-    };
-    let (end, mut longest, mut answer) = (h.cluster.now() + time, Duration::ZERO, None);
-    let mut writes: Vec<_> = (1..=nodes).map(|host| (host, put(h, host))).collect();
-    while !writes.is_empty() {
+/// Keeps a write in flight at each host for 20 ms, and sends a request to host 2 meanwhile. Returns the longest write.
+fn longest_write(h: &mut Hosts, nodes: u16, mut request: Option<Request>) -> Duration {
+    let began = h.cluster.now();
+    // Writers that ran in step would all meet the cut at the same point.
+    let offset = |host: u16| Duration::from_millis(2) * u32::from(host) / u32::from(nodes);
+    (1..=nodes).for_each(|host| h.cluster.schedule(offset(host), SimTimer::Wake));
+    let (mut writes, mut longest) = (BTreeMap::<u16, (RequestId, Time)>::new(), Duration::ZERO);
+    loop {
         h.step();
-        answer = answer.or_else(|| h.take(awaited?).flatten());
-        let goes_on = h.cluster.now() < end && answer.is_none();
-        writes.retain_mut(|(host, write)| {
-            if h.take(write.0).is_none() {
-                return true;
+        let (now, elapsed) = (h.cluster.now(), h.cluster.now().since(began));
+        for (_, (_, sent_at)) in writes.extract_if(.., |_, (id, _)| h.take(*id).is_some()) {
+            longest = longest.max(now.since(sent_at));
+        }
+        if elapsed < Duration::from_millis(20) {
+            for host in (1..=nodes).filter(|host| offset(*host) <= elapsed) {
+                writes.entry(host).or_insert_with(|| (h.put(host, &format!("key {host}")), now));
             }
-            longest = longest.max(h.cluster.now().since(write.1));
-            if goes_on {
-                *write = put(h, *host);
-            }
-            goes_on
-        });
+        } else if writes.is_empty() {
+            return longest;
+        }
+        if let Some(request) = request.take_if(|_| elapsed >= Duration::from_millis(5)) {
+            h.submit(2, request);
+        }
     }
-    (longest, answer)
 }
 
 /// Measures one delta of a ring whose links take `DELAY` each way.
@@ -395,14 +393,12 @@ fn assert_delta_is_cheap(nodes: u16, partitions: u32) {
         cut[0] <= 4 * nodes_u64 && cut.iter().sum::<u64>() <= 12 * nodes_u64 && pages[3] <= 2 * nodes_u64
     );
 
-    write_until(&mut h, nodes, None, Duration::from_millis(20));
+    longest_write(&mut h, nodes, None);
     h.advance_ms(500);
-    let (alone, _) = write_until(&mut h, nodes, None, Duration::from_millis(20));
-    let link = h.submit(2, Request::Backup(Box::new(begin_request(Some(&chain)))));
-    let (beside, begun) = write_until(&mut h, nodes, Some(link), Duration::from_secs(1));
+    let alone = longest_write(&mut h, nodes, None);
+    let beside = longest_write(&mut h, nodes, Some(Request::Backup(Box::new(begin_request(Some(&chain))))));
     println!("the longest write takes {alone:?} alone, and {beside:?} beside the cut");
-    assert!(matches!(begun, Some(Reply::Backup(begun)) if begun.is_ok()));
-    assert!(alone < beside && beside <= alone + 5 * DELAY);
+    assert!(has_pins(&h) && alone < beside && beside <= alone + 5 * DELAY);
 }
 
 #[test]
@@ -411,7 +407,7 @@ fn a_delta_takes_a_few_messages_for_each_node_and_delays_writes_by_a_few_round_t
 }
 
 #[test]
-#[ignore = "slow"]
-fn so_does_a_delta_of_27_nodes() {
+#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+fn a_delta_among_27_nodes_is_as_cheap_for_each() {
     assert_delta_is_cheap(27, 1024);
 }

@@ -149,7 +149,7 @@ fn wrong_ages_of_stale_reads_are_detected() {
 
 #[test]
 fn each_broken_rule_of_deltas_makes_a_chain_differ_from_its_cut() {
-    assert_detected(&[("watermark-below-locks", 1), ("locked-keys-sent", 1), ("names-listed", 1)]);
+    assert_detected(&[("watermark-below-locks", 5), ("locked-keys-sent", 1), ("names-listed", 1)]);
 }
 
 #[test]
