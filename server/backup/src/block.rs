@@ -1,15 +1,18 @@
 //! Blocks: the compressed and checksummed units of a file, which are also the units of a restore.
 
 use crate::FileError;
+use crate::change::Change;
 use crate::input::Input;
 use crate::schema::Entry;
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
+use ring::Partitions;
 use store::backup::BackupEntry;
+use store::delta::BackupChange;
 
 /// The largest content of a block. It holds the largest value that a ring can be set to accept.
 pub const CONTENT_BYTES_MAX: usize = 31 << 20;
-/// The most entries in a block.
+/// The most entries or changes in a block.
 pub const ENTRIES_MAX: usize = 16 << 10;
 /// Only a block with a single entry is written with more content than this.
 const CONTENT_BYTES_TARGET: usize = 1 << 20;
@@ -21,6 +24,7 @@ const HEAD_BYTES: usize = 17;
 
 pub(crate) const HEADER: u8 = b'H';
 pub(crate) const ENTRIES: u8 = b'E';
+pub(crate) const CHANGES: u8 = b'C';
 pub(crate) const TRAILER: u8 = b'T';
 
 /// A block whose lengths and checksums are valid.
@@ -123,16 +127,53 @@ impl Block {
         Block::new(ENTRIES, &content)
     }
 
+    /// Decodes and validates the changes of a delta's block.
+    pub fn changes(&self) -> Result<Vec<BackupChange>, FileError> {
+        let mut changes = Vec::new();
+        self.for_each_change(Partitions::COUNT_MAX, &mut |change| changes.push(change)).map(|()| changes)
+    }
+
     pub(crate) fn for_each(&self, visit: &mut dyn FnMut(BackupEntry)) -> Result<(), FileError> {
-        let mut content = self.content()?;
+        self.for_each_encoded(&mut |entry, _| visit(entry))
+    }
+
+    /// Visits each entry together with its bytes in the block.
+    pub(crate) fn for_each_encoded(
+        &self,
+        visit: &mut dyn FnMut(BackupEntry, &[u8]),
+    ) -> Result<(), FileError> {
+        self.for_each_record(ENTRIES, |entry: Entry, encoded| entry.validate().map(|e| visit(e, encoded)))
+    }
+
+    /// Visits each change of a ring with so many partitions.
+    pub(crate) fn for_each_change(
+        &self,
+        partitions: u32,
+        visit: &mut dyn FnMut(BackupChange),
+    ) -> Result<(), FileError> {
+        self.for_each_record(CHANGES, |change: Change, _| change.validate(partitions).map(&mut *visit))
+    }
+
+    fn for_each_record<M: Message + Default>(
+        &self,
+        kind: u8,
+        mut visit: impl FnMut(M, &[u8]) -> Result<(), &'static str>,
+    ) -> Result<(), FileError> {
+        if self.kind != kind {
+            return Err(self.damaged("a block is of the wrong kind"));
+        }
+        let content = self.content()?;
+        let mut rest = content.clone();
         for _ in 0..ENTRIES_MAX {
-            if content.is_empty() {
+            if rest.is_empty() {
                 break;
             }
-            let entry = Entry::decode_length_delimited(&mut content).map_err(|_| "an entry is malformed");
-            visit(entry.and_then(Entry::validate).map_err(|what| self.damaged(what))?);
+            let start = content.len() - rest.len();
+            let record = M::decode_length_delimited(&mut rest).map_err(|_| "an entry is malformed");
+            let encoded = &content[start..content.len() - rest.len()];
+            record.and_then(|record| visit(record, encoded)).map_err(|what| self.damaged(what))?;
         }
-        if content.is_empty() { Ok(()) } else { Err(self.damaged("a block has too many entries")) }
+        if rest.is_empty() { Ok(()) } else { Err(self.damaged("a block has too many entries")) }
     }
 }
 
@@ -142,8 +183,11 @@ pub fn fuzz_block(bytes: &[u8]) {
     let content_bytes = usize::from(bytes.last().copied().unwrap_or(0)) * bytes.len().div_ceil(16);
     for block in [Block::new(ENTRIES, bytes), Block::framed(ENTRIES, bytes, content_bytes)] {
         let Ok(block) = Block::from_bytes(block.bytes) else { continue };
-        let _ = block.record::<crate::Header>(ENTRIES);
+        let _ = block.record::<crate::Header>(ENTRIES).map(|header| header.has_valid_link());
         let _ = block.for_each(&mut |entry| assert_eq!(Entry::new(&entry).validate(), Ok(entry)));
+        let _ = Block { kind: CHANGES, ..block }.for_each_change(u32::MAX, &mut |change| {
+            assert_eq!(Change::new(&change).validate(u32::MAX), Ok(change));
+        });
     }
 }
 
@@ -178,32 +222,48 @@ impl Head {
     }
 }
 
-/// Collects entries into blocks.
-#[derive(Debug, Default)]
+/// Collects entries or changes into blocks.
+#[derive(Debug)]
 pub(crate) struct BlockBuilder {
+    kind: u8,
     content: Vec<u8>,
     entries: usize,
 }
 
 impl BlockBuilder {
-    /// Adds an entry. Returns the entries before it if it starts a new block.
-    pub(crate) fn push(&mut self, entry: &BackupEntry) -> Result<Option<Block>, FileError> {
-        let entry = Entry::new(entry);
-        let length = entry.encoded_len();
+    pub(crate) fn new(kind: u8) -> BlockBuilder {
+        BlockBuilder { kind, content: Vec::new(), entries: 0 }
+    }
+
+    /// Adds a record. Returns the records before it if it starts a new block.
+    pub(crate) fn push(&mut self, record: &impl Message) -> Result<Option<Block>, FileError> {
+        let length = record.encoded_len();
         let length = length + prost::length_delimiter_len(length);
         if length > CONTENT_BYTES_MAX {
             return Err(FileError::EntryTooLarge(length));
         }
+        let full = self.make_room(length);
+        record.encode_length_delimited(&mut self.content).expect("a Vec grows as needed");
+        Ok(full)
+    }
+
+    /// Like [`BlockBuilder::push`], for a record with its length, as another block has held it.
+    pub(crate) fn push_encoded(&mut self, encoded: &[u8]) -> Option<Block> {
+        let full = self.make_room(encoded.len());
+        self.content.extend_from_slice(encoded);
+        full
+    }
+
+    fn make_room(&mut self, length: usize) -> Option<Block> {
         let is_full = self.entries == ENTRIES_MAX || self.content.len() + length > CONTENT_BYTES_TARGET;
         let full = if is_full { self.flush() } else { None };
-        entry.encode_length_delimited(&mut self.content).expect("a Vec grows as needed");
         self.entries += 1;
-        Ok(full)
+        full
     }
 
     /// The entries that no block has yet.
     pub(crate) fn flush(&mut self) -> Option<Block> {
-        let block = (self.entries > 0).then(|| Block::new(ENTRIES, &self.content));
+        let block = (self.entries > 0).then(|| Block::new(self.kind, &self.content));
         self.entries = 0;
         self.content.clear();
         self.content.shrink_to(2 * CONTENT_BYTES_TARGET);

@@ -27,6 +27,15 @@ pub enum FileError {
     /// It lacks this many partitions, and the reader needs a whole backup.
     #[error("it was taken with --partial, and lacks {}", errors::count_text(*.0, "partition"))]
     Partial(usize),
+    /// It is a delta, and the reader needs a full backup.
+    #[error("it holds only the changes since the file before it")]
+    Delta,
+    /// It is a link that a chain lacks.
+    #[error("the later deltas of its chain cannot be read without it")]
+    Missing,
+    /// It is not the link that its chain needs in that place, for this reason.
+    #[error("{0}")]
+    Unlinked(String),
     /// It ends early, after this many bytes.
     #[error("it ends after {0} bytes, before its checksum")]
     Truncated(u64),
@@ -94,6 +103,13 @@ impl FileError {
                 "is a partial backup",
                 "use a whole backup, or add --partial to accept that keys and collections are missing",
             ),
+            FileError::Delta => (
+                errors::BACKUP_DELTA,
+                "is a delta of a continuous backup",
+                "name its destination instead, which is the directory or s3://BUCKET/PATH, and select the point with --at TIME",
+            ),
+            FileError::Missing => (errors::BACKUP_CHAIN_BROKEN, "is missing", other_copy),
+            FileError::Unlinked(_) => (errors::BACKUP_CHAIN_BROKEN, "does not fit its chain", other_copy),
             FileError::Truncated(_) => (errors::BACKUP_TRUNCATED, "is incomplete", other_copy),
             FileError::Trailing(_) => (
                 errors::BACKUP_TRAILING,

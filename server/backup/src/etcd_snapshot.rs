@@ -2,8 +2,9 @@
 //! bytes, and a SHA-256.
 
 use crate::FileError;
-use crate::block::{Block, BlockBuilder};
+use crate::block::{Block, BlockBuilder, ENTRIES};
 use crate::input::Input;
+use crate::schema::Entry;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
@@ -55,7 +56,7 @@ pub(crate) struct EtcdSnapshot {
 
 impl EtcdSnapshot {
     pub(crate) fn new(collection: Key) -> EtcdSnapshot {
-        EtcdSnapshot { collection, builder: BlockBuilder::default(), is_read: false }
+        EtcdSnapshot { collection, builder: BlockBuilder::new(ENTRIES), is_read: false }
     }
 
     /// The next block, or `None` if only the checksum is left.
@@ -71,7 +72,7 @@ impl EtcdSnapshot {
             }
             let item = parse(&line).ok_or(FileError::Damaged { offset, what: "a line is malformed" })?;
             let entry = BackupEntry::Item { collection: self.collection.clone(), item };
-            if let Some(block) = self.builder.push(&entry)? {
+            if let Some(block) = self.builder.push(&Entry::new(&entry))? {
                 return Ok(Some(block));
             }
         }

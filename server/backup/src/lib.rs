@@ -1,16 +1,19 @@
-//! The file format of backups: a streaming [`Writer`] and [`Reader`], and [`verify`].
+//! The file format of backups: a streaming [`Writer`] and [`Reader`], [`verify`], and the [`chain`]s of continuous backups.
 //!
 //! Invariants:
-//! 1. Memory is bounded by one block, however long the file is.
+//! 1. Memory is bounded by one block, however long the file is. A chain needs some for each name in its deltas too.
 //! 2. A length from a file is checked before anything is allocated for it.
 //! 3. A file that [`verify`] accepts has exactly the bytes that were written.
 //!
 //! Source: `docs/design/backup-format.md`.
 
 mod block;
+pub mod chain;
+mod change;
 mod error;
 mod etcd_snapshot;
 mod input;
+mod link;
 mod reader;
 pub mod ring_records;
 mod schema;
@@ -19,21 +22,27 @@ mod versions;
 mod writer;
 
 pub use block::{Block, CONTENT_BYTES_MAX, ENTRIES_MAX, fuzz_block};
+pub use change::ChangeCounts;
 pub use error::FileError;
+pub use link::{ChainEnd, LinkCut};
 pub use reader::Reader;
-pub use schema::{Counts, Header};
+pub use schema::{Counts, Header, Link};
 pub use summary::{Summary, is_of_collection, verify, verify_collection};
 pub use versions::first_version;
-pub use writer::Writer;
+pub use writer::{DeltaWriter, Writer};
 
 /// The newest format that this release writes and reads.
-pub const FORMAT: u32 = 3;
+pub const FORMAT: u32 = 4;
 /// The format that every release reads. It holds everything but quotas.
 pub const FIRST_FORMAT: u32 = 1;
 /// The first format that can hold quotas.
 const QUOTAS_FORMAT: u32 = 2;
 /// The format of partial backups, and of no others. Earlier releases would take them for whole ones, and refuse this number.
 pub const PARTIAL_FORMAT: u32 = 3;
+/// The format of deltas, and of no other files.
+pub const DELTA_FORMAT: u32 = 4;
+/// The most deltas in a chain.
+pub const DELTAS_MAX: u32 = 65_535;
 
 /// The newest format that every release reads to which a ring can be rolled back.
 pub fn format_for(ring_supports_quotas: bool) -> u32 {

@@ -1,9 +1,9 @@
-//! Reads the blocks of a backup, or of a snapshot that `etcdctl` saved from kvnode.
+//! Reads the blocks of a backup, of a delta, or of a snapshot that `etcdctl` saved from kvnode.
 
-use crate::block::{Block, ENTRIES, HEADER, TRAILER};
+use crate::block::{Block, CHANGES, ENTRIES, HEADER, TRAILER};
 use crate::etcd_snapshot::{self, EtcdSnapshot};
 use crate::input::Input;
-use crate::{Counts, FORMAT, FileError, Header, MAGIC, PARTIAL_FORMAT, preamble};
+use crate::{ChangeCounts, Counts, DELTA_FORMAT, FORMAT, FileError, Header, MAGIC, PARTIAL_FORMAT, preamble};
 use bytes::Buf;
 use std::io::{Cursor, Read};
 use store::Key;
@@ -19,21 +19,42 @@ const BBOLT_MAGIC: [u8; 4] = 0xed0c_daed_u32.to_le_bytes();
 pub struct Reader<'a> {
     input: Input<'a>,
     layout: FileLayout,
-    /// The counts that the file states.
-    pub(crate) trailer: Option<Counts>,
+    /// The counts that the file states, and their offset.
+    trailer: Option<(Trailer, u64)>,
     sha256: Option<[u8; 32]>,
 }
 
+/// The counts of a backup or of a delta.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Trailer {
+    Entries(Counts),
+    Changes(ChangeCounts),
+}
+
 enum FileLayout {
-    Backup(Header, u32),
+    Backup(Box<Header>, u32),
     EtcdSnapshot(EtcdSnapshot),
 }
 
 impl<'a> Reader<'a> {
-    /// Reads the start of a file. The keys of an etcd snapshot are placed in `etcd_collection`.
+    /// Reads the start of a file. The keys of an etcd snapshot are placed in `etcd_collection`. A delta is refused.
     pub fn open(source: &'a mut dyn Read, etcd_collection: &str) -> Result<Reader<'a>, FileError> {
+        let reader = Reader::open_any(Box::new(source), etcd_collection)?;
+        if reader.format() == Some(DELTA_FORMAT) { Err(FileError::Delta) } else { Ok(reader) }
+    }
+
+    /// Like [`Reader::open`], but it accepts a delta too.
+    pub fn open_link(source: &'a mut dyn Read) -> Result<Reader<'a>, FileError> {
+        Reader::open_owned(Box::new(source))
+    }
+
+    pub(crate) fn open_owned(source: Box<dyn Read + 'a>) -> Result<Reader<'a>, FileError> {
+        Reader::open_any(source, "")
+    }
+
+    fn open_any(mut source: Box<dyn Read + 'a>, etcd_collection: &str) -> Result<Reader<'a>, FileError> {
         let mut start = Vec::new();
-        Read::take(&mut *source, START_BYTES).read_to_end(&mut start)?;
+        Read::take(&mut source, START_BYTES).read_to_end(&mut start)?;
         let mut input = Input::new(Box::new(Read::chain(Cursor::new(start.clone()), source)));
         let layout = if start.starts_with(&MAGIC) || MAGIC.starts_with(&start) {
             let format = read_preamble(&mut input)?;
@@ -43,8 +64,12 @@ impl<'a> Reader<'a> {
                 || header.missing_partitions.len() > PARTITION_BYTES_MAX
             {
                 return Err(block.damaged("the missing partitions do not fit the format"));
+            } else if header.is_delta() != (format == DELTA_FORMAT)
+                || header.is_delta() && !header.has_valid_link()
+            {
+                return Err(block.damaged("the place in a chain does not fit the format"));
             }
-            FileLayout::Backup(header, format)
+            FileLayout::Backup(Box::new(header), format)
         } else if etcd_snapshot::is_start(&start) {
             FileLayout::EtcdSnapshot(EtcdSnapshot::new(Key::new(etcd_collection.as_bytes())))
         } else if start.get(16..) == Some(&BBOLT_MAGIC) {
@@ -65,18 +90,20 @@ impl<'a> Reader<'a> {
         if let FileLayout::Backup(_, format) = self.layout { Some(format) } else { None }
     }
 
-    /// The next block of entries, or `None` at the end of a file whose checksum is right.
+    /// The next block of entries or changes, or `None` at the end of a file whose checksum is right.
     pub fn next_block(&mut self) -> Result<Option<Block>, FileError> {
         if self.sha256.is_some() {
             return Ok(None);
         }
         match &mut self.layout {
-            FileLayout::Backup(..) => {
-                let block = Block::read(&mut self.input)?;
-                if block.kind == ENTRIES {
-                    return Ok(Some(block));
-                }
-                self.trailer = Some(block.record(TRAILER)?);
+            FileLayout::Backup(_, format) => {
+                let (offset, block) = (self.input.offset, Block::read(&mut self.input)?);
+                let trailer = match (*format == DELTA_FORMAT, block.kind) {
+                    (false, ENTRIES) | (true, CHANGES) => return Ok(Some(block)),
+                    (false, _) => Trailer::Entries(block.record(TRAILER)?),
+                    (true, _) => Trailer::Changes(block.record(TRAILER)?),
+                };
+                self.trailer = Some((trailer, offset));
             }
             FileLayout::EtcdSnapshot(snapshot) => {
                 if let Some(block) = snapshot.next_block(&mut self.input)? {
@@ -86,6 +113,16 @@ impl<'a> Reader<'a> {
         }
         self.sha256 = Some(self.input.finish()?);
         Ok(None)
+    }
+
+    /// At the end of a file, checks the counts that it states.
+    pub(crate) fn check_trailer(&self, counted: Trailer) -> Result<(), FileError> {
+        match self.trailer {
+            Some((stated, offset)) if stated != counted => {
+                Err(FileError::Damaged { offset, what: "the trailer's counts differ from the entries" })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The bytes that were read.

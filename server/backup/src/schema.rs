@@ -2,8 +2,10 @@
 //!
 //! No record has a repeated or recursive field, so decoding one allocates no more than its length.
 
+use crate::DELTAS_MAX;
 use bytes::Bytes;
 use prost::{Message, Oneof};
+use ring::{Partitions, Space};
 use store::backup::BackupEntry;
 use store::collection::CollectionItem;
 use store::{Key, LeaseId, Value};
@@ -38,9 +40,65 @@ pub struct Header {
     /// The ring's number of copies of each key, or 0 if it is unknown. Releases before 0.8 skip it.
     #[prost(uint32, tag = "9")]
     pub replicas: u32,
+    /// The file's place in a chain, if it is in one. Releases before 0.8 skip it.
+    #[prost(message, optional, tag = "10")]
+    pub link: Option<Link>,
+}
+
+/// The place of a base or a delta in its chain.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Link {
+    /// Where each partition stood at the cut. Only the ring reads it, to start the next delta.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub position: Bytes,
+    /// The ring's number of partitions. With the next field, it determines the partition of each key.
+    #[prost(uint32, tag = "2")]
+    pub partitions: u32,
+    /// The number of copies with which the ring was founded.
+    #[prost(uint32, tag = "3")]
+    pub founding_replicas: u32,
+    /// The base is link 0.
+    #[prost(uint32, tag = "4")]
+    pub number: u32,
+    /// In a delta, the SHA-256 of the base.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub base_sha256: Bytes,
+    /// In a delta, the SHA-256 of the link before it.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub previous_sha256: Bytes,
+    /// In a delta, the time of the link before it.
+    #[prost(uint64, tag = "7")]
+    pub previous_time_ms: u64,
+    /// The SHA-256 of the ring's records at the cut.
+    #[prost(bytes = "bytes", tag = "8")]
+    pub ring_records_sha256: Bytes,
+    /// The link whose header holds those records.
+    #[prost(uint32, tag = "9")]
+    pub ring_records_number: u32,
+}
+
+impl Link {
+    pub(crate) fn partitioning(&self) -> Option<Partitions> {
+        Partitions::new(Space::new(u8::try_from(self.founding_replicas).ok()?)?, self.partitions)
+    }
 }
 
 impl Header {
+    /// Whether the file is a delta, and not a full backup.
+    pub fn is_delta(&self) -> bool {
+        self.link.as_ref().is_some_and(|link| link.number > 0)
+    }
+
+    /// Whether the file can be a link of a chain.
+    pub(crate) fn has_valid_link(&self) -> bool {
+        let Some(link) = &self.link else { return false };
+        let is_digest = |field: &Bytes| field.len() == 32;
+        (self.collection.is_none() && !self.is_partial() && link.partitioning().is_some())
+            && (link.ring_records_number..=DELTAS_MAX).contains(&link.number)
+            && is_digest(&link.ring_records_sha256)
+            && (link.number == 0 || is_digest(&link.base_sha256) && is_digest(&link.previous_sha256))
+    }
+
     /// Whether the backup lacks some partitions.
     pub fn is_partial(&self) -> bool {
         !self.missing_partitions.is_empty()

@@ -1,9 +1,11 @@
 //! Verifies a whole file, and says what it holds.
 
-use crate::{Counts, FileError, Header, QUOTAS_FORMAT, Reader, ring_records};
+use crate::reader::Trailer;
+use crate::{ChangeCounts, Counts, FileError, Header, QUOTAS_FORMAT, Reader, ring_records};
 use std::collections::BTreeMap;
 use store::Key;
 use store::backup::BackupEntry;
+use store::delta::BackupChange;
 
 /// Collections are listed up to these limits, so that a summary's size is bounded.
 const COLLECTIONS_MAX: usize = 1000;
@@ -16,8 +18,10 @@ pub struct Summary {
     pub header: Option<Header>,
     /// The number of its format, which an etcd snapshot does not have.
     pub format: Option<u32>,
-    /// All entries.
+    /// All entries. In a delta, these are the ones that it puts.
     pub counts: Counts,
+    /// All changes, if the file is a delta.
+    pub changes: Option<ChangeCounts>,
     /// The entries of each collection.
     pub collections: BTreeMap<Key, Counts>,
     /// The quotas of those collections, in bytes.
@@ -85,7 +89,7 @@ pub fn is_of_collection(entry: &BackupEntry, collection: &Key) -> bool {
     !matches!(entry, BackupEntry::Key { .. }) && entry.routing_key() == collection
 }
 
-/// Reads a file that was just opened to its end, and validates every entry.
+/// Reads a file that was just opened to its end, and validates every entry or change.
 pub fn verify(reader: Reader<'_>) -> Result<Summary, FileError> {
     summarize(reader, None)
 }
@@ -102,22 +106,31 @@ fn summarize(mut reader: Reader<'_>, only: Option<&Key>) -> Result<Summary, File
         .flat_map(|h| ring_records::decode(h.ring_records.clone()))
         .try_for_each(|record| record.map(drop))?;
     let version_max = header.as_ref().map_or(0, |h| h.version_max);
+    let partitions = header.as_ref().and_then(|h| h.link.as_ref()).map_or(0, |link| link.partitions);
+    let mut changes = header.as_ref().is_some_and(Header::is_delta).then(ChangeCounts::default);
     let mut summary = Summary { header, format: reader.format(), version_max, ..Summary::default() };
-    let (mut offset, mut all) = (reader.offset(), Counts::default());
+    let mut all = Counts::default();
     while let Some(block) = reader.next_block()? {
-        block.for_each(&mut |entry| {
+        let mut add = |entry: BackupEntry| {
             all.add(&entry);
             if only.is_none_or(|collection| is_of_collection(&entry, collection)) {
                 summary.add(&entry);
             }
-        })?;
+        };
+        match &mut changes {
+            None => block.for_each(&mut add)?,
+            Some(changes) => block.for_each_change(partitions, &mut |change| {
+                changes.add(&change);
+                if let BackupChange::Put(entry) = change {
+                    add(entry);
+                }
+            })?,
+        }
         if all.quotas > 0 && reader.format() < Some(QUOTAS_FORMAT) {
             return Err(block.damaged("an entry is of an unknown kind"));
         }
-        offset = reader.offset();
     }
-    if reader.trailer.is_some_and(|counts| counts != all) {
-        return Err(FileError::Damaged { offset, what: "the trailer's counts differ from the entries" });
-    }
-    Ok(Summary { file_bytes: reader.offset(), sha256: reader.sha256().unwrap_or_default(), ..summary })
+    reader.check_trailer(changes.map_or(Trailer::Entries(all), Trailer::Changes))?;
+    let (file_bytes, sha256) = (reader.offset(), reader.sha256().unwrap_or_default());
+    Ok(Summary { changes, file_bytes, sha256, ..summary })
 }

@@ -252,9 +252,9 @@ fn swapped_blocks_are_found_by_the_sha256() {
 
 #[test]
 fn other_files_and_newer_formats_are_named() {
-    let start = [&FORMAT_1[..8], &4u32.to_le_bytes()].concat();
+    let start = [&FORMAT_1[..8], &5u32.to_le_bytes()].concat();
     let newer = [&start[..], &crc32fast::hash(&start).to_le_bytes(), b"anything"].concat();
-    assert!(matches!(check(&newer), Err(FileError::Newer(4))));
+    assert!(matches!(check(&newer), Err(FileError::Newer(5))));
     assert!(matches!(check(br#"{"key":"an export","value":1}"#), Err(FileError::Foreign)));
     let bbolt = [&[0; 16][..], &[0xed, 0xda, 0x0c, 0xed, 2, 0, 0, 0]].concat();
     assert!(matches!(check(&bbolt), Err(FileError::EtcdDatabase)));

@@ -302,10 +302,11 @@ fn wal_records(bytes: &[u8]) {
     assert_eq!(again.ok(), Some(decoded.records));
 }
 
-/// A backup file. Random bytes never match a checksum, so they are also tried inside a valid block and a snapshot's line.
+/// A backup file or a delta. Random bytes never match a checksum, so they are also tried inside a valid block and a snapshot's line.
 fn backup_file(bytes: &[u8]) {
     let verify = |mut file: &[u8]| drop(backup::Reader::open(&mut file, "etcd").and_then(backup::verify));
     verify(bytes);
+    drop(backup::Reader::open_link(&mut &*bytes).and_then(backup::verify));
     verify(&[br#"{"create_revision":""#, bytes, b"\n"].concat());
     backup::fuzz_block(bytes);
 }
