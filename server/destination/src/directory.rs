@@ -1,11 +1,12 @@
-//! A directory as a destination. A file is written as `NAME.partial`, and published by renaming it, so it needs no receipt.
+//! A directory as a destination. A full backup is written as `NAME.partial`, and published by renaming it, so it needs no receipt.
 //!
 //! The directory is never created, because a missing one usually means that a file system is not mounted.
 
 use crate::storage::{FILES_MAX, Storage, Upload, partial, too_many_files, unusable};
 use config::backup::Location;
+use core::ops::Range;
 use errors::Diagnostic;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -32,6 +33,35 @@ impl Directory {
         File::options().read(true).write(true).create_new(true).mode(0o600).open(self.0.join(name))
     }
 
+    fn start(&self, name: &str) -> Result<Box<dyn Upload + '_>, Diagnostic> {
+        let file = self.create_private(name).map_err(|e| self.error("write to", &e))?;
+        Ok(Box::new(PartialFile { directory: self, file, unsynced_bytes: 0 }))
+    }
+
+    fn first_files(
+        &self,
+        is_wanted: impl Fn(&str) -> bool,
+        files_max: usize,
+    ) -> Result<BTreeMap<String, u64>, Diagnostic> {
+        let (mut names, failed) = (BTreeSet::new(), |e| self.error("list", &e));
+        for entry in fs::read_dir(&self.0).map_err(failed)? {
+            let name = entry.map_err(failed)?.file_name();
+            names.extend(name.into_string().ok().filter(|name| is_wanted(name)));
+            if names.len() > files_max {
+                names.pop_last();
+            }
+        }
+        let mut files = BTreeMap::new();
+        for name in names {
+            match fs::metadata(self.0.join(&name)) {
+                Ok(found) if found.is_file() => _ = files.insert(name, found.len()),
+                Err(e) if e.kind() != ErrorKind::NotFound => return Err(failed(e)),
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Ok(files)
+    }
+
     fn sync(&self) -> io::Result<()> {
         File::open(&self.0)?.sync_all()
     }
@@ -43,18 +73,17 @@ impl Storage for Directory {
     }
 
     fn list(&self, prefix: &str) -> Result<BTreeMap<String, u64>, Diagnostic> {
-        let (mut files, failed) = (BTreeMap::new(), |e| self.error("list", &e));
-        for entry in fs::read_dir(&self.0).map_err(failed)? {
-            let name = entry.map_err(failed)?.file_name();
-            let Some(name) = name.to_str().filter(|name| name.starts_with(prefix)) else { continue };
-            match fs::metadata(self.0.join(name)) {
-                Ok(_) if files.len() == FILES_MAX => return Err(too_many_files(&self.location())),
-                Ok(found) if found.is_file() => _ = files.insert(name.to_owned(), found.len()),
-                Err(e) if e.kind() != ErrorKind::NotFound => return Err(failed(e)),
-                Ok(_) | Err(_) => {}
-            }
-        }
-        Ok(files)
+        let files = self.first_files(|name| name.starts_with(prefix), FILES_MAX + 1)?;
+        if files.len() > FILES_MAX { Err(too_many_files(&self.location())) } else { Ok(files) }
+    }
+
+    fn list_range(
+        &self,
+        prefix: &str,
+        range: Range<&str>,
+        files_max: usize,
+    ) -> Result<BTreeMap<String, u64>, Diagnostic> {
+        self.first_files(|name| name.starts_with(prefix) && range.start < name && name < range.end, files_max)
     }
 
     fn read(&self, name: &str) -> Result<Box<dyn Read>, Diagnostic> {
@@ -73,8 +102,11 @@ impl Storage for Directory {
     }
 
     fn create(&self, name: &str, _: u64) -> Result<Box<dyn Upload + '_>, Diagnostic> {
-        let file = self.create_private(&partial(name)).map_err(|e| self.error("write to", &e))?;
-        Ok(Box::new(PartialFile { directory: self, file, unsynced_bytes: 0 }))
+        self.start(&partial(name))
+    }
+
+    fn create_unmarked(&self, name: &str, _: u64) -> Result<Box<dyn Upload + '_>, Diagnostic> {
+        self.start(name)
     }
 
     fn abort(&self, _: &str) -> Result<(), Diagnostic> {

@@ -8,16 +8,21 @@
 //! 3. A ring deletes only its own files.
 //! 4. Only retention deletes a file that verifies.
 //! 5. A backup is listed even if the destination refuses, forgets or undoes every deletion, and no object is overwritten.
+//! 6. A delta follows only a link that its own ring has recorded, and no file of a chain is deleted before those that need it.
 //!
 //! Source: `docs/design/backup-format.md`.
 
+pub mod chain;
+mod deltas;
 mod directory;
 pub mod encryption;
+mod fork;
 pub mod listing;
 pub mod manual;
 pub mod name;
 pub mod origin;
 pub mod pace;
+pub mod points;
 mod retention;
 mod s3;
 pub mod save;
@@ -34,6 +39,14 @@ use storage::Storage;
 
 /// Prepares access to a location, without contacting it. `env` has the variables of AWS.
 pub fn open(location: &Location, env: &BTreeMap<String, String>) -> Result<Box<dyn Storage>, Diagnostic> {
+    Ok(open_sendable(location, env)?)
+}
+
+/// Like [`open`], for a caller that keeps the access, and with it a temporary key, from one thread to the next.
+pub fn open_sendable(
+    location: &Location,
+    env: &BTreeMap<String, String>,
+) -> Result<Box<dyn Storage + Send>, Diagnostic> {
     Ok(match location {
         Location::Directory(path) => Box::new(directory::Directory(path.clone())),
         Location::S3 { bucket, prefix } => Box::new(s3::S3::new(bucket, prefix, env)?),

@@ -1,6 +1,6 @@
 //! The backups in a destination.
 
-use crate::name::{BackupName, ForkMark, ManualName, PREFIX, marker, ring_prefix};
+use crate::name::{BackupName, ForkMark, LossMark, ManualName, PREFIX, marker, ring_prefix};
 use crate::storage::{PARTIAL_SUFFIX, RECEIPT_SUFFIX, Storage, partial, receipt};
 use backup::Reader;
 use errors::Diagnostic;
@@ -32,7 +32,22 @@ pub struct StoredBackup {
 impl Listing {
     /// Lists the files of one ring, or of all.
     pub fn read(storage: &dyn Storage, ring: Option<RingId>) -> Result<Listing, Diagnostic> {
-        let files = storage.list(&ring.map_or_else(|| PREFIX.to_owned(), ring_prefix))?;
+        Listing::with_prefix(storage, &ring.map_or_else(|| PREFIX.to_owned(), ring_prefix))
+    }
+
+    /// The published backups with one sequence number. Two copies of a ring may each have one.
+    pub(crate) fn bases(
+        storage: &dyn Storage,
+        ring: RingId,
+        sequence: u64,
+    ) -> Result<Vec<(BackupName, u64)>, Diagnostic> {
+        Ok(Listing::with_prefix(storage, &format!("{}-{sequence:010}-", ring_prefix(ring)))?
+            .published()
+            .collect())
+    }
+
+    fn with_prefix(storage: &dyn Storage, prefix: &str) -> Result<Listing, Diagnostic> {
+        let files = storage.list(prefix)?;
         Ok(Listing { fork_marks: files.keys().filter_map(|name| ForkMark::parse(name)).collect(), files })
     }
 
@@ -80,6 +95,16 @@ impl Listing {
         marks.map(|(_, mark)| *mark).max()
     }
 
+    /// Whether two copies of a ring were saving here at a sequence number.
+    pub(crate) fn is_forked(&self, ring: RingId, sequence: u64) -> bool {
+        self.last_fork_mark(ring, sequence).is_some_and(|mark| mark.is_start)
+    }
+
+    /// The marks of losses, by sequence number.
+    pub(crate) fn loss_marks(&self) -> Vec<LossMark> {
+        self.files.keys().filter_map(|name| LossMark::parse(name)).collect()
+    }
+
     /// The published backups and those of `kvnode backup`, by ring and with the oldest first.
     pub fn restorable(&self, storage: &dyn Storage) -> Result<Vec<StoredBackup>, Diagnostic> {
         let stored = |(name, bytes): (BackupName, u64)| StoredBackup {
@@ -87,7 +112,7 @@ impl Listing {
             ring: name.ring,
             time_s: name.time_s,
             bytes,
-            is_forked: self.last_fork_mark(name.ring, name.sequence).is_some_and(|mark| mark.is_start),
+            is_forked: self.is_forked(name.ring, name.sequence),
         };
         let mut all: Vec<StoredBackup> = self.published().map(stored).collect();
         for (name, bytes) in self.files.iter().filter(|(name, _)| self.is_published(name)) {

@@ -5,11 +5,11 @@ use crate::listing::Listing;
 use crate::name::ManualName;
 use crate::pace::Supervision;
 use crate::storage::{Storage, partial};
-use crate::transfer::{Tee, Transfer};
-use backup::{FileError, Reader, Summary};
+use crate::transfer::{Transfer, peek_header};
+use backup::Summary;
 use errors::Diagnostic;
 use ring::RingId;
-use std::io::{Cursor, Read};
+use std::io::Read;
 
 /// A command does not know the size. This gives parts of about 20 MiB in S3.
 const BYTES_ESTIMATE: u64 = 100 << 30;
@@ -20,10 +20,7 @@ pub fn save(
     keys: &BackupKeys,
     source: &mut dyn Read,
 ) -> Result<(String, Summary), Diagnostic> {
-    let mut start = Vec::new();
-    let header = Reader::open(&mut Tee { source: &mut *source, output: &mut start }, "")
-        .and_then(|reader| reader.header().cloned().ok_or(FileError::Foreign))
-        .map_err(|e| e.diagnose("the backup"))?;
+    let (header, mut content) = peek_header(source)?;
     let (ring, is_encrypted) = (RingId(header.ring), keys.recipient().is_some());
     let listing = Listing::read(storage, Some(ring))?;
     let mut name = ManualName { ring, time_s: header.time_ms / 1000, is_encrypted };
@@ -31,7 +28,6 @@ pub fn save(
         name.time_s += 1;
     }
     let transfer = Transfer { storage, keys, supervision: &Supervision::without_rests() };
-    let published =
-        transfer.store(&name.to_string(), &mut Cursor::new(start).chain(source), BYTES_ESTIMATE, None)?;
+    let published = transfer.store(&name.to_string(), &mut content, BYTES_ESTIMATE, None)?;
     Ok((name.to_string(), published.expect("no digest is unwanted").summary))
 }

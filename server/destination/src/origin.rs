@@ -6,15 +6,18 @@
 //! A ring does not go back to a retired key, so the order of the backups gives such a file away. For example,
 //! backup 1 has the retired key, backup 2 the current one, and backup 3 the retired one again. Backup 1 is
 //! accepted, because it may predate the rotation. Backup 3 is refused.
+//!
+//! Of a chain, only the last link is checked. It names the SHA-256 of the link before it, and so vouches for all of them.
 
 use crate::encryption::BackupKeys;
 use crate::listing::StoredBackup;
+use crate::name::is_delta;
 use crate::pace::Supervision;
 use crate::storage::Storage;
 use crate::transfer::Transfer;
 use errors::Diagnostic;
 
-/// Returns the keys with which `chosen` may be read. `earlier` are the backups of its ring before it.
+/// Returns the keys with which `chosen` may be read. `earlier` are the backups and deltas of its ring before it.
 ///
 /// The first `trusted` keys belong to secrets that are not retired. The retired keys follow, newest first.
 pub fn check(
@@ -39,7 +42,10 @@ pub fn check(
     };
     let retired = position(chosen)?.filter(|position| *position >= trusted);
     if let Some(retired) = retired {
-        for other in earlier.iter().rev() {
+        // A new key is soon followed by a base, so one delta stands for the thousands before it. A missing one has no size.
+        let last_delta = earlier.iter().rfind(|other| is_delta(&other.name) && other.bytes > 0);
+        for other in last_delta.into_iter().chain(earlier.iter().rev().filter(|other| !is_delta(&other.name)))
+        {
             if position(other)?.is_some_and(|position| position < retired) {
                 let cause = format!(
                     "it is encrypted for a retired key, but follows {}, which has a newer one",

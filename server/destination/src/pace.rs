@@ -2,6 +2,7 @@
 
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
+use errors::Diagnostic;
 use std::io::{self, Read};
 use std::time::Instant;
 
@@ -36,6 +37,21 @@ impl Supervision {
         self.has_advanced.swap(false, Ordering::Relaxed)
     }
 
+    /// Shows that the backup goes on, and fails if it was cancelled.
+    pub(crate) fn step(&self) -> Result<(), Diagnostic> {
+        if self.is_cancelled.load(Ordering::Relaxed) {
+            let message = "the backup was interrupted";
+            return Err(Diagnostic::new(
+                errors::BACKUP_INTERRUPTED,
+                message,
+                "it was cancelled",
+                "start it again",
+            ));
+        }
+        self.has_advanced.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
     pub(crate) fn pace<'a>(&'a self, source: Box<dyn Read + 'a>) -> Box<dyn Read + 'a> {
         Box::new(Paced { source, supervision: self, working_since: Instant::now() })
     }
@@ -49,10 +65,7 @@ struct Paced<'a> {
 
 impl Read for Paced<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.supervision.is_cancelled.load(Ordering::Relaxed) {
-            return Err(io::Error::other("the backup was cancelled"));
-        }
-        self.supervision.has_advanced.store(true, Ordering::Relaxed);
+        self.supervision.step().map_err(io::Error::other)?;
         let worked = self.working_since.elapsed();
         if worked >= WORK_MIN && !self.supervision.skips_rests {
             std::thread::sleep((worked * REST_FACTOR).min(REST_MAX));

@@ -2,8 +2,11 @@
 //!
 //! Only periods that have a backup are counted, and the current time is not used. So neither a long pause nor a clock that jumps
 //! ahead makes the earlier backups expire.
+//!
+//! The rules for full backups ignore deltas. Deltas stay for a day, and those of a chain in which the ring shrank stay for as long
+//! as the last full backup before a loss would.
 
-use crate::name::BackupName;
+use crate::name::{BackupName, LossMark};
 use core::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -12,9 +15,23 @@ const RECENT: usize = 12;
 const PERIODS: [(u64, usize); 3] = [(3600, 24), (86_400, 14), (7 * 86_400, 8)];
 /// The number of recent losses whose backups stay, and the number of large ones.
 const LOSSES: usize = 4;
+/// The deltas of at least this time stay.
+const WINDOW_S: u64 = 86_400;
+/// The time between two bases counts up to this, which is therefore the most that a jump of the clock takes from that window.
+const STEP_MAX_S: u64 = 6 * 3600;
 
-/// The backups to delete, out of all with their sizes, in the order of their sequence numbers.
-pub(crate) fn surplus(all: &[(BackupName, u64)]) -> Vec<BackupName> {
+/// What stays of a ring's files.
+pub(crate) struct Plan {
+    /// The full backups to delete, in order, unless they still have deltas.
+    pub(crate) surplus: Vec<BackupName>,
+    /// The chains from this sequence number on keep their deltas.
+    pub(crate) window_start: u64,
+    /// So do these, in or after which the ring shrank.
+    pub(crate) losses: BTreeSet<u64>,
+}
+
+/// `all` has the full backups with their sizes. Both lists are in the order of their sequence numbers.
+pub(crate) fn plan(all: &[(BackupName, u64)], marks: &[LossMark]) -> Plan {
     let names = || all.iter().map(|(name, _)| *name);
     let mut kept: BTreeSet<BackupName> = names().rev().take(RECENT).collect();
     for (length_s, count) in PERIODS {
@@ -26,18 +43,57 @@ pub(crate) fn surplus(all: &[(BackupName, u64)]) -> Vec<BackupName> {
         }
     }
     let within_reach = all.partition_point(|(name, _)| Some(name) < kept.first());
-    kept.extend(around_losses(&all[within_reach..]));
-    names().filter(|name| !kept.contains(name)).collect()
+    let pairs = || all.windows(2).enumerate().rev().map(|(index, pair)| (index, pair[0], pair[1]));
+    let between_bases = pairs()
+        .filter(|(index, ..)| *index >= within_reach)
+        .filter_map(|(_, before, after)| Some((loss(before.1, after.1)?, [before.0, after.0])));
+    // A chain lasts until the next base, so it is within reach if that one is.
+    let within_chains =
+        pairs().filter(|(index, ..)| index + 1 >= within_reach).filter_map(|(_, base, next)| {
+            let index = marks.binary_search_by_key(&base.0.sequence, |mark| mark.sequence).ok()?;
+            Some((marks[index].lost, [base.0, next.0]))
+        });
+    // The successors stay too, as the evidence.
+    let around_losses = [notable(between_bases), notable(within_chains)].concat();
+    kept.extend(around_losses.iter().flatten());
+    Plan {
+        surplus: names().filter(|name| !kept.contains(name)).collect(),
+        window_start: window_start(all),
+        losses: around_losses.iter().map(|[before, _]| before.sequence).collect(),
+    }
 }
 
-/// The last backups before the ring shrank by a quarter, which may have been a mistake. Their successors stay too, as the evidence.
-fn around_losses(all: &[(BackupName, u64)]) -> Vec<BackupName> {
-    let mut losses: Vec<_> =
-        all.windows(2).rev().filter(|pair| pair[1].1 < pair[0].1 - pair[0].1 / 4).collect();
+/// By how much the ring shrank, if by more than a quarter. That may have been a mistake.
+fn loss(before: u64, after: u64) -> Option<u64> {
+    (after < before - before / 4).then(|| before - after)
+}
+
+/// The largest loss between any of these sizes and a later one.
+pub(crate) fn largest_loss(sizes: impl Iterator<Item = u64>) -> Option<u64> {
+    let mut peak = 0;
+    let losses = sizes.filter_map(|size| {
+        peak = size.max(peak);
+        loss(peak, size)
+    });
+    losses.max()
+}
+
+/// The most recent and the largest of some losses, which are given with the newest first.
+fn notable<T>(losses: impl Iterator<Item = (u64, T)>) -> Vec<T> {
+    let mut losses: Vec<_> = losses.collect();
     // A queue that fills and drains all day must not displace a wipe.
     let recent = LOSSES.min(losses.len());
-    losses[recent..].sort_by_key(|pair| Reverse(pair[0].1 - pair[1].1));
-    losses.into_iter().take(2 * LOSSES).flatten().map(|(name, _)| *name).collect()
+    losses[recent..].sort_by_key(|(lost, _)| Reverse(*lost));
+    losses.into_iter().take(2 * LOSSES).map(|(_, loss)| loss).collect()
+}
+
+fn window_start(all: &[(BackupName, u64)]) -> u64 {
+    let mut age_s = 0;
+    let oldest = all.windows(2).rev().find(|pair| {
+        age_s += pair[1].0.time_s.saturating_sub(pair[0].0.time_s).min(STEP_MAX_S);
+        age_s >= WINDOW_S
+    });
+    oldest.map_or(0, |pair| pair[0].0.sequence)
 }
 
 #[cfg(test)]
@@ -51,7 +107,7 @@ mod tests {
         for (time_s, bytes) in backups {
             let sequence = all.last().map_or(1, |(last, _)| last.sequence + 1);
             all.push((BackupName { ring: ring::RingId(1), sequence, time_s, is_encrypted: false }, bytes));
-            let surplus = surplus(all);
+            let surplus = plan(all, &[]).surplus;
             all.retain(|(name, _)| !surplus.contains(name));
             assert!(all.last().unwrap().0.sequence == sequence && all.len() <= 58 + 4 * LOSSES);
         }

@@ -21,28 +21,73 @@ pub(crate) use upload::part_bytes;
 use crate::storage::{FILES_MAX, Storage, Upload, partial, too_many_files};
 use client::{Call, S3Client};
 use config::backup::Location;
+use core::ops::Range;
 use errors::Diagnostic;
 use rusty_s3::Method;
 use std::collections::BTreeMap;
 use std::io::Read;
-use std::rc::Rc;
+use std::sync::Arc;
 
 /// A page has up to 1000 keys, but may have fewer or none.
 const PAGES_MAX: usize = 5000;
+const PAGE_KEYS_MAX: usize = 1000;
 
 pub(crate) struct S3 {
-    client: Rc<S3Client>,
+    client: Arc<S3Client>,
     prefix: String,
 }
 
 impl S3 {
     pub(crate) fn new(bucket: &str, prefix: &str, env: &BTreeMap<String, String>) -> Result<S3, Diagnostic> {
         let location = Location::S3 { bucket: bucket.to_owned(), prefix: prefix.to_owned() };
-        Ok(S3 { client: Rc::new(S3Client::new(location, bucket, env)?), prefix: prefix.to_owned() })
+        Ok(S3 { client: Arc::new(S3Client::new(location, bucket, env)?), prefix: prefix.to_owned() })
     }
 
     fn key(&self, name: &str) -> String {
         format!("{}{name}", self.prefix)
+    }
+
+    fn first_files(
+        &self,
+        prefix: &str,
+        range: Option<Range<&str>>,
+        files_max: usize,
+    ) -> Result<BTreeMap<String, u64>, Diagnostic> {
+        let (prefix, mut files, mut token) = (self.key(prefix), BTreeMap::new(), None::<String>);
+        let (after, page_keys) = (range.as_ref().map(|range| self.key(range.start)), files_max.to_string());
+        for _ in 0..PAGES_MAX {
+            let mut query = vec![("list-type", "2"), ("prefix", prefix.as_str()), ("delimiter", "/")];
+            query.extend((files_max < PAGE_KEYS_MAX).then_some(("max-keys", page_keys.as_str())));
+            query.extend(match &token {
+                Some(token) => Some(("continuation-token", token.as_str())),
+                None => after.as_deref().map(|after| ("start-after", after)),
+            });
+            let page = self.client.document(&Call::new(Method::Get, "", &query), "ListBucketResult")?;
+            for (key, size) in page.all("Contents/Key").zip(page.all("Contents/Size")) {
+                let name = key.strip_prefix(&self.prefix).filter(|_| key.starts_with(&prefix));
+                match (name, &range) {
+                    (Some(name), Some(range)) if name >= range.end => return Ok(files),
+                    (Some(name), Some(range)) if name <= range.start => {}
+                    _ => files.extend(name.map(str::to_owned).zip(size.parse().ok())),
+                }
+                if files.len() == files_max {
+                    return Ok(files);
+                }
+            }
+            if page.first("IsTruncated") != Some("true") {
+                return Ok(files);
+            }
+            token = Some(self.client.required(page.first("NextContinuationToken"), "NextContinuationToken")?);
+        }
+        Err(too_many_files(&self.client.location))
+    }
+
+    fn upload(&self, name: &str, bytes_estimate: u64, is_always_marked: bool) -> Box<dyn Upload + '_> {
+        let marker = partial(name);
+        let announce = Box::new(
+            move |has_parts| if has_parts || is_always_marked { self.touch(&marker) } else { Ok(()) },
+        );
+        Box::new(upload::ObjectUpload::new(&self.client, self.key(name), bytes_estimate, announce))
     }
 }
 
@@ -52,23 +97,17 @@ impl Storage for S3 {
     }
 
     fn list(&self, prefix: &str) -> Result<BTreeMap<String, u64>, Diagnostic> {
-        let (prefix, mut files, mut token) = (self.key(prefix), BTreeMap::new(), None::<String>);
-        for _ in 0..PAGES_MAX {
-            let mut query = vec![("list-type", "2"), ("prefix", prefix.as_str()), ("delimiter", "/")];
-            query.extend(token.as_deref().map(|token| ("continuation-token", token)));
-            let page = self.client.document(&Call::new(Method::Get, "", &query), "ListBucketResult")?;
-            for (key, size) in page.all("Contents/Key").zip(page.all("Contents/Size")) {
-                let name = key.strip_prefix(&self.prefix).filter(|_| key.starts_with(&prefix));
-                files.extend(name.map(str::to_owned).zip(size.parse().ok()));
-            }
-            if files.len() > FILES_MAX {
-                break;
-            } else if page.first("IsTruncated") != Some("true") {
-                return Ok(files);
-            }
-            token = Some(self.client.required(page.first("NextContinuationToken"), "NextContinuationToken")?);
-        }
-        Err(too_many_files(&self.client.location))
+        let files = self.first_files(prefix, None, FILES_MAX + 1)?;
+        if files.len() > FILES_MAX { Err(too_many_files(&self.client.location)) } else { Ok(files) }
+    }
+
+    fn list_range(
+        &self,
+        prefix: &str,
+        range: Range<&str>,
+        files_max: usize,
+    ) -> Result<BTreeMap<String, u64>, Diagnostic> {
+        self.first_files(prefix, Some(range), files_max)
     }
 
     fn read(&self, name: &str) -> Result<Box<dyn Read>, Diagnostic> {
@@ -84,9 +123,11 @@ impl Storage for S3 {
     }
 
     fn create(&self, name: &str, bytes_estimate: u64) -> Result<Box<dyn Upload + '_>, Diagnostic> {
-        let marker = partial(name);
-        let announce = Box::new(move || self.touch(&marker));
-        Ok(Box::new(upload::ObjectUpload::new(&self.client, self.key(name), bytes_estimate, announce)))
+        Ok(self.upload(name, bytes_estimate, true))
+    }
+
+    fn create_unmarked(&self, name: &str, bytes_estimate: u64) -> Result<Box<dyn Upload + '_>, Diagnostic> {
+        Ok(self.upload(name, bytes_estimate, false))
     }
 
     fn abort(&self, name: &str) -> Result<(), Diagnostic> {

@@ -1,8 +1,5 @@
 //! One attempt of a ring to save itself: it settles what earlier attempts left, stores the file, and thins out the older ones.
 //!
-//! A ring that was started from a copy of its disks has the id of the original, and neither can tell which of the two it is. The
-//! one that finds a backup which it has not written records a *fork* in the destination.
-//!
 //! Invariants:
 //! 1. An attempt touches no upload with a higher sequence number, so a superseded node cannot harm its successor.
 //! 2. An unencrypted backup never follows an encrypted one of the same ring.
@@ -13,11 +10,12 @@ mod faults;
 #[cfg(test)]
 mod tests;
 
+use crate::chain::LinkId;
 use crate::listing::Listing;
 use crate::name::{BackupName, ForkMark};
 use crate::storage::unusable;
-use crate::tidy;
 use crate::transfer::{Transfer, Unsettled};
+use crate::{deltas, fork, tidy};
 use backup::FileError;
 use config::backup::Location;
 use errors::Diagnostic;
@@ -113,6 +111,20 @@ pub struct SaveJob<'a> {
 impl SaveJob<'_> {
     /// Stores a backup, unless the previous one has the same content and is still the newest intact one in the destination.
     pub fn run(&self, source: &dyn SavedRing) -> Result<AttemptEnd, Diagnostic> {
+        Ok(self.attempt(source, false)?.0)
+    }
+
+    /// Stores a backup that begins a chain. It is always a new file, because deltas start from the position in its header.
+    pub fn run_base(&self, source: &dyn SavedRing) -> Result<(AttemptEnd, LinkId), Diagnostic> {
+        let (end, written) = self.attempt(source, true)?;
+        Ok((end, written.expect("a base is always written")))
+    }
+
+    fn attempt(
+        &self,
+        source: &dyn SavedRing,
+        is_base: bool,
+    ) -> Result<(AttemptEnd, Option<LinkId>), Diagnostic> {
         let (storage, listing) = (self.transfer.storage, self.list()?);
         let newest = listing.published().next_back();
         if self.transfer.keys.recipient().is_none() && newest.is_some_and(|(name, _)| name.is_encrypted) {
@@ -124,16 +136,18 @@ impl SaveJob<'_> {
         let unsettled = self.settle_unfinished(&listing, fork.is_some())?;
         let listing = if listing.unfinished().next().is_some() { self.list()? } else { listing };
         let ends_fork = fork.is_some() && self.occasion == Occasion::TakeOver;
-        let saved = self.save(&listing, source, ends_fork)?;
+        // A fork that was found among deltas begins at a number that no backup has yet.
+        let sequence_min = fork.filter(|_| ends_fork).map_or(0, |start| start.saturating_add(1));
+        let (saved, written) = self.save(&listing, source, is_base || ends_fork, sequence_min)?;
         if ends_fork {
             storage.touch(&ForkMark { sequence: saved.name.sequence, is_start: false }.name(self.ring))?;
         }
         let tidied = match fork.filter(|_| !ends_fork) {
-            Some(sequence) => Err(self.fork_error(sequence)),
+            Some(sequence) => Err(fork::error(storage, sequence)),
             None => tidy::thin_out(self.transfer, saved.name),
         };
         let saved = Saved { key_check: self.check_keys().unwrap_or_default(), ..saved };
-        Ok(AttemptEnd { saved, untidy: tidied.and(unsettled).err() })
+        Ok((AttemptEnd { saved, untidy: tidied.and(unsettled).err() }, written))
     }
 
     fn list(&self) -> Result<Listing, Diagnostic> {
@@ -155,23 +169,7 @@ impl SaveJob<'_> {
             // It may be the backup of this attempt's successor.
             source.confirm_claim()?;
         }
-        match (listing.last_fork_mark(self.ring, u64::MAX), foreign) {
-            (Some(mark), _) if mark.is_start => Ok(Some(mark.sequence)),
-            (_, None) => Ok(None),
-            (end, Some(foreign)) => {
-                let sequence = foreign.sequence.max(end.map_or(0, |end| end.sequence.saturating_add(1)));
-                self.transfer.storage.touch(&ForkMark { sequence, is_start: true }.name(self.ring))?;
-                Ok(Some(sequence))
-            }
-        }
-    }
-
-    fn fork_error(&self, sequence: u64) -> Diagnostic {
-        let cause = format!(
-            "its backups from number {sequence} on are of two copies of this ring, as after a start from a disk snapshot or a salvage"
-        );
-        let fix = "stop the other copy or change its --backup-to, and then run 'kvnode backup --now --take-over' at the ring that stays";
-        unusable("thin out", &self.transfer.storage.location(), cause, fix)
+        fork::record(self.transfer.storage, listing, self.ring, foreign.map(|name| name.sequence))
     }
 
     /// The outer error ends the attempt, and the inner one does not.
@@ -198,11 +196,22 @@ impl SaveJob<'_> {
         if unreadable.len() >= UNREADABLE_UPLOADS_MAX { Err(unreadable.swap_remove(0)) } else { Ok(settled) }
     }
 
-    fn save(&self, listing: &Listing, source: &dyn SavedRing, needs_file: bool) -> Result<Saved, Diagnostic> {
+    /// Returns the newest backup, and its id if it was written now.
+    fn save(
+        &self,
+        listing: &Listing,
+        source: &dyn SavedRing,
+        needs_file: bool,
+        sequence_min: u64,
+    ) -> Result<(Saved, Option<LinkId>), Diagnostic> {
         let (transfer, newest) = (self.transfer, listing.published().next_back());
         // An interrupted attempt may still publish its file, which would then look foreign unless a later one is recorded.
         let previous = self.previous.filter(|_| self.failures == 0 && !needs_file);
         let previous = previous.filter(|saved| newest == Some((saved.name, saved.bytes)));
+        // A restore would apply its deltas, although the ring may have gone back to its content since.
+        let previous = previous.filter(|saved| {
+            matches!(deltas::first(transfer.storage, self.ring, saved.name.sequence..u64::MAX), Ok(None))
+        });
         // An idle ring relies on one file for a long time, in which that file can rot.
         let is_check_due = |saved: &Saved| {
             self.occasion != Occasion::Schedule
@@ -213,10 +222,13 @@ impl SaveJob<'_> {
         if let Some(idle) = previous.filter(|saved| saved.is_unchanged)
             && transfer.digest(&mut source.take()?.1).map_err(|e| e.diagnose("the backup"))? == idle.digest
         {
-            return Ok(idle.clone());
+            return Ok((idle.clone(), None));
         }
         let (time_s, mut content) = source.take()?;
-        let sequence = self.sequence.max(newest.map_or(0, |(name, _)| name.sequence.saturating_add(1)));
+        let sequence = self
+            .sequence
+            .max(sequence_min)
+            .max(newest.map_or(0, |(name, _)| name.sequence.saturating_add(1)));
         if sequence > self.sequence {
             // A superseded attempt must not be numbered after its successor.
             source.confirm_claim()?;
@@ -229,14 +241,16 @@ impl SaveJob<'_> {
         };
         let unwanted = previous.map(|saved| saved.digest.as_str());
         Ok(match transfer.store(&name.to_string(), &mut content, self.bytes_estimate, unwanted)? {
-            Some(new) => Saved {
-                name,
-                bytes: new.bytes,
-                digest: new.digest,
-                is_unchanged: false,
-                key_check: KeyCheck::default(),
-            },
-            None => Saved { is_unchanged: true, ..previous.expect("its digest was unwanted").clone() },
+            Some(new) => {
+                let (id, key_check) = (LinkId::of_base(name, new.summary.sha256), KeyCheck::default());
+                (
+                    Saved { name, bytes: new.bytes, digest: new.digest, is_unchanged: false, key_check },
+                    Some(id),
+                )
+            }
+            None => {
+                (Saved { is_unchanged: true, ..previous.expect("its digest was unwanted").clone() }, None)
+            }
         })
     }
 
@@ -247,13 +261,26 @@ impl SaveJob<'_> {
         digest.is_ok_and(|digest| digest == saved.digest)
     }
 
-    /// Reads the start of every encrypted backup, unless the same keys have opened them all before.
+    /// Reads the start of every encrypted backup, and of the first and last of its deltas, unless the same keys have opened them before.
     fn check_keys(&self) -> Result<KeyCheck, Diagnostic> {
         let mut check = KeyCheck { keys: self.transfer.keys.digest(), undecryptable: 0 };
-        if self.previous.is_none_or(|previous| previous.key_check != check) {
-            for (name, _) in self.list()?.published().filter(|(name, _)| name.is_encrypted) {
-                match self.transfer.header(&name.to_string()) {
-                    Ok(Err(FileError::OtherKey | FileError::Encrypted)) => check.undecryptable += 1,
+        if self.previous.is_some_and(|previous| previous.key_check == check) {
+            return Ok(check);
+        }
+        let bases: Vec<BackupName> =
+            self.list()?.published().map(|(name, _)| name).filter(|name| name.is_encrypted).collect();
+        let sequences: Vec<u64> = bases.iter().map(|name| name.sequence).collect();
+        let (chains, _) =
+            deltas::newest(self.transfer.storage, self.ring, &sequences, u64::MAX, deltas::LISTINGS_MAX)?;
+        for base in bases {
+            let deltas = chains.get(&base.sequence).map_or(&[][..], |chain| &chain.published);
+            let ends = deltas.first().into_iter().chain(deltas.last()).filter(|delta| delta.bytes.is_some());
+            for name in [base.to_string()].into_iter().chain(ends.map(|delta| delta.name.to_string())) {
+                match self.transfer.header(&name) {
+                    Ok(Err(FileError::OtherKey | FileError::Encrypted)) => {
+                        check.undecryptable += 1;
+                        break;
+                    }
                     Ok(_) => {}
                     // The next attempt checks again.
                     Err(_) => check.keys.clear(),

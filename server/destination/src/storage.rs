@@ -2,9 +2,11 @@
 //!
 //! A bucket cannot rename, so a file is uploaded under its final name. The empty object `NAME.verified`, its *receipt*, publishes it.
 //!
-//! Invariant: from its first stored byte until it is published or discarded, a file `NAME` has an entry `NAME.partial`.
+//! Invariant: from its first stored byte until it is published or discarded, a full backup `NAME` has an entry `NAME.partial`.
+//! A delta needs none, because it counts only with its receipt, also in a directory.
 
 use config::backup::Location;
+use core::ops::Range;
 use errors::Diagnostic;
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -22,6 +24,13 @@ pub trait Storage {
     fn location(&self) -> Location;
     /// The sizes of the files whose names have a prefix.
     fn list(&self, prefix: &str) -> Result<BTreeMap<String, u64>, Diagnostic>;
+    /// Like `list`, but only the first files whose names are between the two ends of a range.
+    fn list_range(
+        &self,
+        prefix: &str,
+        range: Range<&str>,
+        files_max: usize,
+    ) -> Result<BTreeMap<String, u64>, Diagnostic>;
     /// Opens a file.
     fn read(&self, name: &str) -> Result<Box<dyn Read>, Diagnostic>;
     /// Writes an empty file.
@@ -30,6 +39,8 @@ pub trait Storage {
     fn delete(&self, name: &str) -> Result<(), Diagnostic>;
     /// Starts a file of about this size, or less.
     fn create(&self, name: &str, bytes_estimate: u64) -> Result<Box<dyn Upload + '_>, Diagnostic>;
+    /// Starts a file under its final name. It gets an entry `NAME.partial` only if an interruption could leave hidden parts.
+    fn create_unmarked(&self, name: &str, bytes_estimate: u64) -> Result<Box<dyn Upload + '_>, Diagnostic>;
     /// Removes the parts of an upload that was not completed, even if another process started it.
     fn abort(&self, name: &str) -> Result<(), Diagnostic>;
 

@@ -3,6 +3,7 @@
 use crate::storage::{Storage, Upload, partial, unusable};
 use config::backup::Location;
 use core::cell::{Cell, RefCell};
+use core::ops::Range;
 use errors::Diagnostic;
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, Read, Write};
@@ -75,6 +76,22 @@ impl Storage for TestBucket<'_> {
         })
     }
 
+    fn list_range(
+        &self,
+        prefix: &str,
+        range: Range<&str>,
+        files_max: usize,
+    ) -> Result<BTreeMap<String, u64>, Diagnostic> {
+        self.request("list", |_| {
+            let objects = self.objects.current.borrow();
+            let found =
+                objects.range(range.start.to_owned()..).take_while(|(name, _)| name.as_str() < range.end);
+            let found =
+                found.filter(|(name, _)| name.starts_with(prefix) && *name != range.start).take(files_max);
+            Some(found.map(|(name, bytes)| (name.clone(), ring::to_u64(bytes.len()))).collect())
+        })
+    }
+
     fn read(&self, name: &str) -> Result<Box<dyn Read>, Diagnostic> {
         Ok(Box::new(Cursor::new(self.request("get", |_| self.objects.current.borrow().get(name).cloned())?)))
     }
@@ -91,6 +108,10 @@ impl Storage for TestBucket<'_> {
 
     fn create(&self, name: &str, _: u64) -> Result<Box<dyn Upload + '_>, Diagnostic> {
         self.touch(&partial(name))?;
+        self.create_unmarked(name, 0)
+    }
+
+    fn create_unmarked(&self, name: &str, _: u64) -> Result<Box<dyn Upload + '_>, Diagnostic> {
         Ok(Box::new(TestUpload { bucket: self, name: name.to_owned(), bytes: Vec::new() }))
     }
 

@@ -1,12 +1,16 @@
 //! Deletes what a ring no longer needs in its destination.
 //!
-//! Invariant: a published backup is deleted only after a newer one was verified, and only if it can be decrypted and holds this ring.
+//! Invariants:
+//! 1. A published backup is deleted only after a newer one was verified, and only if it can be decrypted and holds this ring.
+//! 2. A backup that has deltas is never deleted.
+
+mod chains;
 
 use crate::listing::Listing;
 use crate::name::BackupName;
-use crate::retention;
 use crate::storage::{is_locked, partial, receipt};
 use crate::transfer::Transfer;
+use crate::{deltas, retention};
 use errors::Diagnostic;
 
 /// One file that cannot be deleted must not keep the others, but a write-once bucket may hold thousands.
@@ -26,26 +30,41 @@ pub(crate) fn thin_out(transfer: Transfer<'_>, newest: BackupName) -> Result<(),
     let storage = transfer.storage;
     let listing = Listing::read(storage, Some(newest.ring))?;
     let all: Vec<_> = listing.published().filter(|(name, _)| *name <= newest).collect();
-    let surplus = retention::surplus(&all);
+    let mut marks = listing.loss_marks();
+    let oldest_delta = deltas::first(storage, newest.ring, 0..u64::MAX)?;
+    let thinned = oldest_delta.map_or(Ok(()), |oldest| chains::thin_out(transfer, oldest, &all, &mut marks));
+    let retention::Plan { surplus, losses, .. } = retention::plan(&all, &marks);
     let kept = || {
         all.iter().filter(|(name, _)| surplus.binary_search(name).is_err()).map(|(name, _)| name.to_string())
     };
     // A backup of 0.6 has no receipt, and a replica of the bucket would not list it.
     let confirmed =
         try_each(kept().filter(|name| !listing.contains(&receipt(name))), |name| storage.confirm(&name));
-    let deleted = try_each(surplus.iter(), |name| delete_if_own(transfer, &listing, *name));
+    let deleted = try_each(surplus.iter(), |name| {
+        transfer.supervision.step()?;
+        let chain = name.sequence..name.sequence.saturating_add(1);
+        let has_deltas = oldest_delta.is_some() && deltas::first(storage, name.ring, chain)?.is_some();
+        if has_deltas { Ok(()) } else { delete_if_own(transfer, &listing, *name) }
+    });
     // These are empty, and mislead only readers of 0.6. So a bucket that keeps them has no fault.
     let stale = kept().map(|name| partial(&name)).filter(|marker| listing.contains(marker));
     let orphans =
         listing.orphaned_receipts().filter(|name| *name < newest).map(|name| receipt(&name.to_string()));
-    _ = stale.chain(orphans).try_for_each(|name| storage.delete(&name));
-    deleted.and(confirmed)
+    let expired =
+        marks.iter().filter(|mark| mark.sequence < newest.sequence && !losses.contains(&mark.sequence));
+    let expired = expired.map(|mark| mark.name(newest.ring));
+    _ = stale.chain(orphans).chain(expired).try_for_each(|name| storage.delete(&name));
+    thinned.and(deleted).and(confirmed)
+}
+
+fn is_own(transfer: Transfer<'_>, backup: BackupName) -> Result<bool, Diagnostic> {
+    let header = transfer.header(&backup.to_string())?;
+    Ok(header.is_ok_and(|header| header.is_some_and(|header| header.ring == backup.ring.0)))
 }
 
 fn delete_if_own(transfer: Transfer<'_>, listing: &Listing, backup: BackupName) -> Result<(), Diagnostic> {
     let name = backup.to_string();
-    if !transfer.header(&name)?.is_ok_and(|header| header.is_some_and(|header| header.ring == backup.ring.0))
-    {
+    if !is_own(transfer, backup)? {
         return Ok(());
     }
     let files = [name.clone(), partial(&name), receipt(&name)];

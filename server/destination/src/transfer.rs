@@ -8,17 +8,23 @@
 //! 2. A complete upload is deleted only if it was read and found damaged.
 
 use crate::encryption::BackupKeys;
+use crate::name::is_delta;
 use crate::pace::Supervision;
-use crate::storage::Storage;
+use crate::storage::{Storage, receipt};
 use backup::{FileError, Header, Reader, Summary};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use errors::{Code, Diagnostic};
 use sha2::{Digest, Sha256};
-use std::io::{self, Read, Write};
+use std::io::{self, Cursor, Read, Write};
 
 /// The errors that are the file's own, and not those of the network, a key or this release.
 const DAMAGE: [&Code; 4] =
     [errors::BACKUP_DAMAGED, errors::BACKUP_TRUNCATED, errors::BACKUP_TRAILING, errors::NOT_A_BACKUP];
+
+/// Only a file that is named like a delta may be one.
+fn open<'a>(name: &str, content: &'a mut dyn Read) -> Result<Reader<'a>, FileError> {
+    if is_delta(name) { Reader::open_link(content) } else { Reader::open(content, "") }
+}
 
 /// A destination, and the means to read and write its backups.
 #[derive(Clone, Copy)]
@@ -64,6 +70,22 @@ impl Transfer<'_> {
         uploaded
     }
 
+    /// Stores, verifies and publishes a delta, in three requests. One that is left without a receipt goes with its chain.
+    pub(crate) fn store_delta(
+        self,
+        name: &str,
+        source: &mut dyn Read,
+        bytes_estimate: u64,
+    ) -> Result<Published, Diagnostic> {
+        let uploaded = self.upload(name, source, bytes_estimate, None).inspect_err(|error| {
+            if DAMAGE.contains(&error.code) {
+                _ = self.storage.delete(name);
+            }
+        })?;
+        self.storage.touch(&receipt(name))?;
+        Ok(uploaded.expect("no digest is unwanted"))
+    }
+
     fn upload(
         self,
         name: &str,
@@ -75,14 +97,18 @@ impl Transfer<'_> {
             fix: e.carried().map_or("check the destination's storage", |d| &d.fix).to_owned(),
             ..e.diagnose("the new backup")
         };
-        let upload = self.storage.create(name, bytes_estimate)?;
+        let upload = if is_delta(name) {
+            self.storage.create_unmarked(name, bytes_estimate)?
+        } else {
+            self.storage.create(name, bytes_estimate)?
+        };
         let mut output = self.keys.encrypt(upload).map_err(|e| failed(e.into()))?;
-        let (digest, sha256) = self.copy(source, &mut output).map_err(failed)?;
+        let (digest, sha256) = self.copy(name, source, &mut output).map_err(failed)?;
         if unwanted == Some(&digest) {
             return Ok(None);
         }
         let (bytes, stored) = output.finish().map_err(|e| failed(e.into()))?.finish()?;
-        let summary = self.verify(stored).map_err(failed)?;
+        let summary = self.verify(name, stored).map_err(failed)?;
         if Some(summary.sha256) != sha256 {
             return Err(failed(FileError::Damaged {
                 offset: 0,
@@ -92,9 +118,16 @@ impl Transfer<'_> {
         Ok(Some(Published { bytes, digest, summary }))
     }
 
-    fn verify(self, file: Box<dyn Read>) -> Result<Summary, FileError> {
+    fn verify(self, name: &str, file: Box<dyn Read>) -> Result<Summary, FileError> {
         let mut content = self.supervision.pace(self.keys.decrypt(file)?);
-        backup::verify(Reader::open(&mut content, "")?)
+        backup::verify(open(name, &mut content)?)
+    }
+
+    /// Reads and verifies a stored file.
+    pub(crate) fn verify_stored(self, file: &str) -> Result<Summary, Diagnostic> {
+        let verify = || self.verify(file, self.storage.read(file)?).map_err(|e| e.diagnose(file));
+        // The damage may have happened on the way here.
+        verify().or_else(|e| if DAMAGE.contains(&e.code) { verify() } else { Err(e) })
     }
 
     /// Publishes an upload that verifies, and removes one that is damaged or incomplete. Any other is left as it is.
@@ -106,9 +139,7 @@ impl Transfer<'_> {
             return if is_obsolete { storage.discard(name) } else { storage.abort(name) }
                 .map_err(Unsettled::Unchangeable);
         }
-        let verify = || self.verify(storage.read(file)?).map_err(|e| e.diagnose(file));
-        // The damage may have happened on the way here.
-        let settled = match verify().or_else(|e| if DAMAGE.contains(&e.code) { verify() } else { Err(e) }) {
+        let settled = match self.verify_stored(file) {
             Ok(_) => storage.publish(name),
             Err(e) if DAMAGE.contains(&e.code) => storage.delete(file).and_then(|()| storage.discard(name)),
             Err(e) if [errors::BACKUP_KEY_MISSING, errors::BACKUP_NEWER].contains(&e.code) => Ok(()),
@@ -120,7 +151,7 @@ impl Transfer<'_> {
     /// The header of a stored backup. The outer error is the destination's, and the inner one the file's.
     pub(crate) fn header(self, name: &str) -> Result<Result<Option<Header>, FileError>, Diagnostic> {
         let content = self.keys.decrypt(self.supervision.pace(self.storage.read(name)?));
-        let header = content.and_then(|mut content| Ok(Reader::open(&mut content, "")?.header().cloned()));
+        let header = content.and_then(|mut content| Ok(open(name, &mut content)?.header().cloned()));
         match header.as_ref().err().and_then(FileError::carried) {
             Some(of_destination) => Err(of_destination.clone()),
             None => Ok(header),
@@ -129,17 +160,18 @@ impl Transfer<'_> {
 
     /// A digest of a backup's entries, its users and the key for which new backups are encrypted.
     pub(crate) fn digest(self, content: &mut dyn Read) -> Result<String, FileError> {
-        Ok(self.copy(content, &mut io::sink())?.0)
+        Ok(self.copy("", content, &mut io::sink())?.0)
     }
 
     /// Copies a backup. Returns its digest, and the SHA-256 of all its bytes.
     fn copy(
         self,
+        name: &str,
         source: &mut dyn Read,
         output: &mut dyn Write,
     ) -> Result<(String, Option<[u8; 32]>), FileError> {
         let mut tee = Tee { source: &mut self.supervision.pace(Box::new(source)), output };
-        let mut reader = Reader::open(&mut tee, "")?;
+        let mut reader = open(name, &mut tee)?;
         let mut digest = Sha256::new_with_prefix(self.keys.recipient().unwrap_or_default());
         reader.header().into_iter().for_each(|header| digest.update(&header.ring_records));
         while let Some(block) = reader.next_block()? {
@@ -149,10 +181,19 @@ impl Transfer<'_> {
     }
 }
 
+/// The header of a new file, and all of its content.
+pub(crate) fn peek_header(source: &mut dyn Read) -> Result<(Header, impl Read), Diagnostic> {
+    let mut start = Vec::new();
+    let header = Reader::open_link(&mut Tee { source: &mut *source, output: &mut start })
+        .and_then(|reader| reader.header().cloned().ok_or(FileError::Foreign))
+        .map_err(|e| e.diagnose("the backup"))?;
+    Ok((header, Cursor::new(start).chain(source)))
+}
+
 /// Writes what is read.
-pub(crate) struct Tee<'a> {
-    pub(crate) source: &'a mut dyn Read,
-    pub(crate) output: &'a mut dyn Write,
+struct Tee<'a> {
+    source: &'a mut dyn Read,
+    output: &'a mut dyn Write,
 }
 
 impl Read for Tee<'_> {

@@ -14,7 +14,7 @@ use crate::storage::{LOCKED, unusable};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use config::backup::Location;
-use core::cell::{Cell, RefCell};
+use core::sync::atomic::{AtomicI64, Ordering};
 use core::time::Duration;
 use errors::{Diagnostic, duration_text};
 use http::{Request, StatusCode, Uri};
@@ -24,6 +24,7 @@ use ring::backoff::Backoff;
 use rusty_s3::{Bucket, Credentials, Method};
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use tokio::runtime::{Builder, Runtime};
 
@@ -87,7 +88,11 @@ impl<'a> Call<'a> {
 enum AccessKey {
     Fixed(Credentials),
     /// The last key of the issuer, and when to replace it.
-    Temporary(Box<Issuer>, RefCell<Option<(Credentials, Instant)>>),
+    Temporary(Box<Issuer>, Mutex<Option<(Credentials, Instant)>>),
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub(super) struct S3Client {
@@ -96,7 +101,7 @@ pub(super) struct S3Client {
     server: Server,
     access_key: AccessKey,
     /// How far the server's clock is ahead.
-    skew_s: Cell<i64>,
+    skew_s: AtomicI64,
     /// Drives the connections on the calling thread. Only dropping takes it.
     runtime: Option<Runtime>,
 }
@@ -119,13 +124,20 @@ impl S3Client {
             Ok(key) => AccessKey::Fixed(key),
             Err(missing) => {
                 let issuer = Issuer::of(env, CONTAINER_ORIGIN).and_then(|issuer| issuer.ok_or(missing));
-                AccessKey::Temporary(Box::new(issuer.map_err(invalid)?), RefCell::default())
+                AccessKey::Temporary(Box::new(issuer.map_err(invalid)?), Mutex::default())
             }
         };
         let runtime = Builder::new_current_thread().enable_all().build();
         let runtime = runtime
             .map_err(|e| unusable("use", &location, e.to_string(), "raise the limit on open files"))?;
-        Ok(S3Client { location, bucket, server, access_key, skew_s: Cell::new(0), runtime: Some(runtime) })
+        Ok(S3Client {
+            location,
+            bucket,
+            server,
+            access_key,
+            skew_s: AtomicI64::new(0),
+            runtime: Some(runtime),
+        })
     }
 
     /// Blocks until `work` ends or times out.
@@ -218,13 +230,18 @@ impl S3Client {
             return Ok(response);
         }
         let region = header(&response, "x-amz-bucket-region").map(str::to_owned);
+        let has_request_id = header(&response, "x-amz-request-id").is_some();
         let body = self.wait(SILENCE_MAX, response.body(DOCUMENT_BYTES_MAX)).unwrap_or_default();
         let body = XmlDocument::parse(&body).unwrap_or_default();
+        let is_of_s3 = has_request_id || region.is_some() || body.first("Code").is_some();
+        if !is_of_s3 && let Some(refusal) = self.server.refusal_of_proxy(status) {
+            return Err(refusal.into());
+        }
         let region = region.as_deref().or(body.first("Region"));
         let region = region.filter(|region| *region != self.bucket.region() && status.as_u16() <= 400);
         let failure = S3Failure::refused(status, &body, region);
         let is_renewable = match &self.access_key {
-            AccessKey::Temporary(_, last) if failure.code == "ExpiredToken" => last.take().is_some(),
+            AccessKey::Temporary(_, last) if failure.code == "ExpiredToken" => lock(last).take().is_some(),
             AccessKey::Temporary(..) | AccessKey::Fixed(_) => false,
         };
         Err(S3Failure { is_transient: failure.is_transient || was_skewed || is_renewable, ..failure })
@@ -241,15 +258,17 @@ impl S3Client {
             AccessKey::Fixed(key) => return Ok(key.clone()),
             AccessKey::Temporary(issuer, last) => (issuer, last),
         };
-        if let Some((key, _)) = last.borrow().as_ref().filter(|(_, until)| Instant::now() < *until) {
+        if let Some((key, _)) = lock(last).as_ref().filter(|(_, until)| Instant::now() < *until) {
             return Ok(key.clone());
         }
-        let answer = self.exchange(&issuer.server, issuer.request()?, SILENCE_MAX).and_then(|response| {
+        let (request, proof) = issuer.request()?;
+        let answer = self.exchange(&issuer.server, request, SILENCE_MAX).and_then(|response| {
             Ok((response.status, self.wait(SILENCE_MAX, response.body(DOCUMENT_BYTES_MAX))?))
         });
-        let (key, expiry_s) = issuer.parse(answer)?;
-        let lifetime_s = u64::try_from(expiry_s - tls::now() - self.skew_s.get()).unwrap_or(0);
-        last.replace(Some((key.clone(), Instant::now() + Duration::from_secs(lifetime_s / 2))));
+        let (key, expiry_s) = issuer.parse(answer, &proof)?;
+        let lifetime_s =
+            u64::try_from(expiry_s - tls::now() - self.skew_s.load(Ordering::Relaxed)).unwrap_or(0);
+        *lock(last) = Some((key.clone(), Instant::now() + Duration::from_secs(lifetime_s / 2)));
         Ok(key)
     }
 
@@ -257,12 +276,14 @@ impl S3Client {
     fn adopt_time(&self, response: &Response) -> Option<()> {
         let time = Timestamp::try_from(httpdate::parse_http_date(header(response, "date")?).ok()?).ok()?;
         let skew_s = time.as_second() - tls::now();
-        (skew_s.abs_diff(self.skew_s.get()) >= SKEW_MIN_S).then(|| self.skew_s.set(skew_s))
+        (skew_s.abs_diff(self.skew_s.load(Ordering::Relaxed)) >= SKEW_MIN_S)
+            .then(|| self.skew_s.store(skew_s, Ordering::Relaxed))
     }
 
     fn sign(&self, call: &Call<'_>, key: &Credentials) -> http::Result<Request<Bytes>> {
         // Some servers refuse a signature that is even a second ahead.
-        let time_s = (tls::now() + self.skew_s.get()).saturating_sub_unsigned(2 * SKEW_MIN_S);
+        let time_s =
+            (tls::now() + self.skew_s.load(Ordering::Relaxed)).saturating_sub_unsigned(2 * SKEW_MIN_S);
         let headers = call.headers.iter().map(|(name, value)| (*name, value.as_str()));
         let url = rusty_s3::signing::sign(
             &Timestamp::from_second(time_s).unwrap_or_default(),

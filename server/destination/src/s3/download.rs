@@ -5,21 +5,21 @@ use errors::Diagnostic;
 use probe::http_client::Response;
 use rusty_s3::Method;
 use std::io::{self, Cursor, Read};
-use std::rc::Rc;
+use std::sync::Arc;
 
 struct ObjectDownload {
     response: Response,
-    client: Rc<S3Client>,
+    client: Arc<S3Client>,
     key: String,
     received_bytes: usize,
     unread: Cursor<Vec<u8>>,
 }
 
-pub(super) fn start(client: &Rc<S3Client>, key: String) -> Result<Box<dyn Read>, Diagnostic> {
+pub(super) fn start(client: &Arc<S3Client>, key: String) -> Result<Box<dyn Read>, Diagnostic> {
     let response = request(client, &key, 0)?;
     Ok(Box::new(ObjectDownload {
         response,
-        client: Rc::clone(client),
+        client: Arc::clone(client),
         key,
         received_bytes: 0,
         unread: Cursor::default(),

@@ -1,10 +1,11 @@
 //! Why a request to S3 failed, whether to repeat it, and what the user can do.
 
+use super::proxy::ProxyError;
 use super::xml::XmlDocument;
 use http::StatusCode;
 use std::io;
 
-const TEXT_CHARS_MAX: usize = 200;
+pub(super) const TEXT_CHARS_MAX: usize = 200;
 
 #[derive(Debug)]
 pub(super) struct S3Failure {
@@ -78,7 +79,12 @@ impl From<io::Error> for S3Failure {
                 false,
             ),
             Some(cause) => (cause.to_string(), "check AWS_ENDPOINT_URL and AWS_CA_BUNDLE", false),
-            None => (error.to_string(), "check AWS_ENDPOINT_URL, the server, and the network to it", true),
+            None => match ProxyError::within(&error) {
+                Some(of_proxy) => (error.to_string(), of_proxy.fix.as_str(), of_proxy.is_transient),
+                None => {
+                    (error.to_string(), "check AWS_ENDPOINT_URL, the server, and the network to it", true)
+                }
+            },
         };
         S3Failure { code: String::new(), cause, fix: fix.to_owned(), is_transient }
     }

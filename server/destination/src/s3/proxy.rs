@@ -7,6 +7,7 @@
 use super::account::Env;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use config::env_value;
+use core::fmt;
 use http::Uri;
 use percent_encoding::percent_decode_str;
 use std::io;
@@ -16,7 +17,33 @@ use tokio::net::TcpStream;
 
 const HEAD_BYTES_MAX: usize = 16 << 10;
 
+/// A failure of the proxy, and not of the server behind it.
+#[derive(Debug)]
+pub(super) struct ProxyError {
+    cause: String,
+    pub(super) fix: String,
+    pub(super) is_transient: bool,
+}
+
+impl ProxyError {
+    pub(super) fn within(error: &io::Error) -> Option<&ProxyError> {
+        error.get_ref()?.downcast_ref()
+    }
+}
+
+impl fmt::Display for ProxyError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.cause)
+    }
+}
+
+impl core::error::Error for ProxyError {}
+
 pub(super) struct Proxy {
+    /// The variable that names it.
+    variable: &'static str,
+    /// The host that is reached through it.
+    target: String,
     host: String,
     port: u16,
     /// The value of `Proxy-Authorization`.
@@ -61,10 +88,10 @@ impl Proxy {
         }
         let invalid =
             || format!("{name} is not a URL such as http://HOST:PORT, and NO_PROXY does not list {host}");
-        variable(env, name).map(|url| Proxy::parse(url).ok_or_else(invalid)).transpose()
+        variable(env, name).map(|url| Proxy::parse(url, name, host).ok_or_else(invalid)).transpose()
     }
 
-    fn parse(text: &str) -> Option<Proxy> {
+    fn parse(text: &str, variable: &'static str, target: &str) -> Option<Proxy> {
         let rest = text.strip_prefix("http://").or(Some(text).filter(|text| !text.contains("://")))?;
         let (login, address) =
             rest.rsplit_once('@').map_or((None, rest), |(login, address)| (Some(login), address));
@@ -73,14 +100,34 @@ impl Proxy {
             format!("Basic {}", BASE64_STANDARD.encode(percent_decode_str(login).collect::<Vec<_>>()))
         };
         Some(Proxy {
+            variable,
+            target: target.to_owned(),
             host: net::bare_host(url.host()?).to_owned(),
             port: url.port_u16().unwrap_or(80),
             authorization: login.map(basic),
         })
     }
 
-    fn failed(&self, cause: impl core::fmt::Display) -> io::Error {
-        io::Error::other(format!("the proxy {}:{} failed: {cause}", self.host, self.port))
+    fn error(&self, cause: impl fmt::Display, remedy: &str, is_transient: bool) -> io::Error {
+        io::Error::other(ProxyError {
+            cause: format!("the proxy {}:{} {cause}", self.host, self.port),
+            fix: format!("{remedy}, or add {} to NO_PROXY", self.target),
+            is_transient,
+        })
+    }
+
+    fn failed(&self, cause: impl fmt::Display) -> io::Error {
+        self.error(format!("failed: {cause}"), &format!("check the proxy and {}", self.variable), true)
+    }
+
+    /// The error for a response that the proxy has given itself.
+    pub(super) fn refused(&self, status: u16) -> io::Error {
+        let remedy = match status {
+            407 => format!("put a valid USER:PASSWORD@ into {}", self.variable),
+            500.. => format!("check that the proxy of {} can reach the server", self.variable),
+            _ => format!("allow the server in the proxy of {}", self.variable),
+        };
+        self.error(format!("answered {status}"), &remedy, matches!(status, 408 | 429 | 500 | 502..=504))
     }
 
     pub(super) async fn connect(&self) -> io::Result<TcpStream> {
@@ -107,8 +154,7 @@ impl Proxy {
             .and_then(|status| status.parse::<u16>().ok())
         {
             Some(200..300) => Ok(socket),
-            Some(407) => Err(self.failed("it answered 407, so HTTPS_PROXY needs a valid USER:PASSWORD@")),
-            Some(status) => Err(self.failed(format!("it answered {status}"))),
+            Some(status) => Err(self.refused(status)),
             None => Err(self.failed("its response is not HTTP")),
         }
     }

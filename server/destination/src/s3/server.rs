@@ -3,7 +3,7 @@
 use super::account::{self, Env};
 use super::proxy::Proxy;
 use bytes::Bytes;
-use http::{Request, Uri};
+use http::{Request, StatusCode, Uri};
 use probe::http_client::{self, Response};
 use std::io;
 use tls::MaybeTlsStream;
@@ -53,6 +53,12 @@ impl Server {
         let Some(trust) = &self.trust else { return Ok(MaybeTlsStream::Plain(socket)) };
         let config = trust.to_server_or_self_signed(&["http/1.1"]).map_err(io::Error::other)?;
         tls::connect(config, self.host(), socket).await
+    }
+
+    /// The error of the proxy, if a refusal that lacks the server's own form can be the proxy's. In a tunnel, it cannot.
+    pub(super) fn refusal_of_proxy(&self, status: StatusCode) -> Option<io::Error> {
+        let proxy = self.proxy.as_ref().filter(|_| !self.is_encrypted())?;
+        Some(proxy.refused(status.as_u16()))
     }
 
     /// Sends a request whose target is a path and a query.

@@ -3,13 +3,13 @@
 //! Invariants:
 //! 1. An issuer is asked only if its variables are set. There is no fallback to an instance's metadata service.
 //! 2. A token's file is read for each request, because the platform replaces it.
-//! 3. No error quotes more of a response than its status and its code.
+//! 3. No error quotes more of a response than its status, its code and its message, and never a part of a token.
 //!
 //! Source: AWS STS API Reference, "AssumeRoleWithWebIdentity", and AWS SDKs and Tools Reference Guide, "Container credential provider".
 
 use super::account::{self, Env};
-use super::failure::S3Failure;
-use super::proxy::is_loopback;
+use super::failure::{S3Failure, TEXT_CHARS_MAX};
+use super::proxy::{ProxyError, is_loopback};
 use super::server::Server;
 use super::xml::XmlDocument;
 use bytes::Bytes;
@@ -24,6 +24,8 @@ use std::io;
 pub(super) const CONTAINER_ORIGIN: &str = "http://169.254.170.2";
 /// The agents of ECS and EKS on the container's own host, which need no TLS.
 const AGENT_HOSTS: [&str; 3] = ["169.254.170.2", "169.254.170.23", "fd00:ec2::23"];
+/// A word that shares this many characters with a token is taken for a part of it.
+const TOKEN_PART_CHARS: usize = 12;
 
 enum Proof {
     WebIdentity { token_file: String, role: String, session: String },
@@ -76,7 +78,17 @@ impl Issuer {
         S3Failure { code: String::new(), cause, fix: fix.to_owned(), is_transient }
     }
 
-    pub(super) fn request(&self) -> Result<Request<Bytes>, S3Failure> {
+    fn unreachable(&self, error: &io::Error) -> S3Failure {
+        match ProxyError::within(error) {
+            Some(of_proxy) => {
+                S3Failure { fix: of_proxy.fix.clone(), ..self.failure(error, of_proxy.is_transient) }
+            }
+            None => self.failure(error, true),
+        }
+    }
+
+    /// The request for a key, and the token in it.
+    pub(super) fn request(&self) -> Result<(Request<Bytes>, String), S3Failure> {
         let read = |path: &String| {
             account::read_text(path)
                 .map(|text| text.trim().to_owned())
@@ -84,42 +96,52 @@ impl Issuer {
         };
         let query = self.server.url.query().map(|query| format!("?{query}")).unwrap_or_default();
         let target = format!("{}{query}", self.server.url.path());
-        let request = match &self.proof {
+        let (request, proof) = match &self.proof {
             Proof::WebIdentity { token_file, role, session } => {
-                let [role, session, token] = [role, session, &read(token_file)?]
+                let proof = read(token_file)?;
+                let [role, session, token] = [role, session, &proof]
                     .map(|text| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string());
                 let form = format!(
                     "Action=AssumeRoleWithWebIdentity&Version=2011-06-15&RoleArn={role}&RoleSessionName={session}&WebIdentityToken={token}"
                 );
-                Request::post(target)
-                    .header("content-type", "application/x-www-form-urlencoded")
-                    .body(form.into())
+                let request =
+                    Request::post(target).header("content-type", "application/x-www-form-urlencoded");
+                (request.body(form.into()), proof)
             }
             Proof::Container { token_file, token } => {
                 let token = token_file.as_ref().map(read).transpose()?.or_else(|| token.clone());
-                let request = Request::get(target);
-                token
-                    .into_iter()
-                    .fold(request, |request, token| request.header("authorization", token))
-                    .body(Bytes::new())
+                let request = token
+                    .iter()
+                    .fold(Request::get(target), |request, token| request.header("authorization", token));
+                (request.body(Bytes::new()), token.unwrap_or_default())
             }
         };
-        request.map_err(|e| self.failure(e, false))
+        Ok((request.map_err(|e| self.failure(e, false))?, proof))
     }
 
-    /// The key in a response, and the Unix time at which it expires.
+    /// The key in a response, and the Unix time at which it expires. `proof` is the token of the request.
     pub(super) fn parse(
         &self,
         answer: io::Result<(StatusCode, Vec<u8>)>,
+        proof: &str,
     ) -> Result<(Credentials, i64), S3Failure> {
-        let (status, body) = answer.map_err(|e| self.failure(e, true))?;
+        let (status, body) = answer.map_err(|e| self.unreachable(&e))?;
         let xml = XmlDocument::parse(&body).unwrap_or_default();
         if !status.is_success() {
             let code = xml.first("Error/Code").unwrap_or_default();
+            if code.is_empty()
+                && let Some(refusal) = self.server.refusal_of_proxy(status)
+            {
+                return Err(self.unreachable(&refusal));
+            }
             let is_transient = status.is_server_error()
                 || status == StatusCode::TOO_MANY_REQUESTS
                 || ["Throttling", "IDPCommunicationError"].contains(&code);
-            let cause = format!("it answered {} {}", status.as_u16(), errors::abbreviate(code));
+            let mut cause = format!("it answered {} {}", status.as_u16(), errors::abbreviate(code));
+            // Some servers give the same code for an expired token and for a wrong role.
+            if let Some(message) = xml.first("Error/Message") {
+                cause += &format!(" ({})", without_token(message, proof).trim_end_matches('.'));
+            }
             return Err(self.failure(cause.trim_end(), is_transient));
         }
         let json: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
@@ -144,4 +166,15 @@ impl Issuer {
         );
         Ok((key, expiry.and_then(|text| text.parse().ok()).unwrap_or(Timestamp::MAX).as_second()))
     }
+}
+
+/// The start of a message, without the words that repeat the token or a part of it.
+fn without_token(message: &str, token: &str) -> String {
+    let shown = |word: &str| {
+        let word: Vec<char> = word.chars().take(TEXT_CHARS_MAX).collect();
+        let mut parts = word.windows(token.len().clamp(1, TOKEN_PART_CHARS)).map(String::from_iter);
+        if parts.any(|part| token.contains(&part)) { "TOKEN".to_owned() } else { String::from_iter(&word) }
+    };
+    let words: Vec<String> = message.split_whitespace().take(TEXT_CHARS_MAX).map(shown).collect();
+    words.join(" ").chars().take(TEXT_CHARS_MAX).collect()
 }

@@ -77,6 +77,31 @@ fn a_listing_goes_on_after_an_empty_or_broken_page() {
 }
 
 #[test]
+fn a_listing_of_a_range_starts_and_stops_at_its_ends() {
+    let page = |names: &[&str]| {
+        let keys =
+            names.iter().map(|name| format!("<Contents><Key>a&amp;b/{name}</Key><Size>7</Size></Contents>"));
+        let more = "<IsTruncated>true</IsTruncated><NextContinuationToken>t</NextContinuationToken>";
+        response(200, "", &format!("<ListBucketResult>{}{more}</ListBucketResult>", String::from_iter(keys)))
+    };
+    // The first page is that of a server which ignores the start.
+    let (s3, heads) = scripted(vec![page(&["k1", "k3"]), page(&["k4", "k6"]), page(&["k3", "k4"])]);
+    let names = |files_max| Vec::from_iter(s3.list_range("k", "k2".."k5", files_max).unwrap().into_keys());
+    assert_eq!([names(5000), names(1)], [&["k3", "k4"][..], &["k3"]]);
+    let heads: Vec<String> = heads.try_iter().collect();
+    assert!(heads[0].contains("start-after=a%26b%2Fk2") && heads[2].contains("max-keys=1&"), "{heads:?}");
+}
+
+#[test]
+fn a_small_unmarked_upload_takes_one_request_and_its_reading_another() {
+    let (s3, heads) = scripted(vec![response(200, "", ""), response(200, "", "stored")]);
+    let mut upload = s3.create_unmarked("k", 0).unwrap();
+    upload.write_all(b"stored").unwrap();
+    assert_eq!(io::read_to_string(upload.finish().unwrap().1).unwrap(), "stored");
+    assert!(heads.try_iter().all(|head| head.contains("/k?")));
+}
+
+#[test]
 fn an_upload_survives_throttling_an_error_in_a_200_and_a_broken_download() {
     let (s3, heads) = scripted(vec![
         response(200, "", ""),
@@ -163,6 +188,34 @@ fn a_plain_request_goes_through_the_proxy_with_the_bucket_in_its_host_name() {
         "Proxy-Authorization: Basic YW5uOnBAc3M=\r",
     ] {
         assert!(request.contains(part), "{part}: {request}");
+    }
+}
+
+#[test]
+fn a_refusal_of_the_proxy_is_not_blamed_on_the_server() {
+    let refused = |scheme: &str, responses| {
+        let (proxy, requests) = server(responses);
+        let (url, variable) = (format!("{scheme}://s3.localhost"), format!("{scheme}_proxy"));
+        let s3 = with_key(&[("AWS_ENDPOINT_URL", &url), (&variable, &proxy.replace("//", "//ann:hunter2@"))]);
+        (s3.write_empty("k").unwrap_err(), proxy.replace("http://", ""), requests.try_iter().count())
+    };
+    let page = |status| response(status, "", "<html><body>Access denied</body></html>");
+    for scheme in ["http", "https"] {
+        // Only the 503 is repeated.
+        for (statuses, fix) in
+            [(&[403][..], "allow the server"), (&[503, 407], "USER:PASSWORD@"), (&[501], "can reach")]
+        {
+            let (error, proxy, requests) = refused(scheme, statuses.iter().copied().map(page).collect());
+            let cause = format!("the proxy {proxy} answered {}", statuses.last().unwrap());
+            assert!(error.cause.ends_with(&cause) && requests == statuses.len(), "{error}");
+            for part in [fix, &format!("{}_PROXY", scheme.to_uppercase()), "add s3.localhost to NO_PROXY"] {
+                assert!(error.fix.contains(part) && !error.to_string().contains("hunter2"), "{error}");
+            }
+        }
+    }
+    for of_server in [error(403, "", "AccessDenied"), response(403, "x-amz-request-id: 1\r\n", "")] {
+        let (error, ..) = refused("http", vec![of_server]);
+        assert!(error.fix.contains("check the access key") && !error.cause.contains("proxy"), "{error}");
     }
 }
 
@@ -264,7 +317,7 @@ fn a_web_identity_token_is_exchanged_again_when_the_key_has_expired() {
             &format!("<AssumeRoleWithWebIdentityResponse>{result}</AssumeRoleWithWebIdentityResponse>"),
         )
     };
-    let denial = "<ErrorResponse><Error><Code>InvalidIdentityToken</Code><Message>hunter2</Message></Error></ErrorResponse>";
+    let denial = "<ErrorResponse><Error><Code>InvalidIdentityToken</Code><Message>'late' has expired.</Message></Error></ErrorResponse>";
     let (sts, exchanges) = server(vec![key("first"), key("second"), response(400, "", denial)]);
     let (done, expired) = (response(200, "", ""), error(400, "", "ExpiredToken"));
     let (url, requests) = server(vec![done.clone(), expired.clone(), done, expired]);
@@ -290,7 +343,31 @@ fn a_web_identity_token_is_exchanged_again_when_the_key_has_expired() {
         requests.try_iter().map(|request| request.contains("Security-Token=of-first")).collect();
     assert_eq!(with_first, [true, true, false]);
     let refused = s3.write_empty("k").unwrap_err().to_string();
-    assert!(refused.contains("400 InvalidIdentityToken") && !refused.contains("hunter2"), "{refused}");
+    assert!(refused.contains("400 InvalidIdentityToken (TOKEN has expired)"), "{refused}");
+}
+
+#[test]
+fn a_refusal_of_sts_has_its_message_without_any_part_of_the_token_or_else_names_the_proxy() {
+    let token = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&token, "eyJhbGciOiJSUzI1NiJ9.hunter2hunter2hunter2.c2lnbmF0dXJl").unwrap();
+    let message = "no role for eyJhbGciOiJSUzI1NiJ9%2Ehunter2hunter2hunter2 or ...hunter2hunter2h... exists";
+    let denial = format!(
+        "<ErrorResponse><Error><Code>Invalid</Code><Message>{message}</Message></Error></ErrorResponse>"
+    );
+    let (proxy, _) = server(vec![response(400, "", &denial), response(403, "", "<html>blocked</html>")]);
+    let variables = [
+        ("AWS_ENDPOINT_URL", "http://aws.localhost"),
+        ("HTTP_PROXY", &proxy),
+        ("AWS_WEB_IDENTITY_TOKEN_FILE", token.path().to_str().unwrap()),
+        ("AWS_ROLE_ARN", "arn:role/ring"),
+    ];
+    let s3 = S3::new("b", "", &env(&variables)).unwrap();
+    let [of_sts, of_proxy] = [(); 2].map(|()| s3.write_empty("k").unwrap_err());
+    assert!(of_sts.cause.ends_with("400 Invalid (no role for TOKEN or TOKEN exists)"), "{of_sts}");
+    assert!(
+        of_proxy.cause.contains("the proxy 127.0.0.1:") && of_proxy.fix.contains("NO_PROXY"),
+        "{of_proxy}"
+    );
 }
 
 #[test]

@@ -9,7 +9,7 @@ use errors::Diagnostic;
 use ring::to_u64;
 use rusty_s3::Method;
 use std::io::{self, Read, Write};
-use std::rc::Rc;
+use std::sync::Arc;
 
 /// S3's limits. Only the last part may be smaller.
 const PART_BYTES_MIN: usize = 5 << 20;
@@ -31,10 +31,11 @@ pub(super) fn abort_all(client: &S3Client, key: &str) -> Result<(), Diagnostic> 
     Ok(())
 }
 
-type Announce<'a> = Box<dyn Fn() -> Result<(), Diagnostic> + 'a>;
+/// Its argument says whether the upload has several parts.
+type Announce<'a> = Box<dyn Fn(bool) -> Result<(), Diagnostic> + 'a>;
 
 pub(super) struct ObjectUpload<'a> {
-    client: &'a Rc<S3Client>,
+    client: &'a Arc<S3Client>,
     key: String,
     /// It is called before the first byte is sent, so an upload that is dropped earlier leaves nothing.
     announce: Announce<'a>,
@@ -47,7 +48,7 @@ pub(super) struct ObjectUpload<'a> {
 
 impl<'a> ObjectUpload<'a> {
     pub(super) fn new(
-        client: &'a Rc<S3Client>,
+        client: &'a Arc<S3Client>,
         key: String,
         bytes_estimate: u64,
         announce: Announce<'a>,
@@ -78,7 +79,7 @@ impl<'a> ObjectUpload<'a> {
 
     fn send_part(&mut self) -> Result<(), Diagnostic> {
         if self.etags.is_empty() {
-            (self.announce)()?;
+            (self.announce)(true)?;
             self.id = self.begin()?;
         } else if self.etags.len() == PARTS_MAX {
             let cause =
@@ -130,7 +131,7 @@ impl Upload for ObjectUpload<'_> {
     fn finish(mut self: Box<Self>) -> Result<(u64, Box<dyn Read>), Diagnostic> {
         let bytes = to_u64(self.etags.len() * self.part_bytes + self.part.len());
         if self.etags.is_empty() {
-            (self.announce)()?;
+            (self.announce)(false)?;
             self.client.change(&Call::new(Method::Put, &self.key, &[]).body(self.part.split().freeze()))?;
         } else {
             self.send_part()?;

@@ -1,5 +1,7 @@
 //! Drives a bucket through crashes at every request, refused deletions, undeleted objects, two writers and clock jumps.
 
+mod chains;
+
 use super::tests::file;
 use super::*;
 use crate::encryption::BackupKeys;
@@ -25,6 +27,30 @@ enum Fault {
     Pause {
         crash_at: usize,
     },
+}
+
+/// The fate of a request. The fault strikes at the one that `is_due`.
+fn fate_of(
+    is_due: bool,
+    fault: &Fault,
+    garbles: bool,
+    is_dead: &Cell<bool>,
+    take_over: &dyn Fn(usize),
+) -> Fate {
+    match (is_due, fault) {
+        _ if is_dead.get() => Fate::Refused,
+        (true, Fault::Once(fate)) => *fate,
+        (true, Fault::Crash { is_served }) => {
+            is_dead.set(true);
+            if *is_served { Fate::Unanswered } else { Fate::Refused }
+        }
+        (is_due, _) => {
+            if let (true, Fault::Pause { crash_at }) = (is_due, fault) {
+                take_over(*crash_at);
+            }
+            if garbles { Fate::Garbled } else { Fate::Served }
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -71,19 +97,9 @@ impl World {
     /// Returns the number of requests, and whether the attempt has recorded a success.
     fn attempt(&self, garbles: bool, at: usize, fault: &Fault) -> (usize, bool) {
         let (requests, is_dead) = (Cell::new(0), Cell::new(false));
-        let fate = |_: &str| match (requests.replace(requests.get() + 1) == at, fault) {
-            _ if is_dead.get() => Fate::Refused,
-            (true, Fault::Once(fate)) => *fate,
-            (true, Fault::Crash { is_served }) => {
-                is_dead.set(true);
-                if *is_served { Fate::Unanswered } else { Fate::Refused }
-            }
-            (is_due, _) => {
-                if let (true, Fault::Pause { crash_at }) = (is_due, fault) {
-                    self.attempt(false, *crash_at, &Fault::Crash { is_served: true });
-                }
-                if garbles { Fate::Garbled } else { Fate::Served }
-            }
+        let take_over = |crash_at| _ = self.attempt(false, crash_at, &Fault::Crash { is_served: true });
+        let fate = |_: &str| {
+            fate_of(requests.replace(requests.get() + 1) == at, fault, garbles, &is_dead, &take_over)
         };
         self.failures.set(self.failures.get() + u32::from(self.is_running.replace(true)));
         self.sequence.set(self.sequence.get() + 1);

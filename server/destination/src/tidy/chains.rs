@@ -1,0 +1,101 @@
+//! Deletes the deltas of old chains, and those whose base is gone.
+//!
+//! Invariants:
+//! 1. The deltas of a chain are deleted with the newest first, so an interruption leaves a shorter chain that is whole.
+//! 2. Before the first of them is deleted, their names are searched for a loss of data.
+
+use super::{is_own, try_each};
+use crate::deltas::{self, ListedChain};
+use crate::name::{BackupName, DeltaName, LossMark};
+use crate::retention;
+use crate::storage::receipt;
+use crate::transfer::Transfer;
+use core::cell::Cell;
+use errors::Diagnostic;
+use ring::RingId;
+
+/// An attempt begins with no further chain after so many deltas, which is twice what a chain can have.
+const DELETIONS_MAX: usize = 20_000;
+
+/// Goes through the chains before the window of the retention. It adds the losses that it finds to `marks`.
+pub(super) fn thin_out(
+    transfer: Transfer<'_>,
+    oldest: DeltaName,
+    all: &[(BackupName, u64)],
+    marks: &mut Vec<LossMark>,
+) -> Result<(), Diagnostic> {
+    let (storage, ring, mut plan) = (transfer.storage, oldest.ring, retention::plan(all, marks));
+    let (window_start, deletions) = (plan.window_start, Cell::new(0));
+    let (mut next, mut listed) = (Some(oldest), Ok(()));
+    let chains = core::iter::from_fn(|| {
+        let sequence = next?.sequence;
+        if sequence >= window_start || deletions.get() >= DELETIONS_MAX {
+            return None;
+        }
+        match deltas::first(storage, ring, sequence + 1..u64::MAX) {
+            Ok(successor) => next = successor,
+            Err(error) => {
+                listed = Err(error);
+                return None;
+            }
+        }
+        Some((sequence, next))
+    });
+    let deleted = try_each(chains, |(sequence, successor)| {
+        transfer.supervision.step()?;
+        if plan.losses.contains(&sequence) || is_spared(transfer, all, ring, sequence)? {
+            return Ok(());
+        }
+        let chain = deltas::of_chain(storage, ring, sequence)?;
+        // The loss may lie between the last delta and the first of the next chain.
+        let sizes =
+            chain.published.iter().map(|delta| delta.name).chain(successor).map(|name| name.ring_size);
+        if let Some(lost) = retention::largest_loss(sizes)
+            && let Err(index) = marks.binary_search_by_key(&sequence, |mark| mark.sequence)
+        {
+            marks.insert(index, LossMark { sequence, lost });
+            plan = retention::plan(all, marks);
+            if plan.losses.contains(&sequence) {
+                return storage.touch(&marks[index].name(ring));
+            }
+            marks.remove(index);
+        }
+        delete(transfer, &chain)?;
+        deletions.set(deletions.get() + chain.files.len());
+        Ok(())
+    });
+    deleted.and(listed)
+}
+
+/// The deltas of a base that is never deleted stay with it.
+fn is_spared(
+    transfer: Transfer<'_>,
+    all: &[(BackupName, u64)],
+    ring: RingId,
+    sequence: u64,
+) -> Result<bool, Diagnostic> {
+    for (base, _) in all.iter().filter(|(base, _)| (base.ring, base.sequence) == (ring, sequence)) {
+        if !is_own(transfer, *base)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn delete(transfer: Transfer<'_>, chain: &ListedChain) -> Result<(), Diagnostic> {
+    for (name, files) in chain.files.iter().rev() {
+        let (storage, name) = (transfer.storage, name.to_string());
+        transfer.supervision.step()?;
+        // A receipt without its delta would be reported as a missing link.
+        if files.has_receipt {
+            storage.delete(&receipt(&name))?;
+        }
+        if files.bytes.is_some() {
+            storage.delete(&name)?;
+        }
+        if files.has_marker {
+            storage.discard(&name)?;
+        }
+    }
+    Ok(())
+}
