@@ -78,9 +78,9 @@ pub(super) enum Command {
     Find(find::Find),
     /// Add, list or remove the indexes that make find fast
     Index(index::Index),
-    /// Show the earlier values of a key in a collection
+    /// Show the recent revisions of a collection, or the earlier values of a key
     History(history::History),
-    /// Put back what one revision of a collection replaced
+    /// Put back what revisions of a collection replaced
     Undo(undo::Undo),
     /// List collections with their sizes, set a quota, or delete one
     Collection(collection::Collection),
@@ -224,12 +224,12 @@ impl Command {
             Command::Secret(c) => c.run(target)?,
             Command::Copy(c) => block_on(true, c.run(target, format != Format::Json))??,
             Command::Export(c) => block_on(true, c.run(target, format))??,
-            Command::Import(c) => block_on(true, c.run(target))??,
+            Command::Import(c) => block_on(true, c.run(target, format))??,
             Command::Bench(c) => block_on(true, c.run(target))??,
             Command::Healthcheck(c) => block_on(false, c.run(target))??,
             Command::Get(c) => return block_on(false, c.run(target, format))?,
             Command::Put(c) => block_on(false, c.run(target))??,
-            Command::Del(c) => block_on(false, c.run(target))??,
+            Command::Del(c) => block_on(false, c.run(target, format))??,
             Command::Cas(c) => block_on(false, c.run(target))??,
             Command::Incr(c) => block_on(false, c.run(target))??,
             Command::Patch(c) => block_on(false, c.run(target))??,

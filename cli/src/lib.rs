@@ -29,6 +29,7 @@ mod patch_text;
 mod process;
 #[cfg(test)]
 mod reference;
+mod revisions;
 mod ring_name;
 mod server_flags;
 mod short_help;

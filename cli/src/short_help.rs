@@ -22,7 +22,7 @@ Keys:
 
 Collections and locks:
   collection                   List collections, set a quota, or delete one
-  history, undo                Show earlier values, or put them back
+  history, undo                Show recent changes, or take them back
   lock, locks, lease           Run a command under a lock, show locks and leases
 
 Services:

@@ -7,6 +7,7 @@ mod lease;
 mod lock;
 pub(crate) mod operations;
 mod range;
+mod revisions;
 mod watch;
 
 pub use edit::{Compare, Edit, Edited, Outcome};
@@ -14,6 +15,7 @@ pub use history::{History, UndoOptions};
 pub use lease::Lease;
 pub use lock::{Blocker, Leadership, Lock};
 pub use range::{Item, Page, Range, Span};
+pub use revisions::{RevisionSummary, Revisions};
 pub use watch::{Event, Revision, Watch};
 
 use crate::attempts::Effect;

@@ -18,12 +18,20 @@ impl Client {
 
     /// Describes one collection, without its rate. Fails with [`Error::NotFound`] if it does not exist.
     pub async fn describe_collection(&self, collection: &str) -> Result<v1::CollectionSummary, Error> {
+        Ok(self.describe_collection_with_limits(collection).await?.collection.unwrap_or_default())
+    }
+
+    /// Like [`Client::describe_collection`], with the size limit of a history.
+    pub async fn describe_collection_with_limits(
+        &self,
+        collection: &str,
+    ) -> Result<v1::DescribeCollectionResponse, Error> {
         let call = |c| async move {
             CollectionsClient::new(c)
                 .describe_collection(v1::DescribeCollectionRequest { collection: collection.to_owned() })
                 .await
         };
-        Ok(self.run(Target::Endpoint, true, call).await?.0.into_inner().collection.unwrap_or_default())
+        Ok(self.run(Target::Endpoint, true, call).await?.0.into_inner())
     }
 
     /// Sets or removes the limit on a collection's keys and leases. Setting one creates the collection.

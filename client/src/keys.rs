@@ -4,6 +4,7 @@ mod pages;
 mod prefix;
 
 pub use pages::{Listed, Listing, Pages};
+pub use prefix::PrefixDeletion;
 
 use crate::{
     Answer, Client, Collection, Condition, Deleted, Description, Entry, Error, Item, Operation, Patch, Stale,

@@ -59,12 +59,13 @@ pub use batch::{Answer, Operation};
 pub use channel::Channel;
 pub use collection::{
     Blocker, Collection, Compare, Edit, Edited, Event, History, Item, Leadership, Lease, Lock,
-    Outcome as EditOutcome, Page, Range, Revision, Span, Summary, UndoOptions, Watch,
+    Outcome as EditOutcome, Page, Range, Revision, RevisionSummary, Revisions, Span, Summary, UndoOptions,
+    Watch,
 };
 pub use error::{Detail, Error, Outcome};
 pub use find::{Document, Filter, Find, FindPage};
 pub use key_watch::{KeyChanges, KeyWatch, Mirror, Start};
-pub use keys::{Keys, Listed, Listing, Pages};
+pub use keys::{Keys, Listed, Listing, Pages, PrefixDeletion};
 pub use lease_ref::LeaseRef;
 pub use plain_keys::{Description, KeyPage, ListedKey, Ttl};
 pub use proto::v1;

@@ -1,4 +1,6 @@
-//! `history`: the retained versions of a key in a collection.
+//! `history`: the retained versions of a key in a collection, or the collection's revisions.
+
+mod revisions;
 
 use crate::client_error::{diagnose_new_call, not_found};
 use crate::input::usage;
@@ -10,20 +12,26 @@ use client::Item;
 use errors::Diagnostic;
 use serde_json::json;
 
-/// Show the earlier values of a key in a collection.
+/// Show the recent revisions of a collection, or the earlier values of a key.
 #[derive(Debug, Args)]
-#[command(after_help = "The newest comes first. 'kvnode undo' takes one of these revisions.\n\n\
-    Examples:\n  kvnode history job/7 --collection jobs\n  kvnode history job/7 --collection jobs --limit 3 -o json")]
+#[command(after_help = "The newest comes first. 'kvnode undo' takes these revisions. Without a key, or\n\
+    with --prefix, each line has a revision, its numbers of puts and deletes, and\n\
+    its first keys.\n\n\
+    Examples:\n  kvnode history --collection jobs\n  kvnode history --prefix job/ --collection jobs\n  \
+    kvnode history job/7 --collection jobs --limit 3 -o json")]
 pub(crate) struct History {
-    /// The key
-    key: String,
-    /// The collection that has the key
+    /// The key whose values to show [default: list the revisions of all keys]
+    key: Option<String>,
+    /// List the revisions of the keys that start with KEY
+    #[arg(long)]
+    prefix: bool,
+    /// The collection
     #[arg(long, value_name = "NAME")]
     collection: Option<String>,
-    /// Maximum number of versions
+    /// Maximum number of versions or revisions
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
-    /// Only the versions before this revision
+    /// Only those before this revision
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     before: Option<u64>,
 }
@@ -41,10 +49,14 @@ impl History {
             return Err(usage("plain keys have no history", "no --collection was given", fix));
         };
         let (collection, mut versions) = (target.connect().await?.collection(name), Vec::<Item>::new());
+        let Some(key) = self.key.as_ref().filter(|_| !self.prefix) else {
+            let prefix = self.key.as_deref().unwrap_or_default();
+            return revisions::list(&collection, prefix, self.before, self.limit).await;
+        };
         let (is_more, compacted) = loop {
             let left = self.limit.saturating_sub(versions.len().try_into().unwrap_or(u32::MAX));
             let before = versions.last().map(|oldest| oldest.changed).or(self.before);
-            let page = collection.history(&self.key, before, left).await.map_err(diagnose_new_call)?;
+            let page = collection.history(key, before, left).await.map_err(diagnose_new_call)?;
             let is_last = !page.is_more || page.versions.len() >= left.try_into().unwrap_or(usize::MAX);
             versions.extend(page.versions);
             if is_last {
@@ -55,8 +67,10 @@ impl History {
             let cause = "it was never written, or its versions have been compacted".to_owned();
             return Err(Diagnostic {
                 cause,
-                fix: "check the spelling and the collection".to_owned(),
-                ..not_found(&self.key)
+                fix:
+                    "check the spelling and the collection, or add --prefix for all keys that start like this"
+                        .to_owned(),
+                ..not_found(key)
             });
         };
         let note = if is_more {
@@ -69,7 +83,7 @@ impl History {
             .map(|version| format!("{}\n", row(version).join("\t").trim_end_matches('\t')))
             .collect();
         let listed: Vec<_> = versions.iter().map(event_json).collect();
-        let json = json!({ "collection": name, "key": self.key, "versions": listed, "is_more": is_more, "compacted": compacted });
+        let json = json!({ "collection": name, "key": key, "versions": listed, "is_more": is_more, "compacted": compacted });
         let table = rows(&["REVISION", "CHANGE", "VALUE"], versions.iter().map(row).collect());
         Ok(Output { notes: Vec::from_iter(note), ..Output::new(plain, json, table) })
     }

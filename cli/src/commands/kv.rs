@@ -1,6 +1,7 @@
 //! `get`, `put`, `del`, `cas`, `incr`.
 
 mod prefix;
+mod undo_limits;
 
 use crate::client_error::{diagnose, diagnose_new_call};
 use crate::input::usage;
@@ -89,6 +90,9 @@ pub(crate) struct Del {
     /// With --prefix, do not ask; a script needs this for the prefix ''
     #[arg(long)]
     yes: bool,
+    /// With --prefix, count the keys and say whether 'kvnode undo' could bring them back, but delete nothing
+    #[arg(long, requires = "prefix")]
+    dry_run: bool,
     /// Use this collection instead of the plain key space
     #[arg(long, value_name = "NAME")]
     collection: Option<String>,
@@ -288,10 +292,12 @@ impl Put {
 }
 
 impl Del {
-    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
+    pub(super) async fn run(self, target: &ClientOptions, format: Format) -> Result<Output, Diagnostic> {
         let (key, collection) = (key_argument(self.key.as_deref())?, self.collection.as_deref());
-        if self.prefix {
-            return prefix::delete(target, collection, key, self.yes).await;
+        if self.prefix && self.dry_run {
+            return prefix::dry_run(target, collection, key).await;
+        } else if self.prefix {
+            return prefix::delete(target, collection, key, self.yes, format).await;
         }
         let condition = self.if_version.map_or(Condition::Always, Condition::Version);
         let kv = target.connect().await?;

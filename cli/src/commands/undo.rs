@@ -1,19 +1,21 @@
-//! `undo`: puts back what one revision of a collection replaced.
+//! `undo`: puts back what revisions of a collection replaced.
 
-use crate::client_error::diagnose_new_call;
+use crate::client_error::{diagnose, diagnose_new_call};
 use crate::confirm::confirm;
 use crate::input::usage;
 use crate::keys::show::{key_line, value_json, value_line};
 use crate::options::ClientOptions;
 use crate::output::{Output, columns, print_stderr, rows};
+use crate::revisions::{OPEN_END, parse_range, ranges_phrase, ranges_text};
 use clap::Args;
 use client::v1::undo_change::Action;
 use client::v1::{self, UndoChange, UndoResponse};
-use client::{UndoOptions, Value};
+use client::{Collection, Range, Span, UndoOptions, Value};
 use errors::text::escape_for_terminal;
 use errors::{Diagnostic, count_text, key_text};
 use proto::client_api::value_from_wire;
 use serde_json::json;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// The keys that the question shows.
@@ -21,19 +23,26 @@ const SHOWN_MAX: usize = 20;
 /// One call may read and write as much as the history holds.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Put back what one revision of a collection replaced.
+/// Put back what revisions of a collection replaced.
 #[derive(Debug, Args)]
 #[command(after_help = "It shows the change and asks. It changes nothing, and exits with 4, if any of\n\
     those keys has changed since, unless --skip-changed is given. Locks, sessions\n\
     and the keys of ended leases stay as they are. An undo is a revision too, and\n\
     can be undone.\n\n\
-    Examples:\n  kvnode undo 4711 --collection jobs\n  kvnode undo 4711 --collection jobs --dry-run")]
+    Several revisions are undone as one change. A range has the revisions of all\n\
+    clients, so look at it with 'kvnode history' first, or narrow it with --prefix.\n\n\
+    Examples:\n  kvnode undo 4711 --collection jobs\n  kvnode undo 4711,4715 --collection jobs --dry-run\n  \
+    kvnode undo 4711..4800 --collection jobs --prefix mail/")]
 pub(crate) struct Undo {
-    /// The revision, as 'kvnode history' shows it
-    revision: u64,
+    /// The revisions, as 'kvnode history' shows them. 7..12 is a range with both ends, and 7.. ends at the latest
+    #[arg(required = true, value_name = "REVISION", value_delimiter = ',', value_parser = parse_range)]
+    revisions: Vec<RangeInclusive<u64>>,
     /// The collection in which the change was made
     #[arg(long, value_name = "NAME")]
     collection: Option<String>,
+    /// Only keys with this prefix
+    #[arg(long, default_value = "", hide_default_value = true)]
+    prefix: String,
     /// Leave the keys that have changed since, and undo the others
     #[arg(long)]
     skip_changed: bool,
@@ -76,42 +85,64 @@ fn summary(undo: &UndoResponse) -> String {
 }
 
 impl Undo {
-    pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
-        let Some(name) = &self.collection else {
+    pub(super) async fn run(mut self, target: &ClientOptions) -> Result<Output, Diagnostic> {
+        let Some(name) = &self.collection.clone() else {
             let fix = "add --collection NAME; to get plain keys back from a backup, run 'kvnode import BACKUP --prefix PREFIX'";
             return Err(usage("plain keys have no revisions", "no --collection was given", fix));
         };
-        let (target, options) =
-            (target.with_default_timeout(TIMEOUT), UndoOptions::default().skip_changed(self.skip_changed));
+        let target = target.with_default_timeout(TIMEOUT);
+        let mut collection = target.connect().await?.collection(name);
+        self.close_ranges(&collection).await?;
         if !self.yes {
-            let preview = target
-                .connect()
-                .await?
-                .collection(name)
-                .undo_with(self.revision, options.dry_run(true))
-                .await
-                .map_err(diagnose_new_call)?;
+            let preview = self.send(&collection, true).await?;
             if self.dry_run || preview.restored + preview.deleted == 0 {
                 return Ok(self.output(name, &preview));
             }
             let shown = columns(&preview.changes.iter().take(SHOWN_MAX).map(row).collect::<Vec<_>>());
             print_stderr(escape_for_terminal(shown.trim_end().as_bytes()));
-            let (revision, ring) = (self.revision, target.endpoints().join(","));
+            let (revisions, ring) = (ranges_phrase(&self.revisions), target.endpoints().join(","));
             confirm(&format!(
-                "This undoes revision {revision} of \"{}\" at {ring}: {}.",
+                "This undoes {revisions} of \"{}\" at {ring}: {}.",
                 key_text(name),
                 summary(&preview)
             ))?;
+            // The connection was not served while the question waited.
+            collection = target.connect().await?.collection(name);
         }
-        // A connection would not have been served while the question waited.
-        let undone = target
-            .connect()
-            .await?
-            .collection(name)
-            .undo_with(self.revision, options)
-            .await
-            .map_err(diagnose_new_call)?;
-        Ok(self.output(name, &undone))
+        Ok(self.output(name, &self.send(&collection, false).await?))
+    }
+
+    /// Ends the ranges at the latest revision, so that the undo takes none that the question has not shown.
+    async fn close_ranges(&mut self, collection: &Collection) -> Result<(), Diagnostic> {
+        if self.revisions.iter().any(|range| range.start() < range.end()) {
+            let probe = Range::of(Span::key(&self.prefix)).count_only();
+            let latest = match collection.range(probe).await {
+                Ok(page) => page.revision,
+                // Without --prefix, a user may be allowed to undo the revisions, but not to read this key.
+                Err(_) if self.revisions.iter().all(|range| *range.end() != OPEN_END) => return Ok(()),
+                Err(e) => return Err(diagnose(e)),
+            };
+            for range in &mut self.revisions {
+                *range = *range.start()..=latest.clamp(*range.start(), *range.end());
+            }
+        }
+        Ok(())
+    }
+
+    async fn send(&self, collection: &Collection, is_dry_run: bool) -> Result<UndoResponse, Diagnostic> {
+        let options = UndoOptions::default().skip_changed(self.skip_changed).dry_run(is_dry_run);
+        collection.undo_ranges(&self.revisions, &self.prefix, options).await.map_err(|e| match e.detail() {
+            Some(detail) if detail.code == errors::NOT_IMPLEMENTED.code && self.single().is_none() => {
+                diagnose(e)
+            }
+            Some(_) | None => diagnose_new_call(e),
+        })
+    }
+
+    /// The revision, if all of exactly one is undone.
+    fn single(&self) -> Option<u64> {
+        let [only] = &self.revisions[..] else { return None };
+        (only.start() == only.end() && self.prefix.is_empty()).then_some(*only.start())
     }
 
     fn output(&self, name: &str, undo: &UndoResponse) -> Output {
@@ -122,9 +153,9 @@ impl Undo {
             json!({ "key": change.key, "action": verb(change), "written": written, "earlier": earlier, "reason": change.reason })
         };
         let json = json!({
-            "collection": name, "undone": self.revision, "revision": (*revision > 0).then_some(revision), "dry_run": self.dry_run,
+            "collection": name, "undone": self.single(), "revision": (*revision > 0).then_some(revision), "dry_run": self.dry_run,
             "restored": restored, "deleted": deleted, "skipped": skipped, "changes": changes.iter().map(change_json).collect::<Vec<_>>(),
-            "revisions": revisions,
+            "revisions": revisions, "undone_revisions": ranges_text(&self.revisions),
         });
         let plain: String = changes
             .iter()

@@ -1,10 +1,12 @@
-//! The history of a key, and the undo of a revision.
+//! The history of a key, and the undo of revisions.
 
 use super::{Collection, Item};
 use crate::error::Error;
 use crate::find::documents;
 use crate::route::Target;
+use errors::Diagnostic;
 use proto::v1;
+use std::ops::RangeInclusive;
 
 /// One page of a key's history.
 #[derive(Clone, Debug, PartialEq)]
@@ -65,8 +67,54 @@ impl Collection {
 
     /// Like [`Collection::undo`], with options.
     pub async fn undo_with(&self, revision: u64, options: UndoOptions) -> Result<v1::UndoResponse, Error> {
+        self.send_undo(v1::UndoRequest { revision, ..Default::default() }, options).await
+    }
+
+    /// Undoes what the revisions in these ranges did to the keys with a prefix, as one change. Each key gets the value that it
+    /// had before the first of them that changed it. It counts as changed if any other revision has changed it after that.
+    ///
+    /// Nodes before 0.8 undo only a single revision, without a prefix.
+    pub async fn undo_ranges(
+        &self,
+        ranges: &[RangeInclusive<u64>],
+        prefix: &str,
+        options: UndoOptions,
+    ) -> Result<v1::UndoResponse, Error> {
+        match ranges {
+            [] => return Err(Error::misuse("nothing to undo", "no revision was given", "pass at least one")),
+            [only] if only.start() == only.end() && prefix.is_empty() => {
+                return self.undo_with(*only.start(), options).await;
+            }
+            _ => {}
+        }
+        let ranges =
+            ranges.iter().map(|range| v1::RevisionRange { first: *range.start(), last: *range.end() });
+        let request =
+            v1::UndoRequest { ranges: ranges.collect(), prefix: prefix.to_owned(), ..Default::default() };
+        self.send_undo(request, options).await.map_err(|e| match e.detail() {
+            // A node that knows ranges names the one that it has not found.
+            Some(d)
+                if d.is_any_of(&[errors::REVISION_NOT_FOUND]) && !d.metadata.contains_key("revisions") =>
+            {
+                Error::of_client(Diagnostic::new(
+                    errors::NOT_IMPLEMENTED,
+                    "the node cannot undo several revisions, or a part of one",
+                    format!("{} runs a release before 0.8", d.endpoint),
+                    "upgrade that node, or undo the revisions one by one, starting with the last",
+                ))
+            }
+            Some(_) | None => e,
+        })
+    }
+
+    async fn send_undo(
+        &self,
+        request: v1::UndoRequest,
+        options: UndoOptions,
+    ) -> Result<v1::UndoResponse, Error> {
         let UndoOptions { dry_run, skip_changed } = options;
-        let request = &v1::UndoRequest { collection: self.name.to_string(), revision, dry_run, skip_changed };
+        let request =
+            &v1::UndoRequest { collection: self.name.to_string(), dry_run, skip_changed, ..request };
         let call = |channel| async move { documents(channel).undo(request.clone()).await };
         Ok(self.client.run(Target::Leader(&self.name), dry_run, call).await?.0.into_inner())
     }

@@ -43,6 +43,7 @@ pub struct Watch {
     collection: Collection,
     span: Span,
     filter: Option<Filter>,
+    shows_before: bool,
     /// The first revision that has not been delivered.
     next: u64,
     /// A revision that the collection is known to have reached.
@@ -60,9 +61,23 @@ impl Watch {
         filter: Option<Filter>,
     ) -> Result<Watch, Error> {
         let mut watch =
-            Watch { collection, span, filter, next: from.unwrap_or(0), reached: 0, ring: None, stream: None };
+            Watch { filter, shows_before: true, ..Watch::new(collection, span, from.unwrap_or(0)) };
         watch.connect().await?;
         Ok(watch)
+    }
+
+    /// A watch without previous values, which connects when it is first read.
+    pub(super) fn new(collection: Collection, span: Span, next: u64) -> Watch {
+        Watch {
+            collection,
+            span,
+            filter: None,
+            shows_before: false,
+            next,
+            reached: 0,
+            ring: None,
+            stream: None,
+        }
     }
 
     /// The first revision that has not been delivered yet. A new watch from there continues this one, in the same ring.
@@ -76,7 +91,7 @@ impl Watch {
             collection: name.to_string(),
             span: Some(self.span.0.clone()),
             from: self.next,
-            shows_before: true,
+            shows_before: self.shows_before,
             filter: self.filter.clone().map(|filter| filter.0),
         };
         let call = |channel: Channel| {
@@ -138,6 +153,15 @@ impl Watch {
     /// After [`Error::Unavailable`], [`Error::Unknown`] and [`Error::CannotConnect`], the next call resumes the watch.
     pub async fn next(&mut self) -> Result<Revision, Error> {
         loop {
+            if let Some(revision) = self.next_up_to(u64::MAX).await? {
+                return Ok(revision);
+            }
+        }
+    }
+
+    /// Like [`Watch::next`], but it returns `None` once the watch has passed `last`.
+    pub(super) async fn next_up_to(&mut self, last: u64) -> Result<Option<Revision>, Error> {
+        while self.next <= last {
             if self.stream.is_none() {
                 self.connect().await?;
             }
@@ -156,9 +180,12 @@ impl Watch {
             self.next = self.next.max(message.revision + 1);
             if is_new && !events.is_empty() {
                 self.reached = message.revision;
-                return Ok(Revision { revision: message.revision, events });
+                return Ok(
+                    (message.revision <= last).then_some(Revision { revision: message.revision, events })
+                );
             }
         }
+        Ok(None)
     }
 }
 

@@ -159,6 +159,12 @@ impl Pages<'_> {
         }))
     }
 
+    /// Like [`Pages::next`], but a collection is read at its latest revision, so that no compaction can end the listing.
+    pub(super) async fn next_at_latest(&mut self) -> Result<Option<Vec<Listed>>, Error> {
+        self.revision = 0;
+        self.next().await
+    }
+
     fn record_age(&mut self, age: Option<Duration>) {
         self.age = self.age.zip(age).map(|(a, b)| a.max(b));
     }

@@ -6,6 +6,19 @@ use crate::{Client, Collection, Condition, Edit, EditOutcome, Error, Operation, 
 /// Limits on the plain keys in one batch. The last key may exceed the limit on bytes.
 const BATCH_KEYS_MAX: usize = 500;
 const BATCH_BYTES_MAX: usize = 64 << 10;
+/// Limits on each revision of a collection's deletion that needs several. The last page of keys may exceed them.
+const PART_KEYS: usize = 50_000;
+const PART_KEY_BYTES: usize = 4 << 20;
+
+/// What [`Keys::delete_prefix_with_revisions`] has done.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PrefixDeletion {
+    /// The number of deleted keys.
+    pub keys: u64,
+    /// In a collection, the revisions that have deleted them. [`Collection::undo_ranges`] brings the keys back.
+    pub revisions: Vec<u64>,
+}
 
 impl Keys {
     /// Deletes the keys with a prefix, and adds their number to `deleted`, also if it stops halfway. An error is only about
@@ -13,37 +26,75 @@ impl Keys {
     ///
     /// A collection's keys are deleted in one revision if that is within the limits of an edit. That revision is returned.
     pub async fn delete_prefix(&self, prefix: &str, deleted: &mut u64) -> Result<Option<u64>, Error> {
+        let mut done = PrefixDeletion::default();
+        let result = self.delete_prefix_with_revisions(prefix, &mut done).await;
+        *deleted += done.keys;
+        result.map(|()| if let [only] = done.revisions[..] { Some(only) } else { None })
+    }
+
+    /// Like [`Keys::delete_prefix`], and adds all revisions to `done`.
+    pub async fn delete_prefix_with_revisions(
+        &self,
+        prefix: &str,
+        done: &mut PrefixDeletion,
+    ) -> Result<(), Error> {
         let pages = self.pages(Listing::prefix(prefix));
         match &self.0 {
-            Kind::Plain(client) => delete_plain_keys(client, pages, deleted).await.map(|()| None),
-            Kind::Collection(collection) => delete_items(collection, prefix, pages, deleted).await,
+            Kind::Plain(client) => delete_plain_keys(client, pages, &mut done.keys).await,
+            Kind::Collection(collection) => delete_items(collection, prefix, pages, done).await,
         }
     }
+}
+
+async fn delete_span(collection: &Collection, span: Span, done: &mut PrefixDeletion) -> Result<(), Error> {
+    let edited = collection.edit(Edit::new().delete(span)).await?;
+    if let [EditOutcome::Deleted(count @ 1..)] = edited.results[..] {
+        done.keys += count;
+        done.revisions.push(edited.revision);
+    }
+    Ok(())
 }
 
 async fn delete_items(
     collection: &Collection,
     prefix: &str,
     mut pages: Pages<'_>,
-    deleted: &mut u64,
-) -> Result<Option<u64>, Error> {
-    match collection.edit(Edit::new().delete(Span::prefix(prefix))).await {
+    done: &mut PrefixDeletion,
+) -> Result<(), Error> {
+    match delete_span(collection, Span::prefix(prefix), done).await {
         Err(e) if e.has_code(errors::CHANGE_TOO_LARGE) => {}
-        Err(e) => return Err(e),
-        Ok(edited) => {
-            let count = if let [EditOutcome::Deleted(count)] = edited.results[..] { count } else { 0 };
-            *deleted += count;
-            return Ok((count > 0).then_some(edited.revision));
-        }
+        result => return result,
     }
     let mut from = prefix.to_owned();
-    while let Some(page) = pages.next().await? {
-        let Some(last) = page.last() else { continue };
-        let to = format!("{}\0", last.key());
-        *deleted += collection.delete(Span::from_to(&from, &to)).await?;
+    loop {
+        let ends = page_ends(&mut pages).await?;
+        let Some(to) = ends.last().cloned() else { return Ok(()) };
+        match delete_span(collection, Span::from_to(&from, &to), done).await {
+            // In a ring that is not fully upgraded, the deleted keys in a span count towards the limit too.
+            Err(e) if e.has_code(errors::CHANGE_TOO_LARGE) => {
+                for end in ends {
+                    delete_span(collection, Span::from_to(&from, &end), done).await?;
+                    from = end;
+                }
+            }
+            result => result?,
+        }
         from = to;
     }
-    Ok(None)
+}
+
+/// Lists the keys of the next revision, and returns the exclusive upper bound of each page.
+async fn page_ends(pages: &mut Pages<'_>) -> Result<Vec<String>, Error> {
+    let (mut ends, mut keys, mut bytes) = (Vec::new(), 0, 0);
+    while keys < PART_KEYS
+        && bytes < PART_KEY_BYTES
+        && let Some(page) = pages.next_at_latest().await?
+    {
+        keys += page.len();
+        bytes += page.iter().map(|listed| listed.key().len()).sum::<usize>();
+        ends.extend(page.last().map(|last| format!("{}\0", last.key())));
+    }
+    Ok(ends)
 }
 
 async fn delete_plain_keys(kv: &Client, mut pages: Pages<'_>, deleted: &mut u64) -> Result<(), Error> {

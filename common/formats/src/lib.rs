@@ -2,6 +2,7 @@
 
 pub mod discovery;
 pub mod health;
+pub mod history;
 pub mod json;
 pub mod location;
 pub mod locks;

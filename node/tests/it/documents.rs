@@ -4,6 +4,7 @@
 mod collections;
 mod find;
 mod moving;
+mod revisions;
 mod undo;
 mod watch;
 

@@ -2453,6 +2453,13 @@ pub struct StatusResponse {
     /// The number of members that hold replicas; 0 if the node is too old to say.
     #[prost(uint32, tag = "61")]
     pub holders: u32,
+    /// If all nodes were lost now, the destination of --backup-to would lack at most
+    /// the writes of this many seconds. Unset if the ring has saved nothing there.
+    #[prost(uint64, optional, tag = "70")]
+    pub unsaved_seconds: ::core::option::Option<u64>,
+    /// This node, or a member that it has heard from, has --backup-continuous.
+    #[prost(bool, tag = "71")]
+    pub backup_continuous: bool,
 }
 /// When a node's certificates expire, in seconds since 1970.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3391,6 +3398,10 @@ pub struct HistoryResponse {
     /// The watches that the node serves.
     #[prost(message, optional, tag = "13")]
     pub watchers: ::core::option::Option<Watchers>,
+    /// Whether it has --backup-continuous. Unset if it has no --backup-to, or is too
+    /// old to say.
+    #[prost(bool, optional, tag = "14")]
+    pub backup_continuous: ::core::option::Option<bool>,
 }
 /// The hot keys of one collection.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7075,6 +7086,9 @@ pub struct DescribeCollectionResponse {
     /// The collection.
     #[prost(message, optional, tag = "1")]
     pub collection: ::core::option::Option<CollectionSummary>,
+    /// This node's --history-bytes-max. A node before release 0.8 leaves it 0.
+    #[prost(uint64, tag = "2")]
+    pub history_bytes_max: u64,
 }
 /// The request for SetQuota.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9495,13 +9509,13 @@ pub struct KeyHistoryResponse {
     #[prost(uint64, tag = "4")]
     pub compacted: u64,
 }
-/// Undoes a revision.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+/// Undoes a revision, or several.
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UndoRequest {
     /// The collection.
     #[prost(string, tag = "1")]
     pub collection: ::prost::alloc::string::String,
-    /// The revision.
+    /// The revision; 0 if "ranges" is set.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
     /// Only reports what would be done.
@@ -9510,6 +9524,25 @@ pub struct UndoRequest {
     /// Leaves the keys that have changed since as they are, and undoes the others.
     #[prost(bool, tag = "4")]
     pub skip_changed: bool,
+    /// Up to 1000 ranges whose revisions are undone as one change. Each key gets
+    /// the value that it had before the first of them that changed it. It counts as
+    /// changed if a revision outside the ranges has changed it after that. A node
+    /// before release 0.8 ignores this field, and finds no revision 0.
+    #[prost(message, repeated, tag = "5")]
+    pub ranges: ::prost::alloc::vec::Vec<RevisionRange>,
+    /// Only the keys with this prefix. It needs "ranges".
+    #[prost(string, tag = "6")]
+    pub prefix: ::prost::alloc::string::String,
+}
+/// The revisions of a collection between two bounds. It must have at least one.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevisionRange {
+    /// The inclusive lower bound.
+    #[prost(uint64, tag = "1")]
+    pub first: u64,
+    /// The inclusive upper bound.
+    #[prost(uint64, tag = "2")]
+    pub last: u64,
 }
 /// What an undo has changed, or would change.
 #[derive(Clone, PartialEq, ::prost::Message)]

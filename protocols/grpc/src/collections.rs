@@ -255,7 +255,10 @@ impl Service for GrpcApi {
         r: Request<v1::DescribeCollectionRequest>,
     ) -> RpcResult<v1::DescribeCollectionResponse> {
         let summary = self.0.describe_collection(&collection_key(&r.get_ref().collection)?).await?;
-        Ok(Response::new(v1::DescribeCollectionResponse { collection: Some(summary_to_wire(&summary)) }))
+        Ok(Response::new(v1::DescribeCollectionResponse {
+            collection: Some(summary_to_wire(&summary)),
+            history_bytes_max: ring::to_u64(self.info().settings.core.history_bytes_max),
+        }))
     }
 
     async fn set_quota(&self, r: Request<v1::SetQuotaRequest>) -> RpcResult<v1::SetQuotaResponse> {

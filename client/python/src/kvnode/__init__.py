@@ -17,6 +17,7 @@ from ._feed import Event
 from ._keys import Entry, Index, Stale
 from ._lease import LeaseRef
 from ._operation import Operation
+from ._prefix import Deleted
 from .errors import (
     AccessDeniedError,
     ConflictError,
@@ -40,6 +41,7 @@ __all__ = [
     "Collection",
     "CollectionTransaction",
     "ConflictError",
+    "Deleted",
     "Entry",
     "Error",
     "Event",

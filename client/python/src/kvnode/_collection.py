@@ -2,7 +2,7 @@
 
 import math
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Literal, TypeVar
 
@@ -18,6 +18,7 @@ from ._lock import Lock
 from ._opening import Opening
 from ._operation import check_condition, condition
 from ._pages import Page, Pages
+from ._prefix import Deleted, delete_items
 from ._transport import Effect, Transport
 from ._watch import Watch
 from ._wire import Message, Value, check_collection, check_ttl, new_call, selection
@@ -52,6 +53,21 @@ class Undo:
     deleted: int
     skipped: int
     changes: tuple[UndoChange, ...]
+
+
+def _selected_revisions(revisions: int | Iterable[int], prefix: str) -> Message:
+    if isinstance(revisions, range) and revisions.step == 1:
+        bounds = [(revisions.start, revisions.stop - 1)] if revisions else []
+    elif isinstance(revisions, Iterable) and not isinstance(revisions, str):
+        bounds = [(each, each) for each in revisions]
+    else:
+        bounds = [(revisions, revisions)]
+    if not bounds:
+        raise ValueError("undo needs at least one revision")
+    if len(bounds) == 1 and bounds[0][0] == bounds[0][1] and not prefix:
+        # Nodes before 0.8 refuse the other fields.
+        return {"revision": bounds[0][0]}
+    return {"ranges": [{"first": first, "last": last} for first, last in bounds], "prefix": prefix}
 
 
 class Collection(KeySpace):
@@ -146,9 +162,9 @@ class Collection(KeySpace):
         check_condition(if_version, False)
         return int((await self._edit({"delete": {"span": {"key": key}}}, key, if_version))[0]["count"]) > 0
 
-    async def delete_prefix(self, prefix: str) -> int:
-        """Deletes all keys with a prefix in one revision, and returns their number."""
-        return int((await self._edit({"delete": {"span": {"prefix": prefix}}}))[0]["count"])
+    async def delete_prefix(self, prefix: str) -> Deleted:
+        """Like `kvnode.Collection.delete_prefix`."""
+        return await delete_items(prefix, self._edit, self.ls)
 
     async def cas(self, key: str, old: object, new: object, *, keep_ttl: bool = False) -> int:
         edit = {
@@ -247,9 +263,11 @@ class Collection(KeySpace):
         """Returns the versions and deletions of a key that are not yet compacted, newest first."""
         return Pages(self._transport, "documents/history", {"collection": self.name, "key": key}, _versions)
 
-    async def undo(self, revision: int, *, dry_run: bool = False, skip_changed: bool = False) -> Undo:
+    async def undo(
+        self, revision: int | Iterable[int], *, prefix: str = "", dry_run: bool = False, skip_changed: bool = False
+    ) -> Undo:
         """Like `kvnode.Collection.undo`."""
-        request = {"collection": self.name, "revision": revision, "dry_run": dry_run}
+        request = {"collection": self.name, "dry_run": dry_run, **_selected_revisions(revision, prefix)}
         if skip_changed:
             # Nodes before 0.6 refuse the field.
             request["skip_changed"] = True

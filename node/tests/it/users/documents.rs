@@ -47,6 +47,18 @@ fn updates_history_and_undo_need_permission_for_each_key() {
         let (code, printed) = run(&app, denied);
         assert!(code == Some(7) && !printed.contains("hidden"), "{denied:?}: {printed}");
     }
+    let since = format!("{}..", undo[1]);
+    for denied in
+        [&["history"][..], &["undo", &since, "--yes"], &["undo", &format!("2..{}", undo[1]), "--yes"]]
+    {
+        let (code, printed) = run(&app, denied);
+        assert!(code == Some(7) && !printed.contains("hidden"), "{denied:?}: {printed}");
+    }
+    for allowed in [&["history", "--prefix", "app/"][..], &["undo", &since, "--prefix", "app/", "--yes"]] {
+        let (code, printed) = run(&app, allowed);
+        assert!(code == Some(0) && printed.contains("app/n") && !printed.contains("hidden"), "{printed}");
+    }
+    assert!(run(&app, &["del", "--prefix", "app/"]).1.contains("to undo it"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

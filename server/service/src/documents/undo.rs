@@ -1,4 +1,7 @@
-//! Undoes one revision of a collection: with one conditional edit if that can hold it, and otherwise with several.
+//! Undoes revisions of a collection: with one conditional edit if that can hold it, and otherwise with several.
+//!
+//! Several revisions are first merged into one change, and "the revision" then stands for that change. Undoing them in turn would
+//! not do, because the first steps could push the earlier values of the others out of the history.
 //!
 //! Invariants:
 //! 1. A key is written only if it has the value and the lease that the revision gave it, or has stayed deleted.
@@ -8,25 +11,30 @@
 //! 4. All keys are checked before the first edit, and no error after that edit says that nothing was applied.
 //! 5. After its first edit, an undo skips keys that change and waits out refusals, because it may hold the last copy of the values.
 
+mod net_change;
 mod plan;
 mod reads;
 mod report;
+mod selection;
 
 use crate::Api;
 use crate::collections::{CollectionError, Collections};
 use crate::error::collection_error;
 use auth::{Caller, Permission, Scope};
 use core::time::Duration;
+use formats::history::{deletion_bytes, key_bytes};
 use messages::Failure;
 use messages::collections::{Query, QueryData};
+use net_change::NetChange;
 use plan::{Plan, Step, previous_lease, value_bytes};
 use proto::error::ApiError;
 use proto::v1;
 use ring::to_u64;
 use runtime::budget::{Class, Grant, Work};
 use runtime::offload;
+use selection::Selection;
 use std::collections::{BTreeMap, BTreeSet};
-use store::collection::{CollectionItem, KeyEvent, Txn, TxnOpResult, TxnResult};
+use store::collection::{CollectionItem, KeyEvent, RevisionEvents, Txn, TxnOpResult, TxnResult};
 use store::{Key, LeaseId, StoreError};
 
 /// The plan, the edit and its entry each have the keys, and the last two share the values.
@@ -34,9 +42,6 @@ const COPIES: usize = 3;
 /// How often, and after which pause, a later edit is sent again if the ring has refused it.
 const RETRIES_MAX: usize = 20;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// What a key counts towards a quota beyond its name and value, and what its deletion adds to that in the history.
-const KEY_OVERHEAD_BYTES: usize = 148;
-const DELETION_BYTES: usize = 96;
 
 /// An undo in progress.
 struct Undo {
@@ -44,9 +49,11 @@ struct Undo {
     /// Reads with the node's permissions.
     node: Collections,
     collection: Key,
-    revision: u64,
+    selection: Selection,
     skips_changed: bool,
     plan: Plan,
+    /// The keys that other revisions have changed between the selected ones, until they are first checked.
+    interrupted: BTreeMap<Key, u64>,
     /// The leases that exist, if any key had one.
     leases: BTreeSet<LeaseId>,
     memory: Grant,
@@ -54,27 +61,29 @@ struct Undo {
     written: Vec<u64>,
 }
 
-fn explain(collection: &Key, revision: u64, error: CollectionError) -> ApiError {
+fn explain(collection: &Key, selection: &Selection, error: CollectionError) -> ApiError {
     if let CollectionError::Store(StoreError::Compacted(first)) = error {
-        return report::compacted(revision).with("first", first).into();
+        return report::compacted(selection).with("first", first).into();
     }
     collection_error(collection, error)
 }
 
 fn quota_bytes(item: &CollectionItem) -> usize {
-    if item.value.is_some() { KEY_OVERHEAD_BYTES + item.key.as_bytes().len() + value_bytes(item) } else { 0 }
+    if item.value.is_some() { key_bytes(item.key.as_bytes().len(), value_bytes(item)) } else { 0 }
 }
 
 /// A lower bound of what the history needs to keep an event's previous value.
 fn history_bytes(Step { event, .. }: &Step) -> usize {
     match &event.previous {
-        Some(deleted) if event.current.value.is_none() => quota_bytes(deleted) + DELETION_BYTES,
+        Some(deleted) if event.current.value.is_none() => {
+            deletion_bytes(deleted.key.as_bytes().len(), value_bytes(deleted))
+        }
         previous => previous.as_ref().map_or(0, value_bytes),
     }
 }
 
 impl Api {
-    /// Puts back what a revision of a collection replaced, or only reports what that would do.
+    /// Puts back what revisions of a collection replaced, or only reports what that would do.
     pub async fn undo(
         &self,
         collection: &Key,
@@ -98,63 +107,111 @@ impl Api {
             match undo.write(part_bytes).await {
                 Ok(()) => Ok(report::response(&undo.plan, undo.written)),
                 Err(error) if undo.written.is_empty() => Err(error),
-                Err(error) => Err(report::unfinished(undo.revision, undo.plan.pending().len(), &error)),
+                Err(error) => Err(report::unfinished(&undo.selection, undo.plan.pending().len(), &error)),
             }
         }))
         .await
     }
 
     async fn plan_undo(&self, collection: &Key, request: &v1::UndoRequest) -> Result<Undo, ApiError> {
-        let (caller, node) = (self.handle.caller(), self.collections().on_behalf_of(Caller::default()));
-        let revision = request.revision;
-        let failed = |error| explain(collection, revision, error);
-        let events = reads::events(&node, collection, revision).await.map_err(failed)?;
-        let mut events = events.ok_or_else(|| report::not_found(collection, revision))?;
-        if !events
-            .iter()
-            .all(|event| caller.may(Permission::WriteIn(collection, Scope::Key(&event.current.key))))
-        {
-            caller.authorize(Permission::WriteIn(collection, Scope::All))?;
-        }
-        let bytes = events
-            .iter()
-            .map(|e| e.size_bytes() + COPIES * (size_of::<KeyEvent>() + e.current.key.as_bytes().len()));
-        let mut memory = self.account().reserve(Class::Requests, bytes.sum())?;
-        reads::add_previous(&node, collection, revision, &mut events, &mut memory).await.map_err(failed)?;
+        let (selection, node) = (Selection::of(request)?, self.collections().on_behalf_of(Caller::default()));
+        let mut memory = self.account().grant(Class::Requests);
+        let (events, interrupted) =
+            self.read_net_change(&node, collection, &selection, &mut memory).await?.finish();
         let mut leases = BTreeSet::new();
         if events.iter().any(|event| previous_lease(event) != LeaseId::NONE) {
-            leases.extend(node.leases(collection).await.map_err(failed)?.1);
+            let listed = node.leases(collection).await;
+            leases.extend(listed.map_err(|error| explain(collection, &selection, error))?.1);
         }
 
         Ok(Undo {
             api: self.clone(),
             node,
             collection: collection.clone(),
-            revision,
+            selection,
             skips_changed: request.skip_changed,
             plan: Plan::new(events, &leases, self.is_consul_collection(collection)),
+            interrupted,
             leases,
             memory,
             written: Vec::new(),
         })
     }
+
+    /// Reads the history from the first selected revision to the last.
+    async fn read_net_change(
+        &self,
+        node: &Collections,
+        collection: &Key,
+        selection: &Selection,
+        memory: &mut Grant,
+    ) -> Result<NetChange, ApiError> {
+        let failed = |error| explain(collection, selection, error);
+        let last = selection.last().min(node.revision(collection).await.map_err(failed)?);
+        let mut change = NetChange::new(self.is_consul_collection(collection));
+        let mut is_found = vec![false; selection.ranges.len()];
+        // Revision 1 is the empty collection.
+        let mut after = selection.first().max(2) - 1;
+        while after < last {
+            let batch = reads::revisions_after(node, collection, after).await.map_err(failed)?;
+            after = batch.up_to;
+            for RevisionEvents { revision, mut events } in batch.revisions {
+                let Some(place) = selection.place_of(revision) else {
+                    if revision < last {
+                        change.observe_other(&events);
+                    }
+                    continue;
+                };
+                is_found[place] = true;
+                events.retain(|event| event.current.key.as_bytes().starts_with(selection.prefix.as_bytes()));
+                self.authorize_undo(collection, &events)?;
+                let (mut new, growth) = change.merge(events);
+                let bytes = new.iter().map(|e| {
+                    e.size_bytes() + COPIES * (size_of::<KeyEvent>() + e.current.key.as_bytes().len())
+                });
+                let bytes = memory.bytes().saturating_add_signed(growth) + bytes.sum::<usize>();
+                memory.resize(bytes)?;
+                reads::add_previous(node, collection, revision, &mut new, memory).await.map_err(failed)?;
+                change.add(new);
+            }
+        }
+        match selection.ranges.iter().zip(is_found).find(|(_, is_found)| !is_found) {
+            Some((range, _)) => Err(report::not_found(collection, range, "")),
+            None if change.is_empty() => {
+                Err(report::not_found(collection, &(selection.first()..=selection.last()), &selection.prefix))
+            }
+            None => Ok(change),
+        }
+    }
+
+    fn authorize_undo(&self, collection: &Key, events: &[KeyEvent]) -> Result<(), ApiError> {
+        let caller = self.handle.caller();
+        if !events
+            .iter()
+            .all(|event| caller.may(Permission::WriteIn(collection, Scope::Key(&event.current.key))))
+        {
+            caller.authorize(Permission::WriteIn(collection, Scope::All))?;
+        }
+        Ok(())
+    }
 }
 
 impl Undo {
     fn failed(&self, error: CollectionError) -> ApiError {
-        explain(&self.collection, self.revision, error)
+        explain(&self.collection, &self.selection, error)
     }
 
     /// Fails if keys have changed, unless they are to be skipped.
     async fn check_keys(&mut self) -> Result<(), ApiError> {
         let observed =
-            reads::observe_changes(&self.node, &self.collection, self.revision, &mut self.plan).await;
+            reads::observe_changes(&self.node, &self.collection, self.selection.last(), &mut self.plan).await;
         observed.map_err(|error| self.failed(error))?;
+        self.plan.observe_interrupted(core::mem::take(&mut self.interrupted));
         let changed = self.plan.skip_changed();
         if changed.is_empty() || self.skips_changed {
             Ok(())
         } else {
-            Err(report::conflict(self.revision, &changed))
+            Err(report::conflict(&self.selection, &changed))
         }
     }
 
@@ -171,7 +228,7 @@ impl Undo {
         let config = &self.api.info().settings.core;
         let history_bytes_max = config.collection_history_bytes_max(summary.quota_bytes, summary.data_bytes);
         if is_dry_run && self.plan.steps.iter().map(history_bytes).sum::<usize>() > history_bytes_max {
-            return Err(report::compacted(self.revision).into());
+            return Err(report::compacted(&self.selection).into());
         }
         let restored = || self.plan.pending().flat_map(|step| &step.event.previous).map(quota_bytes);
         let replaced: usize = self.plan.pending().map(|step| quota_bytes(&step.event.current)).sum();
@@ -193,7 +250,7 @@ impl Undo {
             if !result.succeeded {
                 if !self.skips_changed && self.written.is_empty() {
                     self.check_keys().await?;
-                    return Err(report::conflict(self.revision, &BTreeMap::new()));
+                    return Err(report::conflict(&self.selection, &BTreeMap::new()));
                 }
                 (revision, result) = self.transact(|| self.plan.edit_of_each(&part)).await?;
             }

@@ -1,12 +1,13 @@
 """The keys of a collection."""
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TypeVar
 
 from .. import _collection
 from .._collection import Undo
 from .._feed import Event
 from .._lease import LeaseOrId, LeaseRef
+from .._prefix import Deleted
 from .keys import KeySpace
 from .locks import Guards, Lease, Lock, inner_guards
 from .threads import iterate, run, run_opening
@@ -47,8 +48,12 @@ class Collection(KeySpace):
             )
         )
 
-    def delete_prefix(self, prefix: str) -> int:
-        """Deletes all keys with a prefix in one revision, and returns their number."""
+    def delete_prefix(self, prefix: str) -> Deleted:
+        """Deletes all keys with a prefix, and returns their number. Its attribute `revisions` is for `undo`.
+
+        Fewer than 200,000 keys are deleted in one revision, and more in several. If that stops halfway, it raises
+        `OutcomeUnknownError`, and you can call it again.
+        """
         return run(self._inner.delete_prefix(prefix))
 
     def watch_from(
@@ -94,13 +99,16 @@ class Collection(KeySpace):
         """Returns the versions and deletions of a key that are not yet compacted, newest first."""
         return iterate(self._inner.history(key))
 
-    def undo(self, revision: int, *, dry_run: bool = False, skip_changed: bool = False) -> Undo:
+    def undo(
+        self, revision: int | Iterable[int], *, prefix: str = "", dry_run: bool = False, skip_changed: bool = False
+    ) -> Undo:
         """Puts back what a revision replaced, in one new revision unless that would exceed the size of an edit.
 
+        A list or a `range` of revisions is undone as one change. With `prefix`, only those keys are undone.
         With `skip_changed`, the keys that have changed since are left as they are, and the others are undone.
 
         Raises:
             ConflictError: Some of its keys have changed since.
             HistoryGoneError: The earlier values are compacted.
         """
-        return run(self._inner.undo(revision, dry_run=dry_run, skip_changed=skip_changed))
+        return run(self._inner.undo(revision, prefix=prefix, dry_run=dry_run, skip_changed=skip_changed))

@@ -6,7 +6,7 @@ use formats::locks::{KeyFacts, lock_name};
 use proto::client_api::CONFLICT_VALUE_BYTES_MAX;
 use std::collections::{BTreeMap, BTreeSet};
 use store::collection::{
-    CollectionItem, Compare, CompareOperand, KeyEvent, KeyRange, Op, Put, Relation, Txn,
+    CollectionItem, Compare, CompareOperand, KEYS_MAX, KeyEvent, KeyRange, Op, Put, Relation, Txn,
 };
 use store::{Key, LeaseId};
 
@@ -28,7 +28,7 @@ pub(super) struct Step {
 /// The keys of one edit, each with the places of the steps of its records.
 pub(super) type Part = Vec<Vec<usize>>;
 
-/// The undo of one revision.
+/// The undo of one change, which may be that of several revisions together.
 pub(super) struct Plan {
     /// In the order of the revision.
     pub(super) steps: Vec<Step>,
@@ -46,6 +46,17 @@ fn is_lock(item: &CollectionItem) -> bool {
 
 pub(super) fn previous_lease(event: &KeyEvent) -> LeaseId {
     event.previous.as_ref().map_or(LeaseId::NONE, |item| item.lease)
+}
+
+/// The key to which a record belongs. Only Consul's keys have several records.
+pub(super) fn owner(record: &Key, is_consul: bool) -> Key {
+    is_consul.then(|| Kind::split(record)).flatten().map_or_else(|| record.clone(), |(key, _)| key)
+}
+
+/// The records whose changes count as changes of this record's key.
+pub(super) fn records_beside(record: &Key, is_consul: bool) -> Vec<Key> {
+    let key = owner(record, is_consul);
+    if is_consul { [Kind::Value, Kind::Lock, Kind::Meta].map(|kind| kind.of(&key)).into() } else { vec![key] }
 }
 
 fn skip_reasons(
@@ -145,19 +156,12 @@ impl Plan {
             .collect()
     }
 
-    /// The key to which a record belongs. Only Consul's keys have several records.
     pub(super) fn owner(&self, record: &Key) -> Key {
-        self.is_consul.then(|| Kind::split(record)).flatten().map_or_else(|| record.clone(), |(key, _)| key)
+        owner(record, self.is_consul)
     }
 
-    /// The records whose changes count as changes of this record's key.
     pub(super) fn records_beside(&self, record: &Key) -> Vec<Key> {
-        let key = self.owner(record);
-        if self.is_consul {
-            [Kind::Value, Kind::Lock, Kind::Meta].map(|kind| kind.of(&key)).into()
-        } else {
-            vec![key]
-        }
+        records_beside(record, self.is_consul)
     }
 
     /// Takes a version of any record that is later than the revision. The last call for a record counts.
@@ -184,6 +188,15 @@ impl Plan {
         }
     }
 
+    /// Takes the keys that were changed between the revisions to undo. They have changed, whatever their values are now.
+    pub(super) fn observe_interrupted(&mut self, keys: BTreeMap<Key, u64>) {
+        for (key, revision) in keys {
+            if self.records_beside(&key).iter().any(|record| self.pending.contains_key(record)) {
+                self.changed.entry(key).or_insert(revision);
+            }
+        }
+    }
+
     /// Skips the keys that have changed, and returns them with their current revisions.
     pub(super) fn skip_changed(&mut self) -> BTreeMap<Key, u64> {
         let mut keys = BTreeMap::new();
@@ -196,9 +209,10 @@ impl Plan {
         keys
     }
 
-    /// The size of the edits: unlimited if one edit of `edit_bytes_max` holds the whole undo.
+    /// The size of the edits: unlimited if one edit of `edit_bytes_max` holds the whole undo, and may change that many keys.
     pub(super) fn part_bytes(&self, edit_bytes_max: usize) -> usize {
-        if self.pending().map(Step::size_bytes).sum::<usize>() <= edit_bytes_max {
+        let has_few_keys = ring::to_u64(self.pending.len()) < KEYS_MAX;
+        if has_few_keys && self.pending().map(Step::size_bytes).sum::<usize>() <= edit_bytes_max {
             usize::MAX
         } else {
             PART_BYTES

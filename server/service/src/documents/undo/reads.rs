@@ -1,7 +1,7 @@
 //! Reads what a revision replaced, and what has happened to its keys since.
 
 use super::plan::Plan;
-use crate::collections::{CollectionError, Collections};
+use crate::collections::{CollectionError, Collections, WatchBatch};
 use futures_util::future::try_join_all;
 use messages::Failure;
 use messages::collections::{Query, QueryData};
@@ -15,20 +15,20 @@ use store::{Key, StoreError};
 const LOOKUPS_MAX: usize = 128;
 const LOOKUPS_AT_ONCE: usize = 4;
 
-/// The events of a revision, or `None` if the collection did not change then. Those of a large revision lack their previous values.
-pub(super) async fn events(
+/// The first revisions after one that is not the latest. The events of a large revision lack their previous values.
+pub(super) async fn revisions_after(
     node: &Collections,
     name: &Key,
-    revision: u64,
-) -> Result<Option<Vec<KeyEvent>>, CollectionError> {
-    if revision <= 1 || revision > node.revision(name).await? {
-        return Ok(None);
-    }
-    let read = node.query(name, Query::Changes { after: revision - 1, include_previous: true }).await?;
-    let QueryData::Changes { revisions, .. } = read.data else {
+    after: u64,
+) -> Result<WatchBatch, CollectionError> {
+    let read = node.query(name, Query::Changes { after, include_previous: true }).await?;
+    let QueryData::Changes { revisions, up_to } = read.data else {
         return Err(CollectionError::UnexpectedReply);
     };
-    Ok(revisions.into_iter().next().filter(|first| first.revision == revision).map(|first| first.events))
+    if up_to <= after {
+        return Err(StoreError::Compacted(after + 1).into());
+    }
+    Ok(WatchBatch { revisions, up_to })
 }
 
 /// Adds the missing previous values. All are read before the first write, which may cause them to be compacted.

@@ -1,7 +1,9 @@
 //! The response and the errors of an undo.
 
 use super::plan::{Plan, Step};
+use super::selection::{Selection, range_text};
 use crate::error::CONFLICT_KEYS_MAX;
+use core::ops::RangeInclusive;
 use errors::{Diagnostic, count_text, key_text};
 use proto::client_api::{CONFLICT_VALUE_BYTES_MAX, value_to_wire};
 use proto::error::ApiError;
@@ -53,7 +55,7 @@ pub(super) fn response(plan: &Plan, revisions: Vec<u64>) -> v1::UndoResponse {
 }
 
 /// `changed` has the keys with their current revisions.
-pub(super) fn conflict(revision: u64, changed: &BTreeMap<Key, u64>) -> ApiError {
+pub(super) fn conflict(selection: &Selection, changed: &BTreeMap<Key, u64>) -> ApiError {
     let named = || changed.iter().take(CONFLICT_KEYS_MAX).map(|(key, version)| (text(key), *version));
     let names: Vec<String> = named().map(|(key, _)| format!("\"{}\"", key_text(&key))).collect();
     let cause = match changed.len() {
@@ -63,7 +65,7 @@ pub(super) fn conflict(revision: u64, changed: &BTreeMap<Key, u64>) -> ApiError 
             format!("{} changed since: {}{more}", count_text(all, "key"), names.join(", "))
         }
     };
-    let message = format!("revision {revision} cannot be undone; nothing was applied");
+    let message = format!("{selection} cannot be undone; nothing was applied");
     let fix = "see what changed with 'kvnode history KEY --collection NAME', or add --skip-changed to undo only the other keys";
     let conflicts = named().filter(|(key, _)| key.len() <= CONFLICT_VALUE_BYTES_MAX);
     let conflicts =
@@ -74,34 +76,36 @@ pub(super) fn conflict(revision: u64, changed: &BTreeMap<Key, u64>) -> ApiError 
     )
 }
 
-pub(super) fn not_found(collection: &Key, revision: u64) -> ApiError {
-    Diagnostic::new(
-        errors::REVISION_NOT_FOUND,
-        format!("the collection \"{}\" has no revision {revision}", key_text(&text(collection))),
-        "none of its keys changed then; a collection's revisions are not consecutive",
-        "find the revision with 'kvnode history KEY --collection NAME'",
-    )
-    .into()
+/// No revision of a range has changed a key with the prefix. By the fact `revisions`, a client knows that the node has read its ranges.
+pub(super) fn not_found(collection: &Key, range: &RangeInclusive<u64>, prefix: &str) -> ApiError {
+    let (name, revisions) = (key_text(&text(collection)), range_text(range));
+    let (message, cause) = if prefix.is_empty() {
+        let cause = "none of its keys changed then; a collection's revisions are not consecutive";
+        (format!("the collection \"{name}\" has no revision {revisions}"), cause.to_owned())
+    } else {
+        let cause = format!("no key with the prefix \"{}\" changed then", key_text(prefix));
+        (format!("the collection \"{name}\" has nothing to undo in {revisions}"), cause)
+    };
+    let fix = "find the revision with 'kvnode history KEY --collection NAME'";
+    Diagnostic::new(errors::REVISION_NOT_FOUND, message, cause, fix).with("revisions", revisions).into()
 }
 
-pub(super) fn compacted(revision: u64) -> Diagnostic {
+pub(super) fn compacted(selection: &Selection) -> Diagnostic {
     Diagnostic::new(
         errors::REVISION_COMPACTED,
-        format!("revision {revision} cannot be undone; nothing was applied"),
+        format!("{selection} cannot be undone; nothing was applied"),
         "the earlier values are too old or too large for the history, or their memory was needed",
         "bring the keys back from a backup with 'kvnode import BACKUP --collection NAME --prefix PREFIX'",
     )
 }
 
 /// The error of an undo whose first edits were applied, and which must therefore not count as not applied.
-pub(super) fn unfinished(revision: u64, records_left: usize, error: &ApiError) -> ApiError {
+pub(super) fn unfinished(selection: &Selection, records_left: usize, error: &ApiError) -> ApiError {
     let Diagnostic { message, cause, fix, .. } = error.diagnostic();
+    let verb = if selection.is_single() { "is" } else { "are" };
     Diagnostic::new(
         errors::OUTCOME_UNKNOWN,
-        format!(
-            "revision {revision} is only partly undone, with up to {} left",
-            count_text(records_left, "key")
-        ),
+        format!("{selection} {verb} only partly undone, with up to {} left", count_text(records_left, "key")),
         format!("{}: {cause}", message.trim_end_matches("; nothing was applied")),
         format!("{fix}; the same undo with --skip-changed completes it"),
     )
