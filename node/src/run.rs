@@ -91,6 +91,7 @@ struct NodeProcess {
     /// Where clients on this machine reach it.
     client_addr_here: SocketAddr,
     handle: NodeHandle,
+    api: service::Api,
     peers: Arc<Peers>,
     events: mpsc::Receiver<Event>,
     feed: EventFeed,
@@ -218,6 +219,7 @@ impl NodeProcess {
         tasks.spawn(service::users::follow(api.clone()));
         tasks.spawn(service::backup::schedule::run(api.clone()));
         if let Some(dns) = dns {
+            let api = api.clone();
             tasks.spawn(opened.cancelled_owned().then(|()| dns::serve(dns, api)));
         }
         let superseded = JoinSet::from_iter([copies::superseded(peers.watch_duplicates(), handle.clone())]);
@@ -229,6 +231,7 @@ impl NodeProcess {
             client_addr,
             client_addr_here: reachable(clients_bound),
             handle,
+            api,
             peers,
             events,
             feed,

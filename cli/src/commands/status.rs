@@ -197,6 +197,7 @@ impl Status {
             ("failing_instances", s.failing_services.as_ref().map(|f| f.instances.to_string())),
             ("ring_name", Some(s.ring_name.clone()).filter(|name| !name.is_empty())),
             ("dead_hosts", s.dead_hosts.as_ref().map(|dead| dead.count.to_string())),
+            ("unsaved_seconds", s.unsaved_seconds.map(|age| age.to_string())),
         ];
         table.extend(optional.into_iter().filter_map(|(name, value)| Some(vec![name.to_owned(), value?])));
         table.extend(secret_lines(&s).into_iter().map(|line| vec!["secret".to_owned(), line]));

@@ -203,13 +203,20 @@ pub fn notes(s: &v1::StatusResponse) -> Vec<String> {
         let (hosts, names) = (count_text(dead.count, "host"), names_text(&dead.names, dead.count));
         format!("no heartbeat arrives from {hosts}{names}; 'kvnode hosts' lists all hosts")
     });
-    let backup =
-        s.last_backup_age_seconds.map(|age_s| format!("the last backup was {} ago", age_text(age_s)));
-    [zones, replaced, upgrade, unzoned, dead, failing, backup]
+    [zones, replaced, upgrade, unzoned, dead, failing, backup_note(s)]
         .into_iter()
         .chain(layout_notes(s))
         .flatten()
         .collect()
+}
+
+fn backup_note(s: &v1::StatusResponse) -> Option<String> {
+    let last = s.last_backup_age_seconds.map(age_text);
+    let Some(unsaved_s) = s.unsaved_seconds.filter(|_| s.backup_continuous) else {
+        return last.map(|age| format!("the last backup was {age} ago"));
+    };
+    let full = last.map(|age| format!("; the last full backup was {age} ago")).unwrap_or_default();
+    Some(format!("a disaster now would lose at most {} of writes{full}", age_text(unsaved_s)))
 }
 
 /// From this many nodes on, two of them fail together too often for three replicas.

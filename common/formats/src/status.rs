@@ -166,6 +166,8 @@ pub fn status(s: &v1::StatusResponse) -> Json {
         "failing_services": s.failing_services.as_ref().map(|f| json!({ "services": f.services, "instances": f.instances, "names": f.names })),
     });
     (json["placement"], json["holders"]) = (placement_name(s.placement()).into(), s.holders.into());
+    (json["unsaved_seconds"], json["backup_continuous"]) =
+        (s.unsaved_seconds.into(), s.backup_continuous.into());
     json
 }
 

@@ -144,7 +144,7 @@ impl NodeProcess {
     pub(super) async fn stop(mut self, signal: StopSignal, mut signals: StopSignals) -> Result<u8, RunError> {
         notify::send_state(notify::STOPPING);
         let began = Instant::now();
-        let (handle, clients) = (self.handle.clone(), self.drain.clone());
+        let (handle, clients, api) = (self.handle.clone(), self.drain.clone(), self.api.clone());
         let virtual_nodes = Arc::clone(&self.virtual_nodes);
         let (was_joined, is_durable) = (*self.joined.borrow(), self.node.id.is_durable());
         let (is_last, round_trip) =
@@ -157,6 +157,7 @@ impl NodeProcess {
         info!(?signal, "{what}; a second signal exits immediately");
         let hand_over = async {
             clients.before_exit().await;
+            api.save_last_delta().await;
             handle.request(Request::Stop).await
         };
         let limit = self.setup.settings.core.stop_timeout.saturating_add(LATE_EXIT);

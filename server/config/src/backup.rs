@@ -9,6 +9,7 @@ use std::path::PathBuf;
 
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(365 * 86_400);
+const DELTA_INTERVAL: Duration = Duration::from_secs(10);
 /// S3 allows keys of 1024 bytes, which include the name of the file.
 const PATH_BYTES_MAX: usize = 900;
 
@@ -74,8 +75,10 @@ impl fmt::Display for Location {
 pub struct BackupSettings {
     /// The destination.
     pub location: Location,
-    /// The time between two backups.
+    /// The time between two full backups. In a continuous backup, it is the shortest such time.
     pub interval: Duration,
+    /// Whether the ring also saves its changes, in between full backups.
+    pub is_continuous: bool,
 }
 
 impl BackupSettings {
@@ -86,7 +89,23 @@ impl BackupSettings {
                 .ok_or_else(|| format!("\"{text}\" is not between 1s and 365d"))
         })?;
         let location = |text: &str| (!text.is_empty()).then(|| Location::parse(text)).transpose();
-        Ok(checked(layers, "backup-to", location)?.map(|location| BackupSettings { location, interval }))
+        let location = checked(layers, "backup-to", location)?;
+        let is_continuous = checked(layers, "backup-continuous", parse::boolean)?;
+        if is_continuous && location.is_none() {
+            let (_, origin) = layers.get("backup-continuous");
+            return Err(Diagnostic::new(
+                errors::SETTING_INVALID,
+                format!("the setting backup-continuous (from {origin}) needs a destination"),
+                "this node has no --backup-to",
+                "also set --backup-to (KVNODE_BACKUP_TO)",
+            ));
+        }
+        Ok(location.map(|location| BackupSettings { location, interval, is_continuous }))
+    }
+
+    /// The time between two deltas of a continuous backup.
+    pub fn delta_interval(&self) -> Duration {
+        self.interval.min(DELTA_INTERVAL)
     }
 
     pub(crate) fn warning(layers: &Layers) -> Option<String> {
@@ -115,6 +134,17 @@ mod tests {
         let warnings = |flags: &[_]| crate::Settings::from_flags(flags).unwrap().log.warnings.len();
         let (every, to) = (("backup-every", "1h"), ("backup-to", "s3://b"));
         assert_eq!([warnings(&[]), warnings(&[every]), warnings(&[every, to])], [0, 1, 0]);
+    }
+
+    #[test]
+    fn a_continuous_backup_needs_a_destination_and_has_a_delta_at_least_every_ten_seconds() {
+        let (continuous, to) = (("backup-continuous", "true"), ("backup-to", "s3://b"));
+        let read = |flags: &[_]| crate::Settings::from_flags(flags).map(|settings| settings.backup.unwrap());
+        assert!(read(&[continuous]).unwrap_err().fix.contains("--backup-to"));
+        assert!(!read(&[to]).unwrap().is_continuous);
+        let delta_s =
+            |every| read(&[continuous, to, ("backup-every", every)]).unwrap().delta_interval().as_secs();
+        assert_eq!([delta_s("1h"), delta_s("2s")], [10, 2]);
     }
 
     #[test]

@@ -28,6 +28,7 @@ const OTHER_VARIABLES: &[&str] = &[
 ];
 /// Variables that were added after 0.3. A node that started with a similar name in its environment must still start.
 const NEWER_VARIABLES: &[&str] = &[
+    "KVNODE_BACKUP_CONTINUOUS",
     "KVNODE_BACKUP_EVERY",
     "KVNODE_BACKUP_TO",
     "KVNODE_DNS_RECURSOR",

@@ -123,8 +123,18 @@ pub const SETTINGS: &[Setting] = &[
         &["KVNODE_BACKUP_EVERY"],
         "TIME",
         "15m",
-        "Interval between the backups of --backup-to; no file is added while nothing changes",
+        "Interval between the full backups of --backup-to, or with --backup-continuous the shortest one; no file is added while nothing changes",
     ),
+    Setting {
+        value_name: None,
+        ..setting(
+            "backup-continuous",
+            &["KVNODE_BACKUP_CONTINUOUS"],
+            "",
+            "false",
+            "Save what has changed to --backup-to every ten seconds, or every --backup-every if that is shorter",
+        )
+    },
     setting(
         "http-listen",
         &["KVNODE_HTTP_LISTEN"],

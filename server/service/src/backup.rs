@@ -2,6 +2,9 @@
 
 mod collection;
 mod contents;
+mod cut;
+mod delta;
+mod full;
 mod pinned;
 mod ring_records;
 pub mod schedule;
@@ -29,6 +32,8 @@ use store::restore::{FIRST_VERSION_MAX, RESTORED_VERSION_MAX, RestoreId};
 
 /// A block's content is held three times: decompressed, as entries, and in messages to other nodes.
 const CONTENT_COPIES: usize = 3;
+/// The message of [`BackupError::PositionInvalid`], which has no code of its own because no client gets it.
+const CHAIN_ENDED: &str = "the chain of backups cannot be continued";
 
 fn backup_error(error: &BackupError) -> ApiError {
     backup_error_of("the collection", error)
@@ -60,7 +65,7 @@ fn backup_error_of(collection: &str, error: &BackupError) -> ApiError {
         ),
         BackupError::PositionInvalid => (
             errors::BACKUP_INTERRUPTED,
-            "the chain of backups cannot be continued",
+            CHAIN_ENDED,
             "the ring was restored, salvaged or repaired since the last point".to_owned(),
             "wait for the full backup that begins the next chain",
         ),

@@ -244,6 +244,8 @@ impl Api {
             certificates: own_certificates(&self.info),
             secrets: self.administration.member_reports.secrets(&self.info),
             last_backup_age_seconds: self.last_backup_age_s(s).await,
+            unsaved_seconds: self.administration.backups.unsaved().map(|age| age.as_secs() + 1),
+            backup_continuous: self.is_backup_continuous(),
             failing_services: catalog.as_ref().map(|view| failures::services(view, self.handle.caller())),
             dead_hosts: catalog.as_ref().map(|view| failures::hosts(view, self.handle.caller())),
         }
@@ -297,6 +299,7 @@ impl Api {
             certificate_problems: own_certificate_problems(&self.info),
             backup_findings: backups.of_ring,
             backup_problem: backups.own,
+            backup_continuous: backups.is_continuous,
         })
     }
 

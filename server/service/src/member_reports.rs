@@ -21,6 +21,8 @@ pub(crate) struct BackupFindings {
     pub(crate) of_ring: Vec<String>,
     /// Why that node cannot use the destination. Empty if it can.
     pub(crate) own: String,
+    /// Whether it has `--backup-continuous`. `None` if it has no `--backup-to`, or is too old to say.
+    pub(crate) is_continuous: Option<bool>,
 }
 
 /// What a member has answered.

@@ -171,6 +171,11 @@ impl RingCollection {
         self.follower.subscribe().borrow().clone()
     }
 
+    /// Notifies of each new copy. Unlike [`RingCollection::subscribe`], it does not make the node keep one.
+    pub(crate) fn copies(&self) -> watch::Receiver<Option<Arc<RingRecords>>> {
+        self.follower.subscribe()
+    }
+
     /// A linearizable read. It costs one small read at the leader.
     pub async fn sync(self: &Arc<RingCollection>) -> Result<Arc<RingRecords>, ApiError> {
         self.start();

@@ -123,6 +123,7 @@ impl SamplePoller {
                         backups: BackupFindings {
                             of_ring: answer.backup_findings,
                             own: answer.backup_problem,
+                            is_continuous: answer.backup_continuous,
                         },
                         has_refused: false,
                     };

@@ -1,20 +1,28 @@
-//! Takes the backups of `--backup-to`. The nodes agree on whose turn it is through one record of the ring's own collection.
+//! Takes the backups of `--backup-to`. The nodes agree on whose turn it is through a record of the ring's own collection.
 //!
-//! A node claims an attempt by a conditional write, and rewrites the record while it works. Another node takes over when the record
-//! stops changing. Each node measures these times itself, so no two clocks are compared.
+//! This module takes the full backups, and `deltas` the changes in between.
 //!
 //! Invariants:
 //! 1. Nothing is written, to the ring or the destination, until the ring has held client data.
 //! 2. Each attempt has its own sequence number, and only the latest one can record a result.
 
+mod chain_record;
+mod chain_view;
+mod claim;
+mod deltas;
+pub mod inventory;
+mod open_chain;
 mod record;
 pub(crate) mod report;
 mod request;
+mod task;
 mod worker;
 
 use super::ring_records::last_backup_write;
 use crate::Api;
-use crate::ring_collection::{RecordWrite, RingCollection, RingRecords};
+use crate::ring_collection::{RecordWrite, RingRecords};
+use chain_record::{ChainRecord, FullBackup};
+use claim::{Claim, superseded};
 use config::backup::BackupSettings;
 use core::time::Duration;
 use destination::pace::Supervision;
@@ -24,28 +32,57 @@ use messages::api::{NodeStatus, Phase};
 use messages::compat::Capability;
 use proto::error::ApiError;
 use proto::v1::SaveBackupResponse;
-use record::{RECORD_KEY, ScheduleRecord, sentence};
+use record::{ScheduleRecord, sentence};
 use ring::RingId;
 use std::sync::Arc;
-use store::Key;
+use task::{Attempted, Task};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
-use worker::{Task, Worker, superseded};
+use worker::Worker;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const RENEW_INTERVAL: Duration = Duration::from_secs(3);
 /// How often each node checks that it can use the destination, and how often while it cannot.
 const CHECK_INTERVAL: Duration = Duration::from_secs(300);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// How often a node tries to record its result. After that, the attempt counts as interrupted.
-const RECORD_ATTEMPTS_MAX: u32 = 10;
+/// A continuous backup is behind if the writes of a longer time are not saved.
+const UNSAVED_MAX: Duration = Duration::from_secs(60);
 
-/// Runs until the node stops. It returns at once without `--backup-to`.
+/// Runs until the node stops. Without `--backup-to`, it only follows what the other nodes save.
 pub async fn run(api: Api) {
-    let Some(settings) = &api.info.settings.backup else { return };
-    let schedule = Schedule { api: &api, settings };
-    let both = async { tokio::join!(schedule.check_periodically(), schedule.save_periodically()) };
+    let take_part = async {
+        let Some(settings) = &api.info.settings.backup else { return };
+        let schedule = Schedule { api: &api, settings };
+        let deltas = async {
+            if settings.is_continuous {
+                schedule.save_continuously().await;
+            }
+        };
+        tokio::join!(schedule.check_periodically(), schedule.save_periodically(), deltas);
+    };
+    let both = async { tokio::join!(follow(&api), take_part) };
     api.info.shutdown.run_until_cancelled(both).await;
+}
+
+/// Notes when each write of the two records arrives.
+async fn follow(api: &Api) {
+    let (mut copies, view) = (api.ring_collection.copies(), &api.administration.backups);
+    loop {
+        let copy = copies.borrow_and_update().clone();
+        if let Some(records) = copy {
+            view.chain.observe(&records);
+            if records.get(ScheduleRecord::KEY).is_some() {
+                view.observe(&records);
+            }
+        }
+        if copies.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Whether the ring's feature level allows bases and deltas.
+fn has_chains(status: &NodeStatus) -> bool {
+    status.durability.feature_level.has(Capability::Deltas)
 }
 
 struct Schedule<'a> {
@@ -81,7 +118,8 @@ impl Schedule<'_> {
             if Instant::now() < next && location == checked_location {
                 continue;
             }
-            let problem = worker.run(self.task(ring, record), |task, _| task.check()).await.err();
+            let task = self.task(ring, record);
+            let problem = worker.run(&self.settings.location, move |_| task.check()).await.err();
             let pause = if problem.is_some() { RECHECK_INTERVAL } else { CHECK_INTERVAL };
             (next, checked_location) = (Instant::now() + pause.min(self.settings.interval), location);
             self.api.administration.backups.set_problem(problem.as_ref().map(sentence));
@@ -100,7 +138,15 @@ impl Schedule<'_> {
                 continue;
             }
             let (node, seen) = (status.node.addr.to_string(), view.observe(&records));
-            let is_due = seen.record_age() >= seen.record.wait(&node, self.settings, view.has_problem());
+            let (kind, interval) = match self.settings.is_continuous && has_chains(&status) {
+                true => {
+                    let is_behind = view.unsaved().is_some_and(|unsaved| unsaved > UNSAVED_MAX);
+                    ChainRecord::read(&records).next_full_backup(&seen.record, self.settings, is_behind)
+                }
+                false => (FullBackup::Ordinary, self.settings.interval),
+            };
+            let is_due =
+                seen.record_age() >= seen.record.wait(&node, self.settings, interval, view.has_problem());
             if !is_due && (!is_requested || seen.record.is_running) {
                 continue;
             }
@@ -109,15 +155,12 @@ impl Schedule<'_> {
                 continue;
             }
             let claim = seen.record.claimed(node, auth::now_s());
-            match self.write(&records, vec![claim.to_write()]).await {
-                Ok(true) => {
-                    // The backup's instant comes after these requests. Later ones wait for the next attempt.
-                    let requests = view.requests.take();
-                    let result = self.attempt(&mut worker, ring, claim, requests.occasion()).await;
-                    requests.answer(&result);
-                }
-                Ok(false) => {}
-                Err(error) => debug!(?error, "cannot claim the next backup"),
+            if claim::take(self.api, &records, &claim).await {
+                // The backup's instant comes after these requests. Later ones wait for the next attempt.
+                let requests = view.requests.take();
+                let result = self.attempt(&mut worker, ring, claim, kind, requests.occasion()).await;
+                view.inventory.outdate();
+                requests.answer(&result);
             }
         }
     }
@@ -127,30 +170,27 @@ impl Schedule<'_> {
         worker: &mut Worker,
         ring: RingId,
         claim: ScheduleRecord,
+        kind: FullBackup,
         occasion: Occasion,
     ) -> Result<SaveBackupResponse, Diagnostic> {
         let (began, runtime) = (Instant::now(), tokio::runtime::Handle::current());
-        let bytes_estimate = self.ring_bytes().await.unwrap_or(0);
-        let save = move |task: Task, supervision: &Supervision| {
-            task.save(&runtime, occasion, bytes_estimate, supervision)
-        };
+        let (bytes_estimate, task) = (self.ring_bytes().await.unwrap_or(0), self.task(ring, claim.clone()));
+        let save =
+            move |supervision: &Supervision| task.save(&runtime, kind, occasion, bytes_estimate, supervision);
         let result = tokio::select! {
-            result = worker.run(self.task(ring, claim.clone()), save) => result,
-            () = self.renew(&claim) => {
+            result = worker.run(&self.settings.location, save) => result,
+            () = claim::renew(self.api, &claim) => {
                 warn!("another node has taken over the backup");
                 return Err(superseded());
             }
         };
-        let (saved, mut record) =
-            (result.as_ref().map(|end| end.saved.clone()).map_err(Clone::clone), claim.clone());
+        let (error, mut record) = (result.as_ref().err().cloned(), claim.clone());
         let writes = self.conclude(&mut record, result, began.elapsed());
-        for _ in 0..RECORD_ATTEMPTS_MAX {
-            match self.write_as_holder(&claim, writes.clone()).await {
-                Ok(()) | Err(NotWritten::Superseded) => break,
-                Err(NotWritten::Failed) => sleep(POLL_INTERVAL).await,
-            }
-        }
-        saved.map(|saved| SaveBackupResponse {
+        // If this fails, the attempt counts as interrupted.
+        claim::record(self.api, &claim, || writes.clone()).await;
+        error.map_or(Ok(()), Err)?;
+        let saved = record.saved_at(&self.settings.location).ok_or_else(superseded)?;
+        Ok(SaveBackupResponse {
             file: self.settings.location.file(&saved.name.to_string()),
             bytes: saved.bytes,
             is_unchanged: saved.is_unchanged,
@@ -169,13 +209,18 @@ impl Schedule<'_> {
     fn conclude(
         &self,
         record: &mut ScheduleRecord,
-        result: Result<AttemptEnd, Diagnostic>,
+        result: Result<Attempted, Diagnostic>,
         duration: Duration,
     ) -> Vec<RecordWrite> {
         let (now_s, location, mut writes) = (auth::now_s(), &self.settings.location, Vec::new());
         (record.is_running, record.time_s) = (false, now_s);
         match result {
-            Ok(AttemptEnd { saved, untidy }) => {
+            Ok(Attempted::BaseIntact) => {
+                record.confirm_base();
+                writes.push(last_backup_write(now_s));
+            }
+            Ok(Attempted::Saved(end, base)) => {
+                let AttemptEnd { saved, untidy } = *end;
                 if !saved.is_unchanged {
                     info!(
                         file = location.file(&saved.name.to_string()),
@@ -184,7 +229,7 @@ impl Schedule<'_> {
                         "saved a backup"
                     );
                 }
-                record.succeed(location, saved, duration, untidy.as_ref().map(sentence));
+                record.succeed(location, saved, base, duration, untidy.as_ref().map(sentence));
                 writes.push(last_backup_write(now_s));
             }
             Err(error) if error.code == errors::RESTORE_UNFINISHED => {
@@ -198,39 +243,4 @@ impl Schedule<'_> {
         writes.push(record.to_write());
         writes
     }
-
-    /// Keeps a claim, and returns when another node has taken over.
-    async fn renew(&self, claim: &ScheduleRecord) {
-        loop {
-            sleep(RENEW_INTERVAL).await;
-            if let Err(NotWritten::Superseded) = self.write_as_holder(claim, vec![claim.to_write()]).await {
-                return;
-            }
-        }
-    }
-
-    async fn write_as_holder(
-        &self,
-        claim: &ScheduleRecord,
-        writes: Vec<RecordWrite>,
-    ) -> Result<(), NotWritten> {
-        let records = self.api.ring_collection.sync().await.map_err(|_| NotWritten::Failed)?;
-        if ScheduleRecord::read(&records) != *claim {
-            return Err(NotWritten::Superseded);
-        }
-        self.write(&records, writes).await.unwrap_or(false).then_some(()).ok_or(NotWritten::Failed)
-    }
-
-    /// Writes if the record is still as in `read`, and returns whether it was.
-    async fn write(&self, read: &RingRecords, writes: Vec<RecordWrite>) -> Result<bool, ApiError> {
-        let unchanged = [Key::new(RECORD_KEY)];
-        Ok(RingCollection::write_if_unchanged(&self.api.collections, read, &unchanged, writes)
-            .await?
-            .is_some())
-    }
-}
-
-enum NotWritten {
-    Superseded,
-    Failed,
 }

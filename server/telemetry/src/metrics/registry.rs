@@ -245,6 +245,14 @@ pub const METRICS: &[Metric] = &[
     ),
     gauge("kvnode_backup_last_size_bytes", "Size of the newest scheduled backup"),
     gauge("kvnode_backup_last_duration_seconds", "How long the last scheduled backup that succeeded took"),
+    gauge(
+        "kvnode_backup_unsaved_seconds",
+        "If all nodes were lost now, the destination would lack at most the writes of this long. Before the first scheduled backup, it is the time since that was begun, or 0",
+    ),
+    gauge(
+        "kvnode_backup_continuous",
+        "1 if this node, or a member that it has heard from, has --backup-continuous",
+    ),
     metric(
         Gauge,
         "kvnode_certificate_expiry_timestamp_seconds",

@@ -1,22 +1,21 @@
-//! The state of the schedule, as the ring stores it. `record.json` pins its form, and `record-keys.json` the fields that 0.6 drops.
+//! The state of the schedule, as the ring stores it.
+//!
+//! `record.json` pins its form, `record-keys.json` the fields that 0.6 drops, and `record-base.json` the one that 0.7 drops.
 
-use crate::ring_collection::{RecordWrite, RingRecords};
+use super::claim::{Claim, deference};
 use config::backup::{BackupSettings, Location};
 use core::num::NonZeroU64;
 use core::time::Duration;
+use destination::chain::LinkId;
 use destination::name::BackupName;
 use destination::save::{KeyCheck, Saved};
 use errors::{Diagnostic, count_text};
 use ring::backoff::Backoff;
 use serde::{Deserialize, Serialize};
-use store::Key;
 
-pub(super) const RECORD_KEY: &[u8] = b"backup/schedule";
 /// A claim that was not renewed for this long is taken over.
 const CLAIM_TTL: Duration = Duration::from_secs(15);
-const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
-/// How much longer a node waits than one that is more likely to succeed.
-const TURN: Duration = Duration::from_secs(2);
+pub(super) const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
 const SENTENCE_CHARS_MAX: usize = 2000;
 
 /// An error as the end of a finding.
@@ -57,6 +56,9 @@ pub(super) struct LastSuccess {
     keys: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     undecryptable: Option<NonZeroU64>,
+    /// The backup's [`LinkId`], if it is the base of a chain.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    base: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,25 +69,33 @@ pub(super) struct LastFailure {
     pub(super) error: String,
 }
 
+impl Claim for ScheduleRecord {
+    const KEY: &[u8] = b"backup/schedule";
+
+    fn is_in_force(&self, stored: &ScheduleRecord) -> bool {
+        self == stored
+    }
+}
+
+impl LastSuccess {
+    /// How long before its end the backup had all writes. A base that was only read again says nothing about that.
+    pub(super) fn lag(&self) -> Option<Duration> {
+        (self.base.is_empty() || !self.is_unchanged).then(|| Duration::from_millis(self.duration_ms))
+    }
+}
+
 impl ScheduleRecord {
-    /// A record that cannot be decoded counts as absent, so that backups go on.
-    pub(super) fn read(records: &RingRecords) -> ScheduleRecord {
-        records
-            .get(RECORD_KEY)
-            .and_then(|record| serde_json::from_slice(record.bytes()).ok())
-            .unwrap_or_default()
-    }
-
-    pub(super) fn to_write(&self) -> RecordWrite {
-        RecordWrite {
-            key: Key::new(RECORD_KEY),
-            bytes: Some(serde_json::to_vec(self).expect("it is plain data")),
-        }
-    }
-
     /// How long after the last write of this record `node` claims the next attempt. A node keeps its turn until it fails.
-    pub(super) fn wait(&self, node: &str, settings: &BackupSettings, has_problem: bool) -> Duration {
-        let (interval, was_last) = (settings.interval, self.node == node);
+    ///
+    /// `interval` applies after a success.
+    pub(super) fn wait(
+        &self,
+        node: &str,
+        settings: &BackupSettings,
+        interval: Duration,
+        has_problem: bool,
+    ) -> Duration {
+        let was_last = self.node == node;
         let (pause, is_preferred) = match &self.success {
             _ if self.sequence == 0 => (Duration::ZERO, true),
             _ if self.is_running => (if was_last { Duration::ZERO } else { CLAIM_TTL }, true),
@@ -95,9 +105,11 @@ impl ScheduleRecord {
             {
                 (interval.saturating_sub(Duration::from_millis(last.duration_ms)).max(interval / 2), was_last)
             }
-            Some(_) | None => (RETRY.delay(self.failures.saturating_sub(1)).min(interval), !was_last),
+            Some(_) | None => {
+                (RETRY.delay(self.failures.saturating_sub(1)).min(settings.interval), !was_last)
+            }
         };
-        pause + TURN * (u32::from(!is_preferred) + 2 * u32::from(has_problem))
+        pause + deference(is_preferred, has_problem)
     }
 
     /// The record with which `node` begins the next attempt.
@@ -118,6 +130,7 @@ impl ScheduleRecord {
         &mut self,
         location: &Location,
         saved: Saved,
+        base: Option<LinkId>,
         duration: Duration,
         untidy: Option<String>,
     ) {
@@ -134,7 +147,20 @@ impl ScheduleRecord {
             untidy,
             keys: key_check.keys,
             undecryptable: NonZeroU64::new(key_check.undecryptable),
+            base: base.map(|id| id.to_string()).unwrap_or_default(),
         });
+    }
+
+    /// Records that the base of an idle ring is still intact.
+    pub(super) fn confirm_base(&mut self) {
+        if let Some(last) = &mut self.success {
+            (last.time_s, last.is_unchanged) = (self.time_s, true);
+        }
+    }
+
+    /// The last backup, if it is a base and went to this location.
+    pub(super) fn base_at(&self, location: &Location) -> Option<LinkId> {
+        LinkId::parse(&self.success.as_ref().filter(|last| last.location == location.to_string())?.base)
     }
 
     /// What the last success has found wrong with the older backups.
@@ -173,7 +199,7 @@ mod tests {
 
     #[test]
     fn the_stored_form_does_not_change() {
-        for golden in [GOLDEN, include_str!("record-keys.json")] {
+        for golden in [GOLDEN, include_str!("record-keys.json"), include_str!("record-base.json")] {
             let record: ScheduleRecord = serde_json::from_str(golden).unwrap();
             assert_eq!(record.to_write().bytes.unwrap(), golden.trim_end().as_bytes());
         }
@@ -184,10 +210,13 @@ mod tests {
         let settings = BackupSettings {
             location: Location::parse("s3://b/ring").unwrap(),
             interval: Duration::from_secs(900),
+            is_continuous: false,
         };
         let nodes = [("10.2.1.3:14195", false), ("other", false), ("without access", true)];
         let waits_s = |record: &ScheduleRecord| {
-            nodes.map(|(node, has_problem)| record.wait(node, &settings, has_problem).as_secs())
+            nodes.map(|(node, has_problem)| {
+                record.wait(node, &settings, settings.interval, has_problem).as_secs()
+            })
         };
         let mut record: ScheduleRecord = serde_json::from_str(GOLDEN).unwrap();
         assert_eq!(waits_s(&record), [890, 892, 896]);

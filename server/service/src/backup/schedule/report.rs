@@ -2,8 +2,13 @@
 //!
 //! A node measures the age of a write that it has seen arrive. Only after its start does it rely on the writer's clock.
 
-use super::record::{RECORD_KEY, ScheduleRecord};
+use super::chain_record::{BASE_INTERVAL_MAX, FAILURES_PER_TURN};
+use super::chain_view::{ChainView, age};
+use super::claim::Claim;
+use super::inventory::InventoryCache;
+use super::record::ScheduleRecord;
 use super::request::Requests;
+use super::{UNSAVED_MAX, has_chains};
 use crate::Api;
 use crate::availability::named;
 use crate::finding_kind::{Finding, FindingKind};
@@ -17,6 +22,8 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use telemetry::metrics::Exposition;
 use telemetry::moment::Moment;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 /// A backup is overdue when it is late by a whole interval, and by at least this.
 const LATE_MIN: Duration = Duration::from_secs(60);
@@ -29,10 +36,6 @@ pub(super) struct Observed {
     written_at: Moment,
     /// Without any success, it is when this node began to expect one.
     succeeded_at: Moment,
-}
-
-fn age(moment: Moment) -> Duration {
-    Duration::from_millis(moment.until(Moment::now()))
 }
 
 impl Observed {
@@ -59,19 +62,24 @@ impl Observed {
     }
 }
 
-/// The state of a node with `--backup-to`.
+/// A node's state of the scheduled backups.
 #[derive(Debug, Default)]
 pub(crate) struct ScheduleView {
     observed: Mutex<Option<Observed>>,
     /// Why this node cannot use the destination.
     problem: Mutex<Option<String>>,
     pub(super) requests: Requests,
+    pub(super) chain: ChainView,
+    /// Whether it is this node's turn to save deltas, and whether the node is about to stop.
+    pub(super) is_holding: watch::Sender<bool>,
+    pub(super) stopping: CancellationToken,
+    pub(super) inventory: InventoryCache,
 }
 
 impl ScheduleView {
     pub(super) fn observe(&self, records: &RingRecords) -> Observed {
         let (record, now) = (ScheduleRecord::read(records), Moment::now());
-        let revision = records.get(RECORD_KEY).map_or(0, |stored| stored.revision);
+        let revision = records.get(ScheduleRecord::KEY).map_or(0, |stored| stored.revision);
         let at = |time_s: u64| now.before(auth::now_s().saturating_sub(time_s).saturating_mul(1000));
         let mut observed = self.observed.lock();
         let (written_at, succeeded_at) = match &*observed {
@@ -93,6 +101,45 @@ impl ScheduleView {
         (observed.record.success?.time_s == time_s).then(|| age(observed.succeeded_at).as_secs())
     }
 
+    /// The age of the latest instant up to which a full backup or a chain has all writes.
+    pub(crate) fn unsaved(&self) -> Option<Duration> {
+        let of_full =
+            self.observed.lock().as_ref().and_then(|observed| {
+                Some(age(observed.succeeded_at) + observed.record.success.as_ref()?.lag()?)
+            });
+        of_full.into_iter().chain(self.chain.unsaved()).min()
+    }
+
+    /// The same, or before the first backup for how long this node has expected one.
+    fn unsaved_or_waited(&self) -> Option<Duration> {
+        self.unsaved().or_else(|| {
+            let observed = self.observed.lock();
+            observed.as_ref().filter(|observed| observed.record.sequence > 0).map(|o| age(o.succeeded_at))
+        })
+    }
+
+    /// Says why a continuous backup is behind, if it is.
+    fn behind_finding(&self) -> Option<String> {
+        let (chain, unsaved) = (self.chain.record(), self.unsaved_or_waited()?);
+        if unsaved <= UNSAVED_MAX && chain.failures < FAILURES_PER_TURN {
+            return None;
+        }
+        let is_saving_full = self.observed.lock().as_ref().is_some_and(|observed| observed.record.is_running);
+        let why = if chain.failures > 0 {
+            format!("the last delta failed: {}", chain.error)
+        } else if chain.is_held && self.chain.record_age() < UNSAVED_MAX / 2 {
+            format!("{} is still working on a delta, so check the speed of the destination", chain.node)
+        } else if !chain.is_held && is_saving_full {
+            "the deltas wait for a full backup, which is being written".to_owned()
+        } else {
+            "check that the ring has a quorum, and that its nodes can write to the destination".to_owned()
+        };
+        Some(format!(
+            "the continuous backup is behind, so a disaster would lose {} of writes: {why}",
+            age_text(unsaved.as_secs())
+        ))
+    }
+
     pub(super) fn has_problem(&self) -> bool {
         self.problem.lock().is_some()
     }
@@ -110,14 +157,31 @@ impl Api {
     pub(crate) fn own_backup_findings(&self) -> BackupFindings {
         let Some(settings) = &self.info.settings.backup else { return BackupFindings::default() };
         let view = &self.administration.backups;
-        let observed = match self.ring_collection.copy().filter(|records| records.get(RECORD_KEY).is_some()) {
-            Some(records) => Some(view.observe(&records)),
-            None => view.observed.lock().clone(),
-        };
-        BackupFindings {
-            of_ring: observed.map(|observed| observed.findings(settings.interval)).unwrap_or_default(),
-            own: view.problem.lock().clone().unwrap_or_default(),
+        let observed =
+            match self.ring_collection.copy().filter(|records| records.get(ScheduleRecord::KEY).is_some()) {
+                Some(records) => Some(view.observe(&records)),
+                None => view.observed.lock().clone(),
+            };
+        let chain = Some(view.chain.record()).filter(|chain| settings.is_continuous && chain.term > 0);
+        let interval =
+            if chain.is_some() { settings.interval.max(BASE_INTERVAL_MAX) } else { settings.interval };
+        let mut of_ring = observed.map(|observed| observed.findings(interval)).unwrap_or_default();
+        let fork = chain.map(|chain| chain.fork).unwrap_or_default();
+        if !fork.is_empty() && !of_ring.iter().any(|text| text.ends_with(&fork)) {
+            of_ring.push(fork);
         }
+        BackupFindings {
+            of_ring,
+            own: view.problem.lock().clone().unwrap_or_default(),
+            is_continuous: Some(settings.is_continuous),
+        }
+    }
+
+    /// Whether this node, or a member that it has heard from, has `--backup-continuous`.
+    pub(crate) fn is_backup_continuous(&self) -> bool {
+        let others = self.administration.member_reports.backups();
+        self.info.settings.backup.as_ref().is_some_and(|settings| settings.is_continuous)
+            || others.iter().any(|(_, other)| other.is_continuous == Some(true))
     }
 
     /// The findings of this node and of the other members.
@@ -151,10 +215,42 @@ impl Api {
                     .to_owned(),
             );
         }
+        if self.is_backup_continuous() && status.phase == Phase::Member {
+            texts.extend(self.continuous_findings(status, &others));
+        }
         texts.into_iter().map(|text| FindingKind::Backup.with(text)).collect()
     }
 
+    fn continuous_findings(&self, status: &NodeStatus, others: &[(String, BackupFindings)]) -> Vec<String> {
+        if !has_chains(status) {
+            let text = "--backup-continuous saves no deltas at the ring's feature level, so only full backups are taken: see \
+                        'kvnode upgrade status'";
+            return vec![text.to_owned()];
+        }
+        let own =
+            self.info.settings.backup.as_ref().map(|settings| ("this node", Some(settings.is_continuous)));
+        let all =
+            own.into_iter().chain(others.iter().map(|(node, other)| (node.as_str(), other.is_continuous)));
+        let without: Vec<&str> =
+            all.filter(|(_, has_it)| *has_it == Some(false)).map(|(node, _)| node).collect();
+        let partly = named(&without, |node| (*node).to_owned()).map(|nodes| {
+            format!(
+                "--backup-continuous is not set at {nodes}, so only the other nodes save deltas, and full backups are still taken \
+                 every --backup-every: give all nodes the same settings"
+            )
+        });
+        self.administration.backups.behind_finding().into_iter().chain(partly).collect()
+    }
+
     pub(crate) fn scrape_backups(&self, page: &mut Exposition) {
+        let is_continuous = self.is_backup_continuous();
+        if is_continuous {
+            // A node without --backup-to may keep no copy yet.
+            self.ring_collection.last_known();
+        }
+        let unsaved = self.administration.backups.unsaved_or_waited().unwrap_or_default();
+        page.sample("kvnode_backup_unsaved_seconds", &[], unsaved.as_secs_f64());
+        page.count("kvnode_backup_continuous", &[], u64::from(is_continuous));
         let record =
             self.ring_collection.copy().map(|records| ScheduleRecord::read(&records)).unwrap_or_default();
         let (success, failure) = (record.success.unwrap_or_default(), record.failure.unwrap_or_default());

@@ -1,0 +1,92 @@
+//! The instant that a backup reads, and the header that describes it.
+//!
+//! Invariant: however a backup ends, the core drops its state.
+
+use super::mismatch;
+use crate::Api;
+use auth::Caller;
+use backup::{Header, LinkCut};
+use bytes::Bytes;
+use messages::api::NodeStatus;
+use messages::api::backup::{BackupReply, BackupRequest, CutPosition};
+use proto::error::ApiError;
+use runtime::task;
+use telemetry::moment::Moment;
+
+/// How often a cut is taken if users or indexes change during each. The last one gets the records from just after it.
+const CUTS_MAX: usize = 3;
+
+/// A backup that the core has begun. Dropping it releases its pins.
+pub(super) struct PinnedCut {
+    /// The caller may lose the permission to end the backup.
+    node: Api,
+    pub(super) backup: u64,
+    pub(super) entries_estimate: u64,
+    /// Whether the last page was read, with which the core ends the backup by itself.
+    pub(super) is_read: bool,
+}
+
+impl PinnedCut {
+    pub(super) fn new(api: &Api, backup: u64, entries_estimate: u64) -> PinnedCut {
+        PinnedCut { node: api.on_behalf_of(Caller::default()), backup, entries_estimate, is_read: false }
+    }
+}
+
+impl Drop for PinnedCut {
+    fn drop(&mut self) {
+        if !self.is_read {
+            let (node, backup) = (self.node.clone(), self.backup);
+            // If this fails, the backup's state expires.
+            task::spawn(async move { drop(node.backup_step(BackupRequest::End { backup }).await) });
+        }
+    }
+}
+
+impl Api {
+    /// The header of a backup of the whole ring, whose instant has just been pinned.
+    pub(super) fn header(&self, status: &NodeStatus, version_max: u64, ring_records: Bytes) -> Header {
+        Header {
+            ring_records,
+            time_ms: Moment::now().unix_ms(),
+            ring: status.ring.map_or(0, |ring| ring.0),
+            version_max,
+            release: self.info.version.to_owned(),
+            replicas: status.replication_factor.into(),
+            ..Header::default()
+        }
+    }
+
+    /// Pins the instant of a base, or of the delta from a position. The header is that of a full backup.
+    ///
+    /// The ring's own records are not part of a cut. If they are the same before and after it, they were so at its instant.
+    pub(super) async fn begin_link(
+        &self,
+        since: Option<CutPosition>,
+    ) -> Result<(PinnedCut, Header, LinkCut), ApiError> {
+        let status = self.node_status().await?;
+        let (mut before, mut cuts) = (self.ring_records_for_backup(false).await?, 0);
+        loop {
+            let reply = self.backup_step(BackupRequest::BeginLink { since: since.clone() }).await?;
+            let BackupReply::LinkBegun {
+                backup,
+                version_max,
+                entries_estimate,
+                position,
+                partitions,
+                founding_replicas,
+            } = reply
+            else {
+                return Err(mismatch(reply));
+            };
+            let cut = PinnedCut::new(self, backup, entries_estimate);
+            let header = self.header(&status, version_max, Bytes::new());
+            let ring_records = self.ring_records_for_backup(false).await?;
+            cuts += 1;
+            if ring_records == before || cuts == CUTS_MAX {
+                let link = LinkCut { position: position.0.into(), partitions, founding_replicas };
+                return Ok((cut, Header { ring_records, ..header }, link));
+            }
+            before = ring_records;
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Produces the file of a delta, and finds out whether one is needed.
+
+use super::cut::PinnedCut;
+use super::mismatch;
+use super::stream::{BackupStream, Sender};
+use crate::Api;
+use backup::{ChainEnd, DeltaWriter, Header};
+use messages::api::backup::{BackupReply, BackupRequest, CutPosition};
+use proto::error::ApiError;
+use runtime::offload;
+use store::delta::BackupChange;
+
+/// What a cut has found since the end of a chain.
+pub(super) enum Delta {
+    /// Nothing has changed up to this position.
+    Empty(CutPosition),
+    /// The bytes of the next link, and about the number of entries in the whole ring.
+    Changed { file: BackupStream, ring_entries: u64 },
+}
+
+/// Some changes, and whether they are the last.
+type Page = (Vec<BackupChange>, bool);
+
+impl Api {
+    /// Whether the ring may differ from the end of a chain, with which it was equal at `since`. It holds back no write.
+    pub(super) async fn may_have_changed(
+        &self,
+        end: &ChainEnd,
+        since: CutPosition,
+    ) -> Result<bool, ApiError> {
+        let (end, records) = (end.clone(), self.ring_records_for_backup(false).await?);
+        let bytes = records.len();
+        if offload::convert_if_large(self.account(), bytes, move || !end.has_ring_records(&records)).await {
+            return Ok(true);
+        }
+        let reply = self.backup_step(BackupRequest::Probe { since }).await?;
+        if let BackupReply::Probed { has_changed } = reply { Ok(has_changed) } else { Err(mismatch(reply)) }
+    }
+
+    /// Takes a cut, and starts the delta that follows the end of a chain.
+    pub(super) async fn take_delta(&self, end: &ChainEnd) -> Result<Delta, ApiError> {
+        let (mut cut, header, link) = self.begin_link(Some(CutPosition(end.position().to_vec()))).await?;
+        let (position, end) = (CutPosition(link.position.to_vec()), end.clone());
+        let (has_same_records, header) =
+            offload::convert_if_large(self.account(), header.ring_records.len(), move || {
+                (end.has_ring_records(&header.ring_records), end.next_header(header, link))
+            })
+            .await;
+        let first = self.next_changes(&mut cut).await?;
+        if first.0.is_empty() && has_same_records {
+            return Ok(Delta::Empty(position));
+        }
+        let ring_entries = cut.entries_estimate;
+        let file = self
+            .stream(|api, to| async move { to.while_read(api.send_delta(cut, header, first, &to)).await })
+            .await?;
+        Ok(Delta::Changed { file, ring_entries })
+    }
+
+    /// Only the last page can be empty.
+    async fn next_changes(&self, cut: &mut PinnedCut) -> Result<Page, ApiError> {
+        loop {
+            let reply = self.backup_step(BackupRequest::Next { backup: cut.backup }).await?;
+            let BackupReply::Changes { changes, is_last } = reply else { return Err(mismatch(reply)) };
+            cut.is_read = is_last;
+            if is_last || !changes.is_empty() {
+                return Ok((changes, is_last));
+            }
+        }
+    }
+
+    async fn send_delta(
+        &self,
+        mut cut: PinnedCut,
+        header: Header,
+        mut page: Page,
+        to: &Sender,
+    ) -> Result<(), ApiError> {
+        let bytes = header.ring_records.len();
+        let mut writer =
+            offload::convert_if_large(self.account(), bytes, move || DeltaWriter::new(&header)).await;
+        loop {
+            let (changes, is_last) = page;
+            let bytes = changes.iter().map(BackupChange::size_bytes).sum();
+            let written = offload::convert_if_large(self.account(), bytes, move || {
+                writer.write(&changes).map(|()| writer)
+            });
+            writer = written.await.map_err(|e| e.diagnose("the delta"))?;
+            let count = writer.counts().total();
+            if is_last {
+                return to.send(writer.finish(), count, count).await;
+            }
+            to.send(writer.take(), count, count).await?;
+            page = self.next_changes(&mut cut).await?;
+        }
+    }
+}

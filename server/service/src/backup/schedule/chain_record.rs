@@ -1,0 +1,235 @@
+//! The state of a continuous backup, as the ring stores it, and the full backups that follow from it. `chain.json` pins its form.
+//!
+//! The holder of the turn rewrites this record after every delta or probe. That keeps its claim, and tells all nodes how much is saved.
+//!
+//! Invariants:
+//! 1. A chain is continued only from a link that the ring has recorded. A copy of the ring may have written any other.
+//! 2. A chain that was found broken is never continued.
+
+use super::claim::{Claim, RENEW_INTERVAL, deference};
+use super::record::{RETRY, ScheduleRecord};
+use config::backup::{BackupSettings, Location};
+use core::time::Duration;
+use destination::chain::LinkId;
+use serde::{Deserialize, Serialize};
+
+/// How often a chain gets a new base, or the base of an idle ring is read again, if nothing asks for that sooner.
+pub(super) const BASE_INTERVAL_MAX: Duration = Duration::from_secs(86_400);
+/// After this many failures in a row, the holder lets another node try, and `status` reports the error.
+pub(super) const FAILURES_PER_TURN: u32 = 3;
+/// How much later than expected a write of the record may arrive, before another node takes over.
+const CLAIM_SLACK: Duration = Duration::from_secs(4);
+
+/// How soon a chain needs a new base.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum BaseNeed {
+    #[default]
+    Daily,
+    /// When `--backup-every` has passed.
+    Due,
+    Urgent,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct ChainRecord {
+    /// It rises with each claim.
+    pub(super) term: u64,
+    /// The peer address of the node that has or had the turn.
+    pub(super) node: String,
+    pub(super) is_held: bool,
+    location: String,
+    /// The [`LinkId`] of the last published link.
+    link: String,
+    base_need: BaseNeed,
+    /// The sequence number of the last chain that was found broken.
+    broken_sequence: Option<u64>,
+    /// The chains that have broken since the last success.
+    breaks: u32,
+    /// The Unix time up to which all writes are saved, by the holder's clock. 0 if there is none.
+    pub(super) saved_time_ms: u64,
+    /// How long before the write of this record that was.
+    pub(super) lag_ms: u64,
+    /// The deltas that have failed since the last success, and the last error.
+    pub(super) failures: u32,
+    pub(super) error: String,
+    /// The warning about two copies of the ring in one destination.
+    pub(super) fork: String,
+}
+
+/// What an attempt of the schedule does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FullBackup {
+    /// A backup that no delta follows.
+    Ordinary,
+    Base,
+    /// It reads this base again, and takes another only if it is damaged.
+    CheckBase(LinkId),
+}
+
+impl Claim for ChainRecord {
+    const KEY: &[u8] = b"backup/chain";
+
+    fn is_in_force(&self, stored: &ChainRecord) -> bool {
+        (self.term, &self.node) == (stored.term, &stored.node)
+    }
+}
+
+impl ChainRecord {
+    /// The link after which the next delta goes. `None` until the ring has a new base.
+    pub(super) fn link_to_continue(&self, schedule: &ScheduleRecord, location: &Location) -> Option<LinkId> {
+        let base = schedule.base_at(location);
+        if self.location != location.to_string() {
+            return base;
+        }
+        LinkId::to_continue(base, LinkId::parse(&self.link))
+            .filter(|id| Some(id.sequence()) > self.broken_sequence)
+    }
+
+    /// How long after the last write of this record `node` claims the turn.
+    pub(super) fn wait(&self, node: &str, settings: &BackupSettings, has_problem: bool) -> Duration {
+        let was_last = self.node == node;
+        let pause = match self.is_held && !was_last {
+            true => settings.delta_interval() + RENEW_INTERVAL + CLAIM_SLACK,
+            false => Duration::ZERO,
+        };
+        let has_given_up = was_last && !self.is_held && self.failures > 0;
+        let retry =
+            if self.failures > 0 && !self.is_held { self.retry_pause(settings) } else { Duration::ZERO };
+        pause + retry + deference(!has_given_up, has_problem)
+    }
+
+    /// The pause after a failure. It is short at first, because most are a lost pin or a change of leaders.
+    pub(super) fn retry_pause(&self, settings: &BackupSettings) -> Duration {
+        Duration::from_secs(self.failures.into()).min(settings.delta_interval())
+    }
+
+    /// The record with which `node` takes the turn.
+    pub(super) fn claimed(self, node: String, location: &Location) -> ChainRecord {
+        let (term, location) = (self.term.saturating_add(1), location.to_string());
+        let kept = if self.location == location { self } else { ChainRecord::default() };
+        ChainRecord { term, node, is_held: true, location, ..kept }
+    }
+
+    pub(super) fn succeed(&mut self, link: LinkId, base_need: BaseNeed, saved_time_ms: u64, fork: String) {
+        (self.link, self.base_need) = (link.to_string(), base_need);
+        (self.saved_time_ms, self.fork) = (saved_time_ms, fork);
+        (self.failures, self.breaks, self.error) = (0, 0, String::new());
+    }
+
+    pub(super) fn fail(&mut self, error: String) {
+        (self.failures, self.error) = (self.failures.saturating_add(1), error);
+        self.is_held = !self.failures.is_multiple_of(FAILURES_PER_TURN);
+    }
+
+    /// Ends the chain of this link, and the turn.
+    pub(super) fn break_at(&mut self, link: LinkId, error: String) {
+        (self.broken_sequence, self.breaks) = (Some(link.sequence()), self.breaks.saturating_add(1));
+        (self.is_held, self.error) = (false, error);
+    }
+
+    /// The next full backup of a continuous backup, and the time between the last one and it.
+    ///
+    /// While the deltas fail and are behind, full backups take their place.
+    pub(super) fn next_full_backup(
+        &self,
+        schedule: &ScheduleRecord,
+        settings: &BackupSettings,
+        is_behind: bool,
+    ) -> (FullBackup, Duration) {
+        // If every new chain breaks at once, full backups must not run without a pause.
+        let soon = RETRY.delay(self.breaks.saturating_sub(1)).min(settings.interval);
+        let Some(link) = self.link_to_continue(schedule, &settings.location) else {
+            return (FullBackup::Base, soon);
+        };
+        let base = schedule.base_at(&settings.location);
+        let need = if self.link == link.to_string() { self.base_need } else { BaseNeed::Daily };
+        let daily = BASE_INTERVAL_MAX.max(settings.interval);
+        match need {
+            BaseNeed::Urgent => (FullBackup::Base, soon),
+            // A node without --backup-continuous took the last one, and would be the first to take the next.
+            BaseNeed::Due if base.is_none() => (FullBackup::Base, soon),
+            BaseNeed::Due => (FullBackup::Base, settings.interval),
+            BaseNeed::Daily if is_behind && self.failures > 0 => (FullBackup::Base, settings.interval),
+            BaseNeed::Daily if base == Some(link) => (FullBackup::CheckBase(link), daily),
+            BaseNeed::Daily => (FullBackup::Base, daily),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Rings hold these bytes. Never regenerate the file.
+    const GOLDEN: &str = include_str!("chain.json");
+    const HOLDER: &str = "10.2.1.3:14195";
+
+    fn settings() -> BackupSettings {
+        let location = Location::parse("s3://b/ring").unwrap();
+        BackupSettings { location, interval: Duration::from_secs(900), is_continuous: true }
+    }
+
+    /// The records of a ring whose chain has a base and some deltas.
+    fn records() -> (ScheduleRecord, ChainRecord) {
+        (
+            serde_json::from_str(include_str!("record-base.json")).unwrap(),
+            serde_json::from_str(GOLDEN).unwrap(),
+        )
+    }
+
+    #[test]
+    fn the_stored_form_does_not_change() {
+        assert_eq!(records().1.to_write().bytes.unwrap(), GOLDEN.trim_end().as_bytes());
+    }
+
+    #[test]
+    fn a_node_keeps_its_turn_until_it_stops_or_fails_three_times() {
+        let waits_s = |record: &ChainRecord| {
+            [(HOLDER, false), ("other", false), ("without access", true)]
+                .map(|(node, has_problem)| record.wait(node, &settings(), has_problem).as_secs())
+        };
+        let (_, mut record) = records();
+        assert_eq!(waits_s(&record), [0, 17, 21]);
+        let is_held = [(); 3].map(|()| {
+            record.fail(String::new());
+            record.is_held
+        });
+        assert_eq!((is_held, waits_s(&record)), ([true, true, false], [5, 3, 7]));
+        assert!(!record.is_in_force(&record.clone().claimed(HOLDER.into(), &settings().location)));
+    }
+
+    #[test]
+    fn a_broken_chain_is_not_continued_from_any_of_its_links() {
+        let ((schedule, mut record), location) = (records(), settings().location);
+        let link = record.link_to_continue(&schedule, &location).unwrap();
+        assert!(link.number() > 0 && schedule.base_at(&location).unwrap().sequence() == link.sequence());
+        assert_eq!(record.link_to_continue(&schedule, &Location::parse("s3://other").unwrap()), None);
+        let pauses_s = [(); 3].map(|()| {
+            record.break_at(link, String::new());
+            assert_eq!(record.link_to_continue(&schedule, &location), None);
+            record.next_full_backup(&schedule, &settings(), false).1.as_secs()
+        });
+        assert_eq!(pauses_s, [5, 10, 20]);
+    }
+
+    #[test]
+    fn a_full_backup_is_taken_when_the_chain_needs_one_and_an_idle_ring_only_checks_its_base() {
+        let (schedule, mut record) = records();
+        let (base, delta) =
+            (schedule.base_at(&settings().location).unwrap(), LinkId::parse(&record.link).unwrap());
+        for (link, need, is_behind, expected) in [
+            (base, BaseNeed::Daily, false, (FullBackup::CheckBase(base), 86_400)),
+            (base, BaseNeed::Daily, true, (FullBackup::Base, 900)),
+            (delta, BaseNeed::Daily, false, (FullBackup::Base, 86_400)),
+            (delta, BaseNeed::Due, false, (FullBackup::Base, 900)),
+            (delta, BaseNeed::Urgent, false, (FullBackup::Base, 5)),
+        ] {
+            record.succeed(link, need, 1, String::new());
+            record.fail(String::new());
+            let (backup, interval) = record.next_full_backup(&schedule, &settings(), is_behind);
+            assert_eq!((backup, interval.as_secs()), expected, "{need:?}");
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! How a node takes a turn, keeps it and records its result, by conditional writes of one record of the ring's own collection.
+//!
+//! The node rewrites the record while it works. Another node takes over when the record stops changing. Each node measures these
+//! times itself, so no two clocks are compared.
+//!
+//! Invariant: only the node with the latest claim can write the record.
+
+use crate::Api;
+use crate::ring_collection::{RecordWrite, RingCollection, RingRecords};
+use core::time::Duration;
+use errors::Diagnostic;
+use proto::error::ApiError;
+use std::sync::Arc;
+use store::Key;
+use tokio::runtime::Handle;
+use tokio::time::sleep;
+use tracing::debug;
+
+pub(super) const RENEW_INTERVAL: Duration = Duration::from_secs(3);
+/// How much longer a node waits than one that is more likely to succeed.
+const TURN: Duration = Duration::from_secs(2);
+/// How often a node tries to record its result, and the pause in between.
+const RECORD_ATTEMPTS_MAX: u32 = 10;
+const RECORD_PAUSE: Duration = Duration::from_millis(500);
+
+/// A record with which a node claims a turn.
+pub(super) trait Claim: serde::Serialize + serde::de::DeserializeOwned + Default {
+    const KEY: &[u8];
+
+    /// Whether the stored record still gives the turn to this claim.
+    fn is_in_force(&self, stored: &Self) -> bool;
+
+    /// A record that cannot be decoded counts as absent, so that backups go on.
+    fn read(records: &RingRecords) -> Self {
+        records
+            .get(Self::KEY)
+            .and_then(|record| serde_json::from_slice(record.bytes()).ok())
+            .unwrap_or_default()
+    }
+
+    fn to_write(&self) -> RecordWrite {
+        RecordWrite {
+            key: Key::new(Self::KEY),
+            bytes: Some(serde_json::to_vec(self).expect("it is plain data")),
+        }
+    }
+}
+
+enum NotWritten {
+    Superseded,
+    Failed,
+}
+
+/// How long a node leaves a free turn to the others.
+pub(super) fn deference(is_preferred: bool, has_problem: bool) -> Duration {
+    TURN * (u32::from(!is_preferred) + 2 * u32::from(has_problem))
+}
+
+/// Takes the turn if the record is still as in `read`, and returns whether it did.
+pub(super) async fn take<C: Claim>(api: &Api, read: &RingRecords, claim: &C) -> bool {
+    let written = write::<C>(api, read, vec![claim.to_write()]).await;
+    written.inspect_err(|error| debug!(?error, "cannot claim the next backup")).unwrap_or(false)
+}
+
+/// Keeps a claim, and returns when another node has taken over.
+pub(super) async fn renew(api: &Api, claim: &impl Claim) {
+    loop {
+        sleep(RENEW_INTERVAL).await;
+        if let Err(NotWritten::Superseded) = write_as_holder(api, claim, || vec![claim.to_write()]).await {
+            return;
+        }
+    }
+}
+
+/// Records the result of a turn, and returns whether that is known to have succeeded.
+pub(super) async fn record(api: &Api, claim: &impl Claim, writes: impl Fn() -> Vec<RecordWrite>) -> bool {
+    for _ in 0..RECORD_ATTEMPTS_MAX {
+        match write_as_holder(api, claim, &writes).await {
+            Ok(()) => return true,
+            Err(NotWritten::Superseded) => break,
+            Err(NotWritten::Failed) => sleep(RECORD_PAUSE).await,
+        }
+    }
+    false
+}
+
+/// Fails if another node has taken over. It blocks, so it is for the thread of a backup.
+pub(super) fn confirm<C: Claim>(api: &Api, runtime: &Handle, claim: &C) -> Result<(), Diagnostic> {
+    // A timer that is polled on this thread would panic if the runtime shut down meanwhile.
+    let collection = Arc::clone(&api.ring_collection);
+    let read = runtime.block_on(runtime.spawn(async move { collection.sync().await }));
+    let records = read.map_err(|_| superseded())?.map_err(|e| e.diagnostic().clone())?;
+    claim.is_in_force(&C::read(&records)).then_some(()).ok_or_else(superseded)
+}
+
+/// The error of an attempt that has lost its claim.
+pub(super) fn superseded() -> Diagnostic {
+    let cause = "another node has taken it over, because this one was cut off or paused";
+    Diagnostic::new(errors::BACKUP_INTERRUPTED, "the backup was interrupted", cause, "start it again")
+}
+
+async fn write_as_holder<C: Claim>(
+    api: &Api,
+    claim: &C,
+    writes: impl Fn() -> Vec<RecordWrite>,
+) -> Result<(), NotWritten> {
+    let records = api.ring_collection.sync().await.map_err(|_| NotWritten::Failed)?;
+    if !claim.is_in_force(&C::read(&records)) {
+        return Err(NotWritten::Superseded);
+    }
+    write::<C>(api, &records, writes()).await.unwrap_or(false).then_some(()).ok_or(NotWritten::Failed)
+}
+
+/// Writes if the record is still as in `read`, and returns whether it was.
+async fn write<C: Claim>(api: &Api, read: &RingRecords, writes: Vec<RecordWrite>) -> Result<bool, ApiError> {
+    let unchanged = [Key::new(C::KEY)];
+    Ok(RingCollection::write_if_unchanged(&api.collections, read, &unchanged, writes).await?.is_some())
+}

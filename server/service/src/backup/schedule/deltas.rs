@@ -1,0 +1,228 @@
+//! Takes the deltas of `--backup-continuous`. One node holds the turn, and keeps it until it stops or fails.
+//!
+//! This turn is separate from that of the full backups, so deltas go on while a base is written, at this node or at another.
+//!
+//! Invariants:
+//! 1. A delta is recorded in the ring before another follows it. One that was not recorded stays in the destination as a dead end.
+//! 2. While nothing changes, no cut is taken and no file is written.
+
+use super::chain_record::ChainRecord;
+use super::claim::{self, Claim};
+use super::open_chain::{ChainTask, OpenChain};
+use super::record::{ScheduleRecord, sentence};
+use super::worker::{ChunkReader, Worker};
+use super::{Schedule, has_chains};
+use crate::Api;
+use crate::backup::CHAIN_ENDED;
+use crate::backup::delta::Delta;
+use core::time::Duration;
+use destination::chain::LinkId;
+use destination::encryption::BackupKeys;
+use destination::pace::Supervision;
+use errors::Diagnostic;
+use proto::error::ApiError;
+use ring::RingId;
+use telemetry::moment::Moment;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep_until, timeout};
+use tracing::{debug, info, warn};
+
+/// A holder whose requests hang must soon let another node try. A part of an upload takes 20 s on the slowest link.
+const STUCK_AFTER: Duration = Duration::from_secs(60);
+/// After so many intervals, the holder looks for missing links and for a copy of the ring, and reads its credentials again.
+const INTERVALS_PER_OPENING: u32 = 90;
+/// The same while the node's check of the destination fails. Deltas would go on into a directory that has lost its mount.
+const INTERVALS_PER_DOUBTFUL_OPENING: u32 = 3;
+/// How long the last delta may delay a stop.
+const LAST_DELTA_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Why a delta was not saved.
+enum Unsaved {
+    /// The ring waits for a base.
+    NoChain,
+    Broken(LinkId, Diagnostic),
+    Failed(Diagnostic),
+}
+
+impl From<Diagnostic> for Unsaved {
+    fn from(error: Diagnostic) -> Unsaved {
+        Unsaved::Failed(error)
+    }
+}
+
+impl From<ApiError> for Unsaved {
+    fn from(error: ApiError) -> Unsaved {
+        Unsaved::Failed(error.diagnostic().clone())
+    }
+}
+
+impl Api {
+    /// If it is this node's turn, saves a last delta and leaves the turn to the others. The node takes it no more.
+    pub async fn save_last_delta(&self) {
+        let view = &self.administration.backups;
+        view.stopping.cancel();
+        let mut holding = view.is_holding.subscribe();
+        if timeout(LAST_DELTA_TIMEOUT, holding.wait_for(|is_holding| !is_holding)).await.is_err() {
+            info!("stopping without a last delta, which takes too long");
+        }
+    }
+}
+
+impl Schedule<'_> {
+    pub(super) async fn save_continuously(&self) {
+        let (mut worker, view) = (Worker::new(STUCK_AFTER), &self.api.administration.backups);
+        let location = &self.settings.location;
+        loop {
+            let (status, ring, records) = self.next_poll().await;
+            let (node, record) = (status.node.addr.to_string(), ChainRecord::read(&records));
+            if view.stopping.is_cancelled()
+                || !has_chains(&status)
+                || record.link_to_continue(&ScheduleRecord::read(&records), location).is_none()
+                || view.chain.record_age() < record.wait(&node, self.settings, view.has_problem())
+            {
+                continue;
+            }
+            let claim = record.claimed(node, location);
+            view.is_holding.send_replace(true);
+            if claim::take(self.api, &records, &claim).await {
+                Holder { schedule: self, worker: &mut worker, ring, chain: None }.hold(claim).await;
+            }
+            view.is_holding.send_replace(false);
+        }
+    }
+}
+
+/// A node during its turn.
+struct Holder<'a> {
+    schedule: &'a Schedule<'a>,
+    worker: &'a mut Worker,
+    ring: RingId,
+    /// `None` at first, and after an error of the destination.
+    chain: Option<OpenChain>,
+}
+
+impl Holder<'_> {
+    async fn hold(mut self, mut record: ChainRecord) {
+        let Schedule { api, settings } = *self.schedule;
+        let stopping = &api.administration.backups.stopping;
+        if record.failures == 0 {
+            info!(term = record.term, "this node saves the ring's changes");
+        }
+        loop {
+            let (began, is_last, claim) = (Instant::now(), stopping.is_cancelled(), record.clone());
+            let result = tokio::select! {
+                result = self.save(&mut record) => result,
+                () = claim::renew(api, &claim) => return info!("another node has taken over the deltas"),
+            };
+            let saved_at = result.map_err(|unsaved| conclude(&mut record, unsaved)).ok();
+            record.is_held &= !is_last;
+            let writes = || {
+                let mut written = record.clone();
+                written.lag_ms = saved_at.map_or(record.lag_ms, |at| at.until(Moment::now()));
+                vec![written.to_write()]
+            };
+            if !claim::record(api, &record, writes).await || !record.is_held {
+                return;
+            }
+            let next = match saved_at {
+                Some(at) => {
+                    record.lag_ms = at.until(Moment::now());
+                    began + settings.delta_interval()
+                }
+                None => Instant::now() + record.retry_pause(settings),
+            };
+            stopping.run_until_cancelled(sleep_until(next)).await;
+        }
+    }
+
+    /// Brings the chain up to date, and notes that in `record`. Returns the moment up to which all writes are saved.
+    async fn save(&mut self, record: &mut ChainRecord) -> Result<Moment, Unsaved> {
+        let Schedule { api, settings } = *self.schedule;
+        let schedule = ScheduleRecord::read(&*api.ring_collection.sync().await?);
+        let link = record.link_to_continue(&schedule, &settings.location).ok_or(Unsaved::NoChain)?;
+        let keys = BackupKeys::parse(api.info.backup_keys())?;
+        let task = || ChainTask {
+            api: api.clone(),
+            runtime: Handle::current(),
+            location: settings.location.clone(),
+            ring: self.ring,
+            claim: record.clone(),
+            sequence: schedule.sequence,
+        };
+        let (opening, appending) = (task(), task());
+        let is_doubtful = api.administration.backups.has_problem();
+        let open_for = settings.delta_interval()
+            * if is_doubtful { INTERVALS_PER_DOUBTFUL_OPENING } else { INTERVALS_PER_OPENING };
+        let chain = match self.chain.take() {
+            Some(chain) if chain.tip.id == link && chain.opened_at.elapsed() < open_for => chain,
+            before => {
+                let open = move |supervision: &Supervision| opening.open(link, supervision);
+                let opened = self.worker.run(&settings.location, open).await?;
+                let mut chain = opened.map_err(|why| Unsaved::Broken(link, why))?;
+                if let Some(before) = before.filter(|before| before.tip.id == link) {
+                    chain.unchanged_at = before.unchanged_at;
+                }
+                chain
+            }
+        };
+        let began = Moment::now();
+        let chain = match self.extend(chain, appending).await {
+            Ok(chain) => self.chain.insert(chain),
+            Err(Unsaved::Failed(why)) if why.message == CHAIN_ENDED => {
+                return Err(Unsaved::Broken(link, why));
+            }
+            Err(unsaved) => return Err(unsaved),
+        };
+        let fork = chain.fork.as_ref().map(sentence).unwrap_or_default();
+        record.succeed(chain.tip.id, chain.base_need(&keys), began.unix_ms(), fork);
+        Ok(began)
+    }
+
+    /// Adds a delta if anything has changed. After an error of the ring, the chain stays open for the next attempt.
+    async fn extend(&mut self, mut chain: OpenChain, task: ChainTask) -> Result<OpenChain, Unsaved> {
+        let Schedule { api, settings } = *self.schedule;
+        let (end, unchanged_at) = (chain.tip.end.clone(), chain.unchanged_at.clone());
+        let take = async {
+            match api.may_have_changed(&end, unchanged_at.clone()).await? {
+                true => api.take_delta(&end).await,
+                false => Ok(Delta::Empty(unchanged_at)),
+            }
+        };
+        match take.await {
+            Ok(Delta::Empty(position)) => {
+                chain.unchanged_at = position;
+                Ok(chain)
+            }
+            Ok(Delta::Changed { file, ring_entries }) => {
+                let delta = ChunkReader::new(file, Handle::current());
+                let append =
+                    move |supervision: &Supervision| task.append(chain, delta, ring_entries, supervision);
+                let chain = self.worker.run(&settings.location, append).await?;
+                debug!(file = settings.location.file(&chain.tip.id.file()), "saved a delta");
+                Ok(chain)
+            }
+            Err(error) => {
+                self.chain = Some(chain);
+                Err(error.into())
+            }
+        }
+    }
+}
+
+/// Logs why no delta was saved, and notes it in `record`.
+fn conclude(record: &mut ChainRecord, unsaved: Unsaved) {
+    match unsaved {
+        Unsaved::NoChain => record.is_held = false,
+        Unsaved::Broken(link, why) => {
+            warn!(code = why.code.code, "a new full backup is needed: {}: {}", why.message, why.cause);
+            record.break_at(link, sentence(&why));
+        }
+        Unsaved::Failed(error) => {
+            // An outage would otherwise fill the log.
+            if record.failures.saturating_add(1).is_power_of_two() {
+                warn!(code = error.code.code, "the delta failed: {}", sentence(&error));
+            }
+            record.fail(sentence(&error));
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! The blocking part of a full backup, and of the check of the destination.
+
+use super::chain_record::FullBackup;
+use super::claim;
+use super::record::ScheduleRecord;
+use super::worker::ChunkReader;
+use crate::Api;
+use config::backup::Location;
+use destination::chain::{ChainJob, LinkId};
+use destination::encryption::BackupKeys;
+use destination::name::marker;
+use destination::pace::Supervision;
+use destination::save::{AttemptEnd, Occasion, SaveJob, SavedRing, memory_bytes};
+use destination::storage::{Storage, unusable};
+use destination::transfer::Transfer;
+use errors::Diagnostic;
+use ring::RingId;
+use runtime::budget::Class;
+use std::io::Read;
+use tokio::runtime::Handle;
+use tracing::warn;
+
+/// The result of an attempt that succeeded.
+pub(super) enum Attempted {
+    /// It has saved the ring, with the id if that backup is a base.
+    Saved(Box<AttemptEnd>, Option<LinkId>),
+    BaseIntact,
+}
+
+/// What a thread needs to use the destination.
+pub(super) struct Task {
+    pub(super) api: Api,
+    pub(super) location: Location,
+    pub(super) ring: RingId,
+    pub(super) record: ScheduleRecord,
+}
+
+impl Task {
+    /// Reads AWS's credentials file again, which may have been renewed.
+    fn open(&self) -> Result<Box<dyn Storage>, Diagnostic> {
+        destination::open(&self.location, &config::environment()?)
+    }
+
+    fn has_marker(&self, storage: &dyn Storage) -> Result<bool, Diagnostic> {
+        Ok(storage.list(&marker(self.ring))?.contains_key(&marker(self.ring)))
+    }
+
+    pub(super) fn check(&self) -> Result<(), Diagnostic> {
+        if self.has_marker(&*self.open()?)? || self.record.saved_at(&self.location).is_none() {
+            return Ok(());
+        }
+        let cause = format!("it lacks {}, which the ring has written", marker(self.ring));
+        let fix = "let all nodes share one destination; if it was emptied on purpose, create an empty file of that name";
+        Err(unusable("recognise", &self.location, cause, fix))
+    }
+
+    pub(super) fn save(
+        &self,
+        runtime: &Handle,
+        kind: FullBackup,
+        occasion: Occasion,
+        bytes_estimate: u64,
+        supervision: &Supervision,
+    ) -> Result<Attempted, Diagnostic> {
+        let _memory =
+            self.api.account().force(Class::Responses, memory_bytes(&self.location, bytes_estimate));
+        let (storage, keys) = (self.open()?, BackupKeys::parse(self.api.info.backup_keys())?);
+        let transfer = Transfer { storage: &*storage, keys: &keys, supervision };
+        // An interrupted attempt may still publish its file, which would then look foreign unless a later one is recorded.
+        if let (FullBackup::CheckBase(base), Occasion::Schedule, 0) = (kind, occasion, self.record.failures) {
+            let job = ChainJob { transfer, ring: self.ring, term: 0, sequence: self.record.sequence };
+            let Some(damage) = job.find_damage(base)? else { return Ok(Attempted::BaseIntact) };
+            warn!(code = damage.code.code, "replacing the last backup: {}: {}", damage.message, damage.cause);
+        }
+        let previous = self.record.saved_at(&self.location);
+        let job = SaveJob {
+            transfer,
+            ring: self.ring,
+            sequence: self.record.sequence,
+            failures: self.record.failures,
+            previous: previous.as_ref(),
+            occasion,
+            bytes_estimate,
+        };
+        let source = Source { task: self, runtime, is_base: kind != FullBackup::Ordinary };
+        let (end, base) = match source.is_base {
+            true => job.run_base(&source).map(|(end, base)| (end, Some(base)))?,
+            false => (job.run(&source)?, None),
+        };
+        // A second marker would hide that a directory is not shared or not mounted. In a bucket, the first may have expired.
+        if (previous.is_none() || matches!(self.location, Location::S3 { .. }))
+            && !self.has_marker(&*storage)?
+        {
+            storage.touch(&marker(self.ring))?;
+        }
+        Ok(Attempted::Saved(Box::new(end), base))
+    }
+}
+
+/// The ring, as the thread of an attempt reaches it.
+struct Source<'a> {
+    task: &'a Task,
+    runtime: &'a Handle,
+    is_base: bool,
+}
+
+impl SavedRing for Source<'_> {
+    fn take(&self) -> Result<(u64, Box<dyn Read>), Diagnostic> {
+        let api = &self.task.api;
+        let chunks = match self.is_base {
+            true => self.runtime.block_on(api.take_base()),
+            false => self.runtime.block_on(api.take_backup()),
+        };
+        let chunks = chunks.map_err(|e| e.diagnostic().clone())?;
+        Ok((auth::now_s(), Box::new(ChunkReader::new(chunks, self.runtime.clone()))))
+    }
+
+    fn confirm_claim(&self) -> Result<(), Diagnostic> {
+        claim::confirm(&self.task.api, self.runtime, &self.task.record)
+    }
+}
