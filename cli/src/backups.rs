@@ -1,5 +1,7 @@
 //! What `backup` and `restore` share.
 
+mod chain;
+mod decryption;
 pub(crate) mod file;
 pub(crate) mod report;
 pub(crate) mod retry;

@@ -22,7 +22,13 @@ pub(crate) fn is_standard(path: &Path) -> bool {
 
 /// The file's name in messages.
 pub(crate) fn name(path: &Path) -> String {
-    if is_standard(path) { "standard input".to_owned() } else { path.display().to_string() }
+    if is_standard(path) {
+        "standard input".to_owned()
+    } else if path.file_name().is_some_and(|name| destination::name::is_delta(&name.to_string_lossy())) {
+        format!("the chain up to {}", path.display())
+    } else {
+        path.display().to_string()
+    }
 }
 
 fn open(path: &Path) -> Result<File, Diagnostic> {
@@ -77,12 +83,19 @@ pub(crate) fn verify_content(
     backup::verify(Reader::open(&mut bar.wrap_read(content), etcd_collection)?)
 }
 
+fn pass<T>(
+    source: &BackupSource,
+    read: impl FnOnce(&mut dyn Read) -> Result<T, FileError>,
+) -> Result<T, FileError> {
+    source.read().and_then(|mut content| read(&mut content)).map_err(|e| source.explain(e))
+}
+
 pub(crate) fn verify(
     source: &BackupSource,
     etcd_collection: &str,
     format: Format,
 ) -> Result<Summary, FileError> {
-    verify_content(&mut source.read()?, source.bytes(), etcd_collection, format)
+    pass(source, |content| verify_content(content, source.bytes(), etcd_collection, format))
 }
 
 /// Like [`verify`], but the summary has only one collection.
@@ -92,10 +105,12 @@ pub(crate) fn verify_collection(
     format: Format,
 ) -> Result<Summary, FileError> {
     let bar = report::bar("verifying", source.bytes(), format);
-    backup::verify_collection(Reader::open(&mut bar.wrap_read(source.read()?), "")?, collection)
+    pass(source, |content| {
+        backup::verify_collection(Reader::open(&mut bar.wrap_read(content), "")?, collection)
+    })
 }
 
 /// The header, which an etcdctl snapshot does not have.
 pub(crate) fn header(source: &BackupSource) -> Result<Option<Header>, FileError> {
-    Ok(Reader::open(&mut source.read()?, "")?.header().cloned())
+    pass(source, |content| Ok(Reader::open(content, "")?.header().cloned()))
 }

@@ -1,35 +1,33 @@
 //! The content of a backup that is read several times.
 //!
-//! Invariants:
-//! 1. Each pass downloads and decrypts the backup again, so no decrypted byte reaches a disk, and a container needs no
-//!    writable directory.
-//! 2. With a secret, an unencrypted backup is read only if the user named it. Otherwise, write access to the destination would be
-//!    enough to add an administrator to the restored ring. The same holds for a file that returns to a retired key.
+//! Invariant: each pass downloads, decrypts and merges the files again, so no decrypted byte reaches a disk, and a container needs no
+//! writable directory.
 
+use super::chain::StoredChain;
+use super::decryption::{Decryption, START_BYTES, TRUST_FILE};
+use super::report;
 use super::stored::Found;
 use crate::options::ClientOptions;
+use crate::output::Output;
 use backup::FileError;
-use destination::encryption::{self, BackupKeys};
-use destination::origin;
-use errors::Diagnostic;
+use backup::chain::{BrokenLink, Chain, ChainFiles};
+use destination::encryption;
+use errors::{Diagnostic, count_text};
+use serde_json::json;
 use std::fs::File;
-use std::io::{self, Cursor, Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-
-/// So many bytes show whether a file is encrypted.
-const START_BYTES: usize = 32;
+use std::rc::Rc;
 
 enum Medium {
-    File(File),
-    Destination(Found),
+    File(File, Decryption),
+    Destination(Rc<StoredChain>, Chain),
 }
 
 pub(crate) struct BackupSource {
     medium: Medium,
-    keys: BackupKeys,
-    must_be_encrypted: bool,
-    /// The path or URL of the file.
+    /// The path or URL of the file, or of a chain's last file.
     pub(crate) path: PathBuf,
 }
 
@@ -40,68 +38,64 @@ impl BackupSource {
         path: PathBuf,
         target: &ClientOptions,
     ) -> Result<BackupSource, Diagnostic> {
-        BackupSource::new(Medium::File(file), path, target)
+        Ok(BackupSource { medium: Medium::File(file, Decryption::new(target, false)?), path })
     }
 
     pub(crate) fn of_destination(found: Found, target: &ClientOptions) -> Result<BackupSource, Diagnostic> {
-        let path = found.storage.location().file(&found.name).into();
-        BackupSource::new(Medium::Destination(found), path, target)
-    }
-
-    fn new(medium: Medium, path: PathBuf, target: &ClientOptions) -> Result<BackupSource, Diagnostic> {
-        let texts = target.backup_keys();
-        let (mut keys, mut is_selected) = (BackupKeys::parse(&texts)?, false);
-        if let Medium::Destination(found) = &medium
-            && let Some((chosen, earlier)) = found.history.split_last()
-        {
-            let trusted = target.secrets.as_ref().map_or(0, |secrets| secrets.current().secrets().count());
-            (keys, is_selected) = (origin::check(&*found.storage, &keys, trusted, chosen, earlier)?, true);
-        }
-        let must_be_encrypted =
-            !texts.is_empty() && (is_selected || path.extension() == Some("age".as_ref()));
-        Ok(BackupSource { medium, keys, must_be_encrypted, path })
+        let decryption = Decryption::new(target, !found.history.is_empty())?;
+        let files = StoredChain::new(found, decryption)?;
+        let (path, chain) = (files.name(files.deltas()).into(), files.chain());
+        Ok(BackupSource { medium: Medium::Destination(files, chain), path })
     }
 
     /// Whether it is an unencrypted file or pipe that the user named.
     pub(crate) fn is_plain_file(&self) -> bool {
-        let (Medium::File(file), mut start) = (&self.medium, [0; START_BYTES]) else { return false };
+        let (Medium::File(file, _), mut start) = (&self.medium, [0; START_BYTES]) else { return false };
         file.read_at(&mut start, 0).is_err() || !encryption::is_encrypted(&start)
     }
 
     /// About the length of the content, or 0 if that is unknown.
     pub(crate) fn bytes(&self) -> u64 {
         match &self.medium {
-            Medium::File(file) => file.metadata().map_or(0, |metadata| metadata.len()),
-            Medium::Destination(found) => found.bytes,
+            Medium::File(file, _) => file.metadata().map_or(0, |metadata| metadata.len()),
+            Medium::Destination(files, _) => files.bytes(),
         }
     }
 
-    /// Begins a pass over the content.
+    /// Begins a pass over the content. That of a chain is a full backup of its last point.
     pub(crate) fn read(&self) -> Result<Box<dyn Read>, FileError> {
-        let mut file: Box<dyn Read> = match &self.medium {
-            Medium::File(file) => {
+        match &self.medium {
+            Medium::File(file, decryption) => {
                 let mut file = file.try_clone()?;
                 // Only a pipe fails.
                 _ = file.rewind();
-                Box::new(file)
+                decryption.open(Box::new(file), &self.path.to_string_lossy(), TRUST_FILE)
             }
-            Medium::Destination(found) => found.storage.read(&found.name).map_err(io::Error::other)?,
-        };
-        let mut start = Vec::new();
-        file.by_ref().take(ring::to_u64(START_BYTES)).read_to_end(&mut start)?;
-        if self.must_be_encrypted && !encryption::is_encrypted(&start) {
-            return Err(io::Error::other(self.unencrypted()).into());
+            Medium::Destination(_, chain) => chain.read(),
         }
-        self.keys.decrypt(Box::new(Cursor::new(start).chain(file)))
     }
 
-    fn unencrypted(&self) -> Diagnostic {
-        Diagnostic::new(
-            errors::BACKUP_AMBIGUOUS,
-            format!("{} is not encrypted", self.path.display()),
-            "a ring with a secret encrypts its scheduled backups, so this file is older than the secret or has another origin",
-            "if you trust the file, pass its own path, which must not end in .age; otherwise select another backup with --at TIME",
-        )
+    /// Adds the latest whole point to the error of a base that no delta follows yet. A merge does so itself.
+    pub(crate) fn explain(&self, error: FileError) -> FileError {
+        match &self.medium {
+            Medium::Destination(files, _) if files.deltas() == 0 => {
+                let broken = BrokenLink { number: 0, error: error.diagnose(&files.name(0)) };
+                io::Error::other(files.explain(broken)).into()
+            }
+            Medium::Destination(..) | Medium::File(..) => error,
+        }
+    }
+
+    /// Adds to a command's result which files were merged, if several were.
+    pub(crate) fn describe(&self, output: &mut Output) {
+        if let Medium::Destination(files, _) = &self.medium
+            && files.deltas() > 0
+        {
+            let text = format!("{} and {}", files.name(0), count_text(files.deltas(), "delta"));
+            output.plain.extend(format!("{}\n", report::line("chain", &text)).bytes());
+            output.table.push(vec!["chain".to_owned(), text]);
+            (output.json["base"], output.json["deltas"]) = (json!(files.name(0)), json!(files.deltas()));
+        }
     }
 
     pub(crate) fn into_rewindable(self) -> Result<Rewindable, FileError> {

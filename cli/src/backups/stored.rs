@@ -2,9 +2,12 @@
 
 use super::report::time_text;
 use crate::input::usage;
+use backup::FileError;
 use clap::Args;
 use config::backup::Location;
 use destination::listing::{Listing, StoredBackup};
+use destination::name::is_delta;
+use destination::points::{Points, Reach, StoredLink};
 use destination::storage::Storage;
 use errors::Diagnostic;
 use ring::RingId;
@@ -16,13 +19,34 @@ const RINGS_SHOWN: usize = 10;
 // The flags that select among the backups of a destination.
 #[derive(Debug, Default, Args)]
 pub(crate) struct BackupChoice {
-    /// With a directory or bucket: use the last backup up to this time, such as 2026-12-26T03:00Z, or 2h
-    /// for two hours ago
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    at: Option<u64>,
+    /// With a directory or bucket: use the last point up to this time, such as 2026-12-26T03:00Z, or 10m
+    /// for ten minutes ago. The name of a file there selects exactly its point
+    #[arg(long, value_name = "TIME", value_parser = parse_at)]
+    at: Option<At>,
     /// With a directory or bucket: consider only the backups of this ring
     #[arg(long, value_name = "ID", value_parser = parse_ring)]
     ring: Option<RingId>,
+}
+
+#[derive(Clone, Debug)]
+enum At {
+    Time {
+        unix_s: u64,
+    },
+    /// This tells points apart when their times cannot, as during a fork.
+    File(String),
+}
+
+fn parse_at(text: &str) -> Result<At, String> {
+    let name = text.rsplit('/').next().unwrap_or(text);
+    if is_delta(name) || is_full_backup(name) {
+        return Ok(At::File(name.to_owned()));
+    }
+    parse_time(text).map(|unix_s| At::Time { unix_s })
+}
+
+fn is_full_backup(name: &str) -> bool {
+    name.trim_end_matches(".age").ends_with(".backup")
 }
 
 /// A time without an offset is refused, because a wrong guess would restore the wrong hour.
@@ -64,16 +88,51 @@ fn split_object(location: &Location) -> Option<(Location, String)> {
     let key = prefix.trim_end_matches('/');
     let (prefix, name) = key.split_at(key.rfind('/').map_or(0, |slash| slash + 1));
     let parent = Location::S3 { bucket: bucket.clone(), prefix: prefix.to_owned() };
-    name.trim_end_matches(".age").ends_with(".backup").then(|| (parent, name.to_owned()))
+    is_full_backup(name).then(|| (parent, name.to_owned()))
 }
 
-/// A backup in a destination.
+/// A point in a destination.
 pub(crate) struct Found {
-    pub(crate) storage: Box<dyn Storage>,
-    pub(crate) name: String,
-    pub(crate) bytes: u64,
-    /// The backups of its ring, up to and including this one. It is empty if the user named the file, and not just its destination.
-    pub(crate) history: Vec<StoredBackup>,
+    pub(super) storage: Box<dyn Storage>,
+    /// A full backup, and the deltas after it up to that point.
+    pub(super) links: Vec<StoredLink>,
+    /// The points of its ring, up to and including this one. It is empty if the user named the file, and not just its destination.
+    pub(super) history: Vec<StoredBackup>,
+}
+
+/// The files of a point.
+pub(super) fn links(points: &Points, point: &StoredBackup) -> Vec<StoredLink> {
+    let StoredBackup { name, time_s, bytes, .. } = point;
+    let full_backup = || vec![StoredLink { name: name.clone(), time_s: Some(*time_s), bytes: Some(*bytes) }];
+    points.links(name).unwrap_or_else(full_backup)
+}
+
+/// The files of the point that ends with the file of this name, if there is one.
+fn named_links(storage: &dyn Storage, name: &str) -> Result<Option<Vec<StoredLink>>, Diagnostic> {
+    if let Some(points) = Points::of_delta(storage, name)? {
+        return Ok(points.links(name));
+    }
+    let full_backup = |bytes| vec![StoredLink { name: name.to_owned(), time_s: None, bytes: Some(bytes) }];
+    Ok(storage.list(name)?.remove(name).map(full_backup))
+}
+
+/// The value of `--at` that selects a point: its time if that does, and otherwise its name.
+pub(super) fn at_text(point: &StoredBackup, all: &[StoredBackup], location: &Location) -> String {
+    let by_time = BackupChoice { at: Some(At::Time { unix_s: point.time_s }), ring: Some(point.ring) };
+    let is_selected = by_time.select(all, location).is_ok_and(|selected| selected == point);
+    if is_selected { time_text(point.time_s * 1000) } else { point.name.clone() }
+}
+
+/// A delta is told by its name, since it may be in a bucket, or encrypted.
+fn refuse_delta(path: &Path) -> Result<(), Diagnostic> {
+    let text = path.to_string_lossy();
+    let (destination, name) = text.rsplit_once('/').unwrap_or((".", &text));
+    if !is_delta(name) {
+        return Ok(());
+    }
+    let mut refusal = FileError::Delta.diagnose(&text);
+    refusal.fix += &format!("; for this very point, pass {destination} --at {name}");
+    Err(refusal)
 }
 
 /// The replica of a bucket that only 0.6 has written lists none of its backups.
@@ -94,28 +153,61 @@ impl BackupChoice {
     }
 
     pub(crate) fn admits(&self, backup: &StoredBackup) -> bool {
-        self.ring.is_none_or(|ring| ring == backup.ring) && self.at.is_none_or(|at_s| backup.time_s <= at_s)
+        self.ring.is_none_or(|ring| ring == backup.ring)
+            && self.at_s().is_none_or(|at_s| backup.time_s <= at_s)
+    }
+
+    fn at_s(&self) -> Option<u64> {
+        if let Some(At::Time { unix_s }) = self.at { Some(unix_s) } else { None }
+    }
+
+    /// The points of a destination as `backup list` shows them. `backups` are its full backups.
+    pub(crate) fn ranges(
+        &self,
+        storage: &dyn Storage,
+        listing: &Listing,
+        backups: Vec<StoredBackup>,
+    ) -> Result<Points, Diagnostic> {
+        if let Some(At::File(name)) = &self.at {
+            return Err(usage(
+                "a listing ends at a time",
+                format!("--at names the file {name}"),
+                "pass a time",
+            ));
+        }
+        Points::read(storage, listing, backups, self.ring, self.at_s(), Reach::Ranges)
     }
 
     /// Returns `None` if the argument is a local file.
     pub(crate) fn find(&self, path: &Path) -> Result<Option<Found>, Diagnostic> {
+        refuse_delta(path)?;
         let Some(location) = location(path)? else { return self.refuse_for_file(path).map(|()| None) };
         if let Some((parent, name)) = split_object(&location) {
             let storage = open(&parent)?;
-            if let Some(&bytes) = storage.list(&name)?.get(&name) {
+            if let Some(links) = named_links(&*storage, &name)? {
                 return self
                     .refuse_for_file(path)
-                    .map(|()| Some(Found { storage, name, bytes, history: Vec::new() }));
+                    .map(|()| Some(Found { storage, links, history: Vec::new() }));
             }
         }
         let storage = open(&location)?;
+        if let Some(At::File(name)) = &self.at {
+            let links = named_links(&*storage, name)?.ok_or_else(|| {
+                let fix = "'kvnode backup list DESTINATION' shows the backups";
+                let message = format!("no backup was found in {location}");
+                Diagnostic::new(errors::BACKUP_NOT_FOUND, message, format!("it has no file {name}"), fix)
+            })?;
+            return Ok(Some(Found { storage, links, history: Vec::new() }));
+        }
         let listing = Listing::read(&*storage, None)?;
-        let all = listing.restorable(&*storage)?;
-        let chosen =
-            self.select(&all, &location).map_err(|report| with_unconfirmed(report, &listing, &location))?;
-        let of_ring = all.iter().filter(|backup| backup.ring == chosen.ring);
+        let backups = listing.restorable(&*storage)?;
+        let points = Points::read(&*storage, &listing, backups, self.ring, self.at_s(), Reach::Point)?;
+        let chosen = self
+            .select(points.all(), &location)
+            .map_err(|report| with_unconfirmed(report, &listing, &location))?;
+        let of_ring = points.all().iter().filter(|backup| backup.ring == chosen.ring);
         let history = of_ring.take_while(|backup| *backup != chosen).chain([chosen]).cloned().collect();
-        Ok(Some(Found { storage, name: chosen.name.clone(), bytes: chosen.bytes, history }))
+        Ok(Some(Found { storage, links: links(&points, chosen), history }))
     }
 
     fn refuse_for_file(&self, path: &Path) -> Result<(), Diagnostic> {
@@ -144,7 +236,7 @@ impl BackupChoice {
                 errors::BACKUP_AMBIGUOUS,
                 format!("two copies of the ring {} have saved to {location}", only.ring),
                 format!("{} may be of either, as after a start from a disk snapshot", only.name),
-                "name one file of 'kvnode backup list'; 'kvnode restore FILE --rehearse --keep-running' shows its data",
+                "name one file of 'kvnode backup list', a delta with --at FILE; 'kvnode restore FILE --rehearse --keep-running' shows its data",
             )),
             [only] => self.check_clocks(only, all).map(|()| only),
             [] => Err(self.not_found(all, location)),
@@ -176,7 +268,7 @@ impl BackupChoice {
             errors::BACKUP_AMBIGUOUS,
             "--at cannot select a backup, because a node's clock was wrong",
             format!("{} was taken after {}, but has an earlier time", chosen.name, other.name),
-            "name one file instead; 'kvnode backup list' shows them in their true order",
+            "name one file instead, a delta with --at FILE; 'kvnode backup list' shows them in their true order",
         ))
     }
 

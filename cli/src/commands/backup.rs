@@ -84,7 +84,7 @@ pub(crate) struct Backup {
 
 #[derive(Debug, Subcommand)]
 enum BackupCommand {
-    /// List the backups in a bucket or a directory, without a ring
+    /// List the backups in a bucket or a directory, and the times that can be restored
     #[command(
         after_help = "Examples:\n  kvnode backup list s3://backups/ring\n  kvnode backup list /mnt/backups --at 2d"
     )]
@@ -106,7 +106,7 @@ enum BackupCommand {
         kvnode backup verify s3://backups/ring --secret-file ring.secret"
     )]
     Verify {
-        /// The file, - for standard input, or a destination for its newest backup
+        /// The file, - for standard input, or a destination for its newest point
         file: PathBuf,
         #[command(flatten)]
         choice: BackupChoice,
@@ -162,6 +162,7 @@ impl Backup {
                     "undamaged, but only a partial backup"
                 };
                 let mut output = report::output(&format!("{name} is {kind}"), &source.path, &summary);
+                source.describe(&mut output);
                 missing.report(&mut output);
                 return print(&output, format);
             }

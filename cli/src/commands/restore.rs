@@ -50,7 +50,7 @@ use std::time::Instant;
 )]
 pub(crate) struct Restore {
     /// The file, - for standard input, or a destination (s3://BUCKET/PATH or a
-    /// directory) for its newest backup
+    /// directory) for its newest point
     file: PathBuf,
     #[command(flatten)]
     choice: BackupChoice,
@@ -129,7 +129,9 @@ impl Restore {
                 format,
             };
             job.restore(selected.as_deref()).await?;
-            Ok::<_, Diagnostic>(node.output(&self.file, &job.summary, began.elapsed(), self.keep_running))
+            let mut output = node.output(&self.file, &job.summary, began.elapsed(), self.keep_running);
+            job.file.describe(&mut output);
+            Ok::<_, Diagnostic>(output)
         };
         let output = tokio::select! {
             output = rehearse => output?,
@@ -277,6 +279,7 @@ impl Job<'_> {
         let ring = ring_name(&self.client, self.target).await;
         let mut output =
             Output { has_changed: true, ..report::output(headline, &self.flags.file, &self.summary) };
+        self.file.describe(&mut output);
         output.plain.extend(format!("{}\n", report::line("target", &ring)).bytes());
         output.table.push(vec!["target".to_owned(), ring.clone()]);
         output.json["target"] = json!(ring);

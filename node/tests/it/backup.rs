@@ -2,9 +2,11 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod awaited;
+mod chains;
 mod collection_admin;
 mod collection_faults;
 mod collection_restore;
+mod continuous;
 mod destinations;
 mod retention;
 mod scheduled;

@@ -2,10 +2,12 @@
 
 use crate::backups::report::time_text;
 use crate::backups::stored::{self, BackupChoice};
-use crate::output::{Output, columns, rows, size_cell};
+use crate::output::{Output, columns, is_piped, rows, size_cell};
 use config::backup::Location;
 use destination::listing::{Listing, StoredBackup};
-use errors::Diagnostic;
+use destination::name::is_delta;
+use destination::points::{ChainSummary, Points};
+use errors::{Diagnostic, count_text};
 use serde_json::json;
 use std::path::Path;
 
@@ -14,6 +16,7 @@ pub(super) fn run(path: &Path, choice: &BackupChoice) -> Result<Output, Diagnost
     let storage = stored::open(&location)?;
     let listing = Listing::read(&*storage, None)?;
     let mut backups = listing.restorable(&*storage)?;
+    let points = choice.ranges(&*storage, &listing, backups.clone())?;
     backups.retain(|backup| choice.admits(backup));
     let time = |backup: &StoredBackup| time_text(backup.time_s * 1000);
     let row = |b: &StoredBackup| vec![b.ring.to_string(), time(b), size_cell(b.bytes), b.name.clone()];
@@ -43,5 +46,52 @@ pub(super) fn run(path: &Path, choice: &BackupChoice) -> Result<Output, Diagnost
             run[run.len() - 1].name
         )
     }));
+    add_ranges(&mut output, &points, choice, &location);
     Ok(output)
+}
+
+/// Adds the times that chains can restore. Scripts read each line of a pipe as a full backup, so the ranges are notes there.
+fn add_ranges(output: &mut Output, points: &Points, choice: &BackupChoice, location: &Location) {
+    let time = |time_s: u64| time_text(time_s.saturating_mul(1000));
+    let chains = points.chains();
+    let (mut table, mut entries) = (Vec::new(), Vec::new());
+    for chain in &chains {
+        let ChainSummary { ring, base, range_s, deltas, delta_bytes, missing, forked_from_s, .. } = chain;
+        let (from, to) = range_s.map(|(from_s, to_s)| (time(from_s), time(to_s))).unzip();
+        entries.push(json!({
+            "ring": ring.to_string(), "from": from, "to": to, "base": range_s.map(|_| location.file(base)),
+            "deltas": deltas, "delta_bytes": delta_bytes, "missing": missing, "forked_from": forked_from_s.map(time),
+        }));
+        if let Some((from, to)) = from.zip(to) {
+            if is_piped() {
+                let deltas = count_text(*deltas, "delta");
+                output.notes.push(format!("{ring} can be restored from {from} to {to}: {base} and {deltas}"));
+            } else {
+                table.push(vec![ring.to_string(), from, to, deltas.to_string(), size_cell(*delta_bytes)]);
+            }
+        }
+        output.warnings.extend(missing.as_ref().map(|missing| {
+            let last = time(chain.last_time_s);
+            format!(
+                "{missing} is missing, so the later points of its chain, up to {last}, cannot be restored"
+            )
+        }));
+        output.notes.extend(forked_from_s.map(|from_s| {
+            let how = "-o json lists their deltas, and --at FILE selects one";
+            format!("from {} on, the points after {base} are of two copies of the ring; {how}", time(from_s))
+        }));
+    }
+    if !table.is_empty() {
+        let table = rows(&["RING", "RESTORABLE FROM", "TO", "DELTAS", "SIZE"], table);
+        output.plain.extend(format!("\n{}", columns(&table)).bytes());
+    }
+    if points.has_older() {
+        output.notes.push("the ranges of older chains are left out; --at TIME shows them".to_owned());
+    }
+    let forked = points.all().iter().filter(|p| p.is_forked && is_delta(&p.name) && choice.admits(p));
+    let forked =
+        forked.map(|p| json!({ "name": p.name, "ring": p.ring.to_string(), "time": time(p.time_s) }));
+    output.json["ranges"] = entries.into();
+    output.json["ranges_complete"] = json!(!points.has_older());
+    output.json["forked_deltas"] = forked.collect();
 }

@@ -1,0 +1,160 @@
+//! The files of a point in a destination: a base and its deltas, or one full backup.
+//!
+//! Invariants:
+//! 1. The files are fixed when the point is selected, so a chain that grows meanwhile gives the same data in every pass.
+//! 2. A broken link ends the command. An earlier point is only suggested, and only after it was verified.
+
+use super::decryption::{Decryption, TRUST_FILE};
+use super::stored::{self, Found};
+use backup::FileError;
+use backup::chain::{self, BrokenLink, Chain, ChainFiles};
+use destination::listing::{Listing, StoredBackup};
+use destination::points::{Points, Reach, StoredLink};
+use destination::storage::Storage;
+use errors::Diagnostic;
+use std::collections::BTreeSet;
+use std::io::{self, Read};
+use std::rc::Rc;
+
+/// The search for a whole point gives up after so many broken ones, since each can cost the download of a chain.
+const CANDIDATES_MAX: usize = 8;
+
+pub(super) struct StoredChain {
+    storage: Rc<dyn Storage>,
+    /// The base comes first.
+    links: Vec<StoredLink>,
+    /// The last link, unless the user has named it.
+    selected: Option<StoredBackup>,
+    /// The last link names the SHA-256 of the others, so only its own origin needs a check.
+    of_last: Decryption,
+    of_earlier: Decryption,
+}
+
+impl StoredChain {
+    pub(super) fn new(found: Found, decryption: Decryption) -> Result<Rc<StoredChain>, Diagnostic> {
+        let Found { storage, links, history } = found;
+        let (selected, of_last) = (history.last().cloned(), decryption.clone());
+        let files = StoredChain { storage: storage.into(), links, selected, of_last, of_earlier: decryption };
+        let broken = match (0..).zip(&files.links).find(|(_, link)| link.bytes.is_none()) {
+            Some((number, _)) => {
+                BrokenLink { number, error: FileError::Missing.diagnose(&files.name(number)) }
+            }
+            None => match files.of_earlier.of_last(&*files.storage, &history) {
+                Ok(of_last) => return Ok(Rc::new(StoredChain { of_last, ..files })),
+                Err(error) => BrokenLink { number: files.deltas(), error },
+            },
+        };
+        Err(Rc::new(files).explain(broken))
+    }
+
+    /// A reader of the point. Its passes all give the same bytes.
+    pub(super) fn chain(self: &Rc<Self>) -> Chain {
+        Chain::new(Rc::<Self>::clone(self), self.deltas())
+    }
+
+    pub(super) fn deltas(&self) -> u32 {
+        u32::try_from(self.links.len().saturating_sub(1)).unwrap_or(u32::MAX)
+    }
+
+    /// The size of all files.
+    pub(super) fn bytes(&self) -> u64 {
+        self.links.iter().filter_map(|link| link.bytes).sum()
+    }
+
+    /// Adds the latest whole point to an error that the merge has not found itself, if the ring saves continuously.
+    pub(super) fn explain(self: &Rc<Self>, broken: BrokenLink) -> Diagnostic {
+        let has_deltas = |last| self.points_up_to(last).is_ok_and(|points| !points.chains().is_empty());
+        // Without the right secret, every point would look broken.
+        if broken.is_lasting()
+            && broken.error.code != errors::BACKUP_KEY_MISSING
+            && (self.deltas() > 0 || self.selected.as_ref().is_some_and(has_deltas))
+        {
+            self.chain().explain(broken)
+        } else {
+            broken.error
+        }
+    }
+
+    fn link(&self, number: u32) -> Option<&StoredLink> {
+        self.links.get(usize::try_from(number).ok()?)
+    }
+
+    fn points_up_to(&self, last: &StoredBackup) -> Result<Points, Diagnostic> {
+        let (storage, listing) = (&*self.storage, Listing::read(&*self.storage, None)?);
+        let backups = listing.restorable(storage)?;
+        Points::read(storage, &listing, backups, Some(last.ring), Some(last.time_s), Reach::Ranges)
+    }
+
+    /// The value of `--at` for the latest whole point before `last`. It may be in another chain, since chains overlap in time.
+    ///
+    /// The first `whole_links` of this chain were verified, and the others cannot be used.
+    fn find_whole_point(&self, last: &StoredBackup, whole_links: usize) -> Option<String> {
+        let points = self.points_up_to(last).ok()?;
+        let of_ring =
+            points.all().iter().filter(|point| point.ring == last.ring && point.time_s <= last.time_s);
+        let earlier: Vec<_> = of_ring.take_while(|point| point.name != last.name).cloned().collect();
+        let (whole, rest) = self.links.split_at(whole_links);
+        let mut unusable: BTreeSet<_> = rest.iter().map(|link| link.name.clone()).collect();
+        let mut end = earlier.len();
+        for _ in 0..CANDIDATES_MAX {
+            end = earlier[..end].iter().rposition(|point| !unusable.contains(&point.name))?;
+            let point = &earlier[end];
+            let Ok(of_last) = self.of_earlier.of_last(&*self.storage, &earlier[..=end]) else { continue };
+            let (storage, of_earlier) = (Rc::clone(&self.storage), self.of_earlier.clone());
+            let links = stored::links(&points, point);
+            let other = StoredChain { storage, links, selected: None, of_last, of_earlier };
+            let is_verified = whole.iter().any(|link| link.name == point.name);
+            match if is_verified { Ok(()) } else { chain::check(&other, other.deltas()) } {
+                Ok(()) => return Some(stored::at_text(point, points.all(), &self.storage.location())),
+                Err(broken) if broken.is_lasting() => {
+                    let later = (0..).zip(other.links).filter(|(number, _)| *number >= broken.number);
+                    unusable.extend(later.map(|(_, link): (u32, _)| link.name));
+                }
+                Err(_) => return None,
+            }
+        }
+        None
+    }
+}
+
+impl ChainFiles for StoredChain {
+    fn name(&self, number: u32) -> String {
+        match self.link(number) {
+            // Not even its name is known.
+            Some(StoredLink { name: description, time_s: None, bytes: None }) => description.clone(),
+            Some(link) => self.storage.location().file(&link.name),
+            None => format!("delta {number}"),
+        }
+    }
+
+    fn open(&self, number: u32) -> Result<Box<dyn Read>, FileError> {
+        let name = &self.link(number).filter(|link| link.bytes.is_some()).ok_or(FileError::Missing)?.name;
+        let file = self.storage.read(name).map_err(|error| {
+            // Retention may have deleted the chain since it was listed.
+            let is_gone =
+                self.deltas() > 0 && self.storage.list(name).is_ok_and(|all| !all.contains_key(name));
+            if is_gone { FileError::Missing } else { io::Error::other(error).into() }
+        })?;
+        let fix = match self.links.as_slice() {
+            [_, .., last] => &format!("if you trust the chain, name its last file with --at {}", last.name),
+            _ => TRUST_FILE,
+        };
+        let decryption = if number == self.deltas() { &self.of_last } else { &self.of_earlier };
+        decryption.open(file, &self.name(number), fix)
+    }
+
+    fn advice(&self, whole: Option<u32>) -> String {
+        let at = match &self.selected {
+            Some(last) => {
+                let whole_links = whole.and_then(|number| usize::try_from(number + 1).ok()).unwrap_or(0);
+                self.find_whole_point(last, whole_links)
+            }
+            None => whole.and_then(|number| self.link(number)).map(|link| link.name.clone()),
+        };
+        match at {
+            Some(at) => format!("use the latest point that is whole: --at {at}"),
+            None => "look for another point with 'kvnode backup list'; no earlier one was found to be whole"
+                .to_owned(),
+        }
+    }
+}
