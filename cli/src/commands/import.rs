@@ -5,14 +5,20 @@
 //! Invariants:
 //! 1. A file that is malformed, or has a key twice, changes nothing.
 //! 2. A key with a different value is replaced only with `--overwrite`. So an interrupted import can be repeated.
-//! 3. Each record is counted once: as created, overwritten, unchanged or kept.
+//! 3. Each record is counted once: as created, overwritten, unchanged or kept, or with `--delete` as changed since the preview.
 //! 4. Memory does not grow with the number of records, except for the names of Consul's keys that have flags or locks.
+//!    `--delete` takes 24 bytes for each key in its scope.
 
 mod backup_records;
 mod batch;
 mod batcher;
 mod consul_flags;
+mod counts;
+mod coverage;
 mod duplicates;
+mod extra_keys;
+mod key_versions;
+mod reset;
 mod saved_flags;
 
 use crate::backups::source::BackupSource;
@@ -20,16 +26,19 @@ use crate::backups::stored::BackupChoice;
 use crate::confirm::{confirm, has_terminal};
 use crate::left_behind;
 use crate::options::ClientOptions;
-use crate::output::{Output, rows};
+use crate::output::{Format, Output, rows};
 use crate::ring_name::ring_name;
 use crate::transfer::{FileFormat, ReadError, Record, RecordReader};
 use backup_records::BackupRecords;
-use batch::{Batch, Counts, Policy};
+use batch::{Batch, Policy};
 use batcher::Batcher;
 use clap::Args;
 use client::{Client, v1};
+use counts::Counts;
+use coverage::Coverage;
 use duplicates::Duplicates;
 use errors::Diagnostic;
+use reset::Reset;
 use saved_flags::SavedFlags;
 use serde_json::json;
 use std::fs::File;
@@ -55,12 +64,18 @@ const SIGNATURE_BYTES: u64 = 8;
 /// keys of that collection. Keys with a lease are left out.
 ///
 /// A key that already exists with a different value is kept, and the exit code
-/// is 8, unless --overwrite is given. No key is ever deleted. On a terminal,
-/// the command asks before it overwrites.
+/// is 8, unless --overwrite is given. On a terminal, the command asks before it
+/// overwrites.
+///
+/// With --overwrite and --delete, it resets the keys to their state in a backup.
+/// It shows what it will create, overwrite and delete, and asks. It leaves alone
+/// the keys that change after that.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  kvnode import all.jsonl\n  kvnode import users.csv --overwrite --dry-run\n  \
-    kvnode import ring.backup --prefix cfg/\n  consul kv export | kvnode import - --collection consul"
+    kvnode import ring.backup --prefix cfg/\n  \
+    kvnode import /backups --at 10m --prefix jobs/ --overwrite --delete\n  \
+    consul kv export | kvnode import - --collection consul"
 )]
 pub(crate) struct Import {
     /// The file to read; '-' is stdin, and a destination of backups stands for its newest one
@@ -85,7 +100,10 @@ pub(crate) struct Import {
     /// Replace keys that exist with a different value
     #[arg(long)]
     overwrite: bool,
-    /// Do not ask for confirmation
+    /// Delete the keys that the backup does not have, within --prefix and --collection
+    #[arg(long)]
+    delete: bool,
+    /// Do not ask for confirmation; --delete requires it without a terminal
     #[arg(long)]
     yes: bool,
     /// Check the file and count what would change, but write nothing
@@ -127,6 +145,8 @@ struct Checked {
     warnings: Vec<String>,
     flags: SavedFlags,
     indexes: Vec<v1::Index>,
+    /// Only with `--delete`.
+    coverage: Option<Coverage>,
 }
 
 /// Names those of a backup's indexes that the ring is not known to have.
@@ -140,16 +160,22 @@ async fn missing_indexes_note(client: &Client, mut saved: Vec<v1::Index>) -> Opt
 }
 
 impl Import {
-    pub(super) async fn run(mut self, target: &ClientOptions) -> Result<Output, Diagnostic> {
-        let (mut input, Checked { warnings, flags, indexes }) = self.open_checked(target)?;
+    pub(super) async fn run(mut self, target: &ClientOptions, format: Format) -> Result<Output, Diagnostic> {
+        let (mut input, mut checked) = self.open_checked(target)?;
+        if let Some(coverage) = checked.coverage.take() {
+            return Reset { import: &self, target, checked, coverage }.run(input, format).await;
+        }
+        let Checked { warnings, flags, indexes, .. } = checked;
         let mut client = target.connect().await?;
         if self.overwrite && !self.dry_run && !self.yes && has_terminal() {
             self.confirm_overwriting(&client, target, &mut input, &flags).await?;
             // The connection may have been closed while the prompt waited.
             client = target.connect().await?;
         }
-        let (policy, mut counts) =
-            (Policy { overwrites: self.overwrite, is_dry_run: self.dry_run }, Counts::default());
+        let (policy, mut counts) = (
+            Policy { overwrites: self.overwrite, is_dry_run: self.dry_run, previewed: None },
+            Counts::default(),
+        );
         match self.write_all(&client, policy, input, &flags, &mut counts).await {
             Ok(()) => {
                 let mut output = self.output(&counts, warnings);
@@ -189,7 +215,7 @@ impl Import {
         let mut counts = Counts::default();
         self.write_all(
             client,
-            Policy { overwrites: true, is_dry_run: true },
+            Policy { overwrites: true, is_dry_run: true, previewed: None },
             &mut *input,
             flags,
             &mut counts,
@@ -249,8 +275,16 @@ impl Import {
             Diagnostic::new(errors::FILE_UNREADABLE, "cannot use a temporary file", e.to_string(), fix)
         };
         let (is_backup, mut input) = self.peek(input)?;
+        if self.delete && !is_backup {
+            return Err(refused(coverage::not_a_backup(&self.name())));
+        }
         let (mut reader, mut duplicates) =
             (self.records(is_backup, &mut input).map_err(refused)?, Duplicates::new());
+        if self.delete
+            && let Records::Backup(reader) = &mut reader
+        {
+            reader.begin_coverage(&self.name(), self.collection.as_deref()).map_err(refused)?;
+        }
         let consul = self.collection.as_deref().filter(|_| self.keep_flags).unwrap_or("consul");
         let (mut flagged, mut flags) = (0, SavedFlags::new(consul, is_backup));
         while let Some((line, record)) = self.read(&mut reader).map_err(refused)? {
@@ -267,13 +301,16 @@ impl Import {
                 let lost = (flagged > 0 && !self.keeps_flags()).then(|| {
 format!("Consul's flags are imported only with --collection consul or --keep-flags; keys that have flags: {flagged}")
 });
-                let (warnings, indexes) = match &reader {
-                    Records::Text(reader) => (reader.warnings(), Vec::new()),
+                let (warnings, indexes, coverage) = match &mut reader {
+                    Records::Text(reader) => (reader.warnings(), Vec::new(), None),
                     Records::Backup(reader) => {
-                        (reader.warnings(), reader.indexes(self.collection.as_deref()))
+                        let coverage = reader.finish_coverage(&self.name()).map_err(refused)?;
+                        let absence = if self.delete { None } else { reader.absence() };
+                        let warnings = absence.into_iter().chain(reader.warnings()).collect();
+                        (warnings, reader.indexes(self.collection.as_deref()), coverage)
                     }
                 };
-                Ok(Checked { warnings: warnings.into_iter().chain(lost).collect(), flags, indexes })
+                Ok(Checked { warnings: warnings.into_iter().chain(lost).collect(), flags, indexes, coverage })
             }
         }
     }
@@ -292,7 +329,9 @@ format!("Consul's flags are imported only with --collection consul or --keep-fla
 
     fn records<'a>(&'a self, is_backup: bool, input: &'a mut dyn Read) -> Result<Records<'a>, Diagnostic> {
         if is_backup {
-            let records = BackupRecords::open(input, self.collection.clone(), &self.prefix, self.partial);
+            // `--delete` refuses a partial backup with a reason of its own.
+            let accepts_partial = self.partial || self.delete;
+            let records = BackupRecords::open(input, self.collection.clone(), &self.prefix, accepts_partial);
             return records.map(Box::new).map(Records::Backup).map_err(|e| e.diagnose(&self.name()));
         }
         RecordReader::new(input, self.format).map(Box::new).map(Records::Text).map_err(|e| self.invalid(e))
@@ -390,9 +429,18 @@ format!("Consul's flags are imported only with --collection consul or --keep-fla
         Diagnostic::new(errors::FILE_UNREADABLE, message, cause, e.fix).with("line", e.line)
     }
 
+    fn kept_warning(&self, counts: &Counts) -> Option<String> {
+        let (line, key) = counts.first_kept.as_ref()?;
+        let place = if *line > 0 { format!(" on line {line}") } else { String::new() };
+        Some(format!(
+            "existing keys with a different value {} kept (first: \"{key}\"{place}); --overwrite replaces them",
+            if self.dry_run { "would be" } else { "were" }
+        ))
+    }
+
     fn output(&self, counts: &Counts, mut warnings: Vec<String>) -> Output {
         let Counts { created, overwritten, unchanged, kept, .. } = *counts;
-        let read = created + overwritten + unchanged + kept;
+        let read = counts.read();
         if read == 0 && warnings.is_empty() && !self.prefix.is_empty() {
             warnings.push(format!(
                 "{} has no key to import with the prefix \"{}\"",
@@ -402,13 +450,7 @@ format!("Consul's flags are imported only with --collection consul or --keep-fla
         } else if read == 0 && warnings.is_empty() {
             warnings.push(format!("{} has no records; check the command that wrote it", self.name()));
         }
-        if let Some((line, key)) = &counts.first_kept {
-            let place = if *line > 0 { format!(" on line {line}") } else { String::new() };
-            warnings.push(format!(
-                "existing keys with a different value {} kept (first: \"{key}\"{place}); --overwrite replaces them",
-                if self.dry_run { "would be" } else { "were" }
-            ));
-        }
+        warnings.extend(self.kept_warning(counts));
         let plain = match self.dry_run {
             false => format!(
                 "read {read}: created {created}, overwrote {overwritten}, {unchanged} unchanged, kept {kept} with a different value"
@@ -444,11 +486,12 @@ struct RunningBatches<'a> {
 impl RunningBatches<'_> {
     /// Starts a batch, and waits until there is room for another.
     async fn start(&mut self, batch: Batch) -> Result<(), Diagnostic> {
-        let (client, policy, expects_new_keys) = (self.client.clone(), self.policy, self.expects_new_keys);
+        let (client, policy, expects_new_keys) =
+            (self.client.clone(), self.policy.clone(), self.expects_new_keys);
         self.bytes += batch.bytes();
         self.tasks.spawn(async move {
             let (bytes, mut counts) = (batch.bytes(), Counts::default());
-            let result = batch.import(&client, policy, expects_new_keys, &mut counts).await;
+            let result = batch.import(&client, &policy, expects_new_keys, &mut counts).await;
             (counts, result.map(|()| bytes))
         });
         while self.tasks.len() >= BATCHES_IN_FLIGHT_MAX || self.bytes > BYTES_IN_FLIGHT_MAX {

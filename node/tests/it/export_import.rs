@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod moving_replicas;
+mod reset;
 mod spreadsheets;
 
 use crate::common::folder::{Folder, on_terminal};

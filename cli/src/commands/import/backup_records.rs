@@ -2,13 +2,17 @@
 //!
 //! Invariant: a key with a lease is left out, so an import revives no lock, session or registration.
 
+use super::coverage::{self, Coverage};
+use super::key_versions::KeyVersionsBuilder;
 use crate::left_behind::saved_indexes;
 use crate::partial::{self, Missing};
 use crate::transfer::Record;
 use backup::{FileError, Reader};
 use client::v1;
-use errors::{count_text, key_text};
+use errors::{Diagnostic, count_text, key_text};
+use ring::RingId;
 use std::io::Read;
+use std::sync::Arc;
 use std::time::Duration;
 use store::LeaseId;
 use store::backup::BackupEntry;
@@ -23,6 +27,10 @@ pub(super) struct BackupRecords<'a> {
     /// Whether the key space has keys with the prefix, and else a collection that has some.
     has_keys: bool,
     other_collection: Option<String>,
+    /// Whether the key space has any keys, with or without the prefix.
+    has_key_space: bool,
+    /// For `--delete`, the keys with the prefix so far, including those with a lease.
+    covered: Option<KeyVersionsBuilder>,
 }
 
 impl<'a> BackupRecords<'a> {
@@ -45,7 +53,31 @@ impl<'a> BackupRecords<'a> {
             leased: 0,
             has_keys: false,
             other_collection: None,
+            has_key_space: false,
+            covered: None,
         })
+    }
+
+    /// Begins to collect the backup's coverage of a key space, unless its header rules that out.
+    pub(super) fn begin_coverage(&mut self, file: &str, collection: Option<&str>) -> Result<(), Diagnostic> {
+        let header = self.reader.header().ok_or_else(|| coverage::not_a_backup(file))?;
+        coverage::check_header(file, header, collection)?;
+        self.covered = Some(KeyVersionsBuilder::default());
+        Ok(())
+    }
+
+    /// The coverage, if it was begun and the whole file has been verified since.
+    pub(super) fn finish_coverage(&mut self, file: &str) -> Result<Option<Coverage>, Diagnostic> {
+        let (Some(keys), Some(header), Some(_)) =
+            (self.covered.take(), self.reader.header(), self.reader.sha256())
+        else {
+            return Ok(None);
+        };
+        if !self.has_key_space {
+            return Err(coverage::lacks_key_space(file, self.collection.as_deref()));
+        }
+        let (keys, absence) = (Arc::new(keys.finish()), self.absence());
+        Ok(Some(Coverage { time_ms: header.time_ms, ring: RingId(header.ring), keys, absence }))
     }
 
     /// The next record. The file's checksum has been verified once there is none.
@@ -69,6 +101,8 @@ impl<'a> BackupRecords<'a> {
             }
             BackupEntry::Lease { .. } | BackupEntry::Quota { .. } => return None,
         };
+        self.has_key_space |=
+            collection.as_ref().map(|name| name.as_bytes()) == self.collection.as_ref().map(String::as_bytes);
         let key = key.as_bytes().starts_with(self.prefix.as_bytes()).then(|| key.as_bytes().to_vec())?;
         let collection = collection.map(|name| String::from_utf8_lossy(name.as_bytes()).into_owned());
         if collection != self.collection {
@@ -76,6 +110,9 @@ impl<'a> BackupRecords<'a> {
             return None;
         }
         self.has_keys = true;
+        if let Some(covered) = &mut self.covered {
+            covered.add(&key, 0);
+        }
         self.leased += u64::from(lease != LeaseId::NONE);
         (lease == LeaseId::NONE).then_some(Record {
             collection,
@@ -99,13 +136,17 @@ impl<'a> BackupRecords<'a> {
     pub(super) fn warnings(&self) -> Vec<String> {
         let leased =
             (self.leased > 0).then(|| format!("left out {} with a lease", count_text(self.leased, "key")));
-        let other = (!self.has_keys).then(|| match &self.other_collection {
+        leased.into_iter().chain(Missing::of_backup(self.reader.header()).sentences()).collect()
+    }
+
+    /// A warning, if the key space has no keys with the prefix.
+    pub(super) fn absence(&self) -> Option<String> {
+        (!self.has_keys).then(|| match &self.other_collection {
             Some(name) => format!(
                 "the backup has such keys in the collection \"{}\"; select it with --collection",
                 key_text(name)
             ),
             None => "the backup has no such keys; check --prefix and --collection".to_owned(),
-        });
-        leased.into_iter().chain(other).chain(Missing::of_backup(self.reader.header()).sentences()).collect()
+        })
     }
 }

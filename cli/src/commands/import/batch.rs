@@ -5,6 +5,8 @@
 //! Plain keys that are expected to be new are written first, on the condition that they are absent. Only the others are then read.
 
 use super::consul_flags::{self, SideRecords};
+use super::counts::Counts;
+use super::key_versions::KeyVersions;
 use crate::bulk::reader::Item;
 use crate::bulk::writer::{Write, Writer};
 use crate::client_error::diagnose;
@@ -16,48 +18,26 @@ use futures_util::future::{join, join_all};
 use proto::etcd::etcdserverpb::RangeRequest;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Attempts in which no record of a batch is completed, and the pause after each attempt.
-const TRIES_MAX: usize = 20;
-const PAUSE: Duration = Duration::from_millis(100);
+pub(super) const TRIES_MAX: usize = 20;
+pub(super) const PAUSE: Duration = Duration::from_millis(100);
 
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(super) struct Policy {
     pub(super) overwrites: bool,
     pub(super) is_dry_run: bool,
+    /// With `--delete`, the versions of the file's keys in the ring, or 0 for absent ones. A dry run records them. Any other run
+    /// writes only the keys that still have them.
+    pub(super) previewed: Option<Arc<KeyVersions>>,
 }
 
-#[derive(Default)]
-pub(super) struct Counts {
-    pub(super) created: u64,
-    pub(super) overwritten: u64,
-    pub(super) unchanged: u64,
-    pub(super) kept: u64,
-    /// The line and key of the first record that was not written because its key has a different value.
-    pub(super) first_kept: Option<(u64, String)>,
-}
-
-impl Counts {
-    pub(super) fn add(&mut self, other: Counts) {
-        self.created += other.created;
-        self.overwritten += other.overwritten;
-        self.unchanged += other.unchanged;
-        self.kept += other.kept;
-        self.first_kept = self.first_kept.take().into_iter().chain(other.first_kept).min();
-    }
-
-    pub(super) fn written(&self) -> u64 {
-        self.created + self.overwritten
-    }
-
-    /// Whether most records had a new key.
-    pub(super) fn are_mostly_new(&self) -> bool {
-        self.created > self.overwritten + self.unchanged + self.kept
-    }
-
-    fn count_written(&mut self, replaced_version: u64) {
-        *if replaced_version == 0 { &mut self.created } else { &mut self.overwritten } += 1;
+impl Policy {
+    /// Whether the preview has seen another version of a key.
+    fn has_changed(&self, key: &[u8], version: u64) -> bool {
+        self.previewed.as_ref().is_some_and(|previewed| previewed.get(key) != Some(version))
     }
 }
 
@@ -126,14 +106,17 @@ impl Batch {
     pub(super) async fn import(
         self,
         client: &Client,
-        policy: Policy,
+        policy: &Policy,
         expects_new_keys: bool,
         counts: &mut Counts,
     ) -> Result<(), Diagnostic> {
         let mut tasks = self.tasks;
         let collection = tasks.first().and_then(|task| task.record.collection.clone());
         if expects_new_keys && collection.is_none() && !policy.is_dry_run {
-            tasks = create_plain(client, tasks, counts).await;
+            let (others, new): (Vec<Task>, _) =
+                tasks.into_iter().partition(|task| policy.has_changed(&task.record.key, 0));
+            tasks = create_plain(client, new, counts).await;
+            tasks.extend(others);
         }
         let mut tries = 0;
         while !tasks.is_empty() && tries < TRIES_MAX {
@@ -144,7 +127,9 @@ impl Batch {
             for task in tasks {
                 let entry = match present.next().flatten() {
                     Some(entry) => entry,
-                    None => read_one(client, &task).await.map_err(|e| task.failed(diagnose(e)))?,
+                    None => read_one(client, collection.as_deref(), &task.record.key)
+                        .await
+                        .map_err(|e| task.failed(diagnose(e)))?,
                 };
                 writes.extend(plan(task, entry, policy, counts));
             }
@@ -171,18 +156,24 @@ impl Batch {
 }
 
 /// Counts a record that needs no write, and returns one that does.
-fn plan(task: Task, present: Option<Entry>, policy: Policy, counts: &mut Counts) -> Option<Task> {
+fn plan(task: Task, present: Option<Entry>, policy: &Policy, counts: &mut Counts) -> Option<Task> {
     let version = present.as_ref().map_or(0, |entry| entry.version);
     let is_equal = present.is_some_and(|entry| is_same(&entry.value, &task.record))
         && task.record.flags.is_none_or(|flags| flags == task.side_records.flags());
+    if policy.is_dry_run
+        && let Some(previewed) = &policy.previewed
+    {
+        previewed.set(&task.record.key, version);
+    }
     match task.replaces {
         Some(replaced) if is_equal => counts.count_written(replaced),
         None if is_equal => counts.unchanged += 1,
+        _ if policy.has_changed(&task.record.key, version) => counts.count_changed(&task.record.key),
         _ if version != 0 && !policy.overwrites => {
             let first_kept = Some((task.line, errors::key_text(&task.key())));
             counts.add(Counts { kept: 1, first_kept, ..Counts::default() });
         }
-        _ if policy.is_dry_run => counts.count_written(version),
+        _ if policy.is_dry_run => counts.count_planned(&task.record.key, version),
         _ => return Some(Task { replaces: Some(version), ..task }),
     }
     None
@@ -239,12 +230,15 @@ fn entry_of(item: Option<client::Item>) -> Option<Entry> {
     item.and_then(|item| Some(Entry { value: item.value?, version: item.changed }))
 }
 
-async fn read_one(client: &Client, task: &Task) -> Result<Option<Entry>, Error> {
-    let collection = task.record.collection.as_deref();
-    if collection.is_none() || has_text_key(&task.record) {
-        return client.keys(collection).get(&task.key()).await;
+pub(super) async fn read_one(
+    client: &Client,
+    collection: Option<&str>,
+    key: &[u8],
+) -> Result<Option<Entry>, Error> {
+    if collection.is_none() || str::from_utf8(key).is_ok() {
+        return client.keys(collection).get(&String::from_utf8_lossy(key)).await;
     }
-    let request = RangeRequest { key: task.record.key.clone().into(), ..RangeRequest::default() };
+    let request = RangeRequest { key: key.to_vec().into(), ..RangeRequest::default() };
     let item = client.etcd_range(request).await?.kvs.first().map(Item::etcd);
     Ok(item.map(|item| Entry { value: item.value, version: item.changed }))
 }

@@ -1,0 +1,95 @@
+//! What an import has done, or would do.
+
+use std::collections::BTreeSet;
+
+const SAMPLE_KEYS: usize = 10;
+
+/// The first few of some keys, in byte order.
+#[derive(Default)]
+pub(super) struct Sample(BTreeSet<Vec<u8>>);
+
+impl Sample {
+    pub(super) fn add(&mut self, key: &[u8]) {
+        if self.0.len() < SAMPLE_KEYS || self.0.last().is_some_and(|last| key < last.as_slice()) {
+            self.0.insert(key.to_vec());
+        }
+        if self.0.len() > SAMPLE_KEYS {
+            self.0.pop_last();
+        }
+    }
+
+    fn merge(&mut self, other: &Sample) {
+        other.0.iter().for_each(|key| self.add(key));
+    }
+
+    pub(super) fn names(&self) -> Vec<String> {
+        self.0.iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect()
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Counts {
+    pub(super) created: u64,
+    pub(super) overwritten: u64,
+    pub(super) unchanged: u64,
+    pub(super) kept: u64,
+    /// The line and key of the first record that was not written because its key has a different value.
+    pub(super) first_kept: Option<(u64, String)>,
+    /// The keys that the file does not have: those that are deleted, and those that stay because they have a lease.
+    pub(super) deleted: u64,
+    pub(super) leased: u64,
+    /// The keys that are left alone because they have changed since the preview, whether or not the file has them.
+    pub(super) changed: u64,
+    /// Only a dry run fills the first three.
+    pub(super) created_keys: Sample,
+    pub(super) overwritten_keys: Sample,
+    pub(super) deleted_keys: Sample,
+    pub(super) changed_keys: Sample,
+}
+
+impl Counts {
+    pub(super) fn add(&mut self, other: Counts) {
+        self.created += other.created;
+        self.overwritten += other.overwritten;
+        self.unchanged += other.unchanged;
+        self.kept += other.kept;
+        self.first_kept = self.first_kept.take().into_iter().chain(other.first_kept).min();
+        self.deleted += other.deleted;
+        self.leased += other.leased;
+        self.changed += other.changed;
+        self.created_keys.merge(&other.created_keys);
+        self.overwritten_keys.merge(&other.overwritten_keys);
+        self.deleted_keys.merge(&other.deleted_keys);
+        self.changed_keys.merge(&other.changed_keys);
+    }
+
+    pub(super) fn written(&self) -> u64 {
+        self.created + self.overwritten
+    }
+
+    /// The number of records, if none was left alone because its key had changed.
+    pub(super) fn read(&self) -> u64 {
+        self.written() + self.unchanged + self.kept
+    }
+
+    /// Whether most records had a new key.
+    pub(super) fn are_mostly_new(&self) -> bool {
+        self.created > self.overwritten + self.unchanged + self.kept
+    }
+
+    pub(super) fn count_written(&mut self, replaced_version: u64) {
+        *if replaced_version == 0 { &mut self.created } else { &mut self.overwritten } += 1;
+    }
+
+    /// Counts a write that a dry run would make.
+    pub(super) fn count_planned(&mut self, key: &[u8], replaced_version: u64) {
+        self.count_written(replaced_version);
+        let sample = if replaced_version == 0 { &mut self.created_keys } else { &mut self.overwritten_keys };
+        sample.add(key);
+    }
+
+    pub(super) fn count_changed(&mut self, key: &[u8]) {
+        self.changed += 1;
+        self.changed_keys.add(key);
+    }
+}

@@ -1,0 +1,257 @@
+//! Finds and deletes the *extra* keys: those that the ring has in the scope of an import, but the backup does not.
+//!
+//! Invariants:
+//! 1. A key is deleted only if the preview has counted it, and only on the condition that it still has the version of then.
+//! 2. A key with a lease is never deleted, because that could take a lock from its holder.
+//! 3. A Consul key is deleted together with its flags, and not while a session holds it.
+
+use super::batch::{PAUSE, TRIES_MAX, read_one};
+use super::consul_flags::is_valid_key;
+use super::counts::Counts;
+use super::key_versions::{KeyVersions, KeyVersionsBuilder};
+use crate::bulk::lister::Lister;
+use crate::bulk::nodes::Nodes;
+use crate::bulk::reader::{Item, Reader};
+use crate::bulk::writer::{Write, Writer};
+use crate::client_error::diagnose;
+use crate::options::ClientOptions;
+use client::{Client, Condition, Error, Operation, Value};
+use consul_keys::layout::Kind;
+use errors::{Diagnostic, key_text};
+use std::collections::VecDeque;
+use std::mem::take;
+use store::Key;
+
+/// Limits on one deletion. That of a collection is within the limits of an etcd transaction.
+const PLAIN_KEYS_MAX: usize = 500;
+const COLLECTION_KEYS_MAX: usize = 100;
+const KEY_BYTES_MAX: usize = 64 << 10;
+
+/// A key of the ring.
+struct LiveKey {
+    name: Vec<u8>,
+    version: u64,
+    has_lease: bool,
+    /// The version of the record with its Consul flags, or 0 if it has none.
+    flags_version: u64,
+}
+
+/// Lists the keys of the scope.
+enum LiveKeys<'a> {
+    Plain(Box<Lister>, VecDeque<LiveKey>),
+    Collection(Reader<'a>),
+    Consul(Reader<'a>),
+}
+
+async fn next_item(reader: &mut Reader<'_>) -> Result<Option<LiveKey>, Diagnostic> {
+    reader.peek().await?;
+    let live = |item: Item| LiveKey {
+        name: item.key,
+        version: item.changed,
+        has_lease: item.lease != 0,
+        flags_version: 0,
+    };
+    Ok(reader.take().map(live))
+}
+
+/// The other records of a Consul key directly follow it.
+async fn next_consul_key(reader: &mut Reader<'_>) -> Result<Option<LiveKey>, Diagnostic> {
+    while let Some(mut key) = next_item(reader).await? {
+        // Such a record belongs to a session, or has outlived its key.
+        if key.name.contains(&0) {
+            continue;
+        }
+        let start = [&key.name[..], b"\0"].concat();
+        while reader.peek().await?.is_some_and(|next| next.starts_with(&start))
+            && let Some(record) = reader.take()
+        {
+            match Kind::split(&Key::new(&record.key)) {
+                Some((_, Kind::Meta)) => key.flags_version = record.changed,
+                Some((_, Kind::Lock)) => key.has_lease = true,
+                Some((_, Kind::Value | Kind::Delay)) | None => {}
+            }
+        }
+        return Ok(Some(key));
+    }
+    Ok(None)
+}
+
+impl LiveKeys<'_> {
+    async fn next(&mut self) -> Result<Option<LiveKey>, Diagnostic> {
+        match self {
+            LiveKeys::Collection(reader) => next_item(reader).await,
+            LiveKeys::Consul(reader) => next_consul_key(reader).await,
+            LiveKeys::Plain(lister, page) => {
+                while page.is_empty()
+                    && let Some(range) = lister.next_range().await?
+                {
+                    page.extend(range.keys.into_iter().map(|(name, listed)| LiveKey {
+                        name: name.into_bytes(),
+                        version: listed.version,
+                        has_lease: false,
+                        flags_version: 0,
+                    }));
+                }
+                Ok(page.pop_front())
+            }
+        }
+    }
+}
+
+/// The extra keys of one scope.
+pub(super) struct ExtraKeys<'a> {
+    pub(super) client: &'a Client,
+    pub(super) target: &'a ClientOptions,
+    /// `None` stands for the plain keys.
+    pub(super) collection: Option<&'a str>,
+    pub(super) prefix: &'a str,
+    pub(super) is_consul: bool,
+    /// The backup's keys in the scope.
+    pub(super) saved: &'a KeyVersions,
+}
+
+impl<'a> ExtraKeys<'a> {
+    fn list(&self) -> LiveKeys<'a> {
+        let ExtraKeys { client, target, prefix, .. } = *self;
+        match self.collection {
+            Some(name) if self.is_consul => LiveKeys::Consul(Reader::with_prefix(client, name, prefix)),
+            Some(name) => LiveKeys::Collection(Reader::with_prefix(client, name, prefix)),
+            None => {
+                let nodes = Nodes::new(client, "--endpoint", &target.endpoints(), target);
+                LiveKeys::Plain(Box::new(Lister::new(nodes, prefix)), VecDeque::new())
+            }
+        }
+    }
+
+    async fn next(&self, live: &mut LiveKeys<'_>) -> Result<Option<LiveKey>, Diagnostic> {
+        while let Some(key) = live.next().await? {
+            if self.saved.get(&key.name).is_none() {
+                return Ok(Some(key));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Counts them, and returns those to delete.
+    pub(super) async fn preview(&self, counts: &mut Counts) -> Result<KeyVersions, Diagnostic> {
+        let (mut live, mut planned) = (self.list(), KeyVersionsBuilder::default());
+        while let Some(key) = self.next(&mut live).await? {
+            if key.has_lease {
+                counts.leased += 1;
+            } else {
+                planned.add(&key.name, key.version);
+                counts.deleted += 1;
+                counts.deleted_keys.add(&key.name);
+            }
+        }
+        Ok(planned.finish())
+    }
+
+    /// Deletes those that are as the preview has found them.
+    pub(super) async fn delete(&self, planned: &KeyVersions, counts: &mut Counts) -> Result<(), Diagnostic> {
+        let keys_max = if self.collection.is_some() { COLLECTION_KEYS_MAX } else { PLAIN_KEYS_MAX };
+        let (mut live, mut batch, mut bytes) = (self.list(), Vec::new(), 0);
+        while let Some(key) = self.next(&mut live).await? {
+            match planned.get(&key.name) {
+                None if key.has_lease => counts.leased += 1,
+                Some(version) if version == key.version && !key.has_lease => {
+                    bytes += key.name.len();
+                    batch.push(key);
+                }
+                Some(_) | None => counts.count_changed(&key.name),
+            }
+            if batch.len() >= keys_max || bytes >= KEY_BYTES_MAX {
+                self.delete_batch(take(&mut batch), counts).await?;
+                bytes = 0;
+            }
+        }
+        self.delete_batch(batch, counts).await
+    }
+
+    async fn delete_batch(&self, mut keys: Vec<LiveKey>, counts: &mut Counts) -> Result<(), Diagnostic> {
+        for _ in 0..TRIES_MAX {
+            if keys.is_empty() {
+                break;
+            }
+            let unsure = match self.collection {
+                Some(name) => self.delete_items(name, take(&mut keys), counts).await?,
+                None => self.delete_plain(take(&mut keys), counts).await?,
+            };
+            for key in unsure {
+                match read_one(self.client, self.collection, &key.name).await.map_err(diagnose)? {
+                    None => counts.deleted += 1,
+                    Some(entry) if entry.version == key.version => keys.push(key),
+                    Some(_) => counts.count_changed(&key.name),
+                }
+            }
+            if !keys.is_empty() {
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+        let Some(key) = keys.first() else { return Ok(()) };
+        Err(Diagnostic::new(
+            errors::OUTCOME_UNKNOWN,
+            format!("the key \"{}\" cannot be deleted", key_text(&String::from_utf8_lossy(&key.name))),
+            format!("each of {TRIES_MAX} attempts met another client's write or lock, or got no response"),
+            "check 'kvnode status', and stop the clients that write these keys",
+        ))
+    }
+
+    /// Returns the keys whose deletion has conflicted, was refused for now, or has an unknown outcome.
+    async fn delete_plain(
+        &self,
+        keys: Vec<LiveKey>,
+        counts: &mut Counts,
+    ) -> Result<Vec<LiveKey>, Diagnostic> {
+        let delete = |key: &LiveKey| {
+            Operation::delete(&String::from_utf8_lossy(&key.name), Condition::Version(key.version))
+        };
+        let results = match self.client.batch(&Vec::from_iter(keys.iter().map(delete))).await {
+            Ok(answers) => answers.into_iter().map(|answer| answer.map(drop)).collect(),
+            Err(e) => vec![Err(e); keys.len()],
+        };
+        let (mut unsure, mut failure) = (Vec::new(), None);
+        for (key, result) in keys.into_iter().zip(results) {
+            match result {
+                Ok(()) => counts.deleted += 1,
+                Err(
+                    Error::Conflict { .. } | Error::NotFound(_) | Error::Unknown(_) | Error::Unavailable(_),
+                ) => unsure.push(key),
+                Err(e) => failure = failure.or(Some(e)),
+            }
+        }
+        failure.map_or(Ok(unsure), |e| Err(diagnose(e)))
+    }
+
+    /// Like [`ExtraKeys::delete_plain`]. Keys that are not UTF-8 need a revision of their own.
+    async fn delete_items(
+        &self,
+        name: &str,
+        keys: Vec<LiveKey>,
+        counts: &mut Counts,
+    ) -> Result<Vec<LiveKey>, Diagnostic> {
+        let (mut writer, mut unsure) = (Writer::new(self.client, name), Vec::new());
+        let (text, binary): (Vec<LiveKey>, _) =
+            keys.into_iter().partition(|key| str::from_utf8(&key.name).is_ok());
+        for keys in [text, binary].into_iter().filter(|keys| !keys.is_empty()) {
+            let writes: Vec<Write> = keys.iter().flat_map(|key| self.deletions(key)).collect();
+            match writer.apply(&writes).await? {
+                Some(_) => counts.deleted += ring::to_u64(keys.len()),
+                None => unsure.extend(keys),
+            }
+        }
+        Ok(unsure)
+    }
+
+    /// The deletions of a key's records. That of a Consul key's absent lock makes them conflict with a new holder.
+    fn deletions(&self, key: &LiveKey) -> impl Iterator<Item = Write> + use<> {
+        let name = Key::new(&key.name);
+        let records = [(Kind::Value, key.version), (Kind::Meta, key.flags_version), (Kind::Lock, 0)];
+        let count = if self.is_consul && is_valid_key(&key.name) { records.len() } else { 1 };
+        records.into_iter().take(count).map(move |(kind, expected)| {
+            let key = kind.of(&name).as_bytes().to_vec();
+            let item = Item { key, value: Value::string(""), lease: 0, created: 0, changed: 0 };
+            Write { item, is_delete: true, expected }
+        })
+    }
+}
