@@ -17,8 +17,9 @@ import { node } from "./node.js";
 import { metrics } from "./metrics.js";
 import { transactions } from "./transactions.js";
 import { bench } from "./bench.js";
+import { backups } from "./backups.js";
 
-const PAGES = { overview, ring, keys, collections, leases, services, hosts, users, transactions, node, metrics, bench };
+const PAGES = { overview, ring, keys, collections, leases, services, hosts, users, transactions, backups, node, metrics, bench };
 /** The pages that show nothing without the state of the ring. */
 const MONITORS = [overview, ring, node];
 const main = document.getElementById("main");
@@ -85,8 +86,6 @@ async function userChecked() {
   isUserUnknown = Boolean(error);
   live.isRefused = Boolean(error?.code?.startsWith("KV-ACC"));
   document.body.classList.toggle("locked", said.isLockedOut);
-  document.getElementById("backup").hidden = !said.may_back_up;
-  document.getElementById("backup").classList.toggle("no-destination", !said.has_destination);
   if (said.ring_name) text(ringName, said.ring_name);
   if (said.isLockedOut) {
     shown?.close();

@@ -1,6 +1,6 @@
-// Downloading a backup, and the buttons for that of the whole ring. A file is saved only once all of it has arrived.
+// Downloading a backup. A file is saved only once all of it has arrived.
 
-import { ask, bytes, during, errorBox, h } from "./dom.js";
+import { bytes, errorBox, h } from "./dom.js";
 
 /** How long the browser gets to start saving the file. */
 const SAVE_MS = 60000;
@@ -32,16 +32,3 @@ export async function downloadBackup(out, collection) {
   out.replaceChildren(h("p", { class: "soft" }, `Downloaded ${name}, ${bytes(file.size)}. It holds every key${collection ? " of the collection" : ""}, unencrypted.`));
   return name;
 }
-
-/** Has the ring save to its destination, and reports in `out`. */
-async function saveBackup(out) {
-  const saved = await ask("backup/save", {});
-  if (saved.error) return out.replaceChildren(errorBox(saved.error));
-  const words = saved.unchanged ? `Nothing has changed since ${saved.file}, which was verified again.` : `Saved and verified ${saved.file}, ${bytes(saved.bytes)}.`;
-  out.replaceChildren(h("p", { class: "soft" }, words), ...saved.warnings.map((warning) => h("p", {}, `Warning: ${warning}`)));
-}
-
-const box = document.getElementById("backup");
-const status = h("div", { role: "status" });
-const button = (label, work, more) => h("button", { type: "button", onclick: () => during(box, status, "Taking a backup…", () => work(status)), ...more }, label);
-box.append(h("div", { class: "row" }, button("Back up now", saveBackup, { id: "backup-now" }), button("Download a backup", downloadBackup)), status);

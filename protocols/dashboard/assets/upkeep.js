@@ -21,12 +21,13 @@ function expiry(name, at, isRenewed = false) {
 }
 
 /** The tiles as [name, words, tone, link]. */
-function facts({ last_backup_age_seconds: age, certificates, secrets, failing_services: failing, dead_hosts: dead }) {
+function facts({ last_backup_age_seconds: full, unsaved_seconds: unsaved, backup_continuous: isContinuous, certificates, secrets, failing_services: failing, dead_hosts: dead }) {
   const services = failing?.instances ? [`${plural(failing.instances, "instance")} of ${plural(failing.services, "service")}`, "bad", href("services")] : ["none"];
   // The CA that is derived from a secret has no end, and each node issues its own certificate from it.
   const isRenewed = secrets?.length > 0 && secondsUntil(certificates?.authority_expires_seconds) > ENDLESS_SECONDS;
+  const age = (isContinuous ? unsaved : null) ?? full;
   return [
-    ["Last backup", typeof age === "number" ? `${roughly(age)} ago` : "none known"], failing && ["Failing services", ...services],
+    ["Last backup", typeof age === "number" ? `${roughly(age)} ago` : "none known", "", href("backups")], failing && ["Failing services", ...services],
     dead?.count && ["Dead hosts", plural(dead.count, "host"), "bad", href("hosts")],
     expiry("This node's certificate", certificates?.expires_seconds, isRenewed), expiry("Its CA's certificate", certificates?.authority_expires_seconds),
   ].filter(Boolean);

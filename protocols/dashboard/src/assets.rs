@@ -46,6 +46,7 @@ assets! {
     "/ui/login.js" "login.js" JS;
     "/ui/bench.js" "bench.js" JS;
     "/ui/backup.js" "backup.js" JS;
+    "/ui/backups.js" "backups.js" JS;
     "/ui/collections.js" "collections.js" JS;
     "/ui/transactions.js" "transactions.js" JS;
     "/ui/node.js" "node.js" JS;

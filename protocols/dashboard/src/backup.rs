@@ -1,4 +1,4 @@
-//! A backup to the ring's destination, and the download of a backup of the ring or of one collection.
+//! The backups in the ring's destination, a new one there, and the download of a backup of the ring or of one collection.
 //!
 //! A download needs a POST, like every route that returns keys. A browser sends no `Origin` with a GET, so the CSRF check could not
 //! tell the node's own page from one that uses DNS rebinding.
@@ -23,6 +23,27 @@ use tonic::body::Body;
 pub(super) const PATH: &str = "/ui/api/backup";
 /// Its query is `collection=NAME`.
 pub(super) const COLLECTION_PATH: &str = "/ui/api/collections/backup";
+
+/// The newest full backups in the ring's destination, and the ranges of time that its chains can restore.
+pub(super) async fn list(api: &Api) -> Answer {
+    let all = api.backup_inventory().await.map_err(|e| api_error_json(&e))?;
+    let backups = all.backups.iter().map(|backup| {
+        json!({
+            "file": backup.name, "ring": backup.ring.to_string(), "time_seconds": backup.time_s, "bytes": backup.bytes,
+            "is_forked": backup.is_forked,
+        })
+    });
+    let chains = all.chains.iter().map(|chain| {
+        json!({
+            "base": chain.base, "ring": chain.ring.to_string(), "range_seconds": chain.range_s, "deltas": chain.deltas,
+            "delta_bytes": chain.delta_bytes, "missing": chain.missing, "is_forked": chain.forked_from_s.is_some(),
+        })
+    });
+    Ok(json!({
+        "destination": all.location.to_string(), "backups": Vec::from_iter(backups), "chains": Vec::from_iter(chains),
+        "has_older": all.has_older,
+    }))
+}
 
 /// Answers when the ring's destination has a verified backup.
 pub(super) async fn save(api: &Api) -> Answer {

@@ -285,6 +285,7 @@ impl Dashboard {
             "bench/start" | "bench/stop" if let Err(report) = may_bench() => error_json(&report),
             "locate" => into_response(self.locate(field(&body, "key")).await),
             "backup/save" => into_response(backup::save(&self.api).await),
+            "backup/list" => into_response(backup::list(&self.api).await),
             "leave" => into_response(self.leave().await),
             "transact" => into_response(transact::handle(&self.api, &body).await),
             "browse" => into_response(browse::page(&self.api, &body).await),

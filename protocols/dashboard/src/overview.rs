@@ -15,6 +15,7 @@ pub(super) fn health_json(overview: &Overview) -> Json {
         dead_hosts: None,
         failing_services: None,
         last_backup_age_seconds: None,
+        unsaved_seconds: None,
         ..overview.status.clone()
     };
     json!({

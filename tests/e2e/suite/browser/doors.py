@@ -84,7 +84,10 @@ def login(browser):
     tab.fill("#where", "a == 1")
     tab.get_by_role("button", name="Search").click()
     expect(tab.locator("#browse").get_by_role("status")).to_have_text("No key matches.")
+    expect(tab.get_by_role("button", name="Download a backup")).to_be_hidden()
+    tab.get_by_role("link", name="Backups", exact=True).click()
     expect(tab.get_by_role("button", name="Download a backup")).to_be_visible()
+    expect(tab.get_by_role("button", name="Back up now")).to_be_hidden()
     change = {"put_roles": [{"name": "shop", "permissions": {"write": ["orders/"]}}],
               "put_users": [{"name": "<b>ann", "roles": ["shop"], "tokens": [{"hash": "sha256:" + "a" * 64, "expires_seconds": 1}]}]}
     applied = tab.request.post(f"http://{closed_node}/kvnode/v1/users/apply", data=change, headers={"authorization": f"Bearer {token}"})
@@ -109,10 +112,10 @@ def tenant(browser: Browser) -> None:
     tab.get_by_role("link", name="red", exact=True).click()
     expect(tab.locator("#browse")).to_contain_text("Keys in red")
     expect(tab.locator("#browse").get_by_role("status")).to_have_text("There are no keys.")
-    expect(tab.get_by_role("button", name="Download a backup")).to_be_hidden()
-    for page, needed in (("Users", "--administer"), ("Hosts", "the permission to read all services")):
+    for page, needed in (("Users", "--administer"), ("Hosts", "the permission to read all services"), ("Backups", "--administer")):
         tab.get_by_role("link", name=page).click()
         expect(tab.get_by_text(f"This page needs {needed}")).to_be_visible()
+    expect(tab.get_by_role("button", name="Download a backup")).to_be_hidden()
 
 
 with sync_playwright() as p:

@@ -83,7 +83,7 @@ def first_screen(contexts):
         expect(tab.locator(".health ol li").first).to_be_in_viewport()
         expect(tab.locator(".health .good")).to_have_count(0)
         inspect(tab, f"outage-overview-{size}")
-        for page in ("ring", "transactions", "node", "metrics", "bench"):
+        for page in ("ring", "transactions", "backups", "node", "metrics", "bench"):
             tab.click(f"nav a[href='#{page}']")
             expect(tab.locator("#banner")).to_contain_text("No quorum")
         tab.close()
@@ -93,7 +93,7 @@ def errors_are_not_empty_results(context):
     error = {"error": {"code": "KV-OP-001", "message": "refused for this test", "cause": "a test", "fix": "none"}}
     tab = context.new_page()
     tab.route("**/ui/api/**", lambda route: route.fulfill(status=503, json=error))
-    for url in [url for url, _ in VIEWS.values()] + ["overview", "hosts", "users", "transactions", "node", "metrics", "bench"]:
+    for url in [url for url, _ in VIEWS.values()] + ["overview", "hosts", "users", "transactions", "backups", "node", "metrics", "bench"]:
         tab.goto(f"http://{HOME}/#{url}")
         expect(tab.locator("main .said.bad:visible").first).to_contain_text("refused for this test")
         expect(tab.locator("main .empty:visible")).to_have_count(0)

@@ -8,7 +8,7 @@ from common import NOISE, go, large, look_up, nodes, problems, screens, search, 
 from playwright.sync_api import expect
 
 SORTS = ["Node", "State", "Share", "Keys", "Data", "Round trip"]
-PAGES = ["overview", "ring", "keys", "collections", "leases", "services", "hosts", "users", "transactions", "node", "metrics", "bench"]
+PAGES = ["overview", "ring", "keys", "collections", "leases", "services", "hosts", "users", "transactions", "backups", "node", "metrics", "bench"]
 SIZES = {"wide": (1280, 860), "small": (390, 844)}
 
 
