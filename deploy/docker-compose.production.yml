@@ -1,4 +1,4 @@
-# Adds the ring's secret and scheduled backups to docker-compose.yml. README.md beside this file has the commands.
+# Adds the ring's secret and continuous backups to docker-compose.yml. README.md beside this file has the commands.
 x-node: &node
   env_file: [./backup.env]
   environment:

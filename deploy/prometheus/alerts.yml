@@ -238,6 +238,14 @@ groups:
         annotations:
           summary: 'The last successful backup is more than 26 hours old'
           description: 'Read the log of the backup job, or run kvnode backup to see why it fails.'
+      # A node that is cut off does not hear of new deltas, so the lowest figure counts. It is 0 at a node that knows of no backup.
+      - alert: KvnodeBackupBehind
+        expr: 'min by (job) ((kvnode_backup_unsaved_seconds > 0) and kvnode_backup_continuous == 1) > 60'
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A disaster would lose the writes of the last {{ $value | humanizeDuration }}'
+          description: 'Run kvnode status, which says why. A delta needs the destination, and a quorum in every partition.'
       # The time is 0 on a node without TLS.
       - alert: KvnodeCertificateExpiresSoon
         expr: '(kvnode_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400'

@@ -532,6 +532,36 @@ tests:
             exp_annotations:
               summary: 'The last successful backup is more than 26 hours old'
               description: 'Read the log of the backup job, or run kvnode backup to see why it fails.'
+  - name: KvnodeBackupBehind fires only for a continuous backup that is behind at every node that knows of it
+    interval: 1m
+    input_series:
+      - series: 'kvnode_backup_unsaved_seconds{instance="a",job="kvnode"}'
+        values: '8 8 8 8 8+60x6'
+      - series: 'kvnode_backup_continuous{instance="a",job="kvnode"}'
+        values: '1x10'
+      - series: 'kvnode_backup_unsaved_seconds{instance="cut off",job="kvnode"}'
+        values: '8+60x10'
+      - series: 'kvnode_backup_continuous{instance="cut off",job="kvnode"}'
+        values: '1x10'
+      - series: 'kvnode_backup_unsaved_seconds{instance="starting",job="kvnode"}'
+        values: '0x10'
+      - series: 'kvnode_backup_continuous{instance="starting",job="kvnode"}'
+        values: '1x10'
+      - series: 'kvnode_backup_unsaved_seconds{instance="b",job="full backups only"}'
+        values: '8+60x10'
+      - series: 'kvnode_backup_continuous{instance="b",job="full backups only"}'
+        values: '0x10'
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: KvnodeBackupBehind
+        exp_alerts: []
+      - eval_time: 8m
+        alertname: KvnodeBackupBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kvnode}
+            exp_annotations:
+              summary: 'A disaster would lose the writes of the last 4m 8s'
+              description: 'Run kvnode status, which says why. A delta needs the destination, and a quorum in every partition.'
   - name: KvnodePartitionStuck fires
     interval: 1m
     input_series:

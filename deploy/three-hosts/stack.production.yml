@@ -1,4 +1,4 @@
-# Adds the ring's secret and scheduled backups to stack.yml. README.md beside this file has the commands.
+# Adds the ring's secret and continuous backups to stack.yml. README.md beside this file has the commands.
 #
 # Docker's secrets cannot be changed. After changing ring.secret, deploy again with a new SECRETS_VERSION.
 version: "3.8"

@@ -80,7 +80,7 @@ build_packages() {
 # Creates the two files of deploy/README.md.
 create_production_files() {
   kvnode secret new ring.secret
-  { echo KVNODE_BACKUP_TO=s3://backups/ring; env | grep ^AWS_; } | install -m 600 /dev/stdin backup.env
+  { echo KVNODE_BACKUP_TO=s3://backups/ring; echo KVNODE_BACKUP_CONTINUOUS=true; env | grep ^AWS_; } | install -m 600 /dev/stdin backup.env
 }
 
 # Continues as an operator who has nothing but the secret and the key of the bucket.
