@@ -7,6 +7,7 @@ mod commands {
     pub(crate) mod churn;
     pub(crate) mod compare;
     pub(crate) mod contention;
+    pub(crate) mod continuous_backup;
     pub(crate) mod costs;
     pub(crate) mod documents;
     pub(crate) mod echo;
@@ -23,8 +24,8 @@ mod commands {
 
 use clap::Parser;
 use commands::{
-    agents, churn, compare, contention, costs, documents, echo, memory, network, ring_sizes, scale,
-    scheduled_backup, size, threads, transactions,
+    agents, churn, compare, contention, continuous_backup, costs, documents, echo, memory, network,
+    ring_sizes, scale, scheduled_backup, size, threads, transactions,
 };
 use std::process::ExitCode;
 
@@ -43,9 +44,11 @@ enum Command {
     Network(network::Settings),
     /// The clients' latency and the nodes' memory during an encrypted backup of --backup-to
     ScheduledBackup(scheduled_backup::Settings),
+    /// The loss in a disaster with --backup-continuous, and what its deltas cost
+    ContinuousBackup(continuous_backup::Settings),
     /// Idle CPU time with a thousand agents, the time from a failure to DNS, and an agent's memory compared with Consul's; needs `ulimit -n 20000`
     Agents(agents::Settings),
-    /// Finds with and without an index, compared with listing from and their cost for writes and other clients
+    /// Finds with and without an index, compared with listing from etcd, and their cost for writes and other clients
     Documents(documents::Settings),
     /// Transfers, shared reads, large transactions and listings on a durable ring, compared with etcd on the same disk
     Transactions(transactions::Settings),
@@ -74,6 +77,7 @@ fn main() -> ExitCode {
         Command::Memory(settings) => memory::run(&settings),
         Command::Network(settings) => network::run(&settings),
         Command::ScheduledBackup(settings) => scheduled_backup::run(&settings),
+        Command::ContinuousBackup(settings) => continuous_backup::run(&settings),
         Command::Agents(settings) => agents::run(&settings),
         Command::Documents(settings) => documents::run(&settings),
         Command::Transactions(settings) => transactions::run(&settings),

@@ -1,5 +1,6 @@
 //! Backups of a ring under transactions and faults, and of the last release.
 
+pub(crate) mod continuous;
 pub(crate) mod protected;
 mod proxy;
 pub(crate) mod scheduled;

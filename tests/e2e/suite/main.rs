@@ -482,6 +482,12 @@ const CASES: &[Case] = &[
         Need::Consul(&["traefik", "version"]),
     ),
     case("backup::a_bank_is_restored_to_its_total_despite_kills", backup::bank, Need::Nothing),
+    case("backup::every_point_of_a_destroyed_ring_has_its_total", backup::continuous::disaster, Need::S3),
+    concurrent(
+        "backup::the_previous_release_restores_the_base_of_a_chain",
+        backup::continuous::previous_release,
+        Need::Bucket(&Need::Previous),
+    ),
     concurrent(
         "backup::s3_and_a_rotated_secret_restore_keys_and_users",
         backup::scheduled::total_loss,
