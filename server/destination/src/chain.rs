@@ -296,7 +296,10 @@ impl ChainJob<'_> {
         self.check_encryption(id)?;
         let (Transfer { storage, keys, .. }, base) = (self.transfer, &links[0]);
         let mut header = self.transfer.header(&base.name)?.map_err(|e| e.diagnose(&base.name))?;
-        // A base is too large to be read here. If it was replaced, the next delta does not name its SHA-256.
+        // A base is too large to be read here, so only its time shows that it was replaced.
+        if header.as_ref().map(|header| header.time_ms / 1000) != base.time_s {
+            return Err(self.replaced(&base.name));
+        }
         if id.number() > 0 {
             let summary = self.transfer.verify_stored(&id.file())?;
             header = summary.header.filter(|_| summary.sha256 == id.sha256);

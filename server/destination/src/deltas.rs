@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// [`newest`] lists the chains of this many bases at a time. They have fewer than `FILES_MAX` files, even at their longest.
 const BASES_PER_LISTING: usize = 4;
 /// The listings that cover the bases of several days, at one base in 15 minutes.
-pub(crate) const LISTINGS_MAX: usize = 128;
+const LISTINGS_MAX: usize = 128;
 /// No further listing begins once so many deltas were found.
 const LISTED_DELTAS_MAX: usize = 50_000;
 /// [`first`] looks past this many files that only begin like a delta's name.
@@ -177,24 +177,26 @@ pub(crate) fn of_chain(
 }
 
 /// The newest chains below the sequence number `end`, and whether older ones exist. `bases` are the numbers below it, in order.
+///
+/// No further listing begins once a chain `is_enough`.
 pub(crate) fn newest(
     storage: &dyn Storage,
     ring: RingId,
     bases: &[u64],
     mut end: u64,
-    listings_max: usize,
+    is_enough: impl Fn(&ListedChain) -> bool,
 ) -> Result<(BTreeMap<u64, ListedChain>, bool), Diagnostic> {
     let (mut chains, mut deltas) = (BTreeMap::new(), 0);
     if bases.is_empty() {
         return Ok((chains, false));
     }
     let Some(oldest) = first(storage, ring, 0..end)? else { return Ok((chains, false)) };
-    for batch in bases.rchunks(BASES_PER_LISTING).take(listings_max) {
+    for batch in bases.rchunks(BASES_PER_LISTING).take(LISTINGS_MAX) {
         let mut found = list(storage, ring, batch[0]..end)?;
         deltas += found.values().map(|chain| chain.files.len()).sum::<usize>();
         chains.append(&mut found);
         end = batch[0];
-        if end <= oldest.sequence || deltas >= LISTED_DELTAS_MAX {
+        if end <= oldest.sequence || deltas >= LISTED_DELTAS_MAX || chains.values().any(&is_enough) {
             break;
         }
     }

@@ -79,7 +79,10 @@ impl Points {
         reach: Reach,
     ) -> Result<Points, Diagnostic> {
         let (mut points, mut backups) = (Points::default(), backups.into_iter().peekable());
-        let listings_max = if reach == Reach::Point { 1 } else { deltas::LISTINGS_MAX };
+        // A ring stays in its chain until it has recorded a newer base, however many were published. A delta shows that it has.
+        let is_admitted = |delta: &Delta| at_s.is_none_or(|at_s| delta.name.time_s() <= at_s);
+        let is_enough =
+            |chain: &ListedChain| reach == Reach::Point && chain.published.iter().any(is_admitted);
         while let Some(id) = backups.peek().map(|backup| backup.ring) {
             let of_ring: Vec<_> =
                 core::iter::from_fn(|| backups.next_if(|backup| backup.ring == id)).collect();
@@ -94,7 +97,7 @@ impl Points {
             let (earlier, later) = sequences
                 .split_at(sequences.partition_point(|n| last.is_some_and(|(name, _)| *n <= name.sequence)));
             let end = later.first().copied().unwrap_or(u64::MAX);
-            let (chains, has_older) = deltas::newest(storage, id, earlier, end, listings_max)?;
+            let (chains, has_older) = deltas::newest(storage, id, earlier, end, is_enough)?;
             points.has_older |= has_older;
             let mut deltas = Vec::new();
             for (sequence, listed) in chains {

@@ -14,7 +14,7 @@ use crate::chain::LinkId;
 use crate::listing::Listing;
 use crate::name::{BackupName, ForkMark};
 use crate::storage::unusable;
-use crate::transfer::{Transfer, Unsettled};
+use crate::transfer::{Transfer, Unsettled, peek_header};
 use crate::{deltas, fork, tidy};
 use backup::FileError;
 use config::backup::Location;
@@ -108,6 +108,20 @@ pub struct SaveJob<'a> {
     pub bytes_estimate: u64,
 }
 
+/// Gives a base the time in its header, by which a node tells it from any other file without reading it all.
+struct Base<'a>(&'a dyn SavedRing);
+
+impl SavedRing for Base<'_> {
+    fn take(&self) -> Result<(u64, Box<dyn Read>), Diagnostic> {
+        let (header, content) = peek_header(self.0.take()?.1)?;
+        Ok((header.time_ms / 1000, Box::new(content)))
+    }
+
+    fn confirm_claim(&self) -> Result<(), Diagnostic> {
+        self.0.confirm_claim()
+    }
+}
+
 impl SaveJob<'_> {
     /// Stores a backup, unless the previous one has the same content and is still the newest intact one in the destination.
     pub fn run(&self, source: &dyn SavedRing) -> Result<AttemptEnd, Diagnostic> {
@@ -116,7 +130,7 @@ impl SaveJob<'_> {
 
     /// Stores a backup that begins a chain. It is always a new file, because deltas start from the position in its header.
     pub fn run_base(&self, source: &dyn SavedRing) -> Result<(AttemptEnd, LinkId), Diagnostic> {
-        let (end, written) = self.attempt(source, true)?;
+        let (end, written) = self.attempt(&Base(source), true)?;
         Ok((end, written.expect("a base is always written")))
     }
 
@@ -270,8 +284,7 @@ impl SaveJob<'_> {
         let bases: Vec<BackupName> =
             self.list()?.published().map(|(name, _)| name).filter(|name| name.is_encrypted).collect();
         let sequences: Vec<u64> = bases.iter().map(|name| name.sequence).collect();
-        let (chains, _) =
-            deltas::newest(self.transfer.storage, self.ring, &sequences, u64::MAX, deltas::LISTINGS_MAX)?;
+        let (chains, _) = deltas::newest(self.transfer.storage, self.ring, &sequences, u64::MAX, |_| false)?;
         for base in bases {
             let deltas = chains.get(&base.sequence).map_or(&[][..], |chain| &chain.published);
             let ends = deltas.first().into_iter().chain(deltas.last()).filter(|delta| delta.bytes.is_some());

@@ -182,9 +182,9 @@ impl Transfer<'_> {
 }
 
 /// The header of a new file, and all of its content.
-pub(crate) fn peek_header(source: &mut dyn Read) -> Result<(Header, impl Read), Diagnostic> {
+pub(crate) fn peek_header<R: Read>(mut source: R) -> Result<(Header, impl Read), Diagnostic> {
     let mut start = Vec::new();
-    let header = Reader::open_link(&mut Tee { source: &mut *source, output: &mut start })
+    let header = Reader::open_link(&mut Tee { source: &mut source, output: &mut start })
         .and_then(|reader| reader.header().cloned().ok_or(FileError::Foreign))
         .map_err(|e| e.diagnose("the backup"))?;
     Ok((header, Cursor::new(start).chain(source)))

@@ -194,6 +194,28 @@ fn a_link_that_was_replaced_by_a_valid_file_is_not_continued() {
 }
 
 #[test]
+fn a_base_that_was_replaced_by_another_is_not_continued() {
+    let (objects, ring) = (Objects::default(), TestRing::new());
+    let bucket = &TestBucket::reliable(&objects);
+    let [first, second] = [(); 2].map(|()| ring.save_base(bucket).saved.name.to_string());
+    let content = objects.current.borrow()[&first].clone();
+    objects.current.borrow_mut().insert(second, content);
+    assert!(why_broken(&ring, bucket).contains("is not the file that the ring has written"));
+}
+
+#[test]
+fn the_newest_point_is_found_behind_many_bases_that_the_ring_has_not_recorded() {
+    let (objects, ring) = (Objects::default(), TestRing::new());
+    let bucket = &TestBucket::reliable(&objects);
+    ring.save_base(bucket);
+    for _ in 0..10 {
+        ring.attempt(bucket, Occasion::Schedule, true, &Cell::new(true)).unwrap_err();
+    }
+    ring.put_and_save(bucket, 7);
+    assert_eq!((ring.recorded().unwrap().sequence(), ring.restore_at(bucket, None)), (1, Ok(ring.state())));
+}
+
+#[test]
 fn a_base_is_due_when_large_or_many_deltas_follow_it() {
     let (objects, mut ring) = (Objects::default(), TestRing::new());
     let bucket = &TestBucket::reliable(&objects);
