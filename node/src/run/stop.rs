@@ -156,8 +156,9 @@ impl NodeProcess {
         };
         info!(?signal, "{what}; a second signal exits immediately");
         let hand_over = async {
-            clients.before_exit().await;
+            // Draining ends every backup.
             api.save_last_delta().await;
+            clients.before_exit().await;
             handle.request(Request::Stop).await
         };
         let limit = self.setup.settings.core.stop_timeout.saturating_add(LATE_EXIT);

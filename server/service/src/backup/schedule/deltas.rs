@@ -62,7 +62,8 @@ impl Api {
         let view = &self.administration.backups;
         view.stopping.cancel();
         let mut holding = view.is_holding.subscribe();
-        if timeout(LAST_DELTA_TIMEOUT, holding.wait_for(|is_holding| !is_holding)).await.is_err() {
+        let saved = timeout(LAST_DELTA_TIMEOUT, holding.wait_for(|is_holding| !is_holding));
+        if let Some(Err(_)) = self.info.shutdown.run_until_cancelled(saved).await {
             info!("stopping without a last delta, which takes too long");
         }
     }
