@@ -253,8 +253,8 @@ fn a_broken_link_is_named_with_the_latest_whole_point_and_changes_nothing() {
 fn the_latest_whole_point_can_be_in_an_earlier_chain() {
     // The old chain has gone on while the base of minute 4 was written.
     let mut saves = Saves::new().with_one_chain();
-    saves.delta(3, 5);
     saves.base(4);
+    saves.delta(3, 5);
     saves.delta(4, 6);
     assert_eq!([5, 6].map(|minute| saves.verify(&["--at", &time(minute)])["deltas"].clone()), [4, 1]);
     saves.damage(6);

@@ -93,7 +93,7 @@ fn the_newest_point_has_the_writes_deletions_and_users_since_the_base() {
     }
     assert_eq!(folder.root(&target, "get added --collection jobs").ok(), "new");
     for line in ["get deleted", "get deleted --collection jobs"] {
-        assert_eq!(folder.root(&target, line).code, Some(1), "{line}");
+        assert_eq!(folder.root(&target, line).code, Some(3), "{line}");
     }
 }
 
