@@ -282,6 +282,21 @@ fn a_full_backup_is_not_hidden_by_the_deltas_before_it() {
 }
 
 #[test]
+fn a_chain_that_goes_on_past_many_ordinary_backups_is_kept_and_has_the_newest_point() {
+    let (objects, ring) = (Objects::default(), TestRing::new());
+    let bucket = &TestBucket::reliable(&objects);
+    save_chain(&ring, bucket, 1);
+    for key in 1..30 {
+        ring.wait(HOUR_S);
+        ring.put([key]);
+        ring.attempt(bucket, Occasion::Schedule, false, &Cell::new(false)).unwrap();
+        assert!(matches!(ring.put_and_save(bucket, 100 + key), Turn::Saved));
+        assert_eq!(ring.restore_at(bucket, None), Ok(ring.state()), "after {key} hours");
+    }
+    assert_eq!(ring.recorded().unwrap().sequence(), 1);
+}
+
+#[test]
 fn a_manual_backup_stands_among_the_deltas_by_its_time() {
     let (objects, elsewhere, ring) = (Objects::default(), Objects::default(), TestRing::new());
     let (bucket, other) = (&TestBucket::reliable(&objects), &TestBucket::reliable(&elsewhere));

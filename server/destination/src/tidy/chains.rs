@@ -47,6 +47,10 @@ pub(super) fn thin_out(
             return Ok(());
         }
         let chain = deltas::of_chain(storage, ring, sequence)?;
+        // A chain goes on past full backups that are no bases, and may so reach into the window.
+        if chain.published.last().is_some_and(|last| last.name.attempt >= window_start) {
+            return Ok(());
+        }
         // The loss may lie between the last delta and the first of the next chain.
         let sizes =
             chain.published.iter().map(|delta| delta.name).chain(successor).map(|name| name.ring_size);
