@@ -19,6 +19,7 @@ use crate::fork;
 use crate::listing::Listing;
 use crate::name::{BackupName, DeltaName, tag};
 use crate::points::{self, StoredLink};
+use crate::storage::receipt;
 use crate::transfer::{Transfer, peek_header};
 use backup::ChainEnd;
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -196,7 +197,9 @@ impl ChainJob<'_> {
         }
     }
 
-    /// Stores, verifies and publishes the next delta. `ring_size` lets the retention see that the ring has shrunk.
+    /// Stores, verifies and publishes the next delta, and fails if the link before it is gone.
+    ///
+    /// `ring_size` lets the retention see that the ring has shrunk.
     pub fn append(&self, tip: &Tip, ring_size: u64, content: &mut dyn Read) -> Result<Tip, Diagnostic> {
         self.check_encryption(tip.id)?;
         if tip.id.number() >= DELTAS_MAX {
@@ -218,6 +221,9 @@ impl ChainJob<'_> {
             is_encrypted: tip.id.is_encrypted(),
         };
         let new = self.transfer.store_delta(&name.to_string(), &mut content, tip.base_bytes)?;
+        // In a destination that was emptied, or has lost its mount, deltas would count as saved until the chain is opened again.
+        let previous = if tip.id.number() == 0 { tip.id.file() } else { receipt(&tip.id.file()) };
+        drop(self.transfer.storage.read(&previous)?);
         Ok(Tip {
             id: LinkId { name: LinkName::Delta(name), sha256: new.summary.sha256 },
             end: ChainEnd::of(&new.summary).ok_or_else(|| self.replaced(&name.to_string()))?,

@@ -90,7 +90,7 @@ fn every_point_of_a_chain_is_restored_from_a_bucket_and_from_a_directory() {
 }
 
 #[test]
-fn a_delta_takes_three_requests_and_an_idle_ring_writes_nothing() {
+fn a_delta_takes_four_requests_and_an_idle_ring_writes_nothing() {
     let (objects, ring, requests) = (Objects::default(), TestRing::new(), RefCell::new(Vec::new()));
     let fate = |method: &str| {
         requests.borrow_mut().push(method.to_owned());
@@ -100,7 +100,7 @@ fn a_delta_takes_three_requests_and_an_idle_ring_writes_nothing() {
     save_chain(&ring, bucket, 1);
     requests.take();
     ring.put_and_save(bucket, 7);
-    assert_eq!(requests.take(), ["put", "get", "put"]);
+    assert_eq!(requests.take(), ["put", "get", "put", "get"]);
     ring.take_over();
     assert!(matches!(ring.save_delta(bucket), Turn::Idle));
     assert_eq!(ring.with_job(bucket, |job| job.find_damage(ring.recorded().unwrap())), Ok(None));
@@ -161,6 +161,20 @@ fn a_missing_link_is_named_and_never_skipped() {
         assert!(why_broken(&ring, bucket).contains(&named));
         ring.save_base(bucket);
         assert_eq!(ring.restore_at(bucket, None), Ok(ring.state()));
+    }
+}
+
+#[test]
+fn the_first_delta_into_an_emptied_destination_ends_the_chain() {
+    for deltas in [0, 2] {
+        let (objects, ring) = (Objects::default(), TestRing::new());
+        let bucket = &TestBucket::reliable(&objects);
+        save_chain(&ring, bucket, deltas);
+        assert!(matches!(ring.save_delta(bucket), Turn::Idle));
+        objects.current.borrow_mut().clear();
+        ring.put([9]);
+        ring.turn(bucket, &Cell::new(false)).unwrap_err();
+        assert!(matches!(ring.save_delta(bucket), Turn::NeedsBase(Some(_))));
     }
 }
 
