@@ -22,7 +22,7 @@ use super::ring_records::last_backup_write;
 use crate::Api;
 use crate::ring_collection::{RecordWrite, RingRecords};
 use chain_record::{ChainRecord, FullBackup};
-use claim::{Claim, superseded};
+use claim::{Claim, Vacancy, superseded};
 use config::backup::BackupSettings;
 use core::time::Duration;
 use destination::pace::Supervision;
@@ -128,6 +128,7 @@ impl Schedule<'_> {
 
     async fn save_periodically(&self) {
         let (mut worker, view) = (Worker::default(), &self.api.administration.backups);
+        let mut vacancy = Vacancy::default();
         loop {
             let (status, ring, records) = self.next_poll().await;
             let is_requested = view.requests.is_any_waiting();
@@ -147,6 +148,8 @@ impl Schedule<'_> {
             };
             let is_due =
                 seen.record_age() >= seen.record.wait(&node, self.settings, interval, view.has_problem());
+            let defers = kind != FullBackup::Ordinary && view.has_problem();
+            let is_due = vacancy.may_claim(is_due, defers, Instant::now());
             if !is_due && (!is_requested || seen.record.is_running) {
                 continue;
             }

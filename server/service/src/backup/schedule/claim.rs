@@ -13,7 +13,7 @@ use proto::error::ApiError;
 use std::sync::Arc;
 use store::Key;
 use tokio::runtime::Handle;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tracing::debug;
 
 pub(super) const RENEW_INTERVAL: Duration = Duration::from_secs(3);
@@ -54,6 +54,21 @@ enum NotWritten {
 /// How long a node leaves a free turn to the others.
 pub(super) fn deference(is_preferred: bool, has_problem: bool) -> Duration {
     TURN * (u32::from(!is_preferred) + 2 * u32::from(has_problem))
+}
+
+/// Since when a node has seen that a turn is free.
+///
+/// A new base frees the turn for deltas, and a delta can make a base due. The turn's own record is old by then, so a
+/// [`deference`] that counts from its last write has already passed at every node.
+#[derive(Debug, Default)]
+pub(super) struct Vacancy(Option<Instant>);
+
+impl Vacancy {
+    /// Notes whether the turn is free, and returns whether this node has left it to the others for long enough.
+    pub(super) fn may_claim(&mut self, is_free: bool, has_problem: bool, now: Instant) -> bool {
+        self.0 = is_free.then(|| self.0.unwrap_or(now));
+        self.0.is_some_and(|since| now.saturating_duration_since(since) >= deference(true, has_problem))
+    }
 }
 
 /// Takes the turn if the record is still as in `read`, and returns whether it did.
@@ -115,4 +130,18 @@ async fn write_as_holder<C: Claim>(
 async fn write<C: Claim>(api: &Api, read: &RingRecords, writes: Vec<RecordWrite>) -> Result<bool, ApiError> {
     let unchanged = [Key::new(C::KEY)];
     Ok(RingCollection::write_if_unchanged(&api.collections, read, &unchanged, writes).await?.is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_cannot_use_the_destination_defers_from_when_the_turn_becomes_free() {
+        let (start, mut vacancy) = (Instant::now(), Vacancy::default());
+        assert!(Vacancy::default().may_claim(true, false, start));
+        let claims = [(0, false), (60, true), (63, true), (64, true), (65, false), (70, true)]
+            .map(|(time_s, is_free)| vacancy.may_claim(is_free, true, start + Duration::from_secs(time_s)));
+        assert_eq!(claims, [false, false, false, true, false, false]);
+    }
 }

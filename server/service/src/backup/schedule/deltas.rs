@@ -7,7 +7,7 @@
 //! 2. While nothing changes, no cut is taken and no file is written.
 
 use super::chain_record::ChainRecord;
-use super::claim::{self, Claim};
+use super::claim::{self, Claim, Vacancy};
 use super::open_chain::{ChainTask, OpenChain};
 use super::record::{ScheduleRecord, sentence};
 use super::worker::{ChunkReader, Worker};
@@ -72,15 +72,15 @@ impl Api {
 impl Schedule<'_> {
     pub(super) async fn save_continuously(&self) {
         let (mut worker, view) = (Worker::new(STUCK_AFTER), &self.api.administration.backups);
-        let location = &self.settings.location;
+        let (location, mut vacancy) = (&self.settings.location, Vacancy::default());
         loop {
             let (status, ring, records) = self.next_poll().await;
             let (node, record) = (status.node.addr.to_string(), ChainRecord::read(&records));
-            if view.stopping.is_cancelled()
-                || !has_chains(&status)
-                || record.link_to_continue(&ScheduleRecord::read(&records), location).is_none()
-                || view.chain.record_age() < record.wait(&node, self.settings, view.has_problem())
-            {
+            let is_free = !view.stopping.is_cancelled()
+                && has_chains(&status)
+                && record.link_to_continue(&ScheduleRecord::read(&records), location).is_some()
+                && view.chain.record_age() >= record.wait(&node, self.settings, view.has_problem());
+            if !vacancy.may_claim(is_free, view.has_problem(), Instant::now()) {
                 continue;
             }
             let claim = record.claimed(node, location);
