@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! 1. A file is published only after it was read and verified.
-//! 2. A complete upload is deleted only if it was read and found damaged.
+//! 2. The complete upload of a full backup is deleted only if it was read and found damaged.
 
 use crate::encryption::BackupKeys;
 use crate::name::is_delta;
@@ -13,6 +13,7 @@ use crate::pace::Supervision;
 use crate::storage::{Storage, receipt};
 use backup::{FileError, Header, Reader, Summary};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use config::backup::Location;
 use errors::{Code, Diagnostic};
 use sha2::{Digest, Sha256};
 use std::io::{self, Cursor, Read, Write};
@@ -78,7 +79,8 @@ impl Transfer<'_> {
         bytes_estimate: u64,
     ) -> Result<Published, Diagnostic> {
         let uploaded = self.upload(name, source, bytes_estimate, None).inspect_err(|error| {
-            if DAMAGE.contains(&error.code) {
+            // A directory keeps what was written, so the attempts at a large delta would use up its file system.
+            if DAMAGE.contains(&error.code) || matches!(self.storage.location(), Location::Directory(_)) {
                 _ = self.storage.delete(name);
             }
         })?;

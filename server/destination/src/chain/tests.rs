@@ -129,6 +129,27 @@ fn a_delta_counts_only_after_it_was_read_back() {
 }
 
 #[test]
+fn a_delta_that_fails_halfway_leaves_no_file_in_a_directory() {
+    struct Failing(Diagnostic);
+    impl Read for Failing {
+        fn read(&mut self, _: &mut [u8]) -> std::io::Result<usize> {
+            Err(std::io::Error::other(self.0.clone()))
+        }
+    }
+    let (folder, mut ring) = (tempfile::tempdir().unwrap(), TestRing::new());
+    let directory = &Directory(folder.path().into());
+    ring.value_bytes = 100_000;
+    save_chain(&ring, directory, 1);
+    let (before, tip) = (directory.list("").unwrap(), ring.tip.borrow().clone().unwrap());
+    ring.put(0..4);
+    let delta = ring.delta(&tip).unwrap();
+    let lost = Diagnostic::new(errors::BACKUP_INTERRUPTED, "a pin was lost", "", "");
+    let mut content = Read::chain(&delta[..delta.len() / 2], Failing(lost));
+    let error = ring.with_job(directory, |job| job.append(&tip, 0, &mut content)).unwrap_err();
+    assert_eq!((error.code, directory.list("").unwrap()), (errors::BACKUP_INTERRUPTED, before));
+}
+
+#[test]
 fn the_marker_of_an_interrupted_upload_is_removed_by_the_next_node() {
     let (objects, ring) = (Objects::default(), TestRing::new());
     let bucket = &TestBucket::reliable(&objects);
