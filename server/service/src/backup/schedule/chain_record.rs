@@ -140,12 +140,15 @@ impl ChainRecord {
     ) -> (FullBackup, Duration) {
         // If every new chain breaks at once, full backups must not run without a pause.
         let soon = RETRY.delay(self.breaks.saturating_sub(1)).min(settings.interval);
+        let daily = BASE_INTERVAL_MAX.max(settings.interval);
         let Some(link) = self.link_to_continue(schedule, &settings.location) else {
-            return (FullBackup::Base, soon);
+            // Nodes that name other destinations than the holder would otherwise take bases by turns, without end.
+            let is_saved_elsewhere =
+                self.is_held && self.location != settings.location.to_string() && !is_behind;
+            return (FullBackup::Base, if is_saved_elsewhere { daily } else { soon });
         };
         let base = schedule.base_at(&settings.location);
         let need = if self.link == link.to_string() { self.base_need } else { BaseNeed::Daily };
-        let daily = BASE_INTERVAL_MAX.max(settings.interval);
         match need {
             BaseNeed::Urgent => (FullBackup::Base, soon),
             // A node without --backup-continuous took the last one, and would be the first to take the next.
@@ -212,6 +215,18 @@ mod tests {
             record.next_full_backup(&schedule, &settings(), false).1.as_secs()
         });
         assert_eq!(pauses_s, [5, 10, 20]);
+    }
+
+    #[test]
+    fn a_node_with_another_destination_takes_no_base_while_the_chain_goes_on() {
+        let (schedule, mut record) = records();
+        let other = BackupSettings { location: Location::parse("s3://other").unwrap(), ..settings() };
+        record.breaks = 0;
+        let pauses_s = [(true, false), (true, true), (false, false)].map(|(is_held, is_behind)| {
+            record.is_held = is_held;
+            record.next_full_backup(&schedule, &other, is_behind).1.as_secs()
+        });
+        assert_eq!(pauses_s, [86_400, 5, 5]);
     }
 
     #[test]
