@@ -54,6 +54,12 @@ fn updates_history_and_undo_need_permission_for_each_key() {
         let (code, printed) = run(&app, denied);
         assert!(code == Some(7) && !printed.contains("hidden"), "{denied:?}: {printed}");
     }
+    // A prefix that some key has must get the same answer as one that none has.
+    let all = format!("2..{}", undo[1]);
+    for prefix in ["hi", "ho"] {
+        let (code, printed) = run(&app, &["undo", &all, "--prefix", prefix, "--dry-run"]);
+        assert_eq!(code, Some(7), "{prefix}: {printed}");
+    }
     for allowed in [&["history", "--prefix", "app/"][..], &["undo", &since, "--prefix", "app/", "--yes"]] {
         let (code, printed) = run(&app, allowed);
         assert!(code == Some(0) && printed.contains("app/n") && !printed.contains("hidden"), "{printed}");

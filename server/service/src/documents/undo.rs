@@ -34,7 +34,7 @@ use runtime::budget::{Class, Grant, Work};
 use runtime::offload;
 use selection::Selection;
 use std::collections::{BTreeMap, BTreeSet};
-use store::collection::{CollectionItem, KeyEvent, RevisionEvents, Txn, TxnOpResult, TxnResult};
+use store::collection::{CollectionItem, KeyEvent, KeyRange, RevisionEvents, Txn, TxnOpResult, TxnResult};
 use store::{Key, LeaseId, StoreError};
 
 /// The plan, the edit and its entry each have the keys, and the last two share the values.
@@ -90,6 +90,11 @@ impl Api {
         request: &v1::UndoRequest,
     ) -> Result<v1::UndoResponse, ApiError> {
         self.handle.caller().authorize(Permission::WriteIn(collection, Scope::Any))?;
+        if !request.prefix.is_empty() {
+            // Otherwise, the kind of error would show whether the history has a key with any prefix.
+            let keys = KeyRange::prefix(request.prefix.as_bytes());
+            self.handle.caller().authorize(Permission::WriteIn(collection, Scope::Range(&keys)))?;
+        }
         let slot = self.collections().enter(Work::LargeRange, collection).await;
         let slot = slot.map_err(|error| collection_error(collection, error))?;
         let mut undo = self.plan_undo(collection, request).await?;
