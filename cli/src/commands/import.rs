@@ -7,7 +7,7 @@
 //! 2. A key with a different value is replaced only with `--overwrite`. So an interrupted import can be repeated.
 //! 3. Each record is counted once: as created, overwritten, unchanged or kept, or with `--delete` as changed since the preview.
 //! 4. Memory does not grow with the number of records, except for the names of Consul's keys that have flags or locks.
-//!    `--delete` takes 24 bytes for each key in its scope.
+//!    `--delete` takes 24 bytes for each key in its scope, and twice that for one that expires.
 
 mod backup_records;
 mod batch;
@@ -173,7 +173,7 @@ impl Import {
             client = target.connect().await?;
         }
         let (policy, mut counts) = (
-            Policy { overwrites: self.overwrite, is_dry_run: self.dry_run, previewed: None },
+            Policy { overwrites: self.overwrite, is_dry_run: self.dry_run, previewed: None, expiring: None },
             Counts::default(),
         );
         match self.write_all(&client, policy, input, &flags, &mut counts).await {
@@ -215,7 +215,7 @@ impl Import {
         let mut counts = Counts::default();
         self.write_all(
             client,
-            Policy { overwrites: true, is_dry_run: true, previewed: None },
+            Policy { overwrites: true, is_dry_run: true, previewed: None, expiring: None },
             &mut *input,
             flags,
             &mut counts,

@@ -32,9 +32,17 @@ pub(super) struct Policy {
     /// With `--delete`, the versions of the file's keys in the ring, or 0 for absent ones. A dry run records them. Any other run
     /// writes only the keys that still have them.
     pub(super) previewed: Option<Arc<KeyVersions>>,
+    /// With `--delete`, the versions of the file's keys that have a TTL or a lease in the ring.
+    pub(super) expiring: Option<Arc<KeyVersions>>,
 }
 
 impl Policy {
+    /// Whether this version of a record's key is going to expire, although the record is permanent.
+    fn has_gained_ttl(&self, record: &Record, version: u64) -> bool {
+        record.ttl.is_none()
+            && self.expiring.as_ref().is_some_and(|keys| keys.get(&record.key) == Some(version))
+    }
+
     /// Whether the preview has seen another version of a key.
     fn has_changed(&self, key: &[u8], version: u64) -> bool {
         self.previewed.as_ref().is_some_and(|previewed| previewed.get(key) != Some(version))
@@ -159,7 +167,8 @@ impl Batch {
 fn plan(task: Task, present: Option<Entry>, policy: &Policy, counts: &mut Counts) -> Option<Task> {
     let version = present.as_ref().map_or(0, |entry| entry.version);
     let is_equal = present.is_some_and(|entry| is_same(&entry.value, &task.record))
-        && task.record.flags.is_none_or(|flags| flags == task.side_records.flags());
+        && task.record.flags.is_none_or(|flags| flags == task.side_records.flags())
+        && !policy.has_gained_ttl(&task.record, version);
     if policy.is_dry_run
         && let Some(previewed) = &policy.previewed
     {

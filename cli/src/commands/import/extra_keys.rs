@@ -10,6 +10,7 @@ use super::consul_flags::is_valid_key;
 use super::counts::Counts;
 use super::key_versions::{KeyVersions, KeyVersionsBuilder};
 use crate::bulk::lister::Lister;
+use crate::bulk::listing::Expiry;
 use crate::bulk::nodes::Nodes;
 use crate::bulk::reader::{Item, Reader};
 use crate::bulk::writer::{Write, Writer};
@@ -32,6 +33,8 @@ struct LiveKey {
     name: Vec<u8>,
     version: u64,
     has_lease: bool,
+    /// Whether it has a TTL or a lease that writing it would remove. A Consul session keeps its key.
+    expires: bool,
     /// The version of the record with its Consul flags, or 0 if it has none.
     flags_version: u64,
 }
@@ -49,6 +52,7 @@ async fn next_item(reader: &mut Reader<'_>) -> Result<Option<LiveKey>, Diagnosti
         name: item.key,
         version: item.changed,
         has_lease: item.lease != 0,
+        expires: item.lease != 0,
         flags_version: 0,
     };
     Ok(reader.take().map(live))
@@ -67,7 +71,7 @@ async fn next_consul_key(reader: &mut Reader<'_>) -> Result<Option<LiveKey>, Dia
         {
             match Kind::split(&Key::new(&record.key)) {
                 Some((_, Kind::Meta)) => key.flags_version = record.changed,
-                Some((_, Kind::Lock)) => key.has_lease = true,
+                Some((_, Kind::Lock)) => (key.has_lease, key.expires) = (true, false),
                 Some((_, Kind::Value | Kind::Delay)) | None => {}
             }
         }
@@ -89,6 +93,7 @@ impl LiveKeys<'_> {
                         name: name.into_bytes(),
                         version: listed.version,
                         has_lease: false,
+                        expires: matches!(listed.expiry, Expiry::At(_)),
                         flags_version: 0,
                     }));
                 }
@@ -132,11 +137,19 @@ impl<'a> ExtraKeys<'a> {
         Ok(None)
     }
 
-    /// Counts them, and returns those to delete.
-    pub(super) async fn preview(&self, counts: &mut Counts) -> Result<KeyVersions, Diagnostic> {
+    /// Counts them. Returns those to delete, and the keys of the backup that expire in the ring.
+    pub(super) async fn preview(
+        &self,
+        counts: &mut Counts,
+    ) -> Result<(KeyVersions, KeyVersions), Diagnostic> {
         let (mut live, mut planned) = (self.list(), KeyVersionsBuilder::default());
-        while let Some(key) = self.next(&mut live).await? {
-            if key.has_lease {
+        let mut expiring = KeyVersionsBuilder::default();
+        while let Some(key) = live.next().await? {
+            if self.saved.get(&key.name).is_some() {
+                if key.expires {
+                    expiring.add(&key.name, key.version);
+                }
+            } else if key.has_lease {
                 counts.leased += 1;
             } else {
                 planned.add(&key.name, key.version);
@@ -144,7 +157,7 @@ impl<'a> ExtraKeys<'a> {
                 counts.deleted_keys.add(&key.name);
             }
         }
-        Ok(planned.finish())
+        Ok((planned.finish(), expiring.finish()))
     }
 
     /// Deletes those that are as the preview has found them.

@@ -9,6 +9,7 @@ use super::batch::Policy;
 use super::counts::{Counts, Sample};
 use super::coverage::Coverage;
 use super::extra_keys::ExtraKeys;
+use super::key_versions::KeyVersions;
 use super::{Checked, Import, Input, missing_indexes_note};
 use crate::backups::report::time_text;
 use crate::confirm::confirm;
@@ -61,8 +62,11 @@ impl Reset<'_> {
     pub(super) async fn run(self, mut input: Box<dyn Input>, format: Format) -> Result<Output, Diagnostic> {
         let Reset { import, target, checked, .. } = &self;
         let (mut client, mut preview) = (target.connect().await?, Counts::default());
-        import.write_all(&client, self.policy(true), &mut input, &checked.flags, &mut preview).await?;
-        let planned = self.extra_keys(&client).preview(&mut preview).await?;
+        let (planned, expiring) = self.extra_keys(&client).preview(&mut preview).await?;
+        let expiring = Arc::new(expiring);
+        import
+            .write_all(&client, self.policy(true, &expiring), &mut input, &checked.flags, &mut preview)
+            .await?;
         let ring = ring_name(&client, target).await;
         let origin = self.origin(&client).await;
 
@@ -76,8 +80,9 @@ impl Reset<'_> {
             let mut done = Counts::default();
             let mut result = self.extra_keys(&client).delete(&planned, &mut done).await;
             if result.is_ok() {
-                result =
-                    import.write_all(&client, self.policy(false), input, &checked.flags, &mut done).await;
+                result = import
+                    .write_all(&client, self.policy(false, &expiring), input, &checked.flags, &mut done)
+                    .await;
             }
             result.map_err(|e| self.interrupted(e, &done))?;
             self.output(&preview, &done)
@@ -89,11 +94,12 @@ impl Reset<'_> {
         Ok(output)
     }
 
-    fn policy(&self, is_dry_run: bool) -> Policy {
+    fn policy(&self, is_dry_run: bool, expiring: &Arc<KeyVersions>) -> Policy {
         Policy {
             overwrites: self.import.overwrite,
             is_dry_run,
             previewed: Some(Arc::clone(&self.coverage.keys)),
+            expiring: Some(Arc::clone(expiring)),
         }
     }
 

@@ -220,6 +220,23 @@ async fn leases_are_left_alone_ttls_restart_and_binary_keys_are_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_has_only_gained_a_ttl_becomes_permanent_again() {
+    let site = Site::new().await;
+    for space in KEY_SPACES {
+        site.change(space, 1, &["doomed", "same"], &[]).await;
+    }
+    site.expect("backup @ring.backup", 0, "");
+    for space in KEY_SPACES {
+        site.expect(&format!("ttl doomed 1h {}", flag(space)), 0, "");
+        let import = format!("import @ring.backup --overwrite --delete --yes {}", flag(space));
+        assert_eq!(counts(&site.json(&import, 0)), [0, 1, 0, 1, 0]);
+        let restored = site.kv.keys(space).describe("doomed").await.unwrap().unwrap();
+        assert!(matches!(restored.ttl, Ttl::Never), "{restored:?}");
+        assert_eq!(counts(&site.json(&import, 0)), [0, 0, 0, 2, 0]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_consul_key_is_deleted_with_its_flags_unless_a_session_holds_it() {
     let site = Site::new().await;
     let put = |path: &str| site.node.http("PUT", &format!("/v1/{path}"), &[], "{}").body;
