@@ -134,10 +134,14 @@ impl ScheduleView {
         } else {
             "check that the ring has a quorum, and that its nodes can write to the destination".to_owned()
         };
-        Some(format!(
-            "the continuous backup is behind, so a disaster would lose {} of writes: {why}",
-            age_text(unsaved.as_secs())
-        ))
+        let time = age_text(unsaved.as_secs());
+        // Before the first backup, the data that is older than this wait would be lost too.
+        let loss = if self.unsaved().is_some() {
+            format!("so a disaster would lose {time} of writes")
+        } else {
+            format!("and has saved nothing since it began {time} ago")
+        };
+        Some(format!("the continuous backup is behind, {loss}: {why}"))
     }
 
     pub(super) fn has_problem(&self) -> bool {
@@ -281,5 +285,14 @@ mod tests {
         assert!(
             findings(31)[0].contains("overdue, as none has succeeded for 31 minutes: a is still working")
         );
+    }
+
+    #[test]
+    fn the_wait_for_a_first_backup_is_not_reported_as_the_size_of_a_loss() {
+        let (view, at) = (ScheduleView::default(), Moment::now().before(90_000));
+        let record = ScheduleRecord::default().claimed("a".into(), 0);
+        *view.observed.lock() = Some(Observed { record, revision: 1, written_at: at, succeeded_at: at });
+        let finding = view.behind_finding().unwrap();
+        assert!(finding.contains("has saved nothing") && !finding.contains("would lose"), "{finding}");
     }
 }
