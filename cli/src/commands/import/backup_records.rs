@@ -77,7 +77,13 @@ impl<'a> BackupRecords<'a> {
             return Err(coverage::lacks_key_space(file, self.collection.as_deref()));
         }
         let (keys, absence) = (Arc::new(keys.finish()), self.absence());
-        Ok(Some(Coverage { time_ms: header.time_ms, ring: RingId(header.ring), keys, absence }))
+        Ok(Some(Coverage {
+            time_ms: header.time_ms,
+            ring: RingId(header.ring),
+            keys,
+            leased: self.leased,
+            absence,
+        }))
     }
 
     /// The next record. The file's checksum has been verified once there is none.

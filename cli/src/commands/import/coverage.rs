@@ -18,7 +18,9 @@ pub(super) struct Coverage {
     pub(super) ring: RingId,
     /// Its keys, including those with a lease.
     pub(super) keys: Arc<KeyVersions>,
-    /// If it has none, a warning that says so.
+    /// The number of those with a lease.
+    pub(super) leased: u64,
+    /// If it has no keys, a warning that says so.
     pub(super) absence: Option<String>,
 }
 

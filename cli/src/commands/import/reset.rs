@@ -124,6 +124,20 @@ impl Reset<'_> {
         }
     }
 
+    /// Says which keys will not be as in the backup afterwards.
+    fn exceptions(&self, preview: &Counts) -> String {
+        let mut text = String::new();
+        if preview.kept > 0 {
+            let keys = count_text(preview.kept, "key");
+            text += &format!(" Without --overwrite, it keeps {keys} with a different value.");
+        }
+        let leased = preview.leased + self.coverage.leased;
+        if leased > 0 {
+            text += &format!(" It leaves alone {} with a lease.", count_text(leased, "key"));
+        }
+        text
+    }
+
     /// Shows the preview, and asks unless `--yes` was given.
     fn announce(&self, preview: &Counts, origin: &str, ring: &str, format: Format) -> Result<(), Diagnostic> {
         let import = self.import;
@@ -132,7 +146,8 @@ impl Reset<'_> {
         let absence =
             self.coverage.absence.as_ref().map(|text| format!(" Note that {text}.")).unwrap_or_default();
         let summary = format!(
-            "This resets {scope} of {ring} to {origin}: {created} to create, {overwritten} to overwrite, {deleted} to delete.{absence}"
+            "This resets {scope} of {ring} to {origin}: {created} to create, {overwritten} to overwrite, {deleted} to delete.{}{absence}",
+            self.exceptions(preview)
         );
         // A program that reads JSON expects nothing else.
         let is_shown = format != Format::Json || !import.yes && io::stdin().is_terminal();

@@ -206,6 +206,13 @@ async fn leases_are_left_alone_ttls_restart_and_binary_keys_are_deleted() {
     let success = vec![RequestOp { request: Some(Request::RequestPut(binary.clone())) }];
     kv.etcd_txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap();
 
+    site.expect("import @ring.backup --collection etcd --delete", 2, "It leaves alone 2 keys with a lease.");
+    site.change(None, 2, &["extra"], &[]).await;
+    site.expect(
+        "import @ring.backup --delete",
+        2,
+        "Without --overwrite, it keeps 1 key with a different value.",
+    );
     let import = "import @ring.backup --overwrite --delete --yes";
     let done = site.json(&format!("{import} --collection etcd"), 8);
     assert_eq!(done["warnings"], json!(["left out 1 key with a lease", "did not delete 1 key with a lease"]));
