@@ -12,6 +12,10 @@ use crate::record::Index;
 /// Key changes that one log entry purges, rounded up to a whole revision.
 pub(super) const PURGE_BATCH_MAX: usize = 2000;
 
+/// A history with this many changes in so few revisions may end with a deletion that took several of them.
+const BULK_CHANGES_MIN: usize = 10_000;
+const BULK_REVISIONS_MAX: usize = 64;
+
 /// Purged revisions that have yet to be freed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Purge {
@@ -37,7 +41,8 @@ impl Collection {
         } else if len > max.revisions {
             len - max.revisions / 10 * 9
         } else if self.bytes().saturating_sub(self.data_bytes() + CHANGE_BYTES * self.len()) > max.bytes {
-            len / 2
+            // Half of the revisions could include the start of that deletion, although it fits and must stay undoable.
+            if len <= BULK_REVISIONS_MAX && self.changes.len() >= BULK_CHANGES_MIN { 1 } else { len / 2 }
         } else {
             return None;
         };

@@ -249,3 +249,20 @@ async fn a_delete_that_overflows_the_history_on_its_way_still_deletes_every_key(
     eventually("the history is compacted", async || c.revisions("", None, 10).await.unwrap().compacted > 0)
         .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn a_delete_of_several_revisions_that_fits_into_the_history_displaces_only_older_ones() {
+    let node = launch::node_with(&["--history-bytes-max", "64MiB"]);
+    let (c, large) = (connect(&node, "c").await, Value::bytes(&vec![7; 500_000]));
+    fill(&c, 200_500, &Value::int(1)).await;
+    for number in 0..60 {
+        c.edit(Edit::new().put(&format!("large/{number}"), &large)).await.unwrap();
+    }
+    let earlier = c.edit(Edit::new().delete(Span::prefix("large/"))).await.unwrap().revision;
+    let deleted = expect(&node, "del --prefix k/ --timeout 120s", 0, "to undo it");
+    let before_earlier = || Range::of(Span::key("large/0")).keys_only().at(earlier - 1);
+    eventually("the earlier delete is compacted", async || c.range(before_earlier()).await.is_err()).await;
+    let offer = deleted.split_once("to undo it: kvnode ").unwrap().1;
+    expect_at(&node, &Vec::from_iter(offer.split_whitespace().chain(["--yes"])), 0, "restored 200500 keys");
+}
