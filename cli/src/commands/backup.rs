@@ -148,7 +148,7 @@ impl Backup {
             }
             (Some(path), None) => path,
             (None, Some(BackupCommand::List { destination: Some(destination), choice, .. })) => {
-                return print(&list::run(&destination, &choice)?, format);
+                return print(&list::run(&destination, &choice, format)?, format);
             }
             (None, Some(BackupCommand::Verify { file, choice })) => {
                 let source = file::source(&file, &choice, target, false)?;

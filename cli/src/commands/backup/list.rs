@@ -2,7 +2,7 @@
 
 use crate::backups::report::time_text;
 use crate::backups::stored::{self, BackupChoice};
-use crate::output::{Output, columns, is_piped, rows, size_cell};
+use crate::output::{Format, Output, columns, is_piped, rows, size_cell};
 use config::backup::Location;
 use destination::listing::{Listing, StoredBackup};
 use destination::name::is_delta;
@@ -11,7 +11,7 @@ use errors::{Diagnostic, count_text};
 use serde_json::json;
 use std::path::Path;
 
-pub(super) fn run(path: &Path, choice: &BackupChoice) -> Result<Output, Diagnostic> {
+pub(super) fn run(path: &Path, choice: &BackupChoice, format: Format) -> Result<Output, Diagnostic> {
     let location = stored::location(path)?.unwrap_or_else(|| Location::Directory(path.to_owned()));
     let storage = stored::open(&location)?;
     let listing = Listing::read(&*storage, None)?;
@@ -46,12 +46,18 @@ pub(super) fn run(path: &Path, choice: &BackupChoice) -> Result<Output, Diagnost
             run[run.len() - 1].name
         )
     }));
-    add_ranges(&mut output, &points, choice, &location);
+    add_ranges(&mut output, &points, choice, &location, format);
     Ok(output)
 }
 
 /// Adds the times that chains can restore. Scripts read each line of a pipe as a full backup, so the ranges are notes there.
-fn add_ranges(output: &mut Output, points: &Points, choice: &BackupChoice, location: &Location) {
+fn add_ranges(
+    output: &mut Output,
+    points: &Points,
+    choice: &BackupChoice,
+    location: &Location,
+    format: Format,
+) {
     let time = |time_s: u64| time_text(time_s.saturating_mul(1000));
     let chains = points.chains();
     let (mut table, mut entries) = (Vec::new(), Vec::new());
@@ -63,7 +69,8 @@ fn add_ranges(output: &mut Output, points: &Points, choice: &BackupChoice, locat
             "deltas": deltas, "delta_bytes": delta_bytes, "missing": missing, "forked_from": forked_from_s.map(time),
         }));
         if let Some((from, to)) = from.zip(to) {
-            if is_piped() {
+            // With `-o table`, stdout has only one table.
+            if is_piped() || format == Format::Table {
                 let deltas = count_text(*deltas, "delta");
                 output.notes.push(format!("{ring} can be restored from {from} to {to}: {base} and {deltas}"));
             } else {

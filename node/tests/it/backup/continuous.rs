@@ -1,7 +1,7 @@
 //! `--backup-continuous` with a directory.
 
 use super::{done, path};
-use crate::common::folder::Folder;
+use crate::common::folder::{Folder, on_terminal};
 use crate::common::launch::{self, Requests, wait};
 use crate::data_commands::run;
 use harness::address::{address, addresses};
@@ -152,6 +152,19 @@ fn a_node_saves_a_last_delta_when_it_stops() {
     done(&node, &["put", "last", "v"]);
     node.leave().unwrap();
     assert_eq!(site.saved_keys(), 2);
+}
+
+#[test]
+#[ignore = "needs script"]
+fn a_terminal_shows_the_restorable_times_in_both_formats() {
+    let site = Site::new();
+    let node = launch::node_with(&site.flags());
+    put_and_wait(&node, "a");
+    put_and_wait(&node, "b");
+    for (format, part) in [("plain", "RESTORABLE FROM"), ("table", "can be restored from")] {
+        let (code, text) = on_terminal(&format!("backup list '{}' -o {format}", site.destination), "");
+        assert!(code == Some(0) && text.contains(part), "{text}");
+    }
 }
 
 #[test]
