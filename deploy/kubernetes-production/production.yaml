@@ -11,9 +11,6 @@ spec:
           envFrom:
             - secretRef: { name: kvnode-backup-env }
           env:
-            # For a pod with a role, EKS sets its own region unless this list has the variable. That would override envFrom.
-            - name: AWS_REGION
-              valueFrom: { secretKeyRef: { name: kvnode-backup-env, key: AWS_REGION, optional: true } }
             # Commands under `kubectl exec` see this variable too, and so act as root.
             - { name: KVNODE_SECRET_FILE, value: /secrets/ring.secret }
             - name: NAMESPACE

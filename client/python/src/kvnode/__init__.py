@@ -17,7 +17,6 @@ from ._feed import Event
 from ._keys import Entry, Index, Stale
 from ._lease import LeaseRef
 from ._operation import Operation
-from ._prefix import Deleted
 from .errors import (
     AccessDeniedError,
     ConflictError,
@@ -41,7 +40,6 @@ __all__ = [
     "Collection",
     "CollectionTransaction",
     "ConflictError",
-    "Deleted",
     "Entry",
     "Error",
     "Event",

@@ -18,7 +18,6 @@ from ._lock import Lock
 from ._opening import Opening
 from ._operation import check_condition, condition
 from ._pages import Page, Pages
-from ._prefix import Deleted, delete_items
 from ._transport import Effect, Transport
 from ._watch import Watch
 from ._wire import Message, Value, check_collection, check_ttl, new_call, selection
@@ -162,9 +161,9 @@ class Collection(KeySpace):
         check_condition(if_version, False)
         return int((await self._edit({"delete": {"span": {"key": key}}}, key, if_version))[0]["count"]) > 0
 
-    async def delete_prefix(self, prefix: str) -> Deleted:
-        """Like `kvnode.Collection.delete_prefix`."""
-        return await delete_items(prefix, self._edit, self.ls)
+    async def delete_prefix(self, prefix: str) -> int:
+        """Deletes all keys with a prefix in one revision, and returns their number."""
+        return int((await self._edit({"delete": {"span": {"prefix": prefix}}}))[0]["count"])
 
     async def cas(self, key: str, old: object, new: object, *, keep_ttl: bool = False) -> int:
         edit = {

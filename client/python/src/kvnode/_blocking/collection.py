@@ -7,7 +7,6 @@ from .. import _collection
 from .._collection import Undo
 from .._feed import Event
 from .._lease import LeaseOrId, LeaseRef
-from .._prefix import Deleted
 from .keys import KeySpace
 from .locks import Guards, Lease, Lock, inner_guards
 from .threads import iterate, run, run_opening
@@ -48,12 +47,8 @@ class Collection(KeySpace):
             )
         )
 
-    def delete_prefix(self, prefix: str) -> Deleted:
-        """Deletes all keys with a prefix, and returns their number. Its attribute `revisions` is for `undo`.
-
-        Fewer than 200,000 keys are deleted in one revision, and more in several. If that stops halfway, it raises
-        `OutcomeUnknownError`, and you can call it again.
-        """
+    def delete_prefix(self, prefix: str) -> int:
+        """Deletes all keys with a prefix in one revision, and returns their number."""
         return run(self._inner.delete_prefix(prefix))
 
     def watch_from(
