@@ -1,0 +1,88 @@
+# The number of nodes, at least three.
+replicas: 3
+# To lower `replicas`, set this to the ring's present size.
+shrinkFrom: 0
+# Makes the API server refuse an unconfirmed shrink or another secret.name too, which covers `helm rollback`, `helm template` and GitOps.
+# Turn it off if you may not create a ValidatingAdmissionPolicy, which belongs to no namespace.
+admissionPolicy: true
+
+image:
+  repository: kvnode
+  # The chart's appVersion by default.
+  tag: ""
+  # The names of Secrets.
+  pullSecrets: []
+
+secret:
+  # The Secret with the key `ring.secret`. By default, it has the name of the StatefulSet.
+  name: ""
+  # `helm install --set-file secret.value=ring.secret` creates that Secret. The chart never changes or deletes it.
+  value: ""
+
+# A node uses 70 % of the memory limit for data. The memory request is the limit, unless you set it.
+resources:
+  requests: { cpu: 250m }
+  limits: { memory: 1Gi }
+
+# Each node's volume. Kubernetes does not let an upgrade change these.
+storage:
+  # About four times the memory limit.
+  size: 4Gi
+  # The cluster's default class unless set.
+  className: ""
+
+zones:
+  # What a node takes as its zone: `label` for topology.kubernetes.io/zone, or `machine` for its machine's name.
+  # Kubernetes gives pods that label from 1.35 on, so `auto` is `label` from that version on, and `machine` before it.
+  source: auto
+  # A pod waits unless the pods can be spread evenly over at least three zones. Otherwise the spread is a preference.
+  required: false
+
+backup:
+  # s3://BUCKET/PATH turns backups on.
+  destination: ""
+  # Saves the changes every ten seconds, in addition to the full backups.
+  continuous: true
+  # A Secret with variables for the bucket, such as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION.
+  envSecret: ""
+  # The bucket's region, if that Secret does not have it.
+  region: ""
+  # A new ring keeps clients out until `kvnode restore` has run.
+  awaitRestore: false
+
+# Objects for the Prometheus Operator.
+monitoring:
+  # Creates a PodMonitor.
+  enabled: false
+  # The output of `kvnode secret ca`, with which Prometheus verifies the nodes. It is public.
+  ca: ""
+  # The contents of deploy/prometheus/alerts.yml, for a PrometheusRule.
+  rules: ""
+  # The labels by which your Prometheus selects both objects.
+  labels: {}
+
+# An agent for service discovery on each machine, in the machine's network.
+agents:
+  enabled: false
+  # A Secret with the key `agent.credential`.
+  credentialSecret: ""
+  # Further arguments, such as ["--dns-listen", "$(HOST_IP):8600"].
+  args: []
+  resources:
+    requests: { cpu: 50m, memory: 64Mi }
+    limits: { memory: 384Mi }
+  nodeSelector: {}
+  tolerations: []
+
+# Further settings of the nodes, such as { KVNODE_LOG: debug }.
+env: {}
+# Further names for the nodes' certificates, such as that of a load balancer.
+tlsNames: []
+clusterDomain: cluster.local
+
+# These apply to the nodes' pods. A service account can give them a role for the bucket.
+serviceAccountName: ""
+priorityClassName: ""
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []
