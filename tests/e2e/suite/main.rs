@@ -32,6 +32,7 @@ mod expansion;
 mod far_hosts;
 mod file_systems;
 mod gate;
+mod helm;
 mod kube_apiserver;
 mod kubernetes;
 mod languages;
@@ -129,6 +130,8 @@ enum Need {
     Manifests,
     /// The same, and `kubectl`.
     Kustomize,
+    /// The same, and Helm.
+    Helm,
     /// A browser, and Python that drives it.
     Browser,
     /// Prometheus and `promtool`.
@@ -147,7 +150,9 @@ enum Need {
     KubeApiserver,
     /// The same, with `kube-controller-manager` and `kubectl`.
     KubeControllers,
-    /// The same, and the program of the last release.
+    /// The same, with `kube-scheduler` and what `Helm` needs.
+    HelmAndKubeControllers,
+    /// What `KubeApiserver` needs, and the program of the last release.
     KubeApiserverAndPrevious,
     /// A network with faults, kube-apiserver, curl and etcd.
     KubeApiserverAndEtcd,
@@ -193,6 +198,7 @@ impl Need {
                 | Need::SystemdAndPrevious
                 | Need::KubeApiserver
                 | Need::KubeControllers
+                | Need::HelmAndKubeControllers
                 | Need::KubeApiserverAndPrevious
                 | Need::KubeApiserverAndEtcd
                 | Need::AllLastingFaults
@@ -684,6 +690,12 @@ const CASES: &[Case] = &[
         Need::KubeControllers,
     ),
     concurrent("kubernetes::leave_and_probes_reach_a_secured_node", kubernetes::secured, Need::Manifests),
+    concurrent("helm::the_chart_passes_lint_and_agrees_with_the_manifests", helm::rendered, Need::Helm),
+    case(
+        "helm::a_secured_ring_is_installed_upgraded_and_scaled",
+        helm::installed,
+        Need::Bucket(&Need::HelmAndKubeControllers),
+    ),
     case("upgrade_paths::compose", upgrade_paths::compose, Need::UpgradePath(&Need::Compose)),
     case("upgrade_paths::debian", upgrade_paths::package, Need::UpgradePath(&Need::Systemd)),
     case("upgrade_paths::three_hosts", upgrade_paths::three_hosts, Need::UpgradePath(&Need::Engines)),
@@ -723,6 +735,8 @@ fn unmet(need: Need) -> Option<String> {
         Need::Stubs => stubs::missing(),
         Need::Manifests => interpreter(MANIFESTS).err(),
         Need::Kustomize => etcd::missing("kubectl", "--help").or_else(|| unmet(Need::Manifests)),
+        Need::Helm => etcd::missing("helm", "version").or_else(|| unmet(Need::Kustomize)),
+        Need::HelmAndKubeControllers => helm::cluster_missing().or_else(|| unmet(Need::Helm)),
         Need::Browser => browser::missing().or_else(|| interpreter(BROWSER).err()),
         Need::Prometheus => monitoring::missing(),
         Need::Etcdctl => etcd::missing("etcdctl", "version"),

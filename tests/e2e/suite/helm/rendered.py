@@ -1,0 +1,116 @@
+"""Checks the chart without a cluster, as GitOps renders it.
+
+rendered.py VERSION
+"""
+
+import sys
+
+import kubernetes_validate
+import yaml
+from tools import CHART, DEPLOY, refused, run
+
+OLDEST = "1.30"
+RULES = DEPLOY / "prometheus/alerts.yml"
+EVERYTHING = [
+    "--set=replicas=5,shrinkFrom=7,zones.required=true,zones.source=label,storage.className=fast,secret.name=own",
+    "--set=image.repository=mirror/kvnode,image.tag=next,image.pullSecrets={pull},resources.limits.memory=8Gi",
+    "--set=backup.destination=s3://backups/ring,backup.envSecret=bucket,backup.region=eu-west-1,backup.awaitRestore=true",
+    "--set=monitoring.enabled=true,monitoring.labels.release=prometheus,monitoring.ca=-----BEGIN CERTIFICATE-----",
+    f"--set-file=monitoring.rules={RULES}",
+    "--set=agents.enabled=true,agents.credentialSecret=agent,agents.args={--meta=rack=7},agents.tolerations[0].operator=Exists",
+    "--set=serviceAccountName=role,priorityClassName=high,podAnnotations.a=b,nodeSelector.disk=ssd,tolerations[0].key=store",
+    "--set=tlsNames={kv.example.com},clusterDomain=example.internal",
+    '--set-json=env={"KVNODE_REQUESTS_MAX": 2000000, "KVNODE_ALLOW_BENCH": true, "KVNODE_LOG": "debug"}',
+]
+
+
+def by_name(text):
+    return {(part["kind"], part["metadata"]["name"]): part for part in yaml.safe_load_all(text) if part}
+
+
+def render(release, *flags):
+    return by_name(run("helm", "template", release, CHART, f"--kube-version={OLDEST}.0", *flags))
+
+
+def container(parts, name="kvnode"):
+    (only,) = parts["StatefulSet", name]["spec"]["template"]["spec"]["containers"]
+    return only
+
+
+def variables(parts, name="kvnode"):
+    return {variable["name"]: variable.get("value") or variable["valueFrom"] for variable in container(parts, name)["env"]}
+
+
+def it_passes_lint_and_fits_the_schemas():
+    for flags in [], EVERYTHING:
+        run("helm", "lint", "--strict", CHART, *flags)
+        for part in render("shop", *flags).values():
+            if not part["apiVersion"].startswith("monitoring.coreos.com/"):
+                for version in OLDEST, kubernetes_validate.latest_version():
+                    kubernetes_validate.validate(part, version, strict=True)
+
+
+def it_has_the_programs_version():
+    chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
+    assert chart["version"] == chart["appVersion"] == sys.argv[1], chart
+
+
+def it_agrees_with_the_manifests():
+    chart = render("kvnode", "--set=backup.envSecret=kvnode-backup-env,admissionPolicy=false")
+    manifests = by_name(run("kubectl", "kustomize", DEPLOY / "kubernetes-production"))
+    # Only the chart spreads the pods over zones.
+    del chart["StatefulSet", "kvnode"]["spec"]["template"]["spec"]["affinity"]
+    # The manifests spell out a default, and reset a field of earlier releases.
+    container(manifests)["env"].remove({"name": "KVNODE_TLS", "value": "required"})
+    manifests["StatefulSet", "kvnode"]["spec"]["updateStrategy"].pop("rollingUpdate", None)
+    for parts in chart, manifests:
+        for field in "env", "volumeMounts":
+            container(parts)[field].sort(key=lambda item: item["name"])
+    assert chart.keys() == manifests.keys(), (chart.keys(), manifests.keys())
+    for key, part in chart.items():
+        assert part["spec"] == manifests[key]["spec"], f"the chart has\n{part['spec']}\nthe manifests have\n{manifests[key]['spec']}"
+
+
+def values_reach_the_objects():
+    parts = render("shop", *EVERYTHING)
+    env = variables(parts, "shop-kvnode")
+    assert (env["KVNODE_REQUESTS_MAX"], env["KVNODE_ALLOW_BENCH"], env["KVNODE_LOG"]) == ("2000000", "true", "debug"), env
+    assert (env["AWS_REGION"], env["KVNODE_BACKUP_CONTINUOUS"], env["KVNODE_AWAIT_RESTORE"]) == ("eu-west-1", "true", "true"), env
+    assert env["KVNODE_TLS_NAMES"].endswith(",shop-kvnode-ring.$(NAMESPACE).svc.example.internal,kv.example.com"), env
+    assert container(parts, "shop-kvnode")["resources"]["requests"] == {"cpu": "250m", "memory": "8Gi"}
+    rules = yaml.safe_load(RULES.read_text().replace('job="kvnode"', 'job="shop-kvnode"'))
+    assert parts["PrometheusRule", "shop-kvnode"]["spec"] == rules
+    for kind in "PodMonitor", "PrometheusRule":
+        assert parts[kind, "shop-kvnode"]["metadata"]["labels"]["release"] == "prometheus"
+    for version, field in ("1.34.3", "spec.nodeName"), ("1.35.0-eks", "metadata.labels['topology.kubernetes.io/zone']"):
+        assert variables(render("kvnode", f"--kube-version={version}"))["KVNODE_ZONE"]["fieldRef"]["fieldPath"] == field
+
+
+def it_renders_no_secret_and_nothing_random():
+    parts = render("shop", *EVERYTHING)
+    assert parts == render("shop", "--is-upgrade", *EVERYTHING)
+    assert all(kind != "Secret" for kind, _ in parts)
+
+
+def it_refuses_wrong_values():
+    for values, reason in [
+        ("secret.value=kvnode-secret-1.x", "could replace the ring's secret"),
+        ("replicas=2", "replicas"),
+        ("replica=5", "replica"),
+        ("replicas=5,shrinkFrom=5", "Remove shrinkFrom"),
+        ("backup.destination=/backups", "destination"),
+        ("resources.limits=null", "limits"),
+        ("env.KVNODE_SECRET=x", "Remove env.KVNODE_SECRET"),
+        ("agents.enabled=true", "agents.credentialSecret"),
+        ("monitoring.enabled=true", "monitoring.ca"),
+    ]:
+        refused(reason, "helm", "template", "kvnode", CHART, f"--kube-version={OLDEST}.0", f"--set={values}")
+    refused("shorter release name", "helm", "template", "x" * 46, CHART, f"--kube-version={OLDEST}.0")
+
+
+it_passes_lint_and_fits_the_schemas()
+it_has_the_programs_version()
+it_agrees_with_the_manifests()
+values_reach_the_objects()
+it_renders_no_secret_and_nothing_random()
+it_refuses_wrong_values()
