@@ -42,7 +42,7 @@ FROM base AS prebuilt
 # The classic builder runs this stage also on its way to the last one, when no program is there. What may be missing is
 # a pattern, and the licence is there to be copied. A program that is named must be there, and its file's name be kvnode.
 ARG BINARY=kvnod[e]
-COPY LICENS[E] ${BINARY} /
+COPY LICENS[E] THIRD-PARTY-NOTICE[S] ${BINARY} /
 
 # The workspace without its code: the manifests, and an empty file for each target. An edit of the code leaves it unchanged.
 FROM ${RUST} AS skeleton
@@ -71,4 +71,4 @@ RUN find . -path ./target -prune -o -name '*.rs' -exec touch {} + \
     else $BUILD && strip -o /kvnode "target/$(rustc --print host-tuple)/$PROFILE/kvnode"; fi
 
 FROM base AS kvnode
-COPY --from=build /kvnode /src/LICENSE /
+COPY --from=build /kvnode /src/LICENSE /src/THIRD-PARTY-NOTICES /

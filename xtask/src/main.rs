@@ -87,7 +87,8 @@ fn usage_error(words: &[&str]) -> Result {
 fn image(binary: &Path, tag: &str) -> Result {
     // A context of its own, because the target directory may be outside the workspace.
     let context = target_dir().join("image");
-    run(command("install").arg("-D").arg("-t").arg(&context).arg(binary).arg("LICENSE"))?;
+    let licences = ["LICENSE", "THIRD-PARTY-NOTICES"];
+    run(command("install").args(["-D", "-t"]).arg(&context).arg(binary).args(licences))?;
     run(command("docker")
         .args(["build", "--file", "Dockerfile", "--target", "prebuilt", "--tag", tag])
         .arg(context))

@@ -34,7 +34,7 @@ fn in_folder(folder: &Path) -> Res<()> {
     let unpacked = folder.join(name.ok_or_else(|| format!("{path} is no .tar.gz"))?);
     let version = output(Command::new(unpacked.join("kvnode")).arg("version"))?;
     ensure(version.starts_with("kvnode "), || format!("its program says {version}"))?;
-    for file in ["LICENSE", "README.md", "kvnode.service", "kvnode.toml"] {
+    for file in ["LICENSE", "THIRD-PARTY-NOTICES", "README.md", "kvnode.service", "kvnode.toml"] {
         ensure(unpacked.join(file).is_file(), || format!("it has no {file}"))?;
     }
     Ok(())
