@@ -55,6 +55,13 @@ func TestItsMethodsAndErrorCodesExist(t *testing.T) {
 	}
 }
 
+func TestTheGuideNamesTheGoVersionOfTheModule(t *testing.T) {
+	version := regexp.MustCompile(`(?m)^go (\S+)`).FindStringSubmatch(readText("go.mod"))[1]
+	if claim := "needs Go " + version + " or newer"; !strings.Contains(readText("../../docs/guide/clients.md"), claim) {
+		t.Errorf("the guide does not say that the package %s", claim)
+	}
+}
+
 // The configuration for generated stubs must agree with this client about what is safe to repeat.
 func TestTheServiceConfigurationRetriesNoWrite(t *testing.T) {
 	var config struct {
