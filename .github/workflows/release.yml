@@ -12,12 +12,58 @@ defaults:
     shell: bash
 
 jobs:
+  # The other jobs take hours, so whatever would stop the publication is checked first.
+  settings:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    permissions:
+      contents: read
+      packages: read
+    outputs:
+      version: ${{ steps.version.outputs.version }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - id: version
+        name: Check that the tag names the version
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          for file in Cargo.toml client/python/src/kvnode/__init__.py; do
+            if ! grep -q -x -F -e "version = \"$version\"" -e "__version__ = \"$version\"" "$file"; then
+              echo "::error::the tag is $GITHUB_REF_NAME, but $file has another version"
+              exit 1
+            fi
+          done
+          echo "version=$version" >>"$GITHUB_OUTPUT"
+      - name: Check the login at the registry
+        env:
+          REGISTRY: ${{ vars.IMAGE_REGISTRY }}
+          TOKEN: ${{ github.token }}
+        run: |
+          if [[ ! $REGISTRY =~ ^[a-z0-9.:-]+$ ]]; then
+            echo "::error::set the repository variable IMAGE_REGISTRY to the host of GitHub's container registry, without a scheme or a path"
+            exit 1
+          fi
+          docker login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+      - name: Check that the release is not published yet
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+        run: |
+          published=$(gh release list --exclude-drafts --limit 1000 --json tagName --jq '.[].tagName')
+          if grep -q -x -F "$GITHUB_REF_NAME" <<<"$published"; then
+            echo "::error::$GITHUB_REF_NAME is already published; push only the tag, and leave the release to this workflow"
+            exit 1
+          fi
+
   check:
+    needs: settings
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     strategy:
       matrix:
-        script: [.ci/run, .ci/full semver advisories]
+        script: [.ci/run, .ci/full semver advisories go-modules]
     steps:
       - uses: actions/checkout@v4
         with:
@@ -30,12 +76,14 @@ jobs:
         run: sudo env "PATH=$PATH" "HOME=$HOME" ${{ matrix.script }}
 
   build:
-    needs: check
+    needs: [settings, check]
     strategy:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 150
+    env:
+      VERSION: ${{ needs.settings.outputs.version }}
     steps:
       - uses: actions/checkout@v4
         with:
@@ -45,14 +93,6 @@ jobs:
         run: |
           rustup toolchain install 1.95 --profile minimal --component llvm-tools
           rustup default 1.95
-      - name: Check that the tag names the version
-        run: |
-          version=$(cargo metadata --no-deps --format-version 1 | jq --raw-output '.packages[] | select(.name == "kvnode") | .version')
-          if [ "$GITHUB_REF_NAME" != "v$version" ]; then
-            echo "::error::the tag is $GITHUB_REF_NAME, but Cargo.toml has the version $version"
-            exit 1
-          fi
-          echo "VERSION=$version" >>"$GITHUB_ENV"
       - name: Build the archive and the Debian package
         run: cargo xtask packages
       - name: Build the image
@@ -72,12 +112,14 @@ jobs:
           if-no-files-found: error
 
   publish:
-    needs: build
+    needs: [settings, build]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     permissions:
       contents: write
       packages: write
+    env:
+      VERSION: ${{ needs.settings.outputs.version }}
     steps:
       - uses: actions/checkout@v4
         with:
@@ -88,25 +130,11 @@ jobs:
           merge-multiple: true
       - name: Build the Python wheel, and check its version
         run: |
-          echo "VERSION=${GITHUB_REF_NAME#v}" >>"$GITHUB_ENV"
           cp LICENSE client/python/
           python3 -m pip wheel --no-deps --wheel-dir target/packages ./client/python
-          PYTHONPATH=target/packages/kvnode-${GITHUB_REF_NAME#v}-py3-none-any.whl python3 -c 'import kvnode'
-      - name: Publish one image for both architectures
-        env:
-          REGISTRY: ${{ vars.IMAGE_REGISTRY }}
-          TOKEN: ${{ github.token }}
-        run: |
-          image=${REGISTRY:?set the repository variable IMAGE_REGISTRY}/${GITHUB_REPOSITORY,,}:$VERSION
-          docker login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
-          for architecture in x86_64 aarch64; do
-            docker load --input "target/packages/kvnode-$VERSION-image-$architecture.tar.gz"
-            docker tag "kvnode:$VERSION" "$image-$architecture"
-            docker push "$image-$architecture"
-          done
-          docker manifest create "$image" "$image-x86_64" "$image-aarch64"
-          docker manifest push "$image"
-      - name: Attach the files to the release
+          PYTHONPATH=target/packages/kvnode-$VERSION-py3-none-any.whl python3 -c 'import kvnode'
+      # A published release may be immutable, and its watchers are told at once.
+      - name: Attach the files to a draft of the release
         env:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
@@ -114,5 +142,24 @@ jobs:
           cd target/packages
           sha256sum kvnode* >SHA256SUMS
           gh release view "$GITHUB_REF_NAME" >/dev/null ||
-            gh release create "$GITHUB_REF_NAME" --verify-tag --title "kvnode $VERSION" --notes "CHANGELOG.md lists the changes."
+            gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "kvnode $VERSION" --notes "CHANGELOG.md lists the changes."
           gh release upload "$GITHUB_REF_NAME" --clobber kvnode* SHA256SUMS
+      - name: Publish one image for both architectures
+        env:
+          REGISTRY: ${{ vars.IMAGE_REGISTRY }}
+          TOKEN: ${{ github.token }}
+        run: |
+          image=$REGISTRY/${GITHUB_REPOSITORY,,}:$VERSION
+          docker login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+          for architecture in x86_64 aarch64; do
+            docker load --input "target/packages/kvnode-$VERSION-image-$architecture.tar.gz"
+            docker tag "kvnode:$VERSION" "$image-$architecture"
+            docker push "$image-$architecture"
+          done
+          # From Docker 29 on, each of them is an index, which `docker manifest create` refuses.
+          docker buildx imagetools create --tag "$image" "$image-x86_64" "$image-aarch64"
+      - name: Publish the release
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+        run: gh release edit "$GITHUB_REF_NAME" --draft=false
