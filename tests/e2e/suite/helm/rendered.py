@@ -60,6 +60,8 @@ def it_agrees_with_the_manifests():
     manifests = by_name(run("kubectl", "kustomize", DEPLOY / "kubernetes-production"))
     # Only the chart spreads the pods over zones.
     del chart["StatefulSet", "kvnode"]["spec"]["template"]["spec"]["affinity"]
+    # Rings from the manifests may rely on the region that EKS sets.
+    container(chart)["env"] = [variable for variable in container(chart)["env"] if variable["name"] != "AWS_REGION"]
     # The manifests spell out a default, and reset a field of earlier releases.
     container(manifests)["env"].remove({"name": "KVNODE_TLS", "value": "required"})
     manifests["StatefulSet", "kvnode"]["spec"]["updateStrategy"].pop("rollingUpdate", None)
