@@ -151,7 +151,7 @@ async fn a_prefix_narrows_an_undo_and_wrong_revisions_change_nothing() {
     }
     let mixed = json!({"collection": "c", "revision": last, "prefix": "a/"}).to_string();
     let refused =
-        node.http("POST", "/kvnode.v1.Documents/Undo", &[("content-type", "application/json")], &mixed);
+        node.http("POST", "/kvnode/v1/documents/undo", &[("content-type", "application/json")], &mixed);
     assert!(refused.status == 400 && refused.body.contains("cannot be combined"), "{}", refused.body);
     assert_eq!(state(&c).await, before);
 
