@@ -15,6 +15,22 @@ use telemetry::moment::Moment;
 
 /// How often a cut is taken if users or indexes change during each. The last one gets the records from just after it.
 const CUTS_MAX: usize = 3;
+/// How often a link asks for its cut. Between distant nodes, the pause after another cut outlasts an operation's deadline.
+const REQUESTS_MAX: usize = 6;
+
+/// Repeats a request for as long as it finds no cut, up to [`REQUESTS_MAX`] times.
+async fn wait_for_cut<T, F>(mut request: impl FnMut() -> F) -> Result<T, ApiError>
+where
+    F: Future<Output = Result<T, ApiError>>,
+{
+    for _ in 1..REQUESTS_MAX {
+        let result = request().await;
+        if !matches!(&result, Err(error) if error.diagnostic().code == errors::BACKUP_NO_CUT) {
+            return result;
+        }
+    }
+    request().await
+}
 
 /// A backup that the core has begun. Dropping it releases its pins.
 pub(super) struct PinnedCut {
@@ -66,7 +82,8 @@ impl Api {
         let status = self.node_status().await?;
         let (mut before, mut cuts) = (self.ring_records_for_backup(false).await?, 0);
         loop {
-            let reply = self.backup_step(BackupRequest::BeginLink { since: since.clone() }).await?;
+            let reply =
+                wait_for_cut(|| self.backup_step(BackupRequest::BeginLink { since: since.clone() })).await?;
             let BackupReply::LinkBegun {
                 backup,
                 version_max,
@@ -87,6 +104,30 @@ impl Api {
                 return Ok((cut, Header { ring_records, ..header }, link));
             }
             before = ring_records;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::backup_error;
+    use messages::api::backup::BackupError;
+
+    #[tokio::test]
+    async fn a_link_outwaits_the_pause_after_another_cut_but_no_other_error() {
+        for (error, failures, expected) in [
+            (BackupError::NoConsistentCut, 3, (true, 4)),
+            (BackupError::NoConsistentCut, 100, (false, REQUESTS_MAX)),
+            (BackupError::PositionInvalid, 3, (false, 1)),
+        ] {
+            let mut requests = 0_usize;
+            let result = wait_for_cut(|| {
+                requests += 1;
+                core::future::ready(if requests > failures { Ok(()) } else { Err(backup_error(&error)) })
+            })
+            .await;
+            assert_eq!((result.is_ok(), requests), expected);
         }
     }
 }
