@@ -158,7 +158,7 @@ impl SaveJob<'_> {
         }
         let tidied = match fork.filter(|_| !ends_fork) {
             Some(sequence) => Err(fork::error(storage, sequence)),
-            None => tidy::thin_out(self.transfer, saved.name),
+            None => tidy::thin_out(self.transfer, saved.name, is_base),
         };
         let saved = Saved { key_check: self.check_keys().unwrap_or_default(), ..saved };
         Ok((AttemptEnd { saved, untidy: tidied.and(unsettled).err() }, written))

@@ -25,22 +25,25 @@ pub(crate) fn try_each<T>(
     failures.into_iter().find(|failure| !is_locked(failure)).map_or(Ok(()), Err)
 }
 
-/// Applies the retention to the backups up to `newest`.
-pub(crate) fn thin_out(transfer: Transfer<'_>, newest: BackupName) -> Result<(), Diagnostic> {
+/// Applies the retention to the backups up to `newest`, which may be the base of a chain.
+pub(crate) fn thin_out(transfer: Transfer<'_>, newest: BackupName, is_base: bool) -> Result<(), Diagnostic> {
     let storage = transfer.storage;
     let listing = Listing::read(storage, Some(newest.ring))?;
     let all: Vec<_> = listing.published().filter(|(name, _)| *name <= newest).collect();
     let mut marks = listing.loss_marks();
     let oldest_delta = deltas::first(storage, newest.ring, 0..u64::MAX)?;
     let thinned = oldest_delta.map_or(Ok(()), |oldest| chains::thin_out(transfer, oldest, &all, &mut marks));
-    let retention::Plan { surplus, losses, .. } = retention::plan(&all, &marks);
+    let retention::Plan { surplus, losses, window_start } = retention::plan(&all, &marks);
     let kept = || {
         all.iter().filter(|(name, _)| surplus.binary_search(name).is_err()).map(|(name, _)| name.to_string())
     };
     // A backup of 0.6 has no receipt, and a replica of the bucket would not list it.
     let confirmed =
         try_each(kept().filter(|name| !listing.contains(&receipt(name))), |name| storage.confirm(&name));
-    let deleted = try_each(surplus.iter(), |name| {
+    // Nearly all recent bases have deltas, and there can be thousands. Asking would take a listing for each, at every base.
+    let spared_from =
+        oldest_delta.filter(|_| is_base).map_or(u64::MAX, |oldest| oldest.sequence.max(window_start));
+    let deleted = try_each(surplus.iter().filter(|name| name.sequence < spared_from), |name| {
         transfer.supervision.step()?;
         let chain = name.sequence..name.sequence.saturating_add(1);
         let has_deltas = oldest_delta.is_some() && deltas::first(storage, name.ring, chain)?.is_some();

@@ -486,6 +486,21 @@ fn the_points_of_the_last_day_stay_and_older_bases_lose_their_deltas() {
 }
 
 #[test]
+fn the_requests_of_a_base_do_not_grow_with_the_chains_of_the_last_day() {
+    let (objects, ring, requests) = (Objects::default(), TestRing::new(), Cell::new(0));
+    let fate = |_: &str| {
+        requests.set(requests.get() + 1);
+        Fate::Served
+    };
+    let counts = [20, 30].map(|chains| {
+        live(&ring, &TestBucket::reliable(&objects), chains, 60);
+        save_chain(&ring, &TestBucket { objects: &objects, fate: &fate }, 1);
+        requests.take()
+    });
+    assert_eq!(counts[0], counts[1]);
+}
+
+#[test]
 fn the_point_before_a_wipe_stays_as_long_as_the_weekly_backups() {
     // The ring is refilled before the next base or not, and the wipe is the first delta of a chain or not.
     for (is_refilled, is_first) in [(false, false), (true, false), (true, true)] {
