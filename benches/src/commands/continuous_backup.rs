@@ -25,7 +25,11 @@ const WRITES_PER_SECOND: u32 = 1000;
 const DELTA_INTERVAL: Duration = Duration::from_secs(10);
 /// The writes of one interval.
 const DELTA_WRITES: u32 = 10_000;
-const CPU_ROUNDS: u32 = 3;
+const CPU_ROUNDS: u32 = 5;
+/// The CPU time of a delta is measured from this long before it is expected.
+const CPU_LEAD: Duration = Duration::from_secs(2);
+/// The nodes are killed this long before a delta would be published.
+const KILL_LEAD: Duration = Duration::from_millis(700);
 const TIMEOUT: Duration = Duration::from_secs(900);
 
 #[derive(Debug, clap::Args)]
@@ -52,7 +56,7 @@ struct Bench {
     keys: Keys,
 }
 
-/// The sizes of the published files with a suffix.
+/// The sizes of the files with a suffix.
 fn files(directory: &Path, suffix: &str) -> Res<BTreeMap<PathBuf, u64>> {
     let entries = std::fs::read_dir(directory).map_err(text)?.flatten();
     let wanted = entries.filter(|entry| entry.file_name().to_string_lossy().ends_with(suffix));
@@ -107,12 +111,15 @@ impl Bench {
         Ok(files(&self.directory, ".delta")?.values().sum())
     }
 
+    /// The number of published deltas.
+    fn deltas(&self) -> Res<usize> {
+        Ok(files(&self.directory, ".delta.verified")?.len())
+    }
+
     /// Returns when the next delta has been published.
     fn wait_delta(&self) -> Res<()> {
-        let before = files(&self.directory, ".delta")?;
-        until("a delta is published", TIMEOUT, || {
-            ensure(files(&self.directory, ".delta")? != before, String::new)
-        })
+        let before = self.deltas()?;
+        until("a delta is published", TIMEOUT, || ensure(self.deltas()? != before, String::new))
     }
 
     /// Makes a write, and returns when the delta with it has been published. The next one is then a whole interval away.
@@ -134,9 +141,9 @@ impl Bench {
         self.save_all()?;
         let mut total = Duration::ZERO;
         for _ in 0..CPU_ROUNDS {
+            let published_at = Instant::now();
             self.put_burst()?;
-            // The followers apply the last writes meanwhile.
-            std::thread::sleep(Duration::from_secs(1));
+            std::thread::sleep(DELTA_INTERVAL.saturating_sub(CPU_LEAD + published_at.elapsed()));
             let (began, cpu) = (Instant::now(), clock.cpu_time(&pids)?);
             self.wait_delta()?;
             total += (clock.cpu_time(&pids)? - cpu).saturating_sub(began.elapsed().mul_f64(idle_share));
@@ -147,22 +154,17 @@ impl Bench {
     /// Kills all nodes shortly before a delta, which is the worst moment. Returns the value of `clock_ms` that was written last.
     fn destroy(&mut self, nodes: Vec<Node>) -> Res<u128> {
         self.save_all()?;
-        let (began, mut published) = (Instant::now(), Vec::new());
-        let mut delta_bytes = self.delta_bytes()?;
+        let (began, before, mut published_at) = (Instant::now(), self.deltas()?, None);
         loop {
             let clock_ms = began.elapsed().as_millis();
             cli::put(&nodes[0].endpoint(), "clock_ms", &clock_ms.to_string())?;
             let keys: Vec<String> = (0..WRITES_PER_SECOND / 5).map(|_| self.small_key()).collect();
             self.put_all(&keys, SMALL_VALUE_BYTES)?;
-            if let [first, second] = published[..]
-                && began.elapsed() + Duration::from_millis(500) > second + (second - first)
+            if self.deltas()? > before
+                && published_at.get_or_insert_with(Instant::now).elapsed() + KILL_LEAD > DELTA_INTERVAL
             {
                 nodes.into_iter().try_for_each(Node::kill)?;
                 return Ok(clock_ms);
-            } else if std::mem::replace(&mut delta_bytes, self.delta_bytes()?) != delta_bytes
-                && published.len() < 2
-            {
-                published.push(began.elapsed());
             }
             std::thread::sleep(Duration::from_millis(150));
         }
@@ -194,7 +196,6 @@ pub(crate) fn run(settings: &Settings) -> Res<()> {
     let (without, _) = bench.put_steadily(settings.seconds)?;
     std::fs::create_dir(&bench.directory).map_err(text)?;
     cli::json(&["backup", "--now", "--timeout", "15m", "--endpoint", &nodes[0].endpoint()])?;
-    let (base, base_bytes) = files(&bench.directory, ".backup")?.pop_last().ok_or("there is no base")?;
     bench.save_all()?;
     let saved_bytes = bench.delta_bytes()?;
     let (with, changed_bytes) = bench.put_steadily(settings.seconds)?;
@@ -213,15 +214,16 @@ pub(crate) fn run(settings: &Settings) -> Res<()> {
     let last_ms = bench.destroy(nodes)?;
     let (of_chain, restored) = restore(&bench.directory, &memory)?;
     let restored_ms: u128 = cli::get(&restored[0].endpoint(), "clock_ms")?.parse().map_err(text)?;
+    let full = folder.join("full.backup");
+    cli::json(&["backup", &full.to_string_lossy(), "--endpoint", &restored[0].endpoint()])?;
     drop(restored);
     println!("| writes lost when all nodes are killed | {} ms |", last_ms - restored_ms);
-    let (of_base, _) = restore(&base, &memory)?;
+    let (of_full, _) = restore(&full, &memory)?;
     println!(
-        "| restore with {} deltas of {:.0} MB, over that of the base of {:.0} MB | {of_chain:.1?} / {of_base:.1?} = {:.2} |",
-        files(&bench.directory, ".delta")?.len(),
+        "| restore with {} deltas of {:.0} MB, over that of a full backup of the same point | {of_chain:.1?} / {of_full:.1?} = {:.2} |",
+        bench.deltas()?,
         megabytes(bench.delta_bytes()?),
-        megabytes(base_bytes),
-        of_chain.div_duration_f64(of_base)
+        of_chain.div_duration_f64(of_full)
     );
     std::fs::remove_dir_all(folder).map_err(text)
 }
