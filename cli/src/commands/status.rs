@@ -198,6 +198,8 @@ impl Status {
             ("ring_name", Some(s.ring_name.clone()).filter(|name| !name.is_empty())),
             ("dead_hosts", s.dead_hosts.as_ref().map(|dead| dead.count.to_string())),
             ("unsaved_seconds", s.unsaved_seconds.map(|age| age.to_string())),
+            ("placement", Some(status::placement_name(s.placement()).to_owned())),
+            ("holders", Some(s.holders.to_string())),
         ];
         table.extend(optional.into_iter().filter_map(|(name, value)| Some(vec![name.to_owned(), value?])));
         table.extend(secret_lines(&s).into_iter().map(|line| vec!["secret".to_owned(), line]));
