@@ -25,7 +25,9 @@ const VOLATILE_FIELDS: [&str; 6] = [
     "operations_open",
 ];
 /// In a pipe, tables show positions on the hash ring instead.
-const JSON_ONLY_FIELDS: [&str; 1] = ["partition"];
+const JSON_ONLY_FIELDS: [&str; 2] = ["partition", "node_position"];
+/// `locate` shows these only on a terminal, because each line in a pipe is a replica.
+const LOCATE_TERMINAL_FIELDS: [&str; 4] = ["position", "placement", "lookup_path", "explanation"];
 /// The number of keys that are checked.
 const KEYS: u32 = 40;
 /// The others detect a killed node within this time.
@@ -130,6 +132,14 @@ fn without_volatile_fields(mut json: Json) -> Json {
     json
 }
 
+/// The dashboard adds these fields to each member, from measurements that `members` does not ask for.
+fn without_measurements(mut members: Json) -> Json {
+    for member in members.as_array_mut().into_iter().flatten().filter_map(Json::as_object_mut) {
+        member.retain(|name, _| !["resources", "data_bytes"].contains(&name.as_str()));
+    }
+    members
+}
+
 fn parsed(text: &str) -> Res<Json> {
     serde_json::from_str(text).map_err(|e| format!("not JSON: {e}: {text:.200}"))
 }
@@ -162,7 +172,7 @@ pub(crate) fn outputs_agree() -> Res<()> {
             let (_, body) = http::post(at, "/ui/api/locate", &json!({ "key": "key 7" }).to_string())?;
             for (args, dashboard_json) in [
                 (vec!["status"], state["status"].clone()),
-                (vec!["members"], json!({ "members": state["members"] })),
+                (vec!["members"], json!({ "members": without_measurements(state["members"].clone()) })),
                 (vec!["ring"], ring),
                 (vec!["locate", "key 7"], parsed(&body)?),
             ] {
@@ -181,12 +191,16 @@ pub(crate) fn outputs_agree() -> Res<()> {
     Ok(())
 }
 
-/// The table contains everything in the JSON but the partition, and the plain output contains the main facts.
+/// The table contains everything in the JSON that a pipe gets, and the plain output contains the main facts.
 fn same_in_text(args: &[&str], json: &Json) -> Res<()> {
     let table = cli::run(&[args, &["-o", "table"]].concat())?.stdout;
     let plain = cli::run(args)?.stdout;
     let mut all = Vec::new();
-    words(json, &mut all);
+    let mut shown = json.clone();
+    if let (Some(&"locate"), Json::Object(fields)) = (args.first(), &mut shown) {
+        fields.retain(|name, _| !LOCATE_TERMINAL_FIELDS.contains(&name.as_str()));
+    }
+    words(&shown, &mut all);
     for word in &all {
         let is_argument = args.contains(&word.as_str());
         let is_sentence = args.first() == Some(&"status") && word.contains(", can lose ");
