@@ -123,7 +123,7 @@ pub(super) fn at_text(point: &StoredBackup, all: &[StoredBackup], location: &Loc
     if is_selected { time_text(point.time_s * 1000) } else { point.name.clone() }
 }
 
-/// A delta is told by its name, since it may be in a bucket, or encrypted.
+/// Refuses a path that names a delta. It checks only the name, because the file may be encrypted or in a bucket.
 fn refuse_delta(path: &Path) -> Result<(), Diagnostic> {
     let text = path.to_string_lossy();
     let (destination, name) = text.rsplit_once('/').unwrap_or((".", &text));

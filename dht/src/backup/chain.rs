@@ -51,7 +51,7 @@ fn holders(cut: &ChainCut) -> Holders {
     Holders(cut.nodes.iter().filter_map(|(node, pins)| Some((*node, pins.partitions.first()?.0))).collect())
 }
 
-/// Drops the pins of a cut that nobody reads.
+/// Releases the pins of a cut for which no stream was opened.
 pub(super) fn release(ctx: &mut Context, gateway: &mut Gateway, cut: &ChainCut) {
     holders(cut).notify(ctx, gateway, &BackupOp::Release(cut.pin.backup));
 }

@@ -108,7 +108,7 @@ pub struct SaveJob<'a> {
     pub bytes_estimate: u64,
 }
 
-/// Gives a base the time in its header, by which a node tells it from any other file without reading it all.
+/// Gives a base the time in its header, so that a node can detect a replaced base from its header alone.
 struct Base<'a>(&'a dyn SavedRing);
 
 impl SavedRing for Base<'_> {

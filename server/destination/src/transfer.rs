@@ -71,7 +71,7 @@ impl Transfer<'_> {
         uploaded
     }
 
-    /// Stores, verifies and publishes a delta, in three requests. One that is left without a receipt goes with its chain.
+    /// Stores, verifies and publishes a delta. One that is left without a receipt goes with its chain.
     pub(crate) fn store_delta(
         self,
         name: &str,

@@ -63,7 +63,7 @@ impl Default for InventoryCache {
 }
 
 impl InventoryCache {
-    /// Lets whoever has asked for a backup see it in the next listing.
+    /// Invalidates the cached listing, so that the next one includes a new backup.
     pub(super) fn outdate(&self) {
         self.is_outdated.store(true, Ordering::Relaxed);
     }
