@@ -111,26 +111,39 @@ impl From<Diagnostic> for ApiError {
 }
 
 impl From<ApiError> for Status {
-    fn from(p: ApiError) -> Status {
-        let info = pb::ErrorInfo {
-            reason: p.0.diagnostic.code.reason.to_owned(),
-            domain: ERROR_DOMAIN.to_owned(),
-            metadata: p.metadata().into_iter().collect::<HashMap<_, _>>(),
-        };
-        let any = |name: &str, bytes| prost_types::Any {
-            type_url: format!("type.googleapis.com/{name}"),
-            value: bytes,
-        };
-        let code = p.0.diagnostic.code.grpc;
-        let details = vec![any(ERROR_INFO, info.encode_to_vec())];
-        let mut status = pb::Status { code: i32::from(code), message: p.message(), details };
-        for c in &p.0.conflicts {
-            status.details.push(any(CONFLICT, c.encode_to_vec()));
-            if status.encoded_len() > DETAILS_BYTES_MAX {
-                // A later, smaller conflict may still fit.
-                status.details.pop();
-            }
-        }
-        Status::with_details(code, p.message(), status.encode_to_vec().into())
+    fn from(mut error: ApiError) -> Status {
+        let conflicts = core::mem::take(&mut error.0.conflicts);
+        status_with_conflicts(error.into_result(), &conflicts)
     }
+}
+
+/// The status that the operation would have returned as a single call.
+impl From<v1::OperationError> for Status {
+    fn from(mut error: v1::OperationError) -> Status {
+        let conflict = error.conflict.take();
+        status_with_conflicts(error, conflict.as_slice())
+    }
+}
+
+fn status_with_conflicts(error: v1::OperationError, conflicts: &[v1::Conflict]) -> Status {
+    let info = pb::ErrorInfo {
+        reason: error.reason,
+        domain: ERROR_DOMAIN.to_owned(),
+        metadata: error.metadata.into_iter().collect::<HashMap<_, _>>(),
+    };
+    let any = |name: &str, bytes| prost_types::Any {
+        type_url: format!("type.googleapis.com/{name}"),
+        value: bytes,
+    };
+    let details = vec![any(ERROR_INFO, info.encode_to_vec())];
+    let mut status = pb::Status { code: error.code, message: error.message, details };
+    for conflict in conflicts {
+        status.details.push(any(CONFLICT, conflict.encode_to_vec()));
+        if status.encoded_len() > DETAILS_BYTES_MAX {
+            // A later, smaller conflict may still fit.
+            status.details.pop();
+        }
+    }
+    let details = status.encode_to_vec().into();
+    Status::with_details(error.code.into(), status.message, details)
 }

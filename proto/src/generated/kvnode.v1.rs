@@ -5815,6 +5815,44 @@ pub struct BatchResponse {
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<OperationResult>,
 }
+/// Concurrent calls.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CombineRequest {
+    /// At most 256. A request of up to 64 KiB is served fastest.
+    #[prost(message, repeated, tag = "1")]
+    pub calls: ::prost::alloc::vec::Vec<CombinedCall>,
+}
+/// One of several concurrent calls.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CombinedCall {
+    /// What it does.
+    #[prost(message, optional, tag = "1")]
+    pub operation: ::core::option::Option<Operation>,
+    /// Its own timeout. With 0, only that of the request applies.
+    #[prost(uint32, tag = "2")]
+    pub timeout_milliseconds: u32,
+}
+/// The answers that have become ready. Each call is answered once.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CombineResponse {
+    /// Calls that have ended.
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<CombinedResult>,
+    /// The indexes of gets that must be sent on their own, because their values
+    /// would delay the other results or exceed the node's memory.
+    #[prost(uint32, repeated, tag = "2")]
+    pub declined: ::prost::alloc::vec::Vec<u32>,
+}
+/// The result of one of several concurrent calls.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CombinedResult {
+    /// The position of the call in the request, from 0.
+    #[prost(uint32, tag = "1")]
+    pub index: u32,
+    /// Its response or error. A sum of more than 16 KiB is left out.
+    #[prost(message, optional, tag = "2")]
+    pub result: ::core::option::Option<OperationResult>,
+}
 /// Generated client implementations.
 pub mod kv_client {
     #![allow(
@@ -6209,6 +6247,36 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "Batch"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// Runs concurrent calls that a client has put into one request. Unlike Batch,
+        /// it sends each result when it is ready, so no call waits for another. An
+        /// error before the first response applies to every call. If the stream ends
+        /// later, the outcome of each unanswered call is unknown.
+        ///
+        /// Send the calls on their own after UNIMPLEMENTED, which a node before release
+        /// 0.8 returns, after a proxy's PERMISSION_DENIED, and after RESOURCE_EXHAUSTED
+        /// with the outcome "not_done": a node that is short of memory still takes
+        /// small requests.
+        pub async fn combine(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CombineRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::CombineResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Kv/Combine");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "Combine"));
+            self.inner.server_streaming(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -6324,6 +6392,25 @@ pub mod kv_server {
             &self,
             request: tonic::Request<super::BatchRequest>,
         ) -> std::result::Result<tonic::Response<super::BatchResponse>, tonic::Status>;
+        /// Server streaming response type for the Combine method.
+        type CombineStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::CombineResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Runs concurrent calls that a client has put into one request. Unlike Batch,
+        /// it sends each result when it is ready, so no call waits for another. An
+        /// error before the first response applies to every call. If the stream ends
+        /// later, the outcome of each unanswered call is unknown.
+        ///
+        /// Send the calls on their own after UNIMPLEMENTED, which a node before release
+        /// 0.8 returns, after a proxy's PERMISSION_DENIED, and after RESOURCE_EXHAUSTED
+        /// with the outcome "not_done": a node that is short of memory still takes
+        /// small requests.
+        async fn combine(
+            &self,
+            request: tonic::Request<super::CombineRequest>,
+        ) -> std::result::Result<tonic::Response<Self::CombineStream>, tonic::Status>;
     }
     /// Operations on single keys. Each is linearizable: it takes effect exactly
     /// once, at one point between request and response, for all clients and nodes.
@@ -6980,6 +7067,52 @@ pub mod kv_server {
                                 max_encoding_message_size,
                             );
                         let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Kv/Combine" => {
+                    #[allow(non_camel_case_types)]
+                    struct CombineSvc<T: Kv>(pub Arc<T>);
+                    impl<
+                        T: Kv,
+                    > tonic::server::ServerStreamingService<super::CombineRequest>
+                    for CombineSvc<T> {
+                        type Response = super::CombineResponse;
+                        type ResponseStream = T::CombineStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CombineRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Kv>::combine(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CombineSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve_stream(&mut grpc, method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

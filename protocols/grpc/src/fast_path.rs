@@ -5,7 +5,9 @@
 use super::get_response::{encode_copied, encode_shared};
 use super::kv::{BatchResults, Finisher, Prepared, PreparedOperation, fits};
 use crate::GrpcApi;
-use crate::limits::{BATCH, COMMIT, EXECUTE, check_counts, check_operations, is_repeated_commit};
+use crate::limits::{
+    BATCH, COMMIT, EXECUTE, OPERATION_BYTES, check_counts, check_operations, is_repeated_commit,
+};
 use crate::transactions;
 use auth::Caller;
 use bytes::Bytes;
@@ -18,7 +20,8 @@ use proto::codec;
 use proto::error::ApiError;
 use proto::scan::SCANNED_BYTES_MIN;
 use proto::v1::{
-    BatchRequest, BatchResponse, CommitRequest, ExecuteRequest, GetResponse, Operation, Staleness,
+    BatchRequest, BatchResponse, CombineRequest, CommitRequest, ExecuteRequest, GetResponse, Operation,
+    Staleness,
 };
 use runtime::budget::{Account, Class, Grant};
 use runtime::event_loop::{CoreHandle, DeadlineExpired, ReplyCallback};
@@ -28,9 +31,6 @@ use service::error::{deadline_exceeded, explain};
 use service::limits::VALUES_BYTES_MAX;
 use std::rc::Rc;
 use tonic::Status;
-
-/// The state of one operation of a batch, here and in the core.
-const OPERATION_BYTES: usize = 512;
 
 /// What serves the method at a path, if it has a fast path.
 pub(crate) fn method(path: &str) -> Option<fn(KvCall<'_>)> {
@@ -50,6 +50,7 @@ pub(crate) fn method(path: &str) -> Option<fn(KvCall<'_>)> {
         "Patch" => |call| call.unary(GrpcApi::prepare_patch),
         "SetTtl" => |call| call.unary(GrpcApi::prepare_set_ttl),
         "Batch" => |call| call.batch(),
+        "Combine" => |call| call.combine(),
         _ => return None,
     })
 }
@@ -191,6 +192,14 @@ impl KvCall<'_> {
             };
             transactions::response(*done, finishers)
         });
+    }
+
+    fn combine(self) {
+        let KvCall { api, core, caller, message, responder } = self;
+        match CombineRequest::decode(message) {
+            Ok(request) => api.combine_on_fast_path(core, &caller, request, responder),
+            Err(e) => responder.send_status(codec::malformed(&e)),
+        }
     }
 
     fn batch(self) {

@@ -489,6 +489,12 @@ impl Kv for GrpcApi {
         Ok(Response::new(self.write_keeping_ttl(r).await?))
     }
 
+    type CombineStream = tokio_stream::Empty<tonic::Result<v1::CombineResponse>>;
+
+    async fn combine(&self, r: Request<v1::CombineRequest>) -> RpcResult<Self::CombineStream> {
+        self.combine_calls(r)
+    }
+
     async fn batch(&self, r: Request<BatchRequest>) -> RpcResult<BatchResponse> {
         let parent = self.parent(&r);
         let operations = r.into_inner().operations;

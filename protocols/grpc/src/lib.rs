@@ -7,6 +7,7 @@
 mod backups;
 mod cluster;
 mod collections;
+mod combine;
 mod commits;
 mod documents;
 mod encoded_stream;

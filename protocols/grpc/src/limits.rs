@@ -17,9 +17,13 @@ use store::REMOVED_ITEMS_MAX;
 use tonic::Status;
 
 pub(crate) const BATCH: &str = "/kvnode.v1.Kv/Batch";
+pub(crate) const COMBINE: &str = "/kvnode.v1.Kv/Combine";
 pub(crate) const EXECUTE: &str = "/kvnode.v1.Transactions/Execute";
 pub(crate) const COMMIT: &str = "/kvnode.v1.Transactions/Commit";
 pub(crate) const EDIT: &str = "/kvnode.v1.Collections/Edit";
+
+/// The state of one operation of a batch, here and in the core.
+pub(crate) const OPERATION_BYTES: usize = 512;
 
 /// Refuses more than `limit` operations in a request of the method at `path`.
 pub(crate) fn check_operations(path: &str, n: usize, limit: usize) -> Result<(), ApiError> {
@@ -27,6 +31,7 @@ pub(crate) fn check_operations(path: &str, n: usize, limit: usize) -> Result<(),
         _ if n <= limit => return Ok(()),
         EXECUTE => "send them in several calls, passing the log from call to call",
         COMMIT => "send those on plain keys with Execute first, or split the transaction",
+        COMBINE => "send them in several requests",
         EDIT => "send it as several changes",
         _ => "send it as several batches",
     };

@@ -33,7 +33,7 @@ pub(super) fn from_headers(headers: &HeaderMap) -> Option<Duration> {
 }
 
 /// Awaits the answer for at most `limit`.
-pub(super) async fn with_deadline<T>(
+pub async fn with_deadline<T>(
     limit: Option<Duration>,
     answer: impl Future<Output = Result<T, ApiError>>,
 ) -> Result<T, ApiError> {

@@ -10,7 +10,7 @@ mod authority;
 pub mod body;
 mod body_error;
 pub mod client_identity;
-mod deadline;
+pub mod deadline;
 mod frames;
 pub mod grpc_body;
 mod http1;

@@ -144,12 +144,10 @@ impl Responder {
         if let Some(last) = parts.iter_mut().rfind(|part| !part.is_empty()) {
             *last = self.grant.attach_to(core::mem::take(last));
         }
-        let mut trailers = HeaderMap::with_capacity(1);
-        trailers.insert(STATUS, OK);
         // This fails only if the client has disconnected.
         let _ = send_head(&mut self.respond).and_then(|mut stream| {
             parts.into_iter().try_for_each(|part| stream.send_data(part, false))?;
-            stream.send_trailers(trailers)
+            stream.send_trailers(ok_trailers())
         });
     }
 
@@ -182,6 +180,14 @@ impl Responder {
     pub fn send_status(mut self, status: Status) {
         let _ = self.respond.send_response(status.into_http(), true);
     }
+}
+
+/// The trailers of a call that has succeeded.
+#[inline]
+pub fn ok_trailers() -> HeaderMap {
+    let mut trailers = HeaderMap::with_capacity(1);
+    trailers.insert(STATUS, OK);
+    trailers
 }
 
 fn send_head(respond: &mut SendResponse<Bytes>) -> Result<SendStream<Bytes>, h2::Error> {

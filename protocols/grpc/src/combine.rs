@@ -1,0 +1,246 @@
+//! `Kv.Combine`: concurrent calls that share one request, and whose results are sent as they become ready.
+//!
+//! Invariants:
+//! 1. Each call is authorized, submitted and answered on its own, so it waits for no other.
+//! 2. An error for the whole request is sent only before any call is submitted.
+//! 3. Only a get is declined, because the client sends a declined call again.
+
+use crate::encoded_stream::{self, Encoded};
+use crate::kv::{Finisher, PreparedOperation};
+use crate::limits::{COMBINE, OPERATION_BYTES, check_operations};
+use crate::{GrpcApi, RpcResult};
+use auth::Caller;
+use bytes::{BufMut, BytesMut};
+use core::cell::RefCell;
+use core::time::Duration;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use http_server::unary::{Responder, ok_trailers};
+use messages::Reply;
+use prost::encoding::{message, uint32};
+use proto::error::ApiError;
+use proto::framing::{PREFIX_BYTES, put_prefix};
+use proto::operations::COMBINED_CALLS_MAX;
+use proto::v1::operation_result::Kind as Done;
+use proto::v1::{CombineRequest, CombineResponse, CombinedCall, CombinedResult, OperationResult};
+use runtime::budget::{Account, Class, Grant};
+use runtime::event_loop::{CoreHandle, DeadlineExpired};
+use runtime::offload::{INLINE_PARSE_BYTES_MAX, reply_bytes, value_bytes};
+use runtime::task;
+use service::error::{closed, deadline_exceeded};
+use std::rc::Rc;
+use tokio::sync::mpsc;
+use tokio_stream::Empty;
+use tonic::{Request, Status};
+
+/// A larger value would delay the results behind it.
+const VALUE_BYTES_MAX: usize = INLINE_PARSE_BYTES_MAX;
+/// Further values are declined, which keeps a response below gRPC's usual limit.
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// The numbers of the fields of a `CombineResponse`.
+const RESULTS_FIELD: u32 = 1;
+const DECLINED_FIELD: u32 = 2;
+
+/// The answers to the calls of one request that have not been sent yet.
+struct Answers {
+    account: Account,
+    /// Room for gRPC's prefix, and an encoded `CombineResponse`. It is empty if no answer is ready.
+    response: BytesMut,
+    response_grant: Grant,
+    unanswered: usize,
+    _calls_grant: Grant,
+}
+
+impl Answers {
+    /// Admits a request of so many calls.
+    fn new(account: &Account, calls: usize) -> Result<Answers, ApiError> {
+        check_operations(COMBINE, calls, COMBINED_CALLS_MAX)?;
+        account.charge_to_plain_keys();
+        Ok(Answers {
+            _calls_grant: account.reserve(Class::Requests, calls * OPERATION_BYTES)?,
+            account: account.clone(),
+            response: BytesMut::new(),
+            response_grant: account.grant(Class::Responses),
+            unanswered: calls,
+        })
+    }
+
+    fn add(&mut self, index: u32, replied: Result<(Finisher, Reply), ApiError>) {
+        self.unanswered -= 1;
+        let (finish, mut reply) = match replied {
+            Ok(replied) => replied,
+            Err(error) => return self.add_result(index, Err(error)),
+        };
+        let read_bytes = value_bytes(&reply);
+        if read_bytes > VALUE_BYTES_MAX || (read_bytes > 0 && !self.reserve_for_value(read_bytes)) {
+            self.reserve(uint32::encoded_len(DECLINED_FIELD, &index));
+            return uint32::encode(DECLINED_FIELD, &index, &mut self.response);
+        }
+        if reply_bytes(&reply) > VALUE_BYTES_MAX
+            && let Reply::Changed { value, .. } = &mut reply
+        {
+            *value = None;
+        }
+        self.add_result(index, finish.respond(reply));
+    }
+
+    fn add_result(&mut self, index: u32, done: Result<Done, ApiError>) {
+        let kind = done.unwrap_or_else(|error| Done::Error(error.into_result()));
+        let result = CombinedResult { index, result: Some(OperationResult { kind: Some(kind) }) };
+        self.reserve(message::encoded_len(RESULTS_FIELD, &result));
+        message::encode(RESULTS_FIELD, &result, &mut self.response);
+    }
+
+    /// The size of a buffer that has room for `bytes` more. It grows in steps, so that the budget is rarely asked.
+    fn capacity_for(&self, bytes: usize) -> usize {
+        let needed = self.response.len().max(PREFIX_BYTES) + bytes;
+        needed.next_power_of_two().max(Class::Responses.free_bytes()).max(self.response_grant.bytes())
+    }
+
+    /// Whether the response and the budget have room for a value.
+    fn reserve_for_value(&mut self, bytes: usize) -> bool {
+        let capacity = self.capacity_for(bytes);
+        capacity <= RESPONSE_BYTES_MAX && self.response_grant.resize(capacity).is_ok()
+    }
+
+    /// Makes room regardless of the budget, because the result of a write must not be lost.
+    fn reserve(&mut self, bytes: usize) {
+        let capacity = self.capacity_for(bytes);
+        self.response_grant.force(capacity);
+        self.response.reserve(capacity - self.response.len());
+        if self.response.is_empty() {
+            self.response.put_bytes(0, PREFIX_BYTES);
+        }
+    }
+
+    /// Removes the answers that are ready, as one framed message.
+    fn take(&mut self) -> Option<Encoded> {
+        let message_bytes = self.response.len().checked_sub(PREFIX_BYTES)?;
+        put_prefix(&mut &mut self.response[..PREFIX_BYTES], message_bytes);
+        let mut message = core::mem::take(&mut self.response);
+        let mut grant = core::mem::replace(&mut self.response_grant, self.account.grant(Class::Responses));
+        if message.len() < OPERATION_BYTES {
+            // The budget does not count so small a buffer, and a client that does not read can have one for each call.
+            message = BytesMut::from(&message[..]);
+            grant.force(0);
+        }
+        Some((message.freeze(), grant))
+    }
+}
+
+fn timeout_of(call: &CombinedCall) -> Option<Duration> {
+    (call.timeout_milliseconds > 0).then(|| Duration::from_millis(call.timeout_milliseconds.into()))
+}
+
+/// What the callbacks of a request's calls share on the fast path.
+struct Collector {
+    answers: Rc<RefCell<Answers>>,
+    /// Wakes the task that sends the answers. It runs after the event loop has delivered all replies of an iteration.
+    is_ready: mpsc::Sender<()>,
+}
+
+impl Collector {
+    fn add(&self, index: u32, replied: Result<(Finisher, Reply), ApiError>) {
+        let answers = &mut *self.answers.borrow_mut();
+        if answers.response.is_empty() {
+            // This fails only if the task is about to run, or the client has gone.
+            _ = self.is_ready.try_send(());
+        }
+        answers.add(index, replied);
+    }
+}
+
+/// Sends the answers until all calls have one. If the node stops first, the stream is reset.
+async fn send_answers(
+    answers: Rc<RefCell<Answers>>,
+    mut is_ready: mpsc::Receiver<()>,
+    responder: Responder,
+) -> Option<()> {
+    // The headers share a packet with the first answers.
+    is_ready.recv().await?;
+    let mut stream = responder.into_stream().ok()?;
+    loop {
+        let ready = answers.borrow_mut().take();
+        if let Some((message, grant)) = ready {
+            stream.send_data(grant.attach_to(message), false).ok()?;
+        }
+        if answers.borrow().unanswered == 0 {
+            return stream.send_trailers(ok_trailers()).ok();
+        }
+        is_ready.recv().await?;
+    }
+}
+
+impl GrpcApi {
+    /// Serves a request on the fast path.
+    pub(crate) fn combine_on_fast_path(
+        &self,
+        core: &CoreHandle,
+        caller: &Caller,
+        request: CombineRequest,
+        responder: Responder,
+    ) {
+        let account = responder.account().clone();
+        let answers = match Answers::new(&account, request.calls.len()) {
+            Ok(_) if request.calls.is_empty() => return responder.send_message(&CombineResponse::default()),
+            Ok(answers) => Rc::new(RefCell::new(answers)),
+            Err(error) => return responder.send_status(error.into()),
+        };
+        let (is_ready, readiness) = mpsc::channel(1);
+        let collector = Rc::new(Collector { answers: Rc::clone(&answers), is_ready });
+        for (index, call) in (0..).zip(request.calls) {
+            let timeout = timeout_of(&call).into_iter().chain(responder.timeout).min();
+            let prepared = self.operation(call.operation.unwrap_or_default()).and_then(|prepared| {
+                caller.authorize_request(&prepared.request)?;
+                Ok(prepared)
+            });
+            match prepared {
+                Ok(PreparedOperation { request, finish }) => {
+                    let collector = Rc::clone(&collector);
+                    let answer = move |reply: Result<Reply, DeadlineExpired>| {
+                        let expired = |DeadlineExpired| deadline_exceeded(timeout.unwrap_or_default());
+                        collector.add(index, reply.map(|reply| (finish, reply)).map_err(expired));
+                    };
+                    core.submit(&account, request, responder.parent, timeout, Box::new(answer));
+                }
+                Err(error) => collector.add(index, Err(error)),
+            }
+        }
+        task::spawn_local(send_answers(answers, readiness, responder).map(drop));
+    }
+
+    /// Serves a request on the slow path: a large one, or one in JSON.
+    pub(crate) fn combine_calls(
+        &self,
+        request: Request<CombineRequest>,
+    ) -> RpcResult<Empty<tonic::Result<CombineResponse>>> {
+        let (parent, calls) = (self.parent(&request), request.into_inner().calls);
+        let mut answers = Answers::new(self.account(), calls.len())?;
+        // The channel has room for a message for each call and for the status, so that every reply is charged at once.
+        let (responses, stream) = mpsc::channel(calls.len() + 1);
+        let run = |(index, call): (u32, CombinedCall)| {
+            let (timeout, handle) = (timeout_of(&call), self.handle().clone());
+            let prepared = self.operation(call.operation.unwrap_or_default());
+            let replied = async move {
+                let PreparedOperation { request, finish } = prepared?;
+                let pending = handle.submit_in(parent, request).await.map_err(closed)?;
+                Ok((finish, pending.answer().await.map_err(closed)?))
+            };
+            async move { (index, http_server::deadline::with_deadline(timeout, replied).await) }
+        };
+        let mut running: FuturesUnordered<_> = (0..).zip(calls).map(run).collect();
+        task::spawn(async move {
+            while let Some((index, replied)) = running.next().await {
+                answers.add(index, replied);
+                while let Some(Some((index, replied))) = running.next().now_or_never() {
+                    answers.add(index, replied);
+                }
+                if answers.take().is_some_and(|message| responses.try_send(Ok(message)).is_err()) {
+                    return;
+                }
+            }
+            _ = responses.try_send(Err(Status::ok("")));
+        });
+        Ok(encoded_stream::response(stream))
+    }
+}
