@@ -148,13 +148,6 @@ pub struct Answer {
 }
 
 impl Client {
-    pub(crate) async fn keep_ttl(&self, key: &str, write: &Write) -> Result<Answer, Error> {
-        let call = |c| async move { kv(c).keep_ttl(v1::KeepTtlRequest { write: Some(write.clone()) }).await };
-        let v1::KeepTtlResponse { version, value } =
-            self.run(Target::Leader(key), false, call).await?.0.into_inner();
-        Ok(Answer { version, value: value.and_then(|v| value_from_wire(Some(v)).ok()), existed: true })
-    }
-
     /// Runs independent operations in one call: there is no atomicity and no order among them, and each has its
     /// own result. The outer error means that there are no results at all.
     pub async fn batch(&self, operations: &[Operation]) -> Result<Vec<Result<Answer, Error>>, Error> {
@@ -195,7 +188,7 @@ pub(crate) fn decode_results(
     Ok(results.into_iter().map(|r| decode_result(r.kind, endpoint).map_err(Error::of_operation)).collect())
 }
 
-fn decode_result(kind: Option<Done>, endpoint: &str) -> Result<Answer, Error> {
+pub(crate) fn decode_result(kind: Option<Done>, endpoint: &str) -> Result<Answer, Error> {
     let plain = |version| Ok(Answer { version, value: None, existed: true });
     match kind {
         Some(Done::Get(r)) => {

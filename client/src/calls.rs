@@ -4,11 +4,10 @@ use crate::channel::Channel;
 use crate::error::Error;
 use crate::link::timeout_moving;
 use crate::route::Target;
-use crate::{Client, Condition, Deleted, Entry, Patch, Value};
+use crate::{Answer, Client, Condition, Deleted, Entry, Operation, Patch, Value};
 use proto::client_api::{condition_to_wire, value_from_wire, value_to_wire};
 use proto::v1;
 use proto::v1::cluster_client::ClusterClient;
-use proto::v1::collections_client::CollectionsClient;
 use proto::v1::kv_client::KvClient;
 use proto::v1::patch_request::Format;
 use proto::v1::set_ttl_request::Ttl;
@@ -18,10 +17,6 @@ use tonic::{Response, Status};
 
 pub(crate) fn kv(channel: Channel) -> KvClient<Channel> {
     KvClient::new(channel).max_decoding_message_size(usize::MAX)
-}
-
-fn list(values: &[Value]) -> Vec<v1::Value> {
-    values.iter().map(value_to_wire).collect()
 }
 
 pub(crate) fn ttl_milliseconds(ttl: Duration) -> u64 {
@@ -44,18 +39,8 @@ pub(crate) fn set_ttl_request(key: &str, ttl: Option<Duration>, condition: Condi
 impl Client {
     /// Returns the value and version of `key`, or `None` if it does not exist. Linearizable.
     pub async fn get(&self, key: &str) -> Result<Option<Entry>, Error> {
-        let request = v1::GetRequest { key: key.to_owned(), stale: None };
-        let call = |c| {
-            let request = request.clone();
-            async move { kv(c).get(request).await }
-        };
-        match self.run(Target::Leader(key), true, call).await {
-            Ok((answer, node)) => {
-                let answer = answer.into_inner();
-                let value = value_from_wire(answer.value);
-                let value = value.map_err(|e| Error::malformed_response(&node.address, &e.to_string()))?;
-                Ok(Some(Entry { value, version: answer.version }))
-            }
+        match self.run_operation(Operation::get(key)).await {
+            Ok(Answer { value, version, .. }) => Ok(value.map(|value| Entry { value, version })),
             Err(Error::NotFound(_)) => Ok(None),
             Err(e) => Err(e),
         }
@@ -68,13 +53,7 @@ impl Client {
 
     /// Writes `value` to `key` and returns the new version, or [`Error::Conflict`] if `condition` does not hold.
     pub async fn put_if(&self, key: &str, value: Value, condition: Condition) -> Result<u64, Error> {
-        let (value, condition) = (Some(value_to_wire(&value)), condition_to_wire(condition));
-        let request = v1::PutRequest { key: key.to_owned(), value, condition };
-        let call = |c| {
-            let request = request.clone();
-            async move { kv(c).put(request).await }
-        };
-        Ok(self.run(Target::Leader(key), false, call).await?.0.into_inner().version)
+        Ok(self.run_operation(Operation::put(key, &value, condition)).await?.version)
     }
 
     /// Writes `value` to `key` with a time to live, if `condition` holds, and returns the new version. The key is
@@ -86,14 +65,7 @@ impl Client {
         condition: Condition,
         ttl: Duration,
     ) -> Result<u64, Error> {
-        let (value, condition) = (Some(value_to_wire(&value)), condition_to_wire(condition));
-        let put = Some(v1::PutRequest { key: key.to_owned(), value, condition });
-        let request = v1::PutForRequest { put, ttl_milliseconds: ttl_milliseconds(ttl) };
-        let call = |c| {
-            let request = request.clone();
-            async move { CollectionsClient::new(c).max_decoding_message_size(usize::MAX).put_for(request).await }
-        };
-        Ok(self.run(Target::Leader(key), false, call).await?.0.into_inner().version)
+        Ok(self.run_operation(Operation::put_for(key, &value, condition, ttl)).await?.version)
     }
 
     /// Makes `key` expire after `ttl` from now, or with `None` never, if `condition` holds. The value stays, and the key gets
@@ -104,9 +76,7 @@ impl Client {
         ttl: Option<Duration>,
         condition: Condition,
     ) -> Result<u64, Error> {
-        let request = &set_ttl_request(key, ttl, condition);
-        let call = |c| async move { kv(c).set_ttl(request.clone()).await };
-        Ok(self.run(Target::Leader(key), false, call).await?.0.into_inner().version)
+        Ok(self.run_operation(Operation::set_ttl(key, ttl, condition)).await?.version)
     }
 
     /// Removes `key`. A missing key is not an error.
@@ -116,37 +86,21 @@ impl Client {
 
     /// Removes `key` if `condition` holds.
     pub async fn delete_if(&self, key: &str, condition: Condition) -> Result<Deleted, Error> {
-        let request = v1::DeleteRequest { key: key.to_owned(), condition: condition_to_wire(condition) };
-        let call = |c| {
-            let request = request.clone();
-            async move { kv(c).delete(request).await }
-        };
-        let answer = self.run(Target::Leader(key), false, call).await?.0.into_inner();
+        let answer = self.run_operation(Operation::delete(key, condition)).await?;
         Ok(Deleted { existed: answer.existed, version: answer.version })
     }
 
     /// Compare-and-swap: writes `new` to `key` if its value is `old`, and returns the new version. Fails with
     /// [`Error::Conflict`], which has the current value, or with [`Error::NotFound`] if the key does not exist.
     pub async fn test_and_set(&self, key: &str, old: Value, new: Value) -> Result<u64, Error> {
-        let (old, new) = (Some(value_to_wire(&old)), Some(value_to_wire(&new)));
-        let request = v1::TestAndSetRequest { key: key.to_owned(), old, new };
-        let call = |c| {
-            let request = request.clone();
-            async move { kv(c).test_and_set(request).await }
-        };
-        Ok(self.run(Target::Leader(key), false, call).await?.0.into_inner().version)
+        Ok(self.run_operation(Operation::test_and_set(key, &old, &new)).await?.version)
     }
 
     /// Adds `by`, an integer or a double, to the number at `key`; a missing key counts as zero. Returns the new
     /// version, and the sum if the node still has it. The key loses its TTL; see [`Client::add_on_number_for`].
     pub async fn add_on_number(&self, key: &str, by: Value) -> Result<(u64, Option<Value>), Error> {
-        let request = v1::AddOnNumberRequest { key: key.to_owned(), by: Some(value_to_wire(&by)) };
-        let call = |c| {
-            let request = request.clone();
-            async move { kv(c).add_on_number(request).await }
-        };
-        let answer = self.run(Target::Leader(key), false, call).await?.0.into_inner();
-        Ok((answer.version, answer.value.and_then(|v| value_from_wire(Some(v)).ok())))
+        let answer = self.run_operation(Operation::add_on_number(key, &by)).await?;
+        Ok((answer.version, answer.value))
     }
 
     /// Like [`Client::add_on_number`], for a counter that expires: a TTL that is running is kept, and a key without one
@@ -167,12 +121,7 @@ impl Client {
     /// Prepends `add` to the list at `key`, then removes the first occurrence of each of `remove`; a missing key
     /// counts as the empty list. Returns the new version.
     pub async fn add_del_on_list(&self, key: &str, add: &[Value], remove: &[Value]) -> Result<u64, Error> {
-        let request = v1::AddDelOnListRequest { key: key.to_owned(), add: list(add), remove: list(remove) };
-        let call = |c| {
-            let request = request.clone();
-            async move { kv(c).add_del_on_list(request).await }
-        };
-        Ok(self.run(Target::Leader(key), false, call).await?.0.into_inner().version)
+        Ok(self.run_operation(Operation::add_del_on_list(key, add, remove)).await?.version)
     }
 
     /// Changes a part of the document at `key`, atomically and exactly once, and returns its version. Concurrent patches
@@ -184,12 +133,7 @@ impl Client {
 
     /// Like [`Client::patch`], if `condition` holds.
     pub async fn patch_if(&self, key: &str, patch: &Patch, condition: Condition) -> Result<u64, Error> {
-        let request = patch_request(key, patch, condition);
-        let call = |c| {
-            let request = request.clone();
-            async move { kv(c).patch(request).await }
-        };
-        Ok(self.run(Target::Leader(key), false, call).await?.0.into_inner().version)
+        Ok(self.run_operation(Operation::patch(key, patch, condition)).await?.version)
     }
 
     /// Returns one node's status and its view of the ring.

@@ -1,6 +1,7 @@
 //! A gRPC channel that adds the `Authorization` header to each call, and for an agent or a discovered member the ID of its ring.
 
 use crate::authorization::Authorization;
+use crate::combiner::Combiner;
 use core::task::{Context, Poll};
 use http::header::AUTHORIZATION;
 use http::{Request, Response};
@@ -40,6 +41,7 @@ pub struct Channel {
     inner: tonic::transport::Channel,
     authorization: Option<Authorization>,
     ring: PinnedRing,
+    combiner: Option<Arc<Combiner>>,
 }
 
 impl Channel {
@@ -47,8 +49,14 @@ impl Channel {
         inner: tonic::transport::Channel,
         authorization: Option<Authorization>,
         ring: PinnedRing,
+        combiner: Option<Arc<Combiner>>,
     ) -> Channel {
-        Channel { inner, authorization, ring }
+        Channel { inner, authorization, ring, combiner }
+    }
+
+    /// What combines the calls to its node, unless that is turned off.
+    pub(crate) fn combiner(&self) -> Option<&Arc<Combiner>> {
+        self.combiner.as_ref()
     }
 }
 

@@ -169,9 +169,7 @@ impl Keys {
         let operation = write.keeping_ttl();
         match (&self.0, &operation.kind) {
             (Kind::Collection(collection), _) => collection.apply_one(operation).await,
-            (Kind::Plain(client), OperationKind::KeepTtl(write)) => {
-                client.keep_ttl(operation.key(), write).await
-            }
+            (Kind::Plain(client), OperationKind::KeepTtl(_)) => client.run_operation(operation).await,
             (Kind::Plain(client), _) => {
                 client.batch(&[operation]).await?.pop().expect("each operation has a result")
             }

@@ -28,6 +28,7 @@ mod calls;
 mod channel;
 mod collection;
 mod collection_admin;
+mod combiner;
 mod connector;
 mod discovery;
 mod endpoints;
@@ -46,6 +47,7 @@ mod provider;
 mod raw;
 mod retries;
 mod route;
+mod single_key;
 mod snapshot;
 mod stale;
 mod stream;
@@ -123,6 +125,7 @@ pub struct Builder {
     expands_names: bool,
     connections: usize,
     is_routing: bool,
+    combines_calls: bool,
     ring: channel::PinnedRing,
     pub(crate) security: ClientTlsOptions,
     token: Option<Token>,
@@ -211,6 +214,13 @@ impl Builder {
     /// if no member is reachable at its advertised address. Default: true.
     pub fn route_to_leader(mut self, is_routing: bool) -> Builder {
         self.is_routing = is_routing;
+        self
+    }
+
+    /// Whether small concurrent calls on plain keys share a request when they go to the same node. Each call keeps its own
+    /// deadline, retries and result, and none waits for another. Default: true.
+    pub fn combine_calls(mut self, combines: bool) -> Builder {
+        self.combines_calls = combines;
         self
     }
 
@@ -346,6 +356,7 @@ impl Client {
             expands_names: true,
             connections: 1,
             is_routing: true,
+            combines_calls: true,
             ring: channel::PinnedRing::default(),
             token: None,
             token_file: None,

@@ -5,6 +5,7 @@ pub(crate) mod probe;
 use crate::Builder;
 use crate::authorization::Authorization;
 use crate::channel::{Channel, PinnedRing, UNKNOWN_RING, refusing_ring};
+use crate::combiner::Combiner;
 use crate::connector::{self, Connector, LastTlsError, STEP_TIMEOUT, Scheme};
 use crate::error::{Error, FailedAttempt, failed};
 use crate::link::Link;
@@ -31,6 +32,14 @@ const COOLDOWN: Duration = Duration::from_secs(2);
 /// the ping waits for seconds behind an upload.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
+/// What the builder has set for the connections to each node.
+#[derive(Clone, Copy, Debug)]
+struct ConnectionOptions {
+    count: usize,
+    connect_timeout: Option<Duration>,
+    combines_calls: bool,
+}
+
 /// One server and the connections to it.
 #[derive(Debug)]
 pub(crate) struct Node {
@@ -40,8 +49,7 @@ pub(crate) struct Node {
     cooldown_until: Mutex<Option<Instant>>,
     /// Held while connecting, so that concurrent callers share the new connections.
     connecting: tokio::sync::Mutex<()>,
-    connections: usize,
-    connect_timeout: Option<Duration>,
+    options: ConnectionOptions,
     /// The `Authorization` header of each call.
     authorization: Option<Authorization>,
     connector: Connector,
@@ -71,7 +79,12 @@ impl Node {
             step_timeout: config.connect_timeout.unwrap_or(STEP_TIMEOUT),
             first_step_timeout: None,
         };
-        Node::with(address, connector, config.connections.max(1), config.connect_timeout, authorization)
+        let options = ConnectionOptions {
+            count: config.connections.max(1),
+            connect_timeout: config.connect_timeout,
+            combines_calls: config.combines_calls,
+        };
+        Node::with(address, connector, options, authorization)
     }
 
     /// Creates an unconnected node for some of the addresses of this one's name.
@@ -82,20 +95,13 @@ impl Node {
             link: Arc::default(),
             ..self.connector.clone()
         };
-        Node::with(
-            self.address.clone(),
-            connector,
-            self.connections,
-            self.connect_timeout,
-            self.authorization.clone(),
-        )
+        Node::with(self.address.clone(), connector, self.options, self.authorization.clone())
     }
 
     fn with(
         address: String,
         connector: Connector,
-        connections: usize,
-        connect_timeout: Option<Duration>,
+        options: ConnectionOptions,
         authorization: Option<Authorization>,
     ) -> Node {
         Node {
@@ -105,8 +111,7 @@ impl Node {
             cooldown_until: Mutex::new(None),
             connecting: tokio::sync::Mutex::new(()),
             authorization,
-            connections,
-            connect_timeout,
+            options,
             connector,
             stalls: watch::Sender::new(()),
             last_answer: Mutex::default(),
@@ -283,7 +288,7 @@ impl Node {
             .map_err(|e| format!("not an address: {e}"))?
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE);
-        Ok(match self.connect_timeout {
+        Ok(match self.options.connect_timeout {
             Some(limit) => endpoint.connect_timeout(limit),
             None => endpoint,
         })
@@ -295,10 +300,12 @@ impl Node {
             Some(problem) => Error::tls_failure(&self.address, &problem),
             None => self.cannot_connect(innermost(&e)),
         };
-        let mut opened = Vec::with_capacity(self.connections);
-        for _ in 0..self.connections {
+        let combiner = self.options.combines_calls.then(|| Arc::new(Combiner::new()));
+        let mut opened = Vec::with_capacity(self.options.count);
+        for _ in 0..self.options.count {
             let channel = endpoint.connect_with_connector(connector.clone()).await.map_err(failed)?;
-            opened.push(Channel::new(channel, self.authorization.clone(), self.connector.ring.clone()));
+            let (authorization, ring) = (self.authorization.clone(), self.connector.ring.clone());
+            opened.push(Channel::new(channel, authorization, ring, combiner.clone()));
         }
         let first = opened.first().cloned().ok_or_else(|| self.cannot_connect("no connection".into()))?;
         let mut channels = self.channels.lock();

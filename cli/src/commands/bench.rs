@@ -42,6 +42,9 @@ pub(crate) struct Bench {
     /// Discover the members and send each request to its key's leader first
     #[arg(long)]
     route: bool,
+    /// Send each operation as a call of its own, instead of combining concurrent ones
+    #[arg(long)]
+    single_calls: bool,
 }
 
 fn stats_json(t: &OperationStats, took: Duration) -> Json {
@@ -84,7 +87,8 @@ impl Bench {
             let builder = target
                 .client([endpoint].into_iter().chain(others).cloned())
                 .connections(self.connections)
-                .route_to_leader(self.route);
+                .route_to_leader(self.route)
+                .combine_calls(!self.single_calls);
             clients.push(builder.connect().await.map_err(diagnose)?);
         }
         Ok(clients)
@@ -140,7 +144,7 @@ impl Bench {
         let plain = format!("{all}, {:.1} s\n{}", took.as_secs_f64(), crate::output::columns(&table));
         let json = json!({
             "clients": self.clients, "keys": self.keys, "value_size": self.value_size, "ratio": self.ratio,
-            "endpoints": endpoints, "seconds": took.as_secs_f64(),
+            "single_calls": self.single_calls, "endpoints": endpoints, "seconds": took.as_secs_f64(),
             "per_second": reads.per_second(took) + writes.per_second(took),
             "reads": stats_json(reads, took), "writes": stats_json(writes, took),
         });
