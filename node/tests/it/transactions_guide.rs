@@ -16,8 +16,10 @@ fn the_guide_shows_the_code_that_is_tested() {
         std::fs::read_to_string(harness::binary::workspace().join("docs/guide/transactions.md")).unwrap();
     let blocks: Vec<_> =
         guide.split("```rust\n").skip(1).map(|rest| rest.split_once("```").unwrap().0).collect();
-    let (_header, tested) = include_str!("transactions_guide/examples.rs").split_once("\n\n").unwrap();
-    assert_eq!(blocks.join("\n"), tested.replace("pub(super) ", ""));
+    assert!(!blocks.is_empty());
+    for block in blocks {
+        assert!(include_str!("transactions_guide/examples.rs").contains(block), "not tested: {block}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

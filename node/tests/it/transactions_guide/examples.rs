@@ -1,4 +1,4 @@
-//! The Rust blocks of `docs/guide/transactions.md`.
+//! The examples of `docs/guide/transactions.md` in Rust.
 
 use client::{Client, Condition, Data, Entry, Error, Find, Lock, Operation, Value};
 use std::time::Duration;
