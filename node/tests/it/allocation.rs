@@ -42,8 +42,10 @@ fn grpc_requests_allocate_within_the_bound() {
     let object = nested(&[9, 1, 2], &null);
     let stored_objects = [&[7][..], &[4, 8, 0, 1, 0].repeat(40)].concat();
     let delete = nested(&[2, 3, 1], b"k");
-    let cases: [(&str, &[u8], Vec<u8>); 15] = [
+    let cases: [(&str, &[u8], Vec<u8>); 17] = [
         ("Batch", &[], field(1, b"")),
+        ("Combine", &[], field(1, b"")),
+        ("Combine", &[1, 1, 6], field(2, &null)),
         ("Batch", &[1, 6], field(2, &null)),
         ("Batch", &[], nested(&[1, 6, 2], &null)),
         ("Execute", &[], field(2, b"")),

@@ -16,6 +16,7 @@ mod client_port;
 mod client_transactions;
 mod collection_limits;
 mod collections;
+mod combined_calls;
 mod commits;
 mod common;
 mod confirmations;

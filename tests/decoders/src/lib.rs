@@ -97,12 +97,13 @@ pub const ALL: [(&str, Decoder); 18] = [
 ];
 
 /// The gRPC methods whose requests have repeated fields, each with a function that decodes and converts a request.
-pub const GRPC_METHODS: [(&str, Decoder); 8] = [
+pub const GRPC_METHODS: [(&str, Decoder); 9] = [
     ("/kvnode.v1.Kv/Put", |m| drop(v1::PutRequest::decode(m).map(|r| value_from_wire(r.value)))),
     ("/kvnode.v1.Kv/AddDelOnList", |m| {
         drop(v1::AddDelOnListRequest::decode(m).map(|r| list_from_wire(r.remove)))
     }),
     ("/kvnode.v1.Kv/Batch", |m| drop(v1::BatchRequest::decode(m))),
+    ("/kvnode.v1.Kv/Combine", |m| drop(v1::CombineRequest::decode(m))),
     ("/kvnode.v1.Transactions/Execute", |m| drop(v1::ExecuteRequest::decode(m))),
     ("/kvnode.v1.Transactions/Commit", |m| {
         drop(
