@@ -13,6 +13,16 @@
 //
 // A call is retried until its context ends, or for [Config.Timeout] if that has no deadline. Its error matches either
 // [ErrNotApplied] or [ErrOutcomeUnknown] in [errors.Is]. A write whose context is cancelled may still be applied.
+//
+// # Concurrent calls
+//
+// Share one client between goroutines. It combines the small calls on single plain keys that wait for the same node
+// into one request, which costs the client and the node less. Each call keeps its own context, result and error,
+// and waits neither for a timer nor for the answer to another call. [Config.DisableCombining] turns this off.
+//
+// A call is sent singly if it is the only one, if it is larger than 4 KiB, if its context has gRPC metadata, or if the
+// node runs a release before 0.8. So are the calls that read a TTL or keep a running one for a counter:
+// [KeySpace.Entry], [KeySpace.TTL], and [KeySpace.Add] with [WithTTL].
 package kvnode
 
 //go:generate ./generate
@@ -44,6 +54,8 @@ type Config struct {
 	Timeout time.Duration
 	// DisableRouting makes the client call only the endpoints, and no other members of the ring.
 	DisableRouting bool
+	// DisableCombining makes the client send each call in a request of its own.
+	DisableCombining bool
 }
 
 // Client has the plain keys of a ring, and leads to its collections. Goroutines may share it.
@@ -70,7 +82,10 @@ func New(config Config) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	t := &transport{pool: pool, timeout: config.Timeout, isRouting: !config.DisableRouting, createdAt: time.Now()}
+	t := &transport{
+		pool: pool, timeout: config.Timeout, createdAt: time.Now(),
+		isRouting: !config.DisableRouting, isCombining: !config.DisableCombining,
+	}
 	c := &Client{KeySpace: KeySpace{transport: t}}
 	c.lifetime, c.cancel = context.WithCancel(context.Background())
 	return c, nil

@@ -121,6 +121,18 @@ func (e *Error) Is(target error) bool {
 
 func (e *Error) Unwrap() error { return e.wrapped }
 
+// clone returns an error that one of several callers may change.
+func (e *Error) clone() *Error {
+	own := *e
+	if e.Facts != nil {
+		own.Facts = make(map[string]string, len(e.Facts))
+		for name, fact := range e.Facts {
+			own.Facts[name] = fact
+		}
+	}
+	return &own
+}
+
 func notApplied(kind error, code, message, cause, fix string) *Error {
 	return &Error{Code: code, Message: message, Cause: cause, Fix: fix, kind: kind, isTransient: kind == ErrUnavailable}
 }
@@ -212,6 +224,10 @@ func afterSending(address string, err error) *Error {
 	case codes.DeadlineExceeded, codes.Canceled:
 		return unknown(codeTimedOut, "the call ended before the response arrived", cause)
 	}
+	return connectionLost(cause)
+}
+
+func connectionLost(cause string) *Error {
 	return unknown(codeConnectionLost, "the connection broke before the response arrived", cause)
 }
 

@@ -172,7 +172,7 @@ func TestACommitWithoutOperationsGoesToTheLeaderOfItsFirstWrite(t *testing.T) {
 	equal(t, log.keyFor(must(plainOps([]Op{OpGet("next")}))), "next")
 }
 
-func awaitRoutes(t *testing.T, kv *Client, members int) (r *routes) {
+func awaitRoutes(t testing.TB, kv *Client, members int) (r *routes) {
 	until(t, "the client knows all members and leaders", func() bool {
 		kv.transport.refreshIfDue()
 		_, _, r = kv.transport.pool.state()

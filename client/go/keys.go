@@ -26,7 +26,11 @@ func (k KeySpace) do(ctx context.Context, op Op) (Result, error) {
 
 // Get reads a key's value into target, as [Entry.Decode] does. A missing key is [ErrNotFound].
 func (k KeySpace) Get(ctx context.Context, key string, target any) error {
-	entry, err := k.Entry(ctx, key)
+	read := k.Entry
+	if !k.isCollection {
+		read = k.entryWithoutTTL
+	}
+	entry, err := read(ctx, key)
 	if err != nil {
 		return err
 	}

@@ -29,6 +29,7 @@ const (
 type node struct {
 	target
 	identity *identity
+	combiner *combiner
 	// Ends all calls.
 	closed <-chan struct{}
 	// The ring that its calls name, if the address was discovered. An endpoint may lead to any ring.
@@ -56,7 +57,7 @@ type attempt struct {
 	mayLeave bool
 }
 
-// exchange is an attempt whose request was sent. It must be closed.
+// exchange is an attempt that has a stream. It must be closed.
 type exchange struct {
 	node   *node
 	stream grpc.ClientStream
@@ -118,7 +119,31 @@ func (n *node) remove() {
 	n.replace(l)
 }
 
+// call makes an attempt, and waits for its first response. Only the exchange of a stream stays open.
+func (n *node) call(ctx context.Context, a attempt, response proto.Message) (*exchange, *Error) {
+	e, failure := n.send(ctx, a)
+	if failure == nil {
+		failure = e.receive(response)
+	}
+	if failure == nil && !a.isStream {
+		e.close()
+	}
+	return e, failure
+}
+
 func (n *node) send(ctx context.Context, a attempt) (*exchange, *Error) {
+	e, failure := n.begin(ctx, a)
+	if failure == nil {
+		failure = e.send(a.request)
+	}
+	if failure != nil {
+		return nil, failure
+	}
+	return e, nil
+}
+
+// begin starts an attempt without sending its request.
+func (n *node) begin(ctx context.Context, a attempt) (*exchange, *Error) {
 	l, err := n.acquire()
 	if err != nil {
 		return nil, n.cannotConnect(err)
@@ -141,14 +166,6 @@ func (n *node) send(ctx context.Context, a attempt) (*exchange, *Error) {
 			return nil, refusal
 		}
 		return nil, n.cannotConnect(err)
-	}
-	// With io.EOF, the node has answered early, and the response has its reason.
-	if err := e.stream.SendMsg(a.request); err != nil && err != io.EOF {
-		cancel()
-		if _, invalid := proto.Marshal(a.request); invalid != nil {
-			return nil, malformed(invalid.Error(), "use UTF-8 in keys and strings, and a []byte for other data")
-		}
-		return nil, afterSending(n.address, err)
 	}
 	return e, nil
 }
@@ -231,12 +248,30 @@ func (n *node) cannotConnect(err error) *Error {
 		n.address+": "+status.Convert(err).Message(), "check the endpoints, and that the nodes run")
 }
 
-// receive waits for the next response. The exchange is closed if that fails.
-func (e *exchange) receive(response proto.Message) *Error {
-	err := e.stream.RecvMsg(response)
-	if err == nil {
+// send sends the request. The exchange is closed if that fails.
+func (e *exchange) send(request proto.Message) *Error {
+	err := e.stream.SendMsg(request)
+	// With io.EOF, the node has answered early, and the response has its reason.
+	if err == nil || err == io.EOF {
 		return nil
 	}
+	e.close()
+	if _, invalid := proto.Marshal(request); invalid != nil {
+		return malformed(invalid.Error(), "use UTF-8 in keys and strings, and a []byte for other data")
+	}
+	return afterSending(e.node.address, err)
+}
+
+// receive waits for the next response. The exchange is closed if that fails.
+func (e *exchange) receive(response proto.Message) *Error {
+	if err := e.stream.RecvMsg(response); err != nil {
+		return e.failed(err)
+	}
+	return nil
+}
+
+// failed closes an exchange whose stream has ended with an error, and classifies that.
+func (e *exchange) failed(err error) *Error {
 	e.close()
 	if rings := e.stream.Trailer().Get(ringHeader); len(rings) > 0 {
 		e.otherRing = rings[0]

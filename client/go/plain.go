@@ -146,6 +146,12 @@ func (k KeySpace) doPlain(ctx context.Context, op Op) (Result, error) {
 	return plainResult(op.key, response), nil
 }
 
+// entryWithoutTTL reads a plain key with a call that can be combined.
+func (k KeySpace) entryWithoutTTL(ctx context.Context, key string) (Entry, error) {
+	response, err := pb.NewKvClient(k.transport).Get(ctx, &pb.GetRequest{Key: key})
+	return plainResult(key, response).Entry, err
+}
+
 // Batch runs up to 1000 independent operations in one call. It is not atomic, and they may run in any order.
 // Each has its own error in [Result.Err].
 func (c *Client) Batch(ctx context.Context, ops ...Op) ([]Result, error) { return c.batch(ctx, ops) }

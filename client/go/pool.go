@@ -111,7 +111,9 @@ func (p *pool) nodeAt(t target, known []*node) *node {
 			return n
 		}
 	}
-	return &node{target: t, identity: p.identity, closed: p.closed}
+	n := &node{target: t, identity: p.identity, closed: p.closed}
+	n.combiner = newCombiner(n)
+	return n
 }
 
 func (p *pool) state() ([]*node, *node, *routes) {

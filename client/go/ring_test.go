@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"os/exec"
@@ -108,7 +109,7 @@ func fails(t *testing.T, err error, code string, targets ...error) {
 
 func errorOf[T any](_ T, err error) error { return err }
 
-func until(t *testing.T, what string, holds func() bool) {
+func until(t testing.TB, what string, holds func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(patience); !holds(); time.Sleep(50 * time.Millisecond) {
 		if time.Now().After(deadline) {
@@ -226,14 +227,14 @@ func (r *ring) start(i int) {
 	ok(r.nodes[i].Start())
 }
 
-func (r *ring) startAll(t *testing.T) {
+func (r *ring) startAll(t testing.TB) {
 	for i := range r.nodes {
 		r.start(i)
 	}
 	r.awaitComplete(t)
 }
 
-func (r *ring) awaitComplete(t *testing.T) {
+func (r *ring) awaitComplete(t testing.TB) {
 	for _, address := range r.addresses {
 		until(t, "the ring is complete", func() bool {
 			if _, err := r.run("healthcheck", "--endpoint", address); err != nil || len(r.nodes) == 1 {
@@ -260,7 +261,7 @@ func (r *ring) close() {
 	}
 }
 
-func connect(t *testing.T, config Config) *Client {
+func connect(t testing.TB, config Config) *Client {
 	if config.Timeout == 0 {
 		config.Timeout = patience
 	}
@@ -283,11 +284,11 @@ func loseResponse(forward func()) bool {
 	return false
 }
 
-// proxy forwards unary calls to a node. It loses a call by closing its connections.
+// proxy forwards calls to a node, and merges the responses of a stream into one. It loses a call by closing its connections.
 type proxy struct {
 	net.Listener
 	upstream *grpc.ClientConn
-	// Whether it makes the node look like one of release 0.7, which has no Point and no Commit.
+	// Whether it makes the node look like one of release 0.7, which has no Point, Commit or Combine.
 	isOld atomic.Bool
 
 	mutex       sync.Mutex
@@ -376,7 +377,7 @@ func (p *proxy) nextFault(method string, request proto.Message) (next fault, ans
 	if statuses := p.statuses[method]; p.calls[method] < len(statuses) {
 		answer = statuses[p.calls[method]]
 	}
-	if p.isOld.Load() && (method == "Transactions/Point" || method == "Transactions/Commit") {
+	if p.isOld.Load() && (method == "Transactions/Point" || method == "Transactions/Commit" || method == "Kv/Combine") {
 		answer = status.Error(codes.Unimplemented, method)
 	}
 	p.calls[method]++
@@ -393,7 +394,7 @@ func (p *proxy) handle(_ any, stream grpc.ServerStream) error {
 	}
 	// A fault may forward the call after this function has returned.
 	var err error
-	forward := func() { err = p.upstream.Invoke(ctx, method, proto.Clone(request), response) }
+	forward := func() { err = p.invoke(method, proto.Clone(request), response) }
 	if fault, answer := p.nextFault(method, request); answer != nil {
 		return answer
 	} else if fault == nil {
@@ -416,6 +417,26 @@ func (p *proxy) handle(_ any, stream grpc.ServerStream) error {
 		return stream.SendMsg(old)
 	}
 	return stream.SendMsg(response)
+}
+
+func (p *proxy) invoke(method string, request, response proto.Message) error {
+	if method != combineMethod {
+		return p.upstream.Invoke(ctx, method, request, response)
+	}
+	proto.Reset(response)
+	stream, err := p.upstream.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, method)
+	if err == nil {
+		err = stream.SendMsg(request)
+	}
+	for err == nil {
+		part := &emptypb.Empty{}
+		err = stream.RecvMsg(part)
+		proto.Merge(response, part)
+	}
+	if err == io.EOF {
+		return nil
+	}
+	return err
 }
 
 // newSlowLink forwards connections to a node with a delay in each direction, and returns its endpoint.

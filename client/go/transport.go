@@ -63,10 +63,11 @@ var effects = map[string]effect{
 //  2. A write is reported as not applied only if every attempt was.
 //  3. A read is never reported as possibly applied.
 type transport struct {
-	pool      *pool
-	timeout   time.Duration
-	isRouting bool
-	points    pointCache
+	pool        *pool
+	timeout     time.Duration
+	isRouting   bool
+	isCombining bool
+	points      pointCache
 
 	createdAt    time.Time
 	refreshDue   atomic.Int64
@@ -171,7 +172,7 @@ func (t *transport) run(ctx context.Context, c call) (*exchange, error) {
 }
 
 // try makes one attempt, and another one if the token was refused and its file has a new one.
-func (t *transport) try(ctx context.Context, n *node, r *retries) (*exchange, *Error) {
+func (t *transport) try(ctx context.Context, n *node, r *retries) (e *exchange, failure *Error) {
 	began := time.Now()
 	deadline, _ := ctx.Deadline()
 	a := attempt{
@@ -189,13 +190,12 @@ func (t *transport) try(ctx context.Context, n *node, r *retries) (*exchange, *E
 	if r.lifetime != nil {
 		ctx = r.lifetime
 	}
-	e, failure := n.send(ctx, a)
-	if failure == nil {
-		failure = e.receive(r.response)
+	if t.isCombining && combinable[r.method] != nil {
+		failure = n.combiner.call(ctx, a, r.response)
+	} else {
+		e, failure = n.call(ctx, a, r.response)
 	}
 	switch {
-	case failure == nil && !r.isStream:
-		e.close()
 	case failure == nil:
 	case failure.Code == codeNotKvnode && r.method == pointMethod:
 		// An older node does not know the method.

@@ -59,6 +59,16 @@ type KvClient interface {
 	// Runs independent operations, each with its own result. A batch is not
 	// atomic, and its operations may run in any order.
 	Batch(ctx context.Context, in *BatchRequest, opts ...grpc.CallOption) (*BatchResponse, error)
+	// Runs concurrent calls that a client has put into one request. Unlike Batch,
+	// it sends each result when it is ready, so no call waits for another. An
+	// error before the first response applies to every call. If the stream ends
+	// later, the outcome of each unanswered call is unknown.
+	//
+	// Send the calls on their own after UNIMPLEMENTED, which a node before release
+	// 0.8 returns, after a proxy's PERMISSION_DENIED, and after RESOURCE_EXHAUSTED
+	// with the outcome "not_done": a node that is short of memory still takes
+	// small requests.
+	Combine(ctx context.Context, in *CombineRequest, opts ...grpc.CallOption) (Kv_CombineClient, error)
 }
 
 type kvClient struct {
@@ -186,6 +196,38 @@ func (c *kvClient) Batch(ctx context.Context, in *BatchRequest, opts ...grpc.Cal
 	return out, nil
 }
 
+func (c *kvClient) Combine(ctx context.Context, in *CombineRequest, opts ...grpc.CallOption) (Kv_CombineClient, error) {
+	stream, err := c.cc.NewStream(ctx, &_Kv_serviceDesc.Streams[0], "/kvnode.v1.Kv/Combine", opts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &kvCombineClient{stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+type Kv_CombineClient interface {
+	Recv() (*CombineResponse, error)
+	grpc.ClientStream
+}
+
+type kvCombineClient struct {
+	grpc.ClientStream
+}
+
+func (x *kvCombineClient) Recv() (*CombineResponse, error) {
+	m := new(CombineResponse)
+	if err := x.ClientStream.RecvMsg(m); err != nil {
+		return nil, err
+	}
+	return m, nil
+}
+
 // KvServer is the server API for Kv service.
 // All implementations must embed UnimplementedKvServer
 // for forward compatibility
@@ -232,6 +274,16 @@ type KvServer interface {
 	// Runs independent operations, each with its own result. A batch is not
 	// atomic, and its operations may run in any order.
 	Batch(context.Context, *BatchRequest) (*BatchResponse, error)
+	// Runs concurrent calls that a client has put into one request. Unlike Batch,
+	// it sends each result when it is ready, so no call waits for another. An
+	// error before the first response applies to every call. If the stream ends
+	// later, the outcome of each unanswered call is unknown.
+	//
+	// Send the calls on their own after UNIMPLEMENTED, which a node before release
+	// 0.8 returns, after a proxy's PERMISSION_DENIED, and after RESOURCE_EXHAUSTED
+	// with the outcome "not_done": a node that is short of memory still takes
+	// small requests.
+	Combine(*CombineRequest, Kv_CombineServer) error
 	mustEmbedUnimplementedKvServer()
 }
 
@@ -277,6 +329,9 @@ func (UnimplementedKvServer) KeepTtl(context.Context, *KeepTtlRequest) (*KeepTtl
 }
 func (UnimplementedKvServer) Batch(context.Context, *BatchRequest) (*BatchResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method Batch not implemented")
+}
+func (UnimplementedKvServer) Combine(*CombineRequest, Kv_CombineServer) error {
+	return status.Errorf(codes.Unimplemented, "method Combine not implemented")
 }
 func (UnimplementedKvServer) mustEmbedUnimplementedKvServer() {}
 
@@ -525,6 +580,27 @@ func _Kv_Batch_Handler(srv interface{}, ctx context.Context, dec func(interface{
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Kv_Combine_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(CombineRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(KvServer).Combine(m, &kvCombineServer{stream})
+}
+
+type Kv_CombineServer interface {
+	Send(*CombineResponse) error
+	grpc.ServerStream
+}
+
+type kvCombineServer struct {
+	grpc.ServerStream
+}
+
+func (x *kvCombineServer) Send(m *CombineResponse) error {
+	return x.ServerStream.SendMsg(m)
+}
+
 var _Kv_serviceDesc = grpc.ServiceDesc{
 	ServiceName: "kvnode.v1.Kv",
 	HandlerType: (*KvServer)(nil),
@@ -582,6 +658,12 @@ var _Kv_serviceDesc = grpc.ServiceDesc{
 			Handler:    _Kv_Batch_Handler,
 		},
 	},
-	Streams:  []grpc.StreamDesc{},
+	Streams: []grpc.StreamDesc{
+		{
+			StreamName:    "Combine",
+			Handler:       _Kv_Combine_Handler,
+			ServerStreams: true,
+		},
+	},
 	Metadata: "kvnode/v1/kv.proto",
 }
