@@ -2,6 +2,7 @@
 
 use crate::context::memory::MemoryUsage;
 use crate::node::DhtNode;
+use crate::node::defragment::DefragmentCursor;
 use core::time::Duration;
 use messages::api::AddressReport;
 use messages::compat::Protocol;
@@ -11,6 +12,7 @@ use messages::tx_report::TxReport;
 use messages::{Effect, Message, Request, RequestId, Trace};
 use ring::{NodeRef, RingId, Time};
 use std::net::SocketAddr;
+use store::defragment::Heap;
 
 /// A state machine that consumes inputs and emits effects. [`DhtNode`] documents each method.
 ///
@@ -99,6 +101,12 @@ pub trait Core {
 
     /// Sets the part of the memory limit that data may never use, and what the process holds outside the core.
     fn set_external_bytes(&mut self, reserve_bytes: usize, granted_bytes: usize);
+
+    /// Sets whether the writes that add data have to wait, because the process is larger than its limit.
+    fn set_growth_paused(&mut self, is_paused: bool);
+
+    /// Continues a pass that moves data out of half-empty pages of the heap. Returns whether it is complete.
+    fn defragment(&mut self, cursor: &mut DefragmentCursor, heap: &mut dyn Heap) -> bool;
 
     /// Sets how much of its deadline the next request has already spent.
     fn set_waited(&mut self, waited: Duration);
@@ -216,6 +224,14 @@ impl Core for DhtNode {
 
     fn set_external_bytes(&mut self, reserve_bytes: usize, granted_bytes: usize) {
         self.ctx.memory.set_external_bytes(reserve_bytes, granted_bytes);
+    }
+
+    fn set_growth_paused(&mut self, is_paused: bool) {
+        self.ctx.memory.is_growth_paused = is_paused;
+    }
+
+    fn defragment(&mut self, cursor: &mut DefragmentCursor, heap: &mut dyn Heap) -> bool {
+        DhtNode::defragment(self, cursor, heap)
     }
 
     fn set_waited(&mut self, waited: Duration) {

@@ -29,3 +29,4 @@ pub use context::memory::MemoryUsage;
 pub use driver::Core;
 pub use durability::replay::{Replay, ReplaySummary, RestoreError};
 pub use node::DhtNode;
+pub use node::defragment::DefragmentCursor;

@@ -8,6 +8,7 @@
 
 mod claims;
 mod configurations;
+pub(crate) mod defragment;
 mod dispatch;
 mod durable;
 mod filling;

@@ -55,6 +55,7 @@ pub use versions::VersionPage;
 pub(crate) use write::Observer;
 
 use crate::change::ChangeRefusal;
+use crate::defragment::Heap;
 use crate::garbage::Garbage;
 use crate::key::Key;
 use crate::record::Index;
@@ -296,6 +297,10 @@ impl PartialEq for Collection {
 }
 
 impl Collection {
+    pub(crate) fn defragment(&mut self, from: Option<Key>, heap: &mut dyn Heap) -> Option<Key> {
+        self.histories.defragment(from, heap)
+    }
+
     /// An empty collection whose last change was at `revision`.
     pub fn new(revision: Index) -> Collection {
         // The events of that revision are lost, so it counts as compacted.

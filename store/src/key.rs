@@ -1,5 +1,6 @@
 //! Keys.
 
+use crate::defragment::{Heap, move_bytes};
 use core::cmp::Ordering;
 use core::fmt;
 use core::hash::{Hash, Hasher};
@@ -64,6 +65,19 @@ impl Key {
     #[inline]
     pub fn heap_bytes(&self) -> usize {
         if let KeyRepr::Shared(bytes) = &self.0 { 2 * size_of::<usize>() + bytes.len() } else { 0 }
+    }
+
+    /// Gives it bytes of its own, if it shares them with its clones.
+    pub(crate) fn unshare(&mut self) {
+        if let KeyRepr::Shared(bytes) = &mut self.0 {
+            Arc::make_mut(bytes);
+        }
+    }
+
+    pub(crate) fn defragment(&mut self, heap: &mut dyn Heap) {
+        if let KeyRepr::Shared(bytes) = &mut self.0 {
+            move_bytes(bytes, heap);
+        }
     }
 
     /// The key's bytes.

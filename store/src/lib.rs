@@ -11,6 +11,7 @@ pub mod change_log;
 pub mod collection;
 pub mod collections;
 pub mod command;
+pub mod defragment;
 pub mod delta;
 pub mod digest;
 mod digest_writer;

@@ -13,6 +13,7 @@ pub(crate) use cursor::{Cursor, Direction, Passed};
 pub(crate) use leaf::PACKED_BYTES_MAX;
 pub(crate) use tree::Summary;
 
+use crate::defragment::Heap;
 use crate::garbage::Garbage;
 use crate::key::Key;
 use crate::value::{Value, ValueRef};
@@ -214,6 +215,11 @@ impl<F: Fields> PackedMap<F> {
 
     pub(crate) fn remove(&mut self, key: &Key) {
         self.retain_versions(key, 0..0);
+    }
+
+    /// Offers the blocks of the entries from a key on to `heap`. Returns the key at which it has ended the step, if it has.
+    pub(crate) fn defragment(&mut self, from: Option<Key>, heap: &mut dyn Heap) -> Option<Key> {
+        self.root.defragment(&from.unwrap_or_else(|| Key::new(b"")), heap)
     }
 
     pub(crate) fn discard(self, garbage: &mut Garbage) {

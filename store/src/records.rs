@@ -20,6 +20,7 @@ mod forgetting;
 mod legacy_commit;
 mod locks;
 mod once;
+mod overwrites;
 mod replaced;
 mod restore;
 mod settle;

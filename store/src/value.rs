@@ -14,6 +14,7 @@ mod view;
 pub use borrowed::ValueRef;
 pub use view::{Elements, ObjectMembers, Shape, View};
 
+use crate::defragment::{Heap, move_bytes};
 use crate::varint;
 use num_bigint::BigInt;
 use serde::de::{Error, Visitor};
@@ -81,6 +82,10 @@ impl Value {
     /// Replaces the bytes with a copy that the current thread has allocated.
     pub fn reallocate(&mut self) {
         self.0 = Arc::from(&*self.0);
+    }
+
+    pub(crate) fn defragment(&mut self, heap: &mut dyn Heap) {
+        move_bytes(&mut self.0, heap);
     }
 
     /// A string value, built without going through [`Data`].

@@ -40,6 +40,8 @@ pub(crate) struct MemoryState {
     granted_bytes: usize,
     /// See [`MemoryUsage::transaction_bytes`].
     pub(crate) transaction_bytes: usize,
+    /// Whether the writes that add data have to wait, because the process is larger than its limit.
+    pub(crate) is_growth_paused: bool,
     /// Whether any gateway has asked this node for changed keys, for a watch or a chain of backups.
     pub(crate) is_watched: bool,
     /// Refused writes per second of the node's clock, for at most [`WINDOW_S`] seconds.

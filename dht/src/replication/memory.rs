@@ -198,8 +198,9 @@ impl Replicas {
         let saves_reserve = ctx.disk.is_full() && ctx.members_of(&p.log).any(leads_better);
         let used_bytes = self.reclaimable_bytes() + self.usage.index_bytes + ctx.memory.borrowed_bytes();
         let is_refused = is_member_full || size + self.health_room_bytes >= headroom;
-        let awaits_reports = fit == Fit::Doubtful && !p.is_release(action);
-        let fits = !is_refused && !saves_reserve && !awaits_reports && size + used_bytes < headroom;
+        let is_delayed = fit == Fit::Doubtful && !p.is_release(action)
+            || ctx.memory.is_growth_paused && is_growth(p, action);
+        let fits = !is_refused && !saves_reserve && !is_delayed && size + used_bytes < headroom;
         if fits || action.is_allowed_when_full() {
             self.all.get_mut(id)?.renew_health_room(action, size);
             None
@@ -213,7 +214,7 @@ impl Replicas {
             if p.is_release(action) { None } else { self.all.get_mut(id)?.check_health_room(action, size) }
         } else if saves_reserve {
             Some(Rejection::Busy)
-        } else if awaits_reports {
+        } else if is_delayed {
             Some(Rejection::Overloaded)
         } else {
             self.deferred_bytes = self.deferred_bytes.max(size);
@@ -256,6 +257,13 @@ impl Replicas {
             self.propose(id, compact);
         }
     }
+}
+
+/// Whether a write waits while growth is paused. The registry is exempt, because only a gateway recognises a change of health.
+#[cold]
+fn is_growth(p: &Partition, action: &Action) -> bool {
+    let edits_registry = action.edit().is_some_and(|(name, _)| name.as_bytes() == SERVICE_REGISTRY);
+    !(edits_registry || p.is_release(action) || p.records.is_overwrite(action))
 }
 
 /// Whether some member's disk is full, and the members that have space are no quorum.

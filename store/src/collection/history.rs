@@ -3,6 +3,7 @@
 //! Invariant: a stored history has at least one version, and its versions have strictly ascending revisions.
 
 use super::item::{CollectionItem, ITEM_BYTES, KeyRange, LeaseId, RangeEnd};
+use crate::defragment::Heap;
 use crate::garbage::Garbage;
 use crate::key::Key;
 use crate::packed_map::{Cursor, Direction, Fields, PackedMap, Passed, Stored};
@@ -256,6 +257,10 @@ impl PartialEq for Histories {
 impl Histories {
     pub(super) fn len(&self) -> usize {
         self.map.len()
+    }
+
+    pub(super) fn defragment(&mut self, from: Option<Key>, heap: &mut dyn Heap) -> Option<Key> {
+        self.map.defragment(from, heap)
     }
 
     /// The approximate memory of the live keys and their current versions.

@@ -6,6 +6,7 @@
 //! 3. A slot holds its key's oldest version. So a new version copies no value, and leaves no freed buffer with the allocator.
 
 use super::{Stored, Version};
+use crate::defragment::{Heap, move_buffer};
 use crate::key::Key;
 use crate::value::{Value, ValueRef};
 use core::ops::Range;
@@ -223,6 +224,31 @@ impl<F: Copy + Default> Leaf<F> {
         let slot = self.slots.remove(position);
         self.remove_value(slot.value);
         self.shrink();
+    }
+
+    /// A key may have any number of versions, so only the oldest and the newest are moved. Compaction frees the others.
+    pub(super) fn defragment(&mut self, from: &Key, heap: &mut dyn Heap) -> Option<Key> {
+        move_buffer(&mut self.slots, heap);
+        move_buffer(&mut self.packed, heap);
+        move_buffer(&mut self.shared, heap);
+        for position in self.search(from).unwrap_or_else(|next| next)..self.len() {
+            let slot = &mut self.slots[position];
+            if !heap.take_visit() {
+                // A clone would keep the key in place.
+                return Some(Key::new(slot.key.as_bytes()));
+            }
+            slot.key.defragment(heap);
+            if let ValuePlace::Shared(number) = slot.value {
+                self.shared[usize::from(number)].defragment(heap);
+            }
+            if let Some(newer) = self.newer_mut(position) {
+                move_buffer(newer, heap);
+                if let Some((_, Some(value))) = newer.last_mut() {
+                    value.defragment(heap);
+                }
+            }
+        }
+        None
     }
 
     /// Returns the upper part with its first key.

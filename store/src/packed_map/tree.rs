@@ -6,6 +6,7 @@
 
 use super::leaf::{ENTRIES_MAX, Leaf, reserve, shrink};
 use super::{Fields, Stored};
+use crate::defragment::{Heap, move_buffer};
 use crate::key::Key;
 
 pub(super) const ENTRIES_MIN: usize = ENTRIES_MAX / 8;
@@ -190,6 +191,22 @@ impl<F: Fields> Tree<F> {
         };
         self.summary = self.node.summary();
         Some((bound, Tree::new(upper)))
+    }
+
+    pub(super) fn defragment(&mut self, from: &Key, heap: &mut dyn Heap) -> Option<Key> {
+        match &mut self.node {
+            Node::Leaf(leaf) => leaf.defragment(from, heap),
+            Node::Inner { bounds, children } => {
+                move_buffer(bounds, heap);
+                move_buffer(children, heap);
+                for bound in bounds.iter_mut() {
+                    // A bound begins as the clone of a leaf's key, and each would keep the other in place.
+                    bound.unshare();
+                    bound.defragment(heap);
+                }
+                children[child_for(bounds, from)..].iter_mut().find_map(|child| child.defragment(from, heap))
+            }
+        }
     }
 
     /// Takes the tree apart, one leaf at a time.

@@ -54,7 +54,7 @@ impl Access {
         if *self == Access::Read { LockMode::Shared } else { LockMode::Exclusive }
     }
 
-    fn size_bytes(&self) -> usize {
+    pub(crate) fn size_bytes(&self) -> usize {
         match self {
             Access::Read | Access::Reserve => 0,
             Access::Write(intent) => intent.size_bytes(),

@@ -164,6 +164,10 @@ impl Core for UnknownOutcomeCore {
         MemoryUsage::default()
     }
     fn set_external_bytes(&mut self, _: usize, _: usize) {}
+    fn set_growth_paused(&mut self, _: bool) {}
+    fn defragment(&mut self, _: &mut dht::DefragmentCursor, _: &mut dyn store::defragment::Heap) -> bool {
+        true
+    }
     fn set_waited(&mut self, _: Duration) {}
 }
 

@@ -248,6 +248,18 @@ impl Core for FaultyCore {
         self.node.set_external_bytes(reserve_bytes, granted_bytes);
     }
 
+    fn set_growth_paused(&mut self, is_paused: bool) {
+        self.node.set_growth_paused(is_paused);
+    }
+
+    fn defragment(
+        &mut self,
+        cursor: &mut dht::DefragmentCursor,
+        heap: &mut dyn store::defragment::Heap,
+    ) -> bool {
+        self.node.defragment(cursor, heap)
+    }
+
     fn set_waited(&mut self, waited: Duration) {
         self.node.set_waited(waited);
     }

@@ -142,6 +142,12 @@ impl<M: Machine> Cluster<M> {
         }
     }
 
+    /// Tells every process that it is larger than its limit, or that it no longer is.
+    pub fn set_growth_paused(&mut self, is_paused: bool) {
+        self.transcript.note(self.now, "growth paused", &[u64::from(is_paused)]);
+        self.processes.values_mut().for_each(|p| p.machine.set_growth_paused(is_paused));
+    }
+
     /// Pauses a process, as `SIGSTOP` does.
     pub fn pause(&mut self, node: NodeId) {
         if let Some(p) = self.processes.get_mut(&node) {

@@ -49,6 +49,10 @@ macro_rules! unused_core_methods {
             dht::MemoryUsage::default()
         }
         fn set_external_bytes(&mut self, _: usize, _: usize) {}
+        fn set_growth_paused(&mut self, _: bool) {}
+        fn defragment(&mut self, _: &mut dht::DefragmentCursor, _: &mut dyn store::defragment::Heap) -> bool {
+            true
+        }
         fn set_waited(&mut self, _: core::time::Duration) {}
     };
 }

@@ -114,6 +114,33 @@ fn a_burst_of_rewrites_waits_for_compaction_instead_of_failing() {
 }
 
 #[test]
+fn a_pause_of_growth_delays_only_the_writes_that_add_data_and_costs_no_history() {
+    let mut h = ring(3);
+    let first = write(&mut h, put_in("c", "state", 100)).expect("the write fits");
+    for request in [put_in("c", "state", 100), put_plain("kept"), put_plain("deleted")] {
+        write(&mut h, request).expect("the write fits");
+    }
+    h.cluster.set_growth_paused(true);
+    let larger = Change::Put { value: value(VALUE_BYTES + 1), condition: Condition::Always };
+    let growing =
+        [put_plain("new"), put_in("d", "new", 100), Request::Change { key: key("kept"), change: larger }]
+            .map(|request| h.submit(1, request));
+    let delete =
+        Request::Change { key: key("deleted"), change: Change::Delete { condition: Condition::Always } };
+    for request in [put_plain("kept"), delete, delete_below("c", "z", false)] {
+        assert!(write(&mut h, request).is_some());
+    }
+    h.advance_ms(500);
+    assert!(growing.iter().all(|id| h.take(*id).is_none()));
+    assert!(is_readable(&mut h, "c", first));
+    h.cluster.set_growth_paused(false);
+    for id in growing {
+        let reply = h.reply(id);
+        assert!(matches!(reply, Some(Reply::Changed { .. } | Reply::Edited(_))), "{reply:?}");
+    }
+}
+
+#[test]
 fn history_is_kept_while_a_quarter_of_the_memory_is_free() {
     let mut h = ring(3);
     let first = write(&mut h, put_in("c", "state", VALUE_BYTES)).expect("the write fits");
