@@ -150,6 +150,8 @@ class Ring:
     @contextlib.contextmanager
     def paused(self, index: int) -> Iterator[None]:
         self._nodes[index].send_signal(signal.SIGSTOP)
+        # Its threads may run for a while after the signal, and serve another call.
+        os.waitid(os.P_PID, self._nodes[index].pid, os.WSTOPPED)
         try:
             yield
         finally:
