@@ -66,8 +66,8 @@ class AsyncCase(Case, unittest.IsolatedAsyncioTestCase):
         self.kv = self.connect(self.ring.endpoints[0])
         self.keys = self.kv.collection(self.name)
 
-    def connect(self, endpoints: str | list[str], timeout: float = TIMEOUT_S) -> aio.Client:
-        client = aio.Client(endpoints, timeout=timeout)
+    def connect(self, endpoints: str | list[str], timeout: float = TIMEOUT_S, **settings: Any) -> aio.Client:
+        client = aio.Client(endpoints, timeout=timeout, **settings)
         self.addAsyncCleanup(client.close)
         return client
 
@@ -196,7 +196,7 @@ class Tasks(AsyncCase):
     @slow
     async def test_calls_that_wait_for_their_turn_leave_a_silent_node(self) -> None:
         proxy = self.closing(Proxy(self.ring.endpoints[0]))
-        kv = self.connect([proxy.endpoint, self.ring.endpoints[1]], timeout=300)
+        kv = self.connect([proxy.endpoint, self.ring.endpoints[1]], timeout=300, combine_calls=False)
         await asyncio.gather(*(kv.get(self.name) for _ in range(64)))
         proxy.is_silent = True
         stuck = asyncio.gather(*(kv.incr("stuck") for _ in range(64)), return_exceptions=True)
@@ -270,4 +270,5 @@ class Tasks(AsyncCase):
 
         for name in set(aio.__all__) - {"Opening"}:
             self.assertEqual(methods(getattr(aio, name)), methods(getattr(kvnode, name)), name)
-        self.assertEqual(inspect.signature(aio.Client), inspect.signature(kvnode.Client))
+        *shared, own = inspect.signature(aio.Client).parameters.values()
+        self.assertEqual((shared, own.name), ([*inspect.signature(kvnode.Client).parameters.values()], "combine_calls"))

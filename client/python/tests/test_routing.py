@@ -71,7 +71,7 @@ class Routing(Case):
         with mock.patch.object(_discovery, "FIRST_REFRESH_S", 3600):
             kv = self.client(ring.endpoints)
             for _ in range(10):
-                kv.get(self.name)
+                kv.entry(self.name)
         kv.close()
         self.assertEqual(calls, [("kv/describe", ring.endpoints[0])] * 10)
 
@@ -80,12 +80,12 @@ class Routing(Case):
         proxy = self.closing(Proxy(ring.endpoints[0]))
         kv, direct = self.client(proxy.endpoint), self.client(ring.endpoints[0], route_to_leader=False)
         for n in range(30):
-            kv.get(f"key{n}")
+            kv.entry(f"key{n}")
         until(lambda: ("cluster/members", proxy.endpoint) in calls)
         time.sleep(0.5)
         for n in range(30):
-            kv.get(f"key{n}")
-            direct.get(f"key{n}")
+            kv.entry(f"key{n}")
+            direct.entry(f"key{n}")
         expected = {("kv/describe", each) for each in (proxy.endpoint, ring.endpoints[0])}
         expected.add(("cluster/members", proxy.endpoint))
         self.assertEqual((set(calls), nodes_of(kv).members), (expected, {}))

@@ -11,7 +11,7 @@ import contextlib
 import ssl
 import time
 from collections.abc import Callable, Iterator
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from . import _health, _wire
 from ._credentials import tls_error
@@ -35,6 +35,24 @@ CANNOT_CONNECT = "KV-CONN-001"
 NO_RESPONSE = "KV-OP-006"
 UNAVAILABLE_FIX = "retry later; 'kvnode status' names missing nodes"
 UNKNOWN_FIX = "read the key before retrying: the operation may have been applied"
+
+
+class Plan(NamedTuple):
+    """Where and how a call makes one attempt."""
+
+    node: Node
+    # How long a handshake or a health check may take.
+    step_s: float
+    may_leave: bool
+    is_urgent: bool
+    is_write: bool
+    # Whether a write's health check requires a ready node, and whether a connection that was just used gets one too.
+    needs_ready: bool
+    always_confirms: bool
+
+    def limit(self, limit_s: float, left_s: float) -> float:
+        """Shortens the wait for a response to the time that the call has left, but not below one step."""
+        return min(limit_s, max(left_s, self.step_s))
 
 
 class Attempt:
@@ -61,9 +79,13 @@ class Attempt:
     async def wait_for_slot(self, timeout_s: float) -> None:
         self._has_slot = await self.node.slots.take(timeout_s)
         if not self._has_slot:
-            cause = f"{CONNECTIONS_MAX} other calls of this client are waiting for {self.node.target}"
-            fix = "start fewer calls at once, or pass a longer timeout to Client"
-            raise UnavailableError("KV-OP-003", "the call was not sent in time", cause, fix)
+            raise no_slot(self.node)
+
+    async def prepare(self, plan: Plan) -> None:
+        """Gets a connection on which the request may be sent."""
+        await self.connect(plan.step_s)
+        if plan.is_write:
+            await self.confirm(plan.needs_ready, plan.always_confirms)
 
     async def connect(self, timeout_s: float) -> None:
         with _before_sending(self.node):
@@ -151,7 +173,7 @@ class Attempt:
 
     async def finish(self) -> tuple[Message, float]:
         """Returns the response, and when the request was sent."""
-        message = _parse(self.node, await self.connection.read_body())
+        message = parse(self.node, await self.connection.read_body())
         self.node.link.note_answer(time.monotonic() - self._sent_at)
         self.put_back()
         return message, self._sent_at
@@ -172,7 +194,7 @@ class Stream:
 
     @staticmethod
     async def open(attempt: Attempt) -> "Stream":
-        return Stream(attempt, _parse(attempt.node, await attempt.connection.read_line()))
+        return Stream(attempt, parse(attempt.node, await attempt.connection.read_line()))
 
     def _on_silence(self, since: float) -> None:
         _health.leave_if_silent(self.node, since)
@@ -184,7 +206,7 @@ class Stream:
         """Waits for the next message."""
         try:
             with _awaiting_response(self.node):
-                message = _parse(self.node, await self._connection.read_line())
+                message = parse(self.node, await self._connection.read_line())
         except OutcomeUnknownError as error:
             raise of_read(error) from error
         self.on_message()
@@ -197,7 +219,7 @@ class Stream:
         self._connection.close()
 
 
-def _parse(node: Node, body: bytes) -> Message:
+def parse(node: Node, body: bytes) -> Message:
     with contextlib.suppress(ValueError):
         if "error" not in (message := _wire.loads(body)):
             return message
@@ -249,11 +271,21 @@ def _awaiting_response(node: Node) -> Iterator[None]:
         # With TLS 1.3, a client learns only now that the handshake has failed.
         if refusal is not None and refusal.code == "KV-TLS-008":
             raise refusal from error
-        if isinstance(error, TimeoutError):
-            code, message = "KV-OP-002", "the request timed out; the operation may or may not have been applied"
-        else:
-            code, message = "KV-CONN-003", "the connection broke before the response arrived"
-        raise OutcomeUnknownError(code, message, f"{node.target}: {_describe(error)}", UNKNOWN_FIX) from error
+        raise no_response(node, error) from error
+
+
+def no_response(node: Node, error: OSError) -> OutcomeUnknownError:
+    if isinstance(error, TimeoutError):
+        code, message = "KV-OP-002", "the request timed out; the operation may or may not have been applied"
+    else:
+        code, message = "KV-CONN-003", "the connection broke before the response arrived"
+    return OutcomeUnknownError(code, message, f"{node.target}: {_describe(error)}", UNKNOWN_FIX)
+
+
+def no_slot(node: Node) -> UnavailableError:
+    cause = f"{CONNECTIONS_MAX} other calls of this client are waiting for {node.target}"
+    fix = "start fewer calls at once, or pass a longer timeout to Client"
+    return UnavailableError("KV-OP-003", "the call was not sent in time", cause, fix)
 
 
 def _describe(error: Exception) -> str:

@@ -36,6 +36,13 @@ class Client(KeySpace):
         """Like `Collection.lock` in the collection "locks", where it excludes `kvnode lock NAME`."""
         return self.collection("locks").lock(name, ttl=ttl, timeout=timeout, holder=holder)
 
+    async def get(self, key: str, default: Any = None) -> Any:
+        # Unlike the call of `entry`, this one can be combined with others.
+        try:
+            return (await self._transport.call("kv/get", {"key": key}, Effect.READ)).get("value")
+        except NotFoundError:
+            return default
+
     async def entry(self, key: str) -> Entry | None:
         try:
             return entry_of(key, await self._transport.call("kv/describe", {"key": key}, Effect.READ))

@@ -127,6 +127,10 @@ class Connection:
         """Returns the next line of a body that should not end."""
         return await self._body.line(self._read_part, RESPONSE_BYTES_MAX)
 
+    async def read_end(self) -> bool:
+        """Returns whether the body ends after the lines that were read."""
+        return not await self._body.part(self._read_part, 1)
+
     def is_reusable(self) -> bool:
         is_read = self._bytes_left == 0 and not self._has_chunks_left and not self._received.unread
         return self._stays_open and is_read and self.socket.is_idle()

@@ -7,16 +7,17 @@ Invariants:
 """
 
 import enum
+import functools
 import logging
 import math
 import random
 import time
 import weakref
 from collections.abc import Callable
-from typing import Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from . import _wire
-from ._attempt import CANNOT_CONNECT, CONFIRMED_FOR_S, Attempt, Stream, of_read
+from ._attempt import CANNOT_CONNECT, CONFIRMED_FOR_S, Attempt, Plan, Stream, of_read
 from ._cache import Cache
 from ._discovery import Discovery
 from ._nodes import Node, Nodes
@@ -24,6 +25,10 @@ from ._routes import routing_key
 from ._runtime import Work
 from ._wire import Message
 from .errors import AccessDeniedError, Error, OutcomeUnknownError, UnavailableError
+
+if TYPE_CHECKING:
+    # The blocking client does not import asyncio.
+    from ._combining import Combiner
 
 T = TypeVar("T")
 
@@ -57,13 +62,16 @@ class Closeable(Protocol):
 class Transport:
     """The calls of one client."""
 
-    def __init__(self, nodes: Nodes, timeout_s: float, route_to_leader: bool) -> None:
+    def __init__(
+        self, nodes: Nodes, timeout_s: float, route_to_leader: bool, combiner: "Combiner | None" = None
+    ) -> None:
         if not 0 < timeout_s < math.inf:
             raise ValueError("timeout must be a positive number of seconds")
         self.nodes = nodes
         self.runtime = nodes.runtime
         self.timeout_s = timeout_s
         self._discovery = Discovery(nodes) if route_to_leader else None
+        self._combiner = combiner
         # The watches, leases and locks that end with the client.
         self.dependents: weakref.WeakSet[Closeable] = weakref.WeakSet()
         # Points for commits, and the features that the ring has refused because it is too old.
@@ -81,6 +89,8 @@ class Transport:
         finally:
             self._is_closed = True
             self.nodes.close()
+            if self._combiner is not None:
+                await self._combiner.close()
             await self.runtime.stop()
 
     def check_open(self) -> None:
@@ -135,7 +145,8 @@ class Transport:
     ) -> T:
         is_write = effect in (Effect.WRITE, Effect.COMMIT)
         is_repeated = effect is Effect.REPEATED_COMMIT
-        body = _wire.dumps(request)
+        body, combiner = _wire.dumps(request), self._combiner
+        text = None if combiner is None else combiner.encode(method, request, body)
         self._note_use()
         deadline = time.monotonic() + timeout_s
         failures: dict[Node, Error] = {}
@@ -165,16 +176,24 @@ class Transport:
                 # Another refusal would come too late, and "not applied" would become "outcome unknown".
                 is_late = refusal_took_s > 0 and began + refusal_took_s >= deadline
                 may_leave = len(nodes) > 1 if is_repeated else has_choice and effect is not Effect.WRITE
+                plan = Plan(
+                    node,
+                    min(step_s, limit_s),
+                    may_leave,
+                    is_urgent and may_leave and not failures,
+                    is_write,
+                    # A node that is not ready may still have a quorum for this key.
+                    needs_ready=is_late or has_choice,
+                    always_confirms=is_late,
+                )
+                singly = functools.partial(
+                    self._attempt, plan, method, body, deadline if attempt_s is None else None, limit_s, receive
+                )
                 try:
-                    with Attempt(self.nodes, node, may_leave, is_urgent and may_leave and not failures) as attempt:
-                        if attempt_s is None:
-                            await attempt.wait_for_slot(deadline - began)
-                            limit_s = min(limit_s, max(deadline - time.monotonic(), step_s))
-                        await attempt.connect(min(step_s, limit_s))
-                        if is_write:
-                            # A node that is not ready may still have a quorum for this key.
-                            await attempt.confirm(needs_ready=is_late or has_choice, always=is_late)
-                        result = await attempt.exchange(method, body, limit_s, receive)
+                    if combiner is None or text is None:
+                        result = await singly()
+                    else:
+                        result = await combiner.attempt(plan, text, deadline, limit_s, singly)
                 except Error as error:
                     is_unknown = isinstance(error, OutcomeUnknownError)
                     if error.code == _wire.COMMIT_UNKNOWN or not (
@@ -200,6 +219,23 @@ class Transport:
                 raise _most_telling(failures, effect)
             await self.runtime.sleep(pause_s)
             rounds += 1
+
+    async def _attempt(
+        self,
+        plan: Plan,
+        method: str,
+        body: bytes,
+        deadline: float | None,
+        limit_s: float,
+        receive: Callable[[Attempt], Work[T]],
+    ) -> T:
+        """Sends a call on its own. One without a deadline does not wait for a slot."""
+        with Attempt(self.nodes, plan.node, plan.may_leave, plan.is_urgent) as attempt:
+            if deadline is not None:
+                await attempt.wait_for_slot(deadline - time.monotonic())
+                limit_s = plan.limit(limit_s, deadline - time.monotonic())
+            await attempt.prepare(plan)
+            return await attempt.exchange(method, body, limit_s, receive)
 
 
 def jittered(pause_s: float) -> float:

@@ -26,6 +26,7 @@ BYTES, HEX = "$bytes", "$hex"
 NUMBER = "$serde_json::private::Number"
 
 NO_QUORUM = "KV-OP-001"
+PATH_UNKNOWN = "KV-REQ-004"
 KEY_NOT_FOUND = "KV-KEY-001"
 TRANSACTION_CONFLICT = "KV-TX-001"
 COMMIT_UNKNOWN = "KV-TX-005"
@@ -208,7 +209,7 @@ def new_call(feature: str, release: str = "0.6") -> Iterator[None]:
     try:
         yield
     except errors.RejectedError as error:
-        if error.code != "KV-REQ-004":
+        if error.code != PATH_UNKNOWN:
             raise
         message = f"the node does not support {feature}"
         raise errors.RejectedError("KV-REQ-003", message, f"it is older than {release}", "upgrade the ring") from error

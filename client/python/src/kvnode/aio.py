@@ -13,6 +13,7 @@ from collections.abc import Iterable
 from . import _client
 from ._collection import Collection
 from ._collection_transaction import CollectionTransaction
+from ._combining import Combiner
 from ._credentials import Credentials, FilePath
 from ._keys import KeySpace, Matches
 from ._lease import Lease
@@ -45,10 +46,14 @@ __all__ = [
 
 
 class Client(_client.Client):
-    """The asynchronous form of `kvnode.Client`, with the same arguments. The tasks of one event loop may share it.
+    """The asynchronous form of `kvnode.Client`, whose arguments it takes. The tasks of one event loop may share it.
 
-    It sends up to 64 calls to a node at a time. Further ones wait for their turn, which counts towards `timeout`.
+    It sends up to 64 requests to a node at a time. Further ones wait for their turn, which counts towards `timeout`.
     Leases and locks are renewed by a task, so they are lost if the program blocks the event loop for most of their TTL.
+
+    Args:
+        combine_calls: Whether concurrent small reads and writes of single plain keys may share a request.
+            Each keeps its own result, timeout and cancellation.
     """
 
     def __init__(
@@ -62,9 +67,10 @@ class Client(_client.Client):
         cert_file: FilePath | None = None,
         key_file: FilePath | None = None,
         route_to_leader: bool = True,
+        combine_calls: bool = True,
     ) -> None:
-        credentials = Credentials(token, token_file, ca_file, cert_file, key_file)
-        super().__init__(Transport(Nodes(endpoints, Tasks(), credentials), timeout, route_to_leader))
+        nodes = Nodes(endpoints, Tasks(), Credentials(token, token_file, ca_file, cert_file, key_file))
+        super().__init__(Transport(nodes, timeout, route_to_leader, Combiner(nodes) if combine_calls else None))
 
     async def __aenter__(self) -> "Client":  # noqa: PYI034 - typing.Self needs Python 3.11
         return self

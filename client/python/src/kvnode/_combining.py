@@ -1,0 +1,267 @@
+"""Sends the small calls that tasks make to one node at the same time as one request of `Kv.Combine`.
+
+It replaces one attempt of each call, so retries, routing and failover treat a result as that of a single call.
+Only calls with the same `Plan` share a request. Reads can therefore leave a silent node, while writes wait for it.
+
+Invariants:
+1. A call waits for no timer and for no other call's result.
+2. A call that was cancelled or has timed out is not sent afterwards.
+3. A sent call is sent again singly only if the node has declined it, or does not know the method.
+4. After the first response, a failure of the request gives each unanswered call an unknown outcome.
+5. A request's task ends with the last of its calls, except that it may then read the end of a complete response.
+"""
+
+import asyncio
+import copy
+import math
+import time
+from collections.abc import Callable
+from typing import TypeVar, cast
+
+from . import _wire
+from ._attempt import Attempt, Plan, no_response, no_slot, parse
+from ._nodes import Nodes
+from ._runtime import Work
+from ._socket import BYTES_PER_S_MIN
+from ._wire import Message
+from .errors import Error, NotAppliedError
+
+T = TypeVar("T")
+# The response to a call, and when the call was sent.
+Answer = tuple[Message, float]
+
+CALL_BYTES_MAX = 4 << 10
+CALLS_MAX = 256
+# A node accepts 64 KiB of protobuf. That form is longest for a list of short floats, with 13 bytes for "0.0,".
+REQUEST_BYTES_MAX = (64 << 10) // 4
+# A node parses fewer than 128 levels of JSON, which include those around the call.
+CONTAINERS_MAX = 120
+# How long a node gets single calls if it does not know the method, and if it has declined half of a request.
+OLD_NODE_PAUSE_S = 60.0
+DECLINED_PAUSE_S = 1.0
+
+# The field of `Operation` for each method that has one.
+OPERATIONS = {
+    "collections/put_for": b"put_for",
+    "kv/add_del_on_list": b"add_del_on_list",
+    "kv/add_on_number": b"add_on_number",
+    "kv/delete": b"delete",
+    "kv/get": b"get",
+    "kv/keep_ttl": b"keep_ttl",
+    "kv/patch": b"patch",
+    "kv/put": b"put",
+    "kv/set_ttl": b"set_ttl",
+    "kv/test_and_set": b"test_and_set",
+}
+UNSIGNED_FIELDS = ("version", "ttl_milliseconds", "max_age_milliseconds")
+
+
+class Combiner:
+    """The combined calls of one client."""
+
+    def __init__(self, nodes: Nodes) -> None:
+        self._nodes = nodes
+        # The latest request for each plan, until its task has ended.
+        self._latest: dict[Plan, _Request] = {}
+        self._requests: set[_Request] = set()
+
+    @staticmethod
+    def encode(method: str, request: Message, body: bytes) -> bytes | None:
+        """Returns a call's part of a request. A node rejects a request as a whole, so a doubtful call has none."""
+        if method not in OPERATIONS or len(body) > CALL_BYTES_MAX:
+            return None
+        if body.count(b"[") + body.count(b"{") > CONTAINERS_MAX or not _has_right_types(request):
+            return None
+        return b'{"operation":{"%s":%s}}' % (OPERATIONS[method], body)
+
+    async def attempt(
+        self, plan: Plan, text: bytes, deadline: float, limit_s: float, singly: Callable[[], Work[T]]
+    ) -> T:
+        """Makes one attempt of a call that `encode` has accepted. For such a call, `singly` returns an `Answer`."""
+        node = plan.node
+        node.combinable_calls += 1
+        try:
+            if node.combinable_calls > 1 and time.monotonic() >= node.single_calls_until:
+                request = self._latest.get(plan)
+                if request is None or not request.has_room_for(text):
+                    request = self._start(plan)
+                if (answer := await request.run(_Call(text, deadline, limit_s))) is not None:
+                    return cast(T, answer)
+            return await singly()
+        finally:
+            node.combinable_calls -= 1
+
+    def _start(self, plan: Plan) -> "_Request":
+        request = self._latest[plan] = _Request(self._nodes, plan)
+        self._requests.add(request)
+
+        def forget(_: object) -> None:
+            self._requests.remove(request)
+            if self._latest.get(plan) is request:
+                del self._latest[plan]
+
+        request.task.add_done_callback(forget)
+        return request
+
+    async def close(self) -> None:
+        """Ends the requests that no call waits for. Calls in progress go on, as single ones do."""
+        tasks = [request.task for request in self._requests if not request.calls]
+        for task in tasks:
+            task.cancel()
+        if tasks:
+            await asyncio.wait(tasks)
+
+
+def _has_right_types(request: Message) -> bool:
+    """Checks the fields that come from the program. `_wire.Value` has checked the values."""
+    for name, field in request.items():
+        if name == "key":
+            is_right = isinstance(field, str)
+        elif name in UNSIGNED_FIELDS:
+            is_right = type(field) is int and 0 <= field < 1 << 64
+        else:
+            is_right = not isinstance(field, dict) or _has_right_types(field)
+        if not is_right:
+            return False
+    return True
+
+
+class _Call:
+    def __init__(self, text: bytes, deadline: float, limit_s: float) -> None:
+        self.text, self.deadline, self.limit_s = text, deadline, limit_s
+        # When its wait for a slot, or for its result, times out.
+        self.due = deadline
+        self.timer: asyncio.TimerHandle
+        # None means that it must be sent singly.
+        self.outcome: asyncio.Future[Answer | Error | None] = asyncio.get_running_loop().create_future()
+
+
+class _Request:
+    """It takes calls until its task has a slot. If one is free, that is in the next iteration of the event loop."""
+
+    def __init__(self, nodes: Nodes, plan: Plan) -> None:
+        self._plan = plan
+        # Those that wait, in the order of their arrival.
+        self.calls: dict[_Call, None] = {}
+        self._text_bytes = 0
+        self._takes_calls = True
+        self._sent: list[_Call] = []
+        self._has_response = False
+        self.task = asyncio.create_task(self._send(nodes), name="kvnode-combine")
+        self.task.add_done_callback(self._end_remaining)
+
+    def has_room_for(self, text: bytes) -> bool:
+        return self._takes_calls and len(self.calls) < CALLS_MAX and self._text_bytes + len(text) <= REQUEST_BYTES_MAX
+
+    async def run(self, call: _Call) -> Answer | None:
+        """Adds a call, and waits for its answer. Returns None if it must be sent singly."""
+        self.calls[call] = None
+        self._text_bytes += len(call.text)
+        self._set_timer(call)
+        try:
+            outcome = await call.outcome
+        finally:
+            self._abandon(call, None)
+        if isinstance(outcome, Error):
+            raise outcome
+        return outcome
+
+    def _set_timer(self, call: _Call) -> None:
+        # Sending sets a new due time, which is at least one step away.
+        delay_s, loop = min(call.due - time.monotonic(), self._plan.step_s), self.task.get_loop()
+        # If the program has blocked the loop, what has arrived meanwhile takes precedence over the timeout.
+        call.timer = loop.call_later(delay_s, loop.call_soon, self._on_timer, call)
+
+    def _on_timer(self, call: _Call) -> None:
+        if call not in self.calls:
+            return
+        node = self._plan.node
+        if time.monotonic() < call.due:
+            self._set_timer(call)
+        elif self._sent:
+            # The idle connections may have died silently too.
+            node.disconnect()
+            self._abandon(call, no_response(node, TimeoutError("timed out")))
+        else:
+            self._abandon(call, no_slot(node))
+
+    def _end(self, call: _Call, outcome: Answer | Error | None) -> None:
+        if call in self.calls:
+            del self.calls[call]
+            self._text_bytes -= len(call.text)
+            call.timer.cancel()
+            if not call.outcome.cancelled():
+                call.outcome.set_result(outcome)
+
+    def _abandon(self, call: _Call, error: Error | None) -> None:
+        """Ends a call that still waits, and the request if that was its last one."""
+        if call in self.calls:
+            self._end(call, error)
+            if not self.calls:
+                self._takes_calls = False
+                self.task.cancel()
+
+    def _end_all(self, error: Error | None) -> None:
+        self._takes_calls = False
+        for call in list(self.calls):
+            self._end(call, copy.copy(error))
+
+    def _end_remaining(self, _: object) -> None:
+        """Calls are left only if the program has cancelled the task, or if it has raised an unexpected exception."""
+        if self.calls:
+            self._end_all(self._broken("the task that reads the response has ended") if self._sent else None)
+
+    def _broken(self, cause: str) -> Error:
+        return no_response(self._plan.node, ConnectionError(cause))
+
+    async def _send(self, nodes: Nodes) -> None:
+        plan = self._plan
+        try:
+            with Attempt(nodes, plan.node, plan.may_leave, plan.is_urgent) as attempt:
+                await attempt.wait_for_slot(math.inf)
+                self._takes_calls = False
+                if len(self.calls) > 1:
+                    # The steps before sending have their own timeouts.
+                    for call in self.calls:
+                        call.due = math.inf
+                    await attempt.prepare(plan)
+                    await self._exchange(attempt)
+            self._end_all(None)
+        except Error as error:
+            if self._has_response and isinstance(error, NotAppliedError):
+                self._end_all(self._broken(f"the response has ended with {error.code}: {error.cause}"))
+            elif error.code == _wire.PATH_UNKNOWN:
+                plan.node.single_calls_until = time.monotonic() + OLD_NODE_PAUSE_S
+                self._end_all(None)
+            else:
+                self._end_all(error)
+
+    async def _exchange(self, attempt: Attempt) -> None:
+        # A task that was just cancelled has not yet abandoned its call.
+        self._sent = [call for call in self.calls if not call.outcome.cancelled()]
+        if self._sent:
+            body = b'{"calls":[%s]}' % b",".join(call.text for call in self._sent)
+            self._sent_at = now = time.monotonic()
+            for call in self._sent:
+                call.due = now + self._plan.limit(call.limit_s, call.deadline - now) + len(body) / BYTES_PER_S_MIN
+            await attempt.exchange("kv/combine", body, max(call.due for call in self._sent) - now, self._receive)
+
+    async def _receive(self, attempt: Attempt) -> None:
+        node, unanswered, declined = attempt.node, dict(enumerate(self._sent)), 0
+        while self.calls:
+            response = parse(node, await attempt.connection.read_line())
+            self._has_response = True
+            try:
+                for each in response["results"]:
+                    ((kind, result),) = each["result"].items()
+                    outcome = _wire.error_of_operation(result) if kind == "error" else (result, self._sent_at)
+                    self._end(unanswered.pop(each["index"]), outcome)
+                for index in response["declined"]:
+                    self._end(unanswered.pop(index), None)
+                    declined += 1
+            except (ValueError, LookupError, TypeError, AttributeError) as error:
+                raise ConnectionError(f"the response is malformed: {error!r}") from error
+            if 2 * declined >= len(self._sent):
+                node.single_calls_until = time.monotonic() + DECLINED_PAUSE_S
+        if not unanswered and node.is_open and await attempt.connection.read_end():
+            attempt.put_back()
