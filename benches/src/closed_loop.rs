@@ -158,7 +158,8 @@ impl LoadResult {
         self.add(began.elapsed(), result)
     }
 
-    fn add(&mut self, took: Duration, result: Result<(), String>) -> bool {
+    /// Adds the result of a call that has ended. Returns whether it has succeeded.
+    pub fn add(&mut self, took: Duration, result: Result<(), String>) -> bool {
         match result {
             Ok(()) => {
                 self.done += 1;

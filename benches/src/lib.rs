@@ -12,6 +12,7 @@ pub mod erlang_rpc;
 pub mod etcd_calls;
 pub mod etcd_load;
 pub mod http1;
+pub mod installed_etcd;
 pub mod json_rpc;
 pub mod keys;
 pub mod metrics;
@@ -44,13 +45,14 @@ pub fn durable_ring(parent: &Path, env: &[(&str, &str)]) -> Res<Ring> {
     Ring::processes_from(12, 3).env(env).start_durable(parent)
 }
 
-/// Three members of etcd with their data below `parent`. It does not wait for them.
+/// Three members of the [installed etcd](installed_etcd) with their data below `parent`. It does not wait for them.
 pub fn etcd_cluster(parent: &Path) -> Res<Etcd> {
     etcd_cluster_with(parent, &[])
 }
 
 /// Like [`etcd_cluster`], with more flags.
 pub fn etcd_cluster_with(parent: &Path, flags: &[&str]) -> Res<Etcd> {
+    installed_etcd::find()?;
     let places = [202, 203, 204].map(loopback).map(Place::Local);
     EtcdPlan::new(&places, &[&["--quota-backend-bytes", "8589934592"], flags].concat()).spawn(parent)
 }

@@ -4,6 +4,7 @@
 
 mod commands {
     pub(crate) mod agents;
+    pub(crate) mod calls;
     pub(crate) mod churn;
     pub(crate) mod compare;
     pub(crate) mod contention;
@@ -11,6 +12,7 @@ mod commands {
     pub(crate) mod costs;
     pub(crate) mod documents;
     pub(crate) mod echo;
+    pub(crate) mod extremes;
     pub(crate) mod memory;
     pub(crate) mod network;
     pub(crate) mod ring_sizes;
@@ -24,15 +26,19 @@ mod commands {
 
 use clap::Parser;
 use commands::{
-    agents, churn, compare, contention, continuous_backup, costs, documents, echo, memory, network,
-    ring_sizes, scale, scheduled_backup, size, threads, transactions,
+    agents, calls, churn, compare, contention, continuous_backup, costs, documents, echo, extremes, memory,
+    network, ring_sizes, scale, scheduled_backup, size, threads, transactions,
 };
 use std::process::ExitCode;
 
-/// Load tests of kvnode. Each starts its servers on this machine; WIRE_TEST_BINARY selects the kvnode binary
+/// Load tests of kvnode. Each starts its servers on this machine; WIRE_TEST_BINARY selects the kvnode binary, and PATH the etcd
 #[derive(Debug, Parser)]
 enum Command {
-    /// Throughput, latency and CPU time of each workload, compared with etcd and a plain gRPC server
+    /// Writes and reads with combined calls, with single calls and on etcd, and the latency of a lone call
+    Calls(calls::Settings),
+    /// Writes and transfers of 3, 6 and 12 containers with a small share of a core each, compared with etcd; needs Docker
+    Scale(scale::Settings),
+    /// Throughput, latency and CPU time of single calls in each workload, compared with etcd and a plain gRPC server
     Compare(compare::Settings),
     /// Instructions and allocations of common operations; fails at 5 % more than benches/costs.csv has; needs valgrind and strace
     Costs(costs::Settings),
@@ -59,7 +65,7 @@ enum Command {
     /// The placement, a node's traffic and the cost of a listing and a put in rings of several sizes; nothing else may use loopback
     RingSizes(ring_sizes::Settings),
     /// Ten million keys and ten thousand watchers, and their effect on another client
-    Scale(scale::Settings),
+    Extremes(extremes::Settings),
     /// Memory, disk, stalls, catching up, restart, backup and restore with 100 MB and 1 GB, compared with etcd
     Size(size::Settings),
     /// Churn through all protocols, with restarts; fails if memory, disk, open files or CPU time per call keep growing
@@ -71,6 +77,8 @@ enum Command {
 
 fn main() -> ExitCode {
     let ended = match Command::parse() {
+        Command::Calls(settings) => calls::run(&settings),
+        Command::Scale(settings) => scale::run(&settings),
         Command::Compare(settings) => compare::run(&settings),
         Command::Costs(settings) => costs::run(&settings),
         Command::Threads(settings) => threads::run(&settings),
@@ -84,7 +92,7 @@ fn main() -> ExitCode {
         Command::Contention(settings) => contention::run(&settings),
         Command::Train => commands::train::run(),
         Command::RingSizes(settings) => ring_sizes::run(&settings),
-        Command::Scale(settings) => scale::run(&settings),
+        Command::Extremes(settings) => extremes::run(&settings),
         Command::Size(settings) => size::run(&settings),
         Command::Churn(settings) => churn::run(&settings),
         Command::Echo(settings) => echo::run(&settings),

@@ -1,10 +1,13 @@
 //! Reads the Prometheus metrics of kvnode and etcd.
 
+use harness::poll::until;
 use harness::{Res, http};
 use std::net::SocketAddr;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// A ring has settled if nothing moves for this long.
+pub const QUIET: Duration = Duration::from_secs(2);
 
 /// One scrape of a server.
 #[derive(Debug)]
@@ -26,6 +29,23 @@ impl Metrics {
         let values = series.filter_map(|rest| rest.rsplit(' ').next()?.parse::<f64>().ok());
         values.reduce(|sum, value| sum + value).ok_or_else(|| format!("there is no metric {name}"))
     }
+}
+
+/// The sum of each metric over these servers. A series that a server does not have yet counts as 0.
+pub fn sums<const N: usize>(addrs: &[SocketAddr], names: [&str; N]) -> Res<[f64; N]> {
+    let all: Vec<Metrics> = addrs.iter().copied().map(Metrics::scrape).collect::<Res<_>>()?;
+    Ok(names.map(|name| all.iter().filter_map(|metrics| metrics.sum(name).ok()).sum()))
+}
+
+/// Waits until no replica or leader moves among these nodes of a healthy ring.
+pub fn wait_settled(addrs: &[SocketAddr], timeout: Duration) -> Res<()> {
+    let names = ["kvnode_partitions_misplaced", "kvnode_elections_won_total", "kvnode_snapshots_sent_total"];
+    until("the ring settles", timeout, || {
+        let before = sums(addrs, names)?;
+        std::thread::sleep(QUIET);
+        let after = sums(addrs, names)?;
+        if after == before && after[0] == 0.0 { Ok(()) } else { Err(format!("{names:?} are {after:?}")) }
+    })
 }
 
 #[cfg(test)]

@@ -74,7 +74,7 @@ pub struct Report {
 impl Report {
     /// Adds a round, and shows it as progress on standard error.
     pub fn add(&mut self, workload: &'static str, system: &'static str, figures: Figures) {
-        eprintln!("{system:<7} {workload:<42} {}", cells(Some(figures)));
+        eprintln!("{system:<8} {workload:<42} {}", cells(Some(figures)));
         self.rounds.push((workload, system, figures));
     }
 
@@ -82,10 +82,16 @@ impl Report {
         self.rounds.iter().filter(|r| (r.0, r.1) == (workload, system)).map(|r| r.2).collect()
     }
 
-    /// The median of the rounds' ratios of CPU time. Unlike a ratio of medians, it does not depend on the machine's changing speed.
-    pub fn cpu_ratio(&self, workload: &str, system: &str, other: &str) -> Option<f64> {
+    /// The median of the rounds' ratios of a figure. Unlike a ratio of medians, it does not depend on the machine's changing speed.
+    pub fn ratio(
+        &self,
+        workload: &str,
+        system: &str,
+        other: &str,
+        figure: fn(Figures) -> f64,
+    ) -> Option<f64> {
         let pairs = self.rounds_of(workload, system).into_iter().zip(self.rounds_of(workload, other));
-        Some(median(pairs.map(|(own, other)| own.cpu_us / other.cpu_us).collect())).filter(|r| !r.is_nan())
+        Some(median(pairs.map(|(own, other)| figure(own) / figure(other)).collect())).filter(|r| !r.is_nan())
     }
 
     /// The median of each figure over the rounds.
@@ -128,7 +134,7 @@ impl Report {
     }
 }
 
-fn distinct(names: impl Iterator<Item = &'static str>) -> Vec<&'static str> {
+pub(crate) fn distinct<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     let mut all = Vec::new();
     for name in names {
         if !all.contains(&name) {
@@ -179,8 +185,8 @@ mod tests {
         }
         report.add("write", "etcd", figures(412.3));
         report.add("read", "kvnode", figures(12_345.0));
-        assert_eq!(report.cpu_ratio("write", "kvnode", "etcd"), Some(90.0 / 412.3));
-        assert_eq!(report.cpu_ratio("read", "kvnode", "etcd"), None);
+        assert_eq!(report.ratio("write", "kvnode", "etcd", |f| f.cpu_us), Some(90.0 / 412.3));
+        assert_eq!(report.ratio("read", "kvnode", "etcd", |f| f.cpu_us), None);
         let table = report.table();
         assert_eq!(
             table.lines().skip(2).collect::<Vec<_>>(),

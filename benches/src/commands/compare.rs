@@ -129,7 +129,7 @@ fn print_ratios(report: &Report) {
         }
     }
     for label in report.workloads() {
-        if let Some(ratio) = report.cpu_ratio(label, KVNODE, BASELINE) {
+        if let Some(ratio) = report.ratio(label, KVNODE, BASELINE, |figures| figures.cpu_us) {
             println!("| {label} | the other build | {ratio:.2} | |");
         }
     }
@@ -161,7 +161,7 @@ async fn compare(settings: &Settings, systems: &Systems) -> Res<()> {
         }
     }
     println!(
-        "{} clients on {} connections{}, {} keys of {KEY_BYTES} bytes, values of {VALUE_BYTES} bytes, {} rounds of {} s\n",
+        "{} clients on {} connections{}, {} keys of {KEY_BYTES} bytes, values of {VALUE_BYTES} bytes, {} rounds of {} s; no calls are combined\n",
         settings.clients,
         settings.connections,
         if settings.tls { " over TLS" } else { "" },

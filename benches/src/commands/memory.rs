@@ -193,7 +193,9 @@ async fn compare(settings: &Settings) -> Res<()> {
     }
     let (ip, folder) = (loopback(202), scratch("memory")?);
     let plan = EtcdPlan::new(&[Place::Local(ip)], &["--quota-backend-bytes", "8589934592"]);
-    let etcd = (!settings.no_etcd).then(|| plan.spawn(&folder)).transpose()?;
+    let etcd = (!settings.no_etcd)
+        .then(|| benches::installed_etcd::find().and_then(|_| plan.spawn(&folder)))
+        .transpose()?;
     if let Some(etcd) = &etcd {
         servers.push((
             "etcd".to_owned(),

@@ -10,13 +10,11 @@ use clap::{ValueEnum, value_parser};
 use cluster::{Cluster, JOINER, System};
 use harness::Res;
 use harness::binary::{BINARY_VARIABLE, kvnode};
-use harness::daemon::output;
 use harness::links::{Link, Links};
 use harness::machines::{self, Machine};
 use harness::poll::until;
 use probes::Call;
 use std::os::unix::process::CommandExt;
-use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
@@ -235,8 +233,7 @@ pub(crate) fn run(settings: &Settings) -> Res<()> {
         return enter_private_network();
     }
     if settings.systems.contains(&System::Etcd) {
-        output(Command::new("etcd").arg("--version"))
-            .map_err(|e| format!("{e}; install Debian's etcd-server, or pass --systems kvnode"))?;
+        benches::installed_etcd::find().map_err(|e| format!("{e}; --systems kvnode leaves etcd out"))?;
     }
     let machines = (11..14).map(Machine::plain).collect::<Res<_>>()?;
     let bench = Bench { settings, machines, runtime: benches::runtime()? };

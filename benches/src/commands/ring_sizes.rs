@@ -3,12 +3,11 @@
 //! It uses only calls and metrics that release 0.6 has. Idle bytes are those of the loopback interface, so nothing else may use it.
 
 use benches::closed_loop::{BenchWorkload, LoadShape};
-use benches::metrics::Metrics;
+use benches::metrics::{self, QUIET};
 use benches::report::{measure, rounded};
 use benches::{VALUE_BYTES, key_text, routed};
 use client::{Client, Value};
 use harness::address::loopback;
-use harness::poll::until;
 use harness::{Res, Ring};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -20,8 +19,6 @@ const PARTITIONS: usize = 1024;
 /// The last octet of the first node's address.
 const FIRST_HOST: u8 = 2;
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
-/// A ring has settled if nothing moves for this long.
-const QUIET: Duration = Duration::from_secs(2);
 const WRITES_PER_SECOND: u32 = 20;
 const LISTINGS: u32 = 50;
 const LISTED_KEYS: usize = 10;
@@ -99,9 +96,11 @@ struct Subject<'a> {
 }
 
 impl Subject<'_> {
-    /// A client of the first node.
+    /// A client of the first node, which sends each call on its own.
     fn client(&self, routes: bool) -> Res<Client> {
-        self.runtime.block_on(self.ring.client([0]).route_to_leader(routes).connect()).map_err(text)
+        self.runtime
+            .block_on(self.ring.client([0]).route_to_leader(routes).combine_calls(false).connect())
+            .map_err(text)
     }
 
     fn time(&self) -> Duration {
@@ -112,23 +111,13 @@ impl Subject<'_> {
         real(self.ring.nodes().count())
     }
 
-    /// The sum of each metric over all nodes. A series that a node does not have yet counts as 0.
     fn sums<const N: usize>(&self, names: [&str; N]) -> Res<[f64; N]> {
-        let all: Vec<Metrics> =
-            self.ring.client_addrs().into_iter().map(Metrics::scrape).collect::<Res<_>>()?;
-        Ok(names.map(|name| all.iter().filter_map(|metrics| metrics.sum(name).ok()).sum()))
+        metrics::sums(&self.ring.client_addrs(), names)
     }
 
     fn settle(&self) -> Res<()> {
         self.ring.wait_healthy()?;
-        let names =
-            ["kvnode_partitions_misplaced", "kvnode_elections_won_total", "kvnode_snapshots_sent_total"];
-        until("the ring settles", SETTLE_TIMEOUT, || {
-            let before = self.sums(names)?;
-            sleep(QUIET);
-            let after = self.sums(names)?;
-            if after == before && after[0] == 0.0 { Ok(()) } else { Err(format!("{names:?} are {after:?}")) }
-        })
+        metrics::wait_settled(&self.ring.client_addrs(), SETTLE_TIMEOUT)
     }
 
     /// One key of each partition.

@@ -1,248 +1,174 @@
-//! The cost of extreme loads for a node and its other clients: a collection of ten million keys, ten thousand
-//! watchers, and as many watchers that never read their events.
+//! How the throughput grows with the number of servers, for a memory-only ring and for etcd with its data in memory.
 //!
-//! Starts one node. A background client repeatedly writes a small key; its latency shows the impact on others.
+//! Each server is a container with the same small share of a core, so that one machine stands for many. The load begins without that
+//! limit, while the client learns the leaders. Only the calls that end in a later interval under the limit count.
 
-use benches::usage::resident_bytes;
-use client::{Client, Collection, Edit, Range, Span, Value};
-use harness::process::Node;
-use harness::{Res, Ring};
-use proto::etcd::etcdserverpb::kv_client::KvClient;
-use proto::etcd::etcdserverpb::watch_client::WatchClient;
-use proto::etcd::etcdserverpb::watch_request::RequestUnion;
-use proto::etcd::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
-use std::fmt::Display;
-use std::future::Future;
-use std::sync::Arc;
+mod cluster;
+mod load;
+
+use benches::chart::{self, Bar, Panel};
+use benches::closed_loop::LoadResult;
+use benches::report::rounded;
+use benches::usage::ThreadTimes;
+use benches::{installed_etcd, runtime};
+use clap::value_parser;
+use cluster::{Cluster, System};
+use harness::Res;
+use harness::docker::{self, Image, Network};
+use harness::poll::ensure;
+use load::{Load, ScaleWorkload};
+use std::path::PathBuf;
+use std::thread::sleep;
 use std::time::{Duration, Instant};
-use tokio::sync::{Mutex, mpsc};
-use tokio::task::JoinSet;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
-use tonic::transport::{Channel, Endpoint};
 
-/// Keys per edit, and the number of concurrent writers.
-const BATCH: u32 = 1000;
-const WRITERS: u32 = 4;
-/// The collection that the etcd API serves.
-const COLLECTION: &str = "etcd";
-/// The watchers need several connections, because a node limits the streams on each.
-const CONNECTIONS: u32 = 10;
-/// The number of events while the watchers read, and while they do not.
-const EVENTS: u32 = 100;
-const UNREAD_EVENTS: u32 = 10_000;
+/// The time of the load without the limit.
+const WARM_UP: Duration = Duration::from_millis(1500);
+/// The time in which the queues adapt to the limit.
+const ADAPTATION: Duration = Duration::from_secs(3);
+/// A server that uses this much of its limit is saturated.
+const SATURATED_PERCENT: f64 = 90.0;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Settings {
-    /// Keys of the collection
-    #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u32).range(1000..))]
-    keys: u32,
-    /// Number of watchers
-    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1000..))]
-    watchers: u32,
+    /// The sizes of the rings and clusters
+    #[arg(long, value_delimiter = ',', default_value = "3,6,12", value_parser = value_parser!(u8).range(3..=100))]
+    nodes: Vec<u8>,
+    /// Each server's share of one core, in percent
+    #[arg(long, default_value_t = 5, value_parser = value_parser!(u32).range(1..=100))]
+    cpu_percent: u32,
+    /// How long each rate is measured
+    #[arg(long, default_value_t = 10, value_parser = value_parser!(u64).range(1..))]
+    seconds: u64,
+    /// Writes in flight for each node of a ring; transfers get an eighth of that
+    #[arg(long, default_value_t = 512, value_parser = value_parser!(u32).range(8..=10_000))]
+    clients: u32,
+    /// Writes in flight for a whole cluster of etcd, whose one leader orders them all; transfers get a quarter of that
+    #[arg(long, default_value_t = 512, value_parser = value_parser!(u32).range(4..=10_000))]
+    etcd_clients: u32,
+    /// Send each call of the Rust client on its own, as those to etcd are
+    #[arg(long)]
+    single_calls: bool,
+    /// Leave etcd out
+    #[arg(long)]
+    no_etcd: bool,
+    /// Write the README's chart into this folder
+    #[arg(long, value_name = "FOLDER")]
+    charts: Option<PathBuf>,
 }
 
-fn text(e: impl Display) -> String {
-    e.to_string()
-}
-
-fn key(n: u32) -> String {
-    format!("key/{n:08}")
-}
-
-/// The background client and its latencies.
-struct BackgroundClient {
-    waits: Arc<Mutex<Vec<Duration>>>,
-    pid: u32,
-}
-
-impl BackgroundClient {
-    fn begin(kv: Client, pid: u32) -> BackgroundClient {
-        let waits = Arc::<Mutex<Vec<Duration>>>::default();
-        let all = Arc::clone(&waits);
-        tokio::spawn(async move {
-            loop {
-                let began = Instant::now();
-                if let Err(e) = kv.put("small", Value::string("v")).await {
-                    eprintln!("a small write failed: {e}");
-                }
-                all.lock().await.push(began.elapsed());
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-        });
-        BackgroundClient { waits, pid }
-    }
-
-    /// Runs `act` and prints its cost.
-    async fn during<T>(&self, name: &str, act: impl Future<Output = Res<T>>) -> Res<T> {
-        self.waits.lock().await.clear();
-        let began = Instant::now();
-        let done = act.await?;
-        let took = began.elapsed();
-        let mut waits = core::mem::take(&mut *self.waits.lock().await);
-        waits.sort_unstable();
-        let at = |share: usize| {
-            waits.get(waits.len().saturating_sub(1) * share / 1000).copied().unwrap_or_default()
-        };
-        let mib = resident_bytes(&[self.pid])? >> 20;
-        println!("| {name} | {took:.2?} | {mib} MiB | {:.2?} | {:.2?} |", at(990), at(1000));
-        Ok(done)
-    }
-}
-
-async fn pause(seconds: u64) -> Res<()> {
-    tokio::time::sleep(Duration::from_secs(seconds)).await;
-    Ok(())
-}
-
-async fn preload(all: &Collection, keys: u32) -> Res<()> {
-    let mut writers = JoinSet::new();
-    for first in 0..WRITERS {
-        let all = all.clone();
-        writers.spawn(async move {
-            let value = Value::bytes(&[b'v'; 32]);
-            for batch in (first * BATCH..keys).step_by(usize::try_from(WRITERS * BATCH).map_err(text)?) {
-                let put = |edit: Edit, n| edit.put(&key(n), &value);
-                all.edit((batch..keys.min(batch + BATCH)).fold(Edit::new(), put)).await.map_err(text)?;
-            }
-            Res::Ok(())
-        });
-    }
-    while let Some(done) = writers.join_next().await {
-        done.map_err(text)??;
-    }
-    Ok(())
-}
-
-/// Reads all keys page by page.
-async fn read_all(all: &Collection) -> Res<u64> {
-    let (mut last, mut seen) = (String::new(), 0);
-    loop {
-        let range = Range::of(Span::all()).after(&last).limit(10_000);
-        let page = all.range(range).await.map_err(text)?;
-        seen += u64::try_from(page.items.len()).map_err(text)?;
-        match page.items.last() {
-            Some(item) if page.is_more => last.clone_from(&item.key),
-            _ => return Ok(seen),
+impl Settings {
+    fn in_flight(&self, system: System, nodes: u8, work: ScaleWorkload) -> u32 {
+        match (system, work) {
+            (System::Kvnode, ScaleWorkload::Writes) => self.clients * u32::from(nodes),
+            (System::Kvnode, ScaleWorkload::Transfers) => self.clients / 8 * u32::from(nodes),
+            (System::Etcd(_), ScaleWorkload::Writes) => self.etcd_clients,
+            (System::Etcd(_), ScaleWorkload::Transfers) => self.etcd_clients / 4,
         }
     }
 }
 
-/// Opens `streams` streams, each with `watchers` watches on one key.
-async fn watch(channel: &Channel, streams: u32, watchers: u32) -> Res<Vec<Streaming<WatchResponse>>> {
-    let mut all = Vec::new();
-    for _ in 0..streams {
-        let (requests, request_rx) = mpsc::channel(usize::try_from(watchers).map_err(text)?);
-        for _ in 0..watchers {
-            let create = WatchCreateRequest { key: "watched".into(), ..Default::default() };
-            requests
-                .send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) })
-                .await
-                .map_err(text)?;
+/// One workload on one cluster.
+struct Row {
+    system: System,
+    nodes: u8,
+    work: ScaleWorkload,
+    result: LoadResult,
+    /// How much of its limit each server has used, in percent.
+    used_percent: Vec<f64>,
+    generator_cores: f64,
+}
+
+impl Row {
+    fn print(&self) {
+        let busiest = self.used_percent.iter().copied().fold(0.0, f64::max);
+        let mean = self.used_percent.iter().sum::<f64>() / f64::from(self.nodes);
+        // Otherwise the generator has too few calls in flight, or the machine has no CPU time left.
+        let limit =
+            if busiest >= SATURATED_PERCENT { "the servers" } else { "the load generator or the machine" };
+        println!(
+            "| {} | {} | {} | {} | {} | {} | {mean:.0}; {busiest:.0} | {:.2} | {limit} |",
+            self.work.name(),
+            self.system.name(),
+            self.nodes,
+            rounded(self.result.per_second()),
+            self.result.failed,
+            self.result.latency(500).as_millis(),
+            self.generator_cores,
+        );
+    }
+}
+
+fn measure(settings: &Settings, cluster: &Cluster, work: ScaleWorkload) -> Res<Row> {
+    let (system, nodes, runtime) = (cluster.system, cluster.size, runtime()?);
+    let in_flight = settings.in_flight(system, nodes, work);
+    let load = runtime.block_on(Load::start(cluster, work, in_flight, !settings.single_calls))?;
+    let pids = [vec![std::process::id()], cluster.pids()?].concat();
+    let read_times = || pids.iter().map(|pid| ThreadTimes::read(&[*pid])).collect::<Res<Vec<_>>>();
+    sleep(WARM_UP);
+    cluster.limit_cpu(Some(settings.cpu_percent))?;
+    sleep(ADAPTATION);
+
+    let (before, began) = (read_times()?, Instant::now());
+    let early = load.take_result();
+    sleep(Duration::from_secs(settings.seconds));
+    let (mut result, elapsed, after) = (load.take_result(), began.elapsed(), read_times()?);
+    result.elapsed = elapsed;
+
+    cluster.limit_cpu(None)?;
+    runtime.block_on(load.stop());
+    for (when, part) in [("before", &early), ("during", &result)] {
+        if let Some(reason) = &part.reason {
+            eprintln!("{} calls failed {when} the measurement, for example: {reason}", part.failed);
         }
-        let answers = WatchClient::new(channel.clone()).watch(ReceiverStream::new(request_rx)).await;
-        let mut answers = answers.map_err(text)?.into_inner();
-        for _ in 0..watchers {
-            answers.message().await.map_err(text)?;
-        }
-        // Closing the request side does not end the stream.
-        all.push(answers);
     }
-    Ok(all)
+    ensure(result.done > 0, || "no call succeeded".to_owned())?;
+    let mut cores = after
+        .iter()
+        .zip(&before)
+        .map(|(after, before)| after.since(before).sum::<Duration>().div_duration_f64(elapsed));
+    let generator_cores = cores.next().unwrap_or_default();
+    let used_percent = cores.map(|cores| 1e4 * cores / f64::from(settings.cpu_percent)).collect();
+    Ok(Row { system, nodes, work, result, used_percent, generator_cores })
 }
 
-async fn watch_all(channels: &[Channel], streams: u32, watchers: u32) -> Res<Vec<Streaming<WatchResponse>>> {
-    let mut opening = JoinSet::new();
-    for channel in channels {
-        let (channel, n) = (channel.clone(), streams / CONNECTIONS);
-        opening.spawn(async move { watch(&channel, n, watchers).await });
-    }
-    let mut all = Vec::new();
-    while let Some(some) = opening.join_next().await {
-        all.extend(some.map_err(text)??);
-    }
-    Ok(all)
-}
-
-/// Repeatedly writes the watched key, each time after all watchers have received the previous event.
-async fn publish_and_receive(
-    all: &Collection,
-    streams: &mut [Streaming<WatchResponse>],
-    watchers: u32,
-) -> Res<()> {
-    for _ in 0..EVENTS {
-        all.put("watched", &Value::string("now")).await.map_err(text)?;
-        for stream in &mut *streams {
-            let mut received = 0;
-            while received < watchers {
-                let answer = stream.message().await.map_err(text)?.ok_or("a stream has ended")?;
-                received += u32::try_from(answer.events.len()).map_err(text)?;
-            }
-        }
-    }
-    Ok(())
-}
-
-async fn publish_unread(all: &Collection) -> Res<()> {
-    for _ in 0..UNREAD_EVENTS {
-        all.put("watched", &Value::bytes(&[b'v'; 1000])).await.map_err(text)?;
-    }
-    Ok(())
-}
-
-async fn run_steps(node: &Node, keys: u32, watchers: u32) -> Res<()> {
-    let at = format!("http://{}", node.endpoint());
-    let kv = Client::connect([at.clone()]).await.map_err(text)?;
-    let all = kv.collection(COLLECTION);
-    let mut channels = Vec::new();
-    for _ in 0..CONNECTIONS {
-        channels.push(Endpoint::from_shared(at.clone()).map_err(text)?.connect().await.map_err(text)?);
-    }
-    let first = channels.first().ok_or("there is no connection")?.clone();
-    let other = BackgroundClient::begin(Client::connect([at]).await.map_err(text)?, node.pid());
-    println!("| | time | node memory | background write latency, p99 | max |\n|---|---|---|---|---|");
-    other.during("nothing", pause(3)).await?;
-
-    other.during(&format!("writing {keys} keys"), preload(&all, keys)).await?;
-    let everything = RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
-    let full_range = async {
-        let mut kv = KvClient::new(first).max_decoding_message_size(usize::MAX);
-        let answer = kv.range(everything).await;
-        Ok(answer.map_or_else(
-            |e| format!("refused, {:?}", e.code()),
-            |r| format!("{} keys", r.into_inner().kvs.len()),
-        ))
+fn panel(settings: &Settings, rows: &[Row], work: ScaleWorkload) -> Panel {
+    let bar = |row: &Row| Bar {
+        group: format!("{} nodes", row.nodes),
+        system: row.system.name(),
+        value: row.result.per_second(),
     };
-    let outcome = other.during("a range of everything", full_range).await?;
-    println!("|   … which is answered: {outcome} | | | | |");
-    let counted = async { Ok(all.range(Range::of(Span::all()).count_only()).await.map_err(text)?.count) };
-    let count = other.during("counting them", counted).await?;
-    let seen = other.during("reading them by pages of 10000", read_all(&all)).await?;
-    if (count, seen) != (keys.into(), keys.into()) {
-        return Err(format!("{count} keys were counted, and {seen} seen"));
+    Panel {
+        title: format!("{} per second, with {} % of a core for each node", work.name(), settings.cpu_percent),
+        bars: rows.iter().filter(|row| row.work == work).map(bar).collect(),
     }
-    let compact = async {
-        let now = all.put("watched", &Value::string("now")).await.map_err(text)?;
-        all.compact(now).await.map_err(text)?;
-        // Compaction proceeds incrementally after the response.
-        pause(5).await
-    };
-    other.during("compacting their history, plus 5 s", compact).await?;
-
-    for (streams, each) in [(watchers / 100, 100), (watchers, 1)] {
-        let name = format!("{watchers} watchers on {streams} streams");
-        let mut open = other.during(&name, watch_all(&channels, streams, each)).await?;
-        other
-            .during(&format!("{EVENTS} events for each of them"), publish_and_receive(&all, &mut open, each))
-            .await?;
-        other
-            .during(&format!("{UNREAD_EVENTS} events that none of them reads"), publish_unread(&all))
-            .await?;
-    }
-    Ok(())
 }
 
 pub(crate) fn run(settings: &Settings) -> Res<()> {
-    let nodes = Ring::processes(1).start_nodes()?;
-    benches::runtime()?.block_on(run_steps(&nodes[0], settings.keys, settings.watchers))
+    docker::missing().map_or(Ok(()), Err)?;
+    let etcd = (!settings.no_etcd).then(installed_etcd::find).transpose()?;
+    let (image, network, mut rows) = (Image::build()?, Network::create()?, Vec::new());
+    let calls =
+        if settings.single_calls { "sends each call on its own" } else { "combines concurrent writes" };
+    println!("The Rust client {calls}. Each call to etcd is sent on its own.\n");
+    println!(
+        "| workload | system | nodes | per second | failed | p50, ms | % of the CPU limit: mean; busiest | load generator, cores | limited by |"
+    );
+    println!("|---|---|--:|--:|--:|--:|--:|--:|---|");
+    for &nodes in &settings.nodes {
+        for system in [System::Kvnode].into_iter().chain(etcd.map(System::Etcd)) {
+            let failed = |reason| format!("{}, {nodes} nodes: {reason}", system.name());
+            let cluster = Cluster::start(&image, &network, system, nodes).map_err(failed)?;
+            cluster.wait_settled().map_err(failed)?;
+            if matches!(system, System::Kvnode) {
+                runtime()?.block_on(load::open_sessions(&cluster)).map_err(failed)?;
+            }
+            for work in ScaleWorkload::ALL {
+                let row = measure(settings, &cluster, work).map_err(failed)?;
+                row.print();
+                rows.push(row);
+            }
+        }
+    }
+    let panels = ScaleWorkload::ALL.map(|work| panel(settings, &rows, work));
+    settings.charts.as_ref().map_or(Ok(()), |folder| chart::write(folder, "scale.svg", &panels))
 }

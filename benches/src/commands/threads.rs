@@ -195,7 +195,7 @@ async fn compare(settings: &Settings) -> Res<Report> {
 pub(crate) fn run(settings: &Settings) -> Res<()> {
     let report = runtime()?.block_on(compare(settings))?;
     let echo_us = report.figures(ECHO, "tonic").ok_or("there was no round")?.cpu_us;
-    println!("An echo takes {} µs.\n", rounded(echo_us));
+    println!("No calls are combined. An echo takes {} µs.\n", rounded(echo_us));
     println!(
         "| workload | system | operations/s | p50, ms | p99, ms | CPU, µs | in echoes | busiest thread, µs | in echoes |"
     );

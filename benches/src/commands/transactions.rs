@@ -142,6 +142,7 @@ async fn alternate(
 
 fn print_tables(other_name: &str, results: &[(BankWorkload, [Vec<RoundFigures>; 2])]) {
     let cell = |rounds: &[RoundFigures], (_, of): Column| rounded(median(rounds.iter().map(of).collect()));
+    println!("No calls are combined.\n");
     println!("| workload | figure | kvnode | {other_name} | ratio |\n|---|---|--:|--:|--:|");
     for (work, [own, other]) in results {
         for column @ (name, of) in work.headlines() {

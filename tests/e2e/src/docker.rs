@@ -201,6 +201,11 @@ impl Network {
         let id = docker(&["network", "create", "--subnet", SUBNET, &unique("net")])?;
         Ok(Network { id })
     }
+
+    /// Its id.
+    pub fn id(&self) -> &str {
+        &self.id
+    }
 }
 
 impl Drop for Network {

@@ -20,6 +20,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use tls::{ClientConfig, Files};
+use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
 use tonic::transport::Channel;
 
@@ -30,10 +31,11 @@ const ACCOUNTS: u32 = 400;
 type Call = fn(&mut TrainingClient) -> Pin<Box<dyn Future<Output = Step<()>> + Send + '_>>;
 
 /// The name of each kind of call, and how many of it a caller makes in a row.
-pub(super) const MIX: [(&str, usize, Call); 14] = [
+pub(super) const MIX: [(&str, usize, Call); 15] = [
     ("batches", 3, |c| Box::pin(c.batches())),
     ("put", 50, |c| Box::pin(c.put())),
     ("get", 60, |c| Box::pin(c.get())),
+    ("combined calls", 3, |c| Box::pin(c.combined_calls())),
     ("delete", 3, |c| Box::pin(c.delete())),
     ("commit", 5, |c| Box::pin(c.commit())),
     ("transaction", 4, |c| Box::pin(c.transaction())),
@@ -52,7 +54,9 @@ pub(super) const MIX: [(&str, usize, Call); 14] = [
 pub(super) struct Connections {
     addr: SocketAddr,
     tls: Option<Arc<ClientConfig>>,
+    /// It sends each call on its own.
     native: Client,
+    combining: Client,
     etcd: KvClient<Channel>,
 }
 
@@ -61,7 +65,9 @@ impl Connections {
     pub(super) async fn open(addr: SocketAddr, files: Option<&Files>, is_routing: bool) -> Step<Connections> {
         let tls = files.map(secure::config).transpose()?;
         let builder = Client::builder([addr.to_string()]).deadline(DEADLINE).route_to_leader(is_routing);
-        let native = builder.files(files.cloned().unwrap_or_default()).connect().await?;
+        let builder = builder.files(files.cloned().unwrap_or_default());
+        let native = builder.clone().combine_calls(false).connect().await?;
+        let combining = builder.connect().await?;
         let mut watch = native.collection("settings").watch(Span::all(), None).await?;
         tokio::spawn(async move { while watch.next().await.is_ok() {} });
 
@@ -75,11 +81,11 @@ impl Connections {
         let requests = tokio_stream::once(request).chain(tokio_stream::pending());
         let mut events = WatchClient::new(channel.clone()).watch(requests).await?.into_inner();
         tokio::spawn(async move { while let Ok(Some(_)) = events.message().await {} });
-        Ok(Connections { addr, tls, native, etcd: KvClient::new(channel) })
+        Ok(Connections { addr, tls, native, combining, etcd: KvClient::new(channel) })
     }
 }
 
-/// A client with one call in flight.
+/// A client that makes one kind of call at a time.
 pub(super) struct TrainingClient {
     node: Connections,
     http: Option<Connection>,
@@ -129,6 +135,20 @@ impl TrainingClient {
         let key = self.key();
         self.node.native.delete(&key).await?;
         Ok(())
+    }
+
+    /// Makes many calls at once, which the client combines.
+    async fn combined_calls(&mut self) -> Step<()> {
+        let mut calls = JoinSet::new();
+        for _ in 0..self.random.random_range(4..80) {
+            let (kv, key, value) = (self.node.combining.clone(), self.key(), self.value());
+            match self.random.random_range(0..20) {
+                0 => calls.spawn(async move { kv.delete(&key).await.map(drop) }),
+                1..10 => calls.spawn(async move { kv.put(&key, value).await.map(drop) }),
+                _ => calls.spawn(async move { kv.get(&key).await.map(drop) }),
+            };
+        }
+        Ok(calls.join_all().await.into_iter().collect::<Result<(), _>>()?)
     }
 
     async fn batches(&mut self) -> Step<()> {
