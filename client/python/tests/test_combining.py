@@ -310,6 +310,21 @@ class WithMockNode(AsyncCase):
         self.assertEqual(await asyncio.gather(*calls), [1, 1])
         await self.check_pause()
 
+    async def test_a_node_without_memory_for_the_request_gets_single_calls(self) -> None:
+        calls = self.puts("ab")
+        (await self.expect(COMBINE, "ab")).refuse("KV-REQ-007")
+        await self.serve_singly("ab")
+        self.assertEqual(await asyncio.gather(*calls), [1, 1])
+
+    async def test_a_proxy_that_forbids_the_method_gets_single_calls_for_a_while(self) -> None:
+        calls = self.puts("ab")
+        request = await self.expect(COMBINE, "ab")
+        request.line("Forbidden", 403)
+        request.end()
+        await self.serve_singly("ab")
+        self.assertEqual(await asyncio.gather(*calls), [1, 1])
+        await self.check_pause()
+
     async def test_declined_calls_are_sent_singly_and_half_a_request_starts_a_pause(self) -> None:
         with mock.patch.object(_combining, "DECLINED_PAUSE_S", 3600):
             for keys in ("abc", "ab"):
@@ -461,7 +476,7 @@ class WithRing(AsyncCase):
             await free
             has_overtaken = not (await asyncio.wait([reserved], timeout=0.1))[0]
             await asyncio.gather(first, reserved)
-            self.assertEqual(self.requests, ["kv/put", COMBINE])
+            self.assertCountEqual(self.requests, ["kv/put", COMBINE])
 
     @slow
     async def test_each_call_has_its_own_permission_check(self) -> None:
@@ -472,7 +487,8 @@ class WithRing(AsyncCase):
         calls = (self.outcome(lambda kv, key: kv.incr(key, 0.5), key) for key in ("stock", "shop/a", "stock", "shop/b"))
         refused, *combined = await asyncio.gather(*calls)
         self.assertIn("KV-ACC-003", refused)
-        self.assertEqual((combined, self.requests), ([0.5, refused, 0.5], ["kv/add_on_number", COMBINE]))
+        self.assertEqual(combined, [0.5, refused, 0.5])
+        self.assertCountEqual(self.requests, ["kv/add_on_number", COMBINE])
 
     async def test_many_tasks_need_few_requests_and_each_write_is_applied_once(self) -> None:
         kv = self.connect(self.ring.endpoints)

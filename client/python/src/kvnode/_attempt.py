@@ -32,6 +32,7 @@ SILENCE_MAX_S = 12.0
 URGENT_SILENCE_S = 0.5
 
 CANNOT_CONNECT = "KV-CONN-001"
+ENDPOINT_REJECTED = "KV-CONN-004"
 NO_RESPONSE = "KV-OP-006"
 UNAVAILABLE_FIX = "retry later; 'kvnode status' names missing nodes"
 UNKNOWN_FIX = "read the key before retrying: the operation may have been applied"
@@ -233,7 +234,7 @@ def _refusal(node: Node, status: int, body: bytes) -> Error:
     cause = f"{node.target} answered with the status {status} and {body[:100]!r}"
     fix = "check that the endpoint is the client port of a kvnode, and any proxy in between"
     if status in (401, 403):
-        return AccessDeniedError("KV-CONN-004", "the endpoint rejected the call", cause, fix)
+        return AccessDeniedError(ENDPOINT_REJECTED, "the endpoint rejected the call", cause, fix)
     return OutcomeUnknownError("KV-CONN-002", "the response is not from a kvnode", cause, fix, {"status": str(status)})
 
 

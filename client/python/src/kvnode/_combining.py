@@ -6,7 +6,7 @@ Only calls with the same `Plan` share a request. Reads can therefore leave a sil
 Invariants:
 1. A call waits for no timer and for no other call's result.
 2. A call that was cancelled or has timed out is not sent afterwards.
-3. A sent call is sent again singly only if the node has declined it, or does not know the method.
+3. A sent call is sent again singly only if the node has declined it, or after a refusal in `PAUSE_S_BY_REFUSAL`.
 4. After the first response, a failure of the request gives each unanswered call an unknown outcome.
 5. A request's task ends with the last of its calls, except that it may then read the end of a complete response.
 """
@@ -19,7 +19,7 @@ from collections.abc import Callable
 from typing import TypeVar, cast
 
 from . import _wire
-from ._attempt import Attempt, Plan, no_response, no_slot, parse
+from ._attempt import ENDPOINT_REJECTED, Attempt, Plan, no_response, no_slot, parse
 from ._nodes import Nodes
 from ._runtime import Work
 from ._socket import BYTES_PER_S_MIN
@@ -36,9 +36,17 @@ CALLS_MAX = 256
 REQUEST_BYTES_MAX = (64 << 10) // 4
 # A node parses fewer than 128 levels of JSON, which include those around the call.
 CONTAINERS_MAX = 120
-# How long a node gets single calls if it does not know the method, and if it has declined half of a request.
-OLD_NODE_PAUSE_S = 60.0
+# How long a node gets single calls after it has declined half of a request.
 DECLINED_PAUSE_S = 1.0
+# The same after the refusals of a request that its calls might not meet on their own.
+PAUSE_S_BY_REFUSAL = {
+    # The node is older than release 0.8.
+    _wire.PATH_UNKNOWN: 60.0,
+    # A proxy may allow only the methods that it knows.
+    ENDPOINT_REJECTED: 60.0,
+    # A node that is short of memory still takes small requests.
+    _wire.NO_MEMORY_FOR_REQUEST: DECLINED_PAUSE_S,
+}
 
 # The field of `Operation` for each method that has one.
 OPERATIONS = {
@@ -230,8 +238,8 @@ class _Request:
         except Error as error:
             if self._has_response and isinstance(error, NotAppliedError):
                 self._end_all(self._broken(f"the response has ended with {error.code}: {error.cause}"))
-            elif error.code == _wire.PATH_UNKNOWN:
-                plan.node.single_calls_until = time.monotonic() + OLD_NODE_PAUSE_S
+            elif isinstance(error, NotAppliedError) and error.code in PAUSE_S_BY_REFUSAL:
+                plan.node.single_calls_until = time.monotonic() + PAUSE_S_BY_REFUSAL[error.code]
                 self._end_all(None)
             else:
                 self._end_all(error)
