@@ -3,6 +3,7 @@ package kvnode
 import (
 	"fmt"
 	"os"
+	"runtime"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -37,16 +38,26 @@ func BenchmarkConcurrentCalls(b *testing.B) {
 	}
 	for _, mode := range []string{"single", "combined"} {
 		kv := connect(b, Config{Endpoints: r.endpoints(), DisableCombining: mode == "single"})
-		awaitRoutes(b, kv, 3)
+		var groups atomic.Int64
+		for _, member := range awaitRoutes(b, kv, 3).members {
+			member.combiner.yield = func() {
+				groups.Add(1)
+				runtime.Gosched()
+			}
+		}
 		write := func(key string) error { return errorOf(kv.Put(ctx, key, value)) }
 		read := func(key string) error { return kv.Get(ctx, key, new([]byte)) }
 		measure := func(call func(string) error) func(*testing.B) {
 			return func(b *testing.B) {
 				began, client, nodes := time.Now(), cpuTime(os.Getpid()), nodesTime()
+				groups.Store(0)
 				run(b.N, call)
 				b.ReportMetric(float64(b.N)/time.Since(began).Seconds(), "ops/s")
 				b.ReportMetric(float64(cpuTime(os.Getpid())-client)/float64(b.N), "client-cpu-ns/op")
 				b.ReportMetric(float64(nodesTime()-nodes)/float64(b.N), "nodes-cpu-ns/op")
+				if groups.Load() > 0 {
+					b.ReportMetric(float64(b.N)/float64(groups.Load()), "calls/request")
+				}
 			}
 		}
 		run(keyCount, write)
