@@ -32,6 +32,14 @@ pub fn set_limit(bytes: usize) {
     TRIM_ABOVE_BYTES.store(ring::to_u64(bytes - MARGIN_BYTES_MAX.min(bytes / 8)), Ordering::Relaxed);
 }
 
+/// The resident size, if the process is one node and can read it often.
+pub(crate) fn resident_bytes_of_node() -> Option<usize> {
+    if !IS_RESIDENT_SIZE_CHEAP || TRIM_ABOVE_BYTES.load(Ordering::Relaxed) == 0 {
+        return None;
+    }
+    usize::try_from(resident_bytes()?).ok()
+}
+
 /// Returns free memory to the system, if the process is near its limit or has not done so for a while.
 pub(crate) fn trim() {
     trim_after(NEXT_TRIM.get()[1]);
@@ -64,7 +72,7 @@ fn trim_after(earliest: Option<Instant>) {
 }
 
 /// `mi_collect` has no safe binding, but mimalloc calls it before it lets an allocation fail.
-fn release() {
+pub(crate) fn release() {
     let mut block = Vec::<u8>::new();
     _ = block.try_reserve_exact(usize::MAX / 2);
     black_box(block);

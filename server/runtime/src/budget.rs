@@ -40,7 +40,7 @@ const SMALL_HOLDER_BYTES: usize = 256 << 10;
 const OVERDRAFT_DIVISOR: usize = 64;
 const OVERDRAFT_BYTES_MAX: usize = 4 << 20;
 /// The program and the allocator's overhead. A small node counts only this fraction of its limit.
-const PROGRAM_BYTES: usize = 40 << 20;
+pub(crate) const PROGRAM_BYTES: usize = 40 << 20;
 const PROGRAM_DIVISOR: usize = 6;
 /// Each byte in the messages of other calls pays for so many of those.
 const PROGRAM_BYTES_PER_BYTE: usize = 3;
@@ -127,6 +127,7 @@ pub struct Budget {
     overdrawn_bytes: AtomicUsize,
     holders: Mutex<FxHashMap<Holder, usize>>,
     connections: AtomicUsize,
+    excess_bytes: AtomicUsize,
     slots: SlotPools,
 }
 
@@ -147,6 +148,11 @@ impl Budget {
         *self.core.lock() = core;
         // A third of a request's grant is the value that it writes. Writes would otherwise wait for their own memory.
         self.held().saturating_sub(self.held_by(Class::Requests) / 3)
+    }
+
+    /// Sets by how much the process was measured to be larger than it should be. That counts as the program's own memory.
+    pub(crate) fn set_excess_bytes(&self, bytes: usize) {
+        self.excess_bytes.store(bytes, Ordering::Relaxed);
     }
 
     fn held_by(&self, class: Class) -> usize {
@@ -203,7 +209,8 @@ impl Budget {
         }
         let others_bytes =
             messages.iter().map(|class| self.held_by(*class)).sum::<usize>().saturating_sub(call_bytes);
-        let program_bytes = PROGRAM_BYTES.min(self.limits().memory_bytes / PROGRAM_DIVISOR).min(capacity / 2);
+        let usual_bytes = PROGRAM_BYTES.min(self.limits().memory_bytes / PROGRAM_DIVISOR);
+        let program_bytes = (usual_bytes + self.excess_bytes.load(Ordering::Relaxed)).min(capacity / 2);
         capacity - program_bytes.min(others_bytes * PROGRAM_BYTES_PER_BYTE)
     }
 

@@ -29,6 +29,7 @@ mod window;
 
 use crate::budget::{Account, Class, Grant, Tenant, wait_max};
 use crate::peer::{PeerInput, PeerInputHandler, Peers, Transport, TransportHandle};
+use crate::resident::ResidentWatch;
 use crate::wal::{BatchSender, WalInput};
 use admission::RequestAdmission;
 use clock::CachedClock;
@@ -94,6 +95,7 @@ struct LoopState {
     refused: Vec<RequestId>,
     tracer: Option<Tracer>,
     meter: IterationMeter,
+    resident: ResidentWatch,
     request_last: u64,
     to_self: VecDeque<(Message, Option<Trace>)>,
 }
@@ -145,6 +147,7 @@ impl EventLoop {
                 refused: Vec::new(),
                 tracer,
                 meter: IterationMeter::new(clock.now(), thread_cpu_time()),
+                resident: ResidentWatch::default(),
                 request_last: 0,
                 to_self: VecDeque::new(),
             };
@@ -404,6 +407,7 @@ impl EventLoop {
         let budget = inner.peers.budget();
         let granted_bytes = budget.exchange_usage(state.core.memory_usage());
         state.core.set_external_bytes(budget.limits().reserve_bytes(), granted_bytes);
+        let is_defragmenting = state.resident.poll(now, &mut *state.core, budget);
         while let Some(report) = state.core.poll_report() {
             inner.recent.record(&report);
         }
@@ -412,7 +416,8 @@ impl EventLoop {
             inner.peers.traffic().set_longest_iterations(state.meter.record(ended, thread_cpu_time()));
         }
 
-        if inner.admission.borrow_mut().end_iteration() || has_started || !state.to_self.is_empty() {
+        let has_work = has_started || is_defragmenting || !state.to_self.is_empty();
+        if inner.admission.borrow_mut().end_iteration() || has_work {
             inner.is_due.set(true);
         }
     }

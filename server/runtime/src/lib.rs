@@ -7,6 +7,7 @@
 pub mod allocator;
 pub mod budget;
 pub mod buffer;
+mod defragmenter;
 pub mod event_loop;
 pub mod handle;
 mod in_transit;
@@ -15,6 +16,7 @@ pub mod listener;
 pub mod node_tls;
 pub mod offload;
 pub mod peer;
+mod resident;
 pub mod signals;
 pub mod task;
 pub mod value_trees;
