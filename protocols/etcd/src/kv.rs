@@ -1,6 +1,6 @@
 //! Keys: `etcdserverpb.KV`.
 
-use super::errors::to_status;
+use super::errors::{over_budget, to_status};
 use super::{Etcd, RpcResult, request, responses};
 use messages::stale::Staleness;
 use proto::etcd::etcdserverpb::kv_server::Kv;
@@ -9,7 +9,7 @@ use proto::etcd::etcdserverpb::{
     RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
 use service::collections::{CollectionError, Collections};
-use store::collection::{Op, Txn, TxnOpResult, TxnResult};
+use store::collection::{CollectionItem, Op, Txn, TxnOpResult, TxnResult};
 use store::{CollectionEdit, EditResult};
 use tonic::{Request, Response, Status, async_trait};
 
@@ -94,9 +94,15 @@ impl Etcd {
         Ok((edited.revision, txn_result(edited)?))
     }
 
+    /// Takes the memory for a response with keys and values of this size, before it is built.
+    pub(super) fn hold_response(&self, bytes: usize) -> Result<(), Status> {
+        self.api.account().hold_response(bytes).map_err(over_budget)
+    }
+
     async fn change<T>(&self, change: Result<PreparedEdit<T>, Status>) -> RpcResult<T> {
         let PreparedEdit { edit, respond: answer } = change?;
         let edited = self.edit(edit).await?;
+        self.hold_response(edited.size_bytes())?;
         let header = self.header(edited.revision).await?;
         answer(header, edited).map(Response::new)
     }
@@ -108,6 +114,7 @@ impl Kv for Etcd {
         let range = request::range(r.get_ref())?;
         let collections = self.collections().clone().with_staleness(staleness(r.get_ref()));
         let ranged = collections.range(&self.collection, &range).await.map_err(to_status)?;
+        self.hold_response(ranged.items.iter().map(CollectionItem::size_bytes).sum())?;
         if !r.get_ref().serializable {
             self.leadership.heard(ranged.revision);
         }

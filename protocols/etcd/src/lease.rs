@@ -100,6 +100,7 @@ impl Lease for Etcd {
             answer.ttl = to_i64(lease.remaining_ms / 1000);
             answer.granted_ttl = to_i64(lease.ttl_s);
             if keys {
+                self.hold_response(lease.keys.iter().map(|key| key.as_bytes().len()).sum())?;
                 answer.keys = lease.keys.iter().map(|k| Bytes::copy_from_slice(k.as_bytes())).collect();
             }
         }
@@ -108,6 +109,7 @@ impl Lease for Etcd {
 
     async fn lease_leases(&self, _: Request<LeaseLeasesRequest>) -> RpcResult<LeaseLeasesResponse> {
         let (revision, leases) = self.serializable().leases(&self.collection).await.map_err(to_status)?;
+        self.hold_response(size_of_val(leases.as_slice()))?;
         let leases = leases.into_iter().map(|LeaseId(id)| LeaseStatus { id }).collect();
         Ok(Response::new(LeaseLeasesResponse { header: self.header(revision).await?, leases }))
     }

@@ -27,7 +27,7 @@ use service::backup::summary_to_wire;
 use service::collections::{CollectionError, Watch};
 use service::documents::DocumentFilter;
 use service::error::{closed, collection_error, edit_error, not_found, patch_error};
-use store::collection::{Txn, Update};
+use store::collection::{CollectionItem, Txn, Update};
 use store::{Change, CollectionEdit, Key, LeaseId, StoreError};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -102,6 +102,7 @@ impl Service for GrpcApi {
             }
         };
         let (listed, stale) = read.map_err(|t| collection_error(&name, t))?;
+        self.hold_response(listed.items.iter().map(CollectionItem::size_bytes).sum())?;
         Ok(Response::new(v1::RangeResponse {
             items: listed.items.iter().map(item_to_wire).collect(),
             count: listed.count,
@@ -121,6 +122,7 @@ impl Service for GrpcApi {
         let found = self.collections().describe_item(&name, Key::new(key.as_bytes())).await;
         let found = found.map_err(|t| collection_error(&name, t))?;
         let (item, ttl_milliseconds) = found.ok_or_else(|| ApiError::from(not_found(&key, 0)))?;
+        self.hold_response(item.size_bytes())?;
         Ok(Response::new(v1::DescribeItemResponse { item: Some(item_to_wire(&item)), ttl_milliseconds }))
     }
 
@@ -144,6 +146,7 @@ impl Service for GrpcApi {
         let updates: Vec<Update> = txn.updates().into_iter().cloned().collect();
         let done = self.collections().transact(&name, txn).await;
         let (revision, done) = done.map_err(|t| edit_error(&name, &updates, t))?;
+        self.hold_response(done.size_bytes())?;
         Ok(Response::new(edited_to_wire(&done, revision)))
     }
 
@@ -191,6 +194,7 @@ impl Service for GrpcApi {
         let id = LeaseId(r.lease);
         let query = if id == LeaseId::NONE { Query::Leases } else { Query::Lease(id) };
         let result = self.collections().query(&name, query).await.map_err(|t| collection_error(&name, t))?;
+        self.hold_response(result.size_bytes())?;
         let leases = match result.data {
             QueryData::Leases(all) => all.into_iter().map(|id| lease_to_wire(id, None)).collect(),
             QueryData::Lease(Some(view)) => vec![lease_to_wire(id, Some(view))],

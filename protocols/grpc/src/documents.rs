@@ -16,7 +16,7 @@ use proto::v1;
 use proto::v1::documents_server::Documents;
 use runtime::budget::Class;
 use runtime::{offload, value_trees};
-use service::documents::{Find, KeyState, KeyWatchBatch, KeyWatcher, WatchStart};
+use service::documents::{Find, FindResult, KeyState, KeyWatchBatch, KeyWatcher, WatchStart};
 use service::error::closed;
 use service::plain_keys::milliseconds;
 use store::Key;
@@ -103,7 +103,7 @@ impl Documents for GrpcApi {
         let r = r.into_inner();
         let (name, key) = (collection_key(&r.collection)?, Key::new(r.key.as_bytes()));
         let (page, revision) = self.key_history(&name, key, r.before, count(r.limit)).await?;
-        self.hold_trees(page.versions.iter()).await?;
+        self.hold_items(page.versions.iter()).await?;
         let versions = page.versions.iter().map(item_to_wire).collect();
         Ok(Response::new(v1::KeyHistoryResponse {
             versions,
@@ -156,26 +156,27 @@ impl GrpcApi {
             revision: page.as_ref().map_or(r.revision, |page| page.revision),
             from: page.map(|page| page.from),
         };
-        let result = self.0.find(&find).await?;
-        self.hold_trees(result.found.iter().map(|found| &found.item)).await?;
-        let next_page = result.next.map(|from| PageToken { revision: result.revision, from }.encode());
-        let SweepPlan { keys_read, indexed_reads, scans, indexes } = result.plan;
+        let FindResult { found, next, revision, plan, .. } = self.0.find(&find).await?;
+        self.hold_items(found.iter().map(|found| &found.item)).await?;
+        let next_page = next.map(|from| PageToken { revision, from }.encode());
+        let SweepPlan { keys_read, indexed_reads, scans, indexes } = plan;
         Ok(Response::new(v1::FindResponse {
-            documents: result.found.iter().map(document_to_wire).collect(),
+            documents: found.iter().map(document_to_wire).collect(),
             next_page: next_page.unwrap_or_default().into(),
-            revision: result.revision,
+            revision,
             plan: Some(v1::FindPlan { indexes, keys_read, indexed_reads, scans }),
             warnings: find.filter.iter().flat_map(|filter| filter.warnings()).collect(),
         }))
     }
 
     /// Takes the memory and the thread for converting these items.
-    pub(crate) async fn hold_trees<'a>(
+    pub(crate) async fn hold_items<'a>(
         &self,
-        items: impl Iterator<Item = &'a CollectionItem> + Send,
+        items: impl Iterator<Item = &'a CollectionItem> + Clone + Send,
     ) -> Result<(), ApiError> {
-        let bytes = value_trees::items_tree_bytes(items);
+        let bytes = value_trees::items_tree_bytes(items.clone());
         self.account().hold(Class::Responses, bytes)?;
+        self.hold_response(items.map(CollectionItem::size_bytes).sum())?;
         offload::charge(bytes).await;
         Ok(())
     }

@@ -243,24 +243,13 @@ fn submit_transaction<T: Message + Send + 'static>(
         return responder.refuse(report);
     }
     responder.submit(core, request, move |reply, responder| {
-        let bytes = offload::reply_bytes(&reply) + written_bytes(&reply);
+        let bytes = transactions::response_bytes(&reply);
         let account = (bytes > offload::INLINE_PARSE_BYTES_MAX).then(|| responder.account().clone());
         responder.build_and_send(account.is_some(), bytes, move || {
             account.map_or(Ok(()), |a| a.hold(Class::Responses, value_trees::reply_bytes(&reply)))?;
             respond(reply)
         });
     });
-}
-
-/// The bytes of the writes in a transaction's log. A small patch can put a large value there.
-fn written_bytes(reply: &Reply) -> usize {
-    let Reply::Transacted(done) = reply else { return 0 };
-    done.log
-        .entries
-        .values()
-        .filter_map(|entry| entry.write.as_ref()?.as_ref())
-        .map(|v| v.as_bytes().len())
-        .sum()
 }
 
 /// The state of one operation of a batch.

@@ -17,6 +17,7 @@ use proto::v1::operation_result::Kind as Done;
 use proto::v1::patch_request::Format;
 use proto::v1::set_ttl_request::Ttl;
 use proto::v1::{self, BatchRequest, BatchResponse};
+use runtime::offload::value_bytes;
 use service::error::{
     closed, explain, failure, not_found, patch_error, refusal_of, unexpected, value_too_long,
     version_of_missing_key,
@@ -250,7 +251,13 @@ impl GrpcApi {
         let p = prepared?;
         let pending = self.handle().submit_in(parent, p.request).await.map_err(closed)?;
         let reply = pending.answer().await.map_err(closed)?;
+        self.hold_response(value_bytes(&reply))?;
         Ok(Response::new(p.finish.respond(reply)?))
+    }
+
+    /// Takes the memory for a response with values of this size, before they are copied into it.
+    pub(super) fn hold_response(&self, value_bytes: usize) -> Result<(), ApiError> {
+        Ok(self.account().hold_response(value_bytes)?)
     }
 
     /// Prepares one operation of a batch or transaction.
@@ -518,7 +525,10 @@ impl Kv for GrpcApi {
             let was_full = results.is_full();
             match w {
                 Ok((_, pending, finish)) => match pending.answer().await {
-                    Ok(reply) => results.add_reply(finish, reply),
+                    Ok(reply) => match self.hold_response(value_bytes(&reply)) {
+                        Ok(()) => results.add_reply(finish, reply),
+                        Err(error) => results.add(Err(error)),
+                    },
                     Err(e) => results.add(Err(closed(e))),
                 },
                 Err(p) => results.add(Err(p)),

@@ -26,6 +26,7 @@ impl GrpcApi {
         let read = self.read_key(&r.key, r.stale.map(staleness)).await?;
         let stale = r.stale.map(|_| v1::Staleness::of(read.age));
         let entry = read.value.ok_or_else(|| missing_key(&r.key, stale))?;
+        self.hold_response(entry.value.as_bytes().len())?;
         Ok(v1::DescribeResponse {
             value: Some(value_to_wire(&entry.value)),
             version: entry.version,

@@ -42,7 +42,7 @@ impl Snapshots for GrpcApi {
         let v1::SnapshotGetRequest { snapshot, mut keys } = r.into_inner();
         let names = keys.iter().map(|key| Key::new(key.as_bytes())).collect();
         let page = self.snapshot_get(id_from_wire(&snapshot)?, names).await?;
-        self.hold_trees(page.found.iter().map(|found| &found.item)).await?;
+        self.hold_items(page.found.iter().map(|found| &found.item)).await?;
         keys.retain(|key| page.next.as_ref().is_some_and(|next| key.as_bytes() >= next.as_bytes()));
         let documents = page.found.iter().map(document_to_wire).collect();
         Ok(Response::new(v1::SnapshotGetResponse { documents, unread_keys: keys }))

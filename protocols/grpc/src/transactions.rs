@@ -7,15 +7,18 @@ use super::transaction_fields::{commit_id_bytes, decode_log};
 use crate::limits::{EXECUTE, check_operations, refusal_of_unread};
 use crate::{GrpcApi, RpcResult, commits};
 use http_server::protocol::OverConnectionLimit;
+use messages::Reply;
 use messages::api::{TxOutcome, TxRequest, TxResponse};
 use proto::error::ApiError;
 use proto::transaction_log;
 use proto::v1::transactions_server::Transactions;
 use proto::v1::{self, ExecuteRequest, ExecuteResponse};
 use runtime::budget::Account;
+use runtime::offload;
 use service::error::transaction_conflict;
+use service::limits::VALUES_BYTES_MAX;
 use sha2::{Digest, Sha256};
-use store::{CommitId, CommitSessionId};
+use store::{CommitId, CommitSessionId, EditResult};
 use tokio::time::Instant;
 use tonic::{Request, Response, async_trait};
 
@@ -62,6 +65,20 @@ impl GrpcApi {
     }
 }
 
+/// The bytes of the values in the response to a call of a transaction.
+pub(crate) fn response_bytes(reply: &Reply) -> usize {
+    if let Reply::Transacted(done) = reply { value_bytes(done) } else { 0 }
+}
+
+fn value_bytes(done: &TxResponse) -> usize {
+    let read_bytes: usize = done.results.iter().map(offload::reply_bytes).sum();
+    // A small patch can put a large value into the log.
+    let writes = done.log.entries.values().filter_map(|entry| entry.write.as_ref()?.as_ref());
+    read_bytes.min(VALUES_BYTES_MAX)
+        + writes.map(|value| value.as_bytes().len()).sum::<usize>()
+        + done.edit_result().map_or(0, EditResult::size_bytes)
+}
+
 pub(crate) fn response(done: TxResponse, finishes: Vec<Finisher>) -> Result<ExecuteResponse, ApiError> {
     let (committed, failed_key) = match &done.outcome {
         TxOutcome::Conflict(keys) => return Err(transaction_conflict(keys)),
@@ -85,7 +102,9 @@ impl Transactions for GrpcApi {
         }
         let parent = self.parent(&r);
         let (request, finishes) = self.prepare_execute(self.account(), r.into_inner())?;
-        Ok(Response::new(response(self.0.transact(parent, request, Instant::now()).await?, finishes)?))
+        let done = self.0.transact(parent, request, Instant::now()).await?;
+        self.hold_response(value_bytes(&done))?;
+        Ok(Response::new(response(done, finishes)?))
     }
 
     async fn commit(&self, r: Request<v1::CommitRequest>) -> RpcResult<v1::CommitResponse> {
@@ -94,7 +113,9 @@ impl Transactions for GrpcApi {
         }
         let parent = self.parent(&r);
         let (request, finisher) = self.prepare_commit(self.account(), r.into_inner())?;
-        Ok(Response::new(finisher.finish(self.0.commit(parent, request).await?)?))
+        let reply = self.0.commit(parent, request).await?;
+        self.hold_response(response_bytes(&reply))?;
+        Ok(Response::new(finisher.finish(reply)?))
     }
 
     async fn point(&self, r: Request<v1::PointRequest>) -> RpcResult<v1::CommitPoint> {

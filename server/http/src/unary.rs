@@ -104,7 +104,10 @@ impl Responder {
         value_bytes: usize,
         make: impl FnOnce() -> Result<T, E> + Send + 'static,
     ) {
-        self.frame_and_send(is_expensive, value_bytes, || {
+        let account = is_expensive.then(|| self.account.clone());
+        self.frame_and_send(is_expensive, value_bytes, move || {
+            // The values exist twice until the message is encoded.
+            let _encoding = account.map(|account| account.force(Class::Responses, value_bytes));
             make().map(|message| framed(&message)).map_err(E::into)
         });
     }

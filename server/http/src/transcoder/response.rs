@@ -3,6 +3,7 @@
 use crate::transcoder::Transcoder;
 use crate::transcoder::response_reader::ResponseReader;
 use bytes::Bytes;
+use core::cell::Cell;
 use futures_util::stream;
 use http::Response;
 use http_body_util::StreamBody;
@@ -13,6 +14,9 @@ use runtime::budget::{Account, Class};
 use runtime::offload;
 use tonic::Status;
 use tonic::body::Body;
+
+/// A message and its text take up to this fraction more than two messages, which leaves room for base64.
+const TEXT_SURPLUS_DIVISOR: usize = 4;
 
 /// How an API writes a stream.
 #[derive(Clone, Copy, Debug)]
@@ -68,8 +72,15 @@ impl Transcoder {
     ) -> Result<Bytes, Status> {
         let message = ResponseReader::new(response).next().await?.unwrap_or_default();
         offload::charge(message.len()).await;
-        let text = self.write(kind, message, ["", end], &|bytes| account.hold(Class::Responses, bytes));
-        Ok(text.map_err(ApiError::from)?.into())
+        // The text takes over the memory with which the message was built, so a call that has got this far is rarely refused.
+        let held_bytes = account.held_bytes(Class::Responses);
+        let surplus = account.force(Class::Responses, held_bytes / TEXT_SURPLUS_DIVISOR);
+        let paid_bytes = Cell::new(held_bytes + surplus.bytes());
+        let reserve = |bytes: usize| {
+            let paid = paid_bytes.replace(paid_bytes.get().saturating_sub(bytes));
+            account.hold(Class::Responses, bytes.saturating_sub(paid))
+        };
+        Ok(self.write(kind, message, ["", end], &reserve).map_err(ApiError::from)?.into())
     }
 
     /// A body with one line for each message of a stream. It waits for the first, so that an early error can set the HTTP status.

@@ -39,7 +39,7 @@ impl Write for Text<'_> {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         self.length += data.len();
         if self.length > self.reserved {
-            let growth = (data.len() + GROWTH_BYTES_MIN).max(self.reserved / 4);
+            let growth = (data.len() + GROWTH_BYTES_MIN).max((self.reserved / 4).min(GROWING_BYTES_MAX));
             (self.reserve)(growth).map_err(io::Error::other)?;
             self.reserved += growth;
             if self.reserved <= GROWING_BYTES_MAX {

@@ -387,6 +387,30 @@ impl Account {
         self.hold(Class::Requests, tree_bytes.saturating_add(copies * text_bytes))
     }
 
+    /// Holds the memory for a message with values of this size, and for its encoding. Call it before the message is built.
+    ///
+    /// Only the message has to fit. So its encoding keeps other calls out, but does not reduce what a call can read alone.
+    pub fn hold_response(&self, value_bytes: usize) -> Result<(), Diagnostic> {
+        if value_bytes == 0 {
+            return Ok(());
+        }
+        let (call, class) = (&*self.0, Class::Responses);
+        let state = &mut *call.state.lock();
+        // A response is one message, which may exceed the shares, in however many steps it is held.
+        let held = state.held[class.index()];
+        _ = call.resize(state, class, [held, 0], true);
+        let taken = call.resize(state, class, [0, held + value_bytes], false);
+        let [old, new] = if taken.is_ok() { [held + value_bytes, held + 2 * value_bytes] } else { [0, held] };
+        _ = call.resize(state, class, [old, new], true);
+        state.held[class.index()] = new;
+        taken
+    }
+
+    /// What it holds of a class until the call is answered.
+    pub fn held_bytes(&self, class: Class) -> usize {
+        self.0.state.lock().held[class.index()]
+    }
+
     /// Declares that the values in the core's replies become trees of `kvnode.v1.Value`, which are held as the replies arrive.
     pub fn expect_value_trees(&self) {
         self.0.state.lock().builds_value_trees = true;

@@ -54,6 +54,32 @@ fn the_memory_of_the_program_reduces_concurrency_but_not_the_size_of_a_call() {
 }
 
 #[test]
+fn a_process_that_is_too_large_admits_fewer_calls_at_once_but_the_same_data_and_the_same_call() {
+    let budget = budget_of(256 * MIB);
+    let data_bytes_free = budget.data_bytes_free();
+    budget.set_excess_bytes(50 * MIB);
+    assert_eq!(budget.data_bytes_free(), data_bytes_free);
+    assert!(call(&budget, "jobs").reserve(Class::Responses, 192 * MIB).is_ok());
+    let take = |number: u32| call(&budget, &number.to_string()).reserve(Class::Responses, MIB).ok();
+    let grants = Vec::from_iter((0..).map_while(take));
+    assert_eq!(grants.len() * MIB, 206 * MIB - PROGRAM_BYTES);
+}
+
+#[test]
+fn the_encoding_of_a_response_keeps_other_calls_out_but_need_not_fit() {
+    let budget = budget_of(64 * MIB);
+    let (first, second) = (call(&budget, "first"), call(&budget, "second"));
+    first.hold(Class::Responses, 10 * MIB).expect("the trees fit");
+    assert!(first.hold_response(60 * MIB).is_err());
+    assert_eq!(budget.held(), 10 * MIB);
+    first.hold_response(30 * MIB).expect("the message fits");
+    assert_eq!(budget.held(), 70 * MIB);
+    assert!(second.hold_response(2 * MIB).is_err());
+    first.settle();
+    assert!(budget.held() == 0 && second.hold_response(2 * MIB).is_ok());
+}
+
+#[test]
 fn a_user_gains_little_from_many_collections_or_from_the_permissions_of_the_node() {
     let budget = budget_of(64 * MIB);
     let of_user = |number: u32| {

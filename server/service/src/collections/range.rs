@@ -167,7 +167,10 @@ impl Collections {
         done: &mut TxnResult,
     ) -> Result<(), CollectionError> {
         let mut limits = self.size_limits();
+        let (mut read_bytes, mut grant) = (0, self.account().grant(Class::Responses));
         for (range, result) in chosen_ranges(txn, done) {
+            // The earlier ranges are kept while this one is read.
+            grant.resize(read_bytes).map_err(HandleError::over_budget)?;
             if range.revision > revision {
                 return Err(StoreError::FutureRevision(revision).into());
             }
@@ -175,6 +178,7 @@ impl Collections {
             let ranged =
                 self.pages(collection, &RangeQuery { revision: at, ..range.clone() }, None, limits).await?;
             let bytes = size_bytes(&ranged.items);
+            read_bytes += bytes;
             limits.page_bytes = limits.page_bytes.saturating_sub(bytes);
             limits.unlimited_bytes = limits.unlimited_bytes.saturating_sub(bytes);
             *result = RangeResult { revision, ..ranged };
