@@ -294,11 +294,18 @@ func (c *combiner) answerAfter(e *exchange, err error, isFirst bool) answer {
 	if err == io.EOF {
 		return answer{failure: resultsMissing()}
 	}
-	if isFirst && status.Code(err) == codes.Unimplemented {
+	failure := e.failed(err)
+	switch code := status.Code(err); {
+	case !isFirst:
+	// A proxy may allow only the methods that it knows.
+	case code == codes.Unimplemented, code == codes.PermissionDenied && !failure.isUnknown:
 		c.pause(singlyAfterUnimplemented)
 		return answer{isReturned: true}
+	// A node that is short of memory still takes small requests.
+	case code == codes.ResourceExhausted && !failure.isUnknown:
+		c.pause(singlyAfterDeclined)
+		return answer{isReturned: true}
 	}
-	failure := e.failed(err)
 	if !isFirst && !failure.isUnknown {
 		failure = connectionLost(c.node.address + ": " + status.Convert(err).Message())
 	}

@@ -354,9 +354,9 @@ func TestCallsThatEndBeforeTheirRequestIsSentAreNotApplied(t *testing.T) {
 func TestAnErrorBeforeTheFirstResponseIsThatOfEachCall(t *testing.T) {
 	m, kv := newMock(t, Config{})
 	outcomes := kv.together(kv.puts(2, 1)...)
-	(<-m.requests).end <- nodeError(codes.ResourceExhausted, codeRequestsFull, "not_done")
+	(<-m.requests).end <- nodeError(codes.InvalidArgument, "KV-REQ-001", "not_done")
 	first, second := <-outcomes[0], <-outcomes[1]
-	fails(t, first, codeRequestsFull, ErrNotApplied)
+	fails(t, first, "KV-REQ-001", ErrNotApplied)
 	equal(t, first, second)
 	first.(*Error).Facts["changed"] = "by its caller"
 	equal(t, len(second.(*Error).Facts), 0)
@@ -366,7 +366,27 @@ func TestAnErrorBeforeTheFirstResponseIsThatOfEachCall(t *testing.T) {
 	for _, o := range outcomes {
 		fails(t, <-o, codeConnectionLost, ErrOutcomeUnknown)
 	}
+
+	outcomes = kv.together(kv.puts(2, 1)...)
+	(<-m.requests).end <- status.Error(codes.ResourceExhausted, "a proxy has dropped the response")
+	for _, o := range outcomes {
+		fails(t, <-o, codeConnectionLost, ErrOutcomeUnknown)
+	}
 	m.hasGot(t, 0)
+}
+
+func TestCallsAreSentSinglyAfterARefusalThatTheyWouldNotMeet(t *testing.T) {
+	for _, refusal := range []error{
+		status.Error(codes.Unimplemented, "an older node"),
+		status.Error(codes.PermissionDenied, "a proxy"),
+		nodeError(codes.ResourceExhausted, codeRequestsFull, "not_done"),
+	} {
+		m, kv := newMock(t, Config{})
+		outcomes := kv.together(kv.puts(2, 1)...)
+		(<-m.requests).end <- refusal
+		allSucceed(outcomes)
+		m.hasGot(t, 2)
+	}
 }
 
 func TestARefusedCallIsRetriedAlone(t *testing.T) {
