@@ -1,9 +1,9 @@
 //! Defines and parses the command line, including values that look like flags.
 
 use crate::commands::Command;
+use crate::help;
 use crate::options::Options;
 use crate::output::Format;
-use crate::short_help::SHORT_HELP;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, ValueEnum};
@@ -33,17 +33,8 @@ const FLAGS_WITH_VALUE: &[&str] = &[
 const WRITE_COMMANDS: &[&str] = &["put", "set", "cas"];
 
 /// A peer-to-peer, strongly consistent key-value store.
-///
-/// Without a command, runs the server: it bootstraps a new ring, or joins the
-/// one given by --join. Peers use port 14195 and clients use port 8000.
 #[derive(Debug, Parser)]
-#[command(
-    name = "kvnode",
-    version,
-    max_term_width = 80,
-    term_width = 80,
-    after_help = "Examples:\n  kvnode\n  kvnode --listen 10.2.1.4 --join 10.2.1.3"
-)]
+#[command(name = "kvnode", version, max_term_width = 80, term_width = 80)]
 pub(super) struct Cli {
     #[command(flatten)]
     pub(super) options: Options,
@@ -69,8 +60,14 @@ pub(super) fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
 
 fn matches(args: &[OsString]) -> Result<ArgMatches, clap::Error> {
     // The text replaces both forms of the root's help, and that of no command.
-    let is_short = args.iter().any(|arg| arg == "-h");
-    let root = if is_short { Cli::command().override_help(SHORT_HELP) } else { Cli::command() };
+    let has = |word: &str| args.iter().any(|arg| arg == word);
+    let root = if has("-h") {
+        Cli::command().override_help(help::short())
+    } else if has("--help") || has("help") {
+        Cli::command().override_help(help::long(Cli::command()))
+    } else {
+        Cli::command()
+    };
     root.try_get_matches_from(args).or_else(|e| {
         // `put KEY -h` writes the text `-h`, as `put KEY -x` writes `-x`.
         let value = if e.kind() == ErrorKind::DisplayHelp { help_as_value(args) } else { None };
@@ -155,24 +152,52 @@ mod tests {
         assert_eq!((of("old"), of("new")), (Some("-h"), Some("--help")));
     }
 
+    fn help_of(line: &str) -> String {
+        let error = matches(&args(line)).expect_err("it prints help");
+        assert_eq!(error.kind(), ErrorKind::DisplayHelp, "{line}");
+        error.to_string()
+    }
+
     #[test]
-    fn the_short_help_fits_60_lines_and_names_every_command() {
-        let help = |line| matches(&args(line)).expect_err("it prints help").to_string();
-        let (short, root) = (help("kvnode -h"), Cli::command());
-        assert!(short.lines().count() <= 60 && short.lines().all(|line| line.len() <= 80), "{short}");
-        let first_column = short.lines().filter_map(|line| line.strip_prefix("  ")?.split("  ").next());
-        let listed: Vec<&str> = first_column.flat_map(|cell| cell.split(", ")).collect();
-        for command in root.get_subcommands().filter(|command| !command.is_hide_set()) {
-            assert!(listed.contains(&command.get_name()), "{command} is missing in short_help.rs");
+    fn every_visible_command_is_in_exactly_one_group() {
+        let mut root = Cli::command();
+        root.build();
+        let mut visible: Vec<&str> =
+            root.get_subcommands().filter(|command| !command.is_hide_set()).map(|c| c.get_name()).collect();
+        let mut grouped: Vec<&str> = help::TASKS.iter().flat_map(help::Task::commands).collect();
+        visible.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(grouped, visible, "update TASKS in help.rs");
+    }
+
+    #[test]
+    fn each_form_of_help_shows_how_to_start_and_then_the_groups() {
+        for line in ["kvnode -h", "kvnode --help", "kvnode help", "kvnode --listen 10.2.1.3 --help"] {
+            let text = help_of(line);
+            let first_screen = text.lines().take(24).collect::<Vec<_>>().join("\n");
+            assert!(first_screen.contains("kvnode put ") && first_screen.contains("--join"), "{text}");
+            assert!(help::TASKS.iter().all(|task| text.contains(&format!("\n{}:\n", task.title))), "{text}");
+            assert!(!text.contains("\nCommands:") && text.lines().all(|line| line.len() <= 80), "{text}");
         }
-        let long = help("kvnode --help");
-        assert!(
-            short
-                .split_whitespace()
-                .filter_map(|word| word.strip_prefix("--"))
-                .all(|flag| long.contains(flag.trim_end_matches('\'')))
-        );
-        assert!(long.contains("--dead-after") && help("kvnode get -h").contains("--stale"));
+        for line in ["kvnode get -h", "kvnode get --help", "kvnode help get"] {
+            assert!(help_of(line).starts_with("Read a key") && help_of(line).contains("--stale"), "{line}");
+        }
+        assert_eq!(value("kvnode put k help").as_deref(), Some("help"));
+    }
+
+    #[test]
+    fn the_short_help_fits_60_lines_and_the_long_one_has_all_flags() {
+        let (short, long) = (help_of("kvnode -h"), help_of("kvnode --help"));
+        assert!(short.lines().count() <= 60, "{short}");
+        let root = Cli::command();
+        let flags: Vec<&str> = root.get_arguments().filter_map(clap::Arg::get_long).collect();
+        assert!(flags.contains(&"dead-after"));
+        for flag in &flags {
+            assert!(long.contains(&format!(" --{flag}")), "{flag}");
+        }
+        for flag in short.split_whitespace().filter_map(|word| word.strip_prefix("--")) {
+            assert!(flags.contains(&flag) || flag == "help'", "{flag}");
+        }
     }
 
     #[test]
@@ -185,7 +210,7 @@ mod tests {
         let mut all = vec![Cli::command()];
         while let Some(c) = all.pop() {
             all.extend(c.get_subcommands().filter(|s| s.get_name() != "help").cloned());
-            let has_examples = !c.has_subcommands() || c.get_name() == "kvnode";
+            let has_examples = !c.has_subcommands();
             let help = c.term_width(80).render_long_help().to_string();
             for line in help.lines() {
                 assert!(line.chars().count() <= 80, "{line}");

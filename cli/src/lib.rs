@@ -11,6 +11,7 @@ mod child;
 mod client_error;
 mod commands;
 mod confirm;
+mod help;
 mod input;
 mod key_file;
 mod keys;
@@ -32,7 +33,6 @@ mod reference;
 mod revisions;
 mod ring_name;
 mod server_flags;
-mod short_help;
 mod stale;
 #[doc(hidden)]
 pub mod transfer;

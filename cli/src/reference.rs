@@ -3,8 +3,10 @@
 //! To update it: `UPDATE_EXPECT=1 cargo test --workspace --lib the_commands_page`
 
 use crate::arguments::Cli;
+use crate::help::TASKS;
 use clap::{Arg, Command, CommandFactory};
 use config::SETTINGS;
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
@@ -15,6 +17,8 @@ const INTRODUCTION: &str = "\
 `kvnode` without a command runs a node, with the flags in [Server settings](settings.md). `kvnode COMMAND --help` also shows examples.
 [Command line](command-line.md) has the syntax of values and the exit codes.
 
+| task | commands |
+|---|---|
 ";
 
 fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {
@@ -50,14 +54,40 @@ fn row(arg: &Arg) -> String {
     format!("| `{short}{}` | {help} |\n", arg.to_string().replace('|', "\\|"))
 }
 
-fn table<'a>(args: impl Iterator<Item = &'a Arg>) -> String {
-    let is_listed = |arg: &&Arg| !arg.is_hide_set() && arg.get_id() != "help";
-    let rows: String = args.filter(is_listed).map(row).collect();
-    if rows.is_empty() { rows } else { format!("\n| argument | meaning |\n|---|---|\n{rows}") }
+fn link(command: &str) -> String {
+    format!("[{command}](#{})", command.replace(' ', "-"))
+}
+
+/// The command in whose section each row of a flag stands.
+#[derive(Default)]
+struct Explained(BTreeMap<String, String>);
+
+impl Explained {
+    /// The table of a command's arguments. For a flag that an earlier command has explained, it refers to that one.
+    fn table<'a>(&mut self, command: &str, args: impl Iterator<Item = &'a Arg>) -> String {
+        let (mut rows, mut repeated) = (String::new(), BTreeMap::<String, Vec<String>>::new());
+        for arg in args.filter(|arg| !arg.is_hide_set() && arg.get_id() != "help") {
+            let first = self.0.entry(row(arg)).or_insert_with(|| command.to_owned());
+            match arg.get_long() {
+                Some(flag) if first != command => {
+                    repeated.entry(first.clone()).or_default().push(format!("`--{flag}`"));
+                }
+                Some(_) | None => rows += &row(arg),
+            }
+        }
+        let mut text =
+            if rows.is_empty() { rows } else { format!("\n| argument | meaning |\n|---|---|\n{rows}") };
+        if !repeated.is_empty() {
+            let parts =
+                repeated.iter().map(|(first, flags)| format!("{} as in {}", flags.join(", "), link(first)));
+            text += &format!("\nIt takes {}.\n", Vec::from_iter(parts).join("; "));
+        }
+        text
+    }
 }
 
 /// The section of a command, followed by those of its subcommands.
-fn section(command: &Command, parent: &str) -> String {
+fn section(command: &Command, parent: &str, explained: &mut Explained) -> String {
     let path = format!("{parent} {}", command.get_name());
     let mut own = built(command, &path);
     let usage = own.render_usage().to_string();
@@ -74,20 +104,28 @@ fn section(command: &Command, parent: &str) -> String {
     if takes_settings {
         about += " It also takes the [server's flags](settings.md).";
     }
-    let arguments = table(own.get_arguments().filter(|arg| !(takes_settings && is_setting(arg))));
+    let name = path.trim_start_matches("kvnode ");
+    let arguments =
+        explained.table(name, own.get_arguments().filter(|arg| !(takes_settings && is_setting(arg))));
     let level = "#".repeat(path.split(' ').count());
-    let nested: String = subcommands(command).map(|c| section(c, &path)).collect();
-    format!("\n{level} {}\n\n{usage}\n{about}\n{arguments}{nested}", path.trim_start_matches("kvnode "))
+    let nested: String = subcommands(command).map(|c| section(c, &path, explained)).collect();
+    format!("\n{level} {name}\n\n{usage}\n{about}\n{arguments}{nested}")
 }
 
 fn page() -> String {
-    let root = Cli::command();
-    let links: Vec<_> = subcommands(&root).map(|c| format!("[{0}](#{0})", c.get_name())).collect();
-    let shared = table(built(&root, "kvnode").get_arguments().filter(|arg| arg.is_global_set()));
-    let sections: String = subcommands(&root).map(|c| section(c, "kvnode")).collect();
+    let (root, mut explained) = (Cli::command(), Explained::default());
+    let shared = explained
+        .table("shared flags", built(&root, "kvnode").get_arguments().filter(|arg| arg.is_global_set()));
+    let (mut index, mut sections) = (String::new(), String::new());
+    for task in TASKS {
+        // Clap's own command `help` has no section.
+        let commands: Vec<&Command> = task.commands().filter_map(|name| root.find_subcommand(name)).collect();
+        let links: Vec<String> = commands.iter().map(|command| link(command.get_name())).collect();
+        index += &format!("| {} | {} |\n", task.title, links.join(", "));
+        sections.extend(commands.iter().map(|command| section(command, "kvnode", &mut explained)));
+    }
     format!(
-        "{INTRODUCTION}{}\n\n## Shared flags\n\nEvery command accepts these, before or after its name.\n{shared}{sections}",
-        links.join(", ")
+        "{INTRODUCTION}{index}\n## Shared flags\n\nEvery command accepts these, before or after its name.\n{shared}{sections}"
     )
 }
 

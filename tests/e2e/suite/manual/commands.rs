@@ -33,7 +33,7 @@ impl Help {
                 if takes_value(help, name).ok_or(format!("there is no flag {name}"))? && name == word {
                     words.next();
                 }
-            } else if subcommands(help).any(|name| name == word) {
+            } else if subcommands(help, command.is_empty()).any(|name| name == word) {
                 command.push(word.to_owned());
             } else {
                 ensure(help.contains("\nArguments:"), || format!("there is no command or argument {word}"))?;
@@ -43,15 +43,19 @@ impl Help {
     }
 }
 
-fn subcommands(help: &str) -> impl Iterator<Item = &str> {
-    let section = help.lines().skip_while(|line| *line != "Commands:").take_while(|line| !line.is_empty());
-    section.filter_map(|line| line.strip_prefix("  ")?.split(' ').next())
+/// The program's own help has them in groups between its usage and its flags, with several on a line.
+fn subcommands(help: &str, is_root: bool) -> impl Iterator<Item = &str> {
+    let (start, end) = if is_root { ("Usage:", "Options:") } else { ("Commands:", "") };
+    let section =
+        help.lines().skip_while(move |line| !line.starts_with(start)).take_while(move |line| *line != end);
+    section.filter_map(|line| line.strip_prefix("  ")?.split("  ").next()).flat_map(|names| names.split(", "))
 }
 
 /// Whether the word after a flag is its value, or `None` if the help does not list the flag.
 fn takes_value(help: &str, flag: &str) -> Option<bool> {
     // A flag's line has its names and its value, and then two spaces before any description.
-    let mut usages = help.lines().filter_map(|line| line.trim_start().split("  ").next());
+    let flags = &help[help.find("\nUsage:")?..];
+    let mut usages = flags.lines().filter_map(|line| line.trim_start().split("  ").next());
     let usage = usages
         .find(|usage| usage.starts_with('-') && usage.split([' ', ',', '[', '=']).any(|name| name == flag))?;
     Some(usage.contains(" <"))
