@@ -63,7 +63,7 @@ jobs:
     timeout-minutes: 90
     strategy:
       matrix:
-        script: [.ci/run, .ci/full semver advisories go-modules]
+        script: [.ci/run, .ci/full semver notices advisories go-modules]
     steps:
       - uses: actions/checkout@v4
         with:

@@ -1,6 +1,7 @@
 //! Project chores, run with `cargo xtask`. Each task prints the commands that it runs.
 
 mod dist;
+mod notices;
 mod process;
 
 use dist::Shipped;
@@ -13,6 +14,8 @@ const USAGE: &str = "Usage: cargo xtask TASK [ARGUMENTS]
   dist             build the static binary that is shipped, and print its path
   image [TAG]      build a container image from that binary, without a registry (default tag: kvnode)
   packages         build the archive and the Debian package from that binary, into target/packages, beside its symbols
+  notices [--check]
+                   update THIRD-PARTY-NOTICES, or fail if it is out of date; the first run compiles cargo-about
   test [SUITE [FILTER]...]
                    run all tests, or those of one suite:
                      quick    what cargo test --workspace runs
@@ -46,6 +49,8 @@ fn main() -> ExitCode {
             Ok(())
         }
         ["dist" | "image" | "packages", ..] => ship(&words),
+        ["notices"] => notices::update(false),
+        ["notices", "--check"] => notices::update(true),
         ["test"] => ["quick", "slow", "core", "system"].map(|suite| test(suite, &[])).into_iter().collect(),
         ["test", suite, filters @ ..] => test(suite, filters),
         ["sim", args @ ..] => run(&mut release_run("kvnode-sim", args)),
