@@ -160,7 +160,7 @@ fn measure_rates(settings: &Settings) -> Res<Report> {
             routed::run(BenchWorkload::Write, shape, &client, settings.time()).await;
             clients.push((name, client));
         }
-        let mut sides = vec![0, 1, 2];
+        let mut sides = [0, 1, 2];
         for _ in 0..settings.rounds {
             for (index, (label, work, _)) in WORKLOADS.into_iter().enumerate() {
                 for &side in &sides {
