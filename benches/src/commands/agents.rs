@@ -2,6 +2,9 @@
 //!
 //! A simulated agent is the real one in this process, without DNS: it has its own port and connections, sends heartbeats, follows the members and runs
 //! its checks, which call a port of this program. DNS and memory are measured at one more agent, which is a process.
+//!
+//! The simulated agents have a runtime of their own, with the same priority as the nodes. A client on that runtime would wait for seconds
+//! behind their tasks, and report that as the ring's latency.
 
 use agent::scripts::Scripts;
 use agent::{Host, HostSettings, Ports};
@@ -22,6 +25,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
+use tokio::runtime::Runtime;
 use tokio::task::block_in_place;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
@@ -165,11 +169,11 @@ async fn time_return(settings: Settings, ring: &mut Ring, ip: Ipv4Addr) -> Res<(
     let (began, clock) = (Instant::now(), CpuClock::new()?);
     let cpu_before = clock.cpu_time(&ring.pids())?;
     let other = ring.client(0..ring.size()).connect().await.map_err(|e| e.to_string())?;
-    let (mut slowest, mut failures) = (Duration::ZERO, 0);
+    let (mut slowest, mut failures) = (Duration::ZERO, Vec::new());
     let writes = async {
         loop {
             let sent = Instant::now();
-            failures += u32::from(other.put("other", client::Value::string("")).await.is_err());
+            failures.extend(other.put("other", client::Value::string("")).await.err());
             slowest = slowest.max(sent.elapsed());
             sleep(10 * POLL_INTERVAL).await;
         }
@@ -183,7 +187,13 @@ async fn time_return(settings: Settings, ring: &mut Ring, ip: Ipv4Addr) -> Res<(
         "all in DNS of an empty ring after {:.1?}, for {cpu_time:.1?} of the nodes' CPU time",
         began.elapsed()
     );
-    println!("another client meanwhile: {failures} failed writes, and the slowest took {slowest:.0?}");
+    println!(
+        "another client meanwhile: {} failed writes, and the slowest took {slowest:.1?}",
+        failures.len()
+    );
+    if let Some(error) = failures.first() {
+        println!("the first failure: {error}");
+    }
     Ok(())
 }
 
@@ -212,14 +222,20 @@ async fn time_failures(settings: Settings, ip: Ipv4Addr, hosts: &[AbortHandle]) 
 }
 
 /// Returns the memory of the agent's process.
-async fn measure(settings: Settings, ring: &mut Ring, ip: Ipv4Addr, target: SocketAddr) -> Res<u64> {
+async fn measure(
+    settings: Settings,
+    ring: &mut Ring,
+    agents: &Runtime,
+    ip: Ipv4Addr,
+    target: SocketAddr,
+) -> Res<u64> {
     print_idle_cpu_time("without agents", ring, 5).await?;
     let flags = format!(
         "agent --name real --endpoint {} --http-listen {ip} --dns-listen {ip}:{PORT} --dns-zone consul",
         ring.endpoint(0)
     );
     let (agent, began) = (Daemon::start("agent", bare_command()?.args(flags.split(' ')))?, Instant::now());
-    let hosts = simulate(settings, ring, target).await?;
+    let hosts = block_in_place(|| agents.block_on(simulate(settings, ring, target)))?;
     println!("registered after {:.1?}", began.elapsed());
     load_agent(ip, settings, target).await?;
     wait_until_all_listed(settings, ip).await?;
@@ -235,9 +251,10 @@ async fn measure(settings: Settings, ring: &mut Ring, ip: Ipv4Addr, target: Sock
 
 pub(crate) fn run(settings: &Settings) -> Res<()> {
     platform::raise_open_files_limit();
-    let (runtime, folder, ip) = (runtime()?, scratch("consul")?, loopback(AGENT));
-    let (target, _) = runtime.block_on(open_port())?;
-    let own_bytes = runtime.block_on(measure(*settings, &mut durable_ring(&folder, &[])?, ip, target))?;
+    let (agents, runtime, folder, ip) = (runtime()?, runtime()?, scratch("consul")?, loopback(AGENT));
+    let (target, _) = agents.block_on(open_port())?;
+    let own_bytes =
+        runtime.block_on(measure(*settings, &mut durable_ring(&folder, &[])?, &agents, ip, target))?;
     // Consul's agent knows only the three servers. A thousand members would add to its memory.
     let consul = ConsulCluster::start(&folder)?;
     let agent = consul.start_client(ip)?;
