@@ -80,6 +80,7 @@ impl Counter {
     fn of(message: &str, field: &str) -> Option<Counter> {
         match (message, field) {
             (".kvnode.v1.BatchRequest" | ".kvnode.v1.ExecuteRequest", "operations")
+            | (".kvnode.v1.CombineRequest", "calls")
             | (".kvnode.v1.EditRequest", "conditions" | "then" | "otherwise") => Some(Counter::Operations),
             (".etcdserverpb.TxnRequest", "compare") => Some(Counter::EtcdList(0)),
             (".etcdserverpb.TxnRequest", "success") => Some(Counter::EtcdList(1)),

@@ -99,6 +99,29 @@ async fn a_call_that_waits_or_fails_delays_no_other() {
 }
 
 #[tokio::test]
+async fn the_deadline_of_the_request_ends_each_call() {
+    let node = FaultyNode::start().await;
+    let body = json!({ "calls": [{ "operation": { "get": { "key": SILENT_KEY } } }] }).to_string();
+    let answer = http_post(node.addr, "/kvnode/v1/kv/combine", &[("grpc-timeout", "300m")], &body);
+    let response = tokio::time::timeout(launch::TIMEOUT, answer).await.unwrap();
+    let code = service::error::deadline_exceeded(Duration::ZERO).diagnostic().code.code;
+    assert!(response.body.contains(code), "{}", response.body);
+}
+
+#[tokio::test]
+async fn a_stuck_call_does_not_keep_the_others_of_its_request_charged() {
+    let node = FaultyNode::start_with(&[("max-memory", "32MiB")]).await;
+    let mut open = Vec::new();
+    // Together, these requests are charged more than the node has.
+    for _ in 0..100 {
+        let calls = [vec![get(SILENT_KEY)], vec![put("k", 200); 255]].concat();
+        let mut stream = combine(node.addr, calls).await.unwrap();
+        assert!(answers(&mut stream, 255).await.values().all(|answer| answer == "ok"));
+        open.push(stream);
+    }
+}
+
+#[tokio::test]
 async fn large_values_are_declined_and_large_sums_left_out() {
     let node = FaultyNode::start().await;
     let kv = connect(&node).await;

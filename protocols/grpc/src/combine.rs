@@ -7,7 +7,7 @@
 
 use crate::encoded_stream::{self, Encoded};
 use crate::kv::{Finisher, PreparedOperation};
-use crate::limits::{COMBINE, OPERATION_BYTES, check_operations};
+use crate::limits::{COMBINE, check_operations};
 use crate::{GrpcApi, RpcResult};
 use auth::Caller;
 use bytes::{BufMut, BytesMut};
@@ -15,8 +15,10 @@ use core::cell::RefCell;
 use core::time::Duration;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use http_server::unary::{Responder, ok_trailers};
+use http_server::deadline;
+use http_server::unary::{Responder, ok_trailers, wait_for_capacity};
 use messages::Reply;
+use prost::Message;
 use prost::encoding::{message, uint32};
 use proto::error::ApiError;
 use proto::framing::{PREFIX_BYTES, put_prefix};
@@ -33,6 +35,8 @@ use tokio::sync::mpsc;
 use tokio_stream::Empty;
 use tonic::{Request, Status};
 
+/// The state of a call that waits, here and in the core.
+const CALL_BYTES: usize = 1536;
 /// A larger value would delay the results behind it.
 const VALUE_BYTES_MAX: usize = INLINE_PARSE_BYTES_MAX;
 /// Further values are declined, which keeps a response below gRPC's usual limit.
@@ -48,25 +52,33 @@ struct Answers {
     response: BytesMut,
     response_grant: Grant,
     unanswered: usize,
-    _calls_grant: Grant,
+    /// The memory of each call, and that of all unanswered ones. A call that is stuck must not keep the others charged.
+    call_bytes: Vec<usize>,
+    unanswered_bytes: usize,
+    calls_grant: Grant,
 }
 
 impl Answers {
-    /// Admits a request of so many calls.
-    fn new(account: &Account, calls: usize) -> Result<Answers, ApiError> {
-        check_operations(COMBINE, calls, COMBINED_CALLS_MAX)?;
+    /// Admits the calls of a request.
+    fn new(account: &Account, calls: &[CombinedCall]) -> Result<Answers, ApiError> {
+        check_operations(COMBINE, calls.len(), COMBINED_CALLS_MAX)?;
+        let call_bytes: Vec<usize> = calls.iter().map(|call| CALL_BYTES + call.encoded_len()).collect();
+        let unanswered_bytes = call_bytes.iter().sum();
         account.charge_to_plain_keys();
         Ok(Answers {
-            _calls_grant: account.reserve(Class::Requests, calls * OPERATION_BYTES)?,
+            calls_grant: account.reserve(Class::Requests, unanswered_bytes)?,
+            call_bytes,
+            unanswered_bytes,
             account: account.clone(),
             response: BytesMut::new(),
             response_grant: account.grant(Class::Responses),
-            unanswered: calls,
+            unanswered: calls.len(),
         })
     }
 
     fn add(&mut self, index: u32, replied: Result<(Finisher, Reply), ApiError>) {
         self.unanswered -= 1;
+        self.unanswered_bytes -= self.call_bytes[usize::try_from(index).expect("a request has few calls")];
         let (finish, mut reply) = match replied {
             Ok(replied) => replied,
             Err(error) => return self.add_result(index, Err(error)),
@@ -119,8 +131,9 @@ impl Answers {
         put_prefix(&mut &mut self.response[..PREFIX_BYTES], message_bytes);
         let mut message = core::mem::take(&mut self.response);
         let mut grant = core::mem::replace(&mut self.response_grant, self.account.grant(Class::Responses));
-        if message.len() < OPERATION_BYTES {
-            // The budget does not count so small a buffer, and a client that does not read can have one for each call.
+        self.calls_grant.force(self.unanswered_bytes);
+        if message.len() < Class::Responses.free_bytes() / 2 {
+            // The budget does not count so small a buffer, and several can wait for a client that does not read.
             message = BytesMut::from(&message[..]);
             grant.force(0);
         }
@@ -128,8 +141,11 @@ impl Answers {
     }
 }
 
-fn timeout_of(call: &CombinedCall) -> Option<Duration> {
-    (call.timeout_milliseconds > 0).then(|| Duration::from_millis(call.timeout_milliseconds.into()))
+/// The shorter of a call's own timeout and that of its request.
+fn timeout_of(call: &CombinedCall, of_request: Option<Duration>) -> Option<Duration> {
+    let own =
+        (call.timeout_milliseconds > 0).then(|| Duration::from_millis(call.timeout_milliseconds.into()));
+    own.into_iter().chain(of_request).min()
 }
 
 /// What the callbacks of a request's calls share on the fast path.
@@ -160,6 +176,8 @@ async fn send_answers(
     is_ready.recv().await?;
     let mut stream = responder.into_stream().ok()?;
     loop {
+        // While the client does not read, the answers gather in one buffer.
+        wait_for_capacity(&mut stream, 1).await.ok()?;
         let ready = answers.borrow_mut().take();
         if let Some((message, grant)) = ready {
             stream.send_data(grant.attach_to(message), false).ok()?;
@@ -181,7 +199,7 @@ impl GrpcApi {
         responder: Responder,
     ) {
         let account = responder.account().clone();
-        let answers = match Answers::new(&account, request.calls.len()) {
+        let answers = match Answers::new(&account, &request.calls) {
             Ok(_) if request.calls.is_empty() => return responder.send_message(&CombineResponse::default()),
             Ok(answers) => Rc::new(RefCell::new(answers)),
             Err(error) => return responder.send_status(error.into()),
@@ -189,7 +207,7 @@ impl GrpcApi {
         let (is_ready, readiness) = mpsc::channel(1);
         let collector = Rc::new(Collector { answers: Rc::clone(&answers), is_ready });
         for (index, call) in (0..).zip(request.calls) {
-            let timeout = timeout_of(&call).into_iter().chain(responder.timeout).min();
+            let timeout = timeout_of(&call, responder.timeout);
             let prepared = self.operation(call.operation.unwrap_or_default()).and_then(|prepared| {
                 caller.authorize_request(&prepared.request)?;
                 Ok(prepared)
@@ -206,6 +224,8 @@ impl GrpcApi {
                 Err(error) => collector.add(index, Err(error)),
             }
         }
+        // This releases the message, which the calls have copied.
+        account.settle();
         task::spawn_local(send_answers(answers, readiness, responder).map(drop));
     }
 
@@ -214,19 +234,20 @@ impl GrpcApi {
         &self,
         request: Request<CombineRequest>,
     ) -> RpcResult<Empty<tonic::Result<CombineResponse>>> {
+        let request_timeout = deadline::from_headers(request.metadata().as_ref());
         let (parent, calls) = (self.parent(&request), request.into_inner().calls);
-        let mut answers = Answers::new(self.account(), calls.len())?;
+        let mut answers = Answers::new(self.account(), &calls)?;
         // The channel has room for a message for each call and for the status, so that every reply is charged at once.
         let (responses, stream) = mpsc::channel(calls.len() + 1);
         let run = |(index, call): (u32, CombinedCall)| {
-            let (timeout, handle) = (timeout_of(&call), self.handle().clone());
+            let (timeout, handle) = (timeout_of(&call, request_timeout), self.handle().clone());
             let prepared = self.operation(call.operation.unwrap_or_default());
             let replied = async move {
                 let PreparedOperation { request, finish } = prepared?;
                 let pending = handle.submit_in(parent, request).await.map_err(closed)?;
                 Ok((finish, pending.answer().await.map_err(closed)?))
             };
-            async move { (index, http_server::deadline::with_deadline(timeout, replied).await) }
+            async move { (index, deadline::with_deadline(timeout, replied).await) }
         };
         let mut running: FuturesUnordered<_> = (0..).zip(calls).map(run).collect();
         task::spawn(async move {

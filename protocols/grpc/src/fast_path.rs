@@ -6,7 +6,7 @@ use super::get_response::{encode_copied, encode_shared};
 use super::kv::{BatchResults, Finisher, Prepared, PreparedOperation, fits};
 use crate::GrpcApi;
 use crate::limits::{
-    BATCH, COMMIT, EXECUTE, OPERATION_BYTES, check_counts, check_operations, is_repeated_commit,
+    BATCH, COMBINE, COMMIT, EXECUTE, OPERATION_BYTES, check_counts, check_operations, is_repeated_commit,
 };
 use crate::transactions;
 use auth::Caller;
@@ -18,6 +18,7 @@ use messages::{Reply, Request};
 use prost::Message;
 use proto::codec;
 use proto::error::ApiError;
+use proto::operations::COMBINED_CALLS_MAX;
 use proto::scan::SCANNED_BYTES_MIN;
 use proto::v1::{
     BatchRequest, BatchResponse, CombineRequest, CommitRequest, ExecuteRequest, GetResponse, Operation,
@@ -196,6 +197,9 @@ impl KvCall<'_> {
 
     fn combine(self) {
         let KvCall { api, core, caller, message, responder } = self;
+        if let Err(status) = check_counts(COMBINE, &message, COMBINED_CALLS_MAX) {
+            return responder.send_status(status);
+        }
         match CombineRequest::decode(message) {
             Ok(request) => api.combine_on_fast_path(core, &caller, request, responder),
             Err(e) => responder.send_status(codec::malformed(&e)),

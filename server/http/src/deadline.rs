@@ -14,7 +14,7 @@ use service::error::deadline_exceeded;
 static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
 /// The timeout in the headers; `None` if it is absent or malformed.
-pub(super) fn from_headers(headers: &HeaderMap) -> Option<Duration> {
+pub fn from_headers(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(&TIMEOUT)?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|b| b.is_ascii_digit()) {

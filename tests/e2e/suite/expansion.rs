@@ -93,6 +93,7 @@ pub(crate) fn requests() -> Res<()> {
     let objects = field(1, &nested(&[9, 1, 2], &NULL)).repeat(500_000);
     for (path, message, expected) in [
         ("/kvnode.v1.Kv/Batch", empty(1, 4_000_000), TOO_MANY_OPERATIONS),
+        ("/kvnode.v1.Kv/Combine", empty(1, 4_000_000), TOO_MANY_OPERATIONS),
         ("/kvnode.v1.Transactions/Execute", empty(2, 4_000_000), TOO_MANY_OPERATIONS),
         ("/kvnode.v1.Transactions/Execute", field(1, &log), "too many keys"),
         ("/kvnode.v1.Collections/Edit", nested(&[3, 4], &empty(4, 4_000_000)), TOO_MANY_OPERATIONS),
