@@ -7,11 +7,15 @@
 //! 2. A call is sent again on its own only if the node certainly has not applied it.
 //! 3. Once a response has begun, a failure of the stream leaves the outcome of each unanswered call unknown.
 
-use crate::calls::kv;
 use crate::channel::Channel;
 use crate::error::{Outcome, failed};
+use core::task::{Context, Poll};
+use futures_util::TryFutureExt;
+use futures_util::future::MapOk;
+use http::{Request, Response, StatusCode};
 use parking_lot::Mutex;
 use proto::operations::{COMBINED_CALLS_MAX, OperationKind};
+use proto::v1::kv_client::KvClient;
 use proto::v1::operation_result::Kind as Done;
 use proto::v1::{CombineRequest, CombineResponse, CombinedCall, CombinedResult};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,7 +24,9 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+use tonic::body::Body;
 use tonic::{Code, Status};
+use tower_service::Service;
 
 /// A larger call gains little, and would delay the others.
 const CALL_BYTES_MAX: usize = 4 << 10;
@@ -166,7 +172,8 @@ impl Combiner {
         calls: Vec<CombinedCall>,
         callers: &mut Callers,
     ) -> Option<Status> {
-        let (count, mut client) = (calls.len(), kv(channel));
+        let count = calls.len();
+        let mut client = KvClient::new(ProxyRefusals(channel)).max_decoding_message_size(usize::MAX);
         let mut responses = match callers.unless_gone(client.combine(CombineRequest { calls })).await {
             Ok(responses) => responses.into_inner(),
             Err(status) => {
@@ -192,6 +199,26 @@ impl Combiner {
                 self.pause(PAUSE_IF_DECLINED);
             }
         }
+    }
+}
+
+/// Turns a proxy's plain 403 or 404 into a gRPC status. tonic would report it as a stream that has begun and then failed.
+struct ProxyRefusals(Channel);
+
+impl Service<Request<Body>> for ProxyRefusals {
+    type Response = Response<Body>;
+    type Error = tonic::transport::Error;
+    type Future = MapOk<<Channel as Service<Request<Body>>>::Future, fn(Response<Body>) -> Response<Body>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        self.0.poll_ready(context)
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        self.0.call(request).map_ok(|response| match response.status() {
+            StatusCode::FORBIDDEN | StatusCode::NOT_FOUND => Status::unimplemented("").into_http(),
+            _ => response,
+        })
     }
 }
 

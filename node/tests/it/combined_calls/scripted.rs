@@ -27,6 +27,8 @@ const WRITTEN: PutResponse = PutResponse { version: 1 };
 enum Script {
     Answer,
     Refuse(Status),
+    /// Responds as a proxy does, with this HTTP status and a page.
+    Page(u16),
     /// Sends this response, and then ends with this status.
     End(CombineResponse, Status),
     Silence,
@@ -83,6 +85,10 @@ async fn serve(
             send(&mut respond, &results((0..).take(calls))).send_trailers(ok_trailers()).unwrap()
         }
         Script::Refuse(status) => drop(respond.send_response(status.into_http(), true)),
+        Script::Page(status) => {
+            let head = http::Response::builder().status(status).body(()).unwrap();
+            respond.send_response(head, false).unwrap().send_data("<html>".into(), true).unwrap();
+        }
         Script::End(response, status) => {
             let mut trailers = HeaderMap::new();
             status.add_header(&mut trailers).unwrap();
@@ -140,6 +146,8 @@ async fn calls_go_on_their_own_after_a_refusal_that_they_would_not_meet() {
     for script in [
         Script::Refuse(Status::unimplemented("an older node")),
         Script::Refuse(Status::permission_denied("a proxy")),
+        Script::Page(403),
+        Script::Page(404),
         Script::Refuse(refusal(errors::REQUEST_MEMORY_EXHAUSTED)),
         Script::End(CombineResponse { results: Vec::new(), declined: vec![0, 1, 2] }, Status::ok("")),
     ] {
@@ -164,6 +172,7 @@ async fn an_unanswered_write_has_an_unknown_outcome_and_is_not_sent_again() {
         (Script::End(results([1, 1, 7]), Status::unimplemented("")), [unknown, Ok(1), unknown]),
         (Script::End(results([1]), refusal(errors::NO_QUORUM)), [unknown, Ok(1), unknown]),
         (Script::End(empty, Status::ok("")), [unknown; 3]),
+        (Script::Page(502), [unknown; 3]),
         (Script::Refuse(Status::unavailable("a proxy has lost the node")), [unknown; 3]),
         (Script::Refuse(Status::resource_exhausted("a proxy has dropped the response")), [unknown; 3]),
         (Script::Refuse(refusal(errors::REQUEST_MALFORMED)), [Err(Outcome::NotDone); 3]),
