@@ -4,6 +4,7 @@
 //! 1. An acknowledged write is applied once, a refused one never, and one with an unknown outcome at most once.
 //! 2. A transaction is applied as a whole.
 
+mod bursts;
 mod command_line_driver;
 mod driver;
 mod effects;
@@ -22,6 +23,7 @@ use driver::{Driver, Language, Reply};
 use harness::Res;
 use harness::address::loopback;
 use harness::poll::{ensure, until};
+use harness::release::previous_program;
 use harness::ring::NODES;
 use load::{Client, LOCK_TTL, Load, Write};
 use lossy_proxy::{Loss, LossyProxy};
@@ -91,6 +93,33 @@ pub(crate) fn moved() -> Res<()> {
     })
 }
 
+/// Nodes of the last release cannot combine calls. They are killed and paused, and then upgraded one by one.
+pub(crate) fn older_nodes() -> Res<()> {
+    let mut site = Site::start_from(previous_program()?)?;
+    let mut clients = Client::all(&site, |_| site.endpoints())?;
+    let writes = [Write::Single, Write::Burst, Write::Transfer, Write::Commit];
+    load::during(&mut clients, &writes, |load| {
+        load.advance(&site)?;
+        site.pause(0)?;
+        load.advance(&site)?;
+        site.resume(0)?;
+        site.wait_healthy()?;
+        for is_upgraded in [false, true] {
+            if is_upgraded {
+                site.use_current_program();
+            }
+            for index in 0..NODES {
+                site.kill(index)?;
+                load.advance(&site)?;
+                site.restart(index)?;
+            }
+        }
+        load.advance(&site)
+    })?;
+    load::each(&mut clients, |client| client.check_only_single_writes_failed())?;
+    load::check_ledgers(&site, &clients)
+}
+
 /// First the user's token is replaced, and then the ring's secret. The restarts make the clients connect again.
 pub(crate) fn rotated_credential() -> Res<()> {
     let mut site = Site::start_secured(&[])?;
@@ -140,7 +169,7 @@ pub(crate) fn lost_messages() -> Res<()> {
                         ensure(passed > 0, || format!("{write:?} has lost nothing"))?;
                         break;
                     }
-                    let is_right = matches!(reply, Reply::Unknown(_)) == (write == Write::Single);
+                    let is_right = matches!(reply, Reply::Unknown(_)) == write.is_single();
                     ensure(is_right, || format!("{write:?} without {loss:?} {passed} gave {reply:?}"))?;
                 }
             }

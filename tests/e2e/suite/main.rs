@@ -124,6 +124,8 @@ enum Need {
     Python,
     /// Go with its gRPC library, and Python.
     Go,
+    /// Go, and the program of the release with this version.
+    GoAndRelease(&'static str),
     /// A private network, Node.js, and gRPC for Python and Java.
     Stubs,
     /// Python with the schemas of Kubernetes.
@@ -344,6 +346,11 @@ const CASES: &[Case] = &[
         "client_faults::a_function_of_three_minutes_commits_in_a_busy_ring",
         client_faults::slow_functions::run,
         Need::Go,
+    ),
+    concurrent(
+        "client_faults::combined_calls_work_with_older_nodes_and_through_their_upgrade",
+        client_faults::older_nodes,
+        Need::GoAndRelease("0.7"),
     ),
     concurrent("client_faults::clients_carry_on_after_a_restore", client_faults::restore, Need::Go),
     concurrent(
@@ -732,6 +739,7 @@ fn unmet(need: Need) -> Option<String> {
         Need::SystemdAndPrevious => machines::systemd_missing().or_else(|| release::previous_program().err()),
         Need::Python => interpreter(GRPC).err(),
         Need::Go => languages::go_missing(),
+        Need::GoAndRelease(version) => languages::go_missing().or_else(|| release::missing(version)),
         Need::Stubs => stubs::missing(),
         Need::Manifests => interpreter(MANIFESTS).err(),
         Need::Kustomize => etcd::missing("kubectl", "--help").or_else(|| unmet(Need::Manifests)),

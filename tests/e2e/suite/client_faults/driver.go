@@ -14,6 +14,7 @@ import (
 	"sort"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"kvnode"
@@ -161,6 +162,29 @@ func (s *state) count(ctx context.Context, space, form, key string, wait time.Du
 	})
 }
 
+func (s *state) burst(ctx context.Context, prefix string, calls int) string {
+	outcomes := make([]byte, calls)
+	var running sync.WaitGroup
+	for i := range outcomes {
+		running.Add(1)
+		go func(i int) {
+			defer running.Done()
+			switch _, err := s.kv.Add(ctx, fmt.Sprint(prefix, "/", i), 1); {
+			case err == nil:
+				outcomes[i] = 'D'
+			case errors.Is(err, kvnode.ErrNotApplied):
+				outcomes[i] = 'N'
+			case errors.Is(err, kvnode.ErrOutcomeUnknown):
+				outcomes[i] = 'U'
+			default:
+				log.Fatal("the error has no outcome: ", err)
+			}
+		}(i)
+	}
+	running.Wait()
+	return string(outcomes)
+}
+
 func (s *state) execute(ctx context.Context, command string, args []string) (value any, err error) {
 	switch command {
 	case "put":
@@ -177,6 +201,8 @@ func (s *state) execute(ctx context.Context, command string, args []string) (val
 		return number, err
 	case "add":
 		_, err = s.kv.Add(ctx, args[0], 1)
+	case "burst":
+		return s.burst(ctx, args[0], must(strconv.Atoi(args[1]))), nil
 	case "transfer":
 		err = s.kv.Transact(ctx, func(tx *kvnode.Tx) error {
 			var from, to int

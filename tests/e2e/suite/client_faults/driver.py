@@ -78,6 +78,19 @@ async def count(space: str, form: str, key: str, wait_s: int) -> None:
         await result(keys.transaction(body if IS_ASYNC else lambda tx: finish(body(tx))))
 
 
+async def burst(prefix: str, calls: int) -> str:
+    async def add(index: int) -> str:
+        try:
+            await result(kv.incr(f"{prefix}/{index}"))
+        except kvnode.NotAppliedError:
+            return "N"
+        except kvnode.OutcomeUnknownError:
+            return "U"
+        return "D"
+
+    return "".join(await asyncio.gather(*map(add, range(calls)))) if IS_ASYNC else await add(0)
+
+
 def interrupt(_number, frame):
     # The package cannot protect the first instruction of a `with` block's entry and exit, nor this file's code.
     if frame.f_code.co_name == "guarded" or frame.f_globals is globals():
@@ -150,6 +163,8 @@ async def execute(words):
             return await result(kv.get(key, 0))
         case ["add", key]:
             await result(kv.incr(key))
+        case ["burst", prefix, calls]:
+            return await burst(prefix, int(calls))
         case ["transfer", *keys] if IS_ASYNC:
             await kv.transaction(lambda tx: move_async(tx, keys))
         case ["transfer", *keys]:

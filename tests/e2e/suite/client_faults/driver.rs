@@ -5,6 +5,7 @@
 //! | `get KEY` | Answers with a number, which is 0 for a missing key |
 //! | `put KEY WORDS`, `value KEY` | Writes a [value](super::values), and answers with it |
 //! | `add KEY` | Adds 1 with a single write |
+//! | `burst PREFIX CALLS` | Makes a [burst](super::bursts) of single writes at once, and answers with their outcomes. A blocking client makes one |
 //! | `transfer FROM TO` | Moves 1 in a transaction that reads both keys first |
 //! | `commit FROM TO RECEIPT` | Moves 1 in one call, which also creates a key that must not exist |
 //! | `count SPACE FORM KEY SECONDS` | Makes a [counted call](super::effects). Its function waits that long after its reads, and writes nothing if a counter is no number |

@@ -1,5 +1,6 @@
 //! The writes of all clients, and the ledgers of their outcomes.
 
+use super::bursts;
 use super::driver::{Driver, Language, Reply};
 use super::effects::{self, Call, Effects, Form, Space};
 use super::site::{Site, TIMEOUT};
@@ -21,6 +22,8 @@ const ROUNDS: usize = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Write {
     Single,
+    /// Concurrent single writes, which a library [combines](super::bursts).
+    Burst,
     Transfer,
     Commit,
     /// Takes and releases a lock, and changes no key.
@@ -48,7 +51,12 @@ impl Write {
 
     /// Those that change a key.
     pub(super) fn all() -> Vec<Write> {
-        Write::counted_and(&Write::SUMMED)
+        Write::counted_and(&[&Write::SUMMED[..], &[Write::Burst]].concat())
+    }
+
+    /// Whether it has no commit id, so that a lost message leaves its outcome unknown.
+    pub(super) fn is_single(self) -> bool {
+        matches!(self, Write::Single | Write::Burst)
     }
 
     pub(super) fn is_possible_in(self, language: Language) -> bool {
@@ -115,6 +123,7 @@ impl Client {
         let (source, key) = (&self.source, self.key(write));
         let command = match write {
             Write::Single => format!("add {key}"),
+            Write::Burst => format!("burst {} {}", self.next_key(write), bursts::CALLS),
             Write::Transfer => format!("transfer {source} {key}"),
             Write::Commit => format!("commit {source} {key} {}", self.next_key(write)),
             Write::Locked => format!("locked {key}"),
@@ -124,13 +133,15 @@ impl Client {
         };
         let cancel = cancel_after.map(|delay| format!("cancel {} ", delay.as_micros()));
         let reply = self.driver.ask_slow(&(cancel.unwrap_or_default() + &command), self.function_time)?;
+        let reply = if write == Write::Burst { bursts::summarize(reply) } else { reply };
         self.ledger.push((write, reply.clone()));
         Ok(reply)
     }
 
     pub(super) fn check_only_single_writes_failed(&self) -> Res<()> {
-        let is_excused =
-            |entry: &&_| matches!(entry, (_, Reply::Done(_)) | (Write::Single, Reply::Unknown(_)));
+        let is_excused = |(write, reply): &(Write, Reply)| {
+            matches!(reply, Reply::Done(_)) || (write.is_single() && matches!(reply, Reply::Unknown(_)))
+        };
         self.ledger.iter().find(|entry| !is_excused(entry)).map_or(Ok(()), |entry| Err(format!("{entry:?}")))
     }
 
@@ -245,6 +256,11 @@ pub(super) fn check_ledgers(site: &Site, clients: &[Client]) -> Res<()> {
         let text = listing.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('\t'));
         text.unwrap_or("0").parse::<i64>().map_err(|e| format!("{key}: {e}"))
     };
+    for client in clients {
+        let sent = client.ledger.iter().enumerate().filter(|(_, (write, _))| *write == Write::Burst);
+        let sent = sent.map(|(index, (write, reply))| (client.key_at(*write, index), reply));
+        println!("{}: {}", client.key(Write::Burst), bursts::check(sent, value)?);
+    }
     let sources: BTreeSet<&str> = clients.iter().map(|client| client.source.as_str()).collect();
     let mut total = sources.into_iter().map(value).sum::<Res<i64>>()?;
     for (client, write) in summed {

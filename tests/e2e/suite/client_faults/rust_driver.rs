@@ -1,10 +1,12 @@
 //! The [driver](super::driver) of the Rust client. It cancels a call by dropping its future.
 
+use super::bursts;
 use super::effects::COLLECTION;
 use super::values::{from_words, to_words};
 use client::{
     Client, Condition, Data, Entry, Error, Lock, Operation, Outcome, Span, Transaction, Value, Watch,
 };
+use futures_util::future::join_all;
 use harness::Res;
 use std::io::{BufRead, BufReader, PipeReader, PipeWriter, Write};
 use std::time::Duration;
@@ -79,6 +81,15 @@ impl State {
                 return Ok(to_words(&kv.get(key).await?.expect("it was written").value.decode()));
             }
             ["add", key] => drop(kv.add_on_number(key, Value::int(1)).await?),
+            ["burst", prefix, calls] => {
+                let add =
+                    async |index| match kv.add_on_number(&format!("{prefix}/{index}"), Value::int(1)).await {
+                        Ok(_) => bursts::DONE,
+                        Err(error) if error.outcome() == Outcome::NotDone => bursts::NOT_APPLIED,
+                        Err(_) => bursts::UNKNOWN,
+                    };
+                return Ok(join_all((0..whole(calls)).map(add)).await.into_iter().collect());
+            }
             ["transfer", from, to] => {
                 kv.transaction(|tx| async move {
                     let read = tx.get_many([from, to]).await?;

@@ -28,28 +28,46 @@ pub(crate) struct Site {
     /// How long the nodes keep commit ids, if not for the default time.
     retention: Option<Duration>,
     is_paused: [bool; NODES],
+    /// The program of the nodes that start, if not the one under test.
+    program: Option<PathBuf>,
 }
 
 impl Site {
     pub(crate) fn start(flags: &[&'static str]) -> Res<Site> {
-        Site::start_with(flags, false, None)
+        Site::start_with(flags, false, None, None)
     }
 
     /// A ring that keeps commit ids only for this long.
     pub(crate) fn start_forgetful(flags: &[&'static str], retention: Duration) -> Res<Site> {
-        Site::start_with(flags, false, Some(retention))
+        Site::start_with(flags, false, Some(retention), None)
+    }
+
+    /// A ring of an earlier release.
+    pub(super) fn start_from(program: PathBuf) -> Res<Site> {
+        Site::start_with(&[], false, None, Some(program))
+    }
+
+    /// Makes nodes start with the program under test from now on.
+    pub(super) fn use_current_program(&mut self) {
+        self.program = None;
     }
 
     pub(crate) fn start_secured(flags: &[&'static str]) -> Res<Site> {
-        let site = Site::start_with(flags, true, None)?;
+        let site = Site::start_with(flags, true, None, None)?;
         site.replace_credential(&site.run(&["user", "add", "app", "--write", "", "--credential"])?)?;
         Ok(site)
     }
 
-    fn start_with(flags: &[&'static str], is_secured: bool, retention: Option<Duration>) -> Res<Site> {
+    fn start_with(
+        flags: &[&'static str],
+        is_secured: bool,
+        retention: Option<Duration>,
+        program: Option<PathBuf>,
+    ) -> Res<Site> {
         let (folder, ips) = (empty_scratch("site")?, [2, 3, 4].map(loopback));
         let (nodes, is_paused) = ([const { None }; NODES], [false; NODES]);
-        let mut site = Site { folder, ips, nodes, flags: Vec::new(), is_secured, retention, is_paused };
+        let mut site =
+            Site { folder, ips, nodes, flags: Vec::new(), is_secured, retention, is_paused, program };
         if is_secured {
             cli::run(&["secret", "new", &site.path(SECRET)])?;
         }
@@ -74,6 +92,7 @@ impl Site {
         let node =
             node.env(retention_ms.as_deref().map(|ms| ("WIRE_TEST_COMMIT_RETENTION_MS", ms)).as_slice());
         let node = if self.is_secured { node.flags(&["--secret-file", &secret]) } else { node };
+        let node = self.program.iter().fold(node, |node, program| node.program(program));
         self.nodes[index] = Some(node.join(&self.ips)?);
         Ok(())
     }
