@@ -36,7 +36,9 @@ fn seconds(text: &str, setting: &str) -> Vec<u64> {
 /// The options of each `docker run` that starts a node.
 fn docker_options(text: &str) -> Vec<String> {
     let options = |line: &str| {
-        let command = line.split_once("docker run -")?.1.split(" #").next()?;
+        let (docker, command) = line.split_once(" run -")?;
+        let is_docker = docker.ends_with("docker") || docker.contains("docker --host ");
+        let command = is_docker.then_some(command)?.split(" #").next()?;
         let words: Vec<&str> = command.split_whitespace().collect();
         let image = words.iter().rposition(|word| *word == "kvnode")?;
         let is_node = words.get(image + 1).is_none_or(|word| word.starts_with('-'));
@@ -80,6 +82,7 @@ fn every_deployment_waits_for_the_stop_timeout() {
         "deploy/three-hosts/README.md",
         "deploy/three-hosts/host",
         "deploy/three-hosts/stack.yml",
+        "docs/guide/production.md",
     ] {
         assert!(checked.iter().any(|found| found == path), "no node was found in {path}: {checked:?}");
     }
