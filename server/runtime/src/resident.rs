@@ -29,7 +29,7 @@ const STEP_DIVISOR: usize = 64;
 const STEP_BYTES_MIN: usize = 8 << 20;
 /// The next pass waits for this multiple of the time that one has taken, and at least for [`REST_MIN`].
 const REST_FACTOR: u32 = 2;
-const REST_MIN: Duration = Duration::from_secs(1);
+const REST_MIN: Duration = Duration::from_millis(50);
 /// A pause lasts for at most this fraction of an operation's deadline.
 const PAUSE_DIVISOR: u32 = 5;
 /// The least time between two pauses. It is longer than a gateway's backoff, so each write that has waited gets its turn.
@@ -91,8 +91,8 @@ struct Pauses {
 }
 
 impl Pauses {
-    /// Returns whether growth is paused.
-    fn update(&mut self, now: Time, reading: Reading, pause_max: Duration) -> bool {
+    /// Returns whether growth is paused. A pause awaits the end of a pass, because that is when most pages become free.
+    fn update(&mut self, now: Time, reading: Reading, has_pass: bool, pause_max: Duration) -> bool {
         let next_ceiling_bytes = reading.resident_bytes + reading.step_bytes();
         if now.since(self.ceiling_set_at) >= CEILING_KEPT_FOR {
             (self.ceiling_bytes, self.ceiling_set_at) = (self.ceiling_bytes.min(next_ceiling_bytes), now);
@@ -100,7 +100,7 @@ impl Pauses {
         let is_over = reading.resident_bytes > self.ceiling_bytes.max(reading.resident_bytes_max());
         match self.paused_since {
             None if is_over && now >= self.next_pause_at => self.paused_since = Some(now),
-            Some(since) if !is_over || now.since(since) >= pause_max => {
+            Some(since) if !(is_over || has_pass) || now.since(since) >= pause_max => {
                 (self.paused_since, self.next_pause_at) = (None, now + PAUSE_GAP);
                 if is_over {
                     (self.ceiling_bytes, self.ceiling_set_at) = (next_ceiling_bytes, now);
@@ -154,7 +154,8 @@ impl ResidentWatch {
             self.residue_bytes.min(reading.resident_bytes.saturating_sub(reading.live_bytes));
 
         budget.set_excess_bytes(reading.resident_bytes.saturating_sub(reading.resident_bytes_max()));
-        let is_paused = self.pauses.update(now, reading, budget.limits().operation_deadline / PAUSE_DIVISOR);
+        let pause_max = budget.limits().operation_deadline / PAUSE_DIVISOR;
+        let is_paused = self.pauses.update(now, reading, self.pass.is_some(), pause_max);
         core.set_growth_paused(is_paused);
 
         if self.pass.is_some() || now < self.next_pass_at {
@@ -190,7 +191,8 @@ mod tests {
     /// The milliseconds of each pause in a minute, in which the process has this size at each time.
     fn pauses_ms(resident_mib: impl Fn(u64) -> usize) -> Vec<usize> {
         let mut pauses = Pauses::default();
-        let update = |ms| pauses.update(Time::from_millis(ms), reading(resident_mib(ms), 900), PAUSE_MAX);
+        let update =
+            |ms| pauses.update(Time::from_millis(ms), reading(resident_mib(ms), 900), false, PAUSE_MAX);
         let is_paused: Vec<bool> = (0..60_000).map(update).collect();
         is_paused.split(|is_paused| !is_paused).map(<[bool]>::len).filter(|ms| *ms > 0).collect()
     }
@@ -208,6 +210,14 @@ mod tests {
     fn growth_pauses_only_above_the_limit_and_until_the_process_has_shrunk() {
         assert!(pauses_ms(|_| 1000 + TOLERATED_BYTES / MIB).is_empty());
         assert_eq!(pauses_ms(|ms| if ms < 300 { 1100 } else { 900 }), [300]);
+    }
+
+    #[test]
+    fn a_pause_awaits_the_end_of_a_pass_but_only_for_its_time() {
+        let mut pauses = Pauses::default();
+        let is_paused = [(0, 1100), (500, 900), (1000, 900)]
+            .map(|(ms, mib)| pauses.update(Time::from_millis(ms), reading(mib, 900), true, PAUSE_MAX));
+        assert_eq!(is_paused, [true, true, false]);
     }
 
     #[test]
