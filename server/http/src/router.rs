@@ -66,6 +66,9 @@ impl Router {
         let (protocol, route) = self.find(request.uri().path());
         let limit = deadline::from_headers(request.headers()).filter(|_| route.has_deadline);
         account.set_deadline(limit.unwrap_or_default());
+        if !is_grpc {
+            account.expect_text_response();
+        }
         let (router, uri, payer) = (Arc::clone(self), request.uri().clone(), account.clone());
         let answer = self.dispatch(protocol, route, request);
         let call = Box::pin(async move {

@@ -145,6 +145,7 @@ struct CallState {
     /// What is left of the client's own deadline for such waits.
     patience: Duration,
     builds_value_trees: bool,
+    responds_with_text: bool,
     /// The name of its user, if there is an audit log.
     user: Option<Arc<str>>,
 }
@@ -389,7 +390,7 @@ impl Account {
 
     /// Holds the memory for a message with values of this size, and for its encoding. Call it before the message is built.
     ///
-    /// Only the message has to fit. So its encoding keeps other calls out, but does not reduce what a call can read alone.
+    /// A binary encoding keeps other calls out, but need not fit, because it replaces the message at once. Text has to fit.
     pub fn hold_response(&self, value_bytes: usize) -> Result<(), Diagnostic> {
         if value_bytes == 0 {
             return Ok(());
@@ -399,11 +400,18 @@ impl Account {
         // A response is one message, which may exceed the shares, in however many steps it is held.
         let held = state.held[class.index()];
         _ = call.resize(state, class, [held, 0], true);
-        let taken = call.resize(state, class, [0, held + value_bytes], false);
-        let [old, new] = if taken.is_ok() { [held + value_bytes, held + 2 * value_bytes] } else { [0, held] };
+        let total = held + 2 * value_bytes;
+        let required = if state.responds_with_text { total } else { held + value_bytes };
+        let taken = call.resize(state, class, [0, required], false);
+        let [old, new] = if taken.is_ok() { [required, total] } else { [0, held] };
         _ = call.resize(state, class, [old, new], true);
         state.held[class.index()] = new;
         taken
+    }
+
+    /// Declares that the call's response is converted to text.
+    pub fn expect_text_response(&self) {
+        self.0.state.lock().responds_with_text = true;
     }
 
     /// What it holds of a class until the call is answered.

@@ -80,6 +80,15 @@ fn the_encoding_of_a_response_keeps_other_calls_out_but_need_not_fit() {
 }
 
 #[test]
+fn the_text_of_a_response_has_to_fit() {
+    let budget = budget_of(64 * MIB);
+    let account = call(&budget, "jobs");
+    account.expect_text_response();
+    assert!(account.hold_response(30 * MIB).is_err() && account.hold_response(20 * MIB).is_ok());
+    assert_eq!(budget.held(), 40 * MIB);
+}
+
+#[test]
 fn a_user_gains_little_from_many_collections_or_from_the_permissions_of_the_node() {
     let budget = budget_of(64 * MIB);
     let of_user = |number: u32| {
