@@ -93,6 +93,11 @@ impl Key {
 impl PartialEq for Key {
     #[inline]
     fn eq(&self, other: &Key) -> bool {
+        if let (KeyRepr::Inline { len, bytes }, KeyRepr::Inline { len: other_len, bytes: other_bytes }) =
+            (&self.0, &other.0)
+        {
+            return len == other_len && bytes == other_bytes;
+        }
         self.as_bytes() == other.as_bytes()
     }
 }
@@ -109,13 +114,14 @@ impl PartialOrd for Key {
 impl Ord for Key {
     #[inline]
     fn cmp(&self, other: &Key) -> Ordering {
-        if let (KeyRepr::Inline { bytes: a, .. }, KeyRepr::Inline { bytes: b, .. }) = (&self.0, &other.0) {
-            // Inline keys are zero-padded, so a difference in the first 16 bytes decides without `memcmp`.
-            let prefix = |bytes: &[u8; INLINE_MAX]| bytes.first_chunk().copied().map(u128::from_be_bytes);
-            let (a, b) = (prefix(a), prefix(b));
-            if a != b {
-                return a.cmp(&b);
-            }
+        if let (KeyRepr::Inline { len: a_len, bytes: a }, KeyRepr::Inline { len: b_len, bytes: b }) =
+            (&self.0, &other.0)
+        {
+            // Inline keys are zero-padded, so they compare as two overlapping numbers, without `memcmp`. If both numbers are
+            // equal, the shorter key is a prefix of the longer one.
+            let head = |bytes: &[u8; INLINE_MAX]| bytes.first_chunk().copied().map(u128::from_be_bytes);
+            let tail = |bytes: &[u8; INLINE_MAX]| bytes.last_chunk().copied().map(u64::from_be_bytes);
+            return head(a).cmp(&head(b)).then_with(|| (tail(a), a_len).cmp(&(tail(b), b_len)));
         }
         self.as_bytes().cmp(other.as_bytes())
     }
@@ -168,6 +174,19 @@ mod tests {
             prop_assert_eq!(x.as_bytes(), &a[..]);
             prop_assert_eq!(x.cmp(&y), a.cmp(&b));
             prop_assert_eq!(x == y, a == b);
+        }
+    }
+
+    #[test]
+    fn keys_that_differ_only_in_their_length_or_in_one_byte_compare_as_their_bytes_do() {
+        let mut all = Vec::new();
+        for len in 0..=INLINE_MAX + 2 {
+            all.push(vec![0; len]);
+            all.extend((0..len).map(|at| (0..len).map(|i| u8::from(i == at)).collect::<Vec<u8>>()));
+        }
+        for (a, b) in all.iter().flat_map(|a| all.iter().map(move |b| (a, b))) {
+            let (x, y) = (Key::new(a), Key::new(b));
+            assert_eq!((x.cmp(&y), x == y), (a.cmp(b), a == b), "{a:?} and {b:?}");
         }
     }
 
