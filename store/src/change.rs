@@ -330,9 +330,10 @@ impl Change {
         }
     }
 
-    /// Whether it succeeds, and has the same effect, whatever the key's record is.
-    pub(crate) fn is_blind_write(&self, value_max_bytes: usize) -> bool {
-        matches!(self, Change::Put { value, condition: Condition::Always } if value.as_bytes().len() <= value_max_bytes)
+    /// The value that it writes, if it succeeds and has the same effect whatever the key's record is.
+    pub(crate) fn blind_write(&self, value_max_bytes: usize) -> Option<&Value> {
+        let Change::Put { value, condition: Condition::Always } = self else { return None };
+        (value.as_bytes().len() <= value_max_bytes).then_some(value)
     }
 
     /// Whether a transaction commits although this change is refused. That holds for the deletion of a missing key.

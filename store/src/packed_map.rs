@@ -70,15 +70,17 @@ struct LiveMemory {
 impl LiveMemory {
     #[inline]
     fn add<F: Fields>(&mut self, entry: Stored<'_, F>) -> Summary {
-        self.bytes += entry.live_bytes();
-        self.rounding_bytes += entry.rounding_bytes();
+        let memory = entry.live_memory();
+        self.bytes += memory.bytes;
+        self.rounding_bytes += memory.rounding_bytes;
         Summary::of(entry)
     }
 
     #[inline]
     fn subtract<F: Fields>(&mut self, entry: Stored<'_, F>) -> Summary {
-        self.bytes -= entry.live_bytes();
-        self.rounding_bytes -= entry.rounding_bytes();
+        let memory = entry.live_memory();
+        self.bytes -= memory.bytes;
+        self.rounding_bytes -= memory.rounding_bytes;
         Summary::of(entry)
     }
 }

@@ -447,8 +447,11 @@ impl Records {
                     return locked;
                 }
                 let limit = usize::try_from(*value_bytes_max).unwrap_or(usize::MAX);
-                let current = if change.is_blind_write(limit) { None } else { self.record(key) };
-                let record = current.map_or_else(Record::default, RecordRef::to_record);
+                if let Some(value) = change.blind_write(limit) {
+                    self.write(index, key, Some(value.clone()));
+                    return CommandResult::Done { version: index, value: None };
+                }
+                let record = self.record(key).map_or_else(Record::default, RecordRef::to_record);
                 match change.apply(&record, limit) {
                     ChangeOutcome::Write(new) => {
                         let value = new.as_ref().filter(|_| change.returns_value()).cloned();

@@ -5,7 +5,7 @@
 //! 2. Each buffer has little unused capacity, also after removals.
 //! 3. A slot holds its key's oldest version. So a new version copies no value, and leaves no freed buffer with the allocator.
 
-use super::{Stored, Version};
+use super::{LiveMemory, Stored, Version};
 use crate::defragment::{Heap, move_buffer};
 use crate::key::Key;
 use crate::value::{Value, ValueRef};
@@ -49,29 +49,29 @@ pub(super) struct Leaf<F> {
 }
 
 impl<F> Stored<'_, F> {
-    /// The approximate memory of its last version, if that has a value. Unused capacity and the allocator's free blocks add a sixth to a small value.
-    pub(super) fn live_bytes(&self) -> usize {
-        self.last().1.map_or(0, |value| {
-            let value_bytes = value.as_bytes().len();
-            let extra = value_bytes / 6 + if self.key.heap_bytes() > 0 { LONG_KEY_BYTES } else { 0 };
-            size_of::<Slot<F>>() + self.key.as_bytes().len() + value_bytes + extra.min(EXTRA_BYTES_MAX)
-        })
-    }
-
-    /// What the allocator's size classes add to that.
+    /// The approximate memory of its last version, if that has a value.
     #[inline]
-    pub(super) fn rounding_bytes(&self) -> usize {
+    pub(super) fn live_memory(&self) -> LiveMemory {
+        let Some(value) = self.last().1 else { return LiveMemory::default() };
+        LiveMemory::of(size_of::<Slot<F>>(), self.key, value.as_bytes().len())
+    }
+}
+
+impl LiveMemory {
+    /// The memory of one entry, and what the allocator's size classes add to it. Unused capacity and the allocator's free blocks
+    /// add a sixth to a small value.
+    fn of(slot_bytes: usize, key: &Key, value_bytes: usize) -> LiveMemory {
         let rounding = |bytes: usize| (block_capacity::<u8>(bytes) - bytes).min(ROUNDING_BYTES_MAX);
-        self.last().1.map_or(0, |value| {
-            let (key_bytes, value_bytes) = (self.key.heap_bytes(), value.as_bytes().len());
-            let of_key = if key_bytes > 0 { rounding(key_bytes) } else { 0 };
-            of_key
-                + if value_bytes > PACKED_BYTES_MAX {
-                    rounding(2 * size_of::<usize>() + value_bytes)
-                } else {
-                    0
-                }
-        })
+        let (mut extra_bytes, mut rounding_bytes) = (value_bytes / 6, 0);
+        if key.heap_bytes() > 0 {
+            extra_bytes += LONG_KEY_BYTES;
+            rounding_bytes += rounding(key.heap_bytes());
+        }
+        if value_bytes > PACKED_BYTES_MAX {
+            rounding_bytes += rounding(2 * size_of::<usize>() + value_bytes);
+        }
+        let bytes = slot_bytes + key.as_bytes().len() + value_bytes + extra_bytes.min(EXTRA_BYTES_MAX);
+        LiveMemory { bytes, rounding_bytes }
     }
 }
 
@@ -164,7 +164,9 @@ impl<F: Copy + Default> Leaf<F> {
     pub(super) fn replace(&mut self, position: usize, key: &Key, version: Version<F>) {
         self.slots[position].key = key.clone();
         self.set_oldest(position, version);
-        self.remove_newer(position);
+        if self.newer.is_some() {
+            self.remove_newer(position);
+        }
     }
 
     fn newer_mut(&mut self, position: usize) -> Option<&mut Vec<Version<F>>> {

@@ -98,7 +98,7 @@ proptest! {
                 prop_assert!(map.iter_from(start).map(owned).eq(expected));
             }
             prop_assert_eq!(map.get(&probe).map(|entry| owned(entry).1), model.get(&probe).cloned());
-            prop_assert_eq!((map.len(), map.live_bytes()), (model.len(), map.iter().map(|e| e.live_bytes()).sum()));
+            prop_assert_eq!((map.len(), map.live_bytes()), (model.len(), map.iter().map(|e| e.live_memory().bytes).sum()));
             let leaves = leaves(&map.root);
             let sizes = tree::ENTRIES_MIN..leaf::ENTRIES_MAX;
             prop_assert!(leaves.len() == 1 || leaves.iter().all(|leaf| sizes.contains(&leaf.len())));

@@ -82,6 +82,7 @@ impl Records {
             .map(CommandResult::Locked)
     }
 
+    #[inline]
     pub(super) fn is_locked(&self, key: &Key) -> bool {
         !self.has_no_locks() && self.blockers(key, LockMode::Exclusive).next().is_some()
     }
