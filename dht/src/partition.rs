@@ -466,8 +466,10 @@ impl Partition {
     /// Accounts for an entry that is about to be applied, and returns the work that this will take.
     fn count_decided(&mut self, index: Index, command: &Command) -> usize {
         self.undecided.on_decided(index);
-        let bytes = command.size_bytes();
-        self.proposed_bytes = self.proposed_bytes.saturating_sub(bytes + command.amplification_bytes());
+        if self.proposed_bytes > 0 {
+            let bytes = command.size_bytes() + command.amplification_bytes();
+            self.proposed_bytes = self.proposed_bytes.saturating_sub(bytes);
+        }
         let work_bytes = self.records.work_bytes(command);
         if work_bytes > 0 {
             self.log.set_work(index, work_bytes);

@@ -356,6 +356,7 @@ impl Change {
     }
 
     /// How much more than its own size it may add to a value.
+    #[inline]
     pub fn amplification_bytes(&self) -> usize {
         self.patch().map_or(0, Patch::amplification_bytes)
     }

@@ -313,7 +313,13 @@ impl CommandResult {
     }
 
     /// Approximate memory that it keeps alive. A value counts in full, though a record may share it.
+    #[inline]
     pub(crate) fn heap_bytes(&self) -> usize {
+        // The result of a put needs no call.
+        if matches!(self, CommandResult::Done { value: None, .. }) { 0 } else { self.measure_heap() }
+    }
+
+    fn measure_heap(&self) -> usize {
         if let CommandResult::Edited(edited) = self {
             size_of::<EditResult>()
                 + edited.iter().flat_map(|e| &e.txn).map(TxnResult::heap_bytes).sum::<usize>()
@@ -394,6 +400,15 @@ impl Command {
     /// An upper bound of its encoded size, which it exceeds by a small factor at most.
     #[inline]
     pub fn size_bytes(&self) -> usize {
+        // See `Action::size_bytes`.
+        if let Command::Execute { action, .. } = self {
+            HEADER_BYTES + action.size_bytes()
+        } else {
+            self.measure()
+        }
+    }
+
+    fn measure(&self) -> usize {
         HEADER_BYTES
             + match self {
                 Command::Execute { action, .. } => action.size_bytes(),
@@ -431,6 +446,14 @@ impl Action {
     /// An upper bound of its encoded keys, values and lists.
     #[inline]
     pub fn size_bytes(&self) -> usize {
+        // The nodes ask for this about twenty times for each write, so the most frequent case needs no call.
+        if let Action::Change { key, change: Change::Put { value, .. }, .. } = self {
+            return key.as_bytes().len() + value.as_bytes().len();
+        }
+        self.measure()
+    }
+
+    fn measure(&self) -> usize {
         match self {
             Action::Change { key, change, .. } => key.as_bytes().len() + change.size_bytes(),
             Action::Edit { collection, edit } => collection.as_bytes().len() + edit.size_bytes(),

@@ -27,6 +27,7 @@ impl Records {
     /// About how many bytes applying `command` to this state processes, beyond the command itself.
     pub fn work_bytes(&self, command: &Command) -> usize {
         let bytes = match command {
+            Command::Execute { action: Action::Change { change: Change::Put { .. }, .. }, .. } => 0,
             Command::Execute { action, .. } => self.action_work_bytes(action, 0),
             Command::Expire { keys } => REMOVAL_BYTES * keys.len(),
             Command::ExpireLease { collection, lease, .. } => {
