@@ -310,12 +310,13 @@ impl Partition {
 
     /// The replica's current keys and memory usage.
     pub(crate) fn usage(&self) -> ReplicaUsage {
+        let log_bytes = self.log_bytes();
         ReplicaUsage {
             keys: self.records.len(),
             bytes: self.records.bytes() + self.records.pinned_bytes() + self.proposed_bytes,
             history_bytes: self.records.collections().history_bytes(),
-            log_bytes: self.log_bytes(),
-            surplus_log_bytes: if self.is_log_cheaper() { 0 } else { self.log_bytes() },
+            log_bytes,
+            surplus_log_bytes: if self.is_log_cheaper() { 0 } else { log_bytes },
             change_log_bytes: self.records.change_log.bytes(),
             index_bytes: self.indexes.bytes(),
             cut_bytes: self.records.cut_bytes(),

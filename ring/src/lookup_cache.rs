@@ -55,8 +55,10 @@ impl LookupCache {
     }
 
     /// Takes the next partition that needs a lookup.
+    #[inline]
     pub fn poll_pending(&mut self) -> Option<PartitionId> {
-        self.pending.pop_first()
+        // The core asks after every input, and there is rarely one.
+        if self.pending.is_empty() { None } else { self.pending.pop_first() }
     }
 
     /// Records the successors of a partition's position in `slot`. Returns whether they changed.

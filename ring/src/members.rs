@@ -244,6 +244,7 @@ impl Members {
     }
 
     /// The next output for the caller, who must drain them after every input.
+    #[inline]
     pub fn poll_output(&mut self) -> Option<MembersOutput> {
         self.outputs.pop_front()
     }

@@ -224,11 +224,13 @@ impl Records {
     }
 
     /// Whether no lock and no decision is left.
+    #[inline]
     pub fn has_no_open_transactions(&self) -> bool {
         self.has_no_locks() && self.decisions.is_empty()
     }
 
     /// Whether no lock, no decision and no commit ID is left.
+    #[inline]
     pub fn has_no_transaction_state(&self) -> bool {
         self.has_no_open_transactions() && self.commit_ids_len() == 0
     }
@@ -247,6 +249,7 @@ impl Records {
 
     /// The memory that it takes beyond [`Records::bytes`]. Release 0.5 did not count this, so it stops new writes, but never keeps
     /// existing data from a node.
+    #[inline]
     pub fn overhead_bytes(&self) -> usize {
         self.records.rounding_bytes()
             + self.collections.overhead_bytes()

@@ -258,6 +258,7 @@ impl Protocol {
     }
 
     /// Whether its nodes know a capability.
+    #[inline]
     pub const fn has(self, capability: Capability) -> bool {
         self.0 >= capability.protocol().0
     }
@@ -311,6 +312,7 @@ impl Level {
     }
 
     /// Whether a ring at this level has a capability.
+    #[inline]
     pub const fn has(self, capability: Capability) -> bool {
         self.includes(capability.level())
     }

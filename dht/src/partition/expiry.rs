@@ -271,6 +271,7 @@ impl Partition {
         }
     }
 
+    #[inline]
     pub(super) fn are_timers_settled(&self) -> bool {
         self.expiry
             .timers

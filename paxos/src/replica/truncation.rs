@@ -44,8 +44,9 @@ impl<C: Payload> Replica<C> {
     /// Truncates the delivered entries that no member or learner needs, and those beyond the retention limit.
     #[inline]
     pub(super) fn truncate_unneeded(&mut self) {
-        if self.has_unneeded_entries() {
-            self.truncate_towards(self.last_unneeded());
+        let last = self.last_unneeded();
+        if self.log.truncated() < last {
+            self.truncate_towards(last);
         }
     }
 

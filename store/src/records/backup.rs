@@ -193,6 +193,7 @@ impl Records {
     }
 
     /// Approximate memory of the states that the pins of backups have saved.
+    #[inline]
     pub fn pinned_bytes(&self) -> usize {
         self.pins.iter().filter(|pin| pin.is_of_backup).map(|pin| pin.saved_bytes).sum()
     }

@@ -25,6 +25,7 @@ use store::{ChangeRefusal, Command, CommandResult, EditResult, StoreError, TxSta
 
 impl Protocol {
     /// Whether a connection with this protocol can carry the message as it is.
+    #[inline]
     pub fn carries(self, message: &Message) -> bool {
         self == Protocol::NEWEST || self.and(message.protocol_min()) == self
     }
