@@ -483,18 +483,24 @@ impl DhtNode {
     /// flushes the proposals and leadership checks that the batch has accumulated.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         if self.needs_flush {
-            self.needs_flush = false;
-            self.replicas.flush(&mut self.ctx);
-            self.drain_queues();
-            self.snapshot_sender.flush(&mut self.ctx, &mut self.replicas);
-            // Messages from this node to itself may have caused new proposals.
-            self.replicas.flush(&mut self.ctx);
-            self.drain_queues();
+            self.flush();
         }
         if self.ctx.members.has_detours() {
             return self.pop_effect().map(|effect| relay::route(&self.ctx, effect));
         }
         self.pop_effect()
+    }
+
+    /// It runs once for a batch of inputs. Inlined, it would add to the cost of polling each effect.
+    #[inline(never)]
+    fn flush(&mut self) {
+        self.needs_flush = false;
+        self.replicas.flush(&mut self.ctx);
+        self.drain_queues();
+        self.snapshot_sender.flush(&mut self.ctx, &mut self.replicas);
+        // Messages from this node to itself may have caused new proposals.
+        self.replicas.flush(&mut self.ctx);
+        self.drain_queues();
     }
 
     fn pop_effect(&mut self) -> Option<Effect> {

@@ -276,21 +276,7 @@ impl DhtNode {
     pub(super) fn drain_queues(&mut self) {
         for _ in 0..DRAIN_STEPS_MAX {
             self.ctx.trace = None;
-            if let Some((message, trace)) = self.ctx.loopback.pop_front() {
-                self.ctx.trace = trace;
-                let me = self.ctx.me;
-                self.dispatch(me, message);
-            } else if let Some((partition, entry, answer)) = self.ctx.local_results.pop_front() {
-                self.gateway.on_local_result(&mut self.ctx, partition, entry, answer);
-            } else if let Some((op_id, index)) = self.gateway.follower_reads.pop_front() {
-                self.gateway.follower_read(&mut self.ctx, &self.replicas, op_id, index);
-            } else if let Some((waiter, result)) = self.gateway.completed.pop_front() {
-                self.on_operation_done(waiter, result);
-            } else if let Some(notice) = self.replicas.notices.pop() {
-                self.on_partition_notice(notice);
-            } else if let Some(output) = self.ctx.members.poll_output() {
-                self.drain_member_outputs(output);
-            } else {
+            if !self.handle_queued_item() {
                 break;
             }
         }
@@ -298,6 +284,31 @@ impl DhtNode {
         self.greetings.flush(&mut self.ctx);
         self.rebalancer.on_placement_change(&self.ctx);
         self.ctx.trace = None;
+    }
+
+    /// Handles the most urgent queued item. Returns false if there is none.
+    ///
+    /// Inlined into the loop, all handlers would be prepared before it, although most inputs queue nothing.
+    #[inline(never)]
+    fn handle_queued_item(&mut self) -> bool {
+        if let Some((message, trace)) = self.ctx.loopback.pop_front() {
+            self.ctx.trace = trace;
+            let me = self.ctx.me;
+            self.dispatch(me, message);
+        } else if let Some((partition, entry, answer)) = self.ctx.local_results.pop_front() {
+            self.gateway.on_local_result(&mut self.ctx, partition, entry, answer);
+        } else if let Some((op_id, index)) = self.gateway.follower_reads.pop_front() {
+            self.gateway.follower_read(&mut self.ctx, &self.replicas, op_id, index);
+        } else if let Some((waiter, result)) = self.gateway.completed.pop_front() {
+            self.on_operation_done(waiter, result);
+        } else if let Some(notice) = self.replicas.notices.pop() {
+            self.on_partition_notice(notice);
+        } else if let Some(output) = self.ctx.members.poll_output() {
+            self.drain_member_outputs(output);
+        } else {
+            return false;
+        }
+        true
     }
 
     pub(super) fn on_operation_done(&mut self, waiter: Waiter, result: OperationResult) {

@@ -158,6 +158,21 @@ impl Replicas {
         id: PartitionId,
         message: PaxosMessage<Command>,
     ) {
+        if self.backlog.is_idle() {
+            self.admit_log(ctx, from, id, message);
+        } else {
+            self.defer_or_admit_log(ctx, from, id, message);
+        }
+    }
+
+    #[cold]
+    fn defer_or_admit_log(
+        &mut self,
+        ctx: &mut Context,
+        from: NodeRef,
+        id: PartitionId,
+        message: PaxosMessage<Command>,
+    ) {
         if let Some(work_bytes) = self.work_to_defer(ctx, id, entries(&message.body)) {
             let size_bytes = entries(&message.body).map(Entry::size_bytes).sum();
             self.backlog.push(&ctx.config, id, Input::Log(from, message), size_bytes, work_bytes);
