@@ -46,7 +46,8 @@ use index::Indexes;
 use lock_queue::LockQueue;
 use messages::backup::BackupOp;
 use messages::compat::Capability;
-use messages::link::size::size_estimate;
+use messages::link::Lane;
+use messages::link::size::{log_size_estimate, size_estimate};
 use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
 use messages::trace::Trace;
 use messages::verify::Provenance;
@@ -581,14 +582,12 @@ impl Partition {
             return;
         }
         for (to, message) in out.messages.drain(..) {
-            let waits = ctx.journal.is_some() && message.body.requires_sync();
-            let message = Message::Log { partition: self.id, message };
-            if waits {
+            if ctx.journal.is_some() && message.body.requires_sync() {
                 let batch = if self.log.has_unwritten_vote() { u64::MAX } else { self.written_in };
-                ctx.send_after_sync(batch, to, message);
+                ctx.send_after_sync(batch, to, Message::Log { partition: self.id, message });
             } else {
-                ctx.count_for_link(to.id, &message);
-                ctx.send(to, message);
+                ctx.count_for_link(to.id, Lane::Log(self.id), log_size_estimate(&message.body));
+                ctx.send(to, Message::Log { partition: self.id, message });
             }
         }
         for (follower, entry_bytes) in out.deferred.drain(..) {

@@ -9,9 +9,7 @@
 
 use super::Context;
 use core::time::Duration;
-use messages::Message;
 use messages::api::LinkStatus;
-use messages::link::size::size_estimate;
 use messages::link::{
     Class, Lane, LinkEvent, LinkReport, MEDIUM_BYTES_MAX, PAYLOAD_BYTES_MIN, PerClass, SMALL_BYTES_MAX,
 };
@@ -82,7 +80,7 @@ struct PeerLink {
 
 impl PeerLink {
     fn has_backlog(&self) -> bool {
-        self.backlog_bytes != [0; _]
+        self.backlog_bytes.iter().any(|bytes| *bytes > 0)
     }
 
     fn backlog_bytes_max(&self) -> usize {
@@ -217,10 +215,8 @@ impl Context {
 
     /// Counts a message that is about to be sent towards its link's backlog, until the next report.
     #[inline]
-    pub(crate) fn count_for_link(&mut self, id: NodeId, message: &Message) {
+    pub(crate) fn count_for_link(&mut self, id: NodeId, lane: Lane, size_bytes: usize) {
         let Some(link) = self.links.all.get_mut(&id) else { return };
-        let size_bytes = size_estimate(message);
-        let lane = Lane::of(message, size_bytes);
         let class = Class::of(lane, size_bytes);
         // No report follows a small message that is written at once, nor one that takes another link.
         if class <= Class::Small && !link.has_backlog() || self.members.relay_to(id).is_some() {

@@ -11,31 +11,18 @@ use ring::ChordMessage;
 use ring::members::Gossip;
 use store::{CommandResult, EditResult, Value};
 
+/// The size of a message without keys, values and lists.
+const SMALL: usize = 64;
+
 /// The approximate size of a message on the wire.
 #[allow(clippy::too_many_lines, reason = "it has one arm per message")]
 pub fn size_estimate(message: &Message) -> usize {
-    const SMALL: usize = 64;
     const MEMBER: usize = 300;
     const PEER: usize = 48;
     let value = |v: &Option<Value>| v.as_ref().map_or(0, |v| v.as_bytes().len());
     SMALL
         + match message {
-            Message::Log { message, .. } => match &message.body {
-                PaxosBody::Accept { entries, .. } | PaxosBody::Decided { entries, .. } => {
-                    entries.iter().map(|e| entry(e)).sum()
-                }
-                PaxosBody::Promise { entries, .. } | PaxosBody::PartialPromise { entries, .. } => {
-                    entries.iter().map(|(_, e)| entry(e)).sum()
-                }
-                PaxosBody::Prepare { .. }
-                | PaxosBody::Nack { .. }
-                | PaxosBody::Accepted { .. }
-                | PaxosBody::Synced { .. }
-                | PaxosBody::CatchUpRequest { .. }
-                | PaxosBody::CatchUpHint { .. }
-                | PaxosBody::Removed { .. }
-                | PaxosBody::TransferLeadership => 0,
-            },
+            Message::Log { message, .. } => entries_bytes(&message.body),
             Message::EndTurn { partitions, .. } => 3 * partitions.len(),
             Message::Attempt { op: work, .. } => match work {
                 PartitionOp::Execute(_, action) => action.size_bytes(),
@@ -152,6 +139,32 @@ pub fn size_estimate(message: &Message) -> usize {
             | Message::RecoverySurvey { .. }
             | Message::ForceRecovery { .. } => 0,
         }
+}
+
+/// The [`size_estimate`] of a [`Message::Log`] with this body.
+#[inline]
+pub fn log_size_estimate(body: &PaxosBody<store::Command>) -> usize {
+    SMALL + entries_bytes(body)
+}
+
+#[inline]
+fn entries_bytes(body: &PaxosBody<store::Command>) -> usize {
+    match body {
+        PaxosBody::Accept { entries, .. } | PaxosBody::Decided { entries, .. } => {
+            entries.iter().map(|e| entry(e)).sum()
+        }
+        PaxosBody::Promise { entries, .. } | PaxosBody::PartialPromise { entries, .. } => {
+            entries.iter().map(|(_, e)| entry(e)).sum()
+        }
+        PaxosBody::Prepare { .. }
+        | PaxosBody::Nack { .. }
+        | PaxosBody::Accepted { .. }
+        | PaxosBody::Synced { .. }
+        | PaxosBody::CatchUpRequest { .. }
+        | PaxosBody::CatchUpHint { .. }
+        | PaxosBody::Removed { .. }
+        | PaxosBody::TransferLeadership => 0,
+    }
 }
 
 #[inline]

@@ -6,8 +6,8 @@ use crate::partition::Partition;
 use crate::rebalance::room::is_last_copy;
 use crate::replication::Replicas;
 use messages::compat::Capability;
-use messages::link::Class;
 use messages::link::size::size_estimate;
+use messages::link::{Class, Lane};
 use messages::message::Message;
 use paxos::LogSnapshot;
 use ring::{NodeRef, PartitionId, Time};
@@ -63,8 +63,9 @@ impl SnapshotLane {
 
     /// Sends a message, and returns its position.
     pub(super) fn send(&mut self, ctx: &mut Context, message: Message) -> usize {
-        self.position += size_estimate(&message);
-        ctx.count_for_link(self.to.id, &message);
+        let size_bytes = size_estimate(&message);
+        self.position += size_bytes;
+        ctx.count_for_link(self.to.id, Lane::of(&message, size_bytes), size_bytes);
         ctx.send(self.to, message);
         self.position
     }
