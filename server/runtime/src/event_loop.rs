@@ -207,12 +207,16 @@ impl EventLoop {
                             .core
                             .prefetch(&messages.as_slice()[..messages.len().min(PREFETCHED_MESSAGES_MAX)]);
                     }
-                    let Some(message) = messages.next() else { break };
-                    self.0.peers.traffic().received(MessageKind::of(&message));
+                    // It is examined in place. A message that is borrowed after a move would be copied once more.
+                    let next = &messages.as_slice()[0];
+                    self.0.peers.traffic().received(MessageKind::of(next));
+                    let is_accepted = state.core.accepts(ring, next);
                     let trace = traces.next_if(|(traced, _)| *traced == i);
-                    if !state.core.accepts(ring, &message) {
+                    if !is_accepted {
+                        messages.next();
                         continue;
                     }
+                    let Some(message) = messages.next() else { break };
                     match trace {
                         Some((_, trace)) => state.handle_traced(&self.0.clock, from, message, trace),
                         None => state.core.handle_message(now, from, message),

@@ -15,7 +15,7 @@
 mod tests;
 
 use super::repeats::{AnswerId, Repeats};
-use super::{Class, Lane, LinkReport, PerClass, SMALL_BYTES_MAX};
+use super::{Class, Lane, LinkReport, PAYLOAD_BYTES_MIN, PerClass, SMALL_BYTES_MAX};
 use crate::message::Message;
 use core::time::Duration;
 use ring::Time;
@@ -131,7 +131,9 @@ impl<T> SendQueue<T> {
         // A small reply that is written at once arrives before its attempt times out.
         self.is_empty()
             && Class::of(lane, size_bytes) <= Class::Small
-            && (matches!(lane, Lane::Replies(_)) || AnswerId::of(message, size_bytes).is_none())
+            && (size_bytes < PAYLOAD_BYTES_MIN
+                || matches!(lane, Lane::Replies(_))
+                || AnswerId::of(message, size_bytes).is_none())
     }
 
     /// Queues a message. Returns false if the queue is full, or the same answer is still in transit.

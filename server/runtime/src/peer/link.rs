@@ -94,20 +94,36 @@ pub(super) fn start(addr: SocketAddr, peers: &Arc<Peers>, on_input: &PeerInputHa
 impl Link {
     /// Stages a message. Returns whether it is the first since the last flush.
     pub(super) fn stage(&self, to: NodeId, message: Message, trace: Option<Trace>, peers: &Peers) -> bool {
+        let has_bypassed = self.try_bypass(to, &message, trace, peers);
         let state = &mut *self.state.borrow_mut();
-        let size_bytes = size_estimate(&message);
-        if !state
-            .open
-            .as_mut()
-            .is_some_and(|open| open.reaches(to) && open.try_bypass(&message, size_bytes, trace, peers))
-        {
+        if !has_bypassed {
+            let size_bytes = size_estimate(&message);
             let is_relayed = matches!(&message, Message::Relay { origin, .. } if origin.id != peers.me.id);
             let attachment =
                 Attachment { trace, _grant: is_relayed.then(|| peers.outbound.charge(size_bytes)) };
             state.push(HeldMessage { to, size_bytes, message, attachment }, peers);
+            state.recount(peers);
         }
-        state.recount(peers);
         !core::mem::replace(&mut state.is_staged, true)
+    }
+
+    /// Encodes a message into the write buffer if it need not queue, and returns whether it did. A flush has to follow.
+    pub(super) fn try_bypass(
+        &self,
+        to: NodeId,
+        message: &Message,
+        trace: Option<Trace>,
+        peers: &Peers,
+    ) -> bool {
+        let state = &mut *self.state.borrow_mut();
+        let bypasses = state
+            .open
+            .as_mut()
+            .is_some_and(|open| open.reaches(to) && open.try_bypass(message, trace, peers));
+        if bypasses {
+            state.recount(peers);
+        }
+        bypasses
     }
 
     /// Writes what was staged, and leaves to the task what cannot be written at once.

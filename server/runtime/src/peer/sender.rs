@@ -18,6 +18,7 @@ use bytes::{Buf, Bytes};
 use core::time::Duration;
 use messages::compat::{Capability, Protocol};
 use messages::link::queue::{MessageBatch, QueueLimits, SendQueue};
+use messages::link::size::size_estimate;
 use messages::link::{Class, LinkReport, PerClass};
 use messages::{Message, Trace};
 use ring::{NodeId, NodeRef, Time};
@@ -165,17 +166,12 @@ impl Sender {
 
     /// Encodes a message into the write buffer if it need not queue, and returns whether it did.
     #[inline]
-    pub(super) fn try_bypass(
-        &mut self,
-        message: &Message,
-        size_bytes: usize,
-        trace: Option<Trace>,
-        peers: &Peers,
-    ) -> bool {
+    pub(super) fn try_bypass(&mut self, message: &Message, trace: Option<Trace>, peers: &Peers) -> bool {
         let bypasses = !self.is_full
             && self.frames.len() < self.unsent_limit.bytes()
             && self.protocol.carries(message)
-            && self.queue.may_bypass(message, size_bytes);
+            && self.queue.is_empty()
+            && self.queue.may_bypass(message, size_estimate(message));
         if bypasses {
             self.frames.put(message, trace, peers, self.peer);
         }

@@ -43,6 +43,7 @@ impl Transport {
     }
 
     /// The same for a message that may be part of a trace.
+    #[inline]
     pub fn stage_traced(&mut self, to: NodeRef, message: Message, trace: Option<Trace>) {
         assert!(!platform::IS_DEBUG_BUILD || to.id != self.peers.me.id, "a node does not send to itself");
         // Only `IdentityProbe` is sent to the node's own address, to check that it is reachable there.
@@ -50,13 +51,14 @@ impl Transport {
         if is_own && !matches!(message, Message::IdentityProbe { .. }) {
             return;
         }
-        // In a small ring, this is quicker than hashing the address.
-        if let Some(link) =
-            self.staged.iter().take(SEARCHED_LINKS_MAX).find(|link| link.addr == to.addr && !link.is_closed())
-        {
-            link.stage(to.id, message, trace, &self.peers);
-            return;
+        // In a small ring, this is quicker than hashing the address. Most messages are then encoded without being moved.
+        let staged = self.staged.iter().take(SEARCHED_LINKS_MAX).find(|link| link.addr == to.addr);
+        if !staged.is_some_and(|link| link.try_bypass(to.id, &message, trace, &self.peers)) {
+            self.stage_on_any_link(to, message, trace);
         }
+    }
+
+    fn stage_on_any_link(&mut self, to: NodeRef, message: Message, trace: Option<Trace>) {
         let start_link = || link::start(to.addr, &self.peers, &self.on_input);
         let link = self.links.entry(to.addr).or_insert_with(start_link);
         if link.is_closed() {
