@@ -182,9 +182,11 @@ pub fn decode_frame_within(frame: Bytes, decoded_bytes_max: usize) -> Result<Dec
             let id = [body.get_u64_le(), body.get_u64_le()];
             trace = NonZeroU64::new(body.get_u64_le()).map(|span| Trace { id, span });
         }
-        match budget.decode::<Message>(body) {
-            Ok((message, _)) => {
-                decoded.traces.extend(trace.map(|t| (decoded.messages.len(), t)));
+        match budget.decode::<Message>(&mut body) {
+            Ok(message) => {
+                if let Some(trace) = trace {
+                    decoded.traces.push((decoded.messages.len(), trace));
+                }
                 decoded.messages.push(message);
             }
             Err(_) if budget.is_exceeded() => return Err(PeerWireError::TooLarge(decoded_bytes_max)),

@@ -35,12 +35,14 @@ impl DecodeBudget {
         self.bytes.get().is_none()
     }
 
-    /// Deserializes a value and charges it, including its own size. Also returns the bytes that follow it.
+    /// Deserializes a value and charges it, including its own size. Advances `bytes` past what it has read.
     #[inline]
-    pub fn decode<'de, T: Deserialize<'de>>(&self, bytes: &'de [u8]) -> postcard::Result<(T, &'de [u8])> {
+    pub fn decode<'de, T: Deserialize<'de>>(&self, bytes: &mut &'de [u8]) -> postcard::Result<T> {
         self.charge::<T, postcard::Error>()?;
         let mut from = postcard::Deserializer::from_bytes(bytes);
-        Ok((T::deserialize(self.wrap(&mut from))?, from.finalize()?))
+        let decoded = T::deserialize(self.wrap(&mut from));
+        *bytes = from.finalize()?;
+        decoded
     }
 
     #[inline]
@@ -263,10 +265,11 @@ mod tests {
     #[test]
     fn the_deepest_transaction_of_a_client_passes_and_an_endless_one_does_not() {
         let deepest = (0..50).fold(Txn::default(), |inner, _| Txn::unconditional(Op::Txn(Box::new(inner))));
-        assert_eq!(DecodeBudget::new(usize::MAX).decode(&encoded(&deepest)), Ok((deepest, &[][..])));
+        let mut bytes = &encoded(&deepest)[..];
+        assert_eq!((DecodeBudget::new(usize::MAX).decode(&mut bytes), bytes.len()), (Ok(deepest), 0));
         // No comparisons, and one operation that is a transaction.
         let endless = [0, 1, 3].repeat(1 << 20);
-        assert!(DecodeBudget::new(usize::MAX).decode::<Txn>(&endless).is_err());
+        assert!(DecodeBudget::new(usize::MAX).decode::<Txn>(&mut &endless[..]).is_err());
     }
 
     #[test]
@@ -275,7 +278,10 @@ mod tests {
         let needed = size_of::<Txn>() + 100 * size_of::<Op>();
         for (bytes, fits) in [(needed, true), (needed - 1, false)] {
             let budget = DecodeBudget::new(bytes);
-            assert_eq!((budget.decode::<Txn>(&encoded(&txn)).is_ok(), !budget.is_exceeded()), (fits, fits));
+            assert_eq!(
+                (budget.decode::<Txn>(&mut &encoded(&txn)[..]).is_ok(), !budget.is_exceeded()),
+                (fits, fits)
+            );
         }
     }
 }

@@ -183,12 +183,10 @@ pub(crate) fn described_chunk(record: &[u8]) -> Option<(u64, u32)> {
     schema::Chunk::decode(&mut bulk.chunk?).ok().map(|chunk| (chunk.bytes, chunk.checksum))
 }
 
-fn decode_payload<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
+fn decode_payload<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<T, DecodeError> {
     // Only the nesting is limited: whatever the node has stored must be read again.
-    match DecodeBudget::new(usize::MAX).decode(bytes).map_err(DecodeError::Payload)? {
-        (value, []) => Ok(value),
-        _ => Err(DecodeError::Field("payload size")),
-    }
+    let value = DecodeBudget::new(usize::MAX).decode(&mut bytes).map_err(DecodeError::Payload)?;
+    if bytes.is_empty() { Ok(value) } else { Err(DecodeError::Field("payload size")) }
 }
 
 fn encode_ballot(ballot: Ballot) -> schema::Ballot {
