@@ -19,7 +19,11 @@ impl<'a> Section<'a> {
     /// Appends a command or a chunk.
     pub(super) fn put(&mut self, payload: &'a impl Serialize, is_buffered: bool) {
         if is_buffered {
-            stream_payload(payload, |part| self.buffer.extend(part));
+            // Most parts are a single byte, which needs no call of `memcpy`.
+            stream_payload(payload, |part| match *part {
+                [byte] => self.buffer.push(byte),
+                _ => self.buffer.extend_from_slice(part),
+            });
         } else {
             self.deferred.push((self.buffer.len(), Box::new(move |write| stream_payload(payload, write))));
         }
