@@ -217,9 +217,12 @@ impl Context {
 
     /// The current address of a message's receiver, or `None` if the message is to be dropped.
     #[inline]
-    fn route(&mut self, mut to: NodeRef, message: &Message) -> Option<NodeRef> {
-        if !self.placement.has_durable() || message.is_cross_ring() || matches!(message, Message::Greeting(_))
-        {
+    fn route(&mut self, to: NodeRef, message: &Message) -> Option<NodeRef> {
+        if self.placement.has_durable() { self.route_in_durable_ring(to, message) } else { Some(to) }
+    }
+
+    fn route_in_durable_ring(&mut self, mut to: NodeRef, message: &Message) -> Option<NodeRef> {
+        if message.is_cross_ring() || matches!(message, Message::Greeting(_)) {
             return Some(to);
         }
         if let Some(m) = self.members.get(to.id).filter(|_| to.id.is_durable()) {

@@ -200,8 +200,21 @@ fn essentials(node: &NodeRecord) -> NodeRecord {
 
 /// Returns the next effect of a durable node that no longer waits for the disk.
 pub(crate) fn poll_effect(ctx: &mut Context) -> Option<Effect> {
+    let journal = ctx.journal.as_ref()?;
+    if ctx.phase == Phase::Left
+        || journal.next.has_barrier
+        || journal.in_flight.as_ref().is_some_and(|(completion, _)| completion.has_barrier)
+    {
+        withhold_effects(ctx);
+    }
+    ctx.journal.as_mut()?.released.pop_front().or_else(|| ctx.effects.pop_front())
+}
+
+/// Drops the votes of a node that has stopped for good, and moves the effects that wait for a barrier behind it.
+#[cold]
+fn withhold_effects(ctx: &mut Context) {
     let (is_stalled, is_backlogged) = (ctx.is_disk_stalled(), ctx.is_disk_backlogged());
-    let journal = ctx.journal.as_mut()?;
+    let Some(journal) = &mut ctx.journal else { return };
     if ctx.phase == Phase::Left {
         ctx.effects.retain(|e| !is_vote(e));
     }
@@ -216,7 +229,6 @@ pub(crate) fn poll_effect(ctx: &mut Context) -> Option<Effect> {
             }
         }
     }
-    journal.released.pop_front().or_else(|| ctx.effects.pop_front())
 }
 
 /// Whether an effect promises nothing. It then need not wait for a disk that may never answer.
