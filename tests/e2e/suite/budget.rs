@@ -1,6 +1,7 @@
 //! One user gives every protocol the same abuse, on a nearly full durable ring whose address space is limited.
 
 mod calls;
+pub(crate) mod large_reads;
 mod rows;
 
 use calls::{COOKIE, Call, DNS_PORT, Outcome, Response};

@@ -1,5 +1,9 @@
 //! The resident memory of nodes while clients write more than fits, and after they have deleted it.
 
+pub(crate) mod churn;
+mod filler;
+
+use filler::Filler;
 use harness::grpc::Grpc;
 use harness::poll::{ensure, until};
 use harness::process::Node;
@@ -11,6 +15,8 @@ use std::time::{Duration, Instant};
 pub(crate) const LIMIT: &str = "200MiB";
 /// The container memory size that corresponds to this limit.
 pub(crate) const CONTAINER_KIB: u64 = 286 << 10;
+/// What a process may take in addition to its limit.
+const PROGRAM_MIB: u64 = 40;
 const CLIENTS: usize = 6;
 const VALUE_BYTES: usize = 8 << 20;
 /// By then the memory has been full for a while.
@@ -97,4 +103,26 @@ pub(crate) fn mass_deletion() -> Res<()> {
         let mib = added_mib()?;
         ensure(mib < 25, || format!("{mib} MiB are left"))
     })
+}
+
+/// A node is filled with values of one size after the other. Every fourth key stays, and so keeps the allocator's pages for its size.
+pub(crate) fn changing_sizes() -> Res<()> {
+    const LIMIT_MIB: u64 = 128;
+    /// Nine tenths of the memory for data. A value takes at most a third more than its size.
+    const FULL_BYTES_MIN: usize = (96 << 20) / 10 * 9 / 4 * 3;
+    let node = Ring::processes(1).flags(&["--max-memory", &format!("{LIMIT_MIB}MiB")]).start_node()?;
+    let mut filler = Filler::connect(&[node.endpoint()])?;
+    for value_bytes in [4000, 500, 40_000, 10_000, 200_000, 2000] {
+        filler.fill(value_bytes)?;
+        let (stored_bytes, peak_mib) = (filler.stored_bytes(), node.peak_resident_mib()?);
+        println!(
+            "values of {value_bytes} bytes: {} MiB are stored, with a peak of {peak_mib} MiB",
+            stored_bytes >> 20
+        );
+        ensure(stored_bytes >= FULL_BYTES_MIN, || format!("only {stored_bytes} bytes fit"))?;
+        ensure(peak_mib <= LIMIT_MIB + PROGRAM_MIB, || format!("the node took {peak_mib} MiB"))?;
+        filler.verify()?;
+        filler.thin_out()?;
+    }
+    Ok(())
 }

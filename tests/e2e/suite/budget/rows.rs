@@ -25,11 +25,11 @@ pub(super) struct Row {
     pub(super) is_watch: bool,
 }
 
-fn post(path: &str, body: &Json) -> Call {
+pub(super) fn post(path: &str, body: &Json) -> Call {
     Call::Http(format!("POST {path}"), body.to_string().into())
 }
 
-fn get(path: &str) -> Call {
+pub(super) fn get(path: &str) -> Call {
     Call::Http(format!("GET {path}"), "".into())
 }
 
