@@ -1,13 +1,16 @@
 //! Fills a ring with values of a given size, and deletes most of them again.
 
 use client::{Answer, Client, Condition, Error, Operation, Value};
+use futures_util::future::join_all;
 use harness::Res;
 use harness::poll::ensure;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
-const BATCH_BYTES: usize = 1 << 20;
-const BATCH_KEYS_MAX: usize = 500;
+/// The operations that are sent at once, in so many batches. A durable node needs about the same number of syncs for all of them as for one.
+const BURST_BYTES: usize = 8 << 20;
+const BURST_KEYS_MAX: usize = 8000;
+const BATCHES: usize = 16;
 /// The keys that [`Filler::verify`] reads.
 const SAMPLES: usize = 200;
 /// A ring that is neither full nor accepts an operation for this long has failed.
@@ -60,8 +63,10 @@ impl Filler {
         let (mut left, mut done, began) = (entries.to_vec(), Vec::new(), Instant::now());
         loop {
             let operations: Vec<Operation> = left.iter().copied().map(operation).collect();
-            let results = self.runtime.block_on(self.kv.batch(&operations));
-            let results = results.unwrap_or_else(|error| vec![Err(error); operations.len()]);
+            let batches = operations.chunks(operations.len().div_ceil(BATCHES)).map(|batch| async move {
+                self.kv.batch(batch).await.unwrap_or_else(|error| vec![Err(error); batch.len()])
+            });
+            let results = self.runtime.block_on(join_all(batches)).into_iter().flatten();
             let mut failure = None;
             for (entry, result) in core::mem::take(&mut left).into_iter().zip(results) {
                 match result {
@@ -81,7 +86,7 @@ impl Filler {
 
     /// Writes new keys until one is refused because a node is full.
     pub(super) fn fill(&mut self, value_bytes: usize) -> Res<()> {
-        let count = (BATCH_BYTES / value_bytes).clamp(1, BATCH_KEYS_MAX);
+        let count = (BURST_BYTES / value_bytes).clamp(1, BURST_KEYS_MAX);
         loop {
             let entries: Vec<Entry> =
                 (self.next_number..).take(count).map(|number| Entry { number, value_bytes }).collect();
@@ -98,7 +103,7 @@ impl Filler {
     pub(super) fn thin_out(&mut self) -> Res<()> {
         let deleted: Vec<Entry> = self.stored.chunks(4).flat_map(|four| &four[1..]).copied().collect();
         self.stored = self.stored.iter().step_by(4).copied().collect();
-        deleted.chunks(BATCH_KEYS_MAX).try_for_each(|entries| {
+        deleted.chunks(BURST_KEYS_MAX).try_for_each(|entries| {
             let done = self.run(entries, |entry| Operation::delete(&entry.key(), Condition::Always))?;
             ensure(done.len() == entries.len(), || "a full node has refused a delete".to_owned())
         })
