@@ -107,8 +107,10 @@ impl Responder {
         let account = is_expensive.then(|| self.account.clone());
         self.frame_and_send(is_expensive, value_bytes, move || {
             // The values exist twice until the message is encoded.
-            let _encoding = account.map(|account| account.force(Class::Responses, value_bytes));
-            make().map(|message| framed(&message)).map_err(E::into)
+            let _encoding = account.as_ref().map(|account| account.force(Class::Responses, value_bytes));
+            let message = make().map_err(E::into)?;
+            account.iter().for_each(Account::trim_before_encoding);
+            Ok(framed(&message))
         });
     }
 

@@ -24,6 +24,8 @@ static TRIM_ABOVE_BYTES: AtomicU64 = AtomicU64::new(0);
 thread_local! {
     /// The earliest times for the next trim: around a large block, and otherwise.
     static NEXT_TRIM: Cell<[Option<Instant>; 2]> = const { Cell::new([None; 2]) };
+    /// The time before which the process cannot grow to [`TRIM_ABOVE_BYTES`].
+    static SAFE_UNTIL: Cell<Option<Instant>> = const { Cell::new(None) };
     static NEXT_RELEASE: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
@@ -42,15 +44,21 @@ pub(crate) fn resident_bytes_of_node() -> Option<usize> {
 
 /// Returns free memory to the system, if the process is near its limit or has not done so for a while.
 pub(crate) fn trim() {
-    trim_after(NEXT_TRIM.get()[1]);
+    trim_after(NEXT_TRIM.get()[1], 0);
 }
 
-/// Like [`trim`], before a large block is allocated or after one was freed.
+/// Like [`trim`], after a large block was freed.
 pub(crate) fn trim_soon() {
-    trim_after(NEXT_TRIM.get()[0]);
+    trim_before(0);
 }
 
-fn trim_after(earliest: Option<Instant>) {
+/// Like [`trim`], before large blocks of up to `expected_bytes` are allocated. They rarely fit into the gaps of freed ones, so the
+/// process counts as that much larger.
+pub(crate) fn trim_before(expected_bytes: usize) {
+    trim_after(NEXT_TRIM.get()[0], ring::to_u64(expected_bytes));
+}
+
+fn trim_after(earliest: Option<Instant>, expected_bytes: u64) {
     let (threshold, now) = (TRIM_ABOVE_BYTES.load(Ordering::Relaxed), Instant::now());
     if threshold > 0 && Some(now) >= NEXT_RELEASE.get() {
         NEXT_RELEASE.set(Some(now + RELEASE_INTERVAL));
@@ -59,16 +67,20 @@ fn trim_after(earliest: Option<Instant>) {
     if !IS_RESIDENT_SIZE_CHEAP || threshold == 0 || Some(now) < earliest {
         return;
     }
+    // A node hardly grows faster than a byte in a nanosecond.
+    let after_growth = |bytes| now.checked_add(Duration::from_nanos(bytes));
+    if after_growth(expected_bytes) < SAFE_UNTIL.get() {
+        return;
+    }
     let mut bytes = resident_bytes().unwrap_or(0);
-    if bytes >= threshold {
+    if bytes.saturating_add(expected_bytes) >= threshold {
         release();
         bytes = resident_bytes().unwrap_or(0);
     }
-    // A node hardly grows faster than a byte in a nanosecond.
-    let safe_for = Duration::from_nanos(threshold.saturating_sub(bytes));
+    SAFE_UNTIL.set(after_growth(threshold.saturating_sub(bytes)));
     let [short, long] = BYTES_PER_PAUSE_NS.map(|rate| Duration::from_nanos(bytes / rate));
     let pauses = [short, long.max(TRIM_INTERVAL)];
-    NEXT_TRIM.set(pauses.map(|pause| Instant::now().checked_add(pause.max(safe_for))));
+    NEXT_TRIM.set(pauses.map(|pause| Instant::now().checked_add(pause)));
 }
 
 /// `mi_collect` has no safe binding, but mimalloc calls it before it lets an allocation fail.

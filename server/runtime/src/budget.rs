@@ -117,6 +117,17 @@ impl Holder {
     }
 }
 
+/// The terms on which bytes are taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Claim {
+    /// Within the shares of their holders.
+    Shared,
+    /// As a part of one response, for which the call has `held_bytes` already. That is one message, so it may exceed the shares.
+    Response { held_bytes: usize, is_text: bool },
+    /// Whether they fit or not.
+    Forced,
+}
+
 /// A node's limits, and what is in use.
 #[derive(Debug, Default)]
 pub struct Budget {
@@ -201,7 +212,7 @@ impl Budget {
     }
 
     /// The capacity for a call that holds `call_bytes`. Concurrent messages leave room for the program's own memory, up to half of the
-    /// capacity. So that memory reduces concurrency, but neither the memory for data nor the size of a call that runs alone.
+    /// capacity. So that memory reduces concurrency, but neither the memory for data nor the size of a binary message that is alone.
     fn capacity_for(&self, class: Class, call_bytes: usize) -> usize {
         let (capacity, messages) = (self.capacity(), [Class::Requests, Class::Responses]);
         if !messages.contains(&class) {
@@ -209,9 +220,13 @@ impl Budget {
         }
         let others_bytes =
             messages.iter().map(|class| self.held_by(*class)).sum::<usize>().saturating_sub(call_bytes);
+        capacity - self.margin_bytes(capacity).min(others_bytes * PROGRAM_BYTES_PER_BYTE)
+    }
+
+    /// The part of `free_bytes` that is left to the program's own memory.
+    fn margin_bytes(&self, free_bytes: usize) -> usize {
         let usual_bytes = PROGRAM_BYTES.min(self.limits().memory_bytes / PROGRAM_DIVISOR);
-        let program_bytes = (usual_bytes + self.excess_bytes.load(Ordering::Relaxed)).min(capacity / 2);
-        capacity - program_bytes.min(others_bytes * PROGRAM_BYTES_PER_BYTE)
+        (usual_bytes + self.excess_bytes.load(Ordering::Relaxed)).min(free_bytes / 2)
     }
 
     /// Adds bytes if every holder's share or the overdraft allows it, or if they are forced. Returns those that are overdrawn.
@@ -221,19 +236,27 @@ impl Budget {
         class: Class,
         bytes: usize,
         call_bytes: usize,
-        is_forced: bool,
+        claim: Claim,
     ) -> Result<usize, Diagnostic> {
         let all = &mut *self.holders.lock();
         let (held, holders) = (self.held(), holders.into_iter().flatten());
         let own = |holder| all.get(&holder).copied().unwrap_or(0);
         let capacity = self.capacity_for(class, call_bytes);
-        let share = |holder: Holder| {
+        let (message_bytes, is_text) = match claim {
+            Claim::Response { held_bytes, is_text } => (held_bytes, is_text),
             // A request is one message, in however many steps it is decoded.
-            holder.share(
-                own(holder).saturating_sub(if class == Class::Requests { call_bytes } else { 0 }),
-                capacity.saturating_sub(held - own(holder)),
-                self.limits().reserve_bytes(),
-            )
+            Claim::Shared | Claim::Forced => (if class == Class::Requests { call_bytes } else { 0 }, false),
+        };
+        let share = |holder: Holder| {
+            let left = capacity.saturating_sub(held - own(holder));
+            let share =
+                holder.share(own(holder).saturating_sub(message_bytes), left, self.limits().reserve_bytes());
+            // Text leaves the margin even if it is alone. That never takes it below the usual share of a connection.
+            if is_text && matches!(holder, Holder::Connection(..)) {
+                share.min(left - self.margin_bytes(left))
+            } else {
+                share
+            }
         };
         let mut overdrawn = 0;
         if let Some(holder) =
@@ -247,7 +270,7 @@ impl Budget {
             {
                 self.overdrawn_bytes.fetch_add(bytes, Ordering::Relaxed);
                 overdrawn = bytes;
-            } else if !is_forced {
+            } else if claim != Claim::Forced {
                 return Err(class.refusal(holder.refusal_cause(own(holder), bytes, share(holder))));
             }
         }

@@ -1,7 +1,7 @@
 //! What one call, and one connection, have taken from the budget.
 
 use super::tenant::{PLAIN_KEYS, UPLOADS, identity, key_space_of};
-use super::{Budget, Class, Holder, Holders, Limits, Slot, Tenant, Work, wait_max};
+use super::{Budget, Claim, Class, Holder, Holders, Limits, Slot, Tenant, Work, wait_max};
 use crate::{allocator, json_scan, value_trees};
 use auth::Caller;
 use auth::audit::{AuditSource, AuditedRequest, MemoryMeter};
@@ -170,32 +170,27 @@ impl Call {
         state: &mut CallState,
         class: Class,
         sizes: [usize; 2],
-        is_forced: bool,
+        claim: Claim,
     ) -> Result<(), Diagnostic> {
         let [old, new] = sizes.map(|bytes| if bytes > class.free_bytes() { bytes } else { 0 });
+        let (budget, is_large) = (&self.origin.budget, new.abs_diff(old) >= TRIM_BYTES_MIN);
         if new > old {
-            state.overdrawn += self.origin.budget.take(
-                self.holders(state.tenant, class),
-                class,
-                new - old,
-                state.counted.iter().sum(),
-                is_forced,
-            )?;
+            let (holders, call_bytes) = (self.holders(state.tenant, class), state.counted.iter().sum());
+            state.overdrawn += budget.take(holders, class, new - old, call_bytes, claim)?;
+            if is_large {
+                allocator::trim_before(budget.held());
+            } else {
+                // A busy thread never parks.
+                allocator::trim();
+            }
         } else if new < old {
-            self.origin.budget.release(
-                self.holders(state.tenant, class),
-                class,
-                old - new,
-                &mut state.overdrawn,
-            );
+            // A trim takes milliseconds. Other calls must not get the bytes meanwhile, while they are still resident.
+            if is_large {
+                allocator::trim_soon();
+            }
+            budget.release(self.holders(state.tenant, class), class, old - new, &mut state.overdrawn);
         }
         state.counted[class.index()] = state.counted[class.index()] - old + new;
-        if new.abs_diff(old) >= TRIM_BYTES_MIN {
-            allocator::trim_soon();
-        } else if new > old {
-            // A busy thread never parks.
-            allocator::trim();
-        }
         Ok(())
     }
 
@@ -207,7 +202,7 @@ impl Call {
             return;
         }
         for (class, bytes) in Class::ALL.into_iter().zip(held) {
-            _ = self.resize(state, class, [bytes, 0], true);
+            _ = self.resize(state, class, [bytes, 0], Claim::Forced);
         }
     }
 }
@@ -260,7 +255,13 @@ impl Account {
                 self.budget().release(call.holders(before, *class), *class, bytes, &mut state.overdrawn);
                 state.overdrawn += self
                     .budget()
-                    .take(call.holders(state.tenant, *class), *class, bytes, state.counted.iter().sum(), true)
+                    .take(
+                        call.holders(state.tenant, *class),
+                        *class,
+                        bytes,
+                        state.counted.iter().sum(),
+                        Claim::Forced,
+                    )
                     .unwrap_or(0);
             }
         }
@@ -371,13 +372,13 @@ impl Account {
 
     /// Takes memory until the call is answered.
     pub fn hold(&self, class: Class, bytes: usize) -> Result<(), Diagnostic> {
-        self.add_held(class, bytes, false)
+        self.add_held(class, bytes, Claim::Shared)
     }
 
-    fn add_held(&self, class: Class, bytes: usize, is_forced: bool) -> Result<(), Diagnostic> {
+    fn add_held(&self, class: Class, bytes: usize, claim: Claim) -> Result<(), Diagnostic> {
         let state = &mut *self.0.state.lock();
         let held = state.held[class.index()];
-        self.0.resize(state, class, [held, held.saturating_add(bytes)], is_forced)?;
+        self.0.resize(state, class, [held, held.saturating_add(bytes)], claim)?;
         state.held[class.index()] += bytes;
         Ok(())
     }
@@ -397,16 +398,21 @@ impl Account {
         }
         let (call, class) = (&*self.0, Class::Responses);
         let state = &mut *call.state.lock();
-        // A response is one message, which may exceed the shares, in however many steps it is held.
-        let held = state.held[class.index()];
-        _ = call.resize(state, class, [held, 0], true);
-        let total = held + 2 * value_bytes;
-        let required = if state.responds_with_text { total } else { held + value_bytes };
-        let taken = call.resize(state, class, [0, required], false);
-        let [old, new] = if taken.is_ok() { [required, total] } else { [0, held] };
-        _ = call.resize(state, class, [old, new], true);
-        state.held[class.index()] = new;
-        taken
+        let (held_bytes, is_text) = (state.held[class.index()], state.responds_with_text);
+        let total = held_bytes + 2 * value_bytes;
+        let required = if is_text { total } else { held_bytes + value_bytes };
+        call.resize(state, class, [held_bytes, required], Claim::Response { held_bytes, is_text })?;
+        state.held[class.index()] = total;
+        call.resize(state, class, [required, total], Claim::Forced)
+    }
+
+    /// Returns freed memory to the system, if it is short and the response is large. Call it before the response's message is encoded.
+    ///
+    /// The replies from which the message was built would otherwise stay resident, as a third copy that nothing counts.
+    pub fn trim_before_encoding(&self) {
+        if self.0.state.lock().counted[Class::Responses.index()] >= TRIM_BYTES_MIN {
+            allocator::trim_before(self.budget().held());
+        }
     }
 
     /// Declares that the call's response is converted to text.
@@ -496,10 +502,10 @@ impl Grant {
     }
 
     #[inline]
-    fn set(&mut self, bytes: usize, is_forced: bool) -> Result<(), Diagnostic> {
+    fn set(&mut self, bytes: usize, claim: Claim) -> Result<(), Diagnostic> {
         if bytes != self.bytes && bytes.max(self.bytes) > self.class.free_bytes() {
             let call = &*self.account.0;
-            call.resize(&mut call.state.lock(), self.class, [self.bytes, bytes], is_forced)?;
+            call.resize(&mut call.state.lock(), self.class, [self.bytes, bytes], claim)?;
         }
         self.bytes = bytes;
         Ok(())
@@ -508,20 +514,20 @@ impl Grant {
     /// Changes its size. Only growing can fail, and then changes nothing.
     #[inline]
     pub fn resize(&mut self, bytes: usize) -> Result<(), Diagnostic> {
-        self.set(bytes, false)
+        self.set(bytes, Claim::Shared)
     }
 
     /// Changes its size, whether that fits or not.
     #[inline]
     pub fn force(&mut self, bytes: usize) {
-        _ = self.set(bytes, true);
+        _ = self.set(bytes, Claim::Forced);
     }
 
     /// Leaves its bytes with the account until the call is answered.
     pub fn hand_over(&mut self) {
         let bytes = self.bytes;
         self.force(0);
-        _ = self.account.add_held(self.class, bytes, true);
+        _ = self.account.add_held(self.class, bytes, Claim::Forced);
     }
 
     /// Ties the grant to the lifetime of `bytes`.

@@ -89,6 +89,33 @@ fn the_text_of_a_response_has_to_fit() {
 }
 
 #[test]
+fn a_lone_text_leaves_the_margin_but_gets_at_least_half_of_the_free_memory() {
+    for (free_mib, waiters_mib, text_mib) in [(100, 0, 60), (48, 0, 24), (48, 32, 8)] {
+        let budget = budget_of(256 * MIB);
+        budget.exchange_usage(MemoryUsage { live_bytes: (256 - free_mib) * MIB, ..MemoryUsage::default() });
+        let _waiters = call(&budget, "watchers").force(Class::Waiters, waiters_mib * MIB);
+        let account = Connection::new(&budget).begin_call();
+        account.expect_text_response();
+        assert_eq!(from_fn(|| account.hold_response(MIB / 2).ok()).count(), text_mib);
+    }
+}
+
+#[test]
+fn a_response_keeps_its_memory_while_it_asks_for_more() {
+    let budget = budget_of(64 * MIB);
+    let (first, second) = (call(&budget, "first"), call(&budget, "second"));
+    first.hold_response(20 * MIB).expect("the message fits");
+    std::thread::scope(|scope| {
+        let asking = scope.spawn(|| (0..20_000).all(|_| first.hold_response(40 * MIB).is_err()));
+        while !asking.is_finished() {
+            assert!(second.reserve(Class::Responses, 30 * MIB).is_err());
+        }
+        assert!(asking.join().expect("it does not panic"));
+    });
+    assert_eq!(budget.held(), 40 * MIB);
+}
+
+#[test]
 fn a_user_gains_little_from_many_collections_or_from_the_permissions_of_the_node() {
     let budget = budget_of(64 * MIB);
     let of_user = |number: u32| {
