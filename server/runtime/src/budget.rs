@@ -253,6 +253,8 @@ impl Budget {
                 holder.share(own(holder).saturating_sub(message_bytes), left, self.limits().reserve_bytes());
             // Text leaves the margin even if it is alone. That never takes it below the usual share of a connection.
             if is_text && matches!(holder, Holder::Connection(..)) {
+                // The transaction that has read the values, which are half of the bytes, may not have ended yet.
+                let left = left.saturating_add(self.core.lock().transaction_bytes.min(bytes / 2));
                 share.min(left - self.margin_bytes(left))
             } else {
                 share

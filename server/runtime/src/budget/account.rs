@@ -173,24 +173,20 @@ impl Call {
         claim: Claim,
     ) -> Result<(), Diagnostic> {
         let [old, new] = sizes.map(|bytes| if bytes > class.free_bytes() { bytes } else { 0 });
-        let (budget, is_large) = (&self.origin.budget, new.abs_diff(old) >= TRIM_BYTES_MIN);
+        let budget = &self.origin.budget;
         if new > old {
             let (holders, call_bytes) = (self.holders(state.tenant, class), state.counted.iter().sum());
             state.overdrawn += budget.take(holders, class, new - old, call_bytes, claim)?;
-            if is_large {
-                allocator::trim_before(budget.held());
-            } else {
-                // A busy thread never parks.
-                allocator::trim();
-            }
         } else if new < old {
-            // A trim takes milliseconds. Other calls must not get the bytes meanwhile, while they are still resident.
-            if is_large {
-                allocator::trim_soon();
-            }
             budget.release(self.holders(state.tenant, class), class, old - new, &mut state.overdrawn);
         }
         state.counted[class.index()] = state.counted[class.index()] - old + new;
+        if new.abs_diff(old) >= TRIM_BYTES_MIN {
+            allocator::trim_before(budget.held());
+        } else if new > old {
+            // A busy thread never parks.
+            allocator::trim();
+        }
         Ok(())
     }
 

@@ -101,6 +101,16 @@ fn a_lone_text_leaves_the_margin_but_gets_at_least_half_of_the_free_memory() {
 }
 
 #[test]
+fn a_text_does_not_compete_with_the_transaction_that_has_read_its_values() {
+    let budget = budget_of(256 * MIB);
+    let usage = MemoryUsage { live_bytes: 208 * MIB, transaction_bytes: 12 * MIB, ..MemoryUsage::default() };
+    budget.exchange_usage(usage);
+    let account = call(&budget, "jobs");
+    account.expect_text_response();
+    assert!(account.hold_response(13 * MIB).is_err() && account.hold_response(12 * MIB).is_ok());
+}
+
+#[test]
 fn a_response_keeps_its_memory_while_it_asks_for_more() {
     let budget = budget_of(64 * MIB);
     let (first, second) = (call(&budget, "first"), call(&budget, "second"));
