@@ -62,7 +62,7 @@ impl Members {
         all.filter(|m| m.node.id.kind() == NodeKind::Memory).collect()
     }
 
-    /// The durable members that are declared dead. They are never forgotten, because they can return.
+    /// The durable members that are declared dead. They can return, so only a full table forgets one, once it is replaced.
     pub fn absent(&self) -> impl Iterator<Item = &Member> + Clone {
         self.iter().filter(|m| m.is_absent())
     }

@@ -3,7 +3,8 @@
 //! Invariants:
 //! 1. Of two entries for a node, the higher (incarnation, state) wins, regardless of arrival order.
 //! 2. A death report is ignored if the member has sent a message or answered a relay too recently to be suspected.
-//! 3. There are at most `members_max` entries. A live node evicts the entry that has been gone the longest.
+//! 3. There are at most `members_max` entries. A live node evicts the entry that has been gone the longest,
+//!    but never that of an absent member for which a partition may be waiting.
 
 use crate::ident::NodeId;
 use crate::members::detector::{DetectorConfig, ProbeState, allowance};
@@ -263,7 +264,7 @@ impl MemberTable {
     }
 
     fn evict_oldest_gone(&mut self) -> bool {
-        let gone = self.others.values().filter(|m| !m.is_in_ring() && !m.is_absent());
+        let gone = self.others.values().filter(|m| !m.is_in_ring() && !m.is_missed());
         let oldest = gone.min_by_key(|m| (m.since, m.info.node.id)).map(|m| m.info.node.id);
         oldest.is_some_and(|id| self.others.remove(&id).is_some())
     }

@@ -178,6 +178,25 @@ fn anti_entropy_terminates_even_between_full_tables() {
 }
 
 #[test]
+fn a_full_table_forgets_its_oldest_replaced_member_for_a_new_node_but_no_missed_one() {
+    let durable = |i: u64, state| {
+        let id = NodeId::new(crate::NodeKind::Durable, i << 32);
+        MemberInfo { node: NodeRef { id, ..node(i) }, ..info(i, 2, state) }
+    };
+    let id = |i| durable(i, MemberState::Dead).node.id;
+    let known = |m: &Members| Vec::from_iter((2..8).filter(|i| m.get(id(*i)).is_some()));
+    let mut m = lone(DetectorConfig { members_max: 3, ..DetectorConfig::default() }, 1, 0..0);
+    for i in 2..5 {
+        m.merge(Time::from_millis(1000 * i), vec![durable(i, MemberState::Dead)]);
+    }
+    m.set_replaced(|absent| absent != id(2));
+    for (new, expected) in [(5, [2, 4, 5]), (6, [2, 5, 6]), (7, [2, 5, 6])] {
+        m.merge(Time::from_millis(1000 * new), vec![durable(new, MemberState::Alive)]);
+        assert_eq!(known(&m), expected);
+    }
+}
+
+#[test]
 fn large_tables_converge_over_several_digests() {
     let config = DetectorConfig { table_members_max: 64, ..DetectorConfig::default() };
     let mut a = lone(config.clone(), 1, 2..500);
