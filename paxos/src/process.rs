@@ -150,14 +150,6 @@ impl ProcessState {
     pub(crate) fn is_promise_count_current(&self, node: NodeId, promise_count: u64) -> bool {
         self.check_replies.get(&node).is_none_or(|a| a.1 <= promise_count)
     }
-
-    /// Drops all state about a node that is long gone.
-    pub fn forget(&mut self, node: NodeId) {
-        self.dead.remove(&node);
-        self.needs_whole_promises.remove(&node);
-        self.promise_counts.remove(&node);
-        self.check_replies.remove(&node);
-    }
 }
 
 #[cfg(test)]
