@@ -71,6 +71,10 @@ struct LeasePass {
     after: Option<(Key, LeaseId)>,
 }
 
+/// The revisions that a node has sampled in its earlier terms as the leader.
+#[derive(Debug, Default)]
+pub struct EarlierSamples(BTreeMap<Key, VecDeque<(Time, Index)>>);
+
 /// The expiry timers of one partition at its leader.
 #[derive(Debug)]
 pub struct ExpiryTimers {
@@ -138,6 +142,17 @@ impl ExpiryTimers {
             timers.run(now, Expiring::Restore(name, staged.revision()), RESTORE_IDLE_MAX, RESTORE_IDLE_MAX);
         }
         timers
+    }
+
+    /// Continues the samples of the collections that still exist. Otherwise history would never become old enough to be
+    /// compacted while terms are shorter than the retention.
+    pub fn continue_samples(&mut self, mut earlier: EarlierSamples) {
+        for (name, samples) in &mut self.revision_samples {
+            if let Some(mut all) = earlier.0.remove(name) {
+                all.append(samples);
+                *samples = all;
+            }
+        }
     }
 
     /// Whether no timer is running.

@@ -20,7 +20,7 @@ use ring::Time;
 use ring::members::Vote;
 use store::admin::AdminStep;
 use store::collection::HistoryLimits;
-use store::expiry::{Expiring, ExpiryTimers, RESTORE_IDLE_MAX, lease_checkpoints};
+use store::expiry::{EarlierSamples, Expiring, ExpiryTimers, RESTORE_IDLE_MAX, lease_checkpoints};
 use store::garbage::Garbage;
 use store::ttl::LeaseCheckpoint;
 use store::{Action, Command, Key, LeaseId, Records};
@@ -47,6 +47,8 @@ pub(super) struct Expiry {
     handover: Option<Handover>,
     /// The last entry of the last further round of a checkpoint.
     checkpoint_index: Index,
+    /// The only part that outlives a term.
+    earlier_samples: EarlierSamples,
 }
 
 /// The checkpoints for a planned end of the term.
@@ -60,9 +62,8 @@ struct Handover {
 
 impl Expiry {
     pub(super) fn reset(&mut self, garbage: &mut Garbage) {
-        if let Some(timers) = core::mem::take(self).timers {
-            timers.discard(garbage);
-        }
+        let Expiry { timers, earlier_samples, .. } = core::mem::take(self);
+        self.earlier_samples = timers.map_or(earlier_samples, |timers| timers.discard(garbage));
     }
 
     fn timers(&mut self, config: &Config) -> &mut ExpiryTimers {
@@ -92,7 +93,8 @@ impl Partition {
         }
         let (applied, interval) =
             (self.records.version_at(self.log.chosen()), ctx.config.ttl_checkpoint_interval);
-        let timers = ExpiryTimers::start(ctx.running_time, &self.records, applied, interval);
+        let mut timers = ExpiryTimers::start(ctx.running_time, &self.records, applied, interval);
+        timers.continue_samples(core::mem::take(&mut self.expiry.earlier_samples));
         (self.expiry.is_started, self.expiry.timers) = (true, (!timers.is_empty()).then(|| Box::new(timers)));
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A timer starts from its last logged remaining time whenever its turn comes. So it can be late, but never early.
 
-use super::{Expiring, ExpiryTimers, STALE_TIMERS_MAX, still_exists};
+use super::{EarlierSamples, Expiring, ExpiryTimers, STALE_TIMERS_MAX, still_exists};
 use crate::garbage::Garbage;
 use crate::key::RING_COLLECTION;
 use crate::{Key, LeaseId, Records};
@@ -106,9 +106,10 @@ impl ExpiryTimers {
         }
     }
 
-    /// Gives up the timers, to be freed in slices.
-    pub fn discard(self, garbage: &mut Garbage) {
+    /// Gives up the timers, to be freed in slices. The samples stay true after the end of a term.
+    pub fn discard(self, garbage: &mut Garbage) -> EarlierSamples {
         garbage.add(self.timers.into_iter());
         garbage.add(self.checks.into_iter());
+        EarlierSamples(self.revision_samples)
     }
 }

@@ -1,6 +1,6 @@
 //! Absent members that no partition needs any more.
 
-use super::support::{assert_has_all, config, ring, write_keys};
+use super::support::{assert_has_all, config, put_item, revision, ring, write_keys};
 use core::time::Duration;
 use dht::Config;
 use messages::api::RemoveOutcome;
@@ -8,6 +8,7 @@ use messages::{Reply, Request};
 use ring::NodeId;
 use sim::hosts::Hosts;
 use sim::process::Release;
+use store::Key;
 
 fn hosts() -> Hosts {
     Hosts::with(1, Config { partitions: 16, replace_after: Duration::from_secs(2), ..config() })
@@ -39,6 +40,28 @@ fn a_member_is_absent_until_it_is_replaced_and_returns_with_its_id() {
     assert_eq!(h.at(4), id);
     h.until("it has replicas again", |h| h.cluster.memberships().values().any(|m| m.contains(id)));
     assert_has_all(&mut h, 4, &keys);
+}
+
+#[test]
+fn history_is_compacted_although_members_are_replaced_more_often_than_its_retention() {
+    let (replace_after, history_retention) = (Duration::from_secs(2), Duration::from_secs(20));
+    let mut h = ring(Hosts::with(1, Config { replace_after, history_retention, ..config() }), 3);
+    let [replaced, one, other] = h.roles();
+    let mut written = Vec::new();
+    for _ in 0..8 {
+        let item = revision(h.call(one, put_item("items", "item")));
+        written.push((h.cluster.now(), item));
+        h.cluster.wipe(replaced);
+        h.start_durable(replaced, &[one, other]);
+        let took = h.until("the node is replaced", |h| h.is_fully_replicated(3));
+        assert!(took < history_retention / 2);
+        h.advance_ms(3000);
+    }
+    let replica = h.replica(one).expect("a replica");
+    let compacted = replica.records.collections().get(&Key::new(b"items")).compacted();
+    let age = |at| h.cluster.now().since(at);
+    assert!(compacted > written[0].1, "a revision of {:?} ago is kept", age(written[0].0));
+    assert!(written.iter().all(|(at, item)| *item > compacted || age(*at) >= history_retention));
 }
 
 #[test]
