@@ -275,8 +275,10 @@ impl Callers {
         });
         for (index, answer) in results.chain(response.declined.into_iter().map(|index| (index, None))) {
             let caller = usize::try_from(index).ok().and_then(|index| self.callers.get_mut(index)?.take());
-            // The caller may have stopped waiting.
-            _ = caller.map(|caller| caller.send(answer));
+            if let Some(caller) = caller {
+                // It may have stopped waiting.
+                _ = caller.send(answer);
+            }
         }
     }
 }
