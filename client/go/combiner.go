@@ -33,7 +33,7 @@ const (
 //
 // Invariants:
 //  1. No call waits for a timer, or for the answer to another call.
-//  2. A call that was sent is sent again only if the node has declined it, or does not know the method.
+//  2. A call that was sent is sent again only if the node has declined it, or has refused its whole request.
 //  3. After the first response, only a call's own result can say that it was not applied.
 //  4. A request lasts only while a caller waits for it, apart from a bounded wait for the end of its stream.
 type combiner struct {
