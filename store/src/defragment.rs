@@ -6,8 +6,6 @@
 //! 1. Only addresses change. No content, size or effect depends on whether a block was moved.
 //! 2. A block that a log entry or a reply shares stays in place, because a copy would not free it.
 
-use crate::key::Key;
-use crate::records::Records;
 use std::sync::Arc;
 
 /// One allocation.
@@ -31,40 +29,6 @@ pub trait Heap {
     fn on_moved(&mut self, copy: Block);
 }
 
-/// Where a pass over one partition continues.
-#[derive(Clone, Debug, Default)]
-pub struct RecordsCursor {
-    /// The collection, once the plain keys are done.
-    collection: Option<Key>,
-    key: Option<Key>,
-}
-
-impl Records {
-    /// Continues a pass over the plain keys and the collections. Returns whether it is complete.
-    pub fn defragment(&mut self, cursor: &mut RecordsCursor, heap: &mut dyn Heap) -> bool {
-        if cursor.collection.is_none() {
-            cursor.key = self.records.defragment(cursor.key.take(), heap);
-            if cursor.key.is_some() {
-                return false;
-            }
-        }
-        let first = cursor.collection.take().unwrap_or_else(|| Key::new(b""));
-        for (name, collection) in self.collections.all.range_mut::<Key, _>(&first..) {
-            // The collection of the cursor may have been removed since the last step.
-            cursor.key.take_if(|_| *name != first);
-            let is_visited = heap.take_visit();
-            if is_visited {
-                cursor.key = collection.defragment(cursor.key.take(), heap);
-            }
-            if !is_visited || cursor.key.is_some() {
-                cursor.collection = Some(name.clone());
-                return false;
-            }
-        }
-        true
-    }
-}
-
 pub(crate) fn move_buffer<T>(buffer: &mut Vec<T>, heap: &mut dyn Heap) {
     let block = |b: &Vec<T>| Block { address: b.as_ptr().addr(), bytes: b.capacity() * size_of::<T>() };
     if buffer.capacity() > 0 && heap.should_move(block(buffer)) {
@@ -80,73 +44,5 @@ pub(crate) fn move_bytes(bytes: &mut Arc<[u8]>, heap: &mut dyn Heap) {
     if Arc::strong_count(bytes) == 1 && heap.should_move(block(bytes)) {
         *bytes = Arc::from(&**bytes);
         heap.on_moved(block(bytes));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::{TestLog, blob, key, put, put_op, txn};
-
-    /// A size that no other block of the tests has.
-    const VALUE_BYTES: usize = 1001;
-
-    /// Moves every block, and counts the values among them.
-    #[derive(Default)]
-    struct MovingAll {
-        visits_left: usize,
-        values: usize,
-    }
-
-    impl Heap for MovingAll {
-        fn take_visit(&mut self) -> bool {
-            self.visits_left.checked_sub(1).map(|left| self.visits_left = left).is_some()
-        }
-
-        fn should_move(&mut self, _: Block) -> bool {
-            true
-        }
-
-        fn on_moved(&mut self, copy: Block) {
-            self.values += usize::from(copy.bytes == 2 * size_of::<usize>() + 1 + VALUE_BYTES);
-        }
-    }
-
-    /// The values that a pass moves in steps of so many visits.
-    fn pass(records: &mut Records, visits: usize) -> usize {
-        let (mut cursor, mut heap) = (RecordsCursor::default(), MovingAll::default());
-        while !records.defragment(&mut cursor, &mut heap) {
-            heap.visits_left = visits;
-        }
-        heap.values
-    }
-
-    fn filled() -> TestLog {
-        let mut log = TestLog::new();
-        for number in 0..500 {
-            let name = format!("{number}{}", "-".repeat(number % 40));
-            log.execute(put(&name, blob(VALUE_BYTES)));
-            log.execute(put(&format!("{name}/small"), blob(number)));
-            log.execute(txn(vec![put_op(&name, blob(VALUE_BYTES))]));
-        }
-        log
-    }
-
-    #[test]
-    fn a_pass_moves_each_value_once_and_changes_no_content() {
-        let original = filled().records;
-        for visits in [2, 7, usize::MAX] {
-            let mut records = filled().records;
-            assert_eq!(pass(&mut records, visits), 1000);
-            assert!(records.records == original.records && records.collections == original.collections);
-        }
-    }
-
-    #[test]
-    fn a_shared_value_stays_in_place() {
-        let mut log = filled();
-        let shared = log.records.record(&key("0")).and_then(|record| record.to_value());
-        assert!(shared.is_some());
-        assert_eq!(pass(&mut log.records, usize::MAX), 999);
     }
 }

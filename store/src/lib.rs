@@ -12,6 +12,7 @@ pub mod collection;
 pub mod collections;
 pub mod command;
 pub mod defragment;
+pub mod defragment_pass;
 pub mod delta;
 pub mod digest;
 mod digest_writer;

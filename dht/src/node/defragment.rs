@@ -2,7 +2,8 @@
 
 use super::DhtNode;
 use ring::PartitionId;
-use store::defragment::{Heap, RecordsCursor};
+use store::defragment::Heap;
+use store::defragment_pass::RecordsCursor;
 
 /// Where a pass continues. The default is its start.
 #[derive(Clone, Debug, Default)]
