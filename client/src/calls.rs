@@ -1,11 +1,11 @@
-//! The operations of a client, one method each.
+//! The calls that describe and administer a ring, and the requests that several modules build.
 
 use crate::channel::Channel;
 use crate::error::Error;
 use crate::link::timeout_moving;
 use crate::route::Target;
-use crate::{Answer, Client, Condition, Deleted, Entry, Operation, Patch, Value};
-use proto::client_api::{condition_to_wire, value_from_wire, value_to_wire};
+use crate::{Client, Condition, Patch};
+use proto::client_api::{condition_to_wire, value_to_wire};
 use proto::v1;
 use proto::v1::cluster_client::ClusterClient;
 use proto::v1::kv_client::KvClient;
@@ -37,105 +37,6 @@ pub(crate) fn set_ttl_request(key: &str, ttl: Option<Duration>, condition: Condi
 }
 
 impl Client {
-    /// Returns the value and version of `key`, or `None` if it does not exist. Linearizable.
-    pub async fn get(&self, key: &str) -> Result<Option<Entry>, Error> {
-        match self.run_operation(Operation::get(key)).await {
-            Ok(Answer { value, version, .. }) => Ok(value.map(|value| Entry { value, version })),
-            Err(Error::NotFound(_)) => Ok(None),
-            Err(e) => Err(e),
-        }
-    }
-
-    /// Writes `value` to `key` and returns the new version.
-    pub async fn put(&self, key: &str, value: Value) -> Result<u64, Error> {
-        self.put_if(key, value, Condition::Always).await
-    }
-
-    /// Writes `value` to `key` and returns the new version, or [`Error::Conflict`] if `condition` does not hold.
-    pub async fn put_if(&self, key: &str, value: Value, condition: Condition) -> Result<u64, Error> {
-        Ok(self.run_operation(Operation::put(key, &value, condition)).await?.version)
-    }
-
-    /// Writes `value` to `key` with a time to live, if `condition` holds, and returns the new version. The key is
-    /// deleted within a second after `ttl` has passed, unless it is overwritten first.
-    pub async fn put_for(
-        &self,
-        key: &str,
-        value: Value,
-        condition: Condition,
-        ttl: Duration,
-    ) -> Result<u64, Error> {
-        Ok(self.run_operation(Operation::put_for(key, &value, condition, ttl)).await?.version)
-    }
-
-    /// Makes `key` expire after `ttl` from now, or with `None` never, if `condition` holds. The value stays, and the key gets
-    /// a new version, which is returned. Fails with [`Error::NotFound`] if the key does not exist. It needs feature level 5.
-    pub async fn set_ttl(
-        &self,
-        key: &str,
-        ttl: Option<Duration>,
-        condition: Condition,
-    ) -> Result<u64, Error> {
-        Ok(self.run_operation(Operation::set_ttl(key, ttl, condition)).await?.version)
-    }
-
-    /// Removes `key`. A missing key is not an error.
-    pub async fn delete(&self, key: &str) -> Result<Deleted, Error> {
-        self.delete_if(key, Condition::Always).await
-    }
-
-    /// Removes `key` if `condition` holds.
-    pub async fn delete_if(&self, key: &str, condition: Condition) -> Result<Deleted, Error> {
-        let answer = self.run_operation(Operation::delete(key, condition)).await?;
-        Ok(Deleted { existed: answer.existed, version: answer.version })
-    }
-
-    /// Compare-and-swap: writes `new` to `key` if its value is `old`, and returns the new version. Fails with
-    /// [`Error::Conflict`], which has the current value, or with [`Error::NotFound`] if the key does not exist.
-    pub async fn test_and_set(&self, key: &str, old: Value, new: Value) -> Result<u64, Error> {
-        Ok(self.run_operation(Operation::test_and_set(key, &old, &new)).await?.version)
-    }
-
-    /// Adds `by`, an integer or a double, to the number at `key`; a missing key counts as zero. Returns the new
-    /// version, and the sum if the node still has it. The key loses its TTL; see [`Client::add_on_number_for`].
-    pub async fn add_on_number(&self, key: &str, by: Value) -> Result<(u64, Option<Value>), Error> {
-        let answer = self.run_operation(Operation::add_on_number(key, &by)).await?;
-        Ok((answer.version, answer.value))
-    }
-
-    /// Like [`Client::add_on_number`], for a counter that expires: a TTL that is running is kept, and a key without one
-    /// gets `ttl`. Adding zero to an existing key changes nothing. It needs feature level 4.
-    pub async fn add_on_number_for(
-        &self,
-        key: &str,
-        by: Value,
-        ttl: Duration,
-    ) -> Result<(u64, Option<Value>), Error> {
-        let (by, ttl_milliseconds) = (Some(value_to_wire(&by)), ttl_milliseconds(ttl));
-        let request = &v1::AddOnNumberForRequest { key: key.to_owned(), by, ttl_milliseconds };
-        let call = |c| async move { kv(c).add_on_number_for(request.clone()).await };
-        let answer = self.run(Target::Leader(key), false, call).await?.0.into_inner();
-        Ok((answer.version, answer.value.and_then(|v| value_from_wire(Some(v)).ok())))
-    }
-
-    /// Prepends `add` to the list at `key`, then removes the first occurrence of each of `remove`; a missing key
-    /// counts as the empty list. Returns the new version.
-    pub async fn add_del_on_list(&self, key: &str, add: &[Value], remove: &[Value]) -> Result<u64, Error> {
-        Ok(self.run_operation(Operation::add_del_on_list(key, add, remove)).await?.version)
-    }
-
-    /// Changes a part of the document at `key`, atomically and exactly once, and returns its version. Concurrent patches
-    /// of different fields do not conflict. Fails with [`Error::Conflict`] if a JSON Patch fails a `test` or names a
-    /// missing path.
-    pub async fn patch(&self, key: &str, patch: &Patch) -> Result<u64, Error> {
-        self.patch_if(key, patch, Condition::Always).await
-    }
-
-    /// Like [`Client::patch`], if `condition` holds.
-    pub async fn patch_if(&self, key: &str, patch: &Patch, condition: Condition) -> Result<u64, Error> {
-        Ok(self.run_operation(Operation::patch(key, patch, condition)).await?.version)
-    }
-
     /// Returns one node's status and its view of the ring.
     pub async fn status(&self) -> Result<v1::StatusResponse, Error> {
         let call = |c| async move { ClusterClient::new(c).status(v1::StatusRequest {}).await };

@@ -1,7 +1,7 @@
 //! A gRPC channel that adds the `Authorization` header to each call, and for an agent or a discovered member the ID of its ring.
 
 use crate::authorization::Authorization;
-use crate::combiner::Combiner;
+use crate::combiner::{Combiner, Connection};
 use core::task::{Context, Poll};
 use http::header::AUTHORIZATION;
 use http::{Request, Response};
@@ -59,6 +59,8 @@ impl Channel {
         self.combiner.as_ref()
     }
 }
+
+impl Connection for Channel {}
 
 impl Service<Request<Body>> for Channel {
     type Response = Response<Body>;

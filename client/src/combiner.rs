@@ -7,7 +7,6 @@
 //! 2. A call is sent again on its own only if the node certainly has not applied it.
 //! 3. Once a response has begun, a failure of the stream leaves the outcome of each unanswered call unknown.
 
-use crate::channel::Channel;
 use crate::error::{Outcome, failed};
 use core::task::{Context, Poll};
 use futures_util::TryFutureExt;
@@ -25,6 +24,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tonic::body::Body;
+use tonic::transport::channel::ResponseFuture;
 use tonic::{Code, Status};
 use tower_service::Service;
 
@@ -43,6 +43,19 @@ const END_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The end of a call, or `None` if it must be sent on its own.
 type Answer = Option<Result<Done, Status>>;
+
+/// A connection to a node, with its credentials.
+pub(crate) trait Connection:
+    Service<
+        Request<Body>,
+        Response = Response<Body>,
+        Error = tonic::transport::Error,
+        Future = ResponseFuture,
+    > + Clone
+    + Send
+    + 'static
+{
+}
 
 /// Shared by the connections to one node.
 #[derive(Debug)]
@@ -98,7 +111,7 @@ impl Combiner {
     /// Makes one attempt of a call, together with others if there are any, or else by awaiting `single`.
     pub(crate) async fn call(
         self: &Arc<Combiner>,
-        channel: &Channel,
+        channel: &impl Connection,
         operation: &OperationKind,
         single: impl Future<Output = Result<Done, Status>>,
     ) -> Result<Done, Status> {
@@ -120,7 +133,7 @@ impl Combiner {
     /// Adds a call to the next request, unless combining is paused.
     fn enqueue(
         self: &Arc<Combiner>,
-        channel: &Channel,
+        channel: &impl Connection,
         operation: &OperationKind,
         bytes: usize,
     ) -> Option<oneshot::Receiver<Answer>> {
@@ -152,7 +165,7 @@ impl Combiner {
     }
 
     /// Sends the calls that have gathered once the other ready tasks have run, and passes on the answers.
-    async fn send(self: Arc<Combiner>, channel: Channel, gathering: Arc<Mutex<Gathering>>) {
+    async fn send(self: Arc<Combiner>, channel: impl Connection, gathering: Arc<Mutex<Gathering>>) {
         tokio::task::yield_now().await;
         let sent = Gathering { is_sent: true, ..Gathering::default() };
         let gathered = core::mem::replace(&mut *gathering.lock(), sent).calls;
@@ -168,7 +181,7 @@ impl Combiner {
     /// Makes the request. Returns the status for the calls that got no answer, or `None` if they must be sent on their own.
     async fn exchange(
         &self,
-        channel: Channel,
+        channel: impl Connection,
         calls: Vec<CombinedCall>,
         callers: &mut Callers,
     ) -> Option<Status> {
@@ -203,12 +216,12 @@ impl Combiner {
 }
 
 /// Turns a proxy's plain 403 or 404 into a gRPC status. tonic would report it as a stream that has begun and then failed.
-struct ProxyRefusals(Channel);
+struct ProxyRefusals<C>(C);
 
-impl Service<Request<Body>> for ProxyRefusals {
+impl<C: Connection> Service<Request<Body>> for ProxyRefusals<C> {
     type Response = Response<Body>;
     type Error = tonic::transport::Error;
-    type Future = MapOk<<Channel as Service<Request<Body>>>::Future, fn(Response<Body>) -> Response<Body>>;
+    type Future = MapOk<ResponseFuture, fn(Response<Body>) -> Response<Body>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         self.0.poll_ready(context)
