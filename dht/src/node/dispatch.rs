@@ -358,8 +358,8 @@ impl DhtNode {
         let ctx = &mut self.ctx;
         match notice {
             PartitionNotice::NeedsSnapshot(partition, from) => {
-                if self.verifier.alarms.is_trusted(ctx, partition, from.id) {
-                    self.snapshots.request_snapshot(ctx, &self.replicas, partition, from);
+                if let Some(source) = self.verifier.alarms.snapshot_source(ctx, partition, from) {
+                    self.snapshots.request_snapshot(ctx, &self.replicas, partition, source);
                 }
             }
             PartitionNotice::Changed(partition) => {

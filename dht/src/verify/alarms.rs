@@ -10,6 +10,7 @@ use messages::api::Event;
 use messages::compat::Capability;
 use messages::partition_set::PartitionSet;
 use messages::verify::{DifferenceReport, Divergence, KeptReport, Verdict, VerifyMessage};
+use rand_core::RngCore;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
 
@@ -138,13 +139,31 @@ impl Alarms {
         self.reports.iter().map(kept).collect()
     }
 
-    /// Whether a snapshot may be requested from a node, which has perhaps diverged and does not know that yet.
-    pub(crate) fn is_trusted(&self, ctx: &Context, id: PartitionId, source: NodeId) -> bool {
-        self.divergences.get(&id).is_none_or(|(at, Divergence { majority, .. })| {
-            majority.contains(&source)
-                || ctx.now.since(*at) >= MAJORITY_ONLY_FOR
-                || !majority.iter().any(|node| ctx.member(*node).is_live())
-        })
+    /// The node to ask for a snapshot that `proposed` could send. A node outside the majority of a recent verdict has
+    /// perhaps diverged and does not know that yet, so a member of that majority takes its place.
+    ///
+    /// Asking nobody would not do. A repaired replica often leads again at once, and only its hints make a member that lags
+    /// ask for a snapshot.
+    pub(crate) fn snapshot_source(
+        &self,
+        ctx: &mut Context,
+        id: PartitionId,
+        proposed: NodeRef,
+    ) -> Option<NodeRef> {
+        let Some((at, Divergence { majority, .. })) = self.divergences.get(&id) else {
+            return Some(proposed);
+        };
+        let live = || majority.iter().filter(|node| ctx.member(**node).is_live());
+        if majority.contains(&proposed.id) || ctx.now.since(*at) >= MAJORITY_ONLY_FOR || live().count() == 0 {
+            return Some(proposed);
+        }
+        let others: Vec<NodeRef> = live()
+            .filter(|node| **node != ctx.me.id)
+            .filter_map(|node| Some(ctx.member_info(*node)?.node))
+            .collect();
+        // Any one of them may lag too.
+        let nth = usize::try_from(ctx.rng.next_u32()).unwrap_or(0) % others.len().max(1);
+        others.get(nth).copied()
     }
 
     /// The replicas that have diverged within this time.

@@ -195,6 +195,25 @@ fn a_diverged_leader_serves_nothing_until_its_repair_and_keeps_its_votes_over_a_
 }
 
 #[test]
+fn a_member_that_lags_behind_a_repaired_leader_gets_a_snapshot_from_the_majority() {
+    let mut h = ring(Hosts::with(1, Config { log_bytes_max: 1000, ..config() }), 3);
+    let [leader, lagging, other] = h.roles();
+    corrupt(&mut h, leader, "first");
+    verify(&mut h, other);
+    assert_repaired(&mut h, 3);
+    h.until("the repaired replica leads again", |h| h.leads(leader));
+    h.mute(&[leader], &[lagging], "Accept");
+    write_keys(&mut h, leader, "key", 40);
+    h.advance_ms(1500);
+    h.heal();
+    // The verdict is so recent that the leader must not be the source.
+    h.mute(&[leader], &[lagging], "SnapshotChunk");
+    h.advance_ms(3000);
+    assert!(h.leads(leader) && h.has_applied(lagging, "key 039"));
+    assert_eq!(h.stats(lagging).totals.snapshots_installed, 1);
+}
+
+#[test]
 fn two_replicas_that_are_damaged_in_different_slices_are_reported_and_kept() {
     let mut h = filled();
     corrupt(&mut h, 1, "first");
