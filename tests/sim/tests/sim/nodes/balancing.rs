@@ -51,7 +51,7 @@ fn fill(h: &mut Hosts, percent_max: usize) -> usize {
 
 fn moves(h: &Hosts) -> Vec<OverrideReason> {
     let reason = |e: &Event| if let Event::PlacementOverridden(_, why) = e { Some(*why) } else { None };
-    SIX.iter().flat_map(|host| h.events(*host)).filter_map(reason).collect()
+    (1..=9).flat_map(|host| h.events(host)).filter_map(reason).collect()
 }
 
 fn overridden(h: &Hosts) -> BTreeSet<PartitionId> {
@@ -144,28 +144,25 @@ fn the_leaders_of_busy_collections_spread_out() {
 #[test]
 #[ignore = "slow"]
 fn a_hundred_key_spaces_and_their_leaders_spread_over_new_nodes() {
-    let config = Config {
-        partitions: 256,
-        spread_bytes_min: 4 << 10,
-        busy_operations_per_second: 10,
-        ..Config::default()
-    };
+    // The busy rate is the real one. Rates are whole numbers, so the error of a lower one would exceed the margin of a move.
+    let config = Config { partitions: 256, spread_bytes_min: 4 << 10, ..Config::default() };
     let mut h = Hosts::with(1, config).formed(3);
     let names: Vec<String> = (0..100).map(|n| format!("tenant-{n}")).collect();
     names.iter().for_each(|name| _ = write(&mut h, put_in(name, "data", 20 << 10)));
-    // Reads each key space four times a second. Returns the most that any node then holds, and leads.
+    // Reads each key space 25 times a second. Returns the most that any node then holds, and leads.
     let load = |h: &mut Hosts, seconds| {
         let read =
             |name: &String| Request::Query { collection: Key::new(name.as_bytes()), query: Query::Leases };
-        for _ in 0..seconds * 4 {
+        let mut reads = Vec::new();
+        for _ in 0..seconds * 25 {
             // In one burst, the reads would raise or lower all rates of a measurement together.
-            let mut reads = Vec::new();
-            for some in names.chunks(4) {
+            for some in names.chunks(5) {
                 reads.extend(some.iter().map(|name| h.submit(1, read(name))));
-                h.advance_ms(10);
+                h.advance_ms(2);
             }
-            reads.into_iter().for_each(|id| assert!(matches!(h.reply(id), Some(Reply::Queried(_)))));
         }
+        // The load would not be constant if each pass waited for its replies.
+        reads.into_iter().for_each(|id| assert!(matches!(h.reply(id), Some(Reply::Queried(_)))));
         let most = |only_led: bool| {
             let counts = h.cluster.processes().map(|node| {
                 let replicas = node.machine.partitions().filter(|p| !only_led || p.log.is_serving());
@@ -175,7 +172,7 @@ fn a_hundred_key_spaces_and_their_leaders_spread_over_new_nodes() {
         };
         (most(false), most(true))
     };
-    let before = load(&mut h, 20);
+    let before = load(&mut h, 10);
     (4..=9).for_each(|host| _ = h.start(host, &[1], false));
     let after = load(&mut h, 60);
     println!("most key spaces held and led: {before:?} on 3 nodes, {after:?} on 9");
