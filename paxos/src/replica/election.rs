@@ -1,6 +1,6 @@
 //! Leader election (Paxos phase 1): a candidate collects promises and recovers possibly decided entries.
 
-use super::leader::{FollowerProgress, Leader};
+use super::leader::{FollowerProgress, Leader, PROMPT_BYTES_MAX};
 use super::promise::Promise;
 use super::{ElectionDelay, Outbox, Replica, Role, ends_membership};
 use crate::entry::{Ballot, Entry, EntryPayload, Index, Payload};
@@ -64,11 +64,19 @@ impl<C: Payload> Replica<C> {
         if ballot < self.promised || ballot.node != from.id {
             return self.send(from, PaxosBody::Nack { ballot, promised: self.promised }, out);
         }
+        let mut batch_bytes = out.limits.batch_bytes;
         if ballot > self.promised {
+            // A leader behind a slow link has many entries that nobody else has. Its successor usually wins without them,
+            // and they would only delay the handover of the other partitions. A successor that needs them asks again.
+            if self.is_leader()
+                && let Some(room) = process.link_room(from.id)
+            {
+                batch_bytes = batch_bytes.min(room.batch_bytes.max(PROMPT_BYTES_MAX));
+            }
             self.promise(process, ballot);
             self.step_down(ElectionDelay::Random, out);
         }
-        self.send_promise(process, from, ballot, chosen, out);
+        self.send_promise(process, from, ballot, chosen, batch_bytes, out);
     }
 
     /// Gives up leading or campaigning, because no quorum is in reach.

@@ -14,7 +14,7 @@ const ENTRIES_PER_ACCEPT_MAX: usize = 1024;
 /// The most entries that are on their way to a follower that catches up. A window of small ones would stall both nodes.
 const CATCH_UP_WINDOW_ENTRIES: u64 = 8192;
 /// Entries of this size cross the slowest supported link within an election delay.
-const PROMPT_BYTES_MAX: usize = 16 << 10;
+pub(super) const PROMPT_BYTES_MAX: usize = 16 << 10;
 const RESENDS_WITHOUT_BACKOFF: u32 = 4;
 const BACKOFF_DOUBLINGS_MAX: u32 = 5;
 /// A follower can take over while entries of this cost await its vote.

@@ -51,19 +51,20 @@ impl<C> Promise<C> {
 }
 
 impl<C: Payload> Replica<C> {
-    /// Sends the entries after the candidate's `chosen`, or as many of them as fit into a message.
+    /// Sends the entries after the candidate's `chosen`, or as many of them as fit into `batch_bytes`.
     pub(super) fn send_promise(
         &mut self,
         process: &ProcessState,
         to: NodeRef,
         ballot: Ballot,
         chosen: Index,
+        batch_bytes: usize,
         out: &mut Outbox<C>,
     ) {
         let (after, chosen) = (chosen.max(self.log.truncated()), self.chosen);
         let first = after.saturating_add(1);
         let report = |a: &AcceptedEntry<C>| (a.ballot, Arc::clone(&a.entry));
-        let mut entries: Vec<_> = self.log.batch_from(first, out.limits.batch_bytes).map(report).collect();
+        let mut entries: Vec<_> = self.log.batch_from(first, batch_bytes).map(report).collect();
         if entries.len() < self.log.iter_from(first).len() {
             if process.takes_partial_promises(to.id) {
                 out.events.push(ReplicaEvent::ElectionProgress(size_bytes(&entries)));

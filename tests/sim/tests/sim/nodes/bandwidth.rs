@@ -261,6 +261,40 @@ fn a_failover_sends_the_entries_that_a_survivor_lacks_once() {
 }
 
 #[test]
+fn a_slow_leader_does_not_send_its_undecided_entries_to_a_successor_that_wins_without_them() {
+    let mut h = ring_with_keys();
+    let key = &keys_led_by(&h, 1)[0];
+    h.limit_rate(&[1], &[2, 3], 2 * MBIT);
+    let writes = [(); 30].map(|()| {
+        h.advance_ms(120);
+        h.submit(2, put(key, &value(50_000)))
+    });
+    for id in writes {
+        assert!(matches!(h.reply(id), Some(Reply::Changed { .. })));
+    }
+    assert!(!keys_led_by(&h, 1).contains(key));
+    assert!(h.cluster.backlog_peak_bytes() < 400_000, "{}", h.cluster.backlog_peak_bytes());
+}
+
+#[test]
+fn a_long_promise_that_an_election_needs_crosses_a_busy_link() {
+    for (ahead, behind) in [(2, 3), (3, 2)] {
+        let mut h = ring_with_keys();
+        let (key, other) = (&keys_led_by(&h, 1)[0], &keys_led_by(&h, ahead)[0]);
+        h.mute(&[1], &[behind], "Accept");
+        (0..20).for_each(|_| store(&mut h, 1, key, &value(50_000)));
+        h.limit_rate(&[ahead], &[behind], 2 * MBIT);
+        h.submit(ahead, put(other, &value(400_000)));
+        h.crash(1);
+        let began = h.cluster.now();
+        h.write(behind, key);
+        let time = h.cluster.now().since(began);
+        // The data needs 5.6 s.
+        assert!(time < Duration::from_secs(7), "{time:?}");
+    }
+}
+
+#[test]
 fn reads_that_fill_the_links_do_not_starve_replication() {
     let mut h = ring_with_keys();
     let keys = keys_led_by(&h, 1);
