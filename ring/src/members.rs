@@ -225,7 +225,19 @@ impl Members {
         m.last_contact = m.last_contact.max(now);
         m.is_contact_first_hand = true;
         m.timeout_doublings = 0;
-        if m.probe_state.take().is_some() && core::mem::take(&mut m.is_suspected) {
+        let probe_state = m.probe_state.take();
+        let was_probed = probe_state.is_some();
+        // A broken link to an unmonitored member is found only when a request already waits for it. If that member's own
+        // messages ended the probe, the search for a relay would be put off until its answer is overdue.
+        if let Some(mut probe_state) = probe_state
+            && m.unanswered_since.is_some()
+            && !self.schedule.is_monitored(from)
+            && !self.detours.contains_key(&from)
+        {
+            probe_state.on_contact(now);
+            m.probe_state = Some(probe_state);
+        }
+        if was_probed && core::mem::take(&mut m.is_suspected) {
             self.event(MemberEvent::Refuted(from));
         } else if m.info.state == MemberState::Dead {
             self.probe_dead(now, from);

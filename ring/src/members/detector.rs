@@ -1,8 +1,8 @@
 //! Timing of the failure detector: when to ping, probe indirectly, suspect a member and declare it dead.
 //!
-//! A member is *being probed* from the first unanswered ping until there is contact again. Its silence
-//! counts from the last contact, but from at most three steps before probing began, so a member is never
-//! suspected for a period in which it was not pinged.
+//! A member is *being probed* from the first unanswered ping until there is contact again, or until it answers if it
+//! is neither monitored nor has a detour. Its silence counts from the last contact, but from at most three steps before
+//! probing began, so a member is never suspected for a period in which it was not pinged.
 //!
 //! Invariants:
 //! 1. A member is suspected only after unanswered direct probes, and unanswered indirect probes if there is
@@ -160,6 +160,12 @@ impl ProbeState {
         if !self.is_ack_expected(now) {
             (self.pings, self.pinged_at) = (self.pings.saturating_add(1), now);
         }
+    }
+
+    /// Records a message that is no answer. The silence starts over, but the pings go on.
+    pub(super) fn on_contact(&mut self, now: Time) {
+        (self.silent_since, self.disconnected_at) = (now, None);
+        (self.pings, self.indirect_pings) = (self.pings.min(1), 0);
     }
 
     /// Records that the connection broke. Returns false if that was already known.

@@ -46,6 +46,12 @@ pub(super) struct ProbeSchedule {
     monitored: Vec<NodeId>,
 }
 
+impl ProbeSchedule {
+    pub(super) fn is_monitored(&self, id: NodeId) -> bool {
+        self.monitored.contains(&id)
+    }
+}
+
 impl Members {
     /// When to call [`Members::handle_timeout`]. `None` while there is no member to monitor.
     pub fn next_timeout(&self) -> Option<Time> {
@@ -139,7 +145,7 @@ impl Members {
 
     /// Whether this node pings a member whenever it is silent. In a large ring, only its neighbours do.
     pub fn is_monitored(&self, id: NodeId) -> bool {
-        self.schedule.monitored.contains(&id)
+        self.schedule.is_monitored(id)
     }
 
     /// Whether the distance to some monitored member is unknown, although that member may answer pings.
@@ -351,12 +357,16 @@ impl Members {
     /// Asks relays to ping a member: first the relay that last reached it, then candidates, then random members.
     fn probe_indirectly(&mut self, id: NodeId) {
         let last_relay = self.get(id).and_then(|m| m.last_relay).filter(|v| *v != id && self.is_live(*v));
-        let mut relays: Vec<NodeId> = last_relay.into_iter().collect();
         let mut candidates: Vec<NodeId> =
             self.relay_candidates.iter().copied().filter(|c| *c != id && self.is_live(*c)).collect();
         let first = Members::random_index(&mut self.rng, candidates.len());
         candidates.rotate_left(first);
-        for relay in candidates.into_iter().chain(self.sample(self.config.indirect_probes, id)) {
+        let sampled = self.sample(self.config.indirect_probes, id);
+        let mut preferred: Vec<NodeId> = last_relay.into_iter().chain(candidates).chain(sampled).collect();
+        // A member whose own link is broken comes last, because gossip is never relayed.
+        preferred.sort_by_key(|relay| self.relay_to(*relay).is_some());
+        let mut relays: Vec<NodeId> = Vec::new();
+        for relay in preferred {
             if relays.len() < self.config.indirect_probes && !relays.contains(&relay) {
                 relays.push(relay);
             }

@@ -383,6 +383,25 @@ fn a_slow_relay_that_acks_first_replaces_a_better_one_only_if_that_is_silent() {
     assert_eq!(relays, [Some(node(3)), Some(node(4))]);
 }
 
+#[test]
+fn a_relay_is_sought_first_among_the_members_with_an_intact_link() {
+    let mut m = lone(DetectorConfig::default(), 1, 2..=7);
+    m.set_relay_candidates((3..=7).map(NodeId).collect());
+    (3..=5).for_each(|id| m.record_detour(Time::from_millis(1000), NodeId(id), NodeId(6)));
+    let now = Time::from_millis(3000);
+    run_alone(&mut m, now, |m, now| (2..=7).for_each(|id| m.record_answer(now, NodeId(id))));
+    assert!((3..=5).all(|id| m.relay_to(NodeId(id)) == Some(node(6))));
+    m.table.others.entry(NodeId(2)).and_modify(|other| other.last_relay = Some(NodeId(3)));
+    m.connection_lost(now, NodeId(2));
+    let outputs: Vec<_> = core::iter::from_fn(|| m.poll_output()).collect();
+    let is_asked = |id: &u64| {
+        outputs
+            .iter()
+            .any(|o| matches!(o, MembersOutput::Send(to, Gossip::PingRequest { .. }) if *to == node(*id)))
+    };
+    assert_eq!((3..=7).filter(is_asked).collect::<Vec<_>>(), [6, 7]);
+}
+
 /// A table whose link to node 2 had congested before it broke.
 fn after_congestion() -> Members {
     let mut m = lone(DetectorConfig::default(), 1, 2..=3);

@@ -2,7 +2,7 @@
 
 use messages::{Event, Reply};
 use ring::members::MemberState;
-use sim::hosts::Hosts;
+use sim::hosts::{Hosts, get};
 use sim::settings::Settings;
 use sim::{Profile, Scenario};
 
@@ -68,6 +68,32 @@ fn every_node_serves_while_one_link_is_broken() {
             assert!(h.events(1).contains(&Event::LinkRelayed { to: two, via: None }));
         }
     }
+}
+
+#[test]
+fn a_gateway_in_a_large_ring_soon_finds_a_relay_to_a_leader_that_it_only_hears() {
+    let mut h = Hosts::with(1, dht::Config { partitions: 1, ..dht::Config::default() }).formed(3);
+    (4..=16).for_each(|gateway| _ = h.start_gateway(gateway, &[1]));
+    h.delay(&(1..=16).collect::<Vec<_>>(), core::time::Duration::from_millis(20));
+    h.advance_ms(5000);
+    let [leader, ..] = h.roles();
+    let relays = |h: &mut Hosts, from: u16, to: u16| {
+        h.member(from, from).info.health.is_some_and(|health| health.relayed.contains(&h.at(to)))
+    };
+    let mut one_sided = 0;
+    for gateway in 4..=16 {
+        let fault = h.cut(&[gateway], &[leader]);
+        h.advance_ms(8000);
+        // The leader then keeps pinging the gateway, which has not noticed the fault.
+        one_sided += usize::from(relays(&mut h, leader, gateway) && !relays(&mut h, gateway, leader));
+        let began = h.cluster.now();
+        let reply = h.call(gateway, get("key"));
+        let time = h.cluster.now().since(began);
+        assert!(matches!(reply, Reply::Value { .. }), "host {gateway}: {reply:?}");
+        assert!(time.as_millis() < 2500, "host {gateway}: {time:?}");
+        h.reconnect(fault);
+    }
+    assert!(one_sided > 0 && h.leads(leader));
 }
 
 #[test]
