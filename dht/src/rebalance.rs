@@ -84,6 +84,8 @@ pub(crate) struct Rebalancer {
     /// When to check strays, which are local replicas of partitions whose target placement excludes this
     /// node.
     next_stray_check: Option<Time>,
+    /// The latest version of the overrides for which a check of strays was scheduled.
+    overrides_version: u64,
 }
 
 /// The result of one rebalancing step for a partition.
@@ -112,13 +114,20 @@ impl Rebalancer {
         self.next_stray_check.get_or_insert(ctx.now + ctx.config.snapshot_timeout);
     }
 
-    /// Schedules a check of all partitions for when the placement has stopped changing.
+    /// Schedules a check of all partitions for when the placement has stopped changing, and a check of strays
+    /// after any change of the target members.
     pub(crate) fn on_placement_change(&mut self, ctx: &Context) {
         if self.notified_version != ctx.placement.version() {
             self.notified_version = ctx.placement.version();
             self.arrivals.on_placement_change(ctx);
             self.schedule_stray_check(ctx);
             self.schedule(ctx.placement.changed_at() + ctx.config.rebalance_delay);
+        }
+        // An override moves a partition without a new placement version. A member that has missed its removal still
+        // follows a live node, so nothing else would make it ask.
+        if self.overrides_version != ctx.placement.overrides().version() {
+            self.overrides_version = ctx.placement.overrides().version();
+            self.schedule_stray_check(ctx);
         }
     }
 

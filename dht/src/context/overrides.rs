@@ -11,12 +11,18 @@ use std::collections::BTreeMap;
 #[derive(Debug, Default)]
 pub(crate) struct Overrides {
     known: BTreeMap<PartitionId, (PlacementOverride, Time)>,
+    version: u64,
 }
 
 impl Overrides {
     /// The members that override a partition's computed placement. Empty if there is no override.
     pub(crate) fn members(&self, id: PartitionId) -> &[NodeId] {
         self.known.get(&id).map_or(&[], |(known, _)| &known.members)
+    }
+
+    /// Increases whenever the members of an override may have changed. A repeated announcement is no change.
+    pub(crate) fn version(&self) -> u64 {
+        self.version
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &PlacementOverride> {
@@ -31,15 +37,18 @@ impl Overrides {
     }
 
     pub(crate) fn set(&mut self, now: Time, new: PlacementOverride) {
+        self.version += u64::from(self.members(new.partition) != new.members);
         self.known.insert(new.partition, (new, now));
     }
 
     pub(crate) fn clear(&mut self) {
-        self.known.clear();
+        self.expire(|_| true);
     }
 
     /// Forgets the overrides whose last announcement is too old.
     pub(crate) fn expire(&mut self, is_expired: impl Fn(Time) -> bool) {
+        let count = self.known.len();
         self.known.retain(|_, (_, at)| !is_expired(*at));
+        self.version += u64::from(self.known.len() < count);
     }
 }

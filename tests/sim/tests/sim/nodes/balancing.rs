@@ -97,6 +97,59 @@ fn shedding_ends_and_is_undone_when_the_data_is_deleted() {
     settle(&mut h, &[1, 2, 3, 4, 5, 6, 7]);
 }
 
+/// The host with little memory in [`about_to_shed`], and the host to which it sheds its replica.
+const SMALL: u16 = 3;
+const RECEIVER: u16 = 4;
+
+/// A ring with one partition, which the follower [`SMALL`] is going to shed.
+fn about_to_shed() -> Hosts {
+    let ring = |seed| {
+        let mut h = Hosts::with(seed, Config { partitions: 1, shed_above_per_mille: 100, ..config() });
+        h.cluster.set_topology(Topology { sizes: vec![8, 8, 8, 1], ..Topology::default() });
+        let mut h = h.formed(4);
+        settle(&mut h, &[1, 2, 3, 4]);
+        h
+    };
+    let is_suitable = |h: &Hosts| h.replica(RECEIVER).is_none() && !h.leads(SMALL);
+    let mut h = (0..100).map(ring).find(is_suitable).expect("the small host is a follower in some ring");
+    h.mute(&[SMALL], &[RECEIVER], "Balance");
+    write(&mut h, put_in(&collection(0), "large", 20 << 10));
+    h.advance_ms(5000);
+    h.heal();
+    h
+}
+
+/// Lets `host` hear nothing of the move in which `successor` replaces it, and checks that it finds out afterwards.
+fn assert_drops_replica_after_missed_removal(h: &mut Hosts, host: u16, successor: u16) {
+    for kind in ["Accept", "Decided", "CatchUpHint", "Removed", "Balance"] {
+        h.mute(&[1, 2, successor], &[host], kind);
+    }
+    let is_member = |h: &Hosts, at| h.replica(at).is_some_and(|p| p.log.members().contains(h.at(at)));
+    h.until("the replica has moved", |h| is_member(h, successor));
+    h.advance_ms(15_000);
+    assert!(is_member(h, host), "the host has missed its removal");
+    h.heal();
+    h.advance_ms(5000);
+    assert!(h.replica(host).is_none(), "the host keeps its outdated replica");
+}
+
+#[test]
+fn a_member_that_missed_its_removal_drops_its_replica_when_it_learns_of_the_override() {
+    assert_drops_replica_after_missed_removal(&mut about_to_shed(), SMALL, RECEIVER);
+}
+
+#[test]
+fn a_member_that_missed_its_removal_drops_its_replica_when_the_override_expires() {
+    let mut h = about_to_shed();
+    h.until("the replica is shed", |h| h.replica(SMALL).is_none());
+    write(&mut h, delete_below(&collection(0), "z", false));
+    // The deleted value is history from the next revision on.
+    write(&mut h, put_in(&collection(0), "small", 1));
+    h.advance_ms(3000);
+    assert_drops_replica_after_missed_removal(&mut h, RECEIVER, SMALL);
+    assert!(overridden(&h).is_empty());
+}
+
 #[test]
 #[cfg_attr(not(feature = "gate"), ignore = "slow")]
 fn zones_and_overrides_survive_a_restart_of_all_nodes() {
