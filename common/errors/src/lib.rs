@@ -283,7 +283,7 @@ catalogue! {
     NOT_GRPC = "KV-REQ-006", InvalidArgument, 415, Usage, NotDone;
     /// The memory budget for in-flight requests is exhausted.
     REQUEST_MEMORY_EXHAUSTED reason REQUESTS_FULL = "KV-REQ-007", ResourceExhausted, 507, Timeout, NotDone;
-    /// The memory budget is exhausted by responses that clients have not read.
+    /// The memory budget is exhausted by responses that are being built, or that clients have not read.
     RESPONSE_MEMORY_EXHAUSTED reason ANSWERS_FULL = "KV-REQ-008", ResourceExhausted, 507, Timeout, Unknown;
     /// A certificate has expired.
     CERTIFICATE_EXPIRED = "KV-TLS-001", Unauthenticated, 401, Auth, NotDone;

@@ -402,7 +402,7 @@ pub const SETTINGS: &[Setting] = &[
         &["KVNODE_MAX_MEMORY"],
         "SIZE",
         "70%",
-        "Memory limit for data: a size such as 2GiB, or a percentage of the container's or machine's memory",
+        "Memory limit for data and calls: a size such as 2GiB, or a percentage of the container's or machine's memory",
     ),
     setting(
         "zone",
@@ -453,7 +453,7 @@ pub const SETTINGS: &[Setting] = &[
         &["KVNODE_CONNECTIONS_MAX"],
         "N",
         "10000",
-        "Maximum number of client connections; further ones get an error and are closed",
+        "Maximum number of client connections; a further one replaces an idle one, or gets an error",
     ),
     setting(
         "io-threads",
