@@ -88,13 +88,17 @@ pub fn calls(page: Page, kind: ContentKind, bytes: &[u8]) -> Calls {
 
 /// Parses a request body, reserving memory for JSON trees and logs before building them. If a reservation fails,
 /// its error is the response.
-pub fn calls_within(page: Page, kind: ContentKind, bytes: &[u8], reserve: Reserve<'_>) -> Calls {
-    let text = body::text(kind, bytes).ok_or_else(|| Error::standard(-32700));
-    let calls = text.and_then(|text| parse_calls(page, &text, reserve));
+pub fn calls_within(page: Page, kind: ContentKind, bytes: impl AsRef<[u8]>, reserve: Reserve<'_>) -> Calls {
+    let json = body::text(kind, bytes.as_ref())
+        .ok_or_else(|| Error::standard(-32700))
+        .and_then(|text| parse_within(&text, reserve));
+    // The values can then take the body's memory.
+    drop(bytes);
+    let calls = json.and_then(|json| calls_of(page, &json, reserve));
     calls.unwrap_or_else(|error| Calls::One(Item::Error { id: Json::Null, error }))
 }
 
-fn parse_calls(page: Page, text: &str, reserve: Reserve<'_>) -> Result<Calls, Error> {
+fn parse_within(text: &str, reserve: Reserve<'_>) -> Result<Json, Error> {
     // A shorter text cannot hold more calls than a batch may have.
     const { assert!(json_scan::SCANNED_BYTES_MIN <= 2 * BATCH_MAX) };
     if text.len() >= json_scan::SCANNED_BYTES_MIN {
@@ -111,10 +115,13 @@ fn parse_calls(page: Page, text: &str, reserve: Reserve<'_>) -> Result<Calls, Er
         // The strings are copied into the tree, and from there into values.
         reserve(tree_bytes.saturating_add(2 * text.len()))?;
     }
-    let json = parse(text).map_err(|_| Error::standard(-32700))?;
+    parse(text).map_err(|_| Error::standard(-32700))
+}
+
+fn calls_of(page: Page, json: &Json, reserve: Reserve<'_>) -> Result<Calls, Error> {
     let Json::Array(items) = json else {
-        reserve(log_bytes(&json))?;
-        return Ok(Calls::One(item(page, &json)));
+        reserve(log_bytes(json))?;
+        return Ok(Calls::One(item(page, json)));
     };
     if items.is_empty() {
         return Err(Error::standard(-32600));

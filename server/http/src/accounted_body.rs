@@ -28,7 +28,7 @@ pub(super) fn account_response(
     }
     // tonic encodes lazily. That must happen on the call's thread, and while the call still holds its memory.
     let first = if is_grpc {
-        account.trim_before_encoding();
+        account.trim_before_copying();
         Pin::new(&mut inner).poll_frame(&mut Context::from_waker(Waker::noop()))
     } else {
         Poll::Pending

@@ -109,7 +109,7 @@ impl Responder {
             // The values exist twice until the message is encoded.
             let _encoding = account.as_ref().map(|account| account.force(Class::Responses, value_bytes));
             let message = make().map_err(E::into)?;
-            account.iter().for_each(Account::trim_before_encoding);
+            account.iter().for_each(Account::trim_before_copying);
             Ok(framed(&message))
         });
     }

@@ -46,10 +46,10 @@ impl Server {
 
     /// Returns the JSON response to a body that was posted to `page`. The caller enforces the size limit.
     pub(crate) async fn answer_body(&self, page: Page, kind: ContentKind, body: Bytes) -> String {
-        let calls = envelope::calls_within(page, kind, &body, &|bytes| {
+        let calls = envelope::calls_within(page, kind, body, &|bytes| {
             Ok(self.api.account().hold(Class::Requests, bytes)?)
         });
-        drop(body);
+        self.api.account().trim_before_copying();
         self.answer_calls(calls).await
     }
 

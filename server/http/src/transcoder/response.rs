@@ -70,7 +70,7 @@ impl Transcoder {
         end: &str,
         account: &Account,
     ) -> Result<Bytes, Status> {
-        account.trim_before_encoding();
+        account.trim_before_copying();
         let message = ResponseReader::new(response).next().await?.unwrap_or_default();
         offload::charge(message.len()).await;
         // The text takes over the memory with which the message was built, so a call that has got this far is rarely refused.

@@ -402,11 +402,12 @@ impl Account {
         call.resize(state, class, [required, total], Claim::Forced)
     }
 
-    /// Returns freed memory to the system, if it is short and the response is large. Call it before the response's message is encoded.
+    /// Returns freed memory to the system, if it is short and the call is large. Call it before a response is encoded, or a parsed
+    /// request is executed.
     ///
-    /// The replies from which the message was built would otherwise stay resident, as a third copy that nothing counts.
-    pub fn trim_before_encoding(&self) {
-        if self.0.state.lock().counted[Class::Responses.index()] >= TRIM_BYTES_MIN {
+    /// The earlier copies of its values would otherwise stay resident, although nothing counts them any more.
+    pub fn trim_before_copying(&self) {
+        if self.0.state.lock().counted.iter().sum::<usize>() >= TRIM_BYTES_MIN {
             allocator::trim_before(self.budget().held());
         }
     }
