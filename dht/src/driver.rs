@@ -1,6 +1,6 @@
 //! The interface through which the event loop and the simulator drive a core.
 
-use crate::context::memory::MemoryUsage;
+use crate::context::memory::{ExternalMemory, MemoryUsage};
 use crate::node::DhtNode;
 use crate::node::defragment::DefragmentCursor;
 use core::time::Duration;
@@ -99,8 +99,8 @@ pub trait Core {
     /// Bytes of stored data, including writes in flight.
     fn memory_usage(&self) -> MemoryUsage;
 
-    /// Sets the part of the memory limit that data may never use, and what the process holds outside the core.
-    fn set_external_bytes(&mut self, reserve_bytes: usize, granted_bytes: usize);
+    /// Sets the parts of the memory limit that the process needs outside the core.
+    fn set_external_memory(&mut self, external: ExternalMemory);
 
     /// Sets whether the writes that add data have to wait, because the process is larger than its limit.
     fn set_growth_paused(&mut self, is_paused: bool);
@@ -222,8 +222,8 @@ impl Core for DhtNode {
         DhtNode::memory_usage(self)
     }
 
-    fn set_external_bytes(&mut self, reserve_bytes: usize, granted_bytes: usize) {
-        self.ctx.memory.set_external_bytes(reserve_bytes, granted_bytes);
+    fn set_external_memory(&mut self, external: ExternalMemory) {
+        self.ctx.memory.external = external;
     }
 
     fn set_growth_paused(&mut self, is_paused: bool) {

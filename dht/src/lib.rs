@@ -25,7 +25,7 @@ mod txn;
 mod verify;
 
 pub use config::{Config, PREFETCHED_MESSAGES_MAX};
-pub use context::memory::MemoryUsage;
+pub use context::memory::{ExternalMemory, MemoryUsage};
 pub use driver::Core;
 pub use durability::replay::{Replay, ReplaySummary, RestoreError};
 pub use node::DhtNode;

@@ -416,6 +416,12 @@ impl TxJob {
             // The old charge is taken out first, so that the call does not compete with itself.
             quota.remove(ctx, self.charge.with_values(self.value_bytes));
             result = quota.check_memory(ctx, self.charge.with_values(value_bytes));
+            if let Some(limit_bytes) = self.coordinator.call().request.response_bytes_max
+                && value_bytes > limit_bytes
+                && result.is_ok()
+            {
+                result = Err(Failure::ResponseTooLarge { size_bytes: value_bytes, limit_bytes });
+            }
             if result.is_ok() {
                 self.value_bytes = value_bytes;
             }

@@ -386,6 +386,13 @@ pub enum Failure {
         /// The free memory.
         limit_bytes: usize,
     },
+    /// Not applied: the values that the call reads exceed the limit that its request has set for the response.
+    ResponseTooLarge {
+        /// The size of the values.
+        size_bytes: usize,
+        /// The limit.
+        limit_bytes: usize,
+    },
     /// Not applied: the write removes too many list items at once.
     TooManyRemoved {
         /// The number of items to remove.

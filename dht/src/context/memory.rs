@@ -30,14 +30,22 @@ impl MemoryUsage {
     }
 }
 
+/// The parts of the memory limit that the process needs outside the core.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ExternalMemory {
+    /// What data may never use.
+    pub reserve_bytes: usize,
+    /// What clients, peers and the disk hold at the moment.
+    pub granted_bytes: usize,
+    /// What large transactions have to leave to the program itself at the moment.
+    pub margin_bytes: usize,
+}
+
 /// The inputs to the memory limit that no replica counts.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryState {
     in_flight_bytes: usize,
-    /// The part of the memory limit that data may never use.
-    reserve_bytes: usize,
-    /// What the process holds outside the core at the moment.
-    granted_bytes: usize,
+    pub(crate) external: ExternalMemory,
     /// See [`MemoryUsage::transaction_bytes`].
     pub(crate) transaction_bytes: usize,
     /// Whether the writes that add data have to wait, because the process is larger than its limit.
@@ -62,17 +70,9 @@ impl MemoryState {
         self.in_flight_bytes = bytes;
     }
 
-    pub(crate) fn set_external_bytes(&mut self, reserve_bytes: usize, granted_bytes: usize) {
-        (self.reserve_bytes, self.granted_bytes) = (reserve_bytes, granted_bytes);
-    }
-
-    pub(crate) fn granted_bytes(&self) -> usize {
-        self.granted_bytes
-    }
-
     /// What clients, peers and the disk have borrowed from the memory for data. It makes a node busy, but never full.
     pub(crate) fn borrowed_bytes(&self) -> usize {
-        (self.granted_bytes + self.transaction_bytes).saturating_sub(self.reserve_bytes)
+        (self.external.granted_bytes + self.transaction_bytes).saturating_sub(self.external.reserve_bytes)
     }
 
     /// Counts a write that was refused by this node as leader, or to this node as gateway.
@@ -103,11 +103,11 @@ impl Context {
 
     /// The memory for clients' calls, if the core uses this much.
     pub(crate) fn call_bytes_max(&self, used_bytes: usize) -> usize {
-        self.config.memory_bytes_max.saturating_sub(used_bytes).max(self.memory.reserve_bytes)
+        self.config.memory_bytes_max.saturating_sub(used_bytes).max(self.memory.external.reserve_bytes)
     }
 
     /// The part of this node's memory limit that is available for data.
     pub(crate) fn data_bytes_max(&self) -> usize {
-        self.config.memory_bytes_max.saturating_sub(self.memory.reserve_bytes)
+        self.config.memory_bytes_max.saturating_sub(self.memory.external.reserve_bytes)
     }
 }

@@ -442,6 +442,7 @@ impl Coordinator {
                 | Failure::QuotaExceeded
                 | Failure::TooMuchEdited { .. }
                 | Failure::TooMuchRead { .. }
+                | Failure::ResponseTooLarge { .. }
                 | Failure::ValueTooLong { .. }
         );
         if failure == Failure::Full && self.is_repetition() && self.stage != Stage::Resolving {

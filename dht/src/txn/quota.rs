@@ -86,8 +86,10 @@ impl Quota {
     /// The same for a call that has started, and so already has its operations.
     pub(super) fn check_memory(&self, ctx: &Context, charge: Charge) -> Result<(), Failure> {
         let Quota { small, large, .. } = self;
+        let external = ctx.memory.external;
+        let margin_bytes = if charge.is_large() { external.margin_bytes } else { 0 };
         let free_bytes =
-            ctx.call_bytes_max(self.core.total_bytes()).saturating_sub(ctx.memory.granted_bytes());
+            ctx.call_bytes_max(self.core.total_bytes()).saturating_sub(external.granted_bytes + margin_bytes);
         let fits = if !charge.is_large() {
             small.bytes + charge.bytes <= (free_bytes / 2).saturating_sub(large.bytes) + UNCOUNTED_BYTES
         } else if large.bytes == 0 {

@@ -88,6 +88,7 @@ fn failure_status(failure: &Failure) -> Status {
         | Failure::UpgradeNotFinished
         | Failure::TooMuchEdited { .. }
         | Failure::TooMuchRead { .. }
+        | Failure::ResponseTooLarge { .. }
         | Failure::TooManyRemoved { .. }
         | Failure::TooManyKeys { .. } => Status::internal(format!("{failure:?}")),
     }

@@ -31,7 +31,12 @@ thread_local! {
 
 /// Sets the memory limit of the process.
 pub fn set_limit(bytes: usize) {
-    TRIM_ABOVE_BYTES.store(ring::to_u64(bytes - MARGIN_BYTES_MAX.min(bytes / 8)), Ordering::Relaxed);
+    TRIM_ABOVE_BYTES.store(ring::to_u64(trim_above_bytes(bytes)), Ordering::Relaxed);
+}
+
+/// The resident size from which free memory is returned at once.
+pub(crate) fn trim_above_bytes(limit_bytes: usize) -> usize {
+    limit_bytes - MARGIN_BYTES_MAX.min(limit_bytes / 8)
 }
 
 /// The resident size, if the process is one node and can read it often.

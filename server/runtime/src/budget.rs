@@ -23,7 +23,7 @@ pub use tenant::Tenant;
 
 use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
-use dht::MemoryUsage;
+use dht::{ExternalMemory, MemoryUsage};
 use errors::{Diagnostic, rounded_size_text};
 use parking_lot::Mutex;
 use ring::to_u64;
@@ -42,7 +42,7 @@ const OVERDRAFT_BYTES_MAX: usize = 4 << 20;
 /// The program and the allocator's overhead. A small node counts only this fraction of its limit.
 pub(crate) const PROGRAM_BYTES: usize = 40 << 20;
 const PROGRAM_DIVISOR: usize = 6;
-/// Each byte in the messages of other calls pays for so many of those.
+/// Each byte in the messages of other calls pays for so many of those. So concurrent calls always get a quarter of the free memory.
 const PROGRAM_BYTES_PER_BYTE: usize = 3;
 
 /// What the limits of all classes derive from.
@@ -122,6 +122,8 @@ impl Holder {
 enum Claim {
     /// Within the shares of their holders.
     Shared,
+    /// The same for a reply of the core, of which a batch has many at once.
+    Reply,
     /// As a part of one response, for which the call has `held_bytes` already. That is one message, so it may exceed the shares.
     Response { held_bytes: usize, is_text: bool },
     /// Whether they fit or not.
@@ -154,14 +156,18 @@ impl Budget {
         self.limits.get().unwrap_or(&Limits::NONE)
     }
 
-    /// Takes the core's usage. Returns the granted bytes that its writes have to leave room for.
-    pub(crate) fn exchange_usage(&self, core: MemoryUsage) -> usize {
+    /// Takes the core's usage. Returns what the core has to leave room for.
+    pub(crate) fn exchange_usage(&self, core: MemoryUsage) -> ExternalMemory {
         *self.core.lock() = core;
-        // A third of a request's grant is the value that it writes. Writes would otherwise wait for their own memory.
-        self.held().saturating_sub(self.held_by(Class::Requests) / 3)
+        ExternalMemory {
+            reserve_bytes: self.limits().reserve_bytes(),
+            // A third of a request's grant is the value that it writes. Writes would otherwise wait for their own memory.
+            granted_bytes: self.held().saturating_sub(self.held_by(Class::Requests) / 3),
+            margin_bytes: self.margin_beside(self.held_by(Class::Responses)),
+        }
     }
 
-    /// Sets by how much the process was measured to be larger than it should be. That counts as the program's own memory.
+    /// Sets by how much a process whose calls took all free memory would exceed its tolerated size, according to a measurement.
     pub(crate) fn set_excess_bytes(&self, bytes: usize) {
         self.excess_bytes.store(bytes, Ordering::Relaxed);
     }
@@ -202,17 +208,20 @@ impl Budget {
         self.connections.load(Ordering::Relaxed) * CONNECTION_BYTES
     }
 
+    /// What is left for grants and transactions, if the core uses this much.
+    fn free_bytes(&self, core_bytes: usize) -> usize {
+        self.limits().memory_bytes.saturating_sub(core_bytes).max(self.limits().reserve_bytes())
+    }
+
     /// What is left for grants. Connections are not refused for memory, so they take at most half.
     fn capacity(&self) -> usize {
-        let limits = self.limits();
         let core = *self.core.lock();
-        let bytes = limits.memory_bytes.saturating_sub(core.total_bytes()).max(limits.reserve_bytes());
-        let bytes = bytes.saturating_sub(core.transaction_bytes);
+        let bytes = self.free_bytes(core.total_bytes()).saturating_sub(core.transaction_bytes);
         bytes - self.connection_bytes().saturating_sub(FREE_CONNECTIONS * CONNECTION_BYTES).min(bytes / 2)
     }
 
-    /// The capacity for a call that holds `call_bytes`. Concurrent messages leave room for the program's own memory, up to half of the
-    /// capacity. So that memory reduces concurrency, but neither the memory for data nor the size of a binary message that is alone.
+    /// The capacity for a call that holds `call_bytes`. Concurrent messages leave room for the program's own memory. So that memory
+    /// reduces concurrency, but neither the memory for data nor the size of a binary message that is alone.
     fn capacity_for(&self, class: Class, call_bytes: usize) -> usize {
         let (capacity, messages) = (self.capacity(), [Class::Requests, Class::Responses]);
         if !messages.contains(&class) {
@@ -220,13 +229,33 @@ impl Budget {
         }
         let others_bytes =
             messages.iter().map(|class| self.held_by(*class)).sum::<usize>().saturating_sub(call_bytes);
-        capacity - self.margin_bytes(capacity).min(others_bytes * PROGRAM_BYTES_PER_BYTE)
+        capacity.saturating_sub(self.margin_beside(others_bytes))
     }
 
-    /// The part of `free_bytes` that is left to the program's own memory.
-    fn margin_bytes(&self, free_bytes: usize) -> usize {
-        let usual_bytes = PROGRAM_BYTES.min(self.limits().memory_bytes / PROGRAM_DIVISOR);
-        (usual_bytes + self.excess_bytes.load(Ordering::Relaxed)).min(free_bytes / 2)
+    /// The free memory that a message or a large transaction leaves to the program, if other messages have `others_bytes`.
+    fn margin_beside(&self, others_bytes: usize) -> usize {
+        if others_bytes == 0 {
+            return 0;
+        }
+        let free_bytes = self.free_bytes(self.core.lock().total_bytes());
+        let margin_bytes = self.usual_margin_bytes(free_bytes).max(self.excess_bytes.load(Ordering::Relaxed));
+        margin_bytes.min(others_bytes.saturating_mul(PROGRAM_BYTES_PER_BYTE))
+    }
+
+    /// The part of `free_bytes` that is left to the program's own memory, unless that was measured to be larger.
+    fn usual_margin_bytes(&self, free_bytes: usize) -> usize {
+        PROGRAM_BYTES.min(self.limits().memory_bytes / PROGRAM_DIVISOR).min(free_bytes / 2)
+    }
+
+    /// The part of `free_bytes` that a text may use. It leaves the margin even if it is alone, but always gets half.
+    fn text_bytes_max(&self, free_bytes: usize) -> usize {
+        let excess_bytes = self.excess_bytes.load(Ordering::Relaxed).min(free_bytes / 2);
+        free_bytes - self.usual_margin_bytes(free_bytes).max(excess_bytes)
+    }
+
+    /// The largest text once all other calls have ended, and history has given way.
+    fn lone_text_bytes_max(&self) -> usize {
+        self.text_bytes_max(self.free_bytes(self.core.lock().live_bytes))
     }
 
     /// Adds bytes if every holder's share or the overdraft allows it, or if they are forced. Returns those that are overdrawn.
@@ -245,17 +274,18 @@ impl Budget {
         let (message_bytes, is_text) = match claim {
             Claim::Response { held_bytes, is_text } => (held_bytes, is_text),
             // A request is one message, in however many steps it is decoded.
-            Claim::Shared | Claim::Forced => (if class == Class::Requests { call_bytes } else { 0 }, false),
+            Claim::Shared | Claim::Reply | Claim::Forced => {
+                (if class == Class::Requests { call_bytes } else { 0 }, false)
+            }
         };
         let share = |holder: Holder| {
             let left = capacity.saturating_sub(held - own(holder));
             let share =
                 holder.share(own(holder).saturating_sub(message_bytes), left, self.limits().reserve_bytes());
-            // Text leaves the margin even if it is alone. That never takes it below the usual share of a connection.
             if is_text && matches!(holder, Holder::Connection(..)) {
                 // The transaction that has read the values, which are half of the bytes, may not have ended yet.
                 let left = left.saturating_add(self.core.lock().transaction_bytes.min(bytes / 2));
-                share.min(left - self.margin_bytes(left))
+                share.min(self.text_bytes_max(left))
             } else {
                 share
             }

@@ -409,8 +409,8 @@ impl EventLoop {
         let has_started = self.start_waiting();
         let state = &mut *inner.state.borrow_mut();
         let budget = inner.peers.budget();
-        let granted_bytes = budget.exchange_usage(state.core.memory_usage());
-        state.core.set_external_bytes(budget.limits().reserve_bytes(), granted_bytes);
+        let external = budget.exchange_usage(state.core.memory_usage());
+        state.core.set_external_memory(external);
         let is_defragmenting = state.resident.poll(now, &mut *state.core, budget);
         while let Some(report) = state.core.poll_report() {
             inner.recent.record(&report);

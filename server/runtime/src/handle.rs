@@ -56,7 +56,7 @@ impl ReplySender {
         if is_write {
             grant.force(bytes);
         } else if bytes > offload::INLINE_PARSE_BYTES_MAX {
-            charged = grant.resize(bytes);
+            charged = grant.resize_for_reply(bytes);
         }
         // The caller may have stopped waiting.
         _ = sender.send(charged.map(|()| (reply, grant)));

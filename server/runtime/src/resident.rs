@@ -1,7 +1,7 @@
 //! Compares the resident size of the process with what the budget counts, and acts on the difference.
 //!
-//! When memory that nothing counts has grown, a pass of the [`Defragmenter`] returns it. If the process exceeds its limit all the same,
-//! the budget admits fewer large calls at once, and the core delays the writes that add data.
+//! When memory that nothing counts has grown, a pass of the [`Defragmenter`] returns it. What remains makes the budget admit
+//! fewer large calls at once. If the process exceeds its limit all the same, the core delays the writes that add data.
 //!
 //! Invariants:
 //! 1. The measurement never reduces the memory for data, and costs no history. A pause of growth ends before a write's deadline.
@@ -67,6 +67,13 @@ impl Reading {
 
     fn resident_bytes_max(self) -> usize {
         self.limit_bytes.saturating_add(TOLERATED_BYTES)
+    }
+
+    /// By how much the process would exceed its tolerated size if calls took all free memory.
+    fn excess_bytes(self) -> usize {
+        // Further from the limit, the uncounted memory includes freed blocks, which the next calls reuse.
+        let is_trimmed = self.resident_bytes >= allocator::trim_above_bytes(self.limit_bytes);
+        if is_trimmed { self.uncounted_bytes().saturating_sub(TOLERATED_BYTES) } else { 0 }
     }
 
     fn step_bytes(self) -> usize {
@@ -153,7 +160,7 @@ impl ResidentWatch {
         self.residue_bytes =
             self.residue_bytes.min(reading.resident_bytes.saturating_sub(reading.live_bytes));
 
-        budget.set_excess_bytes(reading.resident_bytes.saturating_sub(reading.resident_bytes_max()));
+        budget.set_excess_bytes(reading.excess_bytes());
         let pause_max = budget.limits().operation_deadline / PAUSE_DIVISOR;
         let is_paused = self.pauses.update(now, reading, self.pass.is_some(), pause_max);
         core.set_growth_paused(is_paused);
@@ -204,6 +211,13 @@ mod tests {
         assert!(!reading(1000, 970).is_worth_a_pass(0));
         assert!(!reading(1000, 890).is_worth_a_pass(100 * MIB));
         assert!(reading(1000, 870).is_worth_a_pass(100 * MIB));
+    }
+
+    #[test]
+    fn uncounted_memory_is_taken_from_calls_only_near_the_limit() {
+        assert_eq!(reading(1010, 910).excess_bytes(), 100 * MIB - TOLERATED_BYTES);
+        assert_eq!(reading(970, 950).excess_bytes(), 0);
+        assert_eq!(reading(700, 400).excess_bytes(), 0);
     }
 
     #[test]

@@ -163,6 +163,14 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
             ),
             "read fewer keys in each call, or raise --max-memory (KVNODE_MAX_MEMORY)",
         ),
+        Failure::ResponseTooLarge { size_bytes, limit_bytes } => Diagnostic::new(
+            errors::RESPONSE_MEMORY_EXHAUSTED,
+            "not enough memory for the response; nothing was applied",
+            format!(
+                "its values have {size_bytes} bytes, and the node's data leaves room for {limit_bytes} as JSON"
+            ),
+            "read fewer keys in each call, use gRPC, or raise --max-memory (KVNODE_MAX_MEMORY)",
+        ),
         Failure::TooManyRemoved { items, items_max } => Diagnostic::new(
             errors::TOO_MANY_OPERATIONS,
             "too many items to remove from a list; nothing was applied",

@@ -163,7 +163,7 @@ impl Core for UnknownOutcomeCore {
     fn memory_usage(&self) -> MemoryUsage {
         MemoryUsage::default()
     }
-    fn set_external_bytes(&mut self, _: usize, _: usize) {}
+    fn set_external_memory(&mut self, _: dht::ExternalMemory) {}
     fn set_growth_paused(&mut self, _: bool) {}
     fn defragment(&mut self, _: &mut dht::DefragmentCursor, _: &mut dyn store::defragment::Heap) -> bool {
         true

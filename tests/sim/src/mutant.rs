@@ -523,8 +523,8 @@ impl Core for MutantNode {
     fn memory_usage(&self) -> MemoryUsage {
         self.node.memory_usage()
     }
-    fn set_external_bytes(&mut self, reserve_bytes: usize, granted_bytes: usize) {
-        self.node.set_external_bytes(reserve_bytes, granted_bytes);
+    fn set_external_memory(&mut self, external: dht::ExternalMemory) {
+        self.node.set_external_memory(external);
     }
     fn set_growth_paused(&mut self, is_paused: bool) {
         self.node.set_growth_paused(is_paused);

@@ -26,6 +26,8 @@ pub struct TxRequest {
     pub conflicts: u32,
     /// Whether the transaction is expected to be read-only. The reads of its first call are then valid at one instant.
     pub is_read_only: bool,
+    /// If its large values exceed this size, the call fails with [`ResponseTooLarge`](super::Failure::ResponseTooLarge) before it reads them.
+    pub response_bytes_max: Option<usize>,
     /// The keys that its reads reserve until the commit. See [`TxRequest::reserve`].
     pub reserved_keys: BTreeSet<Key>,
     /// Makes this a commit with a point. `commit` must then be set, and `op` must not. Needs feature level 6.

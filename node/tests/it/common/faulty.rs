@@ -244,8 +244,8 @@ impl Core for FaultyCore {
         self.node.memory_usage()
     }
 
-    fn set_external_bytes(&mut self, reserve_bytes: usize, granted_bytes: usize) {
-        self.node.set_external_bytes(reserve_bytes, granted_bytes);
+    fn set_external_memory(&mut self, external: dht::ExternalMemory) {
+        self.node.set_external_memory(external);
     }
 
     fn set_growth_paused(&mut self, is_paused: bool) {

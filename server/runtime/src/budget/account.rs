@@ -175,7 +175,10 @@ impl Call {
         let [old, new] = sizes.map(|bytes| if bytes > class.free_bytes() { bytes } else { 0 });
         let budget = &self.origin.budget;
         if new > old {
-            let (holders, call_bytes) = (self.holders(state.tenant, class), state.counted.iter().sum());
+            // The operations of a batch run concurrently. Replies beyond the margin could not be converted to text anyway.
+            let is_concurrent = claim == Claim::Reply && state.responds_with_text;
+            let call_bytes = if is_concurrent { state.held } else { state.counted }.iter().sum();
+            let holders = self.holders(state.tenant, class);
             state.overdrawn += budget.take(holders, class, new - old, call_bytes, claim)?;
         } else if new < old {
             budget.release(self.holders(state.tenant, class), class, old - new, &mut state.overdrawn);
@@ -417,6 +420,12 @@ impl Account {
         self.0.state.lock().responds_with_text = true;
     }
 
+    /// If the response is text, the most bytes of values for which [`Account::hold_response`] would succeed in an idle node.
+    pub fn text_value_bytes_max(&self) -> Option<usize> {
+        let is_text = self.0.state.lock().responds_with_text;
+        is_text.then(|| self.budget().lone_text_bytes_max() / 2)
+    }
+
     /// What it holds of a class until the call is answered.
     pub fn held_bytes(&self, class: Class) -> usize {
         self.0.state.lock().held[class.index()]
@@ -512,6 +521,11 @@ impl Grant {
     #[inline]
     pub fn resize(&mut self, bytes: usize) -> Result<(), Diagnostic> {
         self.set(bytes, Claim::Shared)
+    }
+
+    /// Like [`Grant::resize`], for one of the core's replies to a call.
+    pub(crate) fn resize_for_reply(&mut self, bytes: usize) -> Result<(), Diagnostic> {
+        self.set(bytes, Claim::Reply)
     }
 
     /// Changes its size, whether that fits or not.

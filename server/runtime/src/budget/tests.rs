@@ -62,7 +62,45 @@ fn a_process_that_is_too_large_admits_fewer_calls_at_once_but_the_same_data_and_
     assert!(call(&budget, "jobs").reserve(Class::Responses, 192 * MIB).is_ok());
     let take = |number: u32| call(&budget, &number.to_string()).reserve(Class::Responses, MIB).ok();
     let grants = Vec::from_iter((0..).map_while(take));
-    assert_eq!(grants.len() * MIB, 206 * MIB - PROGRAM_BYTES);
+    assert_eq!(grants.len() * MIB, 206 * MIB);
+}
+
+fn full_budget(transaction_bytes: usize) -> Arc<Budget> {
+    let budget = budget_of(256 * MIB);
+    budget.exchange_usage(MemoryUsage { live_bytes: 208 * MIB, transaction_bytes, ..MemoryUsage::default() });
+    budget
+}
+
+#[test]
+fn concurrent_calls_on_a_full_node_get_only_the_memory_that_the_process_really_has() {
+    for (excess_mib, transaction_mib, responses_mib) in [(0, 0, 24), (30, 0, 18), (500, 0, 12), (0, 12, 12)] {
+        let budget = full_budget(transaction_mib * MIB);
+        budget.set_excess_bytes(excess_mib * MIB);
+        let take = |number: u32| call(&budget, &number.to_string()).reserve(Class::Responses, MIB).ok();
+        assert_eq!(Vec::from_iter((0..).map_while(take)).len(), responses_mib);
+    }
+}
+
+#[test]
+fn a_transaction_leaves_the_margin_only_beside_responses() {
+    let (budget, usage) = (full_budget(0), MemoryUsage { live_bytes: 208 * MIB, ..MemoryUsage::default() });
+    let _request = call(&budget, "own").reserve(Class::Requests, 10 * MIB).expect("it fits");
+    assert_eq!(budget.exchange_usage(usage).margin_bytes, 0);
+    let _response = call(&budget, "other").reserve(Class::Responses, 10 * MIB).expect("it fits");
+    assert_eq!(budget.exchange_usage(usage).margin_bytes, 24 * MIB);
+}
+
+#[test]
+fn a_batch_keeps_no_more_replies_than_its_text_can_hold() {
+    let budget = full_budget(0);
+    let account = call(&budget, "jobs");
+    assert_eq!(account.text_value_bytes_max(), None);
+    account.expect_text_response();
+    let reply = || {
+        let mut grant = account.grant(Class::Responses);
+        grant.resize_for_reply(MIB).is_ok().then_some(grant)
+    };
+    assert_eq!(Some(Vec::from_iter(from_fn(reply)).len() * MIB), account.text_value_bytes_max());
 }
 
 #[test]

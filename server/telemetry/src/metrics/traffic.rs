@@ -128,6 +128,7 @@ fn failure_reason(f: &Failure) -> &'static str {
         | Failure::ValueTooLong { .. }
         | Failure::TooMuchEdited { .. }
         | Failure::TooMuchRead { .. }
+        | Failure::ResponseTooLarge { .. }
         | Failure::TooManyRemoved { .. } => "too_long",
         Failure::KeyReserved
         | Failure::KeyTwice

@@ -98,6 +98,7 @@ fn outcome_of(r: &TxReport) -> (TransactionEnd, String) {
             | Failure::ValueTooLong { .. }
             | Failure::TooMuchEdited { .. }
             | Failure::TooMuchRead { .. }
+            | Failure::ResponseTooLarge { .. }
             | Failure::TooManyRemoved { .. } => not_done("too large"),
             Failure::Unknown { .. } | Failure::CommitUnknown => {
                 (TransactionEnd::Unknown, "no node could confirm the outcome".to_owned())

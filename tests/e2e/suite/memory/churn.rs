@@ -75,10 +75,10 @@ impl Member {
         })
     }
 
-    fn peak_mib(&self) -> Res<u64> {
+    fn status_mib(&self, field: &str) -> Res<u64> {
         let status = self.process_file("status")?;
-        let kib = || status.split_once("VmHWM:")?.1.split_whitespace().next()?.parse::<u64>().ok();
-        kib().map(|kib| kib >> 10).ok_or_else(|| format!("{} reports no peak", self.addr))
+        let kib = || status.split_once(field)?.1.split_whitespace().next()?.parse::<u64>().ok();
+        kib().map(|kib| kib >> 10).ok_or_else(|| format!("{} reports no {field}", self.addr))
     }
 
     fn cpu_time(&self) -> Res<Duration> {
@@ -174,16 +174,19 @@ impl Churn {
         Ok(())
     }
 
-    /// Prints the nodes' data and peaks after a step, and fails if one was killed.
+    /// Prints the nodes' memory after a step and their peaks during it, and fails if one was killed.
     fn check(&mut self, step: &str) -> Res<()> {
-        let (mut data_mib, mut peaks_mib) = (Vec::new(), Vec::new());
+        let (mut data_mib, mut resident_mib, mut peaks_mib) = (Vec::new(), Vec::new(), Vec::new());
         for member in &self.members {
             member.check_alive()?;
             data_mib.push(member.metric("kvnode_memory_bytes")? >> 20);
-            peaks_mib.push(member.peak_mib()?);
+            resident_mib.push(member.status_mib("VmRSS:")?);
+            peaks_mib.push(member.status_mib("VmHWM:")?);
+            // This resets the peak.
+            std::fs::write(format!("/proc/{}/clear_refs", member.pid), "5").map_err(|e| e.to_string())?;
         }
         println!(
-            "{:>5} s, {step}: data {data_mib:?} MiB, peaks {peaks_mib:?} MiB",
+            "{:>5} s, {step}: data {data_mib:?} MiB, resident {resident_mib:?} MiB, peaks {peaks_mib:?} MiB",
             self.began.elapsed().as_secs()
         );
         self.peak_mib = peaks_mib.into_iter().fold(self.peak_mib, u64::max);

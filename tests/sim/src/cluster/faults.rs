@@ -6,6 +6,7 @@ use crate::machine::Machine;
 use crate::process::{Input, ProcessKind};
 use crate::volume::Exit;
 use core::time::Duration;
+use dht::ExternalMemory;
 use ring::{NodeId, NodeRef};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -138,7 +139,8 @@ impl<M: Machine> Cluster<M> {
         for p in self.processes.values_mut() {
             let limit_bytes =
                 self.settings.topology.config_at(p.me.addr, &self.settings.config).memory_bytes_max;
-            p.machine.set_external_bytes(if is_taken { limit_bytes } else { 0 }, 0);
+            let reserve_bytes = if is_taken { limit_bytes } else { 0 };
+            p.machine.set_external_memory(ExternalMemory { reserve_bytes, ..ExternalMemory::default() });
         }
     }
 

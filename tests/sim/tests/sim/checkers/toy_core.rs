@@ -48,7 +48,7 @@ macro_rules! unused_core_methods {
         fn memory_usage(&self) -> dht::MemoryUsage {
             dht::MemoryUsage::default()
         }
-        fn set_external_bytes(&mut self, _: usize, _: usize) {}
+        fn set_external_memory(&mut self, _: dht::ExternalMemory) {}
         fn set_growth_paused(&mut self, _: bool) {}
         fn defragment(&mut self, _: &mut dht::DefragmentCursor, _: &mut dyn store::defragment::Heap) -> bool {
             true

@@ -97,6 +97,17 @@ fn one_transaction_may_use_all_free_memory_but_no_more() {
 }
 
 #[test]
+fn values_that_would_not_fit_into_the_response_are_not_read() {
+    let mut h = with_values(Release::Current, 64 * MIB, 8);
+    let read = |keys| TxRequest { response_bytes_max: Some(5 * MIB), ..one_call(steps(keys, get)) };
+    let id = submit(&mut h, 3, read(8));
+    let (replies, peak_bytes) = replies_and_peak(&mut h, vec![id]);
+    assert!(matches!(replies[..], [Reply::Failed(Failure::ResponseTooLarge { .. })]), "{replies:?}");
+    assert_eq!(peak_bytes, 0);
+    assert!(is_committed(&call(&mut h, 3, read(4))));
+}
+
+#[test]
 fn transactions_of_many_keys_take_turns_and_leave_room_for_other_clients() {
     let mut h = hosts(Config { operations_max: 4096, ..Config::default() }).formed(3);
     commit(&mut h, 3, one_call(vec![put("large", Value::bytes(&vec![7; MIB]))]));
