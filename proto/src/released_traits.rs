@@ -1,6 +1,6 @@
 //! Traits that generated messages had in an earlier release, and that prost no longer derives for them.
 
-use crate::v1::{CollectionPermissions, WatchRequest};
+use crate::v1::{CollectionPermissions, UndoRequest, WatchRequest};
 use core::hash::{Hash, Hasher};
 
 /// Equality is reflexive unless a parameter of the filter is NaN.
@@ -23,6 +23,15 @@ impl Hash for CollectionPermissions {
     }
 }
 
+impl Eq for UndoRequest {}
+
+impl Hash for UndoRequest {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        let UndoRequest { collection, revision, dry_run, skip_changed, ranges, prefix } = self;
+        (collection, revision, dry_run, skip_changed, ranges, prefix).hash(state);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -32,5 +41,11 @@ mod tests {
     fn permissions_of_a_collection_can_be_hashed() {
         let of = |name: &str| CollectionPermissions { collection: name.to_owned(), ..Default::default() };
         assert_eq!(HashSet::from(["a", "b", "a"].map(of)).len(), 2);
+    }
+
+    #[test]
+    fn a_request_to_undo_can_be_hashed() {
+        let of = |revision| UndoRequest { revision, ..Default::default() };
+        assert_eq!(HashSet::from([1, 2, 1].map(of)).len(), 2);
     }
 }
