@@ -6,7 +6,7 @@ use crate::context::timing::Timing;
 use crate::partition::Partition;
 use crate::replication::Replicas;
 use core::time::Duration;
-use ring::members::{LeaderRank, Member, MemberState, Vote};
+use ring::members::{LeaderRank, Member, MemberState, Standing, Vote};
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
 
@@ -47,7 +47,7 @@ impl LeaderBalancer {
             return;
         }
         let staying = ctx.leader_order(id, present).filter(|n| targets.iter().any(|t| t.id == n.id));
-        if let Some(next) = successor(ctx, staying)
+        if let Some(next) = stand_in(ctx, replicas, id, staying.clone()).or_else(|| successor(ctx, staying))
             && self.can_transfer(ctx, replicas, id, next.id)
         {
             self.transfer_leadership(ctx, replicas, id, next.id);
@@ -97,11 +97,11 @@ impl LeaderBalancer {
         }
         // A member that is catching up would delay the writes. Only a leader that is to be removed hands over to it anyway.
         let next = if ctx.member(leader.id).is_catching_up && targets.iter().any(|n| n.id == ctx.me.id) {
-            successor(ctx, candidates)
+            successor(ctx, candidates.clone())
         } else {
             Some(leader)
         };
-        let Some(next) = next else { return false };
+        let Some(next) = stand_in(ctx, replicas, id, candidates).or(next) else { return false };
         let is_needed = ctx.member(next.id).rank() < own_rank || targets.iter().all(|n| n.id != ctx.me.id);
         if !self.can_transfer(ctx, replicas, id, next.id) {
             return false;
@@ -168,6 +168,25 @@ impl LeaderBalancer {
 fn successor(ctx: &Context, members: impl Iterator<Item = NodeRef>) -> Option<NodeRef> {
     let own_rank = ctx.member(ctx.me.id).rank();
     members.filter(|n| ctx.member(n.id).can_succeed(own_rank)).min_by_key(|n| ctx.member(n.id).leader_key())
+}
+
+/// If this node is slow and its successor lags, the best member that could take over now.
+///
+/// Behind a full link, a member that the quorum does not need may never catch up. It can do so from the stand-in, which then hands over to it.
+fn stand_in(
+    ctx: &Context,
+    replicas: &Replicas,
+    id: PartitionId,
+    members: impl Iterator<Item = NodeRef> + Clone,
+) -> Option<NodeRef> {
+    if !matches!(ctx.member(ctx.me.id).rank(), LeaderRank::Outranked(Standing { is_slow: true, .. })) {
+        return None;
+    }
+    let log = &replicas.get(id)?.log;
+    if log.can_take_over(successor(ctx, members.clone())?.id) {
+        return None;
+    }
+    successor(ctx, members.filter(|n| log.can_take_over(n.id)))
 }
 
 /// Whether a handover does more good than harm. An election that needs a slow vote interrupts the reads, which need no

@@ -519,16 +519,21 @@ impl<C: Payload> Replica<C> {
         l.followers.iter().any(|f| f.node.id == id && f.promise_count.is_some_and(is_current))
     }
 
-    /// Asks member `to` to take over, if it has all decided entries or they travel ahead of this request. Returns
-    /// whether it was asked.
-    pub fn transfer_leadership(&self, to: NodeId, out: &mut Outbox<C>) -> bool {
+    /// Whether member `id` has all decided entries, or they would travel ahead of a request to take over.
+    pub fn can_take_over(&self, id: NodeId) -> bool {
         let Role::Leader(l) = &self.role else { return false };
         // Under steady writes, a follower that is farther away than the quorum never has them all.
         let is_close = |f: &FollowerProgress| {
             f.up_to > 0 && f.was_sent(self.chosen) && f.in_flight_bytes <= HANDOVER_BYTES_MAX
         };
-        match l.followers.iter().find(|f| f.node.id == to && (f.up_to >= self.chosen || is_close(f))) {
-            Some(f) if l.first_index <= self.chosen && !l.is_sealed => {
+        l.followers.iter().any(|f| f.node.id == id && (f.up_to >= self.chosen || is_close(f)))
+    }
+
+    /// Asks member `to` to take over, if it [can](Replica::can_take_over). Returns whether it was asked.
+    pub fn transfer_leadership(&self, to: NodeId, out: &mut Outbox<C>) -> bool {
+        let Role::Leader(l) = &self.role else { return false };
+        match l.followers.iter().find(|f| f.node.id == to) {
+            Some(f) if self.can_take_over(to) && l.first_index <= self.chosen && !l.is_sealed => {
                 self.send(f.node, PaxosBody::TransferLeadership, out);
                 true
             }

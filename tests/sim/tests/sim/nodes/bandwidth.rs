@@ -277,6 +277,22 @@ fn a_slow_leader_does_not_send_its_undecided_entries_to_a_successor_that_wins_wi
 }
 
 #[test]
+fn a_slow_leader_does_not_wait_for_a_successor_that_lags() {
+    for lagging in [2, 3] {
+        let mut h = ring_with_keys();
+        let key = &keys_led_by(&h, 1)[0];
+        h.mute(&[1], &[lagging], "Accept");
+        (0..20).for_each(|_| store(&mut h, 1, key, &value(50_000)));
+        h.limit_rate(&[1], &[2, 3], 2 * MBIT);
+        for _ in 0..40 {
+            h.submit(1, put(key, &value(50_000)));
+            h.advance_ms(120);
+        }
+        assert!(!keys_led_by(&h, 1).contains(key), "node {lagging} lags");
+    }
+}
+
+#[test]
 fn a_long_promise_that_an_election_needs_crosses_a_busy_link() {
     for (ahead, behind) in [(2, 3), (3, 2)] {
         let mut h = ring_with_keys();
