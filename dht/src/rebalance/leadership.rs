@@ -172,7 +172,8 @@ fn successor(ctx: &Context, members: impl Iterator<Item = NodeRef>) -> Option<No
 
 /// If this node is slow and its successor lags, the best member that could take over now.
 ///
-/// Behind a full link, a member that the quorum does not need may never catch up. It can do so from the stand-in, which then hands over to it.
+/// If the leader's link is saturated, a follower that the quorum does not need may never catch up. That follower catches up with
+/// the interim leader instead, which then transfers the leadership to it.
 fn stand_in(
     ctx: &Context,
     replicas: &Replicas,

@@ -142,8 +142,8 @@ impl Alarms {
     /// The node to ask for a snapshot that `proposed` could send. A node outside the majority of a recent verdict has
     /// perhaps diverged and does not know that yet, so a member of that majority takes its place.
     ///
-    /// Asking nobody would not do. A repaired replica often leads again at once, and only its hints make a member that lags
-    /// ask for a snapshot.
+    /// The request must not simply be dropped. A repaired replica often becomes the leader again at once, and a lagging
+    /// follower requests a snapshot only in response to that leader's hints.
     pub(crate) fn snapshot_source(
         &self,
         ctx: &mut Context,

@@ -66,7 +66,7 @@ impl<C: Payload> Replica<C> {
         }
         let mut batch_bytes = out.limits.batch_bytes;
         if ballot > self.promised {
-            // A leader behind a slow link has many entries that nobody else has. Its successor usually wins without them,
+            // A leader behind a slow link has many unreplicated entries. Its successor usually wins without them,
             // and they would only delay the handover of the other partitions. A successor that needs them asks again.
             if self.is_leader()
                 && let Some(room) = process.link_room(from.id)

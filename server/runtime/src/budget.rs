@@ -42,7 +42,7 @@ const OVERDRAFT_BYTES_MAX: usize = 4 << 20;
 /// The program and the allocator's overhead. A small node counts only this fraction of its limit.
 pub(crate) const PROGRAM_BYTES: usize = 40 << 20;
 const PROGRAM_DIVISOR: usize = 6;
-/// Each byte in the messages of other calls pays for so many of those. So concurrent calls always get a quarter of the free memory.
+/// The margin is at most this multiple of the other calls' messages. So concurrent calls get at least a quarter of the capacity.
 const PROGRAM_BYTES_PER_BYTE: usize = 3;
 
 /// What the limits of all classes derive from.
@@ -247,13 +247,13 @@ impl Budget {
         PROGRAM_BYTES.min(self.limits().memory_bytes / PROGRAM_DIVISOR).min(free_bytes / 2)
     }
 
-    /// The part of `free_bytes` that a text may use. It leaves the margin even if it is alone, but always gets half.
+    /// The part of `free_bytes` that a JSON response may use. It leaves the margin even if it is alone, but always gets half.
     fn text_bytes_max(&self, free_bytes: usize) -> usize {
         let excess_bytes = self.excess_bytes.load(Ordering::Relaxed).min(free_bytes / 2);
         free_bytes - self.usual_margin_bytes(free_bytes).max(excess_bytes)
     }
 
-    /// The largest text once all other calls have ended, and history has given way.
+    /// The largest JSON response once all other calls have ended, and history has been compacted.
     fn lone_text_bytes_max(&self) -> usize {
         self.text_bytes_max(self.free_bytes(self.core.lock().live_bytes))
     }
