@@ -66,6 +66,8 @@ agents:
   enabled: false
   # A Secret with the key `agent.credential`.
   credentialSecret: ""
+  # The nodes' tag by default. Set it to keep the agents at the old version until the ring's upgrade is finished.
+  imageTag: ""
   # Further arguments, such as ["--dns-listen", "$(HOST_IP):8600"].
   args: []
   resources:

@@ -23,8 +23,10 @@ labels:
 {{ .Values.secret.name | default (include "kvnode.name" .) }}
 {{- end }}
 
+{{/* The image for (list CONTEXT TAG). An empty TAG means that of the nodes. */}}
 {{- define "kvnode.image" -}}
-{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- $root := first . -}}
+{{ $root.Values.image.repository }}:{{ last . | default $root.Values.image.tag | default $root.Chart.AppVersion }}
 {{- end }}
 
 {{- define "kvnode.zoneSource" -}}

@@ -28,7 +28,7 @@ spec:
         - { name: state, emptyDir: {} }
       containers:
         - name: agent
-          image: {{ include "kvnode.image" . | quote }}
+          image: {{ include "kvnode.image" (list . .Values.agents.imageTag) | quote }}
           args:
             - agent
             - --endpoint={{ $name }}

@@ -72,7 +72,7 @@ spec:
           secret: { secretName: {{ include "kvnode.secretName" . | quote }}, defaultMode: 288 }
       containers:
         - name: kvnode
-          image: {{ include "kvnode.image" . | quote }}
+          image: {{ include "kvnode.image" (list . "") | quote }}
           {{- with .Values.backup.envSecret }}
           envFrom:
             - secretRef: { name: {{ quote . }} }

@@ -88,6 +88,15 @@ def values_reach_the_objects():
         assert variables(render("kvnode", f"--kube-version={version}"))["KVNODE_ZONE"]["fieldRef"]["fieldPath"] == field
 
 
+def the_agents_can_stay_at_the_old_version():
+    def agents(*flags):
+        return render("kvnode", *EVERYTHING, *flags)["DaemonSet", "kvnode-agent"]["spec"]
+
+    assert agents()["template"]["spec"]["containers"][0]["image"] == "mirror/kvnode:next"
+    assert agents("--set=image.tag=later,agents.imageTag=next") == agents()
+    assert container(render("kvnode", *EVERYTHING, "--set=agents.imageTag=old"))["image"] == "mirror/kvnode:next"
+
+
 def it_renders_no_secret_and_nothing_random():
     parts = render("shop", *EVERYTHING)
     assert parts == render("shop", "--is-upgrade", *EVERYTHING)
@@ -114,5 +123,6 @@ it_passes_lint_and_fits_the_schemas()
 it_has_the_programs_version()
 it_agrees_with_the_manifests()
 values_reach_the_objects()
+the_agents_can_stay_at_the_old_version()
 it_renders_no_secret_and_nothing_random()
 it_refuses_wrong_values()
