@@ -192,6 +192,7 @@ mod tests {
 
     /// `cargo test --workspace --test ring_units placement -- --nocapture` prints the replica and leader imbalance.
     #[test]
+    #[ignore = "slow, but in the gate"]
     fn load_stays_even_while_nodes_come_and_go() {
         let p = partitions(3);
         let mut worst: BTreeMap<usize, [u64; 4]> = BTreeMap::new();
@@ -275,6 +276,7 @@ mod tests {
         }
 
         #[test]
+        #[ignore = "slow, but in the gate"]
         fn a_node_finds_the_partitions_that_are_placed_on_it(
             r in 0usize..5, ends in proptest::collection::vec(any::<u128>(), 0..40), is_even: bool,
         ) {

@@ -124,7 +124,11 @@ fn binary_under_test(build: fn() -> Result<PathBuf>) -> Result<PathBuf> {
 fn test(suite: &str, filters: &[&str]) -> Result {
     match suite {
         "quick" => run(cargo_test("--workspace --").args(filters)),
-        "slow" => run(cargo_test("--workspace --lib --test it --test wal -- --ignored").args(filters)),
+        "slow" => {
+            run(cargo_test("--workspace --lib --test it --test wal --test ring_units --test store_units")
+                .args(["--", "--ignored"])
+                .args(filters))
+        }
         "core" => {
             run(cargo_test("--release -p kvnode-sim-tests -p kvnode-core-tests --test sim --test paxos")
                 .args(["--", "--include-ignored"])

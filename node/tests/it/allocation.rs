@@ -112,6 +112,7 @@ fn json_allocates_within_the_bound() {
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
 fn logs_values_and_peer_messages_allocate_within_the_bound() {
     for bytes in BYTES {
         let count = bytes / 8;

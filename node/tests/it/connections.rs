@@ -53,6 +53,7 @@ fn all_streams_on_offer_can_be_opened_at_once() {
 
 /// etcd's Go client renews all its leases on one stream.
 #[test]
+#[ignore = "slow, but in the gate"]
 fn a_burst_of_small_messages_on_one_stream_is_served() {
     let node = launch::node();
     // The first call of etcd's API enables its fast path.

@@ -35,6 +35,7 @@ fn find(dir: &Path, needle: &[u8]) -> (PathBuf, Vec<u8>, usize) {
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
 fn check_finds_damage_and_recover_keeps_the_rest_and_the_original() {
     let (folder, ip) = (Folder::new("data-commands"), address());
     let dir = folder.path("data");

@@ -154,6 +154,7 @@ impl Clients {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow, but in the gate"]
 async fn every_client_uses_tls_and_authenticates() {
     let ring = tokio::task::block_in_place(|| Clients::start("users"));
     ring.rust_client().await;

@@ -331,6 +331,7 @@ async fn the_cursor_of_a_scan_is_not_the_hash_of_a_key_that_the_caller_may_not_r
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow, but in the gate"]
 async fn routing_needs_only_some_permission_to_read() {
     use proto::v1::cluster_client::ClusterClient;
     use proto::v1::{LeadersRequest, MembersRequest};

@@ -184,6 +184,7 @@ impl MemberCondition {
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
 fn the_rules_agree_in_every_state() {
     use {Contact::*, Vote::*};
     let state = |n: usize| MemberCondition {

@@ -187,6 +187,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow, but in the gate"]
     fn the_size_of_a_result_is_an_upper_bound_of_all_but_its_header(result in result()) {
         prop_assert!(postcard::to_allocvec(&result).unwrap().len() <= 32 + result.size_bytes());
     }

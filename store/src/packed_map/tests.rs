@@ -55,6 +55,7 @@ proptest! {
 
     /// Each step writes or removes a run of keys, so that leaves split and merge.
     #[test]
+    #[ignore = "slow, but in the gate"]
     fn it_behaves_like_a_btree_map(steps in proptest::collection::vec(
         (0u16..400, 1usize..4, 1usize..120, any_step(), proptest::option::weighted(0.9, prop_oneof![0usize..3, 509usize..515])),
         1..40,

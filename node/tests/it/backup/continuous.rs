@@ -70,6 +70,7 @@ fn reports(node: &Node, part: &str) -> bool {
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
 fn the_newest_point_has_the_writes_deletions_and_users_since_the_base() {
     let site = Site::new();
     let (folder, [source]) = (&site.folder, site.folder.rooted_ring(&site.flags()));
@@ -98,6 +99,7 @@ fn the_newest_point_has_the_writes_deletions_and_users_since_the_base() {
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
 fn an_idle_ring_writes_no_file_and_counts_as_saved() {
     let site = Site::new();
     let node = launch::node_with(&site.flags());
@@ -116,6 +118,7 @@ fn an_idle_ring_writes_no_file_and_counts_as_saved() {
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
 fn a_requested_backup_begins_a_new_chain_and_the_dashboard_lists_both() {
     let site = Site::new();
     let node = launch::node_with(&site.flags());
@@ -168,6 +171,7 @@ fn a_terminal_shows_the_restorable_times_in_both_formats() {
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
 fn a_lost_destination_is_reported_and_only_delays_the_next_delta() {
     let site = Site::new();
     let (node, away) = (launch::node_with(&site.flags()), site.folder.path("away"));
@@ -183,6 +187,7 @@ fn a_lost_destination_is_reported_and_only_delays_the_next_delta() {
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
 fn a_restarted_ring_continues_its_chain_unless_the_last_link_is_damaged() {
     let (site, ip) = (Site::new(), address());
     let data = path(&site.folder, "data");

@@ -79,6 +79,7 @@ fn of_a_member_and_its_exact_copy_only_one_keeps_the_id() {
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
 fn a_ring_of_an_older_release_at_a_known_address_is_reported() {
     let at = addresses::<2>();
     let listener = TcpListener::bind((at[1], 14195)).unwrap();

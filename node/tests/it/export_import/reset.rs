@@ -117,6 +117,7 @@ async fn a_prefix_is_reset_after_a_preview_and_nothing_outside_it_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow, but in the gate"]
 async fn many_keys_are_reset_and_the_preview_names_ten_of_each_kind() {
     let site = Site::new().await;
     let write = |keys: std::ops::Range<u32>, value: u32, space| {

@@ -98,6 +98,7 @@ const STEPS: &[(&str, [Option<Expected>; 2])] = &[
 ];
 
 #[test]
+#[ignore = "slow, but in the gate"]
 fn plain_keys_and_collections_differ_only_where_the_manual_says_so() {
     let node = launch::node();
     let sh = Shell::of(&node);

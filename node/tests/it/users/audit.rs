@@ -41,6 +41,7 @@ fn recorded<T>(folder: &Folder, node: &Node, act: impl FnOnce() -> T) -> Vec<Str
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
 fn every_protocol_records_a_change_and_a_refusal_once() {
     let folder = Folder::new("audit-protocols");
     let flags = format!(
@@ -75,6 +76,7 @@ fn every_protocol_records_a_change_and_a_refusal_once() {
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
 fn commands_are_recorded_with_their_keys_and_outcomes() {
     let folder = Folder::new("audit-commands");
     let [node] = &folder.rooted_ring(&["--audit-log", FILE]);

@@ -12,6 +12,7 @@ async fn call_as(ring: &NodeWithUsers, token: &str, method: &str, request: &Json
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow, but in the gate"]
 async fn a_user_with_permission_for_one_half_changes_and_learns_nothing_of_the_other() {
     let ring = NodeWithUsers::start();
     let plain = ring.add_user(&["plain", "--write", "job/"]);

@@ -22,6 +22,7 @@ fn json(text: &str) -> Json {
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
 fn a_change_at_one_node_is_in_force_at_all_when_the_command_returns() {
     let folder = Folder::new("ring-users");
     let [a, b, c] = &folder.rooted_ring(&[]);

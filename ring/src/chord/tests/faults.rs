@@ -59,6 +59,7 @@ fn the_ring_recovers_when_adjacent_nodes_fail() {
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
 fn lookups_route_around_failed_nodes() {
     let mut net = ring(5, 200);
     net.run(SECOND * 60);
@@ -98,6 +99,7 @@ fn a_graceful_leave_updates_the_neighbours_immediately() {
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
 fn a_ring_merges_after_a_network_partition() {
     for nodes in [2, 3, 4, 5, 6, 7, 8, 12, 40, 100] {
         for seed in 0..4 {
@@ -138,6 +140,7 @@ fn separate_rings_merge_after_one_introduction() {
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
 fn the_ring_converges_once_faults_stop() {
     for seed in 0..SEEDS {
         let mut net = Net::new(seed, ChordConfig { successors: 6, ..ChordConfig::default() });

@@ -55,6 +55,7 @@ fn measure(nodes: usize) -> Measurements {
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
 fn a_thousand_nodes_join_within_a_minute_and_find_each_other_in_few_hops() {
     println!("| nodes | converged after | hops, mean | max | messages per idle node and minute | max |");
     for nodes in [3, 10, 100, 1000] {

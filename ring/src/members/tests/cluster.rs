@@ -27,6 +27,7 @@ fn a_killed_node_is_dead_everywhere_within_1200_ms_and_not_before_it_is_suspecte
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
 fn no_member_is_declared_dead_at_20_percent_loss() {
     for (n, seed) in [(3u64, 1), (5, 2), (8, 3), (40, 4)] {
         let mut net = Net::new(n, seed);
@@ -83,6 +84,7 @@ fn tables_merge_after_a_network_partition() {
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
 fn a_hundred_nodes_know_each_other_soon_after_they_joined() {
     let mut net = Net::new(1, 5);
     for i in 2..=100 {
@@ -102,6 +104,7 @@ fn a_hundred_nodes_know_each_other_soon_after_they_joined() {
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
 fn high_latency_causes_no_probe_storm() {
     let mut net = Net::new(60, 3);
     net.run(Duration::from_secs(4));
@@ -160,6 +163,7 @@ fn a_one_way_cut_between_two_gives_one_death_each_and_no_flapping() {
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
 fn a_node_that_reaches_only_one_peer_stops_flapping() {
     let mut net = Net::new(10, 3);
     net.run(Duration::from_secs(2));

@@ -106,6 +106,7 @@ fn churn(seed: u64, size: usize, zones: usize, rounds: usize) -> Churn {
 
 /// `cargo test --workspace --test ring_units every_ring_size -- --nocapture` prints the worst figures.
 #[test]
+#[ignore = "slow, but in the gate"]
 fn every_ring_size_is_balanced_and_moves_little() {
     println!("| nodes | fullest / mean | most leaders / mean | moved / minimum |  (in thousandths)");
     for sizes in [4..=9, 10..=30, 31..=100] {

@@ -501,6 +501,7 @@ fn the_requests_of_a_base_do_not_grow_with_the_chains_of_the_last_day() {
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
 fn the_point_before_a_wipe_stays_as_long_as_the_weekly_backups() {
     // The ring is refilled before the next base or not, and the wipe is the first delta of a chain or not.
     for (is_refilled, is_first) in [(false, false), (true, false), (true, true)] {
@@ -558,6 +559,7 @@ fn thinning_removes_orphans_and_spares_a_chain_that_it_cannot_decrypt() {
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
 fn a_write_once_bucket_keeps_whole_chains_and_costs_a_bounded_number_of_requests() {
     let (objects, ring, requests) = (Objects::default(), TestRing::new(), Cell::new(0));
     let fate = |_: &str| {

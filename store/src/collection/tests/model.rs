@@ -236,6 +236,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
+    #[ignore = "slow, but in the gate"]
     fn no_result_depends_on_when_a_collection_settles(
         steps in proptest::collection::vec((0..18u8, 0..KEYS, 1..200u16), 1..50)
     ) {

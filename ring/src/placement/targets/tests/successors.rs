@@ -68,6 +68,7 @@ fn measure(size: usize, zones: usize) -> [usize; 5] {
 
 /// `cargo test --workspace --test ring_units few_nodes_share -- --nocapture` prints the figures.
 #[test]
+#[ignore = "slow, but in the gate"]
 fn few_nodes_share_partitions_and_few_replicas_move() {
     println!("| nodes | zones | pairs | fullest | most leaders | join | leave |  (in thousandths)");
     for (size, zones) in [(9, 0), (20, 0), (21, 3), (27, 0), (100, 0), (99, 3), (300, 0)] {

@@ -226,11 +226,13 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases / 16, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "slow, but in the gate"]
     fn every_point_is_whole_and_the_newest_has_all_that_was_recorded(steps in prop::collection::vec(step(), 0..120)) {
         run(&steps);
     }
 
     #[test]
+    #[ignore = "slow, but in the gate"]
     fn a_missing_or_damaged_link_is_named_and_never_gives_wrong_data(
         steps in prop::collection::vec(prop_oneof![12 => step(), 1 => harm()], 0..80),
     ) {

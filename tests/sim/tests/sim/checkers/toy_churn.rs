@@ -5,7 +5,7 @@ use super::shared_toy::Shared;
 use sim::{Profile, Scenario, Settings};
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_store_outside_all_processes_survives_every_fault() {
     let mut faults = std::collections::BTreeMap::new();
     for profile in [Profile::Churn, Profile::Crash, Profile::All] {

@@ -219,7 +219,7 @@ fn a_base_outlives_moves_and_its_chain_goes_on_after_them_and_a_power_cut() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_chain_keeps_the_change_logs_as_long_as_a_watcher_would() {
     let mut h = Hosts::ring(1, 3);
     let name = |n: usize| format!("{n:01000}");
@@ -407,7 +407,7 @@ fn a_delta_takes_a_few_messages_for_each_node_and_delays_writes_by_a_few_round_t
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_delta_among_27_nodes_is_as_cheap_for_each() {
     assert_delta_is_cheap(27, 1024);
 }

@@ -16,7 +16,7 @@ fn fill_disks(h: &mut Hosts) {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_ring_restarts_and_serves_reads_wherever_the_log_stood_when_the_disks_were_filled() {
     // The data takes several segments, and the steps cover all of a segment and all of a checkpoint.
     let prefix = "k".repeat(900);

@@ -71,7 +71,7 @@ fn an_abandoned_backup_frees_the_replicas_that_have_moved_away() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_full_node_sheds_no_replica_that_a_backup_has_pinned() {
     let config = Config { partitions: 64, memory_bytes_max: 1 << 20, ..Config::default() };
     let mut h = Hosts::with(1, config).formed(6);
@@ -96,7 +96,7 @@ fn a_full_node_sheds_no_replica_that_a_backup_has_pinned() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_cut_succeeds_while_replicas_move_without_a_break() {
     let mut h = Hosts::with(1, Config { partitions: 128, ..Config::default() }).formed(6);
     for n in 0..256 {

@@ -73,7 +73,7 @@ fn a_member_that_has_no_replacement_stays_absent() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn replaced_members_can_be_removed_even_if_they_are_the_majority_but_only_with_the_quorums() {
     let mut h = ring(hosts(), 9);
     let replaced = replace_five(&mut h);
@@ -90,7 +90,7 @@ fn replaced_members_can_be_removed_even_if_they_are_the_majority_but_only_with_t
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_forced_recovery_waits_for_replaced_members_and_the_status_names_them_again() {
     let mut h = ring(hosts(), 9);
     replace_five(&mut h);

@@ -120,7 +120,7 @@ fn a_restore_that_has_opened_some_partitions_only_opens_the_rest() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_write_that_races_with_a_restore_is_either_refused_or_kept() {
     let (mut kept, mut refused) = (0, 0);
     for delay_ms in 0..24 {

@@ -47,7 +47,7 @@ fn a_node_with_an_empty_volume_is_unready_until_the_replicas_of_the_lost_one_are
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn an_empty_volume_delays_readiness_at_any_address_and_in_larger_rings() {
     for (seed, nodes) in [(1, 3), (2, 3), (3, 5), (4, 5), (5, 14)] {
         for (signal, host) in [(Signal::Kill, 1), (Signal::Kill, 50), (Signal::Terminate, 1)] {

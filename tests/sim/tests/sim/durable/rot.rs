@@ -16,7 +16,7 @@ fn rot(h: &mut Hosts, volume: u16, choice: usize) {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn rot_on_every_disk_costs_nothing_after_a_scrub() {
     let (mut found, mut choice) = (0, 0);
     for seed in 0..12 {

@@ -151,7 +151,7 @@ fn a_member_that_missed_its_removal_drops_its_replica_when_the_override_expires(
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn zones_and_overrides_survive_a_restart_of_all_nodes() {
     let mut h = unequal(1, Config { wal_slack_bytes: 16 << 10, ..config() }, three_zones()).formed_durable(6);
     // Fuller nodes of this size have no memory for the log entries that the late host misses.

@@ -93,7 +93,7 @@ fn assert_carried_once(h: &Hosts, data_bytes: usize) {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_join_fills_its_link_and_sends_each_byte_once() {
     for (partitions, count, value_bytes, mbit, round_trip_ms, release) in [
         (1, 12, 8 * MIB, 100, 0, Release::Current),

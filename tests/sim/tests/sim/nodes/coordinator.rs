@@ -173,6 +173,7 @@ fn the_keys_lie_in_partitions_of_their_own() {
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
 fn a_coordinator_may_die_after_every_message() {
     for (seed, shape) in [(1, Shape::Blind), (2, Shape::Validating), (3, Shape::Logged)] {
         let n = kill_everywhere(seed, shape, 5);

@@ -138,7 +138,7 @@ fn every_node_reads_the_same_instant_after_keys_have_changed() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_snapshot_has_each_acknowledged_transaction_and_no_part_of_another() {
     let (mut locked, mut read) = (0, 0);
     for seed in 1..=4 {

@@ -44,7 +44,7 @@ pub(super) fn founded(nodes: u16) -> Hosts {
 
 /// The padding of connections and the client port are not simulated, so real nodes send more.
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn the_messages_of_three_idle_nodes_take_at_most_20_gib_a_month() {
     for mut h in [founded(3), Hosts::with(1, Config::default()).formed_durable(3)] {
         assert!(3 * idle_rate(&mut h) * 30 * 24 * 3600 <= 20 << 30);

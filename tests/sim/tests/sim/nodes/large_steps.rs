@@ -170,6 +170,7 @@ fn a_long_comparison_runs_in_slices_and_sees_the_writes_between_them() {
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
 fn a_thousand_comparisons_run_in_slices_and_are_an_overload_if_they_miss_the_deadline() {
     let mut h =
         Hosts::with(1, Config { partitions: 1, slice_work_bytes: 1024, ..Config::default() }).formed(3);

@@ -390,7 +390,7 @@ fn a_small_ring_keeps_a_chosen_rule_through_an_upgrade() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_larger_ring_switches_its_rule_only_by_command_and_can_switch_back() {
     let mut h = upgraded_ring(9);
     let keys = write_keys(&mut h, 1);

@@ -186,7 +186,7 @@ fn a_node_that_is_two_relays_away_from_a_leader_is_not_ready() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_node_that_is_two_relays_away_from_a_leader_notices_that_within_5_s() {
     let delay = |seed| {
         let mut h = behind_two_relays(seed);

@@ -250,7 +250,7 @@ fn the_log_kept_for_a_paused_follower_gives_way_and_the_follower_catches_up() {
 
 /// The deleted values are history of the collection's latest revision, which no compaction can pass.
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn one_range_delete_on_a_full_node_frees_memory() {
     for (nodes, bytes, end) in
         [(1, VALUE_BYTES, "k"), (3, VALUE_BYTES, "k"), (3, VALUE_BYTES, "z"), (1, 1, "k")]

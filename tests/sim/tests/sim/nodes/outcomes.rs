@@ -133,7 +133,7 @@ fn a_gateway_backs_off_while_there_is_no_leader() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_leaving_node_answers_its_pending_requests() {
     let mut load = Load::new(3, 60, 60);
     load.run_for(1000);

@@ -85,7 +85,7 @@ fn assert_balanced(h: &Hosts) {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn nine_nodes_in_three_zones_lose_any_one_zone() {
     for zone in 0..3 {
         let mut h = hosts(zone.into(), three_zones()).formed(9);

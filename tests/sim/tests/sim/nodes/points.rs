@@ -75,7 +75,7 @@ fn the_point_of_a_large_commit_postpones_forgetting_within_a_bound() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn many_ids_are_forgotten_in_slices_and_none_is_left() {
     const IDS: usize = 10_000;
     let mut h = Hosts::with(1, Config { commit_id_retention: Duration::from_secs(20), ..config() }).formed(3);

@@ -17,7 +17,7 @@ fn host_of(addr: SocketAddr) -> u16 {
 /// as soon as they serve. Afterwards no join is deadlocked, no node is alone in an empty ring, and every
 /// acknowledged write is in the ring that acknowledged it.
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn random_bootstrap_loses_no_write_and_strands_no_node() {
     let (mut split, mut written) = (0, 0);
     for seed in crate::sample(1..151) {
@@ -104,7 +104,7 @@ enum HostFault {
 /// Once a second node has joined, random nodes pause, crash or leave, one at a time, and then return. A crash
 /// happens only when the ring is fully replicated and can tolerate it.
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn single_pauses_crashes_and_leaves_never_split_the_ring() {
     let (mut written, mut fault_counts) = (0, [0; 3]);
     for seed in crate::sample(1..141) {

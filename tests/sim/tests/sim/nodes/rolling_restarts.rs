@@ -19,7 +19,7 @@ fn assert_survives_restart(mut h: Hosts, hosts: &[u16], percent: usize, signal: 
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_nearly_full_ring_of_three_keeps_its_data() {
     for (partitions, signal) in [(1, Signal::Kill), (16, Signal::Kill), (16, Signal::Terminate)] {
         let h = Hosts::with(1, Config { partitions, ..config(3) }).formed(3);
@@ -37,14 +37,14 @@ fn a_nearly_full_ring_of_five_keeps_its_data() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_nearly_full_durable_ring_keeps_its_data() {
     let h = Hosts::with(1, Config { partitions: 4, ..config(3) }).formed_durable(3);
     assert_survives_restart(h, &[1, 2, 3], 92, Signal::Terminate);
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_nearly_full_ring_keeps_its_data_through_an_upgrade() {
     for partitions in [1, 16] {
         let mut h = Hosts::with(1, Config { partitions, ..config(3) });
@@ -56,7 +56,7 @@ fn a_nearly_full_ring_keeps_its_data_through_an_upgrade() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_restart_halts_at_a_node_that_has_no_room_for_a_missing_replica() {
     let mut h = Hosts::with(1, config(3)).formed(4);
     let keys = fill(&mut h, 88);

@@ -46,7 +46,7 @@ pub(crate) fn fill(h: &mut Hosts, percent: usize) -> Vec<String> {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn the_replacement_of_a_dead_node_fills_no_other_and_status_says_why() {
     let mut h = Hosts::with(1, config(3)).formed(4);
     fill(&mut h, 72);
@@ -65,7 +65,7 @@ fn the_replacement_of_a_dead_node_fills_no_other_and_status_says_why() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_leave_fails_and_its_node_stays_if_the_others_have_no_room() {
     let mut h = Hosts::with(1, config(3)).formed(4);
     fill(&mut h, 72);

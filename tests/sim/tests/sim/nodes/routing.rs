@@ -45,7 +45,7 @@ fn assert_reads_need_lookups(h: &mut Hosts, host: u16) {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_ring_works_with_lookups_and_without_a_leader_cache() {
     for seed in crate::sample(1..3).chain(crate::sample(3..5)) {
         let mut h = Hosts::with(seed, with_lookups());
@@ -97,6 +97,7 @@ fn no_replica_is_dropped_for_a_lookup_that_missed_a_new_node() {
 /// While a partition has no leader, a restarted node cannot tell which members were replaced. It gives each that has died
 /// meanwhile a new grace period, and expects partitions on those.
 #[test]
+#[ignore = "slow, but in the gate"]
 fn only_a_lookup_routes_a_request_whose_holders_were_all_replaced() {
     let config = Config { partitions: 32, replace_after: Duration::from_secs(10), ..durable_config() };
     let mut h = Hosts::with(1, config).formed_durable(20);

@@ -144,7 +144,7 @@ fn a_first_write_succeeds_if_its_leader_dies_at_any_moment() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_new_gateway_writes_after_more_have_gone_than_a_partition_remembers() {
     let mut h = with_gateway();
     let gateways = i64::try_from(store::sessions::named::CLOSED_GATEWAYS_MAX).expect("small") + 8;

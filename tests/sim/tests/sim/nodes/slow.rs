@@ -46,7 +46,7 @@ fn writes(h: &mut Hosts, millis: u64, runs_millis: u64) -> usize {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_node_that_runs_a_tenth_of_the_time_costs_the_others_less_than_half_of_their_writes() {
     // In these runs messages take longer, so there are fewer of them.
     for seed in crate::sample(3..6) {

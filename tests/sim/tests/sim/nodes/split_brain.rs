@@ -34,7 +34,7 @@ fn salvage_partitions_without_quorum(h: &mut Hosts) {
 
 /// A node that lists only itself gets a rejoin probe during its probation, however many others were lost.
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_restarted_first_node_rejoins_after_many_nodes_were_lost() {
     for seed in crate::sample(1..11) {
         let (mut h, ring) = written(seed, 16);
@@ -163,7 +163,7 @@ fn a_ring_that_had_keys_is_remembered_longer_than_its_members() {
 /// The founder pauses before it has replicated anything, with a write acknowledged or about to be. The others
 /// share one join list, so each could bootstrap a ring, and one of them restarts meanwhile.
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_paused_founder_causes_no_second_ring() {
     for seed in crate::sample(1..161) {
         let mut h = Hosts::new(seed);

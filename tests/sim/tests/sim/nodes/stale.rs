@@ -223,7 +223,7 @@ fn a_locked_key_is_as_old_as_its_lock() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn in_a_large_ring_a_peer_that_answers_no_check_makes_no_replica_older() {
     let mut h = Hosts::with(1, Config { partitions: 128, ..Config::default() }).formed(24);
     let keys: Vec<String> = (0..100).map(|i| format!("key {i}")).collect();

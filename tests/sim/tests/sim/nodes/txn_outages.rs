@@ -76,7 +76,7 @@ fn a_decision_partition_without_a_quorum_does_not_block_keys_in_healthy_ones() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_commit_that_cannot_reach_a_participant_keeps_few_later_decisions() {
     let mut h = Hosts::durable_ring(1, 5);
     let keys: Vec<String> = ["a", "z"].iter().flat_map(|p| (0..30).map(move |n| format!("{p}{n}"))).collect();

@@ -46,7 +46,7 @@ fn a_healthy_core_serves_beside_lasting_faults() {
 
 /// The median of the scheduling delays changed with each crash, and with it whether a healthy leader counted as slow.
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_crash_loop_does_not_move_leadership_between_the_other_members() {
     let run = Settings::draw(372, Profile::All, Scenario::Load, 4, 400).with_storage(Storage::Upgrade);
     assert_pass_and_reach([run.with_liveness(4)].into_iter(), &["lasting CrashLoop"]);
@@ -117,7 +117,7 @@ fn each_broken_bound_is_detected_by_the_check_for_it() {
 
 /// The handover came eight seconds after the link had become slow.
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_leader_behind_an_overloaded_link_hands_over_in_time() {
     let run = Settings::draw(425, Profile::All, Scenario::Load, 5, 400).with_storage(Storage::Upgrade);
     assert_pass_and_reach([run.with_liveness(1)].into_iter(), &["bulk writes beside a slow link"]);

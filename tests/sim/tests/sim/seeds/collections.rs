@@ -8,7 +8,7 @@ use store::collection::{CollectionItem, KeyEvent, RevisionEvents};
 use store::{Key, LeaseId, Value};
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn clients_of_collections_see_one_history() {
     for (profile, seeds) in [(Profile::All, 1..13), (Profile::Swarm, 1..13)] {
         for seed in crate::sample(seeds) {

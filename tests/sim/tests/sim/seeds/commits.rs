@@ -19,7 +19,7 @@ fn passes(seed: u64) -> SimOutcome {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_few_seeds_keep_the_promises_and_reach_every_case() {
     let (mut coverage, mut missing) = (Coverage::default(), EXPECTED_COMMITS.to_vec());
     for seed in 1..=60 {

@@ -4,7 +4,7 @@ use sim::{Profile, Scenario, Settings, Storage, mutation, run_nodes};
 use std::collections::BTreeSet;
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_lock_has_one_holder_at_a_time() {
     for storage in [Storage::Memory, Storage::Durable] {
         let (mut handovers, mut has_restarted) = (BTreeSet::new(), false);

@@ -51,7 +51,7 @@ fn rings_of_every_size_and_replication_factor_survive_restarts() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn transactions_and_collections_survive_restarts() {
     for seed in crate::sample(1..5) {
         passes(&durable(seed, Profile::All, Scenario::Transactions));
@@ -113,7 +113,7 @@ fn rings_of_earlier_releases_are_upgraded_and_rolled_back_under_load() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn the_same_durable_seed_twice_gives_the_same_transcript() {
     for seed in crate::sample(1..4) {
         let settings = durable(seed, Profile::Crash, Scenario::Load);

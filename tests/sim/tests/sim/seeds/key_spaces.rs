@@ -4,7 +4,7 @@ use sim::{Profile, Scenario, Settings, Storage, run_nodes};
 use std::collections::BTreeSet;
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_restore_is_atomic_a_quota_holds_and_a_neighbour_notices_neither() {
     for storage in [Storage::Memory, Storage::Durable] {
         let mut events = BTreeSet::new();

@@ -62,7 +62,7 @@ fn crashes_break_nothing() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn harsh_faults_break_nothing() {
     for (seed, profile) in
         [(15, Profile::Messages), (16, Profile::Messages), (17, Profile::Crash), (18, Profile::Crash)]

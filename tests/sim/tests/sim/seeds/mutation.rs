@@ -88,7 +88,7 @@ fn assert_detected(mutations: &[(&str, u64)]) {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn broken_rules_of_paxos_violate_agreement() {
     assert_detected(&[
         ("no-gaps", 21),
@@ -99,13 +99,13 @@ fn broken_rules_of_paxos_violate_agreement() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_read_that_skips_announced_entries_violates_linearizability() {
     assert_detected(&[("announced-awaited", 25)]);
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn broken_watches_ranges_and_leases_are_detected() {
     assert_detected(&[
         ("events-complete", 2),

@@ -9,7 +9,7 @@ use sim::{Profile, Scenario, Settings, run_nodes};
 use store::{Change, Condition, Key, Value};
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn runs_with_faults_see_outdated_answers_within_their_ages() {
     for scenario in [Scenario::Hot, Scenario::Transactions, Scenario::Collections] {
         let mut outdated = 0;

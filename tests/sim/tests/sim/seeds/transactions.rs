@@ -35,7 +35,7 @@ fn transactions_of_a_steady_ring_are_serial() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn faults_of_the_network_leave_no_lock() {
     seeds(Profile::Messages, 1..17);
 }
@@ -46,6 +46,7 @@ fn joins_and_leaves_leave_no_lock() {
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
 fn crashes_leave_no_lock() {
     seeds(Profile::Crash, 1..13);
 }

@@ -19,7 +19,7 @@ fn lost_positions(profile: Profile, scenario: Scenario, storage: Storage) -> u64
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn the_copies_converge_under_faults() {
     for scenario in [Scenario::Load, Scenario::Transactions] {
         lost_positions(Profile::Crash, scenario, Storage::Memory);
@@ -28,7 +28,7 @@ fn the_copies_converge_under_faults() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn the_copies_converge_while_the_ring_grows_and_shrinks() {
     lost_positions(Profile::Messages, Scenario::GrowShrink, Storage::Memory);
 }

@@ -19,7 +19,7 @@ fn small_ring(count: u16, is_durable: bool) -> (Hosts, Vec<String>) {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_scale_in_outlasts_the_pause_of_a_staying_node_and_an_outage_of_the_network() {
     for (is_durable, is_outage) in [(true, false), (true, true), (false, false), (false, true)] {
         let (mut h, keys) = loaded_ring(Config::default(), is_durable);
@@ -155,7 +155,7 @@ fn two_nodes_that_miss_each_others_announcements_do_not_both_exit() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn members_of_release_0_6_with_stalled_disks_do_not_count_as_stopping() {
     let mut h = Hosts::with(1, Config { partitions: 16, ..Config::default() });
     h.install(&[1, 2, 3, 4, 5, 6], Release::V0_6);

@@ -60,7 +60,7 @@ pub(super) fn loaded_ring(config: Config, is_durable: bool) -> (Hosts, Vec<Strin
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn nodes_stay_for_as_long_as_a_slow_link_needs_for_their_quorums() {
     for is_durable in [false, true] {
         let (mut h, keys) = loaded_ring(Config::default(), is_durable);
@@ -74,7 +74,7 @@ fn nodes_stay_for_as_long_as_a_slow_link_needs_for_their_quorums() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn durable_nodes_do_not_take_the_stalled_disks_of_the_others_for_a_stop_of_the_whole_ring() {
     let (mut h, keys) = loaded_ring(Config::default(), true);
     h.limit_rate(&[4, 5, 6], &[1, 2, 3], 100_000);
@@ -90,7 +90,7 @@ fn durable_nodes_do_not_take_the_stalled_disks_of_the_others_for_a_stop_of_the_w
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn durable_nodes_hand_over_to_members_whose_disks_stalled_before_the_signal() {
     for (stalled, stall_ms) in [(1..=3, 0), (1..=3, 12_000), (1..=6, 12_000)] {
         let (mut h, keys) = loaded_ring(Config::default(), true);
@@ -111,7 +111,7 @@ fn durable_nodes_hand_over_to_members_whose_disks_stalled_before_the_signal() {
 
 /// The time suffices only for the last copies. The other partitions keep their quorums by dropping one member after another.
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn last_copies_move_first_and_nodes_that_run_out_of_time_give_up_in_turn() {
     let (mut h, keys) =
         loaded_ring(Config { stop_timeout: Duration::from_secs(16), ..Config::default() }, false);
@@ -132,7 +132,7 @@ fn last_copies_move_first_and_nodes_that_run_out_of_time_give_up_in_turn() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_nearly_full_ring_keeps_its_quorums_while_one_node_after_another_stops() {
     let mut h = ring(Config { stop_timeout: Duration::from_secs(20), ..config(3) }, 6, false);
     let keys = fill(&mut h, 80);
@@ -229,7 +229,7 @@ fn replicas(h: &Hosts, hosts: impl Iterator<Item = u16>) -> usize {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn each_replica_is_copied_once_when_nodes_arrive_in_a_series_and_stop_together() {
     for is_durable in [false, true] {
         let mut h = ring(Config { partitions: 64, ..Config::default() }, 3, is_durable);

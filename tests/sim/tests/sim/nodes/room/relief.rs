@@ -155,7 +155,7 @@ fn one_node_relieves_a_full_ring_of_seven() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn one_node_relieves_a_full_ring_of_four_or_ten() {
     [4, 10].into_iter().for_each(one_node_relieves);
 }
@@ -212,7 +212,7 @@ fn a_full_ring_is_relieved_although_a_node_pauses_meanwhile() {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_ring_that_shrinks_to_80_percent_ends_without_a_finding() {
     let mut ring = Filled::new(1, 10);
     ring.fill_to(80, 7);

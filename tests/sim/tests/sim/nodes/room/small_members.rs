@@ -38,7 +38,7 @@ fn load(h: &mut Hosts, keys: &[String]) -> usize {
 }
 
 #[test]
-#[cfg_attr(not(feature = "gate"), ignore = "slow")]
+#[ignore = "slow, but in the gate"]
 fn a_bulk_load_fills_a_small_node_up_to_its_limit_and_no_further() {
     for count in [3, 5] {
         let mut h = ring(count);
