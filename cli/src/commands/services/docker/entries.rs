@@ -64,7 +64,7 @@ impl Entries {
         loop {
             let next_attempt = Instant::now() + WRITE_INTERVAL;
             match self.maintain(&mut wanted).await {
-                Ok(()) => log(Level::Warn, "registering all containers again: their lease has ended"),
+                Ok(()) => {}
                 Err(e) if !self.has_registered && is_refusal(&e) => return e,
                 Err(e) => {
                     if matches!(e, Error::NotFound(_)) {
@@ -93,6 +93,7 @@ impl Entries {
     /// Writes all entries, and then each change, until the lease is lost.
     async fn maintain(&mut self, wanted: &mut watch::Receiver<Instances>) -> Result<(), Error> {
         if let Some(lost) = self.lease.take_if(|lease| lease.is_lost()) {
+            log(Level::Warn, "registering all containers again: their lease has ended");
             // Invariant 3: dropping the lease would revoke it, and delete the entries that are still on it.
             self.superseded.get_or_insert(lost);
         }
