@@ -1,6 +1,6 @@
 //! The Python package, and the examples of `docs/guide/clients.md` against a ring that loses the node that they use.
 
-use harness::binary::{BINARY_VARIABLE, kvnode, scratch, target_dir, workspace};
+use harness::binary::{BINARY_VARIABLE, debug_kvnode, kvnode, scratch, target_dir, workspace};
 use harness::daemon::{Daemon, output};
 use harness::poll::{ensure, until};
 use harness::process::Node;
@@ -82,7 +82,8 @@ pub(crate) fn python_package() -> Res<()> {
     let python = install_python_package()?;
     let mut tests = python();
     tests.args(["-m", "unittest", "discover", "--verbose", "--start-directory"]);
-    tests.arg(workspace().join("client/python/tests")).env(BINARY_VARIABLE, kvnode()?);
+    // Some of them shorten the retention of commit ids, which a release build ignores.
+    tests.arg(workspace().join("client/python/tests")).env(BINARY_VARIABLE, debug_kvnode()?);
     if scope::is_gate() {
         tests.env("WIRE_TEST_SHORT", "1");
     }

@@ -1,7 +1,7 @@
 //! A durable ring as its operator sees it: it may have a secret, and its nodes may change their addresses.
 
 use harness::address::loopback;
-use harness::binary::{empty_scratch, scratch};
+use harness::binary::{debug_kvnode, empty_scratch, scratch};
 use harness::poll::{ensure, until};
 use harness::process::Node;
 use harness::ring::NODES;
@@ -39,7 +39,8 @@ impl Site {
 
     /// A ring that keeps commit ids only for this long.
     pub(crate) fn start_forgetful(flags: &[&'static str], retention: Duration) -> Res<Site> {
-        Site::start_with(flags, false, Some(retention), None)
+        // A release build has no test hooks, and would keep the default retention.
+        Site::start_with(flags, false, Some(retention), Some(debug_kvnode()?.to_owned()))
     }
 
     /// A ring of an earlier release.
