@@ -98,6 +98,10 @@ class Nodes(Case):
         kv.put("key", 1)
         self.assertTrue(mirror.wait_for(lambda m: m == {"key": 1}, TIMEOUT_S))
         lock = kv.lock("leader", ttl=3)
+        # A replica learns its age from a quorum, so an age that is unknown now would stay unknown.
+        survivor = self.client(ring.endpoints[2])
+        until(lambda: survivor.get_stale("missing").age is not None)
+        until(lambda: survivor.collection("locks").get_stale(lock.key).age is not None)
         ring.kill(0, 1)
         self.assertTrue(lock.wait_lost(3))
         until(lambda: not mirror.is_current)
