@@ -57,6 +57,7 @@ async fn get_one(keyspace: &Keyspace<'_>, key: &Key, params: &Params) -> Result<
     authorize()?;
     let (span, mut reader) = (layout::key_span(key), Reader::new(keyspace, params.consistency));
     let mut records = reader.key(key).await?;
+    let read_at = reader.revision();
     let changed_at =
         |records: &Records| records.entry()?.modify_index.filter(|_| !records.has_undated_release());
     let waits = match changed_at(&records) {
@@ -67,6 +68,9 @@ async fn get_one(keyspace: &Keyspace<'_>, key: &Key, params: &Params) -> Result<
         drop(records);
         let woken = keyspace.wait(&span, reader.revision(), params, authorize).await?;
         reader = keyspace.reader_after(woken, params);
+        records = reader.key(key).await?;
+    } else if reader.revision() != read_at {
+        // The reader has restarted, because the key was changed after the read.
         records = reader.key(key).await?;
     }
     let entry = records.entry();

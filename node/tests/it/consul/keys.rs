@@ -147,6 +147,24 @@ fn a_blocking_query_ends_with_a_change_of_its_keys_and_no_other() {
 }
 
 #[test]
+fn a_blocking_query_that_races_with_a_write_returns_what_was_written() {
+    let node = launch::node();
+    for round in 0..100 {
+        let (key, prefix) = (format!("kv/{round}/a"), format!("kv/{round}/?recurse"));
+        let before = index(&get(&node, &format!("/v1/{prefix}")));
+        // The node must consult the history for an index that is not the latest revision.
+        assert!(is_done(&node, "kv/elsewhere", &round.to_string()));
+        let paths = [format!("{key}?"), prefix].map(|query| format!("/v1/{query}&index={before}&wait=1m"));
+        let send = |method, path| harness::http::request(node.client_addr(), method, path, &[], "");
+        let write = format!("/v1/{key}");
+        let calls = [send("GET", &paths[0]), send("GET", &paths[1]), send("PUT", &write)];
+        for response in block_on(futures_util::future::join_all(calls)) {
+            assert_eq!(response.as_ref().unwrap().status, 200, "round {round}: {response:?}");
+        }
+    }
+}
+
+#[test]
 fn concurrent_clients_at_all_nodes_lose_no_update_and_one_holds_the_lock() {
     const INCREMENTS: u64 = 4;
     let nodes: [Node; 3] = launch::ring();
@@ -189,6 +207,23 @@ fn many_writers_of_a_held_key_need_few_attempts_each() {
     // An index counts log entries, failed commits included.
     let entries = index(&get(&node, "/v1/kv/a"));
     assert!((WRITERS..3 * WRITERS).contains(&entries), "{entries}");
+}
+
+#[test]
+fn the_end_of_a_lock_delay_is_no_change_for_a_blocking_query() {
+    let node = launch::node();
+    let id = session(&node, &json!({ "LockDelay": "1s" }));
+    assert!(is_done(&node, &format!("kv/dir/lock?acquire={id}"), ""));
+    let has_delay = || {
+        let (code, keys) = node.run_cli(&["ls", "--collection", "consul"]);
+        assert_eq!(code, Some(0));
+        keys.contains("delay")
+    };
+    assert!(has_delay());
+    assert!(is_done(&node, &format!("session/destroy/{id}"), ""));
+    let released = index(&get(&node, "/v1/kv/dir/?recurse"));
+    wait("the delay has ended", || !has_delay());
+    assert_eq!(index(&get(&node, &format!("/v1/kv/dir/?recurse&index={released}&wait=50ms"))), released);
 }
 
 #[test]

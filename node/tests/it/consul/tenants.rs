@@ -115,12 +115,19 @@ fn a_blocking_query_of_a_large_folder_consults_the_history_instead_of_counting_i
         let path = format!("/v1/kv/web/?keys&separator=/&wait=1ms&index={index}");
         super::index(&site.call("web", "GET", &path, Json::Null))
     };
-    let index = index_after(0);
+    // A count would not notice this key.
+    let put_and_delete = || {
+        ok(site.put("web", "kv/web/a", Json::Null));
+        ok(site.call("web", "DELETE", "/v1/kv/web/a", Json::Null));
+    };
+    // The node remembers changes only from its first query of a range.
+    let forgotten = super::index(&site.call("web", "GET", "/v1/kv/web/a", Json::Null));
+    put_and_delete();
+    let index = index_after(forgotten);
+    assert!(index > forgotten);
     ok(site.put("db", "kv/db/a", Json::Null));
     assert_eq!(index_after(index), index);
-    // A count would not notice this key.
-    ok(site.put("web", "kv/web/a", Json::Null));
-    ok(site.call("web", "DELETE", "/v1/kv/web/a", Json::Null));
+    put_and_delete();
     assert!(index_after(index) > index);
 }
 

@@ -5,10 +5,10 @@
 //! 2. A query that needs a quorum ends soon after the quorum is lost, so that the holder of a lock notices.
 
 use super::Keyspace;
+use super::key_changes::is_visible;
 use super::reader::Reader;
 use crate::params::{Consistency, Params, RECHECK_INTERVAL};
 use crate::response::Error;
-use consul_keys::layout::Kind;
 use core::time::Duration;
 use errors::Diagnostic;
 use service::collections::{CollectionError, Watch, WatchBatch};
@@ -65,16 +65,13 @@ impl Keyspace<'_> {
                 Err(error) => return Err(self.error(error)),
             }
         };
+        // A replica that lags has not seen all that the client has. An index that the ring has not reached is from an earlier ring.
+        let seen = if params.index <= watch.created_at() { params.index } else { 0 };
         loop {
             tokio::select! {
                 batch = watch.next() => match batch {
-                    Ok(batch) => {
-                        // A replica that lags has not seen all that the client has.
-                        let is_new = batch.up_to > params.index || params.index > watch.created_at();
-                        if is_new && is_visible(&batch) {
-                            return Ok(Woken::Changed(batch.up_to));
-                        }
-                    }
+                    Ok(batch) if has_news(&batch, seen) => return Ok(Woken::Changed(batch.up_to)),
+                    Ok(_) => {}
                     Err(CollectionError::Store(StoreError::Compacted(_))) => return Ok(Woken::Otherwise),
                     Err(error) => return Err(self.error(error)),
                 },
@@ -118,8 +115,32 @@ impl Keyspace<'_> {
     }
 }
 
-/// The end of a lock delay changes no response.
-fn is_visible(batch: &WatchBatch) -> bool {
-    let mut events = batch.revisions.iter().flat_map(|revision| &revision.events);
-    events.any(|event| !matches!(Kind::split(&event.current.key), Some((_, Kind::Delay))))
+/// Whether a batch changes the response for a client that knows the revisions up to `seen`.
+fn has_news(batch: &WatchBatch, seen: u64) -> bool {
+    let unseen = batch.revisions.iter().filter(|events| events.revision > seen);
+    unseen.flat_map(|revision| &revision.events).any(|event| is_visible(&event.current.key))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use store::collection::{CollectionItem, KeyEvent, RevisionEvents};
+    use store::{Key, LeaseId};
+
+    #[test]
+    fn a_change_that_the_client_has_seen_ends_no_wait_even_if_its_batch_reaches_further() {
+        let deletion = |(revision, key): (u64, &str)| {
+            let current = CollectionItem {
+                key: Key::new(key.as_bytes()),
+                value: None,
+                create_revision: 0,
+                mod_revision: revision,
+                version: 0,
+                lease: LeaseId::NONE,
+            };
+            RevisionEvents { revision, events: vec![KeyEvent { current, previous: None }] }
+        };
+        let batch = WatchBatch { revisions: [(12, "a"), (14, "a\0delay")].map(deletion).into(), up_to: 15 };
+        assert_eq!([11, 12].map(|seen| has_news(&batch, seen)), [true, false]);
+    }
 }

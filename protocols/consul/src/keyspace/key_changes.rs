@@ -2,6 +2,7 @@
 //!
 //! Invariant: it has every record that has changed after `known_after`, up to `up_to`.
 
+use consul_keys::layout::Kind;
 use std::collections::BTreeMap;
 use store::Key;
 use store::collection::KeyRange;
@@ -11,12 +12,29 @@ const BYTES_MAX: usize = 2 << 20;
 /// The memory of an entry without its key's bytes.
 const ENTRY_BYTES: usize = 96;
 
+/// The last change of a range after a client's index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    None,
+    /// The query has read it.
+    BeforeRead,
+    /// It is later than what the query has read.
+    AfterRead,
+    /// The index is older than the changes that are known.
+    Unknown,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct KeyChanges {
     pub(super) known_after: u64,
     pub(super) up_to: u64,
     by_key: BTreeMap<Key, u64>,
     size_bytes: usize,
+}
+
+/// Whether a change of this record can change a response. The start and the end of a lock delay do not.
+pub(super) fn is_visible(record: &Key) -> bool {
+    !matches!(Kind::split(record), Some((_, Kind::Delay)))
 }
 
 fn entry_bytes(key: &Key) -> usize {
@@ -45,8 +63,22 @@ impl KeyChanges {
 
     /// A revision since which no record of `span` has changed.
     pub(super) fn of(&self, span: &KeyRange) -> u64 {
-        let within = self.by_key.range(span.from.clone()..).take_while(|(key, _)| span.contains(key));
-        within.map(|(_, revision)| *revision).max().unwrap_or(self.known_after)
+        self.within(span).map(|(_, revision)| *revision).max().unwrap_or(self.known_after)
+    }
+
+    /// What has happened to the visible records of `span` after `index`, for a query that has read them at `revision`.
+    pub(super) fn since(&self, span: &KeyRange, index: u64, revision: u64) -> Change {
+        let later = self.within(span).filter(|(key, changed_at)| **changed_at > index && is_visible(key));
+        match later.map(|(_, changed_at)| *changed_at).max() {
+            Some(changed_at) if changed_at > revision => Change::AfterRead,
+            Some(_) => Change::BeforeRead,
+            None if self.known_after <= index => Change::None,
+            None => Change::Unknown,
+        }
+    }
+
+    fn within(&self, span: &KeyRange) -> impl Iterator<Item = (&Key, &u64)> {
+        self.by_key.range(span.from.clone()..).take_while(|(key, _)| span.contains(key))
     }
 }
 
@@ -62,5 +94,19 @@ mod tests {
         for revision in 2..50_000 {
             assert_eq!(changes.of(&KeyRange::one(key(revision))), revision.max(changes.known_after));
         }
+    }
+
+    #[test]
+    fn a_change_after_a_read_is_not_taken_for_one_before_it() {
+        let mut changes = KeyChanges::new(2);
+        for (key, revision) in [("a/1", 4), ("a/2", 7), ("b", 8), ("a/1\0delay", 9)] {
+            changes.note(&Key::new(key.as_bytes()), revision);
+        }
+        let since = |index, revision| changes.since(&KeyRange::prefix(b"a/"), index, revision);
+        assert_eq!([since(3, 6), since(4, 6)], [Change::AfterRead; 2]);
+        assert_eq!([since(1, 7), since(6, 8)], [Change::BeforeRead; 2]);
+        assert_eq!([since(7, 8), since(7, 9)], [Change::None; 2]);
+        let of_other = |index| changes.since(&KeyRange::prefix(b"c/"), index, 9);
+        assert_eq!([of_other(1), of_other(2)], [Change::Unknown, Change::None]);
     }
 }

@@ -6,13 +6,13 @@
 //! 1. A range had the same records at its index as in the response.
 //! 2. A query reads a bounded part of the history. If there is more, the node forgets what it knew.
 
-use super::key_changes::KeyChanges;
+use super::key_changes::{Change, KeyChanges};
 use crate::floor::{Floor, as_node};
 use crate::params::Consistency;
 use crate::response::Error;
 use crate::upgrade::Upgrade;
 use core::time::Duration;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use ring::RingId;
 use service::Api;
 use store::Key;
@@ -60,7 +60,10 @@ impl RangeIndexes {
         if !self.upgrade.is_finished(&self.node).await? {
             return Ok(read.revision);
         }
-        let (known_after, changed_at) = self.last_change(span, read).await;
+        let (known_after, changed_at) = {
+            let changes = self.changes_up_to(read).await;
+            (changes.known_after, changes.of(span).min(read.revision))
+        };
         if changed_at < read.revision && !read.consistency.is_stale() {
             self.floor.sync().await;
         }
@@ -69,14 +72,12 @@ impl RangeIndexes {
         Ok(changed_at.max(floor))
     }
 
-    /// Whether a record of `span` has changed after `index`. `None` if that is too long ago.
-    pub(super) async fn has_changed(&self, span: &KeyRange, index: u64, read: ReadAt) -> Option<bool> {
-        let (known_after, changed_at) = self.last_change(span, read).await;
-        (known_after <= index).then_some(changed_at > index)
+    pub(super) async fn change_since(&self, span: &KeyRange, index: u64, read: ReadAt) -> Change {
+        self.changes_up_to(read).await.since(span, index, read.revision)
     }
 
-    /// The revision after which all changes are known, and one since which the range is as it was read.
-    async fn last_change(&self, span: &KeyRange, read: ReadAt) -> (u64, u64) {
+    /// The changes up to the revision of `read` at least. They include later ones if the collection was written since.
+    async fn changes_up_to(&self, read: ReadAt) -> MutexGuard<'_, KeyChanges> {
         let patience = read.consistency.index_patience(read.age);
         if self.begin(read.revision) < read.revision && !patience.is_zero() {
             // A failure shows below.
@@ -86,7 +87,7 @@ impl RangeIndexes {
         if changes.up_to < read.revision {
             *changes = KeyChanges::new(read.revision);
         }
-        (changes.known_after, changes.of(span).min(read.revision))
+        changes
     }
 
     /// The revision up to which changes are known. The first query in a ring starts at the floor, which then need not rise.

@@ -1,10 +1,11 @@
 //! Reads the ranges of one request.
 //!
 //! Invariants:
-//! 1. All of them are read at the revision of the first.
+//! 1. All of them are read at the revision of the first, until the reader restarts.
 //! 2. What is kept of them is bounded by [`RANGE_BYTES_MAX`], and counts towards the node's memory.
 
 use super::Keyspace;
+use super::key_changes::{Change, is_visible};
 use super::range_indexes::ReadAt;
 use crate::params::Consistency;
 use crate::response::Error;
@@ -19,7 +20,7 @@ use runtime::offload;
 use service::collections::{CollectionError, RANGE_BYTES_MAX, Stale, needs_slot, page_result, query_request};
 use std::collections::{BTreeMap, BTreeSet};
 use store::collection::{
-    CollectionItem, KEYS_MAX, KeyRange, PageBudget, Projection, RangeEnd, RangeQuery, RangeResult,
+    CollectionItem, KEYS_MAX, KeyRange, PageBudget, Projection, RangeEnd, RangePage, RangeQuery, RangeResult,
 };
 use store::{Key, StoreError};
 
@@ -162,14 +163,23 @@ impl<'a> Reader<'a> {
     }
 
     /// Whether a record of `span` may have been written or deleted after revision `index`.
+    ///
+    /// If that has happened after the reader's revision, the reader restarts, so that its next read includes the change.
     pub(crate) async fn has_changed(&mut self, span: &KeyRange, index: u64) -> Result<bool, Error> {
-        let is_large = self.chunk(span.clone(), Projection::Count, PAGE).await?.1.is_some();
+        let counted = self.page(span.clone(), Projection::Count, PAGE).await?;
         if index >= self.revision {
             return Ok(false);
-        } else if let Some(has_changed) = self.keyspace.indexes.has_changed(span, index, self.read_at()).await
-        {
-            return Ok(has_changed);
         }
+        match self.keyspace.indexes.change_since(span, index, self.read_at()).await {
+            Change::None => return Ok(false),
+            Change::BeforeRead => return Ok(true),
+            Change::AfterRead => {
+                self.restart();
+                return Ok(true);
+            }
+            Change::Unknown => {}
+        }
+        let is_large = counted.count > PAGE.keys_max || counted.next.is_some();
         // The index is usually recent, so the history since then is shorter than a large range. Only the leader serves it.
         if is_large
             && !self.consistency.is_stale()
@@ -177,7 +187,8 @@ impl<'a> Reader<'a> {
             && batch.up_to >= self.revision
         {
             let revisions = batch.revisions.iter().filter(|events| events.revision <= self.revision);
-            return Ok(revisions.flat_map(|r| &r.events).any(|event| span.contains(&event.current.key)));
+            let mut keys = revisions.flat_map(|r| &r.events).map(|event| &event.current.key);
+            return Ok(keys.any(|key| span.contains(key) && is_visible(key)));
         }
         let all = RangeQuery { projection: Projection::Keys, limit: 1, ..RangeQuery::of(span.clone()) };
         let written =
@@ -231,7 +242,18 @@ impl<'a> Reader<'a> {
         projection: Projection,
         budget: PageBudget,
     ) -> Result<(Vec<CollectionItem>, Option<KeyRange>), Error> {
-        let (keyspace, until) = (self.keyspace, span.until.clone());
+        let until = span.until.clone();
+        let page = self.page(span, projection, budget).await?;
+        Ok((page.items, page.next.map(|from| KeyRange { from, until })))
+    }
+
+    async fn page(
+        &mut self,
+        span: KeyRange,
+        projection: Projection,
+        budget: PageBudget,
+    ) -> Result<RangePage, Error> {
+        let keyspace = self.keyspace;
         let query =
             Query::Page(RangeQuery { revision: self.revision, projection, ..RangeQuery::of(span) }, budget);
         let staleness = match self.consistency {
@@ -254,7 +276,7 @@ impl<'a> Reader<'a> {
         if self.revision == 0 {
             self.revision = page.revision;
         }
-        Ok((page.items, page.next.map(|from| KeyRange { from, until })))
+        Ok(page)
     }
 
     /// Reads a range with a small limit, and counts all its records.
