@@ -242,10 +242,12 @@ impl Protocol {
     pub const V7: Protocol = Protocol(7);
     /// The protocol of release 0.8.
     pub const V8: Protocol = Protocol(8);
+    /// The protocol of release 0.9.
+    pub const V9: Protocol = Protocol(9);
     /// The oldest protocol that this release speaks.
     pub const OLDEST: Protocol = Protocol::V2;
     /// The newest protocol that this release speaks.
-    pub const NEWEST: Protocol = Protocol::V8;
+    pub const NEWEST: Protocol = Protocol::V9;
 
     /// The protocol with the number that a handshake has negotiated.
     pub const fn from_number(number: u32) -> Protocol {
@@ -298,6 +300,8 @@ impl Level {
     pub const L5: Level = Level(5);
     /// The level of release 0.8.
     pub const L6: Level = Level(6);
+    /// The level of release 0.9.
+    pub const L7: Level = Level(7);
     /// The highest level that this release supports.
     pub const NEWEST: Level = Protocol::NEWEST.level_max();
 

@@ -32,7 +32,7 @@ from .errors import (
     UsageWarning,
 )
 
-__version__ = "0.8.0"
+__version__ = "0.9.0"
 
 __all__ = [
     "AccessDeniedError",
