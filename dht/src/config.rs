@@ -1,7 +1,7 @@
 //! The limits and timeouts of the core, with their defaults.
 
 use core::time::Duration;
-use messages::compat::{Level, Protocol};
+use messages::compat::{Capability, Level, Protocol};
 use paxos::MessageLimits;
 use ring::members::ZonePreference;
 use ring::{NodeId, Profile, Zone};
@@ -40,8 +40,12 @@ pub struct Config {
     pub value_bytes_max: usize,
     /// The memory limit for data. Above it, only writes that shrink the data are accepted.
     pub memory_bytes_max: usize,
-    /// This node's failure domain.
+    /// This node's failure domain, if the operator has named it.
     pub zone: Option<Zone>,
+    /// The failure domain that it has otherwise.
+    pub machine_zone: Option<Zone>,
+    /// The wall clock at the core's time 0, in milliseconds since the Unix epoch. Without it, versions start at 1.
+    pub clock_origin_ms: Option<u64>,
     /// The zone whose members should lead, while they are fit to.
     pub leader_zone: Option<Zone>,
     /// If this is a virtual node, the main node of its process.
@@ -234,6 +238,8 @@ impl Default for Config {
             value_bytes_max: 16 << 20,
             memory_bytes_max: usize::MAX,
             zone: None,
+            machine_zone: None,
+            clock_origin_ms: None,
             leader_zone: None,
             process: None,
             shed_above_per_mille: 600,

@@ -14,6 +14,7 @@ mod placement;
 pub(crate) mod restore_wait;
 pub(crate) mod timing;
 mod tx_clock;
+mod versions;
 
 use crate::config::Config;
 use boots::Boots;
@@ -27,7 +28,7 @@ use messages::api::{Effect, Event, Phase, Reply, RequestId};
 use messages::counters::{Rounds, Totals};
 use messages::message::Message;
 use messages::trace::Trace;
-use paxos::{BOOT_SHIFT, ProcessState};
+use paxos::{BOOT_SHIFT, Index, ProcessState};
 use peers::Peers;
 use placement::PlacementView;
 use rand_chacha::ChaCha8Rng;
@@ -66,6 +67,8 @@ pub(crate) struct Context {
     pub(crate) members: Members,
     /// The layout with which the ring was created.
     pub(crate) founding_layout: Layout,
+    /// The version after which the ring has started.
+    pub(crate) first_version: Index,
     pub(crate) placement: PlacementView,
     ranking: Ranking,
     pub(crate) process: ProcessState,
@@ -121,6 +124,8 @@ impl Context {
             members,
             founding_layout,
             placement: PlacementView::new(me, partitions, founding_layout, now),
+            first_version: 0,
+            reboots: Reboots::default(),
             ranking: Ranking::default(),
             process: ProcessState::new(me),
             peers: Peers::new(),

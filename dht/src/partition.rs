@@ -149,6 +149,7 @@ impl ProposalKey {
             | Command::CheckpointLeases { .. }
             | Command::ExpireRestore { .. }
             | Command::KeepFirstRevision
+            | Command::RaiseVersions { .. }
             | Command::OverridePlacement { .. } => None,
         }
     }

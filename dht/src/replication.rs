@@ -28,6 +28,7 @@ pub(crate) mod proofs;
 mod settle;
 mod smaller_members;
 
+use crate::admin::forced_recovery::continued_version;
 use crate::context::Context;
 use crate::context::journal::Stream;
 use crate::partition::{AttemptCaller, AttemptEffect, Partition, ReplicaUsage};
@@ -47,6 +48,7 @@ use ring::{NodeId, NodeRef, PartitionId, PartitionMap, Placement, Time};
 use settle::Settling;
 use smaller_members::SmallerMembers;
 use std::collections::{BTreeMap, BTreeSet};
+use store::first_version::clock_version;
 use store::{Command, Records};
 
 /// While something can expire, the node wakes at least this often. That bounds the clock jump that can go
@@ -171,7 +173,8 @@ impl Replicas {
                 continue;
             }
             let is_alone = nodes.len() == 1;
-            let mut p = Partition::new(id, Replica::bootstrap(nodes), Records::default());
+            let mut p =
+                Partition::new(id, Replica::bootstrap(nodes), Records::starting_at(0, ctx.first_version));
             p.provenance = Provenance::Independent;
             persistence::write_new_replica(ctx, &mut p);
             self.all.insert(id, p);
@@ -257,8 +260,8 @@ impl Replicas {
     /// Restarts a partition from the local replica, with this node as only member. Returns its number of
     /// keys.
     pub(crate) fn force_recover(&mut self, ctx: &mut Context, id: PartitionId, start_index: Index) -> usize {
-        let version_offset = self.iter().map(|p| p.records.version_at(0)).max().unwrap_or(0);
-        let mut records = Records::with_version_offset(version_offset);
+        let version = continued_version(ctx, self, id, start_index);
+        let mut records = Records::starting_at(start_index, version);
         if let Some(p) = self.remove(ctx, id) {
             records = p.records;
             records.report_replaced(false);
@@ -267,6 +270,9 @@ impl Replicas {
                     records.apply(index, command);
                 }
             }
+            // One of those entries may have raised the versions.
+            let last = records.version_at(p.log.undecided().last().map_or(0, |(index, _)| index));
+            records.continue_at(start_index, version.max(last));
         }
         let keys = records.len();
         let members = Membership { index: start_index, nodes: vec![ctx.me] };
@@ -532,6 +538,11 @@ impl Replicas {
                 ctx.totals.elections_won += 1;
                 p.led_until = Some(Time(u64::MAX));
                 p.start_expiry(ctx);
+                if let Some(now_ms) = ctx.version_clock_ms()
+                    && ctx.has_recovered_node(&p.log.members().nodes)
+                {
+                    p.propose_internal(Command::RaiseVersions { first: clock_version(now_ms) });
+                }
                 self.usage.recount(p);
                 self.end_election(id);
                 self.schedule_tick(ctx, id);

@@ -142,6 +142,11 @@ pub enum Command {
         /// The session's name.
         name: SessionName,
     },
+    /// Skips versions that a lost part of the log may have issued. Needs feature level 7.
+    RaiseVersions {
+        /// All later versions and revisions are at least this.
+        first: Index,
+    },
 }
 
 /// An operation that runs in a client session.
@@ -427,6 +432,7 @@ impl Command {
                 | Command::FinishTx { .. }
                 | Command::ForgetDecision { .. }
                 | Command::ForgetCommits { .. }
+                | Command::RaiseVersions { .. }
                 | Command::KeepFirstRevision => 0,
             }
     }

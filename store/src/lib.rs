@@ -17,6 +17,7 @@ pub mod delta;
 pub mod digest;
 mod digest_writer;
 pub mod expiry;
+pub mod first_version;
 pub mod garbage;
 #[cfg(test)]
 mod golden;

@@ -40,7 +40,7 @@ use crate::garbage::Garbage;
 use crate::key::Key;
 use crate::packed_map::PackedMap;
 use crate::record::{Index, Record, RecordRef};
-use crate::restore::Versioning;
+use crate::restore::{FIRST_VERSION_MAX, Versioning};
 use crate::sessions::{ClientSessions, SeqStatus};
 use crate::snapshot_progress::{OutgoingSnapshot, SnapshotCursor};
 use crate::transaction::commit_ids::CommitIds;
@@ -336,7 +336,7 @@ impl Records {
     pub fn apply(&mut self, index: Index, command: &Command) -> CommandResult {
         if index <= core::mem::replace(&mut self.applied, index) {
             self.violate("an entry was applied twice or out of order");
-        } else if index.checked_add(self.versioning.version_offset).is_none() {
+        } else if index.checked_add_signed(self.versioning.version_offset.cast_signed()).is_none() {
             self.violate("the versions are exhausted");
             return CommandResult::Aborted;
         }
@@ -406,6 +406,10 @@ impl Records {
             Command::KeepFirstRevision => {
                 self.collections.keep_first_revision();
                 CommandResult::Done { version: index, value: None }
+            }
+            Command::RaiseVersions { first } => {
+                let version = self.raise_version(index, FIRST_VERSION_MAX.min(*first));
+                CommandResult::Done { version, value: None }
             }
             Command::OverridePlacement { members } => {
                 self.placement_override.clone_from(members);

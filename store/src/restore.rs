@@ -65,6 +65,7 @@ impl RestoreStep {
 /// The part of a partition's state that restores change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Versioning {
+    /// A signed number in two's complement. It is negative only after a forced recovery at feature level 7.
     pub(crate) version_offset: Index,
     pub(crate) restore: RestoreState,
 }

@@ -266,7 +266,7 @@ impl Job<'_> {
     /// A version above all that the source can have issued, also since the backup.
     fn version_above_source(&self) -> u64 {
         let floor = self.summary.version_max.max(self.flags.above.unwrap_or(0));
-        backup::first_version(floor, u64::try_from(tls::now()).unwrap_or(0))
+        store::first_version::first_version(floor, platform::unix_ms())
     }
 
     /// The longest key and the largest value, in bytes.

@@ -139,6 +139,13 @@ pub enum Capability {
     LeasesForKeys,
     /// A backup can be continued by deltas.
     Deltas,
+
+    /// The versions of a new ring, and those after a forced recovery, start from the clock.
+    ClockVersions,
+    /// A node without a zone of its own has that of its machine.
+    MachineZones,
+    /// The restore of a collection keeps its locks.
+    RestoresKeepLocks,
 }
 
 /// What a capability depends on.
@@ -201,6 +208,7 @@ impl Capability {
             | Self::ReadOnlyTxns
             | Self::CompareNotes => Need::Level(Level::L5),
             Self::CommitPoints | Self::LeasesForKeys | Self::Deltas => Need::Level(Level::L6),
+            Self::ClockVersions | Self::MachineZones | Self::RestoresKeepLocks => Need::Level(Level::L7),
         }
     }
 

@@ -166,6 +166,7 @@ impl MessageKind {
             | Message::JoinAccepted(_)
             | Message::JoinAcceptedAtLevel(..)
             | Message::JoinAcceptedWithLayout(..)
+            | Message::JoinAcceptedWithVersion(..)
             | Message::JoinDenied(_)
             | Message::RejoinProbe { .. }
             | Message::RejoinDenied(_)

@@ -70,6 +70,7 @@ impl Lane {
             | Message::JoinAccepted(_)
             | Message::JoinAcceptedAtLevel(..)
             | Message::JoinAcceptedWithLayout(..)
+            | Message::JoinAcceptedWithVersion(..)
             | Message::JoinDenied(_)
             | Message::RejoinProbe { .. }
             | Message::RejoinDenied(_)

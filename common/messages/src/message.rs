@@ -2,7 +2,7 @@
 //!
 //! | purpose | messages |
 //! |---|---|
-//! | joining a ring | `Join`, `JoinAccepted`, `JoinAcceptedAtLevel`, `JoinAcceptedWithLayout`, `JoinDenied`, `RejoinProbe`, `RejoinDenied`, `Dissolve` |
+//! | joining a ring | `Join`, `JoinAccepted`, `JoinAcceptedAtLevel`, `JoinAcceptedWithLayout`, `JoinAcceptedWithVersion`, `JoinDenied`, `RejoinProbe`, `RejoinDenied`, `Dissolve` |
 //! | membership | `Gossip`, `Greeting`, `Chord`, `IdentityProbe`, `IdentityReply` |
 //! | consensus | `Log` (wraps a [`PaxosBody`]), `LeadershipCheck`, `LeadershipCheckReply` |
 //! | forwarding to a leader | `Attempt`, `AttemptReply` |
@@ -518,6 +518,8 @@ pub enum Message {
         /// The partitions of its keys that the receiver leads.
         partitions: Vec<(PartitionId, TurnEnd)>,
     },
+    /// Like `JoinAcceptedWithLayout`, with the version at which the ring has started. Needs feature level 7.
+    JoinAcceptedWithVersion(Box<JoinGrant>, Level, Vec<(NodeId, Profile)>, Layout, Index),
 }
 
 impl From<VerifyMessage> for Message {
@@ -587,6 +589,7 @@ impl Message {
                 | Message::JoinAccepted(_)
                 | Message::JoinAcceptedAtLevel(..)
                 | Message::JoinAcceptedWithLayout(..)
+                | Message::JoinAcceptedWithVersion(..)
                 | Message::JoinDenied(_)
                 | Message::RejoinProbe { .. }
                 | Message::RejoinDenied(_)

@@ -116,6 +116,8 @@ pub struct RingRecord {
     pub independent: PartitionSet,
     /// The founding layout and the present one, from feature level 5.
     pub layouts: Option<(Layout, Layout)>,
+    /// The version at which the ring has started, or 0 if it was created below feature level 7.
+    pub first_version: Index,
 }
 
 /// The space that is left for a WAL. The default sets no limit.

@@ -22,3 +22,10 @@ pub use portable::*;
 
 /// Whether the program was built with cargo's `dev` profile, which keeps debug assertions on only for this crate.
 pub const IS_DEBUG_BUILD: bool = cfg!(debug_assertions);
+
+/// The wall clock, in milliseconds since the Unix epoch. It can be wrong, and it can go back.
+#[allow(clippy::disallowed_methods, reason = "each caller says how it copes with a wrong clock")]
+pub fn unix_ms() -> u64 {
+    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}

@@ -6,8 +6,9 @@
 //!
 //! Invariants:
 //! 1. A partition that has a quorum is never touched.
-//! 2. The log continues at an index whose upper bits are the next recovery epoch and some random bits, so no
-//!    earlier index, version or membership recurs. Of two concurrent recoveries, the higher index wins.
+//! 2. The log continues at an index whose upper bits are the ring's next recovery epoch and some random bits, so no
+//!    earlier index or membership recurs. Of two concurrent recoveries, the higher index wins. The versions continue
+//!    from the clock, so they rise even if no replica remembers an earlier recovery.
 //! 3. Nothing is recovered while a silent durable member could return to a partition that lacks a quorum. A
 //!    member whose removal is pending is retired first, so it cannot.
 //!
@@ -16,6 +17,7 @@
 use crate::admin::removal;
 use crate::admin::survey::{Survey, SurveyReply};
 use crate::context::Context;
+use crate::partition::Partition;
 use crate::replication::Replicas;
 use messages::api::{Event, Phase, RecoveryReport, Reply, RequestId};
 use messages::message::Message;
@@ -23,7 +25,8 @@ use paxos::Index;
 use rand_core::RngCore;
 use ring::{NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
-use store::recovery::{RECOVERY_EPOCH_SHIFT, RECOVERY_ID_SHIFT, recovery_epoch};
+use store::first_version::first_version;
+use store::recovery::{RECOVERY_EPOCH_SHIFT, RECOVERY_ID_SHIFT, recovery_epoch, recovery_id};
 
 #[derive(Debug)]
 struct PendingRecovery {
@@ -81,9 +84,12 @@ impl ForcedRecovery {
             RecoveryReport { unresponsive: s.awaited.len(), absent, ..RecoveryReport::default() };
         // One value for all partitions, so two concurrent recoveries differ in all of them or in none.
         let random_bits = ctx.rng.next_u64() >> (64 - (RECOVERY_EPOCH_SHIFT - RECOVERY_ID_SHIFT));
+        let top_of = |id| s.newest_members(id).map_or(0, |m| m.index);
+        // A partition without survivors may have been in any epoch that another has reached.
+        report.recovery_epoch = ctx.partitions.all().map(|id| recovery_epoch(top_of(id))).max().unwrap_or(0);
+        let start_index =
+            (report.recovery_epoch + 1) << RECOVERY_EPOCH_SHIFT | random_bits << RECOVERY_ID_SHIFT;
         for id in ctx.partitions.all() {
-            let top = s.newest_members(id).map_or(0, |m| m.index);
-            report.recovery_epoch = report.recovery_epoch.max(recovery_epoch(top));
             if s.has_quorum(id) {
                 continue;
             }
@@ -100,10 +106,8 @@ impl ForcedRecovery {
                 report.failed += 1;
                 continue;
             };
-            let start_index =
-                (recovery_epoch(top) + 1) << RECOVERY_EPOCH_SHIFT | random_bits << RECOVERY_ID_SHIFT;
-            report.recovery_epoch = report.recovery_epoch.max(recovery_epoch(start_index));
-            ctx.send(to, Message::ForceRecovery { partition: id, lost_membership: top, start_index });
+            report.recovery_epoch = recovery_epoch(start_index);
+            ctx.send(to, Message::ForceRecovery { partition: id, lost_membership: top_of(id), start_index });
         }
         let share = ring::to_u64(report.partitions) * 1_000_000 / u64::from(ctx.partitions.count());
         report.share_ppm = u32::try_from(share).unwrap_or(u32::MAX);
@@ -124,6 +128,33 @@ fn silent_durable_members(ctx: &Context, s: &Survey) -> Vec<NodeRef> {
     }
     removal::pending(ctx).for_each(|n| _ = silent.remove(&n.id));
     silent.into_values().collect()
+}
+
+/// The version with which a partition continues at `start_index`. It is above all that its lost replicas can have issued.
+pub(crate) fn continued_version(
+    ctx: &Context,
+    replicas: &Replicas,
+    id: PartitionId,
+    start_index: Index,
+) -> Index {
+    let own = replicas.get(id);
+    // Without a survivor, the other partitions tell how far restores and recoveries have taken the ring.
+    let witnesses = own.into_iter().chain(replicas.iter().filter(|_| own.is_none()));
+    let Some(now_ms) = ctx.version_clock_ms() else {
+        return witnesses.map(|p| p.records.version_at(start_index)).fold(start_index, Index::max);
+    };
+    let above = |p: &Partition| {
+        if recovery_id(p.log.chosen()) == recovery_id(start_index) {
+            // This recovery has raised it already. Raising that again for each partition would use up the versions.
+            p.records.version_at(start_index)
+        } else {
+            first_version(p.records.version_at(p.log.chosen()), now_ms)
+        }
+    };
+    // In a ring from before feature level 7, an earlier recovery may have taken the versions as high as its log index.
+    let may_be_ahead = own.is_none() && ctx.first_version == 0 && recovery_epoch(start_index) > 1;
+    let floor = if may_be_ahead { start_index } else { ctx.first_version };
+    witnesses.map(above).fold(first_version(floor, now_ms), Index::max)
 }
 
 /// Restarts a partition with this node as its only member, unless the command is stale.

@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use store::{Action, Change, Command, IncomingSnapshot, Records, SnapshotChunk};
 
 /// A recovered directory skips this many boots, to get ahead of those that its peers remember.
-const RECOVERY_BOOTS: u64 = 1000;
+pub(crate) const RECOVERY_BOOTS: u64 = 1000;
 
 /// The most bytes of collected puts that wait to be applied.
 const COLLECTED_BYTES_MAX: usize = 16 << 20;

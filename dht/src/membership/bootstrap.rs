@@ -32,6 +32,7 @@ use ring::{HashRing, NodeId, NodeKind, NodeRef, Placement, Position, Profile, Ri
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use store::first_version::clock_version;
 
 /// The most joining nodes that are remembered. The others retry by themselves.
 const PENDING_JOINS_MAX: usize = 64;
@@ -129,6 +130,7 @@ impl Bootstrap {
         let awaits_restore = ctx.config.awaits_restore || before.is_some_and(restore_wait::is_marked);
         let ring = restore_wait::ring_id(ctx.rng.next_u64(), awaits_restore);
         ctx.enter_ring(ring, false);
+        ctx.first_version = ctx.version_clock_ms().map_or(0, clock_version);
         // An operator may have changed the layout of the empty ring.
         ctx.enter_layout(ctx.layout(), ctx.layout());
         self.add_replaced(before.as_slice());
@@ -248,6 +250,13 @@ impl Bootstrap {
         let profiles = self.founder_profiles.clone();
         let message = match ctx.peers.feature_level {
             Level::L0 => Message::JoinAccepted(grant),
+            level if level.has(Capability::ClockVersions) => Message::JoinAcceptedWithVersion(
+                Box::new(grant),
+                level,
+                profiles,
+                ctx.founding_layout,
+                ctx.first_version,
+            ),
             level if level.has(Capability::Layouts) => {
                 Message::JoinAcceptedWithLayout(Box::new(grant), level, profiles, ctx.founding_layout)
             }

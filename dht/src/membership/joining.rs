@@ -60,6 +60,7 @@ pub(crate) struct JoinTerms {
     pub(crate) feature_level: Level,
     pub(crate) founder_profiles: Vec<(NodeId, Profile)>,
     pub(crate) founding_layout: Option<Layout>,
+    pub(crate) first_version: paxos::Index,
 }
 
 /// The state of joining a ring and of sending rejoin probes.
@@ -255,7 +256,7 @@ impl Joining {
         grant: JoinGrant,
         terms: JoinTerms,
     ) -> bool {
-        let JoinTerms { feature_level, founder_profiles, founding_layout } = terms;
+        let JoinTerms { feature_level, founder_profiles, founding_layout, first_version } = terms;
         let JoinGrant { info, position, members, founders } = grant;
         if self.bootstrap.is_obsolete(&info) {
             return false;
@@ -300,6 +301,7 @@ impl Joining {
             founding_layout.unwrap_or(Layout::founding(partitions.space(), PlacementRule::Scattered));
         ctx.enter_layout(founding, members.iter().filter_map(|m| m.layout).fold(founding, Layout::max));
         ctx.enter_ring(info.ring, info.has_data);
+        ctx.first_version = first_version;
         let now = ctx.now;
         ctx.members.update_me(now, |m| {
             (m.position, m.state, m.replicas) = (position, MemberState::Alive, 0);

@@ -55,10 +55,30 @@ impl DhtNode {
             Message::JoinAcceptedAtLevel(grant, feature_level, founder_profiles) => self.on_join_accepted(
                 from,
                 *grant,
-                JoinTerms { feature_level, founder_profiles, founding_layout: None },
+                JoinTerms { feature_level, founder_profiles, ..JoinTerms::default() },
             ),
             Message::JoinAcceptedWithLayout(grant, feature_level, founder_profiles, layout) => {
-                let terms = JoinTerms { feature_level, founder_profiles, founding_layout: Some(layout) };
+                let terms = JoinTerms {
+                    feature_level,
+                    founder_profiles,
+                    founding_layout: Some(layout),
+                    first_version: 0,
+                };
+                self.on_join_accepted(from, *grant, terms)
+            }
+            Message::JoinAcceptedWithVersion(
+                grant,
+                feature_level,
+                founder_profiles,
+                layout,
+                first_version,
+            ) => {
+                let terms = JoinTerms {
+                    feature_level,
+                    founder_profiles,
+                    founding_layout: Some(layout),
+                    first_version,
+                };
                 self.on_join_accepted(from, *grant, terms)
             }
             Message::Balance(message) => {

@@ -79,6 +79,7 @@ impl DhtNode {
             .filter(|partitions| replay.replicas.keys().all(|id| partitions.contains(*id)))
             .ok_or(RestoreError::Inconsistent)?;
         ctx.enter_ring(info.ring, info.has_data);
+        ctx.first_version = ring.first_version;
         let older = Layout::founding(ctx.partitions.space(), PlacementRule::Scattered);
         let (founding, layout) = ring.layouts.unwrap_or((older, older));
         ctx.enter_layout(founding, layout);
@@ -205,6 +206,7 @@ impl DhtNode {
             removed_at: self.replicas.removals(),
             independent: self.replicas.independent(),
             layouts: ctx.ring_has(Capability::Layouts).then(|| (ctx.founding_layout, ctx.layout())),
+            first_version: ctx.first_version,
         });
         NodeRecord {
             id: ctx.me.id,

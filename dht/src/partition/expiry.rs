@@ -182,6 +182,7 @@ impl Partition {
             | Command::CheckpointLeases { .. }
             | Command::ExpireRestore { .. }
             | Command::KeepFirstRevision
+            | Command::RaiseVersions { .. }
             | Command::Expire { .. } => Vec::new(),
         }
     }
@@ -217,6 +218,7 @@ impl Partition {
             | Command::CheckpointLeases { .. }
             | Command::ExpireRestore { .. }
             | Command::KeepFirstRevision
+            | Command::RaiseVersions { .. }
             | Command::Expire { .. } => {}
         }
     }

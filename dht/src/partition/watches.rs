@@ -10,7 +10,7 @@ use messages::message::{AttemptResult, Rejection};
 use paxos::Index;
 use ring::Time;
 use store::collection::LargeRevision;
-use store::recovery::{RECOVERY_EPOCH_SHIFT, recovery_epoch};
+use store::recovery::{RECOVERY_ID_SHIFT, recovery_id};
 use store::{Key, StoreError};
 
 /// The watches of one partition that may wait for a large revision. Only the first of them holds events.
@@ -32,11 +32,13 @@ pub(super) struct ParkedWatch {
     deadline: Time,
 }
 
-/// The last entry of a partition's log, and the difference between a revision and the index of its entry.
+/// The revisions at which a partition's history has begun.
 #[derive(Clone, Copy, Debug)]
-struct LogPosition {
-    chosen: Index,
-    version_offset: Index,
+struct Origins {
+    /// The version after which the ring has started.
+    ring: Index,
+    /// The version at which the last forced recovery has continued, if there was one.
+    recovery: Option<Index>,
 }
 
 /// A watch query whose next revision is being read.
@@ -75,7 +77,7 @@ impl Partition {
         include_previous: bool,
     ) {
         let collection = self.records.collections().get(&name);
-        let data = changes(&ctx.config, &collection, self.position(), after, include_previous);
+        let data = changes(&ctx.config, &collection, self.origins(ctx), after, include_previous);
         let is_empty = matches!(&data, Ok(QueryData::Changes { revisions, .. }) if revisions.is_empty());
         let Some(revision) = is_empty.then(|| collection.large_revision_after(after)).flatten() else {
             return respond(ctx, caller, &collection, data);
@@ -150,8 +152,12 @@ impl Partition {
         }
     }
 
-    fn position(&self) -> LogPosition {
-        LogPosition { chosen: self.log.chosen(), version_offset: self.records.version_at(0) }
+    fn origins(&self, ctx: &Context) -> Origins {
+        let recovered_at = recovery_id(self.log.chosen()) << RECOVERY_ID_SHIFT;
+        Origins {
+            ring: ctx.first_version,
+            recovery: (recovered_at > 0).then(|| self.records.version_at(recovered_at)),
+        }
     }
 
     /// When the next parked watch times out.
@@ -188,28 +194,26 @@ fn revision_bytes_max(config: &Config) -> usize {
     config.message_bytes_max / 32 * 31 - batch_bytes_max(config)
 }
 
-/// Whether a watcher that has seen revision `after` may have seen writes that a forced recovery has since
-/// lost. The lost writes are unknown, so the history counts as compacted for it.
-fn crosses_recovery(chosen: Index, revision: Index, after: Index) -> bool {
-    let has_seen_writes = after > 1;
-    has_seen_writes
-        && recovery_epoch(after) < recovery_epoch(chosen)
-        && (after > revision || recovery_epoch(after) < recovery_epoch(revision))
-}
-
 /// The first changes after revision `after`.
 fn changes(
     config: &Config,
     collection: &store::Collection,
-    LogPosition { chosen, version_offset }: LogPosition,
-    after: Index,
+    origins: Origins,
+    mut after: Index,
     include_previous: bool,
 ) -> Result<QueryData, StoreError> {
-    let index = |revision: Index| revision.saturating_sub(version_offset);
-    if crosses_recovery(chosen, index(collection.revision()), index(after)) {
-        return Err(StoreError::Compacted(
-            (recovery_epoch(chosen) << RECOVERY_EPOCH_SHIFT) + 1 + version_offset,
-        ));
+    if after <= 1 && collection.compacted() == origins.ring {
+        // The whole history is there, although its first revision is not 1.
+        after = after.max(origins.ring);
+    }
+    let has_seen_writes = after > origins.ring.max(1);
+    if let Some(recovery) = origins.recovery
+        && has_seen_writes
+        && after < recovery
+        && after != collection.revision()
+    {
+        // The watcher may have seen writes that the recovery has lost. They are unknown, so the history counts as compacted for it.
+        return Err(StoreError::Compacted(recovery + 1));
     }
     let revision_bytes_max = revision_bytes_max(config);
     let mut revisions = collection.changes(after, include_previous, batch_bytes_max(config))?;

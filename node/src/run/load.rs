@@ -125,7 +125,8 @@ struct Loader {
 impl Loader {
     fn without_wal(&self, kind: NodeKind) -> Result<Loaded, RunError> {
         let (node, clock) = (NodeRef { id: NodeId::new(kind, random()?), addr: self.addr }, Clock::start());
-        let core = DhtNode::new(self.config.clone(), node, Some(self.client_addr), random()?, clock.now());
+        let config = Config { clock_origin_ms: Some(clock.origin_unix_ms()), ..self.config.clone() };
+        let core = DhtNode::new(config, node, Some(self.client_addr), random()?, clock.now());
         Ok(Loaded { core, node, clock, is_restored: false, wal: None, disk: None, repair: None })
     }
 
@@ -175,8 +176,9 @@ impl Loader {
         let used_bytes = replayed.as_ref().map_or(0, |r| r.report().bytes);
         let sizes = WalSizes::for_capacity(dir.free_bytes()?.saturating_add(used_bytes));
         let wal_slack_bytes = sizes.slack_bytes(self.config.wal_slack_bytes);
-        let config = Config { wal_slack_bytes, ..self.config.clone() };
         let (node, clock, summary) = (NodeRef { id, addr: self.addr }, Clock::start(), replay.summary());
+        let config =
+            Config { wal_slack_bytes, clock_origin_ms: Some(clock.origin_unix_ms()), ..self.config.clone() };
         let path = dir.path().display();
         let mut core = match DhtNode::durable(
             config,

@@ -18,7 +18,6 @@ mod reader;
 pub mod ring_records;
 mod schema;
 mod summary;
-mod versions;
 mod writer;
 
 pub use block::{Block, CONTENT_BYTES_MAX, ENTRIES_MAX, fuzz_block};
@@ -28,7 +27,6 @@ pub use link::{ChainEnd, LinkCut};
 pub use reader::Reader;
 pub use schema::{Counts, Header, Link};
 pub use summary::{Summary, is_of_collection, verify, verify_collection};
-pub use versions::first_version;
 pub use writer::{DeltaWriter, Writer};
 
 /// The newest format that this release writes and reads.

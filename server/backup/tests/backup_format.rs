@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use backup::{Block, CONTENT_BYTES_MAX, Counts, ENTRIES_MAX, FileError, Header, Reader, Summary, Writer};
-use backup::{first_version, format_for, verify, verify_collection};
+use backup::{format_for, verify, verify_collection};
 use proptest::prelude::*;
 use sha2::{Digest, Sha256};
 use std::io::Read;
@@ -301,18 +301,6 @@ fn blocks_and_the_memory_to_read_them_are_bounded() {
 
     let too_large = key(b"k", Value::bytes(&vec![0; CONTENT_BYTES_MAX]), 1, None);
     assert!(matches!(Writer::new(&header(), 1).write(&[too_large]), Err(FileError::EntryTooLarge(_))));
-}
-
-#[test]
-fn a_restored_ring_starts_above_its_source_and_earlier_restores() {
-    let now = 1_790_000_000;
-    let first = first_version(5000, now);
-    assert!(first == now << 20 && first < 1 << 53);
-    assert!(first_version(5000, now + 1) > first + 1_000_000);
-    assert!(first_version(first + 10, now + 60) > first + 60_000_000);
-    assert_eq!(first_version(first, 0), first + (1 << 40), "the clock is wrong");
-    assert_eq!(first_version((2 << 52) + 77, now), (3 << 52) + first, "the source was salvaged");
-    assert_eq!(first_version(u64::MAX, now), u64::MAX);
 }
 
 fn any_entry() -> impl Strategy<Value = BackupEntry> {

@@ -231,7 +231,8 @@ impl VirtualNode {
         let (events_in, events) = mpsc::channel(QUEUE_MAX);
         let peers = Peers::new(me, spec.peers.clone());
         let clock = Clock::start();
-        let core = DhtNode::new(spec.core.clone(), me, Some(spec.client), random()?, clock.now());
+        let config = dht::Config { clock_origin_ms: Some(clock.origin_unix_ms()), ..spec.core.clone() };
+        let core = DhtNode::new(config, me, Some(spec.client), random()?, clock.now());
         let (joined, mut is_joined) = watch::channel(false);
         let mut tasks = JoinSet::new();
         tasks.spawn(watch_for_join(events, joined));

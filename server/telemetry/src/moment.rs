@@ -5,7 +5,6 @@
 //! 2. Wall-clock times are derived from the current clock. Once it is corrected, so are all past times.
 
 use std::sync::OnceLock;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Peers may report events from before this machine booted, so the origin is one year before boot.
 const PRE_BOOT_OFFSET_MS: u64 = 365 * 86_400_000;
@@ -13,13 +12,6 @@ const PRE_BOOT_OFFSET_MS: u64 = 365 * 86_400_000;
 /// Milliseconds since one year before boot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment(u64);
-
-/// The wall clock, in milliseconds since the Unix epoch.
-#[allow(clippy::disallowed_methods, reason = "for display only; no decision depends on it")]
-fn wall_clock_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-}
 
 impl Moment {
     /// This moment.
@@ -49,13 +41,13 @@ impl Moment {
 
     /// Unix time in milliseconds, according to the current wall clock.
     pub fn unix_ms(self) -> u64 {
-        wall_clock_ms().saturating_sub(self.age())
+        platform::unix_ms().saturating_sub(self.age())
     }
 
     /// Unix time in milliseconds, with the clock offset fixed at first use: stable and monotonic.
     pub fn stable_unix_ms(self) -> u64 {
         static ORIGIN: OnceLock<u64> = OnceLock::new();
-        ORIGIN.get_or_init(|| wall_clock_ms().saturating_sub(Moment::now().0)).saturating_add(self.0)
+        ORIGIN.get_or_init(|| platform::unix_ms().saturating_sub(Moment::now().0)).saturating_add(self.0)
     }
 }
 
@@ -69,10 +61,10 @@ mod tests {
         let then = now.before(60_000);
         assert!(then < now && then.until(now) == 60_000 && then.age() >= 60_000);
         assert!(
-            wall_clock_ms().abs_diff(then.unix_ms()) < 61_000
-                && wall_clock_ms().abs_diff(then.unix_ms()) >= 60_000
+            platform::unix_ms().abs_diff(then.unix_ms()) < 61_000
+                && platform::unix_ms().abs_diff(then.unix_ms()) >= 60_000
         );
         assert_eq!(now.stable_unix_ms() - then.stable_unix_ms(), 60_000);
-        assert!(now.stable_unix_ms().abs_diff(wall_clock_ms()) < 1000);
+        assert!(now.stable_unix_ms().abs_diff(platform::unix_ms()) < 1000);
     }
 }

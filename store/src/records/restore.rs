@@ -1,10 +1,10 @@
 //! Restores: loading a backup's entries into a partition that is closed to clients.
 //!
-//! A version is normally the index of a log entry. A restored partition adds an offset to it, so that its versions
-//! continue above those of the ring that the backup came from.
+//! A version is the index of a log entry plus an offset. The offset puts the versions of a new ring above those of earlier
+//! rings, and those of a restored partition above those of the ring that the backup came from.
 //!
 //! Invariants:
-//! 1. The version offset never decreases.
+//! 1. Versions rise from entry to entry. The offset decreases only when a forced recovery makes the log's index jump.
 //! 2. Between `Begin` and `Finish`, only the steps of that restore change clients' keys and leases.
 //! 3. `Begin` discards no client's key or lease.
 //! 4. No step changes the ring's own collection, which stays open. Releases that would clear it never meet it, because it is
@@ -25,7 +25,7 @@ use crate::snapshot_progress::SnapshotCursor;
 impl Records {
     /// The version that the log entry at `index` would write now.
     pub fn version_at(&self, index: Index) -> Index {
-        index.saturating_add(self.versioning.version_offset)
+        index.saturating_add_signed(self.versioning.version_offset.cast_signed())
     }
 
     /// The state of the last restore.
@@ -48,17 +48,23 @@ impl Records {
         !self.is_restoring() && (self.len() + self.collections.lease_count() > 0 || !self.has_no_locks())
     }
 
-    /// The empty state of a partition whose replicas are all lost, in a ring whose versions have this offset.
-    pub fn with_version_offset(version_offset: Index) -> Records {
-        let mut records = Records::default();
-        records.versioning.version_offset = version_offset;
+    /// An empty state whose log continues after `index`, and whose versions and revisions continue after `version`.
+    pub fn starting_at(index: Index, version: Index) -> Records {
+        let mut records = Records { removed: version, ..Records::default() };
+        records.collections.dropped = version;
+        records.continue_at(index, version);
         records
+    }
+
+    /// Gives this version to the entry at `index`, at which a forced recovery continues the log.
+    pub fn continue_at(&mut self, index: Index, version: Index) {
+        self.versioning.version_offset = version.wrapping_sub(index);
     }
 
     /// Raises the offset so that the entry with this version gets at least `first`. Returns its new version.
     pub(super) fn raise_version(&mut self, version: Index, first: Index) -> Index {
         let raise = first.saturating_sub(version);
-        self.versioning.version_offset += raise;
+        self.versioning.version_offset = self.versioning.version_offset.wrapping_add(raise);
         version + raise
     }
 

@@ -45,6 +45,7 @@ impl Records {
             | Command::ForgetDecision { .. }
             | Command::OverridePlacement { .. }
             | Command::KeepFirstRevision
+            | Command::RaiseVersions { .. }
             | Command::CheckpointKeyAges { .. }
             | Command::CheckpointLeases { .. } => 0,
         };

@@ -91,7 +91,9 @@ pub fn message(message: &Message) -> (usize, &'static str) {
         Message::RecoverySurveyReply { .. } => 22,
         Message::ForceRecovery { .. } => 23,
         Message::Chord(_) => 24,
-        Message::JoinAcceptedAtLevel(..) | Message::JoinAcceptedWithLayout(..) => 35,
+        Message::JoinAcceptedAtLevel(..)
+        | Message::JoinAcceptedWithLayout(..)
+        | Message::JoinAcceptedWithVersion(..) => 35,
         Message::Greeting(_) => 36,
         Message::FreshnessCheck { .. } | Message::FreshnessDigest { .. } => 37,
         Message::FreshnessCheckReply { .. } | Message::FreshnessMatch { .. } => 38,

@@ -168,6 +168,8 @@ impl Settings {
             }
         }
         s.topology = Topology::draw(seed, &mut s.config);
+        // The other runs have the small versions of a ring that an earlier release has created.
+        s.config.clock_origin_ms = (seed % 2 == 1).then_some(crate::hosts::CLOCK_ORIGIN_MS);
         if scenario == Scenario::Autoscaler {
             autoscaler::apply(&mut s);
         }

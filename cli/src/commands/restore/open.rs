@@ -36,7 +36,7 @@ impl Open {
         let was_closed = status.awaits_restore || has_closed_partitions(&client).await?;
         if was_closed {
             // The waiting clients may remember versions of a lost ring, so these are not issued again.
-            let first_version = backup::first_version(0, u64::try_from(tls::now()).unwrap_or(0));
+            let first_version = store::first_version::clock_version(platform::unix_ms());
             let begin = v1::BeginRestoreRequest { first_version, ..Default::default() };
             let restore = retried(format, || client.begin_restore(begin)).await?.restore;
             retried(format, || client.finish_restore(v1::FinishRestoreRequest { restore })).await?;

@@ -39,6 +39,7 @@ impl LevelMin for Command {
             Self::CheckpointKeyAges { .. } | Self::CheckpointLeases { .. } => Capability::LoggedTimes.level(),
             Self::ExpireRestore { .. } => Capability::CollectionAdmin.level(),
             Self::KeepFirstRevision => Capability::FirstRevisionKept.level(),
+            Self::RaiseVersions { .. } => Capability::ClockVersions.level(),
             Self::OpenNamedSession { .. } => Capability::NamedSessions.level(),
         }
     }

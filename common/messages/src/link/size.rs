@@ -73,9 +73,9 @@ pub fn size_estimate(message: &Message) -> usize {
             },
             Message::SnapshotChunk { chunk: part, .. } => part.size_bytes(),
             Message::JoinAccepted(w) => (w.members.len() + w.founders.len()) * MEMBER,
-            Message::JoinAcceptedAtLevel(w, ..) | Message::JoinAcceptedWithLayout(w, ..) => {
-                (w.members.len() + w.founders.len()) * MEMBER
-            }
+            Message::JoinAcceptedAtLevel(w, ..)
+            | Message::JoinAcceptedWithLayout(w, ..)
+            | Message::JoinAcceptedWithVersion(w, ..) => (w.members.len() + w.founders.len()) * MEMBER,
             Message::Balance(message) => {
                 if let BalanceMessage::Overrides(all) = message.as_ref() {
                     all.len() * PEER

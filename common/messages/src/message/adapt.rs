@@ -64,9 +64,9 @@ impl Message {
         match self {
             Message::Join { info, .. } => core::slice::from_mut(info),
             Message::JoinAccepted(grant) => &mut grant.members,
-            Message::JoinAcceptedAtLevel(grant, ..) | Message::JoinAcceptedWithLayout(grant, ..) => {
-                &mut grant.members
-            }
+            Message::JoinAcceptedAtLevel(grant, ..)
+            | Message::JoinAcceptedWithLayout(grant, ..)
+            | Message::JoinAcceptedWithVersion(grant, ..) => &mut grant.members,
             Message::Greeting(greeting) => core::slice::from_mut(&mut greeting.info),
             Message::Gossip(gossip) => gossip.members_mut(),
             _ => &mut [],

@@ -88,6 +88,7 @@ impl Wire for Message {
             | Self::ForceRecovery { .. } => Protocol::OLDEST,
             Self::JoinAcceptedAtLevel(grant, ..) => Capability::Profiles.protocol().and(all(&grant.members)),
             Self::JoinAcceptedWithLayout(..) => Capability::Layouts.protocol(),
+            Self::JoinAcceptedWithVersion(..) => Capability::ClockVersions.protocol(),
             Self::Greeting(greeting) => greeting.willingness.needs().and(greeting.info.needs()),
             Self::FreshnessCheck { .. } | Self::FreshnessCheckReply { .. } => {
                 Capability::StaleReads.protocol()

@@ -64,6 +64,7 @@ fn encode_ring(ring: &RingRecord) -> schema::Ring {
         independent: ring.independent.as_bytes().to_vec(),
         founding_layout: ring.layouts.map(|(founding, _)| encode_layout(founding)),
         layout: ring.layouts.map(|(_, layout)| encode_layout(layout)),
+        first_version: ring.first_version,
     }
 }
 
@@ -92,6 +93,7 @@ fn decode_ring(ring: schema::Ring) -> Result<RingRecord, DecodeError> {
             .map(|removal| (PartitionId(removal.partition), removal.index))
             .collect(),
         independent: PartitionSet::from_bytes(ring.independent),
+        first_version: ring.first_version,
         layouts: match (ring.founding_layout, ring.layout) {
             (Some(founding), Some(layout)) => Some((decode_layout(founding)?, decode_layout(layout)?)),
             (None, None) => None,

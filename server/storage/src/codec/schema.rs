@@ -188,6 +188,8 @@ pub(super) struct Ring {
     pub founding_layout: Option<StoredLayout>,
     #[prost(message, optional, tag = "13")]
     pub layout: Option<StoredLayout>,
+    #[prost(uint64, tag = "14")]
+    pub first_version: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

@@ -85,6 +85,7 @@ pub(crate) fn node_record() -> NodeRecord {
             removed_at: vec![(PartitionId(2), 44)],
             independent: messages::partition_set::PartitionSet::default(),
             layouts: None,
+            first_version: 0,
         }),
         bootstrapped: vec![RingId(7)],
         dead: vec![NodeId(8)],

@@ -61,4 +61,5 @@ mod txn_limits;
 mod txn_locks;
 mod txn_outages;
 mod txn_support;
+mod versions;
 mod wakeups;

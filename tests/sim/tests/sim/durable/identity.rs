@@ -173,3 +173,24 @@ fn two_nodes_that_have_removed_each_other_report_the_split() {
     }
     assert_eq!(reports, [1, 1]);
 }
+
+#[test]
+fn a_log_that_was_recovered_from_old_copies_issues_no_version_again() {
+    let clock_origin_ms = Some(sim::hosts::CLOCK_ORIGIN_MS);
+    let mut h = ring(Hosts::with(1, Config { clock_origin_ms, ..config() }), 3);
+    let write = |h: &mut Hosts| {
+        h.write(1, "key");
+        let Reply::Value { version, .. } = h.call(1, sim::hosts::get("key")) else { panic!("no value") };
+        version
+    };
+    let old = [1, 2, 3].map(|host| (host, h.at(host), h.copy(host)));
+    let lost = (0..50).map(|_| write(&mut h)).max().unwrap();
+    h.cut_all_power();
+    for (host, node, disk) in old {
+        h.volume(host).restore(disk);
+        recover(&mut h, host, node);
+    }
+    h.restart(&[1, 2, 3]);
+    assert!(!h.has(1, "key"));
+    assert!(write(&mut h) > lost);
+}

@@ -1,0 +1,46 @@
+//! The version at which a new, restored or salvaged ring starts.
+//!
+//! It comes from the wall clock, because that is all that such a ring shares with those whose versions are lost.
+
+use crate::record::Index;
+use crate::recovery::{RECOVERY_EPOCH_SHIFT, recovery_epoch};
+
+/// No partition writes this many versions a second, so a ring's versions never overtake the clock's.
+const VERSIONS_PER_SECOND: u64 = 1 << 20;
+/// The margin if the clock does not help: more than a partition writes in 12 days.
+const MARGIN: u64 = 1 << 40;
+
+/// The version that stands for this time. Until the year 2242 it is below 2^53, which JavaScript's numbers hold exactly.
+pub fn clock_version(unix_ms: u64) -> Index {
+    let whole = (unix_ms / 1000).saturating_mul(VERSIONS_PER_SECOND);
+    whole.saturating_add(unix_ms % 1000 * VERSIONS_PER_SECOND / 1000)
+}
+
+/// The first version of a history that continues at `unix_ms` from a state with no version above `floor`.
+///
+/// The source went on after that state, and so did any ring that has continued from it before. The clock puts the result
+/// above both. Below feature level 7, a forced recovery takes the versions far ahead of the clock, so such a floor moves on
+/// by a whole recovery epoch.
+pub fn first_version(floor: Index, unix_ms: u64) -> Index {
+    let epoch = recovery_epoch(floor);
+    let base = if epoch == 0 { 0 } else { (epoch + 1).saturating_mul(1 << RECOVERY_EPOCH_SHIFT) };
+    let first = base.saturating_add(clock_version(unix_ms));
+    if first > floor { first } else { floor.saturating_add(MARGIN) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_history_continues_above_its_source_and_above_earlier_continuations() {
+        let now = 1_790_000_000_000;
+        let first = first_version(5000, now);
+        assert!(first == (now / 1000) << 20 && first < 1 << 53);
+        assert!(first_version(5000, now + 1) > first + 1000);
+        assert!(first_version(first + 10, now + 60_000) > first + 60_000_000);
+        assert_eq!(first_version(first, 0), first + (1 << 40), "the clock is wrong");
+        assert_eq!(first_version((2 << 52) + 77, now), (3 << 52) + first, "the source was salvaged");
+        assert_eq!(first_version(u64::MAX, now), u64::MAX);
+    }
+}
