@@ -218,10 +218,13 @@ impl Config {
         }
     }
 
-    /// The profile of the node `id` with these settings.
-    pub(crate) fn profile(&self, id: NodeId) -> Profile {
+    /// The profile of the node `id` with these settings, in a ring at this level.
+    pub(crate) fn profile(&self, id: NodeId, level: Level) -> Profile {
+        // The default moves data, so it waits until the operator has finished the upgrade.
+        let default = if level.has(Capability::MachineZones) { self.machine_zone.as_ref() } else { None };
+        let zone = self.zone.as_ref().or(default).cloned();
         let memory_bytes_max = u64::try_from(self.memory_bytes_max).unwrap_or(u64::MAX);
-        Profile { zone: self.zone.clone(), process: self.process.unwrap_or(id), memory_bytes_max }
+        Profile { zone, process: self.process.unwrap_or(id), memory_bytes_max }
     }
 }
 

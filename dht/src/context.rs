@@ -11,6 +11,7 @@ pub(crate) mod memory;
 mod overrides;
 pub(crate) mod peers;
 mod placement;
+mod reboots;
 pub(crate) mod restore_wait;
 pub(crate) mod timing;
 mod tx_clock;
@@ -33,6 +34,7 @@ use peers::Peers;
 use placement::PlacementView;
 use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;
+use reboots::Reboots;
 use restore_wait::RestoreWait;
 use ring::layout::{Layout, PlacementRule};
 use ring::members::{GONE_AFTER, Members};
@@ -70,6 +72,7 @@ pub(crate) struct Context {
     /// The version after which the ring has started.
     pub(crate) first_version: Index,
     pub(crate) placement: PlacementView,
+    pub(crate) reboots: Reboots,
     ranking: Ranking,
     pub(crate) process: ProcessState,
     pub(crate) peers: Peers,

@@ -158,7 +158,9 @@ impl DhtNode {
             ..DetectorConfig::default()
         };
         let protocol = config.peer_protocol_max;
-        let profile = protocol.has(Capability::Profiles).then(|| Arc::new(config.profile(me.id)));
+        let profile = protocol
+            .has(Capability::Profiles)
+            .then(|| Arc::new(config.profile(me.id, config.feature_level_max())));
         let leadership = protocol.has(Capability::LeadershipReports).then(Arc::default);
         let info = MemberInfo { client_addr, profile, leadership, ..MemberInfo::new(me) };
         let members = Members::new(detector, info, rng.next_u64());

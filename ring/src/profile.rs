@@ -17,6 +17,20 @@ impl Zone {
     /// The longest name, which is that of a DNS name.
     pub const BYTES_MAX: usize = 253;
 
+    /// What the zone of a machine starts with.
+    pub const MACHINE_PREFIX: &str = "machine:";
+
+    /// The zone of the machine whose kernel has this boot ID, which is a random UUID.
+    pub fn of_machine(boot_id: &str) -> Option<Zone> {
+        let digits: String = boot_id.chars().filter(char::is_ascii_hexdigit).take(12).collect();
+        (!digits.is_empty()).then(|| Zone(format!("{}{digits}", Zone::MACHINE_PREFIX)))
+    }
+
+    /// Whether it is the zone of a machine, whose name changes with every boot.
+    pub fn is_machine(&self) -> bool {
+        self.0.starts_with(Zone::MACHINE_PREFIX)
+    }
+
     /// The name.
     pub fn as_str(&self) -> &str {
         &self.0
@@ -54,7 +68,7 @@ impl core::error::Error for InvalidZone {}
 /// The properties of a node from which the placement is computed. They are fixed while its process runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Profile {
-    /// Its zone, if the operator has named one.
+    /// The zone that the operator has named or, from feature level 7 on, its machine.
     pub zone: Option<Zone>,
     /// The main node of its process. This is the node itself, unless it is a virtual node.
     pub process: NodeId,

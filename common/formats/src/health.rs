@@ -224,7 +224,11 @@ const OUTGROWN_NODES_MIN: u32 = 10;
 
 /// Advice on the number of replicas and on their placement.
 fn layout_notes(s: &v1::StatusResponse) -> [Option<String>; 2] {
-    let has_zones = s.zones.as_ref().is_some_and(|z| z.count >= 3 && z.members_without_zone == 0);
+    // The more machines there are, the more often two of them fail together.
+    let has_zones = s.zones.as_ref().is_some_and(|z| {
+        let is_of_machines = z.zone.starts_with("machine:") && z.count >= OUTGROWN_NODES_MIN;
+        z.count >= 3 && z.members_without_zone == 0 && !is_of_machines
+    });
     let outgrown = (s.holders >= OUTGROWN_NODES_MIN && s.replication_factor < 5 && !has_zones).then(|| {
         format!(
             "among {} nodes, a few failures at once can stop keys that have {}: set --zone on every node, with at least three zones, or run 'kvnode replicas 5'",

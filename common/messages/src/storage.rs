@@ -93,6 +93,8 @@ pub struct NodeRecord {
     pub dead: Vec<NodeId>,
     /// Nodes that have left or were removed.
     pub retired: Vec<NodeId>,
+    /// The zone of its machine, by which it recognises a reboot.
+    pub machine_zone: Option<ring::Zone>,
 }
 
 /// What a durable node stores about its ring.

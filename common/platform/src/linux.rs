@@ -72,6 +72,11 @@ pub fn host_name() -> String {
     fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
 }
 
+/// The random UUID that the kernel has chosen at boot. All containers of a machine share it.
+pub fn boot_id() -> Option<String> {
+    Some(fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned())
+}
+
 /// Whether [`resident_bytes`] takes only microseconds.
 pub const IS_RESIDENT_SIZE_CHEAP: bool = true;
 

@@ -63,6 +63,11 @@ pub fn host_name() -> String {
     output_of("/usr/bin/uname", &["-n"]).unwrap_or_default()
 }
 
+/// The random UUID that the kernel has chosen at boot. It is unknown here.
+pub fn boot_id() -> Option<String> {
+    None
+}
+
 /// Whether [`resident_bytes`] takes only microseconds.
 pub const IS_RESIDENT_SIZE_CHEAP: bool = false;
 

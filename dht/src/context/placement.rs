@@ -87,8 +87,9 @@ impl Context {
     /// proves that its node no longer follows the placement rule of level 0.
     pub(crate) fn set_feature_level(&mut self, level: Level) {
         self.peers.feature_level = level;
-        let profile =
-            level.has(Capability::BalancedPlacement).then(|| Arc::new(self.config.profile(self.me.id)));
+        let profile = level
+            .has(Capability::BalancedPlacement)
+            .then(|| Arc::new(self.config.profile(self.me.id, level)));
         self.members.update_me(self.now, |m| m.profile = profile);
     }
 
@@ -184,7 +185,7 @@ impl Context {
 
     /// How far these members share failure domains. Unlike the placement, this knows the nodes that are leaving.
     pub(crate) fn overlap(&self, nodes: &[NodeRef]) -> Overlap {
-        Overlap::of(nodes.iter().filter_map(|n| self.member_info(n.id)?.profile.as_deref()))
+        Overlap::of(nodes.iter().filter_map(|n| self.present_profile(n.id).map(AsRef::as_ref)))
     }
 
     /// Updates the placement, the list of degraded members and the ranking from the member table.
@@ -194,9 +195,9 @@ impl Context {
         self.placement.has_durable =
             self.placement.has_durable || self.members.iter().any(|m| m.info.node.id.is_durable());
         let holders = self.members.poll_hash_ring(self.now, layout.copies.count(), self.config.replace_after);
-        let is_outdated = self.placement.computed.layout() != layout;
+        let is_outdated = self.refresh_reboots() || self.placement.computed.layout() != layout;
         if let Some(holders) = holders.or_else(|| is_outdated.then(|| self.hash_ring().clone())) {
-            let profile = |(_, n): (_, NodeRef)| Some((n.id, self.member_info(n.id)?.profile.clone()?));
+            let profile = |(_, n): (_, NodeRef)| Some((n.id, Arc::clone(self.present_profile(n.id)?)));
             let profiles = if self.is_balanced() {
                 holders.iter().filter_map(profile).collect()
             } else {

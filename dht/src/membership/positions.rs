@@ -20,7 +20,7 @@ pub(super) fn choose(
     if let Some((position, _)) = holders.iter().find(|(_, n)| is_former(n)) {
         return holders.free_position(ctx.partitions.space(), position);
     }
-    let info = |id: NodeId| joining.iter().find(|m| m.node.id == id).or_else(|| ctx.member_info(id));
-    let zone_of = |id: NodeId| info(id)?.profile.as_ref()?.zone.as_ref();
+    let joining_profile = |id: NodeId| joining.iter().find(|m| m.node.id == id)?.profile.as_ref();
+    let zone_of = |id: NodeId| joining_profile(id).or_else(|| ctx.present_profile(id))?.zone.as_ref();
     choose_balanced_position(holders, &ctx.partitions, ctx.layout().copies, zone_of, new.id, jitter)
 }

@@ -48,6 +48,10 @@ impl DhtNode {
         journal.head = WalPosition { batch: replay.last.batch + 1, ..replay.last };
         journal.barrier();
         ctx.peers.feature_level = stored.feature_level;
+        if stored.ring.is_some() {
+            ctx.set_feature_level(stored.feature_level);
+            ctx.reboots.restore(me.id, stored.machine_zone);
+        }
         ctx.peers.retired.extend(&stored.retired);
         for id in stored.dead.into_iter().chain(stored.retired) {
             ctx.process.prove_dead(id);
@@ -222,6 +226,7 @@ impl DhtNode {
                 .filter(|id| is_proof_needed(id) && !ctx.peers.retired.contains(id))
                 .collect(),
             retired: ctx.peers.retired.iter().copied().collect(),
+            machine_zone: ctx.machine_zone(ctx.me.id).cloned(),
         }
     }
 }

@@ -8,7 +8,7 @@ use ring::{NodeId, Placement, Zone};
 use std::collections::BTreeSet;
 
 fn zone_of(ctx: &Context, node: NodeId) -> Option<&Zone> {
-    ctx.member_info(node)?.profile.as_ref()?.zone.as_ref()
+    ctx.present_profile(node)?.zone.as_ref()
 }
 
 /// How many zones may fail before these members lose their quorum; `None` if the zone of a live one is unknown.
@@ -45,12 +45,18 @@ impl DhtNode {
     pub(super) fn zone_status(&self, configurations: &[Configuration], tolerated_nodes: usize) -> ZoneStatus {
         let ctx = &self.ctx;
         let holders = ctx.hash_ring().iter().map(|(_, n)| n).filter(|n| ctx.member(n.id).is_live());
-        let zones: Vec<Option<&Zone>> = holders.map(|n| zone_of(ctx, n.id)).collect();
+        let mut zones: Vec<Option<&Zone>> = holders.map(|n| zone_of(ctx, n.id)).collect();
+        // Nobody expects a ring on one machine to outlive it, and a machine may stand in any of the named zones.
+        let is_on_one_machine =
+            ctx.hash_ring().iter().all(|(_, n)| zones.first() == Some(&zone_of(ctx, n.id)));
+        if is_on_one_machine || zones.iter().flatten().any(|zone| !zone.is_machine()) {
+            zones.iter_mut().for_each(|zone| _ = zone.take_if(|zone| zone.is_machine()));
+        }
         let members_without_zone = zones.iter().filter(|zone| zone.is_none()).count();
         let of_partition = |c: &Configuration| Some(tolerated(ctx, &c.members)?.min(tolerated_nodes));
         let is_known = members_without_zone == 0 && !zones.is_empty();
         ZoneStatus {
-            zone: ctx.config.zone.clone(),
+            zone: zone_of(ctx, ctx.me.id).or(ctx.config.zone.as_ref()).cloned(),
             zones: zones.into_iter().flatten().collect::<BTreeSet<_>>().len(),
             members_without_zone,
             // `None` is the minimum.

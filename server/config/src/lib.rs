@@ -409,7 +409,7 @@ pub const SETTINGS: &[Setting] = &[
         &["KVNODE_ZONE"],
         "NAME",
         "",
-        "This node's failure domain, such as its host or rack; a key's replicas go to different zones",
+        "This node's failure domain, such as its rack; a key's replicas go to different zones. Without it, each machine is a zone",
     ),
     setting(
         "leader-zone",

@@ -277,6 +277,7 @@ fn core_config(layers: &Layers, max_memory_bytes: u64) -> Result<dht::Config, Di
     Ok(dht::Config {
         replication_factor: checked(layers, "replication-factor", factor)?,
         zone: checked(layers, "zone", parse::zone)?,
+        machine_zone: platform::boot_id().and_then(|id| ring::Zone::of_machine(&id)),
         leader_zone: checked(layers, "leader-zone", parse::zone)?,
         key_bytes_max: checked(layers, "key-bytes-max", bytes)?,
         value_bytes_max: checked(layers, "value-bytes-max", bytes)?,

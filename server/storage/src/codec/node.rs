@@ -24,6 +24,7 @@ pub(super) fn encode(node: &NodeRecord) -> schema::Node {
         bootstrapped: node.bootstrapped.iter().map(|ring| ring.0).collect(),
         dead: node.dead.iter().map(|id| id.0).collect(),
         retired: node.retired.iter().map(|id| id.0).collect(),
+        machine_zone: node.machine_zone.as_ref().map(Zone::to_string),
     }
 }
 
@@ -38,6 +39,7 @@ pub(super) fn decode(node: schema::Node) -> Result<NodeRecord, DecodeError> {
         bootstrapped: node.bootstrapped.into_iter().map(RingId).collect(),
         dead: node.dead.into_iter().map(NodeId).collect(),
         retired: node.retired.into_iter().map(NodeId).collect(),
+        machine_zone: decode_zone(node.machine_zone)?,
     })
 }
 
@@ -100,6 +102,10 @@ fn decode_ring(ring: schema::Ring) -> Result<RingRecord, DecodeError> {
             (Some(_), None) | (None, Some(_)) => return Err(DecodeError::Field("layout")),
         },
     })
+}
+
+fn decode_zone(name: Option<String>) -> Result<Option<Zone>, DecodeError> {
+    name.map(Zone::try_from).transpose().map_err(|_| DecodeError::Field("zone"))
 }
 
 fn encode_layout(layout: Layout) -> schema::StoredLayout {
@@ -178,7 +184,7 @@ fn encode_profile(profile: &Profile) -> schema::Profile {
 
 fn decode_profile(profile: &schema::Profile) -> Result<Profile, DecodeError> {
     Ok(Profile {
-        zone: profile.zone.clone().map(Zone::try_from).transpose().map_err(|_| DecodeError::Field("zone"))?,
+        zone: decode_zone(profile.zone.clone())?,
         process: NodeId(profile.process),
         memory_bytes_max: profile.memory_bytes_max,
     })

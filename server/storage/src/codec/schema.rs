@@ -157,6 +157,8 @@ pub(super) struct Node {
     pub dead: Vec<u64>,
     #[prost(fixed64, repeated, tag = "9")]
     pub retired: Vec<u64>,
+    #[prost(string, optional, tag = "10")]
+    pub machine_zone: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -90,6 +90,7 @@ pub(crate) fn node_record() -> NodeRecord {
         bootstrapped: vec![RingId(7)],
         dead: vec![NodeId(8)],
         retired: vec![NodeId(9)],
+        machine_zone: None,
     }
 }
 

@@ -20,6 +20,7 @@ mod leaving;
 mod mixed_rings;
 mod moves;
 mod power_cuts;
+mod reboots;
 mod removal;
 mod replaced;
 mod restarts;
