@@ -39,13 +39,23 @@ pub enum AdminStep {
         /// The restore.
         restore: Index,
     },
+    /// Like `FinishRestore`, but the collection keeps its locks, and a lease that has ended since the backup guards no commit.
+    /// Needs feature level 7.
+    FinishKeepingLocks {
+        /// The restore.
+        restore: Index,
+        /// As in `FinishRestore`.
+        may_overwrite: bool,
+    },
 }
 
 impl AdminStep {
     /// Whether it may replace or remove the keys of its collection.
     pub fn replaces_keys(&self) -> bool {
         match self {
-            AdminStep::Delete | AdminStep::FinishRestore { .. } => true,
+            AdminStep::Delete | AdminStep::FinishRestore { .. } | AdminStep::FinishKeepingLocks { .. } => {
+                true
+            }
             AdminStep::SetQuota { .. }
             | AdminStep::BeginRestore { .. }
             | AdminStep::Load { .. }

@@ -31,8 +31,7 @@ pub struct LockQueue<T> {
 
 /// The name of the lock for which this key queues, if it does.
 pub fn lock_name(facts: KeyFacts<'_>) -> Option<&str> {
-    let key = core::str::from_utf8(facts.key).ok().filter(|_| facts.lease != 0)?;
-    key.strip_suffix(&format!("/{:x}", facts.lease))
+    store::LeaseId(facts.lease).lock_name(facts.key)
 }
 
 /// The locks whose names start with `prefix`, by name. `items` are the first keys with that prefix, in order. If more follow,

@@ -31,6 +31,10 @@ pub(super) fn begin(ctx: &Context, collection: &Key, step: AdminStep) -> Result<
         // An empty step keeps the restore alive.
         batches.resize_with(batches.len().max(1), Vec::new);
         batches.into_iter().map(|entries| AdminStep::Load { restore, entries }).collect()
+    } else if let AdminStep::FinishRestore { restore, may_overwrite } = step
+        && ctx.ring_has(Capability::RestoresKeepLocks)
+    {
+        vec![AdminStep::FinishKeepingLocks { restore, may_overwrite }]
     } else {
         vec![step]
     };

@@ -260,7 +260,9 @@ impl Partition {
             );
         }
         let collection = records.collections().get(name);
-        if matches!(step, AdminStep::FinishRestore { .. }) && collection.revision() == index {
+        if matches!(step, AdminStep::FinishRestore { .. } | AdminStep::FinishKeepingLocks { .. })
+            && collection.revision() == index
+        {
             timers.start_missing();
         }
     }

@@ -528,6 +528,7 @@ impl Caller {
                     AdminStep::BeginRestore { .. } => ("restore", true),
                     AdminStep::Load { .. }
                     | AdminStep::FinishRestore { .. }
+                    | AdminStep::FinishKeepingLocks { .. }
                     | AdminStep::CancelRestore { .. } => ("restore", false),
                 };
                 (Permission::WriteIn(collection, Scope::All), what, is_first)

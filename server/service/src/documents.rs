@@ -23,7 +23,7 @@ use store::Key;
 
 impl Api {
     /// Whether a collection holds Consul's keys, whose other records have a NUL character in their names.
-    fn is_consul_collection(&self, collection: &Key) -> bool {
+    pub(crate) fn is_consul_collection(&self, collection: &Key) -> bool {
         collection.as_bytes() == self.info().settings.consul_collection.as_bytes()
     }
 }

@@ -1,6 +1,7 @@
 //! Reading a collection for a backup, and loading one from it.
 
 use super::history::KeyTotals;
+use super::lease::REVIVED;
 use super::{Collection, CollectionItem, KEY_BYTES, KeyVersion, Lease, LeaseId, VersionRef};
 use crate::key::Key;
 use crate::record::Index;
@@ -70,6 +71,22 @@ impl Collection {
         self.stored = self.stored.and(totals);
         self.versions_bytes += KEY_BYTES + totals.bytes;
         self.histories.push(&item.key, |_, _| version);
+    }
+
+    /// Adds the keys by which clients hold or await locks in `former`, and marks the leases that `former` lacks as revived.
+    pub(crate) fn take_over_locks(&mut self, former: &Collection) {
+        for (id, key) in former.attachments.iter().filter(|(id, key)| id.lock_name(key.as_bytes()).is_some())
+        {
+            if let Some((version, lease)) = former.live_version(key).zip(former.lease(*id)) {
+                self.load_lease(*id, lease.ttl_s);
+                self.load_item(&version.item(key));
+            }
+        }
+        for (id, lease) in &mut self.leases {
+            if former.lease(*id).is_none_or(Lease::is_revived) {
+                lease.granted = REVIVED;
+            }
+        }
     }
 
     /// Makes the first revision readable, and returns a lease, which is created if it is missing.

@@ -12,6 +12,15 @@ pub struct LeaseId(pub i64);
 impl LeaseId {
     /// The ID that stands for "no lease".
     pub const NONE: LeaseId = LeaseId(0);
+
+    /// The lock for which a key on this lease queues, if it does. As in etcd's recipe, such a key is named `NAME/LEASE`.
+    pub fn lock_name(self, key: &[u8]) -> Option<&str> {
+        if self == LeaseId::NONE {
+            return None;
+        }
+        let (name, lease) = str::from_utf8(key).ok()?.rsplit_once('/')?;
+        (lease == format!("{:x}", self.0)).then_some(name)
+    }
 }
 
 /// What an item counts, excluding its key and value.

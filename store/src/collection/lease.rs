@@ -3,10 +3,13 @@
 use super::history::KeyTotals;
 use crate::record::Index;
 
+/// No entry has this index.
+pub(super) const REVIVED: Index = 0;
+
 /// A lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// The index of the log entry that granted the lease.
+    /// The index of the log entry that granted the lease, or 0 if it [is revived](Lease::is_revived).
     pub granted: Index,
     /// The lease expires if it is not renewed for this long.
     pub ttl_s: u64,
@@ -21,5 +24,10 @@ pub struct Lease {
 impl Lease {
     pub(crate) fn new(granted: Index, ttl_s: u64, remaining_ms: Option<u64>) -> Lease {
         Lease { granted, ttl_s, remaining_ms, ends_with_keys: false, attached: KeyTotals::default() }
+    }
+
+    /// Whether it had ended, and a restore of its collection has brought it back. It holds its keys, but guards no commit.
+    pub fn is_revived(&self) -> bool {
+        self.granted == REVIVED
     }
 }

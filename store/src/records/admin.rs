@@ -7,6 +7,7 @@
 //! 1. Clients see either the former collection or the whole restored one.
 //! 2. After a restore or a deletion, every earlier revision is compacted.
 //! 3. The modification revision of a restored key is above every earlier revision, so no condition on one holds.
+//! 4. From feature level 7 on, a restore neither ends a lock nor lets a former holder pass a guard.
 //!
 //! Source: `docs/design/cuts.md`, "Operations on one collection".
 
@@ -40,7 +41,9 @@ impl Records {
                 version = self.raise_version(version, RESTORED_VERSION_MAX.min(*first_version));
                 self.replace_collection(&staged_name(name), Some(Collection::new(version)));
             }
-            AdminStep::Load { restore, .. } | AdminStep::FinishRestore { restore, .. }
+            AdminStep::Load { restore, .. }
+            | AdminStep::FinishRestore { restore, .. }
+            | AdminStep::FinishKeepingLocks { restore, .. }
                 if !self.collections.is_staged(name, *restore) =>
             {
                 return CommandResult::Aborted;
@@ -54,6 +57,10 @@ impl Records {
             AdminStep::FinishRestore { may_overwrite, .. } => {
                 return self.finish_restore(version, name, *may_overwrite);
             }
+            AdminStep::FinishKeepingLocks { may_overwrite, .. } => {
+                self.carry_over_locks(name);
+                return self.finish_restore(version, name, *may_overwrite);
+            }
             AdminStep::CancelRestore { restore } => self.cancel_restore(name, *restore),
         }
         CommandResult::Done { version, value: None }
@@ -63,6 +70,14 @@ impl Records {
         if self.collections.is_staged(name, restore) {
             self.replace_collection(&staged_name(name), None);
         }
+    }
+
+    /// Gives the staged copy the locks of the collection that it is about to replace.
+    fn carry_over_locks(&mut self, name: &Key) {
+        let staged = staged_name(name);
+        let mut restored = self.collections.replace(&staged, None).unwrap_or_default();
+        restored.take_over_locks(&self.collections.get(name));
+        self.collections.replace(&staged, Some(restored));
     }
 
     fn finish_restore(&mut self, version: Index, name: &Key, may_overwrite: bool) -> CommandResult {

@@ -103,7 +103,7 @@ impl Records {
             Guard::Lock { key, token } => {
                 collection.live_version(key).is_some_and(|version| version.create_revision == *token)
             }
-            Guard::Lease(id) => collection.lease(*id).is_some(),
+            Guard::Lease(id) => collection.lease(*id).is_some_and(|lease| !lease.is_revived()),
         };
         if let Some(lost) = part.guards.iter().find(|guard| !is_held(guard)) {
             return Err(CollectionDenial::GuardLost(lost.clone()));

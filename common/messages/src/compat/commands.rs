@@ -247,6 +247,7 @@ impl LevelMin for AdminStep {
             | Self::BeginRestore { .. }
             | Self::FinishRestore { .. }
             | Self::CancelRestore { .. } => Capability::CollectionAdmin.level(),
+            Self::FinishKeepingLocks { .. } => Capability::RestoresKeepLocks.level(),
             Self::Load { entries, .. } => Capability::CollectionAdmin.level().and(entries.level_min()),
         }
     }

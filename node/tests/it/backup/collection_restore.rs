@@ -89,3 +89,23 @@ async fn keep_counts_the_ring_and_each_collection_separately() {
     kv.collection("a_b").delete(Span::all()).await.unwrap();
     assert_eq!(save(kinds[2])["deleted"], json!([]), "a quota alone is no data");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_leaves_a_lock_with_its_present_holder() {
+    let (folder, node) = (Folder::new("restored-locks"), launch::node());
+    let (file, jobs) = (path(&folder, "jobs.backup"), connect(&node).await.collection("jobs"));
+    let queue = async || {
+        let lease = jobs.grant(HOUR).await.unwrap();
+        let key = format!("planner/{lease:x}");
+        jobs.edit(Edit::new().put_with(&key, &Value::int(1), lease)).await.unwrap();
+        (jobs.get(&key).await.unwrap().unwrap().created, key)
+    };
+    let (_, former) = queue().await;
+    done(&node, &["backup", &file, "--collection", "jobs"]);
+    jobs.delete(Span::key(&former)).await.unwrap();
+    let (token, present) = queue().await;
+
+    done(&node, &["restore", &file, "--overwrite"]);
+    assert!(jobs.get(&former).await.unwrap().is_none());
+    assert_eq!(jobs.get(&present).await.unwrap().unwrap().created, token);
+}

@@ -461,3 +461,19 @@ fn users_with_different_prefixes_cannot_reach_each_others_keys_or_sessions() {
     }
     assert_eq!(call(&a, "GET", "agent/self", "").status, 200);
 }
+
+#[test]
+fn the_restore_of_a_collection_brings_back_no_former_holder_of_a_lock() {
+    let (folder, node) = (Folder::new("consul-restored-locks"), launch::node());
+    let file = folder.path("consul.backup").display().to_string();
+    let run = |args: &[&str]| assert_eq!(node.run_cli(args).0, Some(0), "{args:?}");
+    let former = session(&node, &json!({ "LockDelay": "0s" }));
+    assert!(is_done(&node, &format!("kv/leader?acquire={former}"), "former"));
+    run(&["backup", &file, "--collection", "consul"]);
+    assert!(is_done(&node, &format!("session/destroy/{former}"), ""));
+
+    run(&["restore", &file, "--overwrite", "--yes"]);
+    assert_eq!(get(&node, "/v1/kv/leader?raw").body, "former");
+    assert_eq!(put(&node, &format!("session/renew/{former}"), "").status, 404);
+    assert!(is_done(&node, &format!("kv/leader?acquire={}", session(&node, &json!({}))), "next"));
+}

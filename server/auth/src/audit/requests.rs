@@ -244,7 +244,7 @@ fn backup_entry(step: &BackupRequest) -> Option<Entry<'_>> {
                 AdminStep::SetQuota { .. } => "collection quota",
                 AdminStep::Delete => "collection delete",
                 AdminStep::BeginRestore { .. } => "restore",
-                AdminStep::FinishRestore { .. } => "restore finish",
+                AdminStep::FinishRestore { .. } | AdminStep::FinishKeepingLocks { .. } => "restore finish",
                 AdminStep::CancelRestore { .. } => "restore cancel",
                 AdminStep::Load { .. } => return None,
             };

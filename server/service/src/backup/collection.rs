@@ -3,8 +3,10 @@
 use super::{backup_error_of, decode_block, mismatch};
 use crate::Api;
 use crate::collections::CollectionError;
+use crate::collections::lease_ids::ttl_of;
 use crate::error::{closed, collection_error, failure, unexpected};
 use auth::Caller;
+use consul_keys::layout::Kind;
 use errors::{Diagnostic, key_text};
 use messages::api::backup::{BackupError, BackupReply, BackupRequest};
 use messages::collections::{CollectionSummary, Query, QueryData};
@@ -13,6 +15,7 @@ use proto::error::ApiError;
 use proto::v1;
 use store::Key;
 use store::admin::AdminStep;
+use store::backup::BackupEntry;
 
 /// A summary as `kvnode.v1` has it.
 pub fn summary_to_wire(summary: &CollectionSummary) -> v1::CollectionSummary {
@@ -49,6 +52,16 @@ fn error_of(collection: &Key, error: &BackupError) -> ApiError {
     } else {
         backup_error_of(&subject, error)
     }
+}
+
+/// Whether an entry belongs to a lock or to a session of Consul's API. It says who held a lock then, so it is not restored.
+fn is_claim(entry: &BackupEntry, is_consul: bool) -> bool {
+    if let BackupEntry::Item { item, .. } = entry {
+        let is_data = matches!(Kind::split(&item.key), Some((_, Kind::Value | Kind::Meta)));
+        return item.lease.lock_name(item.key.as_bytes()).is_some() || is_consul && !is_data;
+    }
+    // A session may have no TTL. Without its lease, the keys that would end with it expire soon.
+    is_consul && matches!(entry, BackupEntry::Lease { lease, .. } if ttl_of(*lease).is_none())
 }
 
 impl Api {
@@ -146,7 +159,8 @@ impl Api {
         let source = if r.source.is_empty() { collection.clone() } else { Key::new(r.source.as_bytes()) };
         let mut entries =
             if r.block.is_empty() { Vec::new() } else { decode_block(self.account(), r.block).await? };
-        entries.retain(|entry| backup::is_of_collection(entry, &source));
+        let is_consul = self.is_consul_collection(&collection);
+        entries.retain(|entry| backup::is_of_collection(entry, &source) && !is_claim(entry, is_consul));
         self.administer(&collection, load(entries)).await.map(drop)
     }
 

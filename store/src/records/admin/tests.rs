@@ -1,7 +1,9 @@
 use crate::admin::AdminStep;
 use crate::backup::{BackupEntry, PinId};
-use crate::collection::{CollectionItem, KeyRange, PageBudget, RangeQuery};
-use crate::testing::{TestLog, blob, edit, key, put_op, txn};
+use crate::collection::{CollectionItem, KeyRange, Op, PageBudget, Put, RangeQuery};
+use crate::testing::{TestLog, blob, conclude_once, edit, key, part, put_op, ticket, txn};
+use crate::transaction::access::Access;
+use crate::transaction::once::{CollectionPart, Guard};
 use crate::{Action, CollectionEdit, CommandResult, IncomingSnapshot, LeaseId, Records, StoreError};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -145,4 +147,32 @@ proptest! {
         }
         prop_assert_eq!(entries, expected);
     }
+}
+
+#[test]
+fn a_restore_keeps_the_present_holder_of_a_lock_and_no_ended_lease_guards_a_commit() {
+    let mut log = TestLog::new();
+    for lease in [0xa, 0xb] {
+        log.execute(edit(CollectionEdit::Grant { lease: LeaseId(lease), ttl_s: 5 }));
+    }
+    let (value, lease) = (Some(blob(1)), Some(LeaseId(0xb)));
+    log.execute(txn(vec![Op::Put(Put { key: key("lock/b"), value, lease, include_previous: false })]));
+    let held = Guard::Lock { key: key("lock/b"), token: items(&log.records)[0].create_revision };
+    // The second restore finds the ended lease, which the first has brought back.
+    for first_commit in [10, 20] {
+        let restore =
+            stage(&mut log, 0, vec![entry("of a live lease", 0xa), entry("of an ended lease", 0xc)]);
+        done(&mut log, AdminStep::FinishKeepingLocks { restore, may_overwrite: true });
+        assert_eq!(items(&log.records).len(), 3);
+
+        let [live, holder, ended] = [0xa, 0xb, 0xc].map(|id| Guard::Lease(LeaseId(id)));
+        let guards = [(held.clone(), true), (live, true), (holder, true), (ended, false)];
+        for ((guard, passes), seq) in guards.into_iter().zip(first_commit..) {
+            let part = CollectionPart { guards: vec![guard.clone()], ..part(vec![]) };
+            let result = log.execute(conclude_once(ticket(&log, seq), "k", Access::Read, Some(part)));
+            let CommandResult::Concluded(concluded) = result else { panic!("{result:?}") };
+            assert_eq!(concluded.collection.is_ok(), passes, "{guard:?}");
+        }
+    }
+    assert_eq!(log.records.violation(), None);
 }
