@@ -9,6 +9,11 @@ pub(crate) fn partitions() -> Option<u32> {
     variable("WIRE_TEST_PARTITIONS")?.parse().ok()
 }
 
+/// Whether a ring that this node creates starts at version 1, so that two rings give the same answers.
+pub(crate) fn has_small_versions() -> bool {
+    variable("WIRE_TEST_SMALL_VERSIONS").is_some()
+}
+
 /// For how long this node keeps the ids of commits.
 pub(crate) fn commit_id_retention() -> Option<core::time::Duration> {
     variable("WIRE_TEST_COMMIT_RETENTION_MS")?.parse().ok().map(core::time::Duration::from_millis)

@@ -93,6 +93,12 @@ impl Collection {
         if found.revisions.len() > limit {
             found.revisions.truncate(limit);
             (found.is_more, found.compacted) = (true, 0);
+        } else if found.compacted > 0 {
+            // The revisions before those of this ring count as compacted too. A watch from the start tells whether any is lost.
+            let from_start = Watch::new(self.clone(), span, 2);
+            if read_window(from_start, found.compacted - 1, prefix, 0).await.is_ok() {
+                found.compacted = 0;
+            }
         }
         Ok(found)
     }

@@ -109,7 +109,7 @@ impl Partition {
             Query::Page(range, budget) => {
                 // Only half of a message is used, because the last item of a page may exceed the budget.
                 let bytes_max = budget.bytes_max.min(u64::try_from(bytes_max / 2).unwrap_or(u64::MAX));
-                collection.page(range, PageBudget { bytes_max, ..*budget }).map(QueryData::Page)
+                read_page(ctx, &collection, range, PageBudget { bytes_max, ..*budget })
             }
             Query::Versions(key, before, budget) => {
                 let bytes_max = budget.bytes_max.min(to_u64(bytes_max / 2));
@@ -169,12 +169,35 @@ impl Partition {
     }
 
     /// Reads a range of a collection from this replica's state.
-    pub(crate) fn page(&self, name: &Key, query: &Query) -> Option<Result<QueryResult, StoreError>> {
+    pub(crate) fn page(
+        &self,
+        ctx: &Context,
+        name: &Key,
+        query: &Query,
+    ) -> Option<Result<QueryResult, StoreError>> {
         let (Query::Page(range, budget), false) = (query, self.records.is_restoring()) else { return None };
         let collection = self.records.collections().get(name);
-        let page = collection.page(range, *budget).map(QueryData::Page);
+        let page = read_page(ctx, &collection, range, *budget);
         Some(page.map(|data| QueryResult { revision: collection.revision(), data }))
     }
+}
+
+fn read_page(
+    ctx: &Context,
+    collection: &store::Collection,
+    range: &store::collection::RangeQuery,
+    budget: PageBudget,
+) -> Result<QueryData, StoreError> {
+    let first = ctx.first_version;
+    if range.revision == first
+        && collection.revision() > first
+        && super::watches::has_whole_history(collection, first)
+    {
+        // The first entry of a log writes nothing.
+        let range = store::collection::RangeQuery { revision: first + 1, ..range.clone() };
+        return collection.page(&range, budget).map(QueryData::Page);
+    }
+    collection.page(range, budget).map(QueryData::Page)
 }
 
 /// Describes a collection, without its rate.

@@ -123,9 +123,14 @@ struct Loader {
 }
 
 impl Loader {
+    fn config_with(&self, clock: Clock) -> Config {
+        let clock_origin_ms = (!crate::test_hooks::has_small_versions()).then(|| clock.origin_unix_ms());
+        Config { clock_origin_ms, ..self.config.clone() }
+    }
+
     fn without_wal(&self, kind: NodeKind) -> Result<Loaded, RunError> {
         let (node, clock) = (NodeRef { id: NodeId::new(kind, random()?), addr: self.addr }, Clock::start());
-        let config = Config { clock_origin_ms: Some(clock.origin_unix_ms()), ..self.config.clone() };
+        let config = self.config_with(clock);
         let core = DhtNode::new(config, node, Some(self.client_addr), random()?, clock.now());
         Ok(Loaded { core, node, clock, is_restored: false, wal: None, disk: None, repair: None })
     }
@@ -177,8 +182,7 @@ impl Loader {
         let sizes = WalSizes::for_capacity(dir.free_bytes()?.saturating_add(used_bytes));
         let wal_slack_bytes = sizes.slack_bytes(self.config.wal_slack_bytes);
         let (node, clock, summary) = (NodeRef { id, addr: self.addr }, Clock::start(), replay.summary());
-        let config =
-            Config { wal_slack_bytes, clock_origin_ms: Some(clock.origin_unix_ms()), ..self.config.clone() };
+        let config = Config { wal_slack_bytes, ..self.config_with(clock) };
         let path = dir.path().display();
         let mut core = match DhtNode::durable(
             config,

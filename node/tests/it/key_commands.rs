@@ -96,7 +96,8 @@ fn plain_keys_are_listed_and_read_by_prefix_and_a_bare_ls_sorts_the_collections(
         sh.run("ls w -o json").json(),
         json!({ "items": [], "is_more": false, "partitions_missing": 0 })
     );
-    assert!(sh.run("ls v --values -o table").ok().out.starts_with("KEY  VERSION  SIZE  TTL  VALUE\nv "));
+    let table = sh.run("ls v --values -o table").ok().out.split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(table.starts_with("KEY VERSION SIZE TTL VALUE v "), "{table}");
     sh.run("ls u/ --revision 3").says(2, "--collection");
 
     for name in ["z", "jobs", "etcd", "a"] {

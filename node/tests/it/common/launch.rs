@@ -96,7 +96,7 @@ pub(crate) fn node_after(script: &'static str) -> Node {
 
 /// A ready ring of one that never has a history, for a test that relies on its first revisions or its 16 partitions.
 pub(crate) fn node_without_history() -> Node {
-    new_ring_at(&[address()]).history(None).start_node().unwrap()
+    new_ring_at(&[address()]).history(None).env(&[("WIRE_TEST_SMALL_VERSIONS", "1")]).start_node().unwrap()
 }
 
 /// A further ready node in the ring of `member`.

@@ -266,3 +266,20 @@ async fn a_delete_of_several_revisions_that_fits_into_the_history_displaces_only
     let offer = deleted.split_once("to undo it: kvnode ").unwrap().1;
     expect_at(&node, &Vec::from_iter(offer.split_whitespace().chain(["--yes"])), 0, "restored 200500 keys");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_ring_has_its_whole_history_and_no_revision_of_an_earlier_ring() {
+    let start = || launch::new_ring_at(&[harness::address::address()]).history(None).start_node().unwrap();
+    let earlier = change(&connect(&start(), "c").await, &[("k", 1)], &[]).await;
+    let node = start();
+    let c = connect(&node, "c").await;
+    let empty = c.list(Span::all()).await.unwrap().revision;
+    let first = change(&c, &[("k", 2)], &[]).await;
+    assert!(earlier < empty && empty < first, "{earlier}, {empty}, {first}");
+    for from in [1, empty, first] {
+        expect(&node, &format!("watch k --from {from} --revisions 1"), 0, &first.to_string());
+    }
+    expect(&node, &format!("get k --revision {empty}"), 3, "KV-KEY-001");
+    let (_, printed) = node.run_cli(&["watch", "k", "--collection", "c", "--from", &earlier.to_string()]);
+    assert!(printed.contains("KV-COL-001"), "{printed}");
+}
