@@ -1,4 +1,4 @@
-//! One HTTP/1.1 request over an open connection, for health checks, Docker's API and S3.
+//! One HTTP/1.1 request over an open connection, for health checks and Docker's API.
 
 use http::header::{ACCEPT, CONNECTION, HOST, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Request, StatusCode};

@@ -9,6 +9,7 @@
 //! 4. Only retention deletes a file that verifies.
 //! 5. A backup is listed even if the destination refuses, forgets or undoes every deletion, and no object is overwritten.
 //! 6. A delta follows only a link that its own ring has recorded, and no file of a chain is deleted before those that need it.
+//! 7. A full backup counts as saved only if the listing that a restore makes has it.
 //!
 //! Source: `docs/design/backup-format.md`.
 
@@ -23,6 +24,7 @@ pub mod name;
 pub mod origin;
 pub mod pace;
 pub mod points;
+pub mod read_ahead;
 mod retention;
 mod s3;
 pub mod save;

@@ -6,6 +6,7 @@
 
 mod account;
 mod client;
+mod connector;
 mod download;
 mod failure;
 mod proxy;
@@ -22,6 +23,7 @@ use crate::storage::{FILES_MAX, Storage, Upload, partial, too_many_files};
 use client::{Call, S3Client};
 use config::backup::Location;
 use core::ops::Range;
+use core::time::Duration;
 use errors::Diagnostic;
 use rusty_s3::Method;
 use std::collections::BTreeMap;
@@ -31,6 +33,8 @@ use std::sync::Arc;
 /// A page has up to 1000 keys, but may have fewer or none.
 const PAGES_MAX: usize = 5000;
 const PAGE_KEYS_MAX: usize = 1000;
+/// A search for the first few files may have to pass the delete markers of months, at some 30,000 a second.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(180);
 
 pub(crate) struct S3 {
     client: Arc<S3Client>,
@@ -62,7 +66,9 @@ impl S3 {
                 Some(token) => Some(("continuation-token", token.as_str())),
                 None => after.as_deref().map(|after| ("start-after", after)),
             });
-            let page = self.client.document(&Call::new(Method::Get, "", &query), "ListBucketResult")?;
+            let call = Call::new(Method::Get, "", &query);
+            let call = if files_max < PAGE_KEYS_MAX { call.waiting(SEARCH_TIMEOUT) } else { call };
+            let page = self.client.document(&call, "ListBucketResult")?;
             for (key, size) in page.all("Contents/Key").zip(page.all("Contents/Size")) {
                 let name = key.strip_prefix(&self.prefix).filter(|_| key.starts_with(&prefix));
                 match (name, &range) {
@@ -114,8 +120,12 @@ impl Storage for S3 {
         download::start(&self.client, self.key(name))
     }
 
+    fn read_together(&self, files: &[(&str, u64)]) -> BTreeMap<String, Vec<u8>> {
+        download::together(&self.client, &self.prefix, files)
+    }
+
     fn write_empty(&self, name: &str) -> Result<(), Diagnostic> {
-        self.client.change(&Call::new(Method::Put, &self.key(name), &[])).map(drop)
+        self.client.change(&Call::new(Method::Put, &self.key(name), &[]).creating()).map(drop)
     }
 
     fn delete(&self, name: &str) -> Result<(), Diagnostic> {

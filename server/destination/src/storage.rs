@@ -44,6 +44,11 @@ pub trait Storage {
     /// Removes the parts of an upload that was not completed, even if another process started it.
     fn abort(&self, name: &str) -> Result<(), Diagnostic>;
 
+    /// Reads small files of known sizes at once, where that saves round trips. The caller opens any that are left out with `read`.
+    fn read_together(&self, _files: &[(&str, u64)]) -> BTreeMap<String, Vec<u8>> {
+        BTreeMap::new()
+    }
+
     /// The file that holds an upload until it is published.
     fn upload_file(&self, name: &str) -> String {
         name.to_owned()
@@ -101,6 +106,13 @@ pub fn unusable(
     fix: impl Into<String>,
 ) -> Diagnostic {
     Diagnostic::new(errors::DESTINATION_UNUSABLE, format!("cannot {action} {location}"), cause, fix)
+}
+
+/// The error for a file that exists, but is not in a listing that should have it.
+pub(crate) fn unlisted(location: &Location, name: &str) -> Diagnostic {
+    let cause = format!("a listing omits {name}, so a restore would not find it");
+    let fix = "if the bucket is versioned, remove its delete markers or upgrade its server; otherwise use another destination";
+    unusable("rely on", location, cause, fix)
 }
 
 pub(crate) fn too_many_files(location: &Location) -> Diagnostic {

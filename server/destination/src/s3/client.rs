@@ -4,22 +4,23 @@
 //! 1. Every wait has a timeout, and every buffered response a size limit.
 //! 2. A signed URL appears in no error, and no redirect is followed.
 //! 3. Requests are signed with the server's time once it is known, so a wrong clock costs one attempt.
+//! 4. An object is written on the condition that it is new, unless the server has said that it lacks conditions.
 
 use super::account;
+use super::connector::within;
 use super::failure::S3Failure;
-use super::server::Server;
+use super::server::{Response, Server};
 use super::temporary_key::{CONTAINER_ORIGIN, Issuer};
 use super::xml::XmlDocument;
 use crate::storage::{LOCKED, unusable};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use config::backup::Location;
-use core::sync::atomic::{AtomicI64, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use core::time::Duration;
-use errors::{Diagnostic, duration_text};
+use errors::Diagnostic;
 use http::{Request, StatusCode, Uri};
 use jiff::Timestamp;
-use probe::http_client::Response;
 use ring::backoff::Backoff;
 use rusty_s3::{Bucket, Credentials, Method};
 use std::collections::BTreeMap;
@@ -33,7 +34,6 @@ pub(super) const ATTEMPTS_MAX: u32 = 5;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
 /// No further attempt starts after this long.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(40);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the server may be silent. A request also gets the time to send its body at 1 Mbit/s.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(20);
 const BYTES_PER_SECOND_MIN: u64 = 125_000;
@@ -52,6 +52,8 @@ pub(super) struct Call<'a> {
     query: BTreeMap<&'a str, &'a str>,
     headers: BTreeMap<&'static str, String>,
     body: Bytes,
+    silence_max: Duration,
+    creates_object: bool,
 }
 
 impl<'a> Call<'a> {
@@ -62,6 +64,8 @@ impl<'a> Call<'a> {
             query: query.iter().copied().collect(),
             headers: BTreeMap::new(),
             body: Bytes::new(),
+            silence_max: SILENCE_MAX,
+            creates_object: false,
         };
         if method == Method::Put { call.body(Bytes::new()) } else { call }
     }
@@ -77,11 +81,21 @@ impl<'a> Call<'a> {
         self
     }
 
+    /// Lets the server be silent for longer.
+    pub(super) fn waiting(self, silence_max: Duration) -> Call<'a> {
+        Call { silence_max, ..self }
+    }
+
+    /// Marks the request that makes an object exist. A bucket's policy may allow it only with `If-None-Match`.
+    pub(super) fn creating(self) -> Call<'a> {
+        Call { creates_object: true, ..self }
+    }
+
     fn timeout(&self) -> Duration {
         if self.method == Method::Post && !self.body.is_empty() {
             return COMPLETION_TIMEOUT;
         }
-        SILENCE_MAX + Duration::from_secs(ring::to_u64(self.body.len()) / BYTES_PER_SECOND_MIN)
+        self.silence_max + Duration::from_secs(ring::to_u64(self.body.len()) / BYTES_PER_SECOND_MIN)
     }
 }
 
@@ -102,7 +116,9 @@ pub(super) struct S3Client {
     access_key: AccessKey,
     /// How far the server's clock is ahead.
     skew_s: AtomicI64,
-    /// Drives the connections on the calling thread. Only dropping takes it.
+    /// Whether the server has refused `If-None-Match` as not implemented.
+    lacks_conditions: AtomicBool,
+    /// Its thread also drives the idle connections, and so sees when the server closes one. Only dropping takes it.
     runtime: Option<Runtime>,
 }
 
@@ -127,7 +143,7 @@ impl S3Client {
                 AccessKey::Temporary(Box::new(issuer.map_err(invalid)?), Mutex::default())
             }
         };
-        let runtime = Builder::new_current_thread().enable_all().build();
+        let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("s3").enable_all().build();
         let runtime = runtime
             .map_err(|e| unusable("use", &location, e.to_string(), "raise the limit on open files"))?;
         Ok(S3Client {
@@ -136,6 +152,7 @@ impl S3Client {
             server,
             access_key,
             skew_s: AtomicI64::new(0),
+            lacks_conditions: AtomicBool::new(false),
             runtime: Some(runtime),
         })
     }
@@ -147,10 +164,7 @@ impl S3Client {
         work: impl Future<Output = io::Result<T>>,
     ) -> io::Result<T> {
         let runtime = self.runtime.as_ref().expect("the client has not been dropped");
-        let done = tokio::task::block_in_place(|| {
-            runtime.block_on(async { tokio::time::timeout(limit, work).await })
-        });
-        done.map_err(|_| io::Error::other(format!("it did not answer within {}", duration_text(limit))))?
+        tokio::task::block_in_place(|| runtime.block_on(within(limit, work)))
     }
 
     /// Makes a call whose response has no content, and returns its ETag.
@@ -163,6 +177,8 @@ impl S3Client {
             {
                 Ok(None)
             }
+            // An attempt whose response was lost may have created it. An object with content is read back, which tells.
+            Err(e) if call.creates_object && e.is_existing_object() => Ok(None),
             Err(e) => Err(self.diagnose(call, e)),
         }
     }
@@ -223,8 +239,9 @@ impl S3Client {
 
     /// Makes one attempt, and returns a response that reports success.
     pub(super) fn send(&self, call: &Call<'_>) -> Result<Response, S3Failure> {
-        let request = self.sign(call, &self.current_key()?).map_err(io::Error::other)?;
-        let response = self.exchange(&self.server, request, call.timeout())?;
+        let is_conditional = call.creates_object && !self.lacks_conditions.load(Ordering::Relaxed);
+        let request = self.sign(call, is_conditional, &self.current_key()?).map_err(io::Error::other)?;
+        let response = self.wait(call.timeout(), self.server.send(request))?;
         let (status, was_skewed) = (response.status, self.adopt_time(&response).is_some());
         if status.is_success() {
             return Ok(response);
@@ -240,16 +257,15 @@ impl S3Client {
         let region = region.as_deref().or(body.first("Region"));
         let region = region.filter(|region| *region != self.bucket.region() && status.as_u16() <= 400);
         let failure = S3Failure::refused(status, &body, region);
+        if is_conditional && failure.code == "NotImplemented" {
+            self.lacks_conditions.store(true, Ordering::Relaxed);
+            return self.send(call);
+        }
         let is_renewable = match &self.access_key {
             AccessKey::Temporary(_, last) if failure.code == "ExpiredToken" => lock(last).take().is_some(),
             AccessKey::Temporary(..) | AccessKey::Fixed(_) => false,
         };
         Err(S3Failure { is_transient: failure.is_transient || was_skewed || is_renewable, ..failure })
-    }
-
-    fn exchange(&self, server: &Server, request: Request<Bytes>, limit: Duration) -> io::Result<Response> {
-        let stream = self.wait(CONNECT_TIMEOUT, server.connect())?;
-        self.wait(limit, server.send(stream, request))
     }
 
     /// A temporary key is replaced after half of its lifetime, so an upload can outlast it.
@@ -262,7 +278,7 @@ impl S3Client {
             return Ok(key.clone());
         }
         let (request, proof) = issuer.request()?;
-        let answer = self.exchange(&issuer.server, request, SILENCE_MAX).and_then(|response| {
+        let answer = self.wait(SILENCE_MAX, issuer.server.send(request)).and_then(|response| {
             Ok((response.status, self.wait(SILENCE_MAX, response.body(DOCUMENT_BYTES_MAX))?))
         });
         let (key, expiry_s) = issuer.parse(answer, &proof)?;
@@ -280,11 +296,14 @@ impl S3Client {
             .then(|| self.skew_s.store(skew_s, Ordering::Relaxed))
     }
 
-    fn sign(&self, call: &Call<'_>, key: &Credentials) -> http::Result<Request<Bytes>> {
+    fn sign(&self, call: &Call<'_>, is_conditional: bool, key: &Credentials) -> http::Result<Request<Bytes>> {
         // Some servers refuse a signature that is even a second ahead.
         let time_s =
             (tls::now() + self.skew_s.load(Ordering::Relaxed)).saturating_sub_unsigned(2 * SKEW_MIN_S);
-        let headers = call.headers.iter().map(|(name, value)| (*name, value.as_str()));
+        let mut headers: BTreeMap<_, _> =
+            call.headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
+        headers.extend(is_conditional.then_some(("if-none-match", "*")));
+        let headers = headers.iter().map(|(name, value)| (*name, *value));
         let url = rusty_s3::signing::sign(
             &Timestamp::from_second(time_s).unwrap_or_default(),
             call.method,

@@ -1,11 +1,16 @@
 //! Reads an object, and resumes where a connection broke. A backup's checksum detects an object that was replaced meanwhile.
 
 use super::client::{ATTEMPTS_MAX, Call, S3Client, SILENCE_MAX, header};
+use super::server::Response;
+use core::sync::atomic::{AtomicUsize, Ordering};
 use errors::Diagnostic;
-use probe::http_client::Response;
 use rusty_s3::Method;
+use std::collections::BTreeMap;
 use std::io::{self, Cursor, Read};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
+
+/// The most downloads at a time, each with a connection of its own.
+const DOWNLOADS_MAX: usize = 16;
 
 struct ObjectDownload {
     response: Response,
@@ -24,6 +29,36 @@ pub(super) fn start(client: &Arc<S3Client>, key: String) -> Result<Box<dyn Read>
         received_bytes: 0,
         unread: Cursor::default(),
     }))
+}
+
+/// Downloads whole objects of known sizes, several at a time. No further download begins after one has failed.
+pub(super) fn together(
+    client: &Arc<S3Client>,
+    prefix: &str,
+    files: &[(&str, u64)],
+) -> BTreeMap<String, Vec<u8>> {
+    let (next, (sender, received)) = (AtomicUsize::new(0), mpsc::channel());
+    let whole = |name: &str, bytes: u64| {
+        let mut content = Vec::with_capacity(usize::try_from(bytes).ok()?);
+        let mut object = start(client, format!("{prefix}{name}")).ok()?.take(bytes.saturating_add(1));
+        (ring::to_u64(object.read_to_end(&mut content).ok()?) == bytes).then_some(content)
+    };
+    let work = || {
+        while let Some(&(name, bytes)) = files.get(next.fetch_add(1, Ordering::Relaxed)) {
+            match whole(name, bytes) {
+                Some(content) => _ = sender.send((name.to_owned(), content)),
+                None => next.store(files.len(), Ordering::Relaxed),
+            }
+        }
+    };
+    std::thread::scope(|scope| {
+        for _ in 1..DOWNLOADS_MAX.min(files.len()) {
+            // With fewer threads, it only takes longer.
+            _ = std::thread::Builder::new().name("download".to_owned()).spawn_scoped(scope, work);
+        }
+        work();
+    });
+    received.try_iter().collect()
 }
 
 fn request(client: &S3Client, key: &str, offset: usize) -> Result<Response, Diagnostic> {

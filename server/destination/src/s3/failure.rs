@@ -22,6 +22,11 @@ impl S3Failure {
         ["ObjectLocked", "RetentionPolicy"].iter().any(|start| self.code.starts_with(start))
     }
 
+    /// Whether a write with `If-None-Match` has found an object of its name.
+    pub(super) fn is_existing_object(&self) -> bool {
+        self.code == "PreconditionFailed"
+    }
+
     /// Only the code and the message of a response are quoted. Its other fields can repeat the session token.
     pub(super) fn refused(status: StatusCode, body: &XmlDocument, other_region: Option<&str>) -> S3Failure {
         let text =
@@ -52,7 +57,10 @@ impl S3Failure {
             _ => "check AWS_ENDPOINT_URL and AWS_REGION",
         };
         let is_transient = matches!(status.as_u16(), 200 | 408 | 429 | 500 | 502..=504)
-            || matches!(code.as_str(), "RequestTimeout" | "BadDigest" | "OperationAborted");
+            || matches!(
+                code.as_str(),
+                "RequestTimeout" | "BadDigest" | "OperationAborted" | "ConditionalRequestConflict"
+            );
         let detail = if code.is_empty() {
             String::new()
         } else {

@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 const HEAD_BYTES_MAX: usize = 16 << 10;
 
 /// A failure of the proxy, and not of the server behind it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct ProxyError {
     cause: String,
     pub(super) fix: String,

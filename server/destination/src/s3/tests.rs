@@ -2,8 +2,12 @@
 
 use super::temporary_key::Issuer;
 use super::*;
+use crate::points::StoredLink;
+use crate::read_ahead::ReadAhead;
+use core::sync::atomic::{AtomicUsize, Ordering};
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::TcpListener;
+use std::sync::Barrier;
 use std::sync::mpsc::{self, Receiver};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -12,7 +16,10 @@ fn env(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
 }
 
 fn response(status: u16, headers: &str, body: &str) -> String {
-    format!("HTTP/1.1 {status} X\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len())
+    format!(
+        "HTTP/1.1 {status} X\r\n{headers}Connection: close\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    )
 }
 
 fn error(status: u16, headers: &str, code: &str) -> String {
@@ -135,6 +142,75 @@ fn an_upload_survives_throttling_an_error_in_a_200_and_a_broken_download() {
         assert!(heads[index].contains(part), "{part}: {}", heads[index]);
     }
     assert!(part_bytes(1 << 40) * 10_000 > 1 << 40);
+}
+
+#[test]
+fn only_the_request_that_creates_an_object_is_conditional_and_its_repetition_succeeds() {
+    let begun = "<InitiateMultipartUploadResult><UploadId>u</UploadId></InitiateMultipartUploadResult>";
+    let (done, exists) = (response(200, "ETag: 1\r\n", ""), error(412, "", "PreconditionFailed"));
+    let (s3, heads) = scripted(vec![
+        error(409, "", "ConditionalRequestConflict"),
+        exists.clone(),
+        done.clone(),
+        exists.clone(),
+        response(200, "", begun),
+        done.clone(),
+        done.clone(),
+        exists,
+        response(200, "", "<ListMultipartUploadsResult/>"),
+        done,
+    ]);
+    for bytes in [1, (5 << 20) + 1] {
+        let mut upload = s3.create_unmarked("k", 0).unwrap();
+        upload.write_all(&vec![0; bytes]).unwrap();
+        upload.finish().unwrap();
+    }
+    let conditional = Vec::from_iter(heads.try_iter().map(|head| head.contains("If-None-Match: *\r")));
+    assert_eq!(conditional, [true, true, false, true, false, false, false, true, false, false]);
+}
+
+#[test]
+fn a_server_without_conditional_writes_gets_only_one() {
+    let (s3, heads) =
+        scripted(vec![error(501, "", "NotImplemented"), response(200, "", ""), response(200, "", "")]);
+    ["a", "b"].into_iter().for_each(|name| s3.write_empty(name).unwrap());
+    assert_eq!(
+        Vec::from_iter(heads.try_iter().map(|head| head.contains("If-None-Match"))),
+        [true, false, false]
+    );
+}
+
+#[test]
+fn the_links_of_a_chain_are_downloaded_once_and_several_at_a_time_over_kept_connections() {
+    const LINKS: usize = 600;
+    let (listener, (requests, received)) = (TcpListener::bind("127.0.0.1:0").unwrap(), mpsc::channel());
+    let s3 = with_key(&[("AWS_ENDPOINT_URL", &format!("http://{}", listener.local_addr().unwrap()))]);
+    // The first request gets no answer until a second one has arrived.
+    let (both, asked) = (Arc::new(Barrier::new(2)), Arc::new(AtomicUsize::new(0)));
+    std::thread::spawn(move || {
+        for (connection, socket) in listener.incoming().enumerate() {
+            let (mut stream, requests) = (BufReader::new(socket.unwrap()), requests.clone());
+            let (both, asked) = (Arc::clone(&both), Arc::clone(&asked));
+            std::thread::spawn(move || {
+                while let Some((path, _)) = read_request(&mut stream).split_once('?') {
+                    if asked.fetch_add(1, Ordering::Relaxed) < 2 {
+                        both.wait();
+                    }
+                    let name = &path[path.len() - 3..];
+                    requests.send(connection).unwrap();
+                    let answer = format!("HTTP/1.1 200 X\r\nContent-Length: 3\r\n\r\n{name}");
+                    stream.get_mut().write_all(answer.as_bytes()).unwrap();
+                }
+            });
+        }
+    });
+    let link = |index| StoredLink { name: format!("{index:03}"), time_s: None, bytes: Some(3) };
+    let (links, mut ahead) = (Vec::from_iter((0..LINKS).map(link)), ReadAhead::default());
+    for index in (0..LINKS).rev().chain((0..LINKS).rev()) {
+        assert_eq!(io::read_to_string(ahead.read(&s3, &links, index).unwrap()).unwrap(), links[index].name);
+    }
+    let connections = Vec::from_iter(received.try_iter());
+    assert!(connections.len() == LINKS && connections.iter().all(|connection| *connection < LINKS / 4));
 }
 
 #[test]
@@ -270,6 +346,10 @@ fn write_through_tunnel(name: &str, last_year: i32, is_named: bool) -> Result<()
         let serve = async {
             let mut stream =
                 tls::accept(config, tokio::net::TcpStream::from_std(socket.into_inner())?).await?;
+            let mut head = Vec::new();
+            while !head.ends_with(b"\r\n\r\n") {
+                head.push(stream.read_u8().await?);
+            }
             stream.write_all(response(200, "", "").as_bytes()).await?;
             stream.flush().await?;
             stream.read_to_end(&mut Vec::new()).await

@@ -101,11 +101,14 @@ impl<'a> ObjectUpload<'a> {
         let parts: String = self.etags.iter().zip(1..).map(part).collect();
         let call = Call::new(Method::Post, &self.key, &[("uploadId", &self.id)])
             .header("content-type", "application/xml".to_owned())
-            .body(format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>").into());
+            .body(format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>").into())
+            .creating();
         match self.client.retried(|| self.client.send_for_document(&call, "CompleteMultipartUploadResult")) {
             // An attempt whose response was lost may have completed the upload. Reading the object tells.
-            Err(e) if e.code != "NoSuchUpload" => Err(self.client.diagnose(&call, e)),
-            Ok(_) | Err(_) => Ok(()),
+            Err(e) if e.code == "NoSuchUpload" => Ok(()),
+            Err(e) if e.is_existing_object() => abort_all(self.client, &self.key),
+            Err(e) => Err(self.client.diagnose(&call, e)),
+            Ok(_) => Ok(()),
         }
     }
 }
@@ -132,7 +135,8 @@ impl Upload for ObjectUpload<'_> {
         let bytes = to_u64(self.etags.len() * self.part_bytes + self.part.len());
         if self.etags.is_empty() {
             (self.announce)(false)?;
-            self.client.change(&Call::new(Method::Put, &self.key, &[]).body(self.part.split().freeze()))?;
+            let call = Call::new(Method::Put, &self.key, &[]).body(self.part.split().freeze());
+            self.client.change(&call.creating())?;
         } else {
             self.send_part()?;
             self.complete()?;

@@ -1,4 +1,4 @@
-//! A proxy in front of S3 that disturbs some requests. kvnode sends one request per connection.
+//! A proxy in front of S3 that disturbs some requests. It closes each connection after one request.
 
 use harness::Res;
 use std::io;
@@ -75,6 +75,7 @@ async fn relay(client: TcpStream, server: SocketAddr, rule: Rule, hits: Arc<Atom
         }
         Some(S3Fault::Corrupt) | None => {
             let mut server = TcpStream::connect(server).await?;
+            let head = head.replacen("\r\n", "\r\nConnection: close\r\n", 1);
             server.write_all(&[head.as_bytes(), &body].concat()).await?;
             server.read_to_end(&mut response).await?;
             if let (Some(_), Some(last)) = (fault, response.last_mut()) {
