@@ -8,8 +8,10 @@ use super::decryption::{Decryption, TRUST_FILE};
 use super::stored::{self, Found};
 use backup::FileError;
 use backup::chain::{self, BrokenLink, Chain, ChainFiles};
+use core::cell::RefCell;
 use destination::listing::{Listing, StoredBackup};
 use destination::points::{Points, Reach, StoredLink};
+use destination::read_ahead::ReadAhead;
 use destination::storage::Storage;
 use errors::Diagnostic;
 use std::collections::BTreeSet;
@@ -28,13 +30,15 @@ pub(super) struct StoredChain {
     /// The last link names the SHA-256 of the others, so only its own origin needs a check.
     of_last: Decryption,
     of_earlier: Decryption,
+    ahead: Rc<RefCell<ReadAhead>>,
 }
 
 impl StoredChain {
     pub(super) fn new(found: Found, decryption: Decryption) -> Result<Rc<StoredChain>, Diagnostic> {
         let Found { storage, links, history } = found;
         let (selected, of_last) = (history.last().cloned(), decryption.clone());
-        let files = StoredChain { storage: storage.into(), links, selected, of_last, of_earlier: decryption };
+        let (storage, ahead) = (storage.into(), Rc::default());
+        let files = StoredChain { storage, links, selected, of_last, of_earlier: decryption, ahead };
         let broken = match (0..).zip(&files.links).find(|(_, link)| link.bytes.is_none()) {
             Some((number, _)) => {
                 BrokenLink { number, error: FileError::Missing.diagnose(&files.name(number)) }
@@ -82,7 +86,7 @@ impl StoredChain {
     fn points_up_to(&self, last: &StoredBackup) -> Result<Points, Diagnostic> {
         let (storage, listing) = (&*self.storage, Listing::read(&*self.storage, None)?);
         let backups = listing.restorable(storage)?;
-        Points::read(storage, &listing, backups, Some(last.ring), Some(last.time_s), Reach::Ranges)
+        Points::read(storage, &listing, backups, Some(last.ring), Some(last.latest_time_ms), Reach::Ranges)
     }
 
     /// The value of `--at` for the latest whole point before `last`. It may be in another chain, since chains overlap in time.
@@ -101,8 +105,8 @@ impl StoredChain {
             let point = &earlier[end];
             let Ok(of_last) = self.of_earlier.of_last(&*self.storage, &earlier[..=end]) else { continue };
             let (storage, of_earlier) = (Rc::clone(&self.storage), self.of_earlier.clone());
-            let links = stored::links(&points, point);
-            let other = StoredChain { storage, links, selected: None, of_last, of_earlier };
+            let (links, ahead) = (stored::links(&points, point), Rc::clone(&self.ahead));
+            let other = StoredChain { storage, links, selected: None, of_last, of_earlier, ahead };
             let is_verified = whole.iter().any(|link| link.name == point.name);
             match if is_verified { Ok(()) } else { chain::check(&other, other.deltas()) } {
                 Ok(()) => return Some(stored::at_text(point, points.all(), &self.storage.location())),
@@ -129,7 +133,8 @@ impl ChainFiles for StoredChain {
 
     fn open(&self, number: u32) -> Result<Box<dyn Read>, FileError> {
         let name = &self.link(number).filter(|link| link.bytes.is_some()).ok_or(FileError::Missing)?.name;
-        let file = self.storage.read(name).map_err(|error| {
+        let index = usize::try_from(number).map_err(|_| FileError::Missing)?;
+        let file = self.ahead.borrow_mut().read(&*self.storage, &self.links, index).map_err(|error| {
             // Retention may have deleted the chain since it was listed.
             let is_gone =
                 self.deltas() > 0 && self.storage.list(name).is_ok_and(|all| !all.contains_key(name));

@@ -33,6 +33,11 @@ pub(crate) fn time_text(unix_ms: u64) -> String {
     format!("{year:04}-{:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z", u8::from(month))
 }
 
+/// The time of a point of this second. It is rounded up, so that `--at` with that time selects the point.
+pub(crate) fn point_time_text(unix_s: u64) -> String {
+    time_text(unix_s.saturating_add(1).saturating_mul(1000))
+}
+
 /// A fact in the plain output.
 pub(crate) fn line(name: &str, text: &str) -> String {
     format!("  {name:<10}  {text}")
@@ -42,7 +47,8 @@ pub(crate) fn line(name: &str, text: &str) -> String {
 pub(crate) fn output(headline: &str, path: &Path, summary: &Summary) -> Output {
     let Counts { keys, collection_keys, leases, quotas } = summary.counts;
     let header = summary.header.as_ref();
-    let (time, ring) = (header.map(|h| time_text(h.time_ms)), header.map(|h| format!("r-{:016x}", h.ring)));
+    let (time, ring) =
+        (header.map(|h| point_time_text(h.time_ms / 1000)), header.map(|h| format!("r-{:016x}", h.ring)));
     let sha256: String = summary.sha256.iter().map(|byte| format!("{byte:02x}")).collect();
     let names = || {
         let all = summary.collections.iter();

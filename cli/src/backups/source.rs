@@ -1,6 +1,6 @@
 //! The content of a backup that is read several times.
 //!
-//! Invariant: each pass downloads, decrypts and merges the files again, so no decrypted byte reaches a disk, and a container needs no
+//! Invariant: each pass decrypts and merges the files again, so no decrypted byte reaches a disk, and a container needs no
 //! writable directory.
 
 use super::chain::StoredChain;

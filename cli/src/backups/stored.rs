@@ -1,6 +1,6 @@
 //! Finds the backup that a command means in a bucket or a directory.
 
-use super::report::time_text;
+use super::report::point_time_text;
 use crate::input::usage;
 use backup::FileError;
 use clap::Args;
@@ -31,7 +31,7 @@ pub(crate) struct BackupChoice {
 #[derive(Clone, Debug)]
 enum At {
     Time {
-        unix_s: u64,
+        unix_ms: u64,
     },
     /// This tells points apart when their times cannot, as during a fork.
     File(String),
@@ -42,7 +42,7 @@ fn parse_at(text: &str) -> Result<At, String> {
     if is_delta(name) || is_full_backup(name) {
         return Ok(At::File(name.to_owned()));
     }
-    parse_time(text).map(|unix_s| At::Time { unix_s })
+    parse_time(text).map(|unix_ms| At::Time { unix_ms })
 }
 
 fn is_full_backup(name: &str) -> bool {
@@ -52,12 +52,17 @@ fn is_full_backup(name: &str) -> bool {
 /// A time without an offset is refused, because a wrong guess would restore the wrong hour.
 fn parse_time(text: &str) -> Result<u64, String> {
     if let Ok(time) = text.trim().parse::<jiff::Timestamp>() {
-        return Ok(u64::try_from(time.as_second()).unwrap_or(0));
+        return Ok(u64::try_from(time.as_millisecond()).unwrap_or(0));
     }
     let age = config::duration(text.trim().trim_end_matches("ago")).map_err(|_| {
         "pass a time with its zone, such as 2026-12-26T03:00Z or 2026-12-26T04:00+01:00, or an age such as 2h"
     })?;
-    Ok(auth::now_s().saturating_sub(age.as_secs()))
+    if age.is_zero() {
+        // Whatever exists is old enough, even a full backup whose second has not ended.
+        return Ok(u64::MAX);
+    }
+    let now_ms = u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0);
+    Ok(now_ms.saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)))
 }
 
 fn parse_ring(text: &str) -> Result<RingId, &'static str> {
@@ -118,9 +123,10 @@ fn named_links(storage: &dyn Storage, name: &str) -> Result<Option<Vec<StoredLin
 
 /// The value of `--at` that selects a point: its time if that does, and otherwise its name.
 pub(super) fn at_text(point: &StoredBackup, all: &[StoredBackup], location: &Location) -> String {
-    let by_time = BackupChoice { at: Some(At::Time { unix_s: point.time_s }), ring: Some(point.ring) };
+    let unix_ms = point.time_s.saturating_add(1).saturating_mul(1000);
+    let by_time = BackupChoice { at: Some(At::Time { unix_ms }), ring: Some(point.ring) };
     let is_selected = by_time.select(all, location).is_ok_and(|selected| selected == point);
-    if is_selected { time_text(point.time_s * 1000) } else { point.name.clone() }
+    if is_selected { point_time_text(point.time_s) } else { point.name.clone() }
 }
 
 /// Refuses a path that names a delta. It checks only the name, because the file may be encrypted or in a bucket.
@@ -154,11 +160,11 @@ impl BackupChoice {
 
     pub(crate) fn admits(&self, backup: &StoredBackup) -> bool {
         self.ring.is_none_or(|ring| ring == backup.ring)
-            && self.at_s().is_none_or(|at_s| backup.time_s <= at_s)
+            && self.at_ms().is_none_or(|at_ms| backup.is_up_to(at_ms))
     }
 
-    fn at_s(&self) -> Option<u64> {
-        if let Some(At::Time { unix_s }) = self.at { Some(unix_s) } else { None }
+    fn at_ms(&self) -> Option<u64> {
+        if let Some(At::Time { unix_ms }) = self.at { Some(unix_ms) } else { None }
     }
 
     /// The points of a destination as `backup list` shows them. `backups` are its full backups.
@@ -175,7 +181,7 @@ impl BackupChoice {
                 "pass a time",
             ));
         }
-        Points::read(storage, listing, backups, self.ring, self.at_s(), Reach::Ranges)
+        Points::read(storage, listing, backups, self.ring, self.at_ms(), Reach::Ranges)
     }
 
     /// Returns `None` if the argument is a local file.
@@ -199,9 +205,7 @@ impl BackupChoice {
             })?;
             return Ok(Some(Found { storage, links, history: Vec::new() }));
         }
-        let listing = Listing::read(&*storage, None)?;
-        let backups = listing.restorable(&*storage)?;
-        let points = Points::read(&*storage, &listing, backups, self.ring, self.at_s(), Reach::Point)?;
+        let (points, listing) = Points::for_restore(&*storage, self.ring, self.at_ms())?;
         let chosen = self
             .select(points.all(), &location)
             .map_err(|report| with_unconfirmed(report, &listing, &location))?;
@@ -245,7 +249,7 @@ impl BackupChoice {
                     format!(
                         "{} up to {} ({})",
                         b.ring,
-                        time_text(b.time_s * 1000),
+                        point_time_text(b.time_s),
                         errors::rounded_size_text(b.bytes)
                     )
                 };
@@ -263,7 +267,10 @@ impl BackupChoice {
     fn check_clocks(&self, chosen: &StoredBackup, all: &[StoredBackup]) -> Result<(), Diagnostic> {
         let mut earlier =
             all.iter().filter(|backup| backup.ring == chosen.ring).take_while(|backup| *backup != chosen);
-        let Some(other) = earlier.find(|backup| !self.admits(backup)) else { return Ok(()) };
+        // A base that is not admitted for its rounding alone is in order.
+        let is_later =
+            |backup: &&StoredBackup| self.at_ms().is_some_and(|at_ms| backup.time_s > at_ms / 1000);
+        let Some(other) = earlier.find(is_later) else { return Ok(()) };
         Err(Diagnostic::new(
             errors::BACKUP_AMBIGUOUS,
             "--at cannot select a backup, because a node's clock was wrong",
@@ -275,7 +282,7 @@ impl BackupChoice {
     fn not_found(&self, all: &[StoredBackup], location: &Location) -> Diagnostic {
         let of_ring = all.iter().filter(|backup| self.ring.is_none_or(|ring| ring == backup.ring));
         let cause = match of_ring.map(|backup| backup.time_s).min() {
-            Some(time_s) => format!("the oldest one is from {}", time_text(time_s * 1000)),
+            Some(time_s) => format!("the oldest one is from {}", point_time_text(time_s)),
             None if all.is_empty() => "it holds no backup of a whole ring".to_owned(),
             None => "it holds only backups of other rings".to_owned(),
         };

@@ -8,8 +8,8 @@ import { panel, poll, task } from "./view.js";
 /** The node keeps a listing for at least as long. */
 const LISTING_MS = 10000;
 
-/** A time as `kvnode restore --at` takes it. */
-const utc = (seconds) => ({ text: new Date(seconds * 1000).toISOString().replace(".000", ""), cls: "mono" });
+/** A time as `kvnode restore --at` takes it. It is rounded up, so that it selects the point of that second. */
+const utc = (seconds) => ({ text: new Date((seconds + 1) * 1000).toISOString().replace(".000", ""), cls: "mono" });
 
 /** Has the ring save to its destination, and reports in `out`. */
 async function saveBackup(out) {

@@ -19,6 +19,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// [`newest`] lists the chains of this many bases at a time. They have fewer than `FILES_MAX` files, even at their longest.
 const BASES_PER_LISTING: usize = 4;
+/// It lists so many of the newest chains one by one before that. Some servers end a listing early after many delete markers, so one
+/// that began in a deleted chain could hide the newest points.
+const SINGLE_LISTINGS: usize = 8;
 /// The listings that cover the bases of several days, at one base in 15 minutes.
 const LISTINGS_MAX: usize = 128;
 /// No further listing begins once so many deltas were found.
@@ -120,7 +123,9 @@ fn list_files(
     // Only numbers of ten digits are in the order of their text.
     let [start, end] =
         [sequences.start, sequences.end].map(|n| format!("{prefix}{:010}", n.min(9_999_999_999)));
-    let files = storage.list_range(&prefix, &start..&end, files_max)?;
+    // A server knows no end of a range, and would pass the delete markers after a single chain.
+    let prefix = if sequences.end == sequences.start.saturating_add(1) { &start } else { &prefix };
+    let files = storage.list_range(prefix, &start..&end, files_max)?;
     for (file, bytes) in &files {
         let (receipt, marker) = (file.strip_suffix(RECEIPT_SUFFIX), file.strip_suffix(PARTIAL_SUFFIX));
         let Some(name) = DeltaName::parse(receipt.or(marker).unwrap_or(file)) else { continue };
@@ -176,7 +181,7 @@ pub(crate) fn of_chain(
     Ok(list(storage, ring, sequence..sequence.saturating_add(1))?.remove(&sequence).unwrap_or_default())
 }
 
-/// The newest chains below the sequence number `end`, and whether older ones exist. `bases` are the numbers below it, in order.
+/// The newest chains below the sequence number `end`, and whether older ones may exist. `bases` are the numbers below it, in order.
 ///
 /// No further listing begins once a chain `is_enough`.
 pub(crate) fn newest(
@@ -186,19 +191,25 @@ pub(crate) fn newest(
     mut end: u64,
     is_enough: impl Fn(&ListedChain) -> bool,
 ) -> Result<(BTreeMap<u64, ListedChain>, bool), Diagnostic> {
-    let (mut chains, mut deltas) = (BTreeMap::new(), 0);
-    if bases.is_empty() {
-        return Ok((chains, false));
-    }
-    let Some(oldest) = first(storage, ring, 0..end)? else { return Ok((chains, false)) };
-    for batch in bases.rchunks(BASES_PER_LISTING).take(LISTINGS_MAX) {
+    let (mut chains, mut deltas, mut oldest) = (BTreeMap::new(), 0, None);
+    let (older, recent) = bases.split_at(bases.len().saturating_sub(SINGLE_LISTINGS));
+    let batches = recent.rchunks(1).chain(older.rchunks(BASES_PER_LISTING)).take(LISTINGS_MAX);
+    for (index, batch) in batches.enumerate() {
         let mut found = list(storage, ring, batch[0]..end)?;
+        end = batch[0];
+        // This search passes all deleted chains, so it waits until the listings seem to have left the chains that exist.
+        // The newest base often has no delta yet.
+        if found.is_empty() && oldest.is_none() && index > 0 && bases[0] < end {
+            oldest = Some(first(storage, ring, 0..end)?.map_or(end, |name| name.sequence));
+        }
         deltas += found.values().map(|chain| chain.files.len()).sum::<usize>();
         chains.append(&mut found);
-        end = batch[0];
-        if end <= oldest.sequence || deltas >= LISTED_DELTAS_MAX || chains.values().any(&is_enough) {
+        if oldest.is_some_and(|oldest| end <= oldest) {
+            return Ok((chains, false));
+        }
+        if deltas >= LISTED_DELTAS_MAX || chains.values().any(&is_enough) {
             break;
         }
     }
-    Ok((chains, oldest.sequence < end && bases[0] < end))
+    Ok((chains, bases.first().is_some_and(|base| *base < end)))
 }

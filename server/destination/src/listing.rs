@@ -23,10 +23,23 @@ pub struct StoredBackup {
     pub ring: RingId,
     /// The Unix time of its instant.
     pub time_s: u64,
+    /// The earliest Unix time that is known not to be before its instant. The name of a full backup has only whole seconds.
+    pub latest_time_ms: u64,
     /// The size of its file.
     pub bytes: u64,
     /// Whether two copies of the ring were saving here when it was written.
     pub is_forked: bool,
+}
+
+impl StoredBackup {
+    /// Whether it holds no write from after a Unix time.
+    pub fn is_up_to(&self, at_ms: u64) -> bool {
+        self.latest_time_ms <= at_ms
+    }
+}
+
+fn end_of_second_ms(time_s: u64) -> u64 {
+    time_s.saturating_add(1).saturating_mul(1000)
 }
 
 impl Listing {
@@ -111,32 +124,33 @@ impl Listing {
             name: name.to_string(),
             ring: name.ring,
             time_s: name.time_s,
+            latest_time_ms: end_of_second_ms(name.time_s),
             bytes,
             is_forked: self.is_forked(name.ring, name.sequence),
         };
         let mut all: Vec<StoredBackup> = self.published().map(stored).collect();
         for (name, bytes) in self.files.iter().filter(|(name, _)| self.is_published(name)) {
-            let Some((ring, time_s)) = manual_origin(storage, name)? else { continue };
+            let Some((ring, time_s, latest_time_ms)) = manual_origin(storage, name)? else { continue };
             let earlier = all.iter().rposition(|other| (other.ring, other.time_s) <= (ring, time_s));
             let is_forked = earlier.is_some_and(|index| all[index].ring == ring && all[index].is_forked);
             all.insert(
                 earlier.map_or(0, |index| index + 1),
-                StoredBackup { name: name.clone(), ring, time_s, bytes: *bytes, is_forked },
+                StoredBackup { name: name.clone(), ring, time_s, latest_time_ms, bytes: *bytes, is_forked },
             );
         }
         Ok(all)
     }
 }
 
-/// The ring and the time of a file, if it is a manual backup of a whole ring.
-fn manual_origin(storage: &dyn Storage, name: &str) -> Result<Option<(RingId, u64)>, Diagnostic> {
+/// The `ring`, `time_s` and `latest_time_ms` of a file, if it is a manual backup of a whole ring.
+fn manual_origin(storage: &dyn Storage, name: &str) -> Result<Option<(RingId, u64, u64)>, Diagnostic> {
     if let Some(name) = ManualName::parse(name) {
-        return Ok(Some((name.ring, name.time_s)));
+        return Ok(Some((name.ring, name.time_s, end_of_second_ms(name.time_s))));
     } else if !name.ends_with(".backup") || BackupName::parse(name).is_some() {
         return Ok(None);
     }
     let header = Reader::open(&mut storage.read(name)?, "").ok().and_then(|file| file.header().cloned());
     Ok(header
         .filter(|header| header.collection.is_none())
-        .map(|header| (RingId(header.ring), header.time_ms / 1000)))
+        .map(|header| (RingId(header.ring), header.time_ms / 1000, header.time_ms)))
 }

@@ -69,18 +69,30 @@ struct Chain {
 }
 
 impl Points {
-    /// Adds the deltas to the result of [`Listing::restorable`]. It lists those of one ring or of all, up to about the time `at_s`.
+    /// What a restore chooses from: the points of one ring or of all, up to about the time `at_ms`. It also returns their listing.
+    pub fn for_restore(
+        storage: &dyn Storage,
+        ring: Option<RingId>,
+        at_ms: Option<u64>,
+    ) -> Result<(Points, Listing), Diagnostic> {
+        let listing = Listing::read(storage, None)?;
+        let points =
+            Points::read(storage, &listing, listing.restorable(storage)?, ring, at_ms, Reach::Point)?;
+        Ok((points, listing))
+    }
+
+    /// Adds the deltas to the result of [`Listing::restorable`]. It lists those of one ring or of all, up to about the time `at_ms`.
     pub fn read(
         storage: &dyn Storage,
         listing: &Listing,
         backups: Vec<StoredBackup>,
         ring: Option<RingId>,
-        at_s: Option<u64>,
+        at_ms: Option<u64>,
         reach: Reach,
     ) -> Result<Points, Diagnostic> {
         let (mut points, mut backups) = (Points::default(), backups.into_iter().peekable());
         // A ring stays in its chain until it has recorded a newer base, however many were published. A delta shows that it has.
-        let is_admitted = |delta: &Delta| at_s.is_none_or(|at_s| delta.name.time_s() <= at_s);
+        let is_admitted = |delta: &Delta| at_ms.is_none_or(|at_ms| delta.name.time_ms <= at_ms);
         let is_enough =
             |chain: &ListedChain| reach == Reach::Point && chain.published.iter().any(is_admitted);
         while let Some(id) = backups.peek().map(|backup| backup.ring) {
@@ -92,7 +104,8 @@ impl Points {
             }
             let bases: Vec<_> =
                 of_ring.iter().filter_map(|b| Some((BackupName::parse(&b.name)?, b.bytes))).collect();
-            let last = bases.iter().rfind(|(name, _)| at_s.is_none_or(|at_s| name.time_s <= at_s));
+            // A base of the same second may be too late itself, and still have a delta that is not.
+            let last = bases.iter().rfind(|(name, _)| at_ms.is_none_or(|at_ms| name.time_s <= at_ms / 1000));
             let sequences: Vec<u64> = bases.iter().map(|(name, _)| name.sequence).collect();
             let (earlier, later) = sequences
                 .split_at(sequences.partition_point(|n| last.is_some_and(|(name, _)| *n <= name.sequence)));
@@ -163,7 +176,7 @@ impl Points {
         self.chains.values().filter_map(summary).collect()
     }
 
-    /// Whether there are older deltas, which were not listed.
+    /// Whether there may be older deltas, which were not listed.
     pub fn has_older(&self) -> bool {
         self.has_older
     }
@@ -202,7 +215,17 @@ fn points_of(chain: &ListedChain, listing: &Listing) -> Vec<(DeltaName, StoredBa
             return None;
         }
         let (ring, time_s, bytes) = (name.ring, name.time_s(), bytes.unwrap_or(0));
-        Some((name, StoredBackup { name: name.to_string(), ring, time_s, bytes, is_forked }))
+        Some((
+            name,
+            StoredBackup {
+                name: name.to_string(),
+                ring,
+                time_s,
+                latest_time_ms: name.time_ms,
+                bytes,
+                is_forked,
+            },
+        ))
     };
     chain.published.iter().filter_map(point).collect()
 }

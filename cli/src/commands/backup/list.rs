@@ -1,6 +1,6 @@
 //! `backup list`.
 
-use crate::backups::report::time_text;
+use crate::backups::report::point_time_text;
 use crate::backups::stored::{self, BackupChoice};
 use crate::output::{Format, Output, columns, is_piped, rows, size_cell};
 use config::backup::Location;
@@ -18,7 +18,7 @@ pub(super) fn run(path: &Path, choice: &BackupChoice, format: Format) -> Result<
     let mut backups = listing.restorable(&*storage)?;
     let points = choice.ranges(&*storage, &listing, backups.clone())?;
     backups.retain(|backup| choice.admits(backup));
-    let time = |backup: &StoredBackup| time_text(backup.time_s * 1000);
+    let time = |backup: &StoredBackup| point_time_text(backup.time_s);
     let row = |b: &StoredBackup| vec![b.ring.to_string(), time(b), size_cell(b.bytes), b.name.clone()];
     let table = rows(&["RING", "TIME", "SIZE", "FILE"], backups.iter().map(row).collect());
     let entry = |b: &StoredBackup| {
@@ -58,7 +58,7 @@ fn add_ranges(
     location: &Location,
     format: Format,
 ) {
-    let time = |time_s: u64| time_text(time_s.saturating_mul(1000));
+    let time = point_time_text;
     let chains = points.chains();
     let (mut table, mut entries) = (Vec::new(), Vec::new());
     for chain in &chains {

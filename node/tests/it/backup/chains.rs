@@ -31,8 +31,9 @@ const START_S: u64 = 1_767_225_600;
 /// Two secrets and a retired backup key.
 const SECRET: &str = include_str!("../../../../common/secret/src/golden/v1.secret");
 
+/// The time that is shown for the point of a minute, which is half a second into it.
 fn time(minute: u64) -> String {
-    format!("2026-01-01T00:{minute:02}:00Z")
+    format!("2026-01-01T00:{minute:02}:01Z")
 }
 
 /// The state at a minute: the plain key `minute` and the same key of `jobs` have that number.
@@ -198,7 +199,7 @@ fn every_command_reads_the_point_that_is_selected() {
         "{newest}"
     );
     assert!(newest["deltas"] == 3 && newest["time"] == time(3) && newest["keys"] == 2, "{newest}");
-    let age = format!("{}s", auth::now_s() - START_S - 60);
+    let age = format!("{}s", auth::now_s() - START_S - 61);
     for (at, minute) in
         [(&time(2), 2), (&"2026-01-01T00:02:59Z".to_owned(), 2), (&age, 1), (&saves.links[&1].file(), 1)]
     {
@@ -224,6 +225,22 @@ fn every_command_reads_the_point_that_is_selected() {
         assert_eq!(error_code(&["backup", "verify", delta]), "KV-BAK-015");
         assert_eq!(["restore", "import"].map(|command| refused(&node, &[command, delta])), ["KV-BAK-015"; 2]);
     }
+}
+
+#[test]
+fn a_point_from_after_the_time_is_never_selected() {
+    let mut saves = Saves::new().with_one_chain();
+    saves.base(4);
+    saves.delta_at(4, 5, header(4).0.time_ms + 200);
+    for (at, minute) in [("02:00", 1), ("02:00.499", 1), ("02:00.500", 2), ("04:00.400", 3), ("04:00.700", 5)]
+    {
+        assert_eq!(
+            saves.verify(&["--at", &format!("2026-01-01T00:{at}Z")])["file"],
+            saves.file(minute),
+            "{at}"
+        );
+    }
+    assert_eq!(saves.verify(&["--at", "2026-01-01T00:00:00.400Z"])["error"]["code"], "KV-BAK-022");
 }
 
 #[test]
