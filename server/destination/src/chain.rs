@@ -8,6 +8,7 @@
 //! 2. Appending lists nothing, and overwrites nothing.
 //! 3. Either all links of a chain are encrypted, or none.
 
+mod proof;
 #[cfg(test)]
 pub(crate) mod test_ring;
 #[cfg(test)]
@@ -29,7 +30,7 @@ use ring::RingId;
 use std::collections::BTreeMap;
 use std::io::Read;
 
-/// Six hours of deltas. A restore makes a request for each.
+/// Six hours of deltas. A restore downloads each of them.
 const DELTAS_DUE: u32 = 2160;
 const DELTAS_URGENT: u32 = 9000;
 const DELTAS_MAX: u32 = 10_000;
@@ -150,7 +151,9 @@ pub enum Opened {
         /// The warning to show if another copy of the ring writes deltas too.
         fork: Option<Diagnostic>,
     },
-    /// A link is missing, damaged or cannot be decrypted, so the ring needs a new base.
+    /// It may be intact, but this node cannot read it or must not add to it. The ring needs a new base.
+    Ended(Diagnostic),
+    /// A link is missing or damaged, so its last point cannot be restored. The ring needs a new base.
     Broken(Diagnostic),
 }
 
@@ -171,6 +174,11 @@ fn is_transient(error: &Diagnostic) -> bool {
     [errors::DESTINATION_UNUSABLE, errors::BACKUP_INTERRUPTED].contains(&error.code)
 }
 
+/// Whether an error shows that a restore would fail too, even with another secret or release.
+pub fn is_damage(error: &Diagnostic) -> bool {
+    !is_transient(error) && ![errors::BACKUP_KEY_MISSING, errors::BACKUP_NEWER].contains(&error.code)
+}
+
 impl ChainJob<'_> {
     /// Prepares to append to a link that the ring has recorded. It checks that all links exist, and looks for a fork.
     ///
@@ -188,11 +196,15 @@ impl ChainJob<'_> {
         let fork = self.find_fork(id, &chains, confirm_claim)?;
         self.discard_interrupted(own);
         if has_more && chains.len() <= 1 {
-            return Ok(Opened::Broken(self.broken(format!("it has more than {FILES_LISTED_MAX} files"))));
+            return Ok(Opened::Ended(self.broken(format!("it has more than {FILES_LISTED_MAX} files"))));
+        }
+        if let Err(error) = self.check_encryption(id) {
+            return Ok(Opened::Ended(error));
         }
         match self.links(id, own).and_then(|links| self.read_tip(id, &links)) {
             Ok(tip) => Ok(Opened::Whole { tip: Box::new(tip), fork }),
             Err(error) if is_transient(&error) => Err(error),
+            Err(error) if !is_damage(&error) => Ok(Opened::Ended(error)),
             Err(error) => Ok(Opened::Broken(error)),
         }
     }
@@ -230,29 +242,6 @@ impl ChainJob<'_> {
             delta_bytes: tip.delta_bytes + new.bytes,
             ..tip.clone()
         })
-    }
-
-    /// Reads every link up to this one, since an idle ring relies on them for a long time. Returns what is wrong, if anything.
-    pub fn find_damage(&self, id: LinkId) -> Result<Option<Diagnostic>, Diagnostic> {
-        match self.verify_links(id) {
-            Err(error) if is_transient(&error) => Err(error),
-            verified => Ok(verified.err()),
-        }
-    }
-
-    fn verify_links(&self, id: LinkId) -> Result<(), Diagnostic> {
-        let chain = deltas::of_chain(self.transfer.storage, self.ring, id.sequence())?;
-        let mut end = None::<ChainEnd>;
-        for link in self.links(id, &chain)? {
-            let summary = self.transfer.verify_stored(&link.name)?;
-            if let (Some(end), Some(header)) = (&end, &summary.header)
-                && !end.is_followed_by(header)
-            {
-                return Err(self.broken(format!("{} does not follow the link before it", link.name)));
-            }
-            end = Some(ChainEnd::of(&summary).ok_or_else(|| self.replaced(&link.name))?);
-        }
-        if end.is_some_and(|end| end.sha256() == id.sha256) { Ok(()) } else { Err(self.replaced(&id.file())) }
     }
 
     fn broken(&self, cause: String) -> Diagnostic {
@@ -299,7 +288,6 @@ impl ChainJob<'_> {
     }
 
     fn read_tip(&self, id: LinkId, links: &[StoredLink]) -> Result<Tip, Diagnostic> {
-        self.check_encryption(id)?;
         let (Transfer { storage, keys, .. }, base) = (self.transfer, &links[0]);
         let mut header = self.transfer.header(&base.name)?.map_err(|e| e.diagnose(&base.name))?;
         // A base is too large to be read here, so only its time shows that it was replaced.

@@ -13,7 +13,7 @@ mod tests;
 use crate::chain::LinkId;
 use crate::listing::Listing;
 use crate::name::{BackupName, ForkMark};
-use crate::storage::unusable;
+use crate::storage::{unlisted, unusable};
 use crate::transfer::{Transfer, Unsettled, peek_header};
 use crate::{deltas, fork, tidy};
 use backup::FileError;
@@ -153,6 +153,10 @@ impl SaveJob<'_> {
         // A fork that was found among deltas begins at a number that no backup has yet.
         let sequence_min = fork.filter(|_| ends_fork).map_or(0, |start| start.saturating_add(1));
         let (saved, written) = self.save(&listing, source, is_base || ends_fork, sequence_min)?;
+        if written.is_some() && !Listing::read(storage, None)?.published().any(|(name, _)| name == saved.name)
+        {
+            return Err(unlisted(&storage.location(), &saved.name.to_string()));
+        }
         if ends_fork {
             storage.touch(&ForkMark { sequence: saved.name.sequence, is_start: false }.name(self.ring))?;
         }

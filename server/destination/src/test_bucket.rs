@@ -15,6 +15,10 @@ pub(crate) struct Objects {
     pub(crate) replica: RefCell<BTreeMap<String, Vec<u8>>>,
     /// Whether it refuses to delete and to overwrite.
     pub(crate) is_write_once: Cell<bool>,
+    /// A listing ends early at these names, as some servers do after many delete markers.
+    pub(crate) walls: RefCell<Vec<String>>,
+    /// It lists these objects, but does not serve them.
+    pub(crate) archived: RefCell<Vec<String>>,
 }
 
 /// What becomes of a request.
@@ -52,6 +56,10 @@ impl<'a> TestBucket<'a> {
         self.objects.is_write_once.get() && self.objects.current.borrow().contains_key(name)
     }
 
+    fn is_reached(&self, start: &str, name: &str) -> bool {
+        !self.objects.walls.borrow().iter().any(|wall| start < wall.as_str() && wall.as_str() <= name)
+    }
+
     fn put(&self, name: &str, mut bytes: Vec<u8>) -> Result<(), Diagnostic> {
         self.request("put", |fate| {
             (!self.is_locked(name)).then(|| {
@@ -71,7 +79,8 @@ impl Storage for TestBucket<'_> {
     fn list(&self, prefix: &str) -> Result<BTreeMap<String, u64>, Diagnostic> {
         self.request("list", |_| {
             let objects = self.objects.current.borrow();
-            let found = objects.iter().filter(|(name, _)| name.starts_with(prefix));
+            let found =
+                objects.iter().filter(|(name, _)| name.starts_with(prefix) && self.is_reached(prefix, name));
             Some(found.map(|(name, bytes)| (name.clone(), ring::to_u64(bytes.len()))).collect())
         })
     }
@@ -84,8 +93,9 @@ impl Storage for TestBucket<'_> {
     ) -> Result<BTreeMap<String, u64>, Diagnostic> {
         self.request("list", |_| {
             let objects = self.objects.current.borrow();
-            let found =
-                objects.range(range.start.to_owned()..).take_while(|(name, _)| name.as_str() < range.end);
+            let found = objects
+                .range(range.start.to_owned()..)
+                .take_while(|(name, _)| name.as_str() < range.end && self.is_reached(range.start, name));
             let found =
                 found.filter(|(name, _)| name.starts_with(prefix) && *name != range.start).take(files_max);
             Some(found.map(|(name, bytes)| (name.clone(), ring::to_u64(bytes.len()))).collect())
@@ -93,7 +103,9 @@ impl Storage for TestBucket<'_> {
     }
 
     fn read(&self, name: &str) -> Result<Box<dyn Read>, Diagnostic> {
-        Ok(Box::new(Cursor::new(self.request("get", |_| self.objects.current.borrow().get(name).cloned())?)))
+        let is_served = !self.objects.archived.borrow().iter().any(|archived| archived == name);
+        let content = |_| self.objects.current.borrow().get(name).filter(|_| is_served).cloned();
+        Ok(Box::new(Cursor::new(self.request("get", content)?)))
     }
 
     fn write_empty(&self, name: &str) -> Result<(), Diagnostic> {

@@ -8,7 +8,7 @@ mod chains;
 
 use crate::listing::Listing;
 use crate::name::BackupName;
-use crate::storage::{is_locked, partial, receipt};
+use crate::storage::{is_locked, partial, receipt, unlisted};
 use crate::transfer::Transfer;
 use crate::{deltas, retention};
 use errors::Diagnostic;
@@ -46,8 +46,12 @@ pub(crate) fn thin_out(transfer: Transfer<'_>, newest: BackupName, is_base: bool
     let deleted = try_each(surplus.iter().filter(|name| name.sequence < spared_from), |name| {
         transfer.supervision.step()?;
         let chain = name.sequence..name.sequence.saturating_add(1);
-        let has_deltas = oldest_delta.is_some() && deltas::first(storage, name.ring, chain)?.is_some();
-        if has_deltas { Ok(()) } else { delete_if_own(transfer, &listing, *name) }
+        match deltas::first(storage, name.ring, chain)? {
+            None => delete_if_own(transfer, &listing, *name),
+            // The search for the oldest delta has ended early, so no chain is ever thinned out.
+            Some(delta) if oldest_delta.is_none() => Err(unlisted(&storage.location(), &delta.to_string())),
+            Some(_) => Ok(()),
+        }
     });
     // These are empty, and mislead only readers of 0.6. So a bucket that keeps them has no fault.
     let stale = kept().map(|name| partial(&name)).filter(|marker| listing.contains(marker));

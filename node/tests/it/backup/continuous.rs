@@ -210,6 +210,33 @@ fn a_restarted_ring_continues_its_chain_unless_the_last_link_is_damaged() {
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
+fn an_idle_ring_reports_a_damaged_or_lost_link_and_begins_a_new_chain() {
+    let rings = [false, true].map(|is_lost| {
+        let site = Site::new();
+        let node = launch::node_with(&site.flags());
+        ["a", "b", "c"].into_iter().for_each(|key| put_and_wait(&node, key));
+        let deltas = site.files(".delta");
+        let file =
+            format!("{}/{}", site.destination, if is_lost { deltas.last() } else { deltas.first() }.unwrap());
+        if is_lost {
+            // A restore would succeed with the point before it.
+            [&file, &format!("{file}.verified")].into_iter().for_each(|file| fs::remove_file(file).unwrap());
+        } else {
+            let mut bytes = fs::read(&file).unwrap();
+            bytes[40] ^= 1;
+            fs::write(&file, bytes).unwrap();
+        }
+        (site, node)
+    });
+    for (site, node) in &rings {
+        wait("the damage is reported", || reports(node, "cannot be restored"));
+        wait("a new chain begins", || reports(node, "a new chain of backups has replaced"));
+        assert_eq!((site.saved_keys(), site.files(".backup").len()), (3, 2));
+    }
+}
+
+#[test]
 #[ignore = "slow"]
 fn another_node_continues_the_chain_of_a_holder_that_has_died() {
     let site = Site::new();

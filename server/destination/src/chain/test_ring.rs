@@ -217,7 +217,7 @@ impl TestRing {
                 Some(tip) => (tip, None),
                 None => match job.open(id, &confirm)? {
                     Opened::Whole { tip, fork } => (*tip, fork),
-                    Opened::Broken(why) => return Ok(Turn::NeedsBase(Some(why))),
+                    Opened::Ended(why) | Opened::Broken(why) => return Ok(Turn::NeedsBase(Some(why))),
                 },
             };
             let (state, mut turn) = (self.history.borrow().last().copied(), Turn::Idle);
@@ -290,7 +290,15 @@ impl TestRing {
 
 pub(crate) fn points(storage: &dyn Storage, at_s: Option<u64>, reach: Reach) -> Points {
     let listing = Listing::read(storage, None).unwrap();
-    Points::read(storage, &listing, listing.restorable(storage).unwrap(), None, at_s, reach).unwrap()
+    Points::read(
+        storage,
+        &listing,
+        listing.restorable(storage).unwrap(),
+        None,
+        at_s.map(|at_s| at_s * 1000),
+        reach,
+    )
+    .unwrap()
 }
 
 struct Files(Vec<(String, Option<Vec<u8>>)>, BackupKeys);

@@ -215,6 +215,111 @@ fn rot_in_any_link_is_found_and_an_unreachable_bucket_is_not_taken_for_it() {
     }
 }
 
+fn gap(ring: &TestRing, storage: &dyn Storage) -> Option<String> {
+    ring.with_job(storage, |job| job.find_gap(ring.recorded().unwrap(), ring.now_s()))
+        .unwrap()
+        .map(|gap| gap.cause)
+}
+
+#[test]
+fn a_link_that_a_restore_would_not_find_is_a_gap() {
+    for (index, is_hidden) in (0..3).flat_map(|index| [(index, false), (index, true)]) {
+        let (objects, ring) = (Objects::default(), TestRing::new());
+        let bucket = &TestBucket::reliable(&objects);
+        save_chain(&ring, bucket, 1);
+        let names = save_chain(&ring, bucket, 2);
+        assert_eq!(gap(&ring, bucket), None);
+        if is_hidden {
+            objects.walls.borrow_mut().push(names[index].clone());
+        } else {
+            objects.current.borrow_mut().retain(|name, _| !name.starts_with(&names[index]));
+        }
+        assert_ne!(ring.restore_at(bucket, None), Ok(ring.state()));
+        assert!(gap(&ring, bucket).is_some(), "{index} {is_hidden}");
+    }
+}
+
+#[test]
+fn a_later_point_is_no_gap_unless_only_its_clock_makes_it_later() {
+    let (objects, elsewhere, ring) = (Objects::default(), Objects::default(), TestRing::new());
+    let (bucket, other) = (&TestBucket::reliable(&objects), &TestBucket::reliable(&elsewhere));
+    save_chain(&ring, bucket, 1);
+    ring.put([2]);
+    ring.turn(bucket, &Cell::new(true)).unwrap_err();
+    assert_eq!(gap(&ring, bucket), None, "a delta was not recorded");
+    ring.attempt(bucket, Occasion::Schedule, true, &Cell::new(true)).unwrap_err();
+    assert_eq!(gap(&ring, bucket), None, "a base was not recorded");
+    let file = ring.clone().save_base(other).saved.name.to_string();
+    let (manual, _) = manual::save(bucket, &ring.keys, &mut other.read(&file).unwrap()).unwrap();
+    assert_eq!(gap(&ring, bucket), None);
+    let earlier = ring.with_job(bucket, |job| job.find_gap(ring.recorded().unwrap(), ring.now_s() - HOUR_S));
+    assert!(earlier.unwrap_err().cause.contains(&manual));
+}
+
+#[test]
+fn the_delete_markers_of_old_chains_hide_no_point_and_cost_no_base() {
+    let (objects, ring) = (Objects::default(), TestRing::new());
+    let bucket = &TestBucket::reliable(&objects);
+    let first = save_chain(&ring, bucket, 1);
+    objects.current.borrow_mut().retain(|name, _| !name.starts_with(&first[1]));
+    objects.walls.borrow_mut().push(first[1].clone());
+    save_chain(&ring, bucket, 2);
+    assert_eq!((ring.restore_at(bucket, None), gap(&ring, bucket)), (Ok(ring.state()), None));
+    let base = ring.recorded().unwrap().sequence() + 1;
+    for key in 0..16 {
+        ring.save_base(bucket);
+        ring.put_and_save(bucket, key);
+    }
+    assert!(ring.save_base(bucket).untidy.unwrap().cause.contains("a listing omits"));
+    assert_eq!(Listing::bases(bucket, RING, base).unwrap().len(), 1);
+}
+
+#[test]
+fn a_full_backup_that_the_listing_omits_is_not_saved() {
+    let (objects, ring) = (Objects::default(), TestRing::new());
+    let bucket = &TestBucket::reliable(&objects);
+    let first = ring.save_base(bucket).saved.name;
+    objects.walls.borrow_mut().push(format!("{first}~"));
+    for is_base in [true, false] {
+        ring.put([1]);
+        let error = ring.attempt(bucket, Occasion::Schedule, is_base, &Cell::new(false)).unwrap_err();
+        assert!(error.cause.contains("a listing omits"), "{error}");
+    }
+}
+
+#[test]
+fn a_link_that_is_listed_but_not_served_is_damage() {
+    let (objects, ring) = (Objects::default(), TestRing::new());
+    let bucket = &TestBucket::reliable(&objects);
+    let names = save_chain(&ring, bucket, 2);
+    bucket.write_empty(&crate::name::marker(RING)).unwrap();
+    objects.archived.borrow_mut().push(names[1].clone());
+    let damage = ring.with_job(bucket, |job| job.find_damage(ring.recorded().unwrap())).unwrap().unwrap();
+    assert!(damage.cause.contains(&names[1]) && is_damage(&damage), "{damage}");
+}
+
+#[test]
+fn the_checks_of_an_idle_ring_have_a_bounded_cost() {
+    let (objects, ring, requests) = (Objects::default(), TestRing::new(), RefCell::new(Vec::new()));
+    let fate = |method: &str| {
+        requests.borrow_mut().push(method.to_owned());
+        Fate::Served
+    };
+    let bucket = &TestBucket { objects: &objects, fate: &fate };
+    // The newest chains have no deltas, and later the one before the last has some.
+    for (deltas, listings) in [(0, 4), (2, 3)] {
+        (0..9).for_each(|_| drop(save_chain(&ring, bucket, deltas)));
+        ring.save_base(bucket);
+        requests.take();
+        assert_eq!((gap(&ring, bucket), requests.take()), (None, vec!["list".to_owned(); listings]));
+    }
+    ring.save_delta(bucket);
+    let tip = ring.tip.take().unwrap();
+    let periods =
+        [1, 4 << 20, 1 << 30].map(|base_bytes| Tip { base_bytes, ..tip.clone() }.periods_per_reread());
+    assert_eq!(periods, [1, 1, 256]);
+}
+
 #[test]
 fn a_link_that_was_replaced_by_a_valid_file_is_not_continued() {
     let (objects, ring) = (Objects::default(), TestRing::new());

@@ -1,6 +1,6 @@
 //! Takes the backups of `--backup-to`. The nodes agree on whose turn it is through a record of the ring's own collection.
 //!
-//! This module takes the full backups, and `deltas` the changes in between.
+//! This module takes the full backups, `deltas` the changes in between, and `proof` checks that they can be restored.
 //!
 //! Invariants:
 //! 1. Nothing is written, to the ring or the destination, until the ring has held client data.
@@ -12,6 +12,7 @@ mod claim;
 mod deltas;
 pub mod inventory;
 mod open_chain;
+mod proof;
 mod record;
 pub(crate) mod report;
 mod request;
@@ -54,7 +55,7 @@ pub async fn run(api: Api) {
         let schedule = Schedule { api: &api, settings };
         let deltas = async {
             if settings.is_continuous {
-                schedule.save_continuously().await;
+                tokio::join!(schedule.save_continuously(), schedule.prove_continuously());
             }
         };
         tokio::join!(schedule.check_periodically(), schedule.save_periodically(), deltas);

@@ -1,16 +1,19 @@
-//! The state of a continuous backup, as the ring stores it, and the full backups that follow from it. `chain.json` pins its form.
+//! The state of a continuous backup, as the ring stores it, and the full backups that follow from it. `chain.json` pins its form, and
+//! `chain-damaged.json` the fields that 0.8 drops.
 //!
 //! The holder of the turn rewrites this record after every delta or probe. That keeps its claim, and tells all nodes how much is saved.
 //!
 //! Invariants:
 //! 1. A chain is continued only from a link that the ring has recorded. A copy of the ring may have written any other.
 //! 2. A chain that was found broken is never continued.
+//! 3. Nothing of a chain that was found damaged counts as saved.
 
 use super::claim::{Claim, RENEW_INTERVAL, deference};
-use super::record::{RETRY, ScheduleRecord};
+use super::record::{RETRY, SENTENCE_CHARS_MAX, ScheduleRecord};
 use config::backup::{BackupSettings, Location};
 use core::time::Duration;
 use destination::chain::LinkId;
+use errors::Diagnostic;
 use serde::{Deserialize, Serialize};
 
 /// How often a chain gets a new base, or the base of an idle ring is read again, if nothing asks for that sooner.
@@ -19,6 +22,20 @@ pub(super) const BASE_INTERVAL_MAX: Duration = Duration::from_secs(86_400);
 pub(super) const FAILURES_PER_TURN: u32 = 3;
 /// How much later than expected a write of the record may arrive, before another node takes over.
 const CLAIM_SLACK: Duration = Duration::from_secs(4);
+
+/// Damage is reported for so many intervals, even if a new chain has replaced it. That chain has been checked twice by then.
+const INTERVALS_PER_DAMAGE: u32 = 60;
+
+/// A chain that cannot be restored up to its end.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Damage {
+    /// The sequence number of its base.
+    pub(super) sequence: u64,
+    /// When it was found, by the holder's clock.
+    time_ms: u64,
+    pub(super) cause: String,
+}
 
 /// How soon a chain needs a new base.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,7 +62,7 @@ pub(super) struct ChainRecord {
     base_need: BaseNeed,
     /// The sequence number of the last chain that was found broken.
     broken_sequence: Option<u64>,
-    /// The chains that have broken since the last success.
+    /// The chains that have broken since the last success without recent damage.
     breaks: u32,
     /// The Unix time up to which all writes are saved, by the holder's clock. 0 if there is none.
     pub(super) saved_time_ms: u64,
@@ -56,6 +73,12 @@ pub(super) struct ChainRecord {
     pub(super) error: String,
     /// The warning about two copies of the ring in one destination.
     pub(super) fork: String,
+    /// The last damage, while it is recent or no new chain has begun.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) damage: Option<Damage>,
+    /// Why the holder cannot check that a restore would find the chain.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) doubt: String,
 }
 
 /// What an attempt of the schedule does.
@@ -115,7 +138,26 @@ impl ChainRecord {
     pub(super) fn succeed(&mut self, link: LinkId, base_need: BaseNeed, saved_time_ms: u64, fork: String) {
         (self.link, self.base_need) = (link.to_string(), base_need);
         (self.saved_time_ms, self.fork) = (saved_time_ms, fork);
-        (self.failures, self.breaks, self.error) = (0, 0, String::new());
+        (self.failures, self.error) = (0, String::new());
+        if self.damage.is_none() {
+            self.breaks = 0;
+        }
+    }
+
+    /// After a success, notes the state of the checks, and forgets damage that is old.
+    pub(super) fn note_checks(&mut self, doubt: String, settings: &BackupSettings) {
+        let (now_ms, reported_for) = (self.saved_time_ms, settings.delta_interval() * INTERVALS_PER_DAMAGE);
+        self.damage.take_if(|damage| Duration::from_millis(now_ms.abs_diff(damage.time_ms)) >= reported_for);
+        self.doubt = doubt;
+    }
+
+    /// Like [`ChainRecord::break_at`], for a chain that cannot be restored.
+    pub(super) fn lose(&mut self, link: LinkId, why: &Diagnostic, time_ms: u64) {
+        let cause: String =
+            format!("{}: {}", why.message, why.cause).chars().take(SENTENCE_CHARS_MAX).collect();
+        self.break_at(link, cause.clone());
+        (self.saved_time_ms, self.doubt) = (0, String::new());
+        self.damage = Some(Damage { sequence: link.sequence(), time_ms, cause });
     }
 
     pub(super) fn fail(&mut self, error: String) {
@@ -185,6 +227,29 @@ mod tests {
     #[test]
     fn the_stored_form_does_not_change() {
         assert_eq!(records().1.to_write().bytes.unwrap(), GOLDEN.trim_end().as_bytes());
+    }
+
+    #[test]
+    fn damage_ends_the_chain_and_is_kept_until_the_next_chain_has_lasted() {
+        let ((schedule, mut record), settings) = (records(), settings());
+        let link = record.link_to_continue(&schedule, &settings.location).unwrap();
+        record.lose(
+            link,
+            &Diagnostic::new(errors::BACKUP_DAMAGED, "f is damaged", "at byte 9", ""),
+            1_000_000,
+        );
+        assert_eq!((record.link_to_continue(&schedule, &settings.location), record.saved_time_ms), (None, 0));
+        let mut after_s = |seconds: u64| {
+            record.succeed(link, BaseNeed::Daily, 1_000_000 + seconds * 1000, String::new());
+            record.note_checks("no listing".to_owned(), &settings);
+            record.clone()
+        };
+        let recent = after_s(599);
+        assert_eq!(
+            recent.to_write().bytes.unwrap(),
+            include_str!("chain-damaged.json").trim_end().as_bytes()
+        );
+        assert_eq!((recent.breaks, after_s(600).damage, after_s(610).breaks), (1, None, 0));
     }
 
     #[test]

@@ -8,7 +8,7 @@
 
 use super::chain_record::ChainRecord;
 use super::claim::{self, Claim, Vacancy};
-use super::open_chain::{ChainTask, OpenChain};
+use super::open_chain::{ChainTask, Discontinued, OpenChain};
 use super::record::{ScheduleRecord, sentence};
 use super::worker::{ChunkReader, Worker};
 use super::{Schedule, has_chains};
@@ -40,7 +40,7 @@ const LAST_DELTA_TIMEOUT: Duration = Duration::from_secs(3);
 enum Unsaved {
     /// The ring waits for a base.
     NoChain,
-    Broken(LinkId, Diagnostic),
+    Broken(LinkId, Discontinued),
     Failed(Diagnostic),
 }
 
@@ -88,6 +88,7 @@ impl Schedule<'_> {
             if claim::take(self.api, &records, &claim).await {
                 Holder { schedule: self, worker: &mut worker, ring, chain: None }.hold(claim).await;
             }
+            view.proof.stop();
             view.is_holding.send_replace(false);
         }
     }
@@ -141,6 +142,10 @@ impl Holder<'_> {
         let Schedule { api, settings } = *self.schedule;
         let schedule = ScheduleRecord::read(&*api.ring_collection.sync().await?);
         let link = record.link_to_continue(&schedule, &settings.location).ok_or(Unsaved::NoChain)?;
+        let proof = &api.administration.backups.proof;
+        if let Some(why) = proof.damage(link) {
+            return Err(Unsaved::Broken(link, Discontinued::Damaged(why)));
+        }
         let keys = BackupKeys::parse(api.info.backup_keys())?;
         let task = || ChainTask {
             api: api.clone(),
@@ -170,12 +175,14 @@ impl Holder<'_> {
         let chain = match self.extend(chain, appending).await {
             Ok(chain) => self.chain.insert(chain),
             Err(Unsaved::Failed(why)) if why.message == CHAIN_ENDED => {
-                return Err(Unsaved::Broken(link, why));
+                return Err(Unsaved::Broken(link, Discontinued::Ended(why)));
             }
             Err(unsaved) => return Err(unsaved),
         };
         let fork = chain.fork.as_ref().map(sentence).unwrap_or_default();
         record.succeed(chain.tip.id, chain.base_need(&keys), began.unix_ms(), fork);
+        record.note_checks(proof.doubt(), settings);
+        proof.follow(self.ring, record.term, &chain.tip);
         Ok(began)
     }
 
@@ -214,7 +221,14 @@ impl Holder<'_> {
 fn conclude(record: &mut ChainRecord, unsaved: Unsaved) {
     match unsaved {
         Unsaved::NoChain => record.is_held = false,
-        Unsaved::Broken(link, why) => {
+        Unsaved::Broken(link, Discontinued::Damaged(why)) => {
+            warn!(
+                code = why.code.code,
+                "the newest backups cannot be restored: {}: {}", why.message, why.cause
+            );
+            record.lose(link, &why, Moment::now().unix_ms());
+        }
+        Unsaved::Broken(link, Discontinued::Ended(why)) => {
             warn!(code = why.code.code, "a new full backup is needed: {}: {}", why.message, why.cause);
             record.break_at(link, sentence(&why));
         }

@@ -40,6 +40,13 @@ impl OpenChain {
     }
 }
 
+/// Why a chain cannot be continued.
+pub(super) enum Discontinued {
+    /// Its points can still be restored.
+    Ended(Diagnostic),
+    Damaged(Diagnostic),
+}
+
 /// What a thread needs to open or extend a chain.
 pub(super) struct ChainTask {
     pub(super) api: Api,
@@ -61,7 +68,7 @@ impl ChainTask {
         &self,
         link: LinkId,
         supervision: &Supervision,
-    ) -> Result<Result<OpenChain, Diagnostic>, Diagnostic> {
+    ) -> Result<Result<OpenChain, Discontinued>, Diagnostic> {
         let _memory = self.api.account().force(Class::Responses, memory_bytes(&self.location, 0));
         let storage = destination::open_sendable(&self.location, &config::environment()?)?;
         let keys = BackupKeys::parse(self.api.info.backup_keys())?;
@@ -71,7 +78,8 @@ impl ChainTask {
                 let unchanged_at = CutPosition(tip.end.position().to_vec());
                 Ok(OpenChain { storage, tip: *tip, unchanged_at, fork, opened_at: Instant::now() })
             }
-            Opened::Broken(why) => Err(why),
+            Opened::Ended(why) => Err(Discontinued::Ended(why)),
+            Opened::Broken(why) => Err(Discontinued::Damaged(why)),
         })
     }
 

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 /// A claim that was not renewed for this long is taken over.
 const CLAIM_TTL: Duration = Duration::from_secs(15);
 pub(super) const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
-const SENTENCE_CHARS_MAX: usize = 2000;
+pub(super) const SENTENCE_CHARS_MAX: usize = 2000;
 
 /// An error as the end of a finding.
 pub(super) fn sentence(error: &Diagnostic) -> String {
@@ -78,6 +78,11 @@ impl Claim for ScheduleRecord {
 }
 
 impl LastSuccess {
+    /// The sequence number of its file.
+    pub(super) fn sequence(&self) -> Option<u64> {
+        BackupName::parse(&self.name).map(|name| name.sequence)
+    }
+
     /// How long before its end the backup had all writes. A base that was only read again says nothing about that.
     pub(super) fn lag(&self) -> Option<Duration> {
         (self.base.is_empty() || !self.is_unchanged).then(|| Duration::from_millis(self.duration_ms))

@@ -6,6 +6,7 @@ use super::chain_record::{BASE_INTERVAL_MAX, FAILURES_PER_TURN};
 use super::chain_view::{ChainView, age};
 use super::claim::Claim;
 use super::inventory::InventoryCache;
+use super::proof::Proof;
 use super::record::ScheduleRecord;
 use super::request::Requests;
 use super::{UNSAVED_MAX, has_chains};
@@ -70,6 +71,7 @@ pub(crate) struct ScheduleView {
     problem: Mutex<Option<String>>,
     pub(super) requests: Requests,
     pub(super) chain: ChainView,
+    pub(super) proof: Proof,
     /// Whether it is this node's turn to save deltas, and whether the node is about to stop.
     pub(super) is_holding: watch::Sender<bool>,
     pub(super) stopping: CancellationToken,
@@ -103,10 +105,15 @@ impl ScheduleView {
 
     /// The age of the latest instant up to which a full backup or a chain has all writes.
     pub(crate) fn unsaved(&self) -> Option<Duration> {
-        let of_full =
-            self.observed.lock().as_ref().and_then(|observed| {
-                Some(age(observed.succeeded_at) + observed.record.success.as_ref()?.lag()?)
-            });
+        let damaged = self.chain.record().damage.map(|damage| damage.sequence);
+        let of_full = self.observed.lock().as_ref().and_then(|observed| {
+            let last = observed
+                .record
+                .success
+                .as_ref()
+                .filter(|last| damaged.is_none() || last.sequence() != damaged)?;
+            Some(age(observed.succeeded_at) + last.lag()?)
+        });
         of_full.into_iter().chain(self.chain.unsaved()).min()
     }
 
@@ -118,10 +125,30 @@ impl ScheduleView {
         })
     }
 
+    /// What the checks of the chain have found.
+    fn proof_findings(&self) -> impl Iterator<Item = String> {
+        let chain = self.chain.record();
+        let damage = chain.damage.map(|damage| match self.unsaved() {
+            None => format!(
+                "the newest backups cannot be restored, so the ring takes a new full backup: {}; check the destination's storage",
+                damage.cause
+            ),
+            Some(_) => format!(
+                "a new chain of backups has replaced one whose last points cannot be restored: {}; check the destination's storage",
+                damage.cause
+            ),
+        });
+        let doubt = Some(chain.doubt).filter(|doubt| !doubt.is_empty());
+        damage
+            .into_iter()
+            .chain(doubt.map(|doubt| format!("a restore may not find the newest backups: {doubt}")))
+    }
+
     /// Says why a continuous backup is behind, if it is.
     fn behind_finding(&self) -> Option<String> {
         let (chain, unsaved) = (self.chain.record(), self.unsaved_or_waited()?);
-        if unsaved <= UNSAVED_MAX && chain.failures < FAILURES_PER_TURN {
+        let is_lost = chain.damage.is_some() && self.unsaved().is_none();
+        if is_lost || unsaved <= UNSAVED_MAX && chain.failures < FAILURES_PER_TURN {
             return None;
         }
         let is_saving_full = self.observed.lock().as_ref().is_some_and(|observed| observed.record.is_running);
@@ -243,7 +270,8 @@ impl Api {
                  every --backup-every: give all nodes the same settings"
             )
         });
-        self.administration.backups.behind_finding().into_iter().chain(partly).collect()
+        let view = &self.administration.backups;
+        view.proof_findings().chain(view.behind_finding()).chain(partly).collect()
     }
 
     pub(crate) fn scrape_backups(&self, page: &mut Exposition) {

@@ -42,7 +42,9 @@ impl Task {
     }
 
     fn has_marker(&self, storage: &dyn Storage) -> Result<bool, Diagnostic> {
-        Ok(storage.list(&marker(self.ring))?.contains_key(&marker(self.ring)))
+        // Every node asks regularly, and providers charge twelve times as much for a listing as for a read.
+        let (name, is_expected) = (marker(self.ring), self.record.saved_at(&self.location).is_some());
+        Ok(is_expected && storage.read(&name).is_ok() || storage.list(&name)?.contains_key(&name))
     }
 
     pub(super) fn check(&self) -> Result<(), Diagnostic> {
