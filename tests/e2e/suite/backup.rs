@@ -1,9 +1,12 @@
 //! Backups of a ring under transactions and faults, and of the last release.
 
 pub(crate) mod continuous;
+pub(crate) mod distant;
+pub(crate) mod proof;
 pub(crate) mod protected;
 mod proxy;
 pub(crate) mod scheduled;
+mod unreliable_bucket;
 
 use client::{Client, Data, Value};
 use harness::address::loopback;

@@ -499,6 +499,12 @@ const CASES: &[Case] = &[
     ),
     case("backup::a_bank_is_restored_to_its_total_despite_kills", backup::bank, Need::Nothing),
     case("backup::every_point_of_a_destroyed_ring_has_its_total", backup::continuous::disaster, Need::S3),
+    case(
+        "backup::what_status_calls_saved_survives_an_unreliable_bucket",
+        backup::proof::harms,
+        Need::Nothing,
+    ),
+    case("backup::a_distant_restore_downloads_each_delta_once", backup::distant::long_chain, Need::Nothing),
     concurrent(
         "backup::the_previous_release_restores_the_base_of_a_chain",
         backup::continuous::previous_release,
