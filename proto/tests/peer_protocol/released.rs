@@ -7,6 +7,7 @@ use std::collections::HashSet;
 use store::collection::{Compare, CompareNote, CompareOperand, KeyRange, Op, Put, Relation, Txn};
 use store::transaction::access::{Access, Accesses, Conclusion, KeyAccess};
 use store::transaction::commit_id::{CommitTicket, ReadPoint};
+use store::transaction::once::{CollectionPart, Guard, OnceConclusion, OnceTicket};
 use store::{
     Action, Change, CollectionEdit, Command, CommitId, CommitSessionId, Condition, Intent, LeaseId,
     ObservedState, Records, SessionName, SessionSeq, TxId, Value,
@@ -34,7 +35,7 @@ fn each_release_keeps_its_capabilities() {
     let of_0_5 = [FlowControl, LeadershipReports, Documents, LeaseFilters, RegistryQuotaAtGateway];
     let of_0_6 = [Sweeps, Comparisons, FrameChecksums, FreshnessDigests];
     let of_0_7 = [TxQueries, ReverseListings, Witnesses, DiskChecks, SlowDiskGreetings, LeasePages];
-    let releases: [(u32, u32, &[Capability], &[Capability]); 5] = [
+    let releases: [(u32, u32, &[Capability], &[Capability]); 6] = [
         (3, 1, &of_0_3, &[DurableNodes, BalancedPlacement, Patches, Backups]),
         (
             4,
@@ -52,6 +53,7 @@ fn each_release_keeps_its_capabilities() {
         (5, 3, &of_0_5, &[RingCollection, CollectionUpdates, Agents]),
         (6, 4, &of_0_6, &[LiveKeyLimits, OverheadInLoad, RangePermissions, ExpiringCounters, SharedLocks]),
         (7, 5, &of_0_7, &[Layouts, TtlChanges, NamedSessions, Reservations, ReadOnlyTxns, CompareNotes]),
+        (8, 6, &[SheddingIntoReserve, DisputedHandovers], &[CommitPoints, LeasesForKeys, Deltas]),
     ];
     for (protocol, level, at_once, after_finish) in releases {
         let protocol = Protocol::from_number(protocol);
@@ -89,6 +91,11 @@ impl Generator {
     /// Whether to make something that level 5 has added. Below that level it draws nothing, so the earlier logs stay the same.
     fn picks_level_5(&mut self, one_in: u64) -> bool {
         self.level.includes(Level::L5) && self.below(one_in) == 0
+    }
+
+    /// The same for level 6.
+    fn picks_level_6(&mut self, one_in: u64) -> bool {
+        self.level.includes(Level::L6) && self.below(one_in) == 0
     }
 
     fn recent_index(&mut self) -> u64 {
@@ -190,6 +197,69 @@ impl Generator {
         Action::Edit { collection: key("jobs"), edit }
     }
 
+    /// A few leases exist at a time, so that keys move between them.
+    fn lease(&mut self) -> LeaseId {
+        self.pick([1, 2, 3].map(LeaseId))
+    }
+
+    /// Gives a key a lease or takes it away, which ends a lease that was granted for keys.
+    fn edit_with_lease(&mut self) -> CollectionEdit {
+        let (name, value, lease) = (key(self.pick(KEYS)), Some(self.value()), self.lease());
+        let delete = Op::Delete { span: KeyRange::one(name.clone()), include_previous: false };
+        let lease = Some(self.pick([lease, lease, LeaseId::NONE]));
+        let put = Op::Put(Put { key: name, value, lease, include_previous: false });
+        let is_missing = Compare {
+            span: KeyRange::one(key(self.pick(KEYS))),
+            relation: Relation::Equal,
+            target: CompareOperand::Version(0),
+        };
+        let compares = self.pick([Vec::new(), Vec::new(), vec![is_missing]]);
+        let success = vec![self.pick([put.clone(), put, delete])];
+        CollectionEdit::LiveTxn(Txn { compares, success, failure: Vec::new() })
+    }
+
+    fn once_ticket(&mut self) -> OnceTicket {
+        let id = CommitId { session: CommitSessionId(5), seq: self.index / 2 + self.below(4) };
+        let recovery_id = self.pick([0, 0, 0, 0, 0, 0, 0, 1]);
+        OnceTicket { id, point: ReadPoint { recovery_id, version: self.recent_index() } }
+    }
+
+    fn collection_part(&mut self) -> CollectionPart {
+        let (name, revision) = (key(self.pick(KEYS)), self.below(self.index / 8 + 1));
+        let guards = [Guard::Lease(self.lease()), Guard::Lock { key: name.clone(), token: revision }];
+        let (guard, edit) = (self.pick(guards), self.edit_with_lease());
+        CollectionPart {
+            name: key("leased"),
+            guards: self.pick([Vec::new(), Vec::new(), vec![guard]]),
+            reads: self.pick([Vec::new(), Vec::new(), vec![(name.clone(), 0)], vec![(name, revision)]]),
+            edit: self.pick([None, Some(edit.clone()), Some(edit)]),
+        }
+    }
+
+    fn action_of_level_6(&mut self) -> Action {
+        let collection = key("leased");
+        match self.below(8) {
+            0 => Action::FenceOnce(self.once_ticket()),
+            1 => {
+                let edit = CollectionEdit::GrantForKeys { lease: self.lease(), ttl_s: 60 };
+                Action::Edit { collection, edit }
+            }
+            2 | 3 => Action::Edit { collection, edit: self.edit_with_lease() },
+            _ => {
+                let Conclusion { tx, participants, accesses, .. } = self.conclusion();
+                let (ticket, part) = (self.once_ticket(), self.collection_part());
+                let collection = self.pick([None, Some(part.clone()), Some(part)]);
+                Action::ConcludeOnce(Box::new(OnceConclusion {
+                    ticket,
+                    tx,
+                    participants,
+                    accesses,
+                    collection,
+                }))
+            }
+        }
+    }
+
     fn named_session(&mut self) -> Command {
         let name =
             SessionName { session: 100_000 + self.below(3), nonce: 4, generation: self.recent_index() };
@@ -205,8 +275,9 @@ impl Generator {
         if self.picks_level_5(20) {
             return self.named_session();
         }
-        let is_edit = self.picks_level_5(10);
+        let (is_edit, is_of_level_6) = (self.picks_level_5(10), self.picks_level_6(2));
         let action = match self.below(20) {
+            _ if is_of_level_6 => self.action_of_level_6(),
             _ if is_edit => self.edit_with_note(),
             0..=3 => return Command::FinishTx { tx, commits: self.below(2) == 0 },
             4 => {
@@ -264,6 +335,14 @@ fn effects(level: Level) -> (String, usize) {
         text += &format!("{seed} {hash:016x}\n");
     }
     (text, kinds_of_results.len())
+}
+
+/// The golden hashes are those that release 0.8 computes.
+#[test]
+fn interleaved_commands_of_level_6_keep_their_effects() {
+    let (text, kinds_of_results) = effects(Level::L6);
+    assert!(text == include_str!("level-6-effects.txt"), "these differ from their golden hashes:\n{text}");
+    assert_eq!(kinds_of_results, 12, "every kind of result occurs");
 }
 
 /// The golden hashes are those that release 0.7 computes.

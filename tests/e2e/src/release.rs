@@ -55,6 +55,11 @@ impl Release {
         Level::from_number(self.feature_level).has(Capability::Layouts)
     }
 
+    /// Whether it can restore the deltas of continuous backups.
+    pub fn has_deltas(self) -> bool {
+        Level::from_number(self.feature_level).has(Capability::Deltas)
+    }
+
     /// Whether its nodes can have a data directory. Its deployments then have one.
     pub fn has_data_dirs(self) -> bool {
         Level::from_number(self.feature_level).has(Capability::DurableNodes)

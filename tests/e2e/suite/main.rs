@@ -506,7 +506,7 @@ const CASES: &[Case] = &[
     ),
     case("backup::a_distant_restore_downloads_each_delta_once", backup::distant::long_chain, Need::Nothing),
     concurrent(
-        "backup::the_previous_release_restores_the_base_of_a_chain",
+        "backup::the_previous_release_restores_what_it_knows_of_a_chain",
         backup::continuous::previous_release,
         Need::Bucket(&Need::Previous),
     ),

@@ -30,6 +30,8 @@ pub enum Release {
     V0_6,
     /// Release 0.7, with peer protocol 7 and feature level 5.
     V0_7,
+    /// Release 0.8, with peer protocol 8 and feature level 6.
+    V0_8,
     /// This release.
     Current,
 }
@@ -43,6 +45,7 @@ impl Release {
             Release::V0_5 => Protocol::V5,
             Release::V0_6 => Protocol::V6,
             Release::V0_7 => Protocol::V7,
+            Release::V0_8 => Protocol::V8,
             Release::Current => Protocol::NEWEST,
         }
     }

@@ -146,12 +146,18 @@ fn serve_and_upgrade(version: &str) {
 
 #[test]
 #[ignore = "slow, but in the gate"]
+fn a_killed_ring_of_0_8_serves_without_one_member_and_finishes_its_upgrade() {
+    serve_and_upgrade("0.8");
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
 fn a_killed_ring_of_0_7_serves_without_one_member_and_finishes_its_upgrade() {
     serve_and_upgrade("0.7");
 }
 
 #[test]
-#[ignore = "slow, but in the gate"]
+#[ignore = "slow"]
 fn a_killed_ring_of_0_6_serves_without_one_member_and_finishes_its_upgrade() {
     serve_and_upgrade("0.6");
 }

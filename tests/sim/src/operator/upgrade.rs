@@ -65,12 +65,14 @@ impl UpgradeFrom {
             | UpgradeFrom::Memory0_4
             | UpgradeFrom::Memory0_5
             | UpgradeFrom::Memory0_6
-            | UpgradeFrom::Memory0_7 => Some(ProcessKind::Memory),
+            | UpgradeFrom::Memory0_7
+            | UpgradeFrom::Memory0_8 => Some(ProcessKind::Memory),
             UpgradeFrom::Durable0_3
             | UpgradeFrom::Durable0_4
             | UpgradeFrom::Durable0_5
             | UpgradeFrom::Durable0_6
-            | UpgradeFrom::Durable0_7 => None,
+            | UpgradeFrom::Durable0_7
+            | UpgradeFrom::Durable0_8 => None,
         }
     }
 
@@ -82,6 +84,7 @@ impl UpgradeFrom {
             UpgradeFrom::Memory0_5 | UpgradeFrom::Durable0_5 => Release::V0_5,
             UpgradeFrom::Memory0_6 | UpgradeFrom::Durable0_6 => Release::V0_6,
             UpgradeFrom::Memory0_7 | UpgradeFrom::Durable0_7 => Release::V0_7,
+            UpgradeFrom::Memory0_8 | UpgradeFrom::Durable0_8 => Release::V0_8,
         }
     }
 }

@@ -19,6 +19,7 @@ use super::{FORM_TIME, HEAL_TIME, POLL_INTERVAL, Run};
 use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
 use crate::network::{address, host};
+use crate::process::Release;
 use crate::rng::{RngStream, SimRng};
 use crate::settings::autoscaler::{Scaling, Strain};
 use actions::{Action, SecondFault, Stopped};
@@ -110,8 +111,8 @@ impl<M: Machine> Run<M> {
             self.plan_starts(a, 1);
             self.plan_second_fault(a);
             self.carry_out_agenda(a)?;
-            // The upgrade guide says that one node may be too little while members of release 0.7 refuse replicas.
-            if !a.plan.is_mixed {
+            // One node may be too little while members of release 0.7 refuse replicas.
+            if a.plan.older_release != Some(Release::V0_7) {
                 self.require_writes_to_every_partition()?;
                 self.cluster.coverage().count("full ring relieved by one node");
             }

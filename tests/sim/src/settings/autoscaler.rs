@@ -1,6 +1,7 @@
 //! The settings of the scenario `autoscaler`.
 
 use super::Settings;
+use crate::process::Release;
 use crate::rng::{RngStream, SimRng};
 use crate::run_kind::{Profile, Storage};
 use crate::topology::Topology;
@@ -49,8 +50,8 @@ pub struct Scaling {
     pub values: usize,
     /// The size of each.
     pub value_bytes: usize,
-    /// Whether the first node, and about half of the others, run release 0.7.
-    pub is_mixed: bool,
+    /// The earlier release that the first node, and about half of the others, run.
+    pub older_release: Option<Release>,
     /// How often the autoscaler acts.
     pub steps: u64,
 }
@@ -128,5 +129,10 @@ pub(super) fn apply(s: &mut Settings) {
     s.has_faults_at_start = false;
     let (value_bytes, steps) =
         if strain == Strain::Full { (SMALL_VALUE_BYTES, d.below(2)) } else { (VALUE_BYTES, d.between(2, 4)) };
-    s.scaling = Some(Scaling { strain, values, value_bytes, is_mixed: s.seed.is_multiple_of(2), steps });
+    let older_release = match s.seed % 4 {
+        0 => Some(Release::V0_8),
+        2 => Some(Release::V0_7),
+        _ => None,
+    };
+    s.scaling = Some(Scaling { strain, values, value_bytes, older_release, steps });
 }

@@ -33,6 +33,10 @@ pub enum UpgradeFrom {
     Memory0_7,
     /// Release 0.7 with disks.
     Durable0_7,
+    /// Release 0.8 without disks.
+    Memory0_8,
+    /// Release 0.8 with disks.
+    Durable0_8,
 }
 
 /// A fault that the operator can inject.
@@ -146,19 +150,21 @@ impl Settings {
             Profile::Swarm => all.into_iter().filter(|_| d.chance(500)).collect(),
         };
         let moves_addresses = self.profile != Profile::Steady && d.chance(400);
-        // The seed shows the release. Half of the seeds have the last one.
+        // The seed shows the release. Three seeds in eight have the last one.
         let (memory, durable) = match self.seed % 8 {
             1 => (UpgradeFrom::Memory0_4, UpgradeFrom::Durable0_4),
             2 => (UpgradeFrom::Memory0_5, UpgradeFrom::Durable0_5),
             3 => (UpgradeFrom::Memory0_6, UpgradeFrom::Durable0_6),
             4 => (UpgradeFrom::Memory0_3, UpgradeFrom::Durable0_3),
-            _ => (UpgradeFrom::Memory0_7, UpgradeFrom::Durable0_7),
+            5 => (UpgradeFrom::Memory0_7, UpgradeFrom::Durable0_7),
+            _ => (UpgradeFrom::Memory0_8, UpgradeFrom::Durable0_8),
         };
         let origins = if self.scenario == Scenario::Commits {
             match self.seed % 16 {
                 0..4 => [UpgradeFrom::Durable0_6; 4],
+                4..8 => [UpgradeFrom::Durable0_5; 4],
                 8..12 => [UpgradeFrom::Durable0_7; 4],
-                _ => [UpgradeFrom::Durable0_5; 4],
+                _ => [UpgradeFrom::Durable0_8; 4],
             }
         } else {
             [UpgradeFrom::Old, memory, durable, durable]

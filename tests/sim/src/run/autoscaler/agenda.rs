@@ -70,10 +70,10 @@ impl<M: Machine> Run<M> {
         seeds: &[u16],
     ) -> Result<(), Violation> {
         let creates = seeds == [host];
-        if a.plan.is_mixed {
+        if let Some(older) = a.plan.older_release {
             // The ring keeps the feature level of its first node.
             let is_old = creates || a.draw.chance(500);
-            self.cluster.install(host, if is_old { Release::V0_7 } else { Release::Current });
+            self.cluster.install(host, if is_old { older } else { Release::Current });
         }
         if !self.is_durable() {
             return self.cluster.start(host, seeds, creates).map(drop);

@@ -125,6 +125,7 @@ fn a_durable_ring_of_the_previous_release_can_be_rolled_back_until_the_upgrade_i
     roll_back_and_finish(Release::V0_5, Level::L3);
     roll_back_and_finish(Release::V0_6, Level::L4);
     roll_back_and_finish(Release::V0_7, Level::L5);
+    roll_back_and_finish(Release::V0_8, Level::L6);
 }
 
 fn roll_back_and_finish(previous: Release, level: Level) {

@@ -67,7 +67,7 @@ fn swarms_of_faults_lose_nothing() {
     }
 }
 
-const ORIGINS: [UpgradeFrom; 11] = [
+const ORIGINS: [UpgradeFrom; 13] = [
     UpgradeFrom::Old,
     UpgradeFrom::Memory0_3,
     UpgradeFrom::Durable0_3,
@@ -79,6 +79,8 @@ const ORIGINS: [UpgradeFrom; 11] = [
     UpgradeFrom::Durable0_6,
     UpgradeFrom::Memory0_7,
     UpgradeFrom::Durable0_7,
+    UpgradeFrom::Memory0_8,
+    UpgradeFrom::Durable0_8,
 ];
 
 #[test]
