@@ -139,6 +139,9 @@ tests:
       - alertname: KvnodeDown
         eval_time: 30m
         exp_alerts: []
+      - alertname: KvnodeAllNodesGone
+        eval_time: 30m
+        exp_alerts: []
       - alertname: KvnodeNotReady
         eval_time: 30m
         exp_alerts: []
@@ -207,6 +210,44 @@ tests:
             exp_annotations:
               summary: 'a is not responding'
               description: 'Check that the process is running. The ring keeps serving as long as it can tolerate the failure.'
+  - name: KvnodeAllNodesGone fires
+    interval: 1m
+    input_series:
+      - series: 'up{job="kvnode",instance="a"}'
+        values: '1x4 stale'
+      - series: 'up{job="other",instance="b"}'
+        values: '1x15'
+    alert_rule_test:
+      - alertname: KvnodeAllNodesGone
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels:
+              job: kvnode
+              severity: critical
+            exp_annotations:
+              summary: 'Prometheus knows no node of the job kvnode'
+              description: 'Check that the nodes or their pods exist, and that Prometheus scrapes them under this job name.'
+  - name: a healthy ring with the same job name in another namespace hides no alert
+    interval: 1m
+    input_series:
+      - series: 'kvnode_partitions_without_quorum{instance="a",job="kvnode",namespace="broken"}'
+        values: '3x15'
+      - series: 'kvnode_partitions_without_quorum{instance="b",job="kvnode",namespace="healthy"}'
+        values: '0x15'
+      - series: 'kvnode_tolerated_failures{instance="a",job="kvnode",namespace="broken"}'
+        values: '0x15'
+      - series: 'kvnode_tolerated_failures{instance="b",job="kvnode",namespace="healthy"}'
+        values: '1x15'
+      - series: 'kvnode_replication_factor{instance="a",job="kvnode",namespace="broken"}'
+        values: '3x15'
+      - series: 'kvnode_replication_factor{instance="b",job="kvnode",namespace="healthy"}'
+        values: '3x15'
+    promql_expr_test:
+      - expr: 'count by (alertname, namespace) (ALERTS{alertstate="firing",namespace!=""})'
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="KvnodeNoQuorum",namespace="broken"}', value: 1}
+          - {labels: '{alertname="KvnodeNoNodeMayFail",namespace="broken"}', value: 1}
   - name: KvnodeNotReady fires
     interval: 1m
     input_series:

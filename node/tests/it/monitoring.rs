@@ -41,6 +41,18 @@ fn every_alert_is_tested_both_ways() {
     }
 }
 
+#[test]
+fn every_aggregation_in_an_alert_keeps_the_labels_of_its_ring() {
+    let lines = RULES.lines().filter(|line| !line.trim().starts_with('#'));
+    let lists: Vec<&str> = lines
+        .flat_map(|line| [" by (", " on ("].into_iter().flat_map(|word| line.split(word).skip(1)))
+        .collect();
+    assert!(!lists.is_empty());
+    for list in lists {
+        assert!(list.starts_with("namespace, job"), "this lacks the namespace or the job: ({list}");
+    }
+}
+
 #[tokio::test]
 async fn every_metric_of_the_registry_is_scraped_and_no_other() {
     let node = FaultyNode::start().await;

@@ -752,7 +752,9 @@ fn unmet(need: Need) -> Option<String> {
         Need::Stubs => stubs::missing(),
         Need::Manifests => interpreter(MANIFESTS).err(),
         Need::Kustomize => etcd::missing("kubectl", "--help").or_else(|| unmet(Need::Manifests)),
-        Need::Helm => etcd::missing("helm", "version").or_else(|| unmet(Need::Kustomize)),
+        Need::Helm => {
+            etcd::missing("helm", "version").or_else(monitoring::missing).or_else(|| unmet(Need::Kustomize))
+        }
         Need::HelmAndKubeControllers => helm::cluster_missing().or_else(|| unmet(Need::Helm)),
         Need::Browser => browser::missing().or_else(|| interpreter(BROWSER).err()),
         Need::Prometheus => monitoring::missing(),

@@ -18,7 +18,7 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
-  jobLabel: app.kubernetes.io/name
+  # Without jobLabel, the job is NAMESPACE/NAME, which tells this ring from those of other namespaces.
   selector:
     matchLabels: {{ include "kvnode.selector" . }}
   podMetricsEndpoints:
@@ -39,6 +39,7 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
-  {{- replace `job="kvnode"` (printf `job="%s"` $name) . | trim | nindent 2 }}
+  {{- /* An alert about absent series has only the labels of its selector, and Alertmanager routes by the namespace. */}}
+  {{- replace `job="kvnode"` (printf `job="%s/%s",namespace="%s"` $.Release.Namespace $name $.Release.Namespace) . | trim | nindent 2 }}
 {{- end }}
 {{- end }}
