@@ -2,8 +2,8 @@
 replicas: 3
 # To lower `replicas`, set this to the ring's present size.
 shrinkFrom: 0
-# Makes the API server refuse an unconfirmed shrink or another secret.name too, which covers `helm rollback`, `helm template` and GitOps.
-# Turn it off if you may not create a ValidatingAdmissionPolicy, which belongs to no namespace.
+# Makes the API server refuse an unconfirmed shrink, another secret.name or an unintended change of zones, which covers `helm rollback` and GitOps.
+# Turn it off if you have rights only inside a namespace. The chart then creates no ValidatingAdmissionPolicy, and does not list the machines.
 admissionPolicy: true
 
 image:
@@ -33,7 +33,7 @@ storage:
 
 zones:
   # What a node takes as its zone: `label` for topology.kubernetes.io/zone, or `machine` for its machine's name.
-  # Kubernetes gives pods that label from 1.35 on, so `auto` is `label` from that version on, and `machine` before it.
+  # `auto` keeps the source of a running ring. For a new one, it is `label` if the pods have three zones and Kubernetes 1.35, which gives them that label.
   source: auto
   # A pod waits unless the pods can be spread evenly over at least three zones. Otherwise the spread is a preference.
   required: false

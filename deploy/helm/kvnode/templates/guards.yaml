@@ -1,4 +1,4 @@
-{{- /* Refuses to shrink the ring without shrinkFrom, and to give running nodes another Secret. */}}
+{{- /* Refuses what would change a running ring by accident: its size, its Secret, its zones, or all its values after a failed rollback. */}}
 {{- $name := include "kvnode.name" . }}
 {{- $replicas := int .Values.replicas }}
 {{- $from := int .Values.shrinkFrom }}
@@ -8,6 +8,11 @@
 
 {{- $size := 0 }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+  {{- /* Without a deployed revision, --reuse-values takes the values of the failed one. A template cannot tell whether that flag is set. */}}
+  {{- if and (ne (dig "annotations" "kvnode/values-hash" "" .metadata) (include "kvnode.valuesHash" $)) (include "kvnode.lacksDeployedRevision" $) }}
+    {{- $release := printf "%s --namespace %s" $.Release.Name $.Release.Namespace }}
+    {{- fail (printf "A rollback has failed, so this upgrade may have the values of the failed revision. First run 'helm rollback %s REVISION' with the last revision that succeeded, which 'helm history %s' shows." $release $release) }}
+  {{- end }}
   {{- $size = int .spec.replicas }}
   {{- if and (lt $replicas $size) (eq $from $size) (eq (dig "annotations" "kvnode/shrink-from" "" .metadata) (toString $from)) }}
     {{- fail (printf "The ring has %d nodes again, and shrinkFrom is left from an earlier shrink. To keep them, add --set replicas=%d,shrinkFrom=0" $size $size) }}
@@ -46,6 +51,10 @@ spec:
     - { name: size, expression: string(oldObject.spec.replicas) }
     - { name: confirmed, expression: "object.metadata.?annotations['kvnode/shrink-from'].orValue('')" }
     - { name: confirmedBefore, expression: "oldObject.metadata.?annotations['kvnode/shrink-from'].orValue('')" }
+    - name: zones
+      expression: >-
+        [oldObject, object].map(set, set.spec.template.spec.containers[0].?env.orValue([]).exists(variable,
+        variable.name == 'KVNODE_ZONE' && variable.?valueFrom.?fieldRef.?fieldPath.orValue('').startsWith('metadata.labels')) ? 'label' : 'machine')
   validations:
     - expression: >-
         object.spec.replicas >= oldObject.spec.replicas ||
@@ -56,6 +65,11 @@ spec:
         oldObject.spec.template.spec.?volumes.orValue([]).all(old, old.name != 'secrets' ||
         object.spec.template.spec.volumes.exists(new, new.name == 'secrets' && new.secret.secretName == old.secret.secretName))
       message: This would change the ring's Secret. Set secret.name to the one that the nodes use.
+    - expression: >-
+        variables.zones[1] == variables.zones[0] ||
+        variables.zones[1] == object.metadata.?annotations['kvnode/zone-source'].orValue('')
+      messageExpression: >-
+        'This would change the zones of the nodes. Set zones.source to ' + variables.zones[0] + ' to keep them, or to ' + variables.zones[1] + ' to change them.'
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

@@ -5,10 +5,8 @@ It is rendered only if the cluster is known to have none.
 {{- $name := include "kvnode.secretName" . }}
 {{- $given := trim .Values.secret.value }}
 {{- $stored := lookup "v1" "Secret" .Release.Namespace $name }}
-{{- /* Even an empty list has fields, unless Helm does not ask the cluster. */}}
-{{- $seesCluster := lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}
 {{- $create := printf "kubectl create secret generic %s --namespace %s --from-file=ring.secret" $name .Release.Namespace }}
-{{- if not $seesCluster }}
+{{- if not (include "kvnode.seesCluster" .) }}
   {{- if $given }}
     {{- fail (printf "secret.value could replace the ring's secret, because Helm does not see the cluster. Use --dry-run=server, or leave the value out and run: %s" $create) }}
   {{- end }}

@@ -16,10 +16,14 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   {{- include "kvnode.metadata" (list . "") | nindent 2 }}
-  {{- with .Values.shrinkFrom }}
+  # guards.yaml reads these.
   annotations:
+    kvnode/values-hash: {{ include "kvnode.valuesHash" . | quote }}
+    {{- /* Without the cluster, `auto` is a guess, which must not change a running ring. */}}
+    kvnode/zone-source: {{ if include "kvnode.seesCluster" . }}{{ include "kvnode.zoneSource" . }}{{ else }}{{ .Values.zones.source }}{{ end }}
+    {{- with .Values.shrinkFrom }}
     kvnode/shrink-from: {{ int . | quote }}
-  {{- end }}
+    {{- end }}
 spec:
   serviceName: {{ $name }}-ring
   replicas: {{ int .Values.replicas }}

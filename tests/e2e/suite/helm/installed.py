@@ -15,8 +15,9 @@ import sys
 import urllib.request
 from pathlib import Path
 
-from kubelet import Api, Kubelet
-from tools import CHART, DEPLOY, refused, run, until
+import yaml
+from kubelet import ZONE, Api, Kubelet
+from tools import CHART, DEPLOY, refused, run, until, zone_source
 
 PROGRAM, KUBECONFIG, FOLDER, *BUCKET = sys.argv[1:]
 PROGRAM = os.path.abspath(PROGRAM)
@@ -30,7 +31,7 @@ APPLY = [*KUBECTL, "apply", "--server-side", "--force-conflicts", "--filename=-"
 SETTINGS = f"--set=zones.source=label,backup.destination={DESTINATION},backup.envSecret=bucket"
 
 os.chdir(FOLDER)
-os.environ.update(KUBECONFIG=KUBECONFIG, HOME=FOLDER, no_proxy="*", NO_PROXY="*")
+os.environ.update(KUBECONFIG=KUBECONFIG, HOME=FOLDER, HELM_MAX_HISTORY="0", no_proxy="*", NO_PROXY="*")
 api = Api(KUBECONFIG)
 kubelet = Kubelet(api, PROGRAM, Path(FOLDER), NAMESPACE)
 
@@ -88,6 +89,35 @@ def rendered(values):
     return run(*HELM, "template", RELEASE, CHART, "--kube-version=1.34.0", "--show-only=templates/statefulset.yaml", SETTINGS, f"--set={values}")
 
 
+def planned_zone_source(*command: str | Path) -> str:
+    release = json.loads(run(*command, "--dry-run=server", "--output=json"))
+    (found,) = (part for part in yaml.safe_load_all(release["manifest"]) if part and part["kind"] == "StatefulSet")
+    return zone_source(found)
+
+
+def a_new_ring_takes_the_zone_label_only_with_three_zones() -> None:
+    # The API server is older than 1.35, and a chart that sees the cluster also sees its version.
+    chart = shutil.copytree(CHART, Path("chart-for-1.35"))
+    helpers = chart / "templates/_helpers.tpl"
+    helpers.write_text(helpers.read_text().replace(">=1.35.0-0", ">=1.30.0-0"))
+    run(PROGRAM, "secret", "new", "unused.secret")
+
+    def source(*flags: str) -> str:
+        return planned_zone_source(*HELM, "install", RELEASE, chart, "--set-file=secret.value=unused.secret", *flags)
+
+    assert source() == "label"
+    assert source(f'--set-json=nodeSelector={{"{ZONE}": "a"}}') == "machine"
+    assert source("--set=admissionPolicy=false") == "machine"
+    for machine, change, undo in [
+        ("c1", {"metadata": {"labels": {ZONE: "b"}}}, {"metadata": {"labels": {ZONE: "c"}}}),
+        ("a5", {"metadata": {"labels": {ZONE: None}}}, {"metadata": {"labels": {ZONE: "a"}}}),
+        ("c1", {"spec": {"taints": [{"key": "reserved", "effect": "NoSchedule"}]}}, {"spec": {"taints": None}}),
+    ]:
+        api(f"/api/v1/nodes/{machine}", "PATCH", change)
+        assert source() == "machine", change
+        api(f"/api/v1/nodes/{machine}", "PATCH", undo)
+
+
 def one_command_installs_a_secured_ring():
     for file in "ring.secret", "other.secret":
         run(PROGRAM, "secret", "new", file)
@@ -126,6 +156,23 @@ def no_upgrade_changes_the_secret():
     run(*HELM, "rollback", RELEASE, "1")
     run(*UPGRADE, "--set=secret.value=")
     assert kubelet.secret(NAME) == {"ring.secret": Path("ring.secret").read_text()}
+
+
+def the_zones_change_only_on_purpose() -> None:
+    # A new ring would take its machines, because the API server is older than 1.35.
+    run(*UPGRADE, "--set=zones.source=auto")
+    assert zone_source(stateful_set()) == "label"
+    refused("Set zones.source to label to keep them", *APPLY, input=rendered("zones.source=auto"))
+    run(*APPLY, "--dry-run=server", input=rendered("zones.source=machine"))
+
+
+def only_a_ring_of_0_8_gives_up_the_label_for_a_lack_of_zones() -> None:
+    api("/api/v1/nodes/c1", "PATCH", {"metadata": {"labels": {ZONE: "b"}}})
+    assert planned_zone_source(*UPGRADE) == "label"
+    run(*KUBECTL, "annotate", f"statefulset/{NAME}", "kvnode/zone-source-")
+    assert planned_zone_source(*UPGRADE) == "machine"
+    api("/api/v1/nodes/c1", "PATCH", {"metadata": {"labels": {ZONE: "c"}}})
+    assert planned_zone_source(*UPGRADE) == "label"
 
 
 def an_upgrade_replaces_one_pod_at_a_time():
@@ -171,6 +218,25 @@ def the_ring_grows_and_shrinks_only_on_purpose():
     refused("would shrink the ring", *APPLY, input=rendered("replicas=3,shrinkFrom=5"))
     run(*UPGRADE, "--set=replicas=5,shrinkFrom=0")
     wait_for_ring(5)
+
+
+def a_refused_rollback_spoils_no_upgrade() -> None:
+    def refuse_rollback() -> str:
+        """Returns the last revision that has succeeded."""
+        revision = json.loads(run(*HELM, "status", RELEASE, "--output=json"))["version"]
+        # The first revision has three nodes and another image. Since then, kubectl has set the size too.
+        refused("would shrink the ring", *HELM, "rollback", RELEASE, "1", "--force-conflicts")
+        refused("A rollback has failed", *UPGRADE, "--set=replicas=5,secret.value=")
+        return str(revision)
+
+    before = stateful_set()["spec"]
+    run(*HELM, "rollback", RELEASE, refuse_rollback())
+    run(*UPGRADE)
+    assert stateful_set()["spec"] == before
+
+    values = run(*HELM, "get", "values", RELEASE, f"--revision={refuse_rollback()}", "--output=yaml")
+    run(*HELM, "upgrade", RELEASE, CHART, "--values=-", "--set=replicas=5,shrinkFrom=0", input=values)
+    assert stateful_set()["spec"] == before
 
 
 def an_agent_registers_its_machine():
@@ -225,11 +291,15 @@ with contextlib.ExitStack() as cleanup:
         kubelet.add_machine(machine, zone=machine[0])
     run("kubectl", "create", "namespace", NAMESPACE)
     for step in [
+        a_new_ring_takes_the_zone_label_only_with_three_zones,
         one_command_installs_a_secured_ring,
         the_ring_saves_its_changes_continuously,
         no_upgrade_changes_the_secret,
+        the_zones_change_only_on_purpose,
+        only_a_ring_of_0_8_gives_up_the_label_for_a_lack_of_zones,
         an_upgrade_replaces_one_pod_at_a_time,
         the_ring_grows_and_shrinks_only_on_purpose,
+        a_refused_rollback_spoils_no_upgrade,
         an_agent_registers_its_machine,
         a_reinstalled_ring_has_its_secret_size_and_data,
         a_ring_that_has_lost_its_volumes_is_restored,

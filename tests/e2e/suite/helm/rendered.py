@@ -4,10 +4,12 @@ rendered.py VERSION
 """
 
 import sys
+import tempfile
+from pathlib import Path
 
 import kubernetes_validate
 import yaml
-from tools import CHART, DEPLOY, refused, run
+from tools import CHART, DEPLOY, refused, run, zone_source
 
 OLDEST = "1.30"
 RULES = DEPLOY / "prometheus/alerts.yml"
@@ -80,12 +82,46 @@ def values_reach_the_objects():
     assert (env["AWS_REGION"], env["KVNODE_BACKUP_CONTINUOUS"], env["KVNODE_AWAIT_RESTORE"]) == ("eu-west-1", "true", "true"), env
     assert env["KVNODE_TLS_NAMES"].endswith(",shop-kvnode-ring.$(NAMESPACE).svc.example.internal,kv.example.com"), env
     assert container(parts, "shop-kvnode")["resources"]["requests"] == {"cpu": "250m", "memory": "8Gi"}
-    rules = yaml.safe_load(RULES.read_text().replace('job="kvnode"', 'job="shop-kvnode"'))
+    rules = yaml.safe_load(RULES.read_text().replace('job="kvnode"', 'job="default/shop-kvnode",namespace="default"'))
     assert parts["PrometheusRule", "shop-kvnode"]["spec"] == rules
     for kind in "PodMonitor", "PrometheusRule":
         assert parts[kind, "shop-kvnode"]["metadata"]["labels"]["release"] == "prometheus"
-    for version, field in ("1.34.3", "spec.nodeName"), ("1.35.0-eks", "metadata.labels['topology.kubernetes.io/zone']"):
-        assert variables(render("kvnode", f"--kube-version={version}"))["KVNODE_ZONE"]["fieldRef"]["fieldPath"] == field
+
+
+def the_zone_is_the_machine_unless_three_zones_are_certain() -> None:
+    for version, values, source in [
+        ("1.34.3", "zones.required=true", "machine"),
+        ("1.35.0-eks", "zones.required=false", "machine"),
+        ("1.35.0-eks", "zones.required=true", "label"),
+        ("1.35.0-eks", "zones.required=true,zones.source=machine", "machine"),
+        ("1.35.0-eks", "zones.source=label", "label"),
+    ]:
+        parts = render("kvnode", f"--kube-version={version}", f"--set={values}")
+        assert zone_source(parts["StatefulSet", "kvnode"]) == source, (version, values)
+
+
+def alerts_name_their_ring_beside_a_healthy_one() -> None:
+    """One ring loses its quorum, and all pods of another are gone. All releases have the same name."""
+    metrics = {
+        "healthy": {"up": "1x15", "kvnode_partitions_without_quorum": "0x15"},
+        "broken": {"up": "1x15", "kvnode_partitions_without_quorum": "400x15"},
+        "gone": {"up": "1x4 stale", "kvnode_partitions_without_quorum": "0x4 stale"},
+    }
+    series, expected = [], []
+    with tempfile.TemporaryDirectory() as folder:
+        for namespace, values in metrics.items():
+            parts = render("kvnode", *EVERYTHING, f"--namespace={namespace}")
+            Path(folder, f"{namespace}.yml").write_text(yaml.safe_dump(parts["PrometheusRule", "kvnode"]["spec"]))
+            # The Prometheus Operator then names the job after the PodMonitor.
+            assert "jobLabel" not in parts["PodMonitor", "kvnode"]["spec"]
+            labels = f'job="{namespace}/kvnode",namespace="{namespace}"'
+            series += [{"series": f'{name}{{{labels},instance="{namespace}"}}', "values": text} for name, text in values.items()]
+            if alert := {"broken": "KvnodeNoQuorum", "gone": "KvnodeAllNodesGone"}.get(namespace):
+                expected.append({"labels": f'{{alertname="{alert}",{labels}}}', "value": 1})
+        firing = {"expr": 'count by (alertname, job, namespace) (ALERTS{alertstate="firing"})', "eval_time": "10m", "exp_samples": expected}
+        test = {"rule_files": [f"{name}.yml" for name in metrics], "tests": [{"interval": "1m", "input_series": series, "promql_expr_test": [firing]}]}
+        Path(folder, "test.yml").write_text(yaml.safe_dump(test))
+        run("promtool", "test", "rules", "test.yml", cwd=folder)
 
 
 def the_agents_can_stay_at_the_old_version():
@@ -123,6 +159,8 @@ it_passes_lint_and_fits_the_schemas()
 it_has_the_programs_version()
 it_agrees_with_the_manifests()
 values_reach_the_objects()
+the_zone_is_the_machine_unless_three_zones_are_certain()
+alerts_name_their_ring_beside_a_healthy_one()
 the_agents_can_stay_at_the_old_version()
 it_renders_no_secret_and_nothing_random()
 it_refuses_wrong_values()

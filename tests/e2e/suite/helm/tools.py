@@ -3,6 +3,7 @@
 import subprocess
 import time
 from pathlib import Path
+from typing import Any
 
 DEPLOY = Path(__file__).resolve().parents[4] / "deploy"
 CHART = DEPLOY / "helm/kvnode"
@@ -19,6 +20,13 @@ def refused(reason, *words, **options):
     """Runs a command that must fail for this reason."""
     result = subprocess.run(words, capture_output=True, text=True, timeout=300, check=False, **options)
     assert result.returncode != 0 and reason in result.stderr, f"{words} was not refused with {reason!r}: {result}"
+
+
+def zone_source(stateful_set: dict[str, Any]) -> str:
+    """What its nodes take as their zone, in the words of zones.source."""
+    (container,) = stateful_set["spec"]["template"]["spec"]["containers"]
+    (field,) = (variable["valueFrom"]["fieldRef"]["fieldPath"] for variable in container["env"] if variable["name"] == "KVNODE_ZONE")
+    return {"spec.nodeName": "machine", "metadata.labels['topology.kubernetes.io/zone']": "label"}[field]
 
 
 def until(what, check, seconds=90):
