@@ -25,10 +25,11 @@ LABEL org.opencontainers.image.title="kvnode" \
 # Without LISTEN_ADDRESS the node takes the address that leads to its first join address, or to the network.
 # Clients are served on every interface, since a mapped port may arrive on another one than the overlay's, and over IPv4 and
 # IPv6.
-# Flags, regular variables and the configuration file take precedence over these two.
+# Flags, regular variables and the configuration file take precedence over these defaults.
 ENV KVNODE_DEFAULT_LISTEN=auto \
-    KVNODE_DEFAULT_HTTP_LISTEN=[::]:8000
-# A new named volume inherits the owner of its mount point. The node uses it only with KVNODE_DATA_DIR=/data.
+    KVNODE_DEFAULT_HTTP_LISTEN=[::]:8000 \
+    KVNODE_DEFAULT_DATA_DIR=/data
+# The node stores its data here only if a volume is mounted. A new named volume inherits the owner of its mount point.
 COPY --from=empty --chown=65532:65532 /data /data
 USER 65532:65532
 EXPOSE 8000 14195

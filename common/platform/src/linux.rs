@@ -176,6 +176,13 @@ pub fn fingerprint(path: &Path) -> io::Result<Fingerprint> {
     }
 }
 
+/// Whether something is mounted at this absolute path. A bind mount counts, although it may have the device of its parent.
+pub fn is_mount_point(path: &Path) -> bool {
+    let mounts = fs::read("/proc/self/mountinfo").unwrap_or_default();
+    let is_at_path = |line: &str| line.split(' ').nth(4).is_some_and(|at| Path::new(at) == path);
+    String::from_utf8_lossy(&mounts).lines().any(is_at_path) || crate::portable::is_mount_point(path)
+}
+
 /// Gives `new` the POSIX ACL of `old`, if that has one.
 pub fn copy_acl(old: &File, new: &File) -> io::Result<()> {
     const ATTRIBUTE: &str = "system.posix_acl_access";

@@ -18,6 +18,7 @@ use std::fs::File;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -160,6 +161,12 @@ pub fn evict_cached(_file: &File) -> io::Result<()> {
 /// The inode and the size of a file.
 pub fn fingerprint(path: &Path) -> io::Result<Fingerprint> {
     path.metadata().map(Fingerprint::from)
+}
+
+/// Whether this path is on another device than its parent.
+pub fn is_mount_point(path: &Path) -> bool {
+    let device = |path: &Path| path.metadata().map(|status| status.dev());
+    matches!((device(path), device(&path.join(".."))), (Ok(own), Ok(parent)) if own != parent)
 }
 
 /// Does nothing: `new` keeps the ACL that it has inherited from its directory.

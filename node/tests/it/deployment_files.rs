@@ -1,6 +1,7 @@
-//! Every file and command that deploys a node gives it the time to stop.
+//! The files and commands that deploy a node give it the time to stop, use its volume, and publish no port by accident.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+use crate::networks::isolated;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -92,4 +93,25 @@ fn every_deployment_waits_for_the_stop_timeout() {
 fn the_swarm_stack_stops_nodes_with_a_signal_that_may_be_repeated() {
     let (_, stack) = texts().into_iter().find(|(path, _)| path == "deploy/three-hosts/stack.yml").unwrap();
     assert!(stack.lines().any(|line| line.trim() == "stop_signal: SIGPWR"));
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn a_node_with_the_variables_of_the_image_keeps_its_data_in_a_mounted_volume() {
+    assert!(include_str!("../../../Dockerfile").contains(" KVNODE_DEFAULT_DATA_DIR=/data\n"));
+    isolated(
+        r#"
+        mkdir volume data
+        export KVNODE_DEFAULT_DATA_DIR="$(pwd -P)/data" WIRE_TEST_PARTITIONS=16 WIRE_TEST_SKIP_PROBATION=1
+        # A bind mount within one file system has the device of its parent.
+        mount --bind volume data
+        "$0" &
+        retry kvnode put greeting hello
+        kill -KILL $!
+        wait $! || true
+        "$0" &
+        retry kvnode healthcheck
+        [ "$(kvnode get greeting)" = hello ]
+        "#,
+    );
 }

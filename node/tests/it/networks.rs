@@ -44,7 +44,7 @@ async fn a_slow_read_at_the_only_endpoint_gets_the_whole_deadline_and_more_if_it
 }
 
 /// Runs a script with its own network, mounts and processes, which end with it.
-fn isolated(script: &str) {
+pub(crate) fn isolated(script: &str) {
     const PRELUDE: &str = r#"
         kvnode() { "$0" "$@"; }
         retry() { until "$@"; do sleep 0.2; done; }

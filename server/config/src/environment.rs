@@ -15,6 +15,7 @@ use errors::text::{shell_word, trimmed};
 use errors::{Diagnostic, SETTING_INVALID, VARIABLE_UNKNOWN};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::path::Path;
 
 const PREFIX: &str = "KVNODE_";
 /// Variables that the command line reads but that are not server settings.
@@ -43,8 +44,11 @@ const NEWER_VARIABLES: &[&str] = &[
     "KVNODE_TLS_NAMES",
 ];
 /// Defaults set by a container image. They apply only if no flag, variable or file key sets the value.
-const IMAGE_VARIABLES: [(&str, &str); 2] =
-    [("listen", "KVNODE_DEFAULT_LISTEN"), ("http-listen", "KVNODE_DEFAULT_HTTP_LISTEN")];
+const IMAGE_VARIABLES: [(&str, &str); 3] = [
+    ("listen", "KVNODE_DEFAULT_LISTEN"),
+    ("http-listen", "KVNODE_DEFAULT_HTTP_LISTEN"),
+    ("data-dir", "KVNODE_DEFAULT_DATA_DIR"),
+];
 /// Prefixes of the `..._PORT` values that platforms inject. A user would write a number there.
 const PLATFORM_VALUES: [&str; 3] = ["tcp://", "udp://", "sctp://"];
 /// First or last words of the variables that compose files, packages and service units define for themselves.
@@ -93,10 +97,19 @@ pub fn env_value<'a>(env: &'a BTreeMap<String, String>, name: &str) -> Option<&'
     env.get(name).map(|v| trimmed(v)).filter(|v| !v.is_empty())
 }
 
-/// The container image's default for a setting.
-pub(super) fn image_default(setting: &str, env: &BTreeMap<String, String>) -> Option<(String, Origin)> {
+/// The container image's default for a setting that has no value. With `is_emptied`, a variable or file key for it is empty.
+pub(super) fn image_default(
+    setting: &str,
+    is_emptied: bool,
+    env: &BTreeMap<String, String>,
+) -> Option<(String, Origin)> {
     let (_, name) = IMAGE_VARIABLES.iter().find(|(s, _)| *s == setting)?;
-    env_value(env, name).map(|v| (v.to_owned(), Origin::Env(name)))
+    let value = env_value(env, name)?;
+    // Without a volume, the files would vanish with the container. An empty setting asks for a memory-only node.
+    if setting == "data-dir" && (is_emptied || !platform::is_mount_point(Path::new(value))) {
+        return None;
+    }
+    Some((value.to_owned(), Origin::Env(name)))
 }
 
 /// Whether Kubernetes or Docker injected the variable for a service or linked container.

@@ -621,14 +621,14 @@ impl Layers {
                 s.env.iter().find_map(set)
             };
             let from_file = || file.get(s.name).filter(|(v, _)| !v.is_empty()).cloned();
-            let value = (flags.get(s.name).map(|v| (trimmed(v).to_owned(), Origin::Flag)))
-                .or_else(from_env)
-                .or_else(from_file)
-                .or_else(|| image_default(s.name, env))
-                .unwrap_or_else(|| (s.default.to_owned(), Origin::Default));
             let mentioned_by = (flags.contains_key(s.name).then(|| format!("--{}", s.name)))
                 .or_else(|| s.env.iter().find(|name| env.contains_key(**name)).map(|name| (*name).to_owned()))
                 .or_else(|| file.get(s.name).map(|(_, origin)| origin.to_string()));
+            let value = (flags.get(s.name).map(|v| (trimmed(v).to_owned(), Origin::Flag)))
+                .or_else(from_env)
+                .or_else(from_file)
+                .or_else(|| image_default(s.name, mentioned_by.is_some(), env))
+                .unwrap_or_else(|| (s.default.to_owned(), Origin::Default));
             if let Some(by) = mentioned_by.filter(|_| value.0.split(',').all(|part| trimmed(part).is_empty()))
             {
                 emptied.insert(s.name, by);
@@ -724,6 +724,22 @@ mod tests {
         std::fs::remove_file(&path).expect("removed");
         assert_eq!(l.get("listen").0, "10.0.0.3");
         assert_eq!(l.get("http-listen"), ("0.0.0.0", &Origin::Env("KVNODE_DEFAULT_HTTP_LISTEN")));
+    }
+
+    #[test]
+    fn the_data_directory_of_the_image_needs_a_mount_and_no_empty_setting() {
+        let data_dir = |variables: &[(&str, &str)]| {
+            Layers::resolve(&BTreeMap::new(), &env(variables), None)
+                .expect("valid")
+                .get("data-dir")
+                .0
+                .to_owned()
+        };
+        let mounted = ("KVNODE_DEFAULT_DATA_DIR", "/dev");
+        assert_eq!(data_dir(&[mounted]), "/dev");
+        assert_eq!(data_dir(&[mounted, ("KVNODE_DATA_DIR", "/other")]), "/other");
+        assert_eq!(data_dir(&[mounted, ("KVNODE_DATA_DIR", "")]), "");
+        assert_eq!(data_dir(&[("KVNODE_DEFAULT_DATA_DIR", concat!(env!("CARGO_MANIFEST_DIR"), "/src"))]), "");
     }
 
     #[test]

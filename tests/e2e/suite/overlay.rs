@@ -81,8 +81,7 @@ fn run(plan: &Plan) -> Res<()> {
         .run(&[&create[..], &["--subnet", SUBNET, "--ip-range", ENGINES_RANGE, "far"]].concat())?;
     let links = Links::emulate(plan.link, &site.machines, &site.machines)?;
     let runtime = Runtime::new().map_err(|e| e.to_string())?;
-    let disk: &[&str] =
-        if plan.is_durable { &["--volume", "/data", "--env", "KVNODE_DATA_DIR=/data"] } else { &[] };
+    let disk: &[&str] = if plan.is_durable { &["--volume", "/data"] } else { &[] };
     let ring =
         Ring::overlay(&HOSTS.map(|host| &site.machines[host]), &[&["--network", "far"], disk].concat());
     let overlay = Overlay { plan, hosts: &site.machines, links, runtime, began };
