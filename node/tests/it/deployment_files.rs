@@ -115,3 +115,14 @@ fn a_node_with_the_variables_of_the_image_keeps_its_data_in_a_mounted_volume() {
         "#,
     );
 }
+
+#[test]
+fn compose_publishes_its_ports_on_the_loopback_address_by_default() {
+    let files = texts().into_iter().filter(|(path, _)| path.starts_with("deploy/docker-compose"));
+    let text: String = files.map(|(_, text)| text).collect();
+    let ports: Vec<&str> = text.lines().filter_map(|line| line.trim().strip_prefix("ports:")).collect();
+    assert_eq!(ports.len(), 3);
+    for list in ports {
+        assert!(list.split(',').all(|port| port.contains("\"${PUBLISH_ADDRESS:-127.0.0.1}:")), "{list}");
+    }
+}
