@@ -88,3 +88,6 @@ priorityClassName: ""
 podAnnotations: {}
 nodeSelector: {}
 tolerations: []
+# Further volumes of those pods and their mounts, such as a ConfigMap with the bucket's CA.
+extraVolumes: []
+extraVolumeMounts: []

@@ -74,6 +74,9 @@ spec:
         - name: secrets
           # 288 is 0440.
           secret: { secretName: {{ include "kvnode.secretName" . | quote }}, defaultMode: 288 }
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
       containers:
         - name: kvnode
           image: {{ include "kvnode.image" (list . "") | quote }}
@@ -123,6 +126,9 @@ spec:
           volumeMounts:
             - { name: secrets, mountPath: /secrets, readOnly: true }
             - { name: data, mountPath: /data }
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
           ports:
             - { name: clients, containerPort: 8000 }
             - { name: nodes, containerPort: 14195 }

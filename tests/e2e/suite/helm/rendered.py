@@ -21,6 +21,7 @@ EVERYTHING = [
     f"--set-file=monitoring.rules={RULES}",
     "--set=agents.enabled=true,agents.credentialSecret=agent,agents.args={--meta=rack=7},agents.tolerations[0].operator=Exists",
     "--set=serviceAccountName=role,priorityClassName=high,podAnnotations.a=b,nodeSelector.disk=ssd,tolerations[0].key=store",
+    "--set=extraVolumes[0].name=ca,extraVolumes[0].configMap.name=bucket,extraVolumeMounts[0].name=ca,extraVolumeMounts[0].mountPath=/ca",
     "--set=tlsNames={kv.example.com},clusterDomain=example.internal",
     '--set-json=env={"KVNODE_REQUESTS_MAX": 2000000, "KVNODE_ALLOW_BENCH": true, "KVNODE_LOG": "debug"}',
 ]
@@ -82,6 +83,8 @@ def values_reach_the_objects():
     assert (env["AWS_REGION"], env["KVNODE_BACKUP_CONTINUOUS"], env["KVNODE_AWAIT_RESTORE"]) == ("eu-west-1", "true", "true"), env
     assert env["KVNODE_TLS_NAMES"].endswith(",shop-kvnode-ring.$(NAMESPACE).svc.example.internal,kv.example.com"), env
     assert container(parts, "shop-kvnode")["resources"]["requests"] == {"cpu": "250m", "memory": "8Gi"}
+    assert {"name": "ca", "configMap": {"name": "bucket"}} in parts["StatefulSet", "shop-kvnode"]["spec"]["template"]["spec"]["volumes"]
+    assert {"name": "ca", "mountPath": "/ca"} in container(parts, "shop-kvnode")["volumeMounts"]
     rules = yaml.safe_load(RULES.read_text().replace('job="kvnode"', 'job="default/shop-kvnode",namespace="default"'))
     assert parts["PrometheusRule", "shop-kvnode"]["spec"] == rules
     for kind in "PodMonitor", "PrometheusRule":
