@@ -5,6 +5,8 @@ shrinkFrom: 0
 # Makes the API server refuse an unconfirmed shrink, another secret.name or an unintended change of zones, which covers `helm rollback` and GitOps.
 # Turn it off if you have rights only inside a namespace. The chart then creates no ValidatingAdmissionPolicy, and does not list the machines.
 admissionPolicy: true
+# The name of the StatefulSet and of the clients' Service, if it should not follow from the release's name. Another name is another ring.
+fullnameOverride: ""
 
 image:
   repository: kvnode

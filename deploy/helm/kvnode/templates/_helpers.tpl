@@ -1,6 +1,6 @@
 {{/* The name of the StatefulSet and of the clients' Service. All other names begin with it. */}}
 {{- define "kvnode.name" -}}
-{{ contains "kvnode" .Release.Name | ternary .Release.Name (printf "%s-kvnode" .Release.Name) }}
+{{ .Values.fullnameOverride | default (contains "kvnode" .Release.Name | ternary .Release.Name (printf "%s-kvnode" .Release.Name)) }}
 {{- end }}
 
 {{/* The pods of a release named kvnode have the label of deploy/kubernetes, and those of any other release do not. */}}

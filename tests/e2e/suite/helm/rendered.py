@@ -3,6 +3,7 @@
 rendered.py VERSION
 """
 
+import shutil
 import sys
 import tempfile
 from pathlib import Path
@@ -136,6 +137,19 @@ def the_agents_can_stay_at_the_old_version():
     assert container(render("kvnode", *EVERYTHING, "--set=agents.imageTag=old"))["image"] == "mirror/kvnode:next"
 
 
+def it_can_be_an_optional_dependency_under_several_names() -> None:
+    is_enabled = {"cache": True, "locks": True, "spare": False}
+    dependencies = [{"name": "kvnode", "version": sys.argv[1], "alias": alias, "condition": f"{alias}.enabled"} for alias in is_enabled]
+    values = {alias: {"enabled": enabled, "fullnameOverride": alias} for alias, enabled in is_enabled.items()}
+    with tempfile.TemporaryDirectory() as folder:
+        shutil.copytree(CHART, Path(folder, "charts/kvnode"))
+        Path(folder, "Chart.yaml").write_text(yaml.safe_dump({"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": dependencies}))
+        Path(folder, "values.yaml").write_text(yaml.safe_dump(values))
+        parts = by_name(run("helm", "template", "shop", folder, f"--kube-version={OLDEST}.0"))
+    assert {name for kind, name in parts if kind == "StatefulSet"} == {"cache", "locks"}
+    assert len(parts) == 2 * len(render("kvnode"))
+
+
 def it_renders_no_secret_and_nothing_random():
     parts = render("shop", *EVERYTHING)
     assert parts == render("shop", "--is-upgrade", *EVERYTHING)
@@ -165,5 +179,6 @@ values_reach_the_objects()
 the_zone_is_the_machine_unless_three_zones_are_certain()
 alerts_name_their_ring_beside_a_healthy_one()
 the_agents_can_stay_at_the_old_version()
+it_can_be_an_optional_dependency_under_several_names()
 it_renders_no_secret_and_nothing_random()
 it_refuses_wrong_values()
