@@ -29,12 +29,21 @@ jobs:
         name: Check that the tag names the version
         run: |
           version=${GITHUB_REF_NAME#v}
-          for file in Cargo.toml client/python/src/kvnode/__init__.py; do
-            if ! grep -q -x -F -e "version = \"$version\"" -e "__version__ = \"$version\"" "$file"; then
-              echo "::error::the tag is $GITHUB_REF_NAME, but $file has another version"
+          # pip would spell any other version differently in the wheel's name.
+          if [[ ! $version =~ ^[0-9]+\.[0-9]+\.[0-9]+$ ]]; then
+            echo "::error::the tag is $GITHUB_REF_NAME, but a release's tag has three numbers and no suffix, such as v1.2.3"
+            exit 1
+          fi
+          require() {
+            if ! grep -q -x -F "$2" "$1"; then
+              echo "::error::the tag is $GITHUB_REF_NAME, but $1 lacks the line $2"
               exit 1
             fi
-          done
+          }
+          require Cargo.toml "version = \"$version\""
+          require client/python/src/kvnode/__init__.py "__version__ = \"$version\""
+          require deploy/helm/kvnode/Chart.yaml "version: $version"
+          require deploy/helm/kvnode/Chart.yaml "appVersion: $version"
           echo "version=$version" >>"$GITHUB_OUTPUT"
       - name: Check the login at the registry
         env:
