@@ -1,6 +1,6 @@
 //! Authenticates etcd requests, and routes each to a gRPC service or the JSON gateway.
 
-use super::errors::{INVALID_TOKEN, USER_NAME_EMPTY, unless_not_loaded};
+use super::errors::{INVALID_TOKEN, USER_NAME_EMPTY, may_write, status_of_write, unless_not_loaded};
 use super::gateway::{self, JsonGateway};
 use super::health::Check;
 use super::leadership::requires_leader;
@@ -148,7 +148,7 @@ impl Etcd {
         if path == WATCH_PATH {
             return self.watch(request);
         }
-        let (etcd, bytes_max) = (self.clone(), self.message_bytes_max());
+        let (etcd, bytes_max, is_write) = (self.clone(), self.message_bytes_max(), may_write(path));
         let Ok(response) = match path.split('/').nth(1).unwrap_or_default() {
             "etcdserverpb.KV" => KvServer::new(etcd).max_decoding_message_size(bytes_max).call(request).await,
             "etcdserverpb.Lease" => LeaseServer::new(etcd).call(request).await,
@@ -159,7 +159,12 @@ impl Etcd {
             "v3electionpb.Election" => ElectionServer::new(etcd).call(request).await,
             _ => Ok(Status::unimplemented(format!("unknown service {path}")).into_http()),
         };
-        translate_size_error(response, bytes_max)
+        match Status::from_header_map(response.headers()) {
+            Some(status) if is_write && status.code() == Code::ResourceExhausted => {
+                status_of_write(status).into_http()
+            }
+            Some(_) | None => translate_size_error(response, bytes_max),
+        }
     }
 }
 

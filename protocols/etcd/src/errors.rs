@@ -3,7 +3,9 @@
 //! Invariant: a write whose outcome is unknown is UNAVAILABLE with a timeout text, which clients do not retry
 //! automatically.
 
-use errors::{Diagnostic, MEMORY_FULL, NODE_BUSY, QUOTA_EXCEEDED, UNAUTHENTICATED};
+use errors::{
+    Diagnostic, MEMORY_FULL, NODE_BUSY, QUOTA_EXCEEDED, RESPONSE_MEMORY_EXHAUSTED, UNAUTHENTICATED,
+};
 use messages::Failure;
 use proto::error::ApiError;
 use runtime::handle::HandleError;
@@ -52,6 +54,20 @@ pub(super) fn unless_not_loaded(report: &Diagnostic, refusal: Status) -> Status 
 /// The status for a lack of memory, for which etcd has no text.
 pub(super) fn over_budget(report: Diagnostic) -> Status {
     ApiError::from(report).into()
+}
+
+/// Whether a call of the method at this path may write. Only those that can have large responses need to be told apart.
+pub(super) fn may_write(path: &str) -> bool {
+    let reads = ["/Range", "/LeaseTimeToLive", "/LeaseLeases"];
+    !reads.iter().any(|name| path.ends_with(name)) && !path.starts_with("/etcdserverpb.Maintenance/")
+}
+
+/// The status of a write that has failed with this one. Memory for a response is taken after the write, but
+/// RESOURCE_EXHAUSTED would tell an etcd client that nothing was applied.
+pub(super) fn status_of_write(status: Status) -> Status {
+    let lacks_response = ApiError::from_status(&status)
+        .is_some_and(|error| error.diagnostic().code == RESPONSE_MEMORY_EXHAUSTED);
+    if lacks_response { Status::unavailable(TIMED_OUT) } else { status }
 }
 
 fn store_error_status(fault: StoreError) -> Status {

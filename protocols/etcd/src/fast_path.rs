@@ -3,7 +3,7 @@
 //! [`super::kv`] defines their semantics. Nothing here blocks: large responses are built on another runtime.
 
 use super::endpoint::EtcdEndpoint;
-use super::errors::to_status;
+use super::errors::{status_of_write, to_status};
 use super::key_space::KeySpace;
 use super::kv::{self, PreparedEdit, Respond};
 use super::leadership::requires_leader;
@@ -102,7 +102,7 @@ impl EtcdCall<'_> {
     }
 
     fn change<R: Message + Default, T: Message + 'static>(
-        self,
+        mut self,
         message: Bytes,
         prepare: impl FnOnce(&R, usize) -> Result<PreparedEdit<T>, Status>,
     ) {
@@ -116,13 +116,16 @@ impl EtcdCall<'_> {
         let (identity, collection) = (self.identity, self.key_space.collection.clone());
         let read_only =
             read_only_txn(&edit).map(|txn| (txn.clone(), Arc::clone(self.endpoint), self.caller.clone()));
+        if read_only.is_none() {
+            self.responder.translate_refusal = status_of_write;
+        }
         match self.caller.authorize_edit(&collection, &edit) {
             Ok(leases) if leases.is_empty() && !needs_admission(&collection) => {}
             // Whether the caller may make the edit depends on the keys of its leases or on the registry, which have to be read first.
             Ok(_) => {
                 let etcd = self.endpoint.node.serve(self.responder.account(), self.caller, self.key_space);
                 return send_edit_after(
-                    async move { etcd.edit(edit).await },
+                    async move { etcd.edit(edit).await.map_err(status_of_write) },
                     identity,
                     answer,
                     self.responder,

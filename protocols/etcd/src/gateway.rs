@@ -5,6 +5,7 @@
 //! Source: etcd 3.5's gateway, for paths, codes and the shape of errors.
 
 use super::Etcd;
+use super::errors::{may_write, status_of_write};
 use super::health::Check;
 use super::maintenance::VERSION;
 use crate::limits::{check_operations, request_check};
@@ -182,15 +183,14 @@ impl JsonGateway {
     ) -> Result<Response<Body>, Status> {
         let account = etcd.api.account().clone();
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
+        let is_write = may_write(&path);
         let request = Request::post(path).header(CONTENT_TYPE, "application/grpc").header("te", "trailers");
         let request = request.extension(request_check(account.clone())).body(Body::new(Full::new(messages)));
         let answer = etcd.call(request.map_err(|e| Status::internal(e.to_string()))?).await;
         if !method.is_server_streaming() {
-            return Ok(with_body(
-                StatusCode::OK,
-                JSON,
-                self.methods.transcoder.unary(&method.output(), answer, "", &account).await?,
-            ));
+            let text = self.methods.transcoder.unary(&method.output(), answer, "", &account).await;
+            let text = if is_write { text.map_err(status_of_write) } else { text };
+            return Ok(with_body(StatusCode::OK, JSON, text?));
         }
         let lines = self.methods.transcoder.stream(method.output(), answer, STREAM_FORMAT, account).await?;
         Ok(with_body(StatusCode::OK, JSON, "").map(|_| lines))

@@ -50,12 +50,22 @@ pub struct Responder {
     pub parent: Option<TraceParent>,
     /// The client's timeout.
     pub timeout: Option<Duration>,
+    /// Translates the status of [`Responder::refuse`], for a protocol whose clients cannot read kvnode's outcome.
+    pub translate_refusal: fn(Status) -> Status,
 }
 
 impl Responder {
     pub(super) fn new(respond: SendResponse<Bytes>, runtime: Handle, account: Account) -> Responder {
         let grant = account.grant(Class::Responses);
-        Responder { respond, runtime, grant, account, parent: None, timeout: None }
+        Responder {
+            respond,
+            runtime,
+            grant,
+            account,
+            parent: None,
+            timeout: None,
+            translate_refusal: core::convert::identity,
+        }
     }
 
     /// The account of the call.
@@ -158,7 +168,8 @@ impl Responder {
 
     /// Responds with an error.
     pub fn refuse(self, report: Diagnostic) {
-        self.send_status(ApiError::from(report).into());
+        let status = (self.translate_refusal)(ApiError::from(report).into());
+        self.send_status(status);
     }
 
     /// Awaits `work` off the connection's thread, and passes its result to `answer`, unless the client cancels the call.

@@ -153,3 +153,42 @@ async fn a_stream_may_carry_more_requests_than_fit_into_memory() {
         assert!(!created.canceled, "{}", created.cancel_reason);
     }
 }
+
+#[tokio::test]
+#[ignore = "slow, but in the gate"]
+async fn a_write_whose_response_does_not_fit_is_not_reported_as_refused() {
+    for path in ["fast", "general", "JSON"] {
+        let node = launch::node_with(&["--max-memory", "16MiB"]);
+        let mut kv = kv(&node);
+        let large = |n| proto::etcd::etcdserverpb::PutRequest {
+            key: format!("k{n}").into(),
+            value: vec![0xff; VALUE_BYTES / 4].into(),
+            ..Default::default()
+        };
+        let mut written = 0;
+        while written < 60 && kv.put(large(written)).await.is_ok() {
+            written += 1;
+        }
+        if path == "JSON" {
+            let body = r#"{"key":"aw==","range_end":"bA==","prev_kv":true}"#;
+            let response =
+                crate::common::http_post(node.client_addr(), "/v3/kv/deleterange", &[], body).await;
+            assert!(
+                response.status == 503 && response.body.contains("request timed out"),
+                "{}",
+                response.status
+            );
+        } else {
+            let delete = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: true };
+            let metadata: &[_] = if path == "general" { &[("grpc-encoding", "identity")] } else { &[] };
+            let status = kv.delete_range(super::with_metadata(delete, metadata)).await.map(drop).unwrap_err();
+            assert_eq!(
+                (status.code(), status.message()),
+                (tonic::Code::Unavailable, "etcdserver: request timed out"),
+                "{path}"
+            );
+        }
+        let left = kv.range(RangeRequest { count_only: true, ..everything() }).await.unwrap().into_inner();
+        assert_eq!(left.count, 0, "{path}");
+    }
+}
