@@ -71,7 +71,7 @@ func (op Op) inCollection(name string) (*pb.EditOperation, error) {
 	case op.kind == opPut && op.keepsTTL:
 		return keepingLease(op.key, op.value), nil
 	case op.kind == opPut || op.kind == opSwap:
-		put := &pb.PutItem{Key: op.key, Value: op.value, KeepsLease: op.keepsTTL}
+		put := &pb.PutItem{Key: op.key, Value: op.value, KeepsLease: op.kind == opSwap}
 		if op.lease != nil {
 			put.Lease = op.lease.id
 		}

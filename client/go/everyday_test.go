@@ -29,7 +29,9 @@ func TestATTLIsReadChangedAndKept(t *testing.T) {
 		fails(t, errorOf(keys.RemoveTTL(ctx, p, IfVersion(first))), codeVersionDiffers, ErrConflict)
 		equal(t, must(keys.Add(ctx, p, 1, KeepTTL())).Value, int64(2))
 		equal(t, must(keys.Commit(ctx, OpAdd(p, 1, KeepTTL())))[0].Value, int64(3))
-		must(keys.CompareAndSwap(ctx, p, 3, 4, KeepTTL()))
+		must(keys.CompareAndSwap(ctx, p, 3, 0, KeepTTL()))
+		must(keys.CompareAndSwap(ctx, p, 0, 3))
+		must(keys.Add(ctx, p, 1))
 		equal(t, must(keys.Put(ctx, p, 5, KeepTTL())), must(keys.Entry(ctx, p)).Version)
 		must(keys.Patch(ctx, p, map[string]any{"a": 1}, KeepTTL()))
 		ok(keys.Transact(ctx, func(tx *Tx) error {

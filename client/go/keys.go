@@ -89,7 +89,7 @@ func (k KeySpace) CompareAndSwap(ctx context.Context, key string, old, value any
 }
 
 // Add adds to a number, and returns the sum. A missing key counts as zero.
-// Without [WithTTL] or [KeepTTL], a plain key loses its TTL.
+// The key keeps its time of expiry.
 // For a plain key, the value is nil in the rare case that the ring has applied the addition, but lost the sum.
 func (k KeySpace) Add(ctx context.Context, key string, by any, options ...Option) (sum Entry, err error) {
 	result, err := k.do(ctx, OpAdd(key, by, options...))

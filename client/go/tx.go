@@ -100,7 +100,7 @@ func (tx *Tx) Patch(key string, patch any, options ...Option) error {
 		// An edit may write a key only once.
 		tx.write(Op{kind: opPut, key: key, value: after, keepsTTL: true})
 	default:
-		// A put could not restart the key's TTL, as a patch does.
+		// The node decides what a patch does to the key's TTL.
 		op.patched = after
 		tx.write(op)
 	}

@@ -75,7 +75,7 @@ impl Client {
     }
 
     /// Adds `by`, an integer or a double, to the number at `key`; a missing key counts as zero. Returns the new
-    /// version, and the sum if the node still has it. The key loses its TTL; see [`Client::add_on_number_for`].
+    /// version, and the sum if the node still has it. The key keeps its time of expiry; see also [`Client::add_on_number_for`].
     pub async fn add_on_number(&self, key: &str, by: Value) -> Result<(u64, Option<Value>), Error> {
         let answer = self.run_operation(Operation::add_on_number(key, &by)).await?;
         Ok((answer.version, answer.value))

@@ -366,6 +366,7 @@ impl DhtNode {
                 self.begin_operation(id, invalid, partition, GatewayOp::Read(key));
             }
             Request::Change { key, change } => {
+                let change = limits::adapt_change(ctx, change);
                 let invalid = limits::check(&ctx.config, &key, Some(&change))
                     .or_else(|| limits::check_feature_level(ctx.peers.feature_level, &change));
                 let partition = ctx.partition(&key);

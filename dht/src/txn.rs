@@ -154,6 +154,9 @@ impl Transactions {
         id: RequestId,
         mut request: TxRequest,
     ) {
+        for step in &mut request.steps {
+            step.change = step.change.take().map(|change| crate::gateway::limits::adapt_change(ctx, change));
+        }
         if let Some(failure) = admission::check(ctx, &request) {
             return ctx.reply(id, Reply::Failed(failure));
         } else if let Some(refusal) = admission::complete_commit(ctx, &mut request) {

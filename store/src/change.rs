@@ -99,6 +99,13 @@ pub enum Change {
     },
     /// Changes the value, and leaves a TTL running. Needs feature level 5.
     KeepingTtl(Box<ValueChange>),
+    /// Like [`Change::AddOnNumber`], but a TTL keeps running, and a sum that is not finite is refused. Needs feature level 7.
+    Increment {
+        /// An integer or a double.
+        by: Value,
+        /// The TTL that the key gets if it has none. A step of a transaction gives none.
+        ttl_ms: Option<u64>,
+    },
 }
 
 /// The changes that can leave a TTL running. A nested [`Change`] would let a message recurse without limit.
@@ -189,6 +196,8 @@ pub enum ChangeRefusal {
     Locked,
     /// The patch does not apply to the document.
     Patch(PatchError),
+    /// The sum would be infinite, or not a number.
+    NotFinite,
 }
 
 /// Serializes a type name as its index in a fixed list.
@@ -259,9 +268,30 @@ impl Change {
             Change::PutFor { .. }
             | Change::Delete { .. }
             | Change::AddOnNumberFor { .. }
+            | Change::Increment { .. }
             | Change::SetTtl { .. }
             | Change::KeepingTtl(_) => return self,
         }))
+    }
+
+    /// What a client's change of a plain key means from feature level 7 on: one that depends on the value keeps the TTL.
+    pub fn into_safe_update(self) -> Change {
+        match self {
+            Change::AddOnNumber { by } => Change::Increment { by, ttl_ms: None },
+            Change::AddOnNumberFor { by, ttl_ms } => Change::Increment { by, ttl_ms: Some(ttl_ms) },
+            Change::KeepingTtl(ref change) if let ValueChange::AddOnNumber(by) = &**change => {
+                Change::Increment { by: by.clone(), ttl_ms: None }
+            }
+            Change::TestAndSet { .. } | Change::AddDelOnList { .. } | Change::Patch { .. } => {
+                self.keeping_ttl()
+            }
+            Change::Put { .. }
+            | Change::PutFor { .. }
+            | Change::Delete { .. }
+            | Change::SetTtl { .. }
+            | Change::KeepingTtl(_)
+            | Change::Increment { .. } => self,
+        }
     }
 
     /// The patch that it applies, if it is one.
@@ -284,9 +314,11 @@ impl Change {
             Change::PutFor { ttl_ms, .. } | Change::SetTtl { ttl_ms: Some(ttl_ms), .. } => {
                 TtlEffect::Start(*ttl_ms)
             }
-            Change::AddOnNumberFor { ttl_ms, .. } => TtlEffect::KeepOrStart(*ttl_ms),
+            Change::AddOnNumberFor { ttl_ms, .. } | Change::Increment { ttl_ms: Some(ttl_ms), .. } => {
+                TtlEffect::KeepOrStart(*ttl_ms)
+            }
             Change::Patch { .. } => TtlEffect::Restart,
-            Change::KeepingTtl(_) => TtlEffect::Keep,
+            Change::KeepingTtl(_) | Change::Increment { ttl_ms: None, .. } => TtlEffect::Keep,
             Change::Put { .. }
             | Change::Delete { .. }
             | Change::TestAndSet { .. }
@@ -309,6 +341,7 @@ impl Change {
             | Change::AddDelOnList { .. }
             | Change::Patch { .. }
             | Change::AddOnNumberFor { .. }
+            | Change::Increment { .. }
             | Change::KeepingTtl(_) => false,
         }
     }
@@ -349,7 +382,9 @@ impl Change {
             Change::KeepingTtl(change) => change.to_change().size_bytes(),
             Change::Put { value, .. } | Change::PutFor { value, .. } => len(value),
             Change::TestAndSet { old, new } => len(old) + len(new),
-            Change::AddOnNumber { by } | Change::AddOnNumberFor { by, .. } => len(by),
+            Change::AddOnNumber { by } | Change::AddOnNumberFor { by, .. } | Change::Increment { by, .. } => {
+                len(by)
+            }
             Change::Patch { patch, .. } => len(patch.value()),
             Change::AddDelOnList { add, remove } => len(add) + len(remove),
         }
@@ -385,7 +420,7 @@ impl Change {
 
     /// Whether the result includes the new value, which the client session then caches.
     pub fn returns_value(&self) -> bool {
-        matches!(self, Change::AddOnNumber { .. } | Change::AddOnNumberFor { .. })
+        matches!(self, Change::AddOnNumber { .. } | Change::AddOnNumberFor { .. } | Change::Increment { .. })
             || matches!(self, Change::KeepingTtl(change) if matches!(**change, ValueChange::AddOnNumber(_)))
     }
 
@@ -410,6 +445,11 @@ impl Change {
             },
             Change::AddOnNumber { by } | Change::AddOnNumberFor { by, .. } => {
                 add_number(record.value.as_ref(), by)
+            }
+            Change::Increment { by, .. } => {
+                let outcome = add_number(record.value.as_ref(), by);
+                let is_lost = matches!(&outcome, ChangeOutcome::Write(Some(sum)) if !is_finite(sum));
+                if is_lost { refused(ChangeRefusal::NotFinite) } else { outcome }
             }
             Change::AddDelOnList { add, remove } => edit_list(record.value.as_ref(), add, remove),
             Change::Patch { patch, condition } => check_condition(*condition, record)
@@ -438,6 +478,10 @@ fn to_double(i: &BigInt) -> f64 {
         return if i.sign() == Sign::Minus { f64::NEG_INFINITY } else { f64::INFINITY };
     }
     i.to_string().parse().unwrap_or(f64::INFINITY)
+}
+
+fn is_finite(number: &Value) -> bool {
+    number.type_name() != "double" || matches!(number.decode(), Data::Double(double) if double.is_finite())
 }
 
 fn add_number(current: Option<&Value>, by: &Value) -> ChangeOutcome {

@@ -117,7 +117,7 @@ pub(crate) struct Cas {
     /// Read both values as JSON
     #[arg(long)]
     json: bool,
-    /// Leave the key's time of expiry as it is
+    /// Keep the time of expiry also below feature level 7
     #[arg(long)]
     keep_ttl: bool,
     /// Use this collection instead of the plain key space
@@ -127,8 +127,7 @@ pub(crate) struct Cas {
 
 /// Increment a number.
 #[derive(Debug, Args)]
-#[command(after_help = "Without --ttl or --keep-ttl, a plain key loses its TTL. A key in a collection\n\
-    keeps its lease.\n\n\
+#[command(after_help = "The key keeps its time of expiry.\n\n\
     Examples:\n  kvnode incr counter\n  kvnode incr counter -5\n  kvnode incr hits/ann --ttl 1m\n  \
     kvnode incr sent --collection jobs")]
 pub(crate) struct Incr {
@@ -140,7 +139,7 @@ pub(crate) struct Incr {
     /// Give the key this TTL if it has none. An existing TTL keeps running
     #[arg(long, value_name = "TIME", value_parser = crate::options::duration)]
     ttl: Option<Duration>,
-    /// Leave the key's time of expiry as it is
+    /// Keep the time of expiry also below feature level 7
     #[arg(long, conflicts_with = "ttl")]
     keep_ttl: bool,
     /// Use this collection instead of the plain key space

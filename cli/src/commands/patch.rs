@@ -40,7 +40,7 @@ pub(crate) struct Patch {
     /// Only if the key has this version
     #[arg(long, value_name = "N")]
     if_version: Option<u64>,
-    /// Leave a plain key's time of expiry as it is, instead of restarting its TTL
+    /// Keep the time of expiry also below feature level 7
     #[arg(long)]
     keep_ttl: bool,
     /// Do not ask on a terminal

@@ -37,7 +37,7 @@ impl Collection {
                 None => Record::default(),
             };
             // An edit cannot both add to a key and attach it to a lease, so the first sum is computed here.
-            let addition = Change::AddOnNumber { by: by.clone() };
+            let addition = Change::Increment { by: by.clone(), ttl_ms: None };
             let ChangeOutcome::Write(Some(sum)) = addition.apply(&record, usize::MAX) else {
                 // Nothing would be written. The node reports the unchanged value, or words the refusal.
                 condition = Compare::changed(key, record.version);

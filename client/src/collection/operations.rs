@@ -142,12 +142,11 @@ fn append(edit: Edit, operation: &Operation, lease: i64) -> Option<Edit> {
             let replace = Edit::new().when(Compare::present(key)).and(keep(r.value.clone()));
             edit.edit(replace.otherwise(Edit::new().and(put(r.value))))
         }
-        Op::KeepTtl(Write::TestAndSet(r)) => edit.and(keep(r.new)),
+        Op::TestAndSet(r) | Op::KeepTtl(Write::TestAndSet(r)) => edit.and(keep(r.new)),
         Op::KeepTtl(update) => append(edit, &Operation::of(update.into()), lease)?,
         Op::Get(_) => edit.read(Range::of(Span::key(key))),
         Op::Put(r) => edit.and(put(r.value)),
         Op::PutFor(r) => edit.and(put(r.put?.value)),
-        Op::TestAndSet(r) => edit.and(put(r.new)),
         Op::Delete(_) => edit.delete(Span::key(key)),
         Op::AddOnNumber(r) => edit.update(key, Update::Add(r.by?)),
         Op::AddDelOnList(r) => {

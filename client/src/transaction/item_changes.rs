@@ -89,13 +89,13 @@ pub(super) fn apply(
         ChangeOutcome::Refused(refusal) => return Err(refused(key, &refusal, record.version)),
     };
     let is_update =
-        matches!(change, Change::AddOnNumber { .. } | Change::AddDelOnList { .. } | Change::Patch { .. });
+        matches!(change, Change::Increment { .. } | Change::AddDelOnList { .. } | Change::Patch { .. });
     let sum = if change.returns_value() { value.clone() } else { None };
     let answer = Answer { version: 0, value: sum, existed: existed || !is_delete };
     if (is_update || is_delete) && value == record.value {
         return Ok((Answer { version: record.version, ..answer }, None));
     }
-    let expiry = if is_update || matches!(operation.kind, Op::KeepTtl(_)) {
+    let expiry = if is_update || matches!(operation.kind, Op::TestAndSet(_) | Op::KeepTtl(_)) {
         earlier.map_or(Expiry::Unchanged, |earlier| earlier.expiry)
     } else {
         ttl_ms(operation)
@@ -115,7 +115,7 @@ fn change_of(kind: Op) -> Result<Option<Change>, WireError> {
         Op::TestAndSet(r) => Change::Put { value: value(r.new)?, condition },
         Op::SetTtl(_) => Change::SetTtl { ttl_ms: None, condition },
         Op::Delete(_) => Change::Delete { condition },
-        Op::AddOnNumber(r) => Change::AddOnNumber { by: value(r.by)? },
+        Op::AddOnNumber(r) => Change::Increment { by: value(r.by)?, ttl_ms: None },
         Op::AddDelOnList(r) => {
             Change::AddDelOnList { add: list_from_wire(r.add)?, remove: list_from_wire(r.remove)? }
         }
@@ -154,6 +154,12 @@ fn refused(key: &str, refusal: &ChangeRefusal, version: u64) -> Error {
             format!("the new value of key \"{name}\" is too long"),
             format!("it has {size_bytes} bytes, and the limit is {limit_bytes}"),
             "split the value over several keys",
+        ),
+        ChangeRefusal::NotFinite => Diagnostic::new(
+            errors::SUM_NOT_FINITE,
+            format!("the sum for key \"{name}\" is not a finite number"),
+            "a double holds numbers up to about 1.8e308",
+            "count with integers, which can have any size",
         ),
         ChangeRefusal::Patch(error) => patch_failed(&name, *error),
         // The changes here have no conditions, and no key of a collection is ever locked.

@@ -157,6 +157,8 @@ catalogue! {
     VALUE_WRONG_TYPE = "KV-VAL-003", FailedPrecondition, 409, Condition, NotDone;
     /// The patch exceeds a limit on its operations, bytes copied, bytes processed or nesting depth.
     PATCH_TOO_LARGE = "KV-VAL-004", ResourceExhausted, 413, Usage, NotDone;
+    /// The sum of an addition would be infinite, or not a number.
+    SUM_NOT_FINITE = "KV-VAL-040", FailedPrecondition, 409, Condition, NotDone;
     /// The key exists, but the condition requires it to be absent.
     KEY_EXISTS = "KV-CON-001", Aborted, 409, Condition, NotDone;
     /// The key's version differs from the expected one.

@@ -146,6 +146,11 @@ pub enum Capability {
     MachineZones,
     /// The restore of a collection keeps its locks.
     RestoresKeepLocks,
+
+    /// A write that depends on a key's value keeps its TTL, and a sum that is not finite is refused.
+    SafeUpdates,
+    /// The transaction logs of Scalaris' clients carry a commit point.
+    ScalarisCommitPoints,
 }
 
 /// What a capability depends on.
@@ -209,6 +214,7 @@ impl Capability {
             | Self::CompareNotes => Need::Level(Level::L5),
             Self::CommitPoints | Self::LeasesForKeys | Self::Deltas => Need::Level(Level::L6),
             Self::ClockVersions | Self::MachineZones | Self::RestoresKeepLocks => Need::Level(Level::L7),
+            Self::SafeUpdates | Self::ScalarisCommitPoints => Need::Level(Level::L7),
         }
     }
 

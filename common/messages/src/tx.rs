@@ -151,6 +151,7 @@ impl Step {
                 | Change::TestAndSet { .. }
                 | Change::AddOnNumber { .. }
                 | Change::AddOnNumberFor { .. }
+                | Change::Increment { .. }
                 | Change::Patch { .. }
                 | Change::SetTtl { .. }
                 | Change::KeepingTtl(_)

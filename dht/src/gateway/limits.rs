@@ -13,6 +13,12 @@ use store::backup::BackupEntry;
 use store::collection::{CompareOperand, KeyRange, Op, Txn};
 use store::{Change, CollectionEdit, Key, REMOVED_ITEMS_MAX, Value};
 
+/// The command for a client's change of a plain key, at the ring's feature level.
+#[inline]
+pub(crate) fn adapt_change(ctx: &Context, change: Change) -> Change {
+    if ctx.ring_has(Capability::SafeUpdates) { change.into_safe_update() } else { change }
+}
+
 /// Gives a transaction's updates this node's limit, and lowers its comparisons to the ring's feature level. Returns the reason to
 /// reject it, if there is one.
 pub(crate) fn adapt_txn(ctx: &Context, txn: &mut Txn) -> Option<Failure> {
@@ -29,6 +35,10 @@ pub(crate) fn adapt_txn(ctx: &Context, txn: &mut Txn) -> Option<Failure> {
             Op::Update(update) => {
                 // The limit travels in the entry, because replicas with different settings must agree.
                 update.value_bytes_max = update.value_bytes_max.min(ring::to_u64(ctx.config.value_bytes_max));
+                // An update always keeps its key's lease, so only an addition has a newer form.
+                if matches!(update.change, Change::AddOnNumber { .. }) {
+                    update.change = adapt_change(ctx, update.change.clone());
+                }
                 (!is_current).then_some(Failure::UpgradeNotFinished)
             }
             Op::Txn(nested) => adapt_txn(ctx, nested),
@@ -172,7 +182,9 @@ pub(crate) fn check(config: &Config, key: &Key, change: Option<&Change>) -> Opti
         Change::Delete { .. } | Change::SetTtl { .. } => 0,
         Change::Put { value, .. } | Change::PutFor { value, .. } => len(value),
         Change::TestAndSet { old, new } => len(old).max(len(new)),
-        Change::AddOnNumber { by } | Change::AddOnNumberFor { by, .. } => len(by),
+        Change::AddOnNumber { by } | Change::AddOnNumberFor { by, .. } | Change::Increment { by, .. } => {
+            len(by)
+        }
         Change::Patch { patch, .. } => len(patch.value()),
         Change::AddDelOnList { add, remove } => len(add).max(len(remove)),
     };

@@ -107,6 +107,7 @@ fn step_capability(change: &Change) -> Option<Capability> {
     match change {
         Change::PutFor { .. } | Change::Patch { .. } => Some(Capability::SharedLocks),
         Change::SetTtl { .. } | Change::KeepingTtl(_) => Some(Capability::TtlChanges),
+        Change::Increment { .. } => Some(Capability::SafeUpdates),
         Change::Put { .. }
         | Change::Delete { .. }
         | Change::TestAndSet { .. }

@@ -41,7 +41,7 @@ use core::time::Duration;
 use fetching::{Fetch, Fetched};
 use messages::api::{Failure, Reply, TxOutcome, TxRequest, TxResponse};
 use messages::commit::CommitPoint;
-use messages::compat::Capability;
+use messages::compat::{Capability, Level};
 use messages::tx::{Turn, TxLog};
 use messages::tx_report::TxPhase;
 use plan::Participant;
@@ -128,6 +128,7 @@ pub(super) struct Coordinator {
     call: TxCall,
     partitions: Partitions,
     ring: Option<RingId>,
+    level: Level,
     /// Whether the ring is below feature level 4, and so has only exclusive locks without an age.
     is_legacy: bool,
     value_bytes_max: usize,
@@ -170,6 +171,7 @@ impl Coordinator {
             call,
             partitions: ctx.partitions,
             ring: ctx.ring,
+            level: ctx.peers.feature_level,
             is_legacy: !ctx.ring_has(Capability::SharedLocks),
             value_bytes_max: ctx.config.value_bytes_max,
             participant_bytes_max: ctx.config.payload_bytes_max(),
@@ -423,7 +425,8 @@ impl Coordinator {
         let next = self.point().zip(self.next_position);
         let next_point = next.map(|(point, position)| CommitPoint { position, started_us: None, ..point });
         let (edited, point_lifetime) = (self.edited.take(), self.point_lifetime);
-        let reply = TxResponse { log, results, outcome, edited, next_point, point_lifetime }.into();
+        let level = (outcome == TxOutcome::Open).then_some(self.level);
+        let reply = TxResponse { log, results, outcome, edited, next_point, point_lifetime, level }.into();
         if may_differ || needs_proof {
             self.deny(reply, OtherSendings::MayStillCommit);
         } else {

@@ -108,7 +108,7 @@ export function transact() {
   return h("form", { class: "card stack", id: "transact", onsubmit: (e) => { e.preventDefault(); during(e.target, out, "Committing…", commit); } },
     h("h2", {}, "Run a transaction on plain keys"),
     h("p", { class: "soft small" }, "All operations are applied, or none. If you read first, the commit succeeds only if the keys that you read are unchanged. ",
-      "A key that a transaction writes loses its TTL."),
+      "A put removes the key's TTL."),
     parts,
     h("div", { class: "row" }, h("button", { type: "button", onclick: add }, "Another key"),
       h("button", { type: "button", onclick: (e) => { if (e.target.form.reportValidity()) during(e.target.form, out, "Reading…", read); } }, "Read"),

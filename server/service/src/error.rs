@@ -286,6 +286,12 @@ pub fn refusal_of(
         ),
         ChangeRefusal::TooLarge { size_bytes, limit_bytes } => value_too_long(*size_bytes, *limit_bytes),
         ChangeRefusal::Patch(error) => patch_error(*error, key, patch),
+        ChangeRefusal::NotFinite => Diagnostic::new(
+            errors::SUM_NOT_FINITE,
+            format!("the sum for key \"{name}\" is not a finite number"),
+            "a double holds numbers up to about 1.8e308",
+            "count with integers, which can have any size",
+        ),
         ChangeRefusal::Locked => Diagnostic::new(
             errors::KEY_LOCKED,
             format!("key \"{name}\" is locked by a transaction"),

@@ -1,7 +1,7 @@
 //! Recognises the writes that replace plain values without making them larger.
 
 use super::Records;
-use crate::change::Change;
+use crate::change::{Change, ValueChange};
 use crate::command::Action;
 use crate::key::Key;
 
@@ -12,6 +12,10 @@ impl Records {
             bytes <= self.record(key).and_then(|record| record.value).map_or(0, |v| v.as_bytes().len())
         };
         if let Action::Change { key, change: Change::TestAndSet { new, .. }, .. } = action {
+            fits(key, new.as_bytes().len())
+        } else if let Action::Change { key, change: Change::KeepingTtl(change), .. } = action
+            && let ValueChange::TestAndSet(_, new) = &**change
+        {
             fits(key, new.as_bytes().len())
         } else if let Action::Change { key, change, .. } = action {
             fits(key, change.size_bytes())

@@ -124,7 +124,9 @@ impl Change {
             Change::SetTtl { .. } => stored(),
             Change::KeepingTtl(change) => change.to_change().work_bytes(current, pending_bytes),
             // A sum is short unless a put has stored a long integer, so pending writes are left out.
-            Change::AddOnNumber { .. } | Change::AddOnNumberFor { .. } => 2 * stored(),
+            Change::AddOnNumber { .. } | Change::AddOnNumberFor { .. } | Change::Increment { .. } => {
+                2 * stored()
+            }
             Change::AddDelOnList { remove, .. } => {
                 // Each item is searched for among those to remove, which take at least two bytes each.
                 let search_steps = (remove.as_bytes().len() / 2 + 1).ilog2();

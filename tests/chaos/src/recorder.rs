@@ -90,7 +90,7 @@ pub(crate) async fn attempt(kv: &Client, key: &str, action: &ClientAction) -> Re
         }),
         Change::TestAndSet { old, new } => kv.test_and_set(key, old.clone(), new.clone()).await.map(done),
         Change::Patch { patch, condition } => kv.patch_if(key, patch, *condition).await.map(done),
-        Change::AddOnNumber { by } | Change::AddOnNumberFor { by, .. } => {
+        Change::AddOnNumber { by } | Change::AddOnNumberFor { by, .. } | Change::Increment { by, .. } => {
             let sum = kv.add_on_number(key, by.clone()).await;
             sum.map(|(version, value)| ClientOutcome::Changed { version, value })
         }

@@ -246,6 +246,7 @@ fn expected_version(change: &Change) -> Option<u64> {
         | Change::TestAndSet { .. }
         | Change::AddOnNumber { .. }
         | Change::AddOnNumberFor { .. }
+        | Change::Increment { .. }
         | Change::Patch { .. }
         | Change::SetTtl { .. }
         | Change::AddDelOnList { .. } => None,

@@ -169,7 +169,7 @@ class Collection(KeySpace):
         edit = {
             "collection": self.name,
             "conditions": [{"span": {"key": key}, "value": Value(old)}],
-            "then": [{"put": {"key": key, "value": Value(new), "keeps_lease": keep_ttl}}],
+            "then": [{"put": {"key": key, "value": Value(new), "keeps_lease": True}}],
             "otherwise": [read_without_value(key)],
         }
         response = await self._transport.call("collections/edit", edit, Effect.WRITE)

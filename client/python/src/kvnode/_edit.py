@@ -72,7 +72,7 @@ def _without_condition(operation: Operation, lease: int) -> Message:
         case "set_ttl":
             return {"put": {"key": key, "lease": lease}}
         case "test_and_set":
-            return {"put": {"key": key, "value": fields["new"], "keeps_lease": operation._keeps_ttl}}
+            return {"put": {"key": key, "value": fields["new"], "keeps_lease": True}}
         case "add_on_number":
             return {"update": {"key": key, "add": fields["by"]}}
         case "add_del_on_list":

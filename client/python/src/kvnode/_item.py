@@ -47,7 +47,7 @@ class Item:
             self.value = self._edited_list(fields)
         elif not self._exists:
             raise key_not_found(self._key)
-        if kind in ("put", "test_and_set", "set_ttl") and not operation._keeps_ttl:
+        if kind in ("put", "set_ttl") and not operation._keeps_ttl:
             self._expiry = operation
         self._exists = True
         return self.value if kind == "add_on_number" else None

@@ -119,6 +119,7 @@ impl LevelMin for Change {
             }
             Self::TestAndSet { .. } | Self::AddOnNumber { .. } | Self::AddDelOnList { .. } => Level::L0,
             Self::AddOnNumberFor { .. } => Capability::ExpiringCounters.level(),
+            Self::Increment { .. } => Capability::SafeUpdates.level(),
             Self::SetTtl { condition, .. } => Capability::TtlChanges.level().and(condition.level_min()),
             Self::KeepingTtl(change) => Capability::TtlChanges.level().and(change.to_change().level_min()),
             Self::Patch { patch, condition } => patch.level_min().and(condition.level_min()),

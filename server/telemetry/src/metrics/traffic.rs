@@ -109,7 +109,7 @@ fn refusal_reason(r: &ChangeRefusal) -> &'static str {
         ChangeRefusal::VersionDiffers => "version",
         ChangeRefusal::ValueDiffers | ChangeRefusal::Patch(_) => "value",
         ChangeRefusal::WrongType { .. } => "type",
-        ChangeRefusal::TooLarge { .. } => "size",
+        ChangeRefusal::TooLarge { .. } | ChangeRefusal::NotFinite => "size",
         ChangeRefusal::Locked => "locked",
     }
 }

@@ -213,7 +213,7 @@ fn mutate_accesses(rule: Rule, partition: PartitionId, accesses: &mut Accesses) 
             (Rule::VersionsCompared, _) => k.seen = ObservedState::Any,
             (Rule::ReadsShared, Access::Read) => k.access = Access::Reserve,
             (Rule::TtlInstalled, Access::Write(Intent::PutFor(value, _)))
-            | (Rule::TtlRestarted, Access::Rewrite(value)) => {
+            | (Rule::TtlRestarted, Access::Rewrite(value) | Access::Write(Intent::PutKeepingTtl(value))) => {
                 k.access = Access::Write(Intent::Put(value.clone()));
             }
             _ => {}

@@ -117,7 +117,7 @@ class KeySpace:
     def cas(self, key: str, old: object, new: object, *, keep_ttl: bool = False) -> int:
         """Compares and swaps: writes `new` if the key has the value `old`, and returns its version.
 
-        The key becomes permanent, unless you pass `keep_ttl`.
+        The key keeps its time of expiry. Below feature level 7, a plain key needs `keep_ttl` for that.
         The types must be the same too, so 1 differs from 1.0. Only a collection takes a str for its UTF-8 bytes.
 
         Raises:
@@ -131,7 +131,7 @@ class KeySpace:
 
         A dict is a JSON Merge Patch, which removes the members that are None and creates a missing key.
         A list is a JSON Patch, which raises `ConflictError` if a "test" fails.
-        A change restarts a plain key's TTL, unless you pass `keep_ttl`. A collection's key keeps its TTL.
+        The key keeps its time of expiry. Below feature level 7, a plain key needs `keep_ttl` for that.
         """
         return run(self._inner.patch(key, patch, if_version=if_version, keep_ttl=keep_ttl))
 
@@ -139,7 +139,7 @@ class KeySpace:
         """Adds to a number, and returns the sum. A missing key counts as zero.
 
         With `ttl`, the counter expires: it keeps a TTL that is running, and otherwise gets this one.
-        Without `ttl`, a plain key loses its TTL unless you pass `keep_ttl`. A collection's key keeps it.
+        The key keeps its time of expiry. Below feature level 7, a plain key needs `ttl` or `keep_ttl` for that.
 
         For a plain key it returns None in the rare case that the ring has applied the addition, but lost the sum.
         """
@@ -169,7 +169,7 @@ class KeySpace:
         """Returns the entries with a prefix whose documents match an expression, in the order of their keys.
 
         Pass all text from users in `params`: `find("user/", "city == $city and age >= 30", {"city": city})`.
-        A word that is taken for text but was probably meant otherwise, such as `True`, issues a `UsageWarning`.
+        Text needs double quotes. Any other word than `true`, `false` and `null`, such as `True`, is an error.
         A collection is read at one revision. Over plain keys, a key that matches throughout is returned, but the
         result is no snapshot.
         """

@@ -90,15 +90,15 @@ fn a_patch_needs_feature_level_1() {
 }
 
 #[test]
-fn a_patch_restarts_the_ttl() {
+fn a_patch_keeps_the_time_of_expiry() {
     let mut h = Hosts::ring(1, 3);
     let value = Value::encode(&object([]));
     h.call(1, change(Change::PutFor { value, condition: Condition::Always, ttl_ms: 10_000 }));
     h.advance_ms(8000);
     assert!(matches!(h.call(2, merge("a", Data::Bool(true))), Reply::Changed { .. }));
-    h.advance_ms(8000);
+    h.advance_ms(1000);
     assert!(h.has(3, "document"));
-    h.advance_ms(4000);
+    h.advance_ms(3000);
     assert!(!h.has(3, "document"));
 }
 

@@ -6,7 +6,8 @@ use messages::compat::Level;
 use messages::{Failure, Reply, Request};
 use sim::hosts::{Hosts, durable_config};
 use sim::process::Release;
-use store::{Change, Condition, Key, Value};
+use store::patch::Patch;
+use store::{Change, ChangeRefusal, Condition, Data, Key, Value};
 
 fn put_for(ttl_ms: u64) -> Change {
     Change::PutFor { value: Value::int(1), condition: Condition::Always, ttl_ms }
@@ -107,4 +108,56 @@ fn they_need_feature_level_5() {
         assert_eq!(change(&mut h, "k", next.clone()), refusal);
         assert_eq!(txn_support::call(&mut h, 1, one_call(vec![txn_support::change("k", next)])), refusal);
     }
+}
+
+#[test]
+fn a_write_that_depends_on_the_value_keeps_the_time_of_expiry() {
+    let list = |items| Value::encode(&Data::List(items));
+    for is_transaction in [false, true] {
+        let mut h = Hosts::ring(5, 3);
+        let changes = [
+            ("sum", Change::AddOnNumber { by: Value::int(1) }),
+            ("swap", Change::TestAndSet { old: Value::int(1), new: Value::int(2) }),
+            ("patch", Change::Patch { patch: Patch::Merge(Value::int(2)), condition: Condition::Always }),
+            ("list", Change::AddDelOnList { add: list(vec![Data::Null]), remove: list(Vec::new()) }),
+        ];
+        for (key, _) in &changes {
+            let value = if *key == "list" { list(Vec::new()) } else { Value::int(1) };
+            change(&mut h, key, Change::PutFor { value, condition: Condition::Always, ttl_ms: 10_000 });
+        }
+        h.advance_ms(6000);
+        for (key, next) in &changes {
+            if is_transaction {
+                commit(&mut h, 2, one_call(vec![txn_support::change(key, next.clone())]));
+            } else {
+                assert!(matches!(change(&mut h, key, next.clone()), Reply::Changed { .. }), "{key}");
+            }
+        }
+        assert_eq!(changes.each_ref().map(|(key, _)| h.has(1, key)), [true; 4]);
+        h.advance_ms(6000);
+        assert_eq!(changes.each_ref().map(|(key, _)| h.has(1, key)), [false; 4]);
+    }
+}
+
+#[test]
+fn an_addition_keeps_its_released_effect_until_the_upgrade_is_finished() {
+    let mut h = Hosts::with(6, durable_config());
+    h.install(&[1, 2, 3], Release::V0_7);
+    let mut h = h.formed_durable(3);
+    for host in [1, 2, 3] {
+        h.stop(host);
+        h.install(&[host], Release::Current);
+        h.restart(&[host]);
+    }
+    let add = || Change::AddOnNumber { by: Value::encode(&Data::Double(f64::MAX)) };
+    let overflow = |h: &mut Hosts, key| {
+        change(h, key, put_for(5000));
+        change(h, key, add());
+        let reply = change(h, key, add());
+        h.advance_ms(8000);
+        (matches!(reply, Reply::Refused { refusal: ChangeRefusal::NotFinite, .. }), h.has(2, key))
+    };
+    assert_eq!(overflow(&mut h, "before"), (false, true));
+    assert_eq!(h.finish_upgrade(1, false).level, Level::NEWEST);
+    assert_eq!(overflow(&mut h, "after"), (true, false));
 }

@@ -147,7 +147,7 @@ fn a_put_sets_a_ttl_and_a_patch_keeps_it() {
     for is_one_call in [true, false] {
         let mut h = ring();
         let patch = Change::Patch { patch: Patch::Merge(Value::int(2)), condition: Condition::Always };
-        for (id, write) in [(1, put_for(2000)), (2, patch)] {
+        for (id, write) in [(1, put_for(3500)), (2, patch)] {
             let steps = vec![change("a", write.clone()), change("b", write)];
             let request =
                 if is_one_call { one_call(steps) } else { with_id(id, open(&mut h, steps), Vec::new()) };
