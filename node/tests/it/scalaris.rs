@@ -234,6 +234,7 @@ macro_rules! process_tests {
 
 mod calls;
 mod clients;
+mod commits;
 mod connections;
 
 /// Covers single operations, transactions and `req_list_commit_each`.

@@ -23,14 +23,29 @@ pub(crate) fn entries_bytes(token: &str) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::log::Entry;
+    use crate::api::log::{Entry, Stamp};
+    use messages::commit::CommitPoint;
     use proptest::prelude::*;
     use store::Value;
+    use store::transaction::commit_id::ReadPoint;
 
     fn any_log() -> impl Strategy<Value = Log> {
         let value = proptest::option::of(".{0,9}".prop_map(|s| Value::string(&s)));
-        let entry = (any::<u64>(), any::<bool>(), any::<bool>(), value)
-            .prop_map(|(version, exists, is_failed, write)| Entry { version, exists, is_failed, write });
+        let stamp = proptest::option::of(any::<[u64; 3]>().prop_map(|[nonce, ring, version]| {
+            let (ring, position) = (ring::RingId(ring), ReadPoint { recovery_id: 1, version });
+            let point = CommitPoint { ring, partition: ring::PartitionId(2), position, started_us: None };
+            Box::new(Stamp { nonce, point })
+        }));
+        let entry = (any::<u64>(), any::<[bool; 3]>(), value, stamp).prop_map(
+            |(version, [exists, is_failed, keeps_ttl], write, stamp)| Entry {
+                version,
+                exists,
+                is_failed,
+                write,
+                keeps_ttl,
+                stamp,
+            },
+        );
         proptest::collection::btree_map(".{0,9}", entry, 0..6).prop_map(|entries| Log { entries })
     }
 

@@ -69,7 +69,7 @@ fn own_writes_are_seen_and_the_version_stays_that_of_the_first_read() {
         run(&store, &mut log, r#"[{"read":"a"}]"#),
         r#"{"status":"ok","value":{"type":"as_is","value":5}}"#
     );
-    let entry = Entry { version: 1, exists: true, is_failed: false, write: Some(Value::int(5)) };
+    let entry = Entry { version: 1, exists: true, write: Some(Value::int(5)), ..Entry::default() };
     assert_eq!(log.entries.get("a"), Some(&entry));
 }
 

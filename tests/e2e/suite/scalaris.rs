@@ -61,7 +61,7 @@ pub(crate) fn one_store() -> Res<()> {
     let commit = format!(r#"["{log}",[{{"commit":""}}]]"#);
     expect(b, "tx", "req_list", &commit, r#"{"tlog":"AQ==","results":[{"status":"ok"}]}"#)?;
     let again = call(c, "tx", "req_list", &commit)?;
-    ensure(again.contains(r#""reason":"abort""#), || format!("committed twice: {again}"))?;
+    ensure(again.contains(r#"[{"status":"ok"}]"#), || format!("the repetition got {again}"))?;
     for key in ["x", "y"] {
         let one = r#"{"status":"ok","value":{"type":"as_is","value":1}}"#;
         expect(c, "tx", "read", &format!("[\"{key}\"]"), one)?;

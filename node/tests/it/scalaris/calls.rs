@@ -109,11 +109,11 @@ process_tests! {
         let step = t.tx("req_list", &begin);
         let log = step.strip_prefix(r#"{"tlog":""#).and_then(|s| s.split_once('"')).unwrap().0.to_owned();
         assert_eq!(step, format!(r#"{{"tlog":"{log}","results":[{},{OK},{}]}}"#, value("1"), value("2")));
-        assert_eq!(t.tx("req_list", &begin), step, "the same log for the same state");
+        let rival = t.tx("req_list", &begin).split('"').nth(3).unwrap().to_owned();
         let commit = format!(r#"["{log}",[{{"commit":"commit"}}]]"#);
         t.check("req_list", &commit, &format!(r#"{{"tlog":"{empty}","results":[{OK}]}}"#));
         let abort = r#"{"status":"fail","reason":"abort","keys":["a"]}"#;
-        t.check("req_list", &commit, &format!(r#"{{"tlog":"{empty}","results":[{abort}]}}"#));
+        t.check("req_list", &commit.replace(&log, &rival), &format!(r#"{{"tlog":"{empty}","results":[{abort}]}}"#));
         t.check("read", r#"["a"]"#, &value("2"));
         // A failed operation dooms its transaction, a missing key does not.
         t.check("req_list", r#"[[{"add_on_nr":{"a":"x"}},{"commit":0}]]"#, &format!(r#"{{"tlog":"{empty}","results":[{{"status":"fail","reason":"not_a_number"}},{abort}]}}"#));
@@ -174,11 +174,9 @@ process_tests! {
         let commit = |log: &str| format!(r#"["{log}",[{{"commit":""}}]]"#);
         t.check("req_list", &commit(&one), &format!(r#"{{"tlog":"AQ==","results":[{OK}]}}"#));
         let abort = r#"{"status":"fail","reason":"abort","keys":["m1","m2"]}"#;
-        for log in [&two, &one] {
-            // The keys have no specified order.
-            let aborted = t.tx("req_list", &commit(log)).replace(r#""m2","m1""#, r#""m1","m2""#);
-            assert_eq!(aborted, format!(r#"{{"tlog":"AQ==","results":[{abort}]}}"#));
-        }
+        // The keys have no specified order.
+        let aborted = t.tx("req_list", &commit(&two)).replace(r#""m2","m1""#, r#""m1","m2""#);
+        assert_eq!(aborted, format!(r#"{{"tlog":"AQ==","results":[{abort}]}}"#));
         t.check("read", r#"["m1"]"#, &value(1));
         t.check("read", r#"["m2"]"#, &value(1));
         t.check("read", r#"["m3"]"#, NOT_FOUND);

@@ -6,6 +6,7 @@
 mod commit;
 mod retry;
 mod steps;
+mod ticket;
 
 use crate::api::lists::{self, Equality};
 use crate::api::operation::{Edit, Operation, Outcome};
@@ -168,7 +169,7 @@ impl<'a> Executor<'a> {
                     }
                 };
             let condition = if present.is_some() { Condition::Version(version) } else { Condition::Absent };
-            match self.change(key, Change::Put { value, condition }).await? {
+            match self.put_keeping_ttl(key, value, condition).await? {
                 WriteResult::Done => return Ok(Outcome::Ok),
                 WriteResult::Failed(f) => return change_failed(f, key),
                 WriteResult::Refused {
@@ -194,6 +195,21 @@ impl<'a> Executor<'a> {
     async fn get(&self, key: &str) -> Result<Result<(Option<Value>, u64), Outcome>, ApiError> {
         let reply = self.request_core(Request::Get { key: Key::new(key.as_bytes()) }).await?;
         read_result(key, reply)
+    }
+
+    /// Writes the result of an edit. A ring below feature level 5 cannot keep the TTL.
+    async fn put_keeping_ttl(
+        &self,
+        key: &str,
+        value: Value,
+        condition: Condition,
+    ) -> Result<WriteResult, ApiError> {
+        let put = Change::Put { value, condition };
+        let result = self.change(key, put.clone().keeping_ttl()).await?;
+        if matches!(result, WriteResult::Failed(Failure::UpgradeNotFinished)) {
+            return self.change(key, put).await;
+        }
+        Ok(result)
     }
 
     /// Submits one write, without retries.
@@ -264,7 +280,7 @@ fn refused_outcome(
     version: u64,
     value: Option<Value>,
 ) -> Result<Outcome, ApiError> {
-    if matches!(refusal, ChangeRefusal::TooLarge { .. }) {
+    if matches!(refusal, ChangeRefusal::TooLarge { .. } | ChangeRefusal::NotFinite) {
         return Err(explain(key, &Reply::Refused { refusal, version, value }));
     }
     Ok(transaction::refused(edit, &refusal, value, key))

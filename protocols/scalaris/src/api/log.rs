@@ -5,8 +5,11 @@
 //! Invariants:
 //! 1. `from_bytes(to_bytes(log))` is `log`. No input causes a panic, and a foreign one is a [`BadToken`].
 //! 2. Once an operation on a key has failed, the key stays failed, and the log is never committed.
+//! 3. Below feature level 7, no entry has a stamp or keeps a TTL, because the nodes of earlier releases refuse such a log.
 
+use messages::commit::CommitPoint;
 use prost::encoding::{decode_varint, encode_varint};
+use proto::tokens::{decode_point, encode_point};
 use std::collections::BTreeMap;
 use store::Value;
 
@@ -15,6 +18,8 @@ const FORMAT: u8 = 1;
 const EXISTS: u8 = 1;
 const FAILED: u8 = 2;
 const WRITES: u8 = 4;
+const KEEPS_TTL: u8 = 8;
+const STAMPED: u8 = 16;
 /// An entry in a half-full node of the map, and the allocations of a short key and value.
 pub const ENTRY_BYTES: usize = 192;
 
@@ -29,6 +34,19 @@ pub struct Entry {
     pub is_failed: bool,
     /// The pending write.
     pub write: Option<Value>,
+    /// Whether that write leaves the key's TTL running.
+    pub keeps_ttl: bool,
+    /// One stamp in a log is enough. It is part of an entry, because Java clients keep nothing else.
+    pub stamp: Option<Box<Stamp>>,
+}
+
+/// What lets the ring recognise the repeated commit of a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stamp {
+    /// A random number. It tells apart the transactions that read and write the same.
+    pub nonce: u64,
+    /// Where the entry's key was read.
+    pub point: CommitPoint,
 }
 
 /// The log of a transaction.
@@ -47,6 +65,12 @@ impl Log {
     /// The keys on which an operation failed.
     pub fn failed_keys(&self) -> Vec<String> {
         self.entries.iter().filter(|(_, e)| e.is_failed).map(|(k, _)| k.clone()).collect()
+    }
+
+    /// The stamp that decides its commit. That of a written key saves the commit a partition.
+    pub fn stamp(&self) -> Option<&Stamp> {
+        let written = self.entries.values().filter(|entry| entry.write.is_some());
+        written.chain(self.entries.values()).find_map(|entry| entry.stamp.as_deref())
     }
 
     /// Encodes the log for the client.
@@ -99,18 +123,26 @@ impl Entry {
     fn put(&self, out: &mut Vec<u8>) {
         let flag = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
         out.push(
-            flag(self.exists, EXISTS) | flag(self.is_failed, FAILED) | flag(self.write.is_some(), WRITES),
+            flag(self.exists, EXISTS)
+                | flag(self.is_failed, FAILED)
+                | flag(self.write.is_some(), WRITES)
+                | flag(self.keeps_ttl, KEEPS_TTL)
+                | flag(self.stamp.is_some(), STAMPED),
         );
         encode_varint(self.version, out);
         if let Some(value) = &self.write {
             put_bytes(out, value.as_bytes());
+        }
+        if let Some(stamp) = &self.stamp {
+            encode_varint(stamp.nonce, out);
+            put_bytes(out, &encode_point(&stamp.point));
         }
     }
 }
 
 fn take_entry(rest: &mut &[u8]) -> Result<Entry, BadToken> {
     let flags = *rest.split_off_first().ok_or(BadToken)?;
-    if flags > EXISTS | FAILED | WRITES {
+    if flags > EXISTS | FAILED | WRITES | KEEPS_TTL | STAMPED {
         return Err(BadToken);
     }
     let version = decode_varint(rest).map_err(|_| BadToken)?;
@@ -118,7 +150,15 @@ fn take_entry(rest: &mut &[u8]) -> Result<Entry, BadToken> {
         0 => None,
         _ => Some(Value::try_from_bytes(take_bytes(rest)?).map_err(|_| BadToken)?),
     };
-    Ok(Entry { version, exists: flags & EXISTS != 0, is_failed: flags & FAILED != 0, write })
+    let stamp = match flags & STAMPED {
+        0 => None,
+        _ => {
+            let nonce = decode_varint(rest).map_err(|_| BadToken)?;
+            Some(Box::new(Stamp { nonce, point: decode_point(take_bytes(rest)?).ok_or(BadToken)? }))
+        }
+    };
+    let [exists, is_failed, keeps_ttl] = [EXISTS, FAILED, KEEPS_TTL].map(|bit| flags & bit != 0);
+    Ok(Entry { version, exists, is_failed, write, keeps_ttl, stamp })
 }
 
 fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {

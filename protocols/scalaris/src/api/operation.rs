@@ -45,6 +45,13 @@ pub enum Edit {
     },
 }
 
+impl Edit {
+    /// Whether it leaves the key's TTL running, as every write does that depends on the value.
+    pub fn keeps_ttl(&self) -> bool {
+        !matches!(self, Edit::Write(_))
+    }
+}
+
 /// An entry of a request list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
@@ -52,6 +59,13 @@ pub enum Request {
     Operation(String, Operation),
     /// Commits the transaction.
     Commit,
+}
+
+impl Request {
+    /// The change that it asks for, if any.
+    pub fn edit(&self) -> Option<&Edit> {
+        if let Request::Operation(_, Operation::Edit(edit)) = self { Some(edit) } else { None }
+    }
 }
 
 /// The result of an operation or a commit.

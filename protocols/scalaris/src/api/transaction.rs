@@ -179,6 +179,7 @@ impl State<'_> {
         let (outcome, write) = apply(edit, key, present, self.value_bytes_max, self.equality);
         entry.is_failed |= outcome != Outcome::Ok;
         if write.is_some() {
+            entry.keeps_ttl = edit.keeps_ttl() && (entry.write.is_none() || entry.keeps_ttl);
             entry.write = write;
         }
         outcome
@@ -231,6 +232,7 @@ pub fn refused(edit: &Edit, refusal: &ChangeRefusal, present: Option<Value>, key
         | ChangeRefusal::VersionDiffers
         | ChangeRefusal::Locked
         | ChangeRefusal::Patch(_)
+        | ChangeRefusal::NotFinite
         | ChangeRefusal::TooLarge { .. } => Outcome::Abort(vec![key.to_owned()]),
     }
 }
@@ -271,5 +273,8 @@ pub(super) fn evaluate(
     let value = present.map(|v| {
         if is_text_edited(edit, v) { lists::characters(v.as_str().unwrap_or_default()) } else { v.clone() }
     });
-    equality.resolve(change, value.as_ref()).apply(&Record { version: 0, value }, value_bytes_max)
+    equality
+        .resolve(change, value.as_ref())
+        .into_safe_update()
+        .apply(&Record { version: 0, value }, value_bytes_max)
 }

@@ -50,6 +50,11 @@ impl Retries {
     }
 }
 
+/// The outcome of a request whose own result is lost. A commit that is applied implies that its edits have succeeded.
+pub(super) fn without_result(request: &Request) -> Outcome {
+    if request.edit().is_some() { Outcome::Ok } else { Outcome::Timeout }
+}
+
 impl Executor<'_> {
     /// Lets the core run the list, and returns an outcome for each request. `None` means that nothing was applied.
     pub(super) async fn commit_under_locks(
@@ -61,10 +66,7 @@ impl Executor<'_> {
         let request = TxRequest { steps, commit: true, conflicts: 1, ..TxRequest::default() };
         let reply = self.request_core(CoreRequest::Transact(Box::new(request))).await?;
         if matches!(reply, Reply::Failed(Failure::Unknown { .. })) {
-            let is_edit = |request: &Request| matches!(request, Request::Operation(_, Operation::Edit(_)));
-            return Ok(Some(
-                requests.iter().map(|r| if is_edit(r) { Outcome::Ok } else { Outcome::Timeout }).collect(),
-            ));
+            return Ok(Some(requests.iter().map(without_result).collect()));
         }
         let Reply::Transacted(done) = reply else { return Ok(None) };
         let outcome = |result| {

@@ -1,13 +1,16 @@
 //! Executes a step of a transaction: reads the keys that it needs, applies it to the log, and commits if asked.
 
 use super::commit::CommitResult;
-use super::retry::Retries;
+use super::retry::{Retries, without_result};
+use super::ticket::Ticket;
 use super::{Executor, read_failed, read_result};
-use crate::api::log::Log;
-use crate::api::operation::{Operation, Outcome, Request};
+use crate::api::log::{Log, Stamp};
+use crate::api::operation::{Edit, Operation, Outcome, Request};
 use crate::api::transaction::{self, EditLimitExceeded, Read};
 use errors::{Diagnostic, TOO_MANY_OPERATIONS};
-use messages::api::TxRequest;
+use messages::api::{TxRequest, TxResponse};
+use messages::commit::CommitPoint;
+use messages::compat::Capability;
 use messages::tx::Step;
 use messages::{Reply, Request as CoreRequest};
 use proto::error::ApiError;
@@ -15,7 +18,7 @@ use runtime::budget::Class;
 use runtime::offload;
 use service::error::{closed, unexpected};
 use service::limits::VALUES_BYTES_MAX;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use store::{Data, Key, Value};
 
 impl Executor<'_> {
@@ -36,15 +39,20 @@ impl Executor<'_> {
             let outcomes = single_committed(key, operation, self.operation(key, operation).await?);
             return render_all(&outcomes, &render).await;
         }
-        let mut retries = Retries::new(self.info, log);
+        let (mut retries, ticket) = (Retries::new(self.info, log), Ticket::of(log, requests));
         loop {
             let outcomes = self.apply(log, requests).await?;
             let mut results = render_all(&outcomes, &render).await?;
             if !transaction::commits(requests) {
                 return Ok(results);
             }
-            let CommitResult { outcome, is_conflict } =
-                self.commit(core::mem::take(log), retries.has_time()).await?;
+            let CommitResult { outcome, is_conflict, has_lost_results } =
+                self.commit(core::mem::take(log), ticket.as_ref(), retries.has_time()).await?;
+            if has_lost_results {
+                let operations = requests.iter().take(results.len());
+                results =
+                    operations.map(|request| render(&without_result(request))).collect::<Result<_, _>>()?;
+            }
             if !is_conflict || !retries.pause().await {
                 results.push(render(&outcome)?);
                 return Ok(results);
@@ -61,65 +69,92 @@ impl Executor<'_> {
     }
 
     async fn apply(&self, log: &mut Log, requests: &[Request]) -> Result<Vec<Outcome>, ApiError> {
-        let reads = self.reads(log, requests).await?;
+        let mut keys = transaction::keys_to_read(log, requests);
+        // The read of a stamp also shows whether the ring's feature level lets the commit keep TTLs.
+        let wants_stamp =
+            !transaction::commits(requests) || requests.iter().filter_map(Request::edit).any(Edit::keeps_ttl);
+        let stamped_key = if wants_stamp && log.stamp().is_none() { keys.pop_first() } else { None };
+        let (reads, stamp) = self.reads(keys, stamped_key.as_deref(), requests).await?;
         offload::charge(transaction::text_list_bytes(requests, &reads)).await;
         // Each operation may decode any value that was sent or read.
         offload::charge_repeated(requests.len()).await;
-        transaction::execute(log, requests, reads, self.info.settings.core.value_bytes_max, self.equality)
-            .map_err(edit_limit_error)
+        let outcomes = transaction::execute(
+            log,
+            requests,
+            reads,
+            self.info.settings.core.value_bytes_max,
+            self.equality,
+        )
+        .map_err(edit_limit_error)?;
+        match (stamped_key, stamp) {
+            (Some(key), Some(stamp)) => log.entries.entry(key).or_default().stamp = Some(Box::new(stamp)),
+            (Some(_), None) => log.entries.values_mut().for_each(|entry| entry.keeps_ttl = false),
+            (None, _) => {}
+        }
+        Ok(outcomes)
     }
 
-    /// Reads the keys that a step needs, concurrently.
-    async fn reads(&self, log: &Log, requests: &[Request]) -> Result<BTreeMap<String, Read>, ApiError> {
+    /// Reads the keys that a step needs, concurrently. The read of `stamped_key` also yields a stamp, if the ring has them.
+    async fn reads(
+        &self,
+        keys: BTreeSet<String>,
+        stamped_key: Option<&str>,
+        requests: &[Request],
+    ) -> Result<(BTreeMap<String, Read>, Option<Stamp>), ApiError> {
         let value_keys = transaction::keys_needing_values(requests);
         let (mut waiting, mut bytes) = (Vec::new(), 0);
-        for key in transaction::keys_to_read(log, requests) {
+        for key in keys {
             let core_request = CoreRequest::Get { key: Key::new(key.as_bytes()) };
             waiting.push((key, self.handle.submit(core_request).await.map_err(closed)?));
         }
         let mut grant = self.handle.account().grant(Class::Responses);
         let (mut reads, mut absent) = (BTreeMap::new(), Vec::new());
-        for (key, pending) in waiting {
-            let reply = pending.answer().await.map_err(closed)?;
-            let read = match read_result(&key, reply)? {
-                Ok((None, _)) => {
-                    absent.push(key);
-                    continue;
-                }
+        let mut add = |key: String, mut read: Read| {
+            if let Read::State { value: Some(value), .. } = &mut read {
                 // For a key that is only overwritten, existence matters but the value does not.
-                Ok((Some(_), version)) if !value_keys.contains(key.as_str()) => {
-                    Read::State { value: Some(Value::encode(&Data::Null)), version }
-                }
-                Ok((value, version)) => {
-                    bytes += value.as_ref().map_or(0, |v| v.as_bytes().len());
+                if !value_keys.contains(key.as_str()) {
+                    *value = Value::encode(&Data::Null);
+                } else {
+                    bytes += value.as_bytes().len();
                     if bytes > VALUES_BYTES_MAX {
                         return Err(response_too_large());
                     }
                     grant.resize(bytes)?;
-                    Read::State { value, version }
                 }
-                Err(_) => Read::Timeout,
-            };
+            }
             reads.insert(key, read);
+            Ok(())
+        };
+        let (stamped, stamp) =
+            self.read_transactionally(Vec::from_iter(stamped_key.map(str::to_owned))).await?;
+        stamped.into_iter().try_for_each(|(key, read)| add(key, read))?;
+        for (key, pending) in waiting {
+            let reply = pending.answer().await.map_err(closed)?;
+            match read_result(&key, reply)? {
+                Ok((None, _)) => absent.push(key),
+                Ok((value, version)) => add(key, Read::State { value, version })?,
+                Err(_) => add(key, Read::Timeout)?,
+            }
         }
-        if !absent.is_empty() {
-            reads.extend(self.absent(absent).await?);
-        }
-        Ok(reads)
+        reads.extend(self.read_transactionally(absent).await?.0);
+        Ok((reads, stamp))
     }
 
-    /// Reads missing keys transactionally, to get the index up to which they are known to be absent. The commit
-    /// validates against that index.
-    async fn absent(&self, keys: Vec<String>) -> Result<BTreeMap<String, Read>, ApiError> {
+    /// Unlike a plain read, this returns a stamp, and the index up to which a missing key is known to be absent.
+    async fn read_transactionally(
+        &self,
+        keys: Vec<String>,
+    ) -> Result<(Vec<(String, Read)>, Option<Stamp>), ApiError> {
+        let Some(first) = keys.first() else { return Ok((Vec::new(), None)) };
         let steps = keys.iter().map(|k| Step { key: Key::new(k.as_bytes()), change: None }).collect();
         let reply = self
             .request_core(CoreRequest::Transact(Box::new(TxRequest { steps, ..TxRequest::default() })))
             .await?;
-        let mut entries = if let Reply::Transacted(done) = reply {
-            done.log.entries
+        let (stamp, mut entries) = if let Reply::Transacted(done) = reply {
+            (stamp_of(&done), done.log.entries)
         } else if let Reply::Failed(f) = reply {
-            read_failed(f, keys.first().map_or("", String::as_str))?;
-            BTreeMap::new()
+            read_failed(f, first)?;
+            (None, BTreeMap::new())
         } else {
             return Err(unexpected(&reply));
         };
@@ -129,8 +164,17 @@ impl Executor<'_> {
             None => Read::Timeout,
         };
         let all: Vec<Read> = keys.iter().map(&mut read).collect();
-        Ok(keys.into_iter().zip(all).collect())
+        Ok((keys.into_iter().zip(all).collect(), stamp))
     }
+}
+
+fn stamp_of(read: &TxResponse) -> Option<Stamp> {
+    if !read.level?.has(Capability::ScalarisCommitPoints) {
+        return None;
+    }
+    let (&partition, &position) = read.log.trailer.read_points.first_key_value()?;
+    let point = CommitPoint { ring: read.log.trailer.ring?, partition, position, started_us: None };
+    Some(Stamp { nonce: rand::random(), point })
 }
 
 async fn render_all<T, E: From<ApiError>>(
