@@ -74,7 +74,7 @@ func TestTheServiceConfigurationRetriesNoWrite(t *testing.T) {
 		}
 	}
 	ok(json.Unmarshal([]byte(readText("../../proto/grpc-service-config.json")), &config))
-	// A commit has an ID, a repeated Lock keeps its place, and a stream is repeated only before its first message.
+	// A node runs a repeated commit only if it has an ID, a repeated Lock keeps its place, and a stream is repeated only before its first message.
 	exceptions := " Transactions/Execute Collections/Lock Collections/Watch Documents/WatchKeys "
 	retried := 0
 	for _, entry := range config.MethodConfig {
@@ -83,6 +83,10 @@ func TestTheServiceConfigurationRetriesNoWrite(t *testing.T) {
 			method := strings.TrimPrefix(name.Service, "kvnode.v1.") + "/" + name.Method
 			if entry.RetryPolicy == nil {
 				continue
+			}
+			// A repeated Grant makes a second lease or is refused, and so is a repeated Revoke.
+			if method == "Collections/Grant" || method == "Collections/Revoke" {
+				t.Errorf("%s is retried", method)
 			}
 			if retried++; effects[method] == write && !strings.Contains(exceptions, " "+method+" ") {
 				t.Errorf("%s is retried", method)

@@ -218,3 +218,39 @@ async fn edits_that_wait_for_a_reservation_keep_to_the_quota() {
     let statuses = futures_util::future::join_all(puts).await;
     assert_eq!(statuses.iter().filter(|status| **status == 200).count(), 1, "{statuses:?}");
 }
+
+#[tokio::test]
+async fn a_commit_that_a_channel_retries_is_neither_doubled_nor_called_not_applied() {
+    use proto::v1::{self, operation::Kind, transactions_client::TransactionsClient};
+
+    fn retried<T>(message: T) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(message);
+        request.metadata_mut().insert("grpc-previous-rpc-attempts", "1".parse().unwrap());
+        request
+    }
+    let node = crate::common::faulty::FaultyNode::start().await;
+    let channel =
+        tonic::transport::Endpoint::from_shared(format!("http://{}", node.addr)).unwrap().connect_lazy();
+    let mut stub = TransactionsClient::new(channel);
+    let commit = |kind, id: &'static [u8]| {
+        let operations = vec![v1::Operation { kind: Some(kind), ..Default::default() }];
+        v1::ExecuteRequest { operations, commit: true, commit_id: id.into(), ..Default::default() }
+    };
+    let by = Some(v1::Value { kind: Some(v1::value::Kind::IntegerValue(1)) });
+    let add = |key: &str| Kind::AddOnNumber(v1::AddOnNumberRequest { key: key.to_owned(), by: by.clone() });
+    let outcome =
+        |status| proto::error::ApiError::from_status(&status).unwrap().diagnostic().code.outcome.as_str();
+
+    stub.execute(commit(add("n"), b"")).await.unwrap();
+    assert_eq!(outcome(stub.execute(retried(commit(add("n"), b""))).await.unwrap_err()), "unknown");
+    for _ in 0..2 {
+        assert!(stub.execute(retried(commit(add("n"), &[7; 16]))).await.unwrap().into_inner().committed);
+    }
+    let get = Kind::Get(v1::GetRequest { key: "n".to_owned(), ..Default::default() });
+    assert!(stub.execute(retried(commit(get, b""))).await.unwrap().into_inner().committed);
+    assert_eq!(call(node.addr, "kv/get", json!({ "key": "n" })).await["value"], 2);
+
+    let without_quorum = commit(add(crate::common::faulty::DEAD_KEY), &[8; 16]);
+    assert_eq!(outcome(stub.execute(without_quorum.clone()).await.unwrap_err()), "not_done");
+    assert_eq!(outcome(stub.execute(retried(without_quorum)).await.unwrap_err()), "unknown");
+}

@@ -207,8 +207,8 @@ impl Protocol for GrpcEndpoint {
         account.charge_to_plain_keys();
     }
 
-    fn declines(&self, path: &str, message: &[u8]) -> bool {
-        fast_path::declines(path, message)
+    fn declines(&self, request: &Request<()>, message: &[u8]) -> bool {
+        fast_path::declines(request, message)
     }
 
     fn serve_unary(&self, call: FastCall<'_, Bytes>) {

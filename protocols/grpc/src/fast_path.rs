@@ -5,6 +5,7 @@
 use super::get_response::{encode_copied, encode_shared};
 use super::kv::{BatchResults, Finisher, Prepared, PreparedOperation, fits};
 use crate::GrpcApi;
+use crate::channel_retries::PREVIOUS_ATTEMPTS;
 use crate::limits::{
     BATCH, COMBINE, COMMIT, EXECUTE, OPERATION_BYTES, check_counts, check_operations, is_repeated_commit,
 };
@@ -58,8 +59,9 @@ pub(crate) fn method(path: &str) -> Option<fn(KvCall<'_>)> {
 
 /// Whether a message needs the general path: that of a large transaction, of a repeated commit, whose errors differ, or of an edit,
 /// whose permissions can depend on the keys of leases.
-pub(crate) fn declines(path: &str, message: &[u8]) -> bool {
-    match path {
+pub(crate) fn declines(request: &http::Request<()>, message: &[u8]) -> bool {
+    match request.uri().path() {
+        EXECUTE | COMMIT if request.headers().contains_key(PREVIOUS_ATTEMPTS) => true,
         EXECUTE => message.len() >= SCANNED_BYTES_MIN || is_repeated_commit(message),
         COMMIT => {
             message.len() >= SCANNED_BYTES_MIN || CommitEdit::decode(message).is_ok_and(|r| r.edit.is_some())

@@ -5,6 +5,7 @@
 //! operation.
 
 mod backups;
+mod channel_retries;
 mod cluster;
 mod collections;
 mod combine;

@@ -5,7 +5,7 @@
 use super::kv::{BatchResults, Finisher};
 use super::transaction_fields::{commit_id_bytes, decode_log};
 use crate::limits::{EXECUTE, check_operations, refusal_of_unread};
-use crate::{GrpcApi, RpcResult, commits};
+use crate::{GrpcApi, RpcResult, channel_retries, commits};
 use http_server::protocol::OverConnectionLimit;
 use messages::Reply;
 use messages::api::{TxOutcome, TxRequest, TxResponse};
@@ -100,20 +100,22 @@ pub(crate) fn response(done: TxResponse, finishes: Vec<Finisher>) -> Result<Exec
     Ok(ExecuteResponse { log, results: batch.results, committed, failed_key, point_lifetime_milliseconds })
 }
 
-#[async_trait]
-impl Transactions for GrpcApi {
-    async fn execute(&self, r: Request<ExecuteRequest>) -> RpcResult<ExecuteResponse> {
+impl GrpcApi {
+    async fn run_execute(&self, r: Request<ExecuteRequest>) -> RpcResult<ExecuteResponse> {
         if let Some(over_limit) = r.extensions().get::<OverConnectionLimit>() {
             return Err(refusal_of_unread(r.get_ref().repeated_commit, over_limit.diagnostic()).into());
         }
-        let parent = self.parent(&r);
+        let (parent, is_repeated) = (self.parent(&r), channel_retries::is_repeated(&r));
         let (request, finishes) = self.prepare_execute(self.account(), r.into_inner())?;
+        if is_repeated && request.commit && request.op.is_none() && request.may_write() {
+            return Err(channel_retries::refusal_without_id());
+        }
         let done = self.0.transact(parent, request, Instant::now()).await?;
         self.hold_response(value_bytes(&done))?;
         Ok(Response::new(response(done, finishes)?))
     }
 
-    async fn commit(&self, r: Request<v1::CommitRequest>) -> RpcResult<v1::CommitResponse> {
+    async fn run_commit(&self, r: Request<v1::CommitRequest>) -> RpcResult<v1::CommitResponse> {
         if let Some(over_limit) = r.extensions().get::<OverConnectionLimit>() {
             return Err(ApiError::from(over_limit.diagnostic()).into());
         }
@@ -122,6 +124,21 @@ impl Transactions for GrpcApi {
         let reply = self.0.commit(parent, request).await?;
         self.hold_response(response_bytes(&reply))?;
         Ok(Response::new(finisher.finish(reply)?))
+    }
+}
+
+#[async_trait]
+impl Transactions for GrpcApi {
+    async fn execute(&self, r: Request<ExecuteRequest>) -> RpcResult<ExecuteResponse> {
+        let is_repeated_commit = r.get_ref().commit && channel_retries::is_repeated(&r);
+        let result = self.run_execute(r).await;
+        if is_repeated_commit { result.map_err(channel_retries::error_of_repetition) } else { result }
+    }
+
+    async fn commit(&self, r: Request<v1::CommitRequest>) -> RpcResult<v1::CommitResponse> {
+        let is_repeated = channel_retries::is_repeated(&r);
+        let result = self.run_commit(r).await;
+        if is_repeated { result.map_err(channel_retries::error_of_repetition) } else { result }
     }
 
     async fn point(&self, r: Request<v1::PointRequest>) -> RpcResult<v1::CommitPoint> {

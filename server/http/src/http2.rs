@@ -240,7 +240,7 @@ impl Http2Connection {
     }
 
     fn declines(&self, protocol: usize, call: &Call, message: &[u8]) -> bool {
-        self.router.server.protocols[protocol].declines(call.request.uri().path(), message)
+        self.router.server.protocols[protocol].declines(&call.request, message)
     }
 
     fn serve_unary(&self, protocol: usize, Call { request, respond, account }: Call, body: Bytes) {

@@ -64,7 +64,7 @@ pub trait Protocol: Send + Sync {
     fn identify(&self, _request: &Request<()>, _account: &Account) {}
 
     /// Whether the message of such a call needs [`Protocol::call`] after all.
-    fn declines(&self, _path: &str, _message: &[u8]) -> bool {
+    fn declines(&self, _request: &Request<()>, _message: &[u8]) -> bool {
         false
     }
 
