@@ -34,14 +34,14 @@ impl Filter {
         self
     }
 
-    /// Probable mistakes in a valid expression, such as `True`, which is compared as text. This asks no node.
+    /// The mistake for which a node would refuse the expression, such as `True`, if there is one. This asks no node.
     pub fn warnings(&self) -> Vec<String> {
         let parameters = self.0.parameters.clone().into_iter();
         let parameters =
             parameters.filter_map(|(name, value)| Some((name, value_from_wire(Some(value)).ok()?)));
         let source =
             filter::FilterSource { expression: self.0.expression.clone(), parameters: parameters.collect() };
-        filter::Filter::compile(&source).map(|compiled| compiled.warnings().to_vec()).unwrap_or_default()
+        Vec::from_iter(filter::Filter::compile(&source).err().map(|mistake| mistake.problem))
     }
 }
 

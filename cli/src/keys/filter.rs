@@ -61,11 +61,7 @@ impl FilterFlags {
             filter = filter.bind(name, &input::parse_json(json).map_err(malformed)?);
         }
         if format != Format::Json {
-            filter
-                .warnings()
-                .iter()
-                .chain(&warnings)
-                .for_each(|warning| print_stderr(format!("warning: {warning}")));
+            warnings.iter().for_each(|warning| print_stderr(format!("warning: {warning}")));
         }
         Ok(Some(filter))
     }

@@ -9,7 +9,7 @@ use crate::client_error::diagnose_new_call;
 use crate::output::{Format, Output, TableStream, print_now, print_stderr, size_cell};
 use crate::partial::Missing;
 use client::v1::FindPlan;
-use client::{Client, Filter, Listed, Pages};
+use client::{Client, Listed, Pages};
 use errors::{Diagnostic, Exit, count_text};
 use serde_json::{Value as Json, json};
 
@@ -115,9 +115,6 @@ fn summary(pages: &Pages<'_>, selection: Selection<'_>) -> Output {
         let partitions = count_text(missing, "partition");
         output.notes.push(format!("the list is incomplete: no replica of {partitions} is reachable"));
         output.exit = Exit::Findings;
-    }
-    if let Some(warnings) = selection.filter.map(Filter::warnings).filter(|all| !all.is_empty()) {
-        output.json["warnings"] = json!(warnings);
     }
     if selection.explains {
         let FindPlan { indexes, keys_read, indexed_reads, scans } = &pages.plan;

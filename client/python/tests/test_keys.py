@@ -2,9 +2,7 @@
 
 import math
 import time
-import warnings
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from unittest import mock
 
 import kvnode
@@ -191,15 +189,19 @@ class Verbs:
             self.assertRaises(kvnode.RejectedError, self.keys.incr, self.p, ttl=600)
         self.assertRaises(ValueError, self.keys.incr, self.p, ttl=0)
 
-    def test_a_word_that_is_taken_for_text_is_warned_about(self):
+    def test_a_word_without_quotes_is_refused(self):
         for read in (lambda *args: list(self.keys.find(*args)), self.keys.watch, self.keys.mirror):
-            with warnings.catch_warnings(record=True) as caught:
-                warnings.simplefilter("always")
-                read(self.p, "active != true")
-                read(self.p, "active != True")
-            (warning,) = (each for each in caught if each.category is kvnode.UsageWarning)
-            self.assertIn("True", str(warning.message))
-            self.assertEqual(Path(warning.filename).parent, Path(__file__).parent)
+            read(self.p, "active != true")
+            self.assertRaisesRegex(kvnode.RejectedError, "write true", read, self.p, "active != True")
+
+    def test_a_write_that_depends_on_the_value_keeps_the_ttl(self):
+        self.keys.put(self.p, 1, ttl=3600)
+        self.keys.incr(self.p)
+        self.keys.cas(self.p, 2, 3)
+        self.keys.commit([kvnode.Operation.cas(self.p, 3, 4)])
+        self.keys.commit([kvnode.Operation.incr(self.p), kvnode.Operation.cas(self.p, 5, {})])
+        self.keys.patch(self.p, {"a": 1})
+        self.assertIsNotNone(self.keys.ttl(self.p))
 
     def test_find_binds_parameters_as_values(self):
         trap = 'x" or city != "'

@@ -4,6 +4,7 @@
 //!
 //! Invariant: on valid JSON the results are exact. On other text they are arbitrary, but take no longer.
 
+use memchr::{memchr, memmem};
 use std::borrow::Cow;
 
 pub(crate) fn skip_space(text: &str) -> &str {
@@ -56,9 +57,8 @@ fn after_first(text: &str, separator: char) -> Option<&str> {
     skip_space(rest).strip_prefix(separator).map(skip_space)
 }
 
-/// The text from the value of an object's first member with this name.
-pub(crate) fn member<'a>(object: &'a str, name: &str) -> Option<&'a str> {
-    let mut rest = skip_space(object.strip_prefix('{')?);
+/// The text from the value of the next member with this name. `rest` starts with a member.
+fn next_member<'a>(mut rest: &'a str, name: &str) -> Option<&'a str> {
     loop {
         let key = first_value(rest)?;
         let value = skip_space(skip_space(&rest[key.len()..]).strip_prefix(':')?);
@@ -67,6 +67,17 @@ pub(crate) fn member<'a>(object: &'a str, name: &str) -> Option<&'a str> {
         }
         rest = after_first(value, ',')?;
     }
+}
+
+/// The text from the value of an object's member with this name. Of several it is the last, as for JSON parsers.
+pub(crate) fn member<'a>(object: &'a str, name: &str) -> Option<&'a str> {
+    let first = next_member(skip_space(object.strip_prefix('{')?), name)?;
+    // Searching the remaining bytes is much faster than stepping through them. An escape may spell the name differently.
+    let rest = first.as_bytes();
+    if memmem::find(rest, name.as_bytes()).is_none() && memchr(b'\\', rest).is_none() {
+        return Some(first);
+    }
+    core::iter::successors(Some(first), |value| next_member(after_first(value, ',')?, name)).last()
 }
 
 /// The text from each element of a list.

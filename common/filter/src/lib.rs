@@ -3,7 +3,7 @@
 //! A *document* is an object, or a string or bytes that hold a JSON object. No other value matches any expression.
 //!
 //! Invariants:
-//! 1. A document matches in the same way whether it is typed or JSON text. Of two members with one name, text has the first.
+//! 1. A document matches in the same way whether it is typed or JSON text. Of two members with one name, the last counts.
 //! 2. Each comparison takes time in proportion to the document's size, at most.
 //! 3. A parameter is a value, and is never parsed.
 //!
@@ -19,10 +19,10 @@ pub mod selector;
 pub mod terms;
 #[cfg(test)]
 mod tests;
-mod warnings;
 
 use core::cmp::Ordering;
 use field::{Field, Scalar};
+use parse::Dialect;
 use pattern::Pattern;
 use prefilter::Prefilter;
 use schema::Schema;
@@ -72,7 +72,6 @@ pub struct Filter {
     prefilter: Prefilter,
     comparisons: usize,
     patterns: pattern::Cost,
-    warnings: warnings::Warnings,
 }
 
 #[derive(Debug)]
@@ -102,18 +101,18 @@ enum Test {
 impl Filter {
     /// Parses an expression and binds its parameters.
     pub fn compile(source: &FilterSource) -> Result<Filter, SyntaxError> {
-        parse::filter(source, None)
+        parse::filter(source, Dialect::Native)
+    }
+
+    /// Parses an expression that a gateway has accepted. One of a release before 0.9 takes a word without quotes for text.
+    pub fn compile_forwarded(source: &FilterSource) -> Result<Filter, SyntaxError> {
+        parse::filter(source, Dialect::Forwarded)
     }
 
     /// Parses an expression as Consul does: an unknown field is a mistake, and a value takes the type of its field, with or without quotes.
     /// Regular expressions may also have `\Q…\E`.
     pub fn compile_for(schema: Schema, expression: &str) -> Result<Filter, SyntaxError> {
-        parse::filter(&FilterSource::new(expression), Some(schema))
-    }
-
-    /// Probable mistakes in the expression, such as `True`, which is compared as text.
-    pub fn warnings(&self) -> &[String] {
-        &self.warnings.0
+        parse::filter(&FilterSource::new(expression), Dialect::Consul(schema))
     }
 
     /// Whether the value is a document for which the expression holds.

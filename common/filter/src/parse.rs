@@ -9,15 +9,16 @@
 //!            | selector "is" [ "not" ] "empty"
 //!            | value [ "not" ] "in" selector
 //! selector = ( name | "[" value "]" ) { "." name | "[" value "]" } | a quoted JSON Pointer
-//! value = quoted string | number | "true" | "false" | "null" | "$" name | any other selector, as its text
+//! value = quoted string | number | "true" | "false" | "null" | "$" name
 //! ```
+//!
+//! In Consul's dialect, any selector is also a value, which is its text.
 
 use crate::field::{Field, Number, Scalar};
 use crate::pattern::{Cost, Pattern, without_quoting};
 use crate::prefilter::Prefilter;
 use crate::schema::{Place, Schema};
 use crate::selector::{Selector, continues_name, starts_name};
-use crate::warnings::Warnings;
 use crate::{Filter, FilterSource, Node, SOURCE_BYTES_MAX, SyntaxError, Test, json};
 use core::cmp::Ordering;
 use core::str::FromStr;
@@ -30,7 +31,18 @@ const COMPARISONS_MAX: usize = 500;
 
 type Parsed<T> = Result<T, SyntaxError>;
 
-pub(crate) fn filter(source: &FilterSource, schema: Option<Schema>) -> Parsed<Filter> {
+/// Whose expression is parsed.
+#[derive(Clone, Copy)]
+pub(crate) enum Dialect {
+    /// A client's, in which text needs quotes.
+    Native,
+    /// A gateway's.
+    Forwarded,
+    /// One of Consul's API.
+    Consul(Schema),
+}
+
+pub(crate) fn filter(source: &FilterSource, dialect: Dialect) -> Parsed<Filter> {
     if source.size_bytes() > SOURCE_BYTES_MAX {
         let size = source.size_bytes();
         return fail(
@@ -38,7 +50,9 @@ pub(crate) fn filter(source: &FilterSource, schema: Option<Schema>) -> Parsed<Fi
             format!("with its parameters it has {size} bytes, and the limit is {SOURCE_BYTES_MAX}"),
         );
     }
-    let mut parser = Parser { schema, ..Parser::new(&source.expression, &source.parameters) };
+    let schema = if let Dialect::Consul(schema) = dialect { Some(schema) } else { None };
+    let needs_quotes = matches!(dialect, Dialect::Native);
+    let mut parser = Parser { schema, needs_quotes, ..Parser::new(&source.expression, &source.parameters) };
     let root = parser.expression(0)?;
     if !parser.rest().is_empty() {
         return parser.expected("'and', 'or' or the end");
@@ -48,7 +62,6 @@ pub(crate) fn filter(source: &FilterSource, schema: Option<Schema>) -> Parsed<Fi
         root,
         comparisons: parser.comparisons,
         patterns: parser.patterns,
-        warnings: parser.warnings,
     })
 }
 
@@ -90,7 +103,7 @@ struct Parser<'a> {
     comparisons: usize,
     patterns: Cost,
     schema: Option<Schema>,
-    warnings: Warnings,
+    needs_quotes: bool,
 }
 
 impl<'a> Parser<'a> {
@@ -102,7 +115,7 @@ impl<'a> Parser<'a> {
             comparisons: 0,
             patterns: Cost::default(),
             schema: None,
-            warnings: Warnings::default(),
+            needs_quotes: true,
         }
     }
 
@@ -191,7 +204,7 @@ impl<'a> Parser<'a> {
                     "expected a field's name; to allow several values, join comparisons with 'or'",
                 );
             }
-            (self.operand("a field")?.into_selector()?, Test::Contains(self.value_of(left)))
+            (self.operand("a field")?.into_selector()?, Test::Contains(self.value_of(left)?))
         } else {
             (left.into_selector()?, self.test(&mut is_negated)?)
         };
@@ -242,27 +255,34 @@ impl<'a> Parser<'a> {
             Operand { value: Scalar::Null | Scalar::Bool(_), offset, .. } => {
                 fail(offset, "only numbers and strings have an order")
             }
-            operand => Ok(Test::Ordered { order, or_equal, operand: self.value_of(operand) }),
+            operand => Ok(Test::Ordered { order, or_equal, operand: self.value_of(operand)? }),
         }
     }
 
     fn value(&mut self) -> Parsed<Scalar<'static>> {
-        self.operand("a value").map(|operand| self.value_of(operand))
+        self.operand("a value").and_then(|operand| self.value_of(operand))
     }
 
-    /// Uses an operand as the value of its comparison. In Consul's dialect, text without quotes is usual.
-    fn value_of(&mut self, operand: Operand) -> Scalar<'static> {
-        if let (Scalar::String(word), None) = (&operand.value, self.schema)
-            && !self.text[operand.offset..].starts_with(['"', '`', '$'])
-        {
-            self.warnings.add_unquoted(word);
+    /// Uses an operand as the value of its comparison.
+    fn value_of(&self, operand: Operand) -> Parsed<Scalar<'static>> {
+        let Scalar::String(word) = &operand.value else { return Ok(operand.value) };
+        if !self.needs_quotes || self.text[operand.offset..].starts_with(['"', '`', '$']) {
+            return Ok(operand.value);
         }
-        operand.value
+        // As text, `True` would differ from every boolean, and so `active != True` would hold for all documents.
+        let problem = match word.to_ascii_lowercase().as_str() {
+            "true" => "write true for the boolean, or put text between double quotes",
+            "false" => "write false for the boolean, or put text between double quotes",
+            "null" | "none" | "nil" => "write null for no value, or put text between double quotes",
+            _ => "text belongs between double quotes, and two fields cannot be compared",
+        };
+        fail(operand.offset, problem)
     }
 
     fn pattern(&mut self) -> Parsed<Pattern> {
-        let Operand { offset, value, .. } = self.operand("a regular expression")?;
-        let Scalar::String(text) = value else {
+        let operand = self.operand("a regular expression")?;
+        let offset = operand.offset;
+        let Scalar::String(text) = self.value_of(operand)? else {
             return fail(offset, "a regular expression must be a string");
         };
         // Other expressions are also compiled by leaders of earlier releases, so their syntax stays as it is.

@@ -41,8 +41,7 @@ fn each_operator_has_its_meaning_in_every_form_of_a_document() {
     });
     let holding = [
         r#"city == "Oslo" and age >= 30"#,
-        "city == Oslo",
-        "version == v1.2",
+        "version == `v1.2`",
         "age == 30.0",
         "ratio < 1 and ratio > -1e3",
         "big > 9007199254740992 and big > 9007199254740992.0",
@@ -50,15 +49,15 @@ fn each_operator_has_its_meaning_in_every_form_of_a_document() {
         "admin == true",
         "gone == null",
         r#""a" in tags and 7 in tags and "7" not in tags"#,
-        r#"meta contains env and city contains "sl""#,
-        r#"meta.env == prod and meta["a/b"] == 1 and "/meta/a~1b" == 1"#,
+        r#"meta contains "env" and city contains "sl""#,
+        r#"meta.env == "prod" and meta["a/b"] == 1 and "/meta/a~1b" == 1"#,
         "tags[1] == 7 and tags.2.x is empty",
         r#"["first name"] == "Åse \"}\\""#,
         r#"["first name"] contains "se""#,
         r"city matches `^.{1,255}$`",
         r"city matches `(?i)^[^/]+\W?[k-m]O$` and city matches `^O` and city matches `l`",
         "notes is empty and blank is empty and gone is empty",
-        "missing is empty and missing != 1 and missing not contains x",
+        "missing is empty and missing != 1 and missing not contains `x`",
         "tags is not empty and age is not empty",
         r"city matches `^\w{4}$`",
         r#"city matches "(?i)OSL" and ["first name"] matches "^.se""#,
@@ -76,8 +75,8 @@ fn each_operator_has_its_meaning_in_every_form_of_a_document() {
         "city > 1",
         "missing == null",
         "missing < 1",
-        "tags == a",
-        "admin == True",
+        "tags == `a`",
+        "admin == `true`",
         "admin == 1",
         "age contains 3",
         "age > 30",
@@ -93,6 +92,26 @@ fn a_value_that_is_no_document_matches_nothing() {
     for value in texts.map(Value::string).into_iter().chain([Value::int(1), Value::bytes(b"{\xff}")]) {
         assert!(["a == 1", "a != 1", "b is empty"].iter().all(|e| !compile(e).matches(&value)), "{value:?}");
     }
+}
+
+#[test]
+fn the_last_of_two_members_with_one_name_counts() {
+    for text in [
+        r#"{"role": "guest", "name": "ann", "role": "admin"}"#,
+        r#"{"role": "guest", "r\u006fle": "admin"}"#,
+        r#"{"role": "admin", "boss": {"role": "guest"}}"#,
+    ] {
+        for form in [Value::string(text), Value::encode(&data(&serde_json::from_str(text).expect("JSON")))] {
+            assert!(compile(r#"role == "admin""#).matches(&form), "{form:?}");
+            assert!(!compile(r#"role == "guest""#).matches(&form), "{form:?}");
+        }
+    }
+}
+
+#[test]
+fn a_leader_takes_the_unquoted_word_of_an_earlier_gateway_for_text() {
+    let filter = Filter::compile_forwarded(&FilterSource::new("city == Oslo")).expect("valid");
+    assert!(forms(&json!({"city": "Oslo"})).iter().all(|form| filter.matches(form)));
 }
 
 #[test]
@@ -114,6 +133,11 @@ fn an_error_points_at_the_mistake() {
         ("", "", "the expression ends"),
         ("city ", "= 1", "compare with =="),
         ("a == ", "'x'", "double quotes"),
+        ("active != ", "True", "write true"),
+        ("flags contains ", "FALSE", "write false"),
+        ("", "None not in owners", "write null"),
+        ("spent >= ", "plan.budget", "two fields"),
+        ("name matches ", "pattern", "double quotes"),
         ("a == 1 ", "&& b == 2", "'and'"),
         ("(a == 1", "", "')'"),
         ("a == ", "\"x", "closing quote"),

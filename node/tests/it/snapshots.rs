@@ -131,7 +131,7 @@ async fn commands_print_one_instant_although_keys_change_between_their_pages() {
     let commands: [(&[&str], usize); 5] = [
         (&["ls", "", "--values"], 24),
         (&["ls", "--values", "--collection", "jobs"], 24),
-        (&["find", "--where", "state != none", "--values"], 24),
+        (&["find", "--where", "state != `none`", "--values"], 24),
         (&["export"], 48),
         (&["export", "--collection", "jobs"], 24),
     ];

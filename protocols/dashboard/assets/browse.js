@@ -44,7 +44,7 @@ export function browse() {
   const t = table("Keys found", [["Key"], ["Value"], ["Version", "num"], ["Size", "num plain"], ["TTL", "num"]]);
   const title = h("h2", {});
   const view = panel(scroll(t, "Keys found", " tall"));
-  const unseen = h("p", { class: "said note", hidden: true }), warnings = h("p", { class: "said note", id: "warnings", hidden: true });
+  const unseen = h("p", { class: "said note", hidden: true });
   const mistake = h("div", { class: "value", id: "mistake", hidden: true }), pace = h("span", { class: "badge", id: "pace", hidden: true });
   const pages = pager("Pages of keys", (from) => href("keys", { collection: params.collection, ...listOf(params), from }));
   const reading = task(), values = previews();
@@ -78,8 +78,6 @@ export function browse() {
       : params.where ? "No key matches." : params.prefix ? "No key starts with this prefix." : "There are no keys.";
     const offset = answer.error?.facts?.offset;
     unseen.hidden = !answer.parts_unseen;
-    warnings.hidden = !answer.warnings?.length;
-    text(warnings, (answer.warnings ?? []).map((warning) => `Warning: ${shown(warning)}.`).join(" "));
     mistake.hidden = offset === undefined;
     if (!mistake.hidden) mistake.replaceChildren(...marked(params.where, Number(offset)));
     if (!view.show(answer, () => !answer.keys.length && none)) return pages.hide();
@@ -159,13 +157,13 @@ export function browse() {
       values.clear();
       view.loading();
       pages.hide();
-      unseen.hidden = warnings.hidden = mistake.hidden = pace.hidden = true;
+      unseen.hidden = mistake.hidden = pace.hidden = true;
     }
     reading.start((signal) => whileVisible(signal, params.collection ? followCollection : followPlain));
     listed = wanted;
     draw();
   }
 
-  const element = h("section", { class: "card", id: "browse" }, h("div", { class: "card-head" }, title, pace), unseen, warnings, mistake, view.element, pages.element);
+  const element = h("section", { class: "card", id: "browse" }, h("div", { class: "card-head" }, title, pace), unseen, mistake, view.element, pages.element);
   return { element, show, close: reading.stop };
 }

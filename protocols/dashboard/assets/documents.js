@@ -24,7 +24,7 @@ export async function find({ collection, prefix, where, from }, limit, signal) {
     })));
     found.keys_read += Number(page.plan.keys_read);
     found.indexes = [...new Set([...found.indexes, ...page.plan.indexes])];
-    Object.assign(found, { next: page.next_page, revision: page.revision, warnings: page.warnings });
+    Object.assign(found, { next: page.next_page, revision: page.revision });
   }
   return found;
 }

@@ -230,7 +230,7 @@ impl Service for GrpcApi {
         let name = collection_key(&r.collection)?;
         let from = (r.from > 0).then_some(r.from);
         let ring = self.current_ring();
-        let span = span_from_wire(r.span);
+        let span = span_from_wire(r.span).map_err(malformed)?;
         self.account().charge_to_collection(&name);
         let waiter = self.account().reserve_waiter(span.size_bytes()).map_err(ApiError::from)?;
         let filter = r.filter.map(|filter| self.compile_filter(Some(&name), filter)).transpose()?;
@@ -311,13 +311,7 @@ impl GrpcApi {
         let progress =
             |watch: &Watch| v1::WatchResponse { revision: watch.delivered_up_to(), ..Default::default() };
         let (ring_name, mut sent_at) = (ring.map(|r| r.to_string()).unwrap_or_default(), Instant::now());
-        let warnings = filter.map(|(filter, _)| filter.warnings()).unwrap_or_default();
-        let first = v1::WatchResponse {
-            ring: ring_name,
-            warnings,
-            is_filtered: filter.is_some(),
-            ..progress(&watch)
-        };
+        let first = v1::WatchResponse { ring: ring_name, is_filtered: filter.is_some(), ..progress(&watch) };
         if responses.send(small(first)).await.is_err() {
             return gone();
         }

@@ -65,7 +65,7 @@ fn batch_to_wire(batch: KeyWatchBatch) -> v1::WatchKeysResponse {
         position: batch.position.unwrap_or_default().into(),
         is_listing: batch.is_listing,
         partitions_unreachable: u32::try_from(batch.unreachable).unwrap_or(u32::MAX),
-        warnings: batch.warnings,
+        warnings: Vec::new(),
     }
 }
 
@@ -165,7 +165,7 @@ impl GrpcApi {
             next_page: next_page.unwrap_or_default().into(),
             revision,
             plan: Some(v1::FindPlan { indexes, keys_read, indexed_reads, scans }),
-            warnings: find.filter.iter().flat_map(|filter| filter.warnings()).collect(),
+            warnings: Vec::new(),
         }))
     }
 
@@ -194,11 +194,7 @@ impl GrpcApi {
             while bytes > RESPONSE_BYTES_MAX && batch.events.len() > 1 {
                 let events = Vec::from_iter(batch.events.pop());
                 bytes -= events.iter().map(event_bytes).sum::<usize>();
-                self.send_batch(
-                    KeyWatchBatch { events, position: None, warnings: Vec::new(), ..batch },
-                    responses,
-                )
-                .await?;
+                self.send_batch(KeyWatchBatch { events, position: None, ..batch }, responses).await?;
             }
             self.send_batch(batch, responses).await?;
             batch = watcher.next().await?;

@@ -63,7 +63,7 @@ async fn a_watch_reports_writes_transactions_deletions_and_expiry() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_document_that_stops_matching_is_reported_as_gone() {
     let node = launch::node();
-    let (kv, filter) = (Client::connect([node.endpoint()]).await.unwrap(), Filter::new("state == failed"));
+    let (kv, filter) = (Client::connect([node.endpoint()]).await.unwrap(), Filter::new("state == `failed`"));
     let (jobs, state) = (kv.collection("jobs"), |state: &str| document(json!({"state": state})));
     let mut plain = kv.watch_keys("job/", Some(filter.clone()), Start::Now).await.unwrap();
     let mut ordered = jobs.watch_matching(Span::all(), None, filter).await.unwrap();

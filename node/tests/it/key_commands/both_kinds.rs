@@ -50,8 +50,7 @@ const STEPS: &[(&str, [Option<Expected>; 2])] = &[
     (r#"patch k {"on":true} -o json"#, both((0, r#""version":VERSION"#))),
     ("get k -o json", both(HAS_TTL)),
     ("get k --stale", both((0, r#"{"on":true}"#))),
-    ("find --where on!=True", both((0, "warning: True is taken as the text"))),
-    ("find --where on==True -o json", both((0, r#""warnings":["True is"#))),
+    ("find --where on!=True", both((2, "write true for the boolean"))),
     ("del k --if-version VERSION", both(OK)),
     (
         "txn incr_p/1_5 put_p/2_v get_p/2 del_j get_j",
@@ -66,8 +65,13 @@ const STEPS: &[(&str, [Option<Expected>; 2])] = &[
     ("get n -o json", both(HAS_TTL)),
     ("ls n --snapshot -o json", [Some(HAS_TTL), None]),
     ("incr n", both((0, "4\n"))),
-    ("get n -o table", [Some(HAS_NO_TTL), None]),
-    ("get n -o json", [None, Some(HAS_TTL)]),
+    ("cas n --json 4 4", both(OK)),
+    ("get n -o json", both(HAS_TTL)),
+    ("incr big 1e308", both(OK)),
+    ("incr big 1e308", both((4, "KV-VAL-040"))),
+    ("incr big 1e308 --ttl 1h", both((4, "KV-VAL-040"))),
+    ("txn incr_big_1e308", both((4, "KV-VAL-040"))),
+    ("get big -o table", [Some(HAS_NO_TTL), None]),
     ("put missing v --if-version 0", differs((4, "KV-CON-002"), OK)),
     ("put b --file -", both(OK)),
     ("cas b piped new", both(OK)),
@@ -140,12 +144,12 @@ async fn a_counter_counts_every_client_and_expires_while_it_is_in_use() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn other_clients_get_counters_and_warnings_from_the_node() {
+async fn other_clients_get_counters_and_errors_from_the_node() {
     let node = launch::node();
     for (call, body, status, part) in [
         ("kv/add_on_number_for", r#"{"key":"n","by":2,"ttl_milliseconds":9000}"#, 200, r#""value":2"#),
         ("kv/add_on_number_for", r#"{"key":"n","by":2}"#, 400, "has no TTL"),
-        ("documents/find", r#"{"filter":{"expression":"a == None"}}"#, 200, "None is taken as the text"),
+        ("documents/find", r#"{"filter":{"expression":"a == None"}}"#, 400, "write null for no value"),
     ] {
         let headers = [("content-type", "application/json")];
         let response = http_post(node.client_addr(), &format!("/kvnode/v1/{call}"), &headers, body).await;

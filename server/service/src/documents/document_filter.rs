@@ -88,11 +88,6 @@ impl Api {
 }
 
 impl DocumentFilter {
-    /// Probable mistakes in the expression.
-    pub fn warnings(&self) -> Vec<String> {
-        self.0.filter.warnings().to_vec()
-    }
-
     pub(super) fn source(&self) -> Arc<FilterSource> {
         Arc::clone(&self.0.source)
     }

@@ -65,8 +65,6 @@ pub struct KeyWatchBatch {
     pub is_listing: bool,
     /// The number of partitions whose changes are delayed.
     pub unreachable: usize,
-    /// In the first batch, the probable mistakes in the filter.
-    pub warnings: Vec<String>,
 }
 
 /// A watch of plain keys.
@@ -196,8 +194,7 @@ impl KeyWatcher {
 
     /// The batch that tells a client that the watch has started.
     pub fn first(&mut self) -> KeyWatchBatch {
-        let warnings = self.find.filter.iter().flat_map(DocumentFilter::warnings).collect();
-        KeyWatchBatch { warnings, ..self.batch(Vec::new()) }
+        self.batch(Vec::new())
     }
 
     /// The next batch. It takes a few seconds at most, and may have no events. Its memory is held until the next call.
@@ -228,13 +225,7 @@ impl KeyWatcher {
             self.is_position_new = false;
             encode_position(&self.position, &self.prefixes)
         });
-        KeyWatchBatch {
-            events,
-            position,
-            is_listing: self.is_listing,
-            unreachable: self.unreachable.len(),
-            warnings: Vec::new(),
-        }
+        KeyWatchBatch { events, position, is_listing: self.is_listing, unreachable: self.unreachable.len() }
     }
 
     async fn list(&mut self) -> Result<Vec<KeyState>, ApiError> {

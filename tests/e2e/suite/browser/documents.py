@@ -39,7 +39,7 @@ def filtered(context: BrowserContext) -> None:
         expect(tab.locator("#browse .preview")).to_contain_text('"city":"Oslo"')
         tab.fill("#where", "active == True")
         search(tab, "user/")
-        expect(tab.locator("#warnings")).to_contain_text("True")
+        expect(tab.locator("#browse").get_by_role("alert")).to_contain_text("write true")
         # The place is counted in characters, of which the emoji is one.
         tab.fill("#where", 'city == "\U0001f600<img src=x>" and ) age')
         search(tab, "user/")
