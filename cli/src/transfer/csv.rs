@@ -65,7 +65,7 @@ fn value_cell(value: &Value, guards: &mut Guards) -> (String, &'static str) {
 }
 
 /// The record in the cells of [`COLUMNS`].
-fn record(line: u64, cells: [Option<&Cell>; COLUMNS.len()]) -> Result<Record, ReadError> {
+fn record(line: u64, cells: [Option<&Cell>; COLUMNS.len()], is_export: bool) -> Result<Record, ReadError> {
     let invalid = |cause: String| ReadError::new(line, cause, "correct that cell");
     let [key, value, type_cell, ttl_ms, collection, key_base64] =
         cells.map(|cell| cell.map_or("", |cell| cell.text.as_str()));
@@ -77,7 +77,7 @@ fn record(line: u64, cells: [Option<&Cell>; COLUMNS.len()]) -> Result<Record, Re
     }
     let text = |column, cell| {
         let fix = "take the cell from the original export; if it is right as it is, remove that mark from the row's type";
-        marks.text(column, cell).map_err(|cause| ReadError::new(line, cause, fix))
+        marks.text(column, cell, is_export).map_err(|cause| ReadError::new(line, cause, fix))
     };
     let has_key = !key.is_empty() || cells[0].is_some_and(|cell| cell.is_quoted);
     let key = match (&*text("key", key)?, text("key_base64", key_base64)?.trim()) {
@@ -195,7 +195,7 @@ impl Parser {
                 if header.is_export() {
                     check_encoding(line, cells)?;
                 }
-                return Ok(Some((line, record(line, cells)?)));
+                return Ok(Some((line, record(line, cells, header.is_export())?)));
             }
         }
         Ok(None)

@@ -70,6 +70,7 @@ pub(super) fn parse_json<T: DeserializeOwned>(text: &str) -> Result<T, JsonError
         let cause = format!("its lists and objects would take more than {} MiB", TREE_BYTES_MAX >> 20);
         return Err(JsonError { lines_before: 0, cause });
     }
+    formats::json::check_member_names(text).map_err(|cause| JsonError { lines_before: 0, cause })?;
     serde_json::from_str(text).map_err(|e| {
         let lines_before = e.line().saturating_sub(1);
         let line_start: usize = text.split_inclusive('\n').take(lines_before).map(str::len).sum();

@@ -19,6 +19,8 @@ pub const INTEGER_DIGITS_MAX: usize = 1 << 16;
 const BYTES_KEY: &str = "$bytes";
 /// Very large integers are written in hexadecimal, because decimal conversion takes quadratic time.
 const HEX_KEY: &str = "$hex";
+/// serde_json takes an object whose first member has such a name for its own representation of a number.
+const RESERVED_PREFIX: &str = "$serde_json::private::";
 /// The size of the largest integer that is written in decimal.
 pub const INTEGER_BITS_MAX: u64 = 200_000;
 
@@ -80,11 +82,33 @@ pub fn value_of(json: Json) -> Result<Value, String> {
 
 /// Parses JSON text. The error points out look-alike characters such as typographic quotes.
 pub fn read(text: &str) -> Result<Json, String> {
+    check_member_names(text)?;
     serde_json::from_str(text).map_err(|e| {
         let lines = text.split_inclusive('\n').take(e.line().saturating_sub(1));
         let at = lines.map(str::len).sum::<usize>() + e.column().saturating_sub(1);
         format!("{e}{}", look_alike_hint(text, at))
     })
+}
+
+/// Refuses JSON text with an object that serde_json would silently turn into another value.
+pub fn check_member_names(text: &str) -> Result<(), String> {
+    // An escape may spell the name differently.
+    if !text.contains(RESERVED_PREFIX) && !text.contains("\\u00") {
+        return Ok(());
+    }
+    let mut rest = text;
+    while let Some(start) = rest.find('"') {
+        let mut strings = serde_json::Deserializer::from_str(&rest[start..]).into_iter::<String>();
+        // The caller's parser reports malformed text.
+        let Some(Ok(string)) = strings.next() else { break };
+        if string.starts_with(RESERVED_PREFIX) && rest[..start].trim_end().ends_with('{') {
+            return Err(format!(
+                "the name of an object's first member must not start with {RESERVED_PREFIX}"
+            ));
+        }
+        rest = &rest[start + strings.byte_offset()..];
+    }
+    Ok(())
 }
 
 fn from_json(json: Json, depth: usize) -> Result<Data, String> {
@@ -130,6 +154,18 @@ pub fn number(text: &str) -> Result<Data, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_object_never_becomes_a_number() {
+        for text in [
+            r#"{"$serde_json::private::Number": "12"}"#,
+            r#"["\"", {"a": { "\u0024serde_json::private::Number":"12"}}]"#,
+        ] {
+            assert!(parse(text).is_err_and(|cause| cause.contains("first member")), "{text}");
+        }
+        let harmless = r#"["{","$serde_json::private::Number",{"$":1,"$serde_json::private::Number":"12"}]"#;
+        assert_eq!(to_text(&parse(harmless).expect("valid")), harmless);
+    }
 
     #[test]
     fn json_round_trips() {

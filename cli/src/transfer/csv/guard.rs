@@ -1,9 +1,10 @@
 //! Protects cells from spreadsheets, which ignore quotes when they decide what a cell means.
 //!
 //! Invariants:
-//! 1. A spreadsheet takes no written cell for a formula. Such a cell gets a leading apostrophe, which reading removes.
-//! 2. With `--spreadsheet`, a cell that would be reformatted as a number, date or boolean also gets one. The row says so with a mark
-//!    after its type, as in `string+guarded_value`, because in files without marks that apostrophe is data.
+//! 1. A spreadsheet takes no written cell for a formula. Such a cell gets a leading apostrophe. Reading removes it only
+//!    from a file with all columns of an export, or where a mark says so, because in anyone else's file it is data.
+//! 2. With `--spreadsheet`, a cell that would be reformatted as a number, date or boolean also gets one. The row then has a mark
+//!    for each apostrophe after its type, as in `string+guarded_value`.
 //! 3. Where a mark shows that a cell was reformatted or cut off, the row is refused.
 
 use std::borrow::Cow;
@@ -100,7 +101,7 @@ impl Guards {
     fn add_marks(&mut self, column: &str, text: &str, is_formula: bool) -> bool {
         // A spreadsheet drops the quotes that tell the empty key from a missing one.
         let is_fragile = is_like_value(text) && !is_short_integer(text) || text.is_empty() && column == "key";
-        if is_fragile && !is_formula {
+        if is_fragile || is_formula {
             self.marks.push(format!("guarded_{column}"));
         }
         if text.len() > CELL_BYTES_MAX {
@@ -133,11 +134,16 @@ impl<'a> Marks<'a> {
         self.iter().find(|mark| *mark != LF && !columns.iter().any(|column| is_about(mark, column)))
     }
 
-    /// The text that was written to a cell, or why it is lost.
-    pub(super) fn text<'c>(self, column: &str, cell: &'c str) -> Result<Cow<'c, str>, String> {
+    /// The text that was written to a cell, or why it is lost. An export guards formulas even without a mark.
+    pub(super) fn text<'c>(
+        self,
+        column: &str,
+        cell: &'c str,
+        is_export: bool,
+    ) -> Result<Cow<'c, str>, String> {
         let is_guarded = self.iter().any(|mark| is_guard(mark, column));
         let text = match cell.strip_prefix('\'') {
-            Some(rest) if is_guarded || is_like_formula(rest) => rest,
+            Some(rest) if is_guarded || is_export && is_like_formula(rest) => rest,
             None if is_guarded && is_like_value(cell) => {
                 return Err(format!(
                     "the {column} \"{}\" has lost the apostrophe of guarded_{column}, so a spreadsheet may have reformatted it",

@@ -95,9 +95,9 @@ fn only_formulas_are_guarded_unless_the_export_is_for_a_spreadsheet() {
     // As releases 0.3 and 0.4 wrote the same key, value and type.
     let rows = [
         [r#""007","true",string"#, r#""'007","'true",string+guarded_key+guarded_value"#],
-        [r#""a","'=1+1",string"#, r#""a","'=1+1",string"#],
+        [r#""a","'=1+1",string"#, r#""a","'=1+1",string+guarded_value"#],
         [r#""b",1700000000000,integer"#, r#""b","'1700000000000",integer+guarded_value"#],
-        [r#""c",-1.234,double"#, r#""c","'-1.234",double"#],
+        [r#""c",-1.234,double"#, r#""c","'-1.234",double+guarded_value"#],
         ["\"d\",\"two\nlines\",string", "\"d\",\"two\nlines\",string+lf"],
         [&format!(r#""e","{long}",string"#), &format!(r#""e","{long}",string+value_bytes=32767"#)],
     ];
@@ -119,7 +119,16 @@ async fn an_apostrophe_is_data_in_a_row_without_marks() {
         \"007\",1885664902643712,integer,,,\n";
     assert_eq!(import(&node, &[], of_0_3).counts(), (0, [3, 0, 0, 0]));
     assert_eq!(import(&node, &[], "key,value\n'1/2,'true\n1.10,007\n").counts(), (0, [2, 0, 0, 0]));
-    for (key, text) in [("'007", "'1.10"), ("=a", "KÃ¶ln"), ("'1/2", "'true"), ("1.10", "007")] {
+    let without_columns = "key,value,type\n'=own,'-5,\n'=marked,'-5,string+guarded_key+guarded_value\n";
+    assert_eq!(import(&node, &[], without_columns).counts(), (0, [2, 0, 0, 0]));
+    for (key, text) in [
+        ("'=own", "'-5"),
+        ("=marked", "-5"),
+        ("'007", "'1.10"),
+        ("=a", "KÃ¶ln"),
+        ("'1/2", "'true"),
+        ("1.10", "007"),
+    ] {
         assert_eq!(kv.get(key).await.unwrap().unwrap().value, Value::string(text));
     }
     assert_eq!(kv.get("007").await.unwrap().unwrap().value, Value::int(1_885_664_902_643_712));
