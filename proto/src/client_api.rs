@@ -54,6 +54,9 @@ pub enum WireError {
     /// `absent: false`, or a condition without a kind.
     #[error("a condition that is neither absent = true nor a version")]
     BadCondition,
+    /// A span is missing, or names no keys.
+    #[error("a span without key, prefix or from_to; the prefix \"\" means all keys")]
+    NoSpan,
 }
 
 /// Converts a client's value to the stored form.

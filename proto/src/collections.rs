@@ -30,17 +30,21 @@ fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-/// Converts a client's key range. A missing one means all keys.
-pub fn span_from_wire(span: Option<v1::Span>) -> KeyRange {
-    match span.and_then(|s| s.kind) {
-        None => KeyRange::all(),
-        Some(Keys::Key(k)) => KeyRange::one(key(&k)),
-        Some(Keys::Prefix(p)) => KeyRange::prefix(p.as_bytes()),
-        Some(Keys::FromTo(v1::FromTo { from, to })) => {
+/// Converts the key range of a deletion or a condition, which must name its keys.
+fn named_span(span: Option<v1::Span>) -> Result<KeyRange, WireError> {
+    Ok(match span.and_then(|s| s.kind).ok_or(WireError::NoSpan)? {
+        Keys::Key(k) => KeyRange::one(key(&k)),
+        Keys::Prefix(p) => KeyRange::prefix(p.as_bytes()),
+        Keys::FromTo(v1::FromTo { from, to }) => {
             let until = if to.is_empty() { RangeEnd::Unbounded } else { RangeEnd::Before(key(&to)) };
             KeyRange { from: key(&from), until }
         }
-    }
+    })
+}
+
+/// Converts the key range of a read or a watch. An empty one means all keys, as the Rust client and the command line of 0.8 write it.
+pub fn span_from_wire(span: Option<v1::Span>) -> Result<KeyRange, WireError> {
+    if span == Some(v1::Span { kind: None }) { Ok(KeyRange::all()) } else { named_span(span) }
 }
 
 /// Converts a client's range request.
@@ -51,7 +55,7 @@ pub fn range_from_wire(range: v1::RangeRequest) -> Result<RangeQuery, WireError>
         Ok(v1::Shows::Count) => Projection::Count,
         Err(_) => return Err(WireError::NoKind("Shows")),
     };
-    let mut span = span_from_wire(range.span);
+    let mut span = span_from_wire(range.span)?;
     if range.reverse && !range.after.is_empty() {
         span.end_before(&key(&range.after));
     } else if !range.after.is_empty() {
@@ -82,7 +86,7 @@ fn compare(wire: v1::Compare) -> Result<Compare, WireError> {
         Other::Lease(id) => CompareOperand::Lease(id),
         Other::Value(v) => CompareOperand::Value(value_from_wire(Some(v))?),
     };
-    Ok(Compare { span: span_from_wire(wire.span), relation, target })
+    Ok(Compare { span: named_span(wire.span)?, relation, target })
 }
 
 fn operation(wire: v1::EditOperation) -> Result<Op, WireError> {
@@ -93,7 +97,7 @@ fn operation(wire: v1::EditOperation) -> Result<Op, WireError> {
             lease: (!p.keeps_lease).then_some(LeaseId(p.lease)),
             include_previous: p.shows_before,
         }),
-        Operation::Delete(d) => Op::Delete { span: span_from_wire(d.span), include_previous: d.shows_before },
+        Operation::Delete(d) => Op::Delete { span: named_span(d.span)?, include_previous: d.shows_before },
         Operation::Range(r) if r.stale.is_some() => return Err(WireError::StaleInTransaction),
         Operation::Range(r) if r.reverse => return Err(WireError::ReverseInEdit),
         Operation::Range(r) => Op::Range(range_from_wire(r)?),
@@ -212,6 +216,27 @@ mod tests {
         );
         assert!(convert(Keys::Key("k".to_owned()), "k").is_empty());
         assert!(convert(Keys::Key("k".to_owned()), "j").contains(&key("k")));
+    }
+
+    #[test]
+    fn a_deletion_or_a_condition_names_its_keys() {
+        let delete = |span| {
+            let kind = Some(Operation::Delete(v1::DeleteItems { span, shows_before: false }));
+            edit_from_wire(v1::EditRequest { then: vec![v1::EditOperation { kind }], ..Default::default() })
+        };
+        for span in [None, Some(v1::Span::default())] {
+            assert_eq!(delete(span.clone()), Err(WireError::NoSpan));
+            let condition = v1::Compare { span, target: Some(Other::Puts(0)), ..Default::default() };
+            assert_eq!(compare(condition), Err(WireError::NoSpan));
+        }
+        let all = delete(Some(v1::Span { kind: Some(Keys::Prefix(String::new())) })).expect("well formed");
+        assert_eq!(all.success, [Op::Delete { span: KeyRange::all(), include_previous: false }]);
+    }
+
+    #[test]
+    fn a_read_needs_a_span_which_may_be_empty() {
+        assert_eq!(range_from_wire(v1::RangeRequest::default()), Err(WireError::NoSpan));
+        assert_eq!(span_from_wire(Some(v1::Span::default())), Ok(KeyRange::all()));
     }
 
     #[test]

@@ -705,7 +705,8 @@ type Span struct {
 	sizeCache     protoimpl.SizeCache
 	unknownFields protoimpl.UnknownFields
 
-	// If unset, the span contains all keys.
+	// Required. The prefix "" means all keys. Only a read or a watch in gRPC also
+	// takes a span without a kind for all keys.
 	//
 	// Types that are assignable to Kind:
 	//
@@ -3271,7 +3272,8 @@ type WatchResponse struct {
 	// In the first message: whether the filter applies. A node of a release before
 	// 0.5 ignores it.
 	IsFiltered bool `protobuf:"varint,4,opt,name=is_filtered,json=isFiltered,proto3" json:"is_filtered,omitempty"`
-	// In the first message: probable mistakes in the filter.
+	// Set only by a node before release 0.9, which accepts words without quotes
+	// in a filter.
 	Warnings []string `protobuf:"bytes,5,rep,name=warnings,proto3" json:"warnings,omitempty"`
 }
 

@@ -190,7 +190,8 @@ type FindResponse struct {
 	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	// How this page was found.
 	Plan *FindPlan `protobuf:"bytes,4,opt,name=plan,proto3" json:"plan,omitempty"`
-	// Probable mistakes in the filter, such as a word that was taken for text.
+	// Set only by a node before release 0.9, which accepts words without quotes
+	// in a filter.
 	Warnings []string `protobuf:"bytes,5,rep,name=warnings,proto3" json:"warnings,omitempty"`
 }
 
@@ -544,7 +545,8 @@ type WatchKeysResponse struct {
 	// The number of partitions that this node cannot reach at the moment. Their
 	// changes follow when it can.
 	PartitionsUnreachable uint32 `protobuf:"varint,4,opt,name=partitions_unreachable,json=partitionsUnreachable,proto3" json:"partitions_unreachable,omitempty"`
-	// In the first message: probable mistakes in the filter.
+	// Set only by a node before release 0.9, which accepts words without quotes
+	// in a filter.
 	Warnings []string `protobuf:"bytes,5,rep,name=warnings,proto3" json:"warnings,omitempty"`
 }
 

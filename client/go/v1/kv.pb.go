@@ -1358,7 +1358,7 @@ func (x *AddDelOnListResponse) GetVersion() uint64 {
 	return 0
 }
 
-// Changes a part of a document. A TTL of the key starts again.
+// Changes a part of a document.
 type PatchRequest struct {
 	state         protoimpl.MessageState
 	sizeCache     protoimpl.SizeCache

@@ -32,9 +32,11 @@ type KvClient interface {
 	// is not an error.
 	Delete(ctx context.Context, in *DeleteRequest, opts ...grpc.CallOption) (*DeleteResponse, error)
 	// Compare-and-swap: writes a key if its value is the expected one. Returns
-	// NOT_FOUND if it does not exist.
+	// NOT_FOUND if it does not exist. From feature level 7 on, this call,
+	// AddOnNumber, AddDelOnList and Patch keep the key's time of expiry.
 	TestAndSet(ctx context.Context, in *TestAndSetRequest, opts ...grpc.CallOption) (*TestAndSetResponse, error)
-	// Adds to a number, and removes the key's TTL. A missing key counts as zero.
+	// Adds to a number. A missing key counts as zero. From feature level 7 on, a
+	// sum that is not finite is FAILED_PRECONDITION.
 	AddOnNumber(ctx context.Context, in *AddOnNumberRequest, opts ...grpc.CallOption) (*AddOnNumberResponse, error)
 	// Like AddOnNumber, for a counter that expires. A TTL that is running is
 	// kept, and a key without one gets that of the request. Returns
@@ -247,9 +249,11 @@ type KvServer interface {
 	// is not an error.
 	Delete(context.Context, *DeleteRequest) (*DeleteResponse, error)
 	// Compare-and-swap: writes a key if its value is the expected one. Returns
-	// NOT_FOUND if it does not exist.
+	// NOT_FOUND if it does not exist. From feature level 7 on, this call,
+	// AddOnNumber, AddDelOnList and Patch keep the key's time of expiry.
 	TestAndSet(context.Context, *TestAndSetRequest) (*TestAndSetResponse, error)
-	// Adds to a number, and removes the key's TTL. A missing key counts as zero.
+	// Adds to a number. A missing key counts as zero. From feature level 7 on, a
+	// sum that is not finite is FAILED_PRECONDITION.
 	AddOnNumber(context.Context, *AddOnNumberRequest) (*AddOnNumberResponse, error)
 	// Like AddOnNumber, for a counter that expires. A TTL that is running is
 	// kept, and a key without one gets that of the request. Returns

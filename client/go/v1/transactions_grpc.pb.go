@@ -34,6 +34,9 @@ type TransactionsClient interface {
 	// unless it has committed. If the error has the metadata "fenced" and comes
 	// within 50 s of the first request, it was not applied: start again with a new
 	// commit_id.
+	//
+	// If a channel's retry policy repeats a commit that writes and has no commit_id,
+	// the node does not run it, and reports an unknown outcome.
 	Execute(ctx context.Context, in *ExecuteRequest, opts ...grpc.CallOption) (*ExecuteResponse, error)
 	// Commits a transaction of plain keys and one collection at most once, however
 	// often and however late the request arrives. It needs feature level 6.
@@ -107,6 +110,9 @@ type TransactionsServer interface {
 	// unless it has committed. If the error has the metadata "fenced" and comes
 	// within 50 s of the first request, it was not applied: start again with a new
 	// commit_id.
+	//
+	// If a channel's retry policy repeats a commit that writes and has no commit_id,
+	// the node does not run it, and reports an unknown outcome.
 	Execute(context.Context, *ExecuteRequest) (*ExecuteResponse, error)
 	// Commits a transaction of plain keys and one collection at most once, however
 	// often and however late the request arrives. It needs feature level 6.

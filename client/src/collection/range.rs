@@ -29,7 +29,7 @@ impl Span {
 
     /// All keys.
     pub fn all() -> Span {
-        Span(v1::Span { kind: None })
+        Span::prefix("")
     }
 }
 

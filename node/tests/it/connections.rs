@@ -181,7 +181,7 @@ fn a_client_that_disconnects_leaves_the_queue_of_a_lock() {
 /// The watches that HTTP/1 has, each with its request.
 const WATCHES: [(&str, &str); 3] = [
     ("/kvnode/v1/documents/watch_keys", "{}"),
-    ("/kvnode/v1/collections/watch", r#"{"collection":"c"}"#),
+    ("/kvnode/v1/collections/watch", r#"{"collection":"c","span":{"prefix":""}}"#),
     ("/v3/watch", r#"{"create_request":{"key":"aw=="}}"#),
 ];
 

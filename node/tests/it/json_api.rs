@@ -156,6 +156,29 @@ async fn a_request_that_is_not_understood_changes_nothing_and_says_why() {
             (400, "KV-REQ-001"),
             "to: expected a key",
         ),
+        ("kv/put", r#"{"value":1}"#, (400, "KV-REQ-001"), "key: expected a key"),
+        ("kv/get", r#"{"key":null}"#, (400, "KV-REQ-001"), "key: expected a key"),
+        ("kv/batch", r#"{"operations":[{"delete":{}}]}"#, (400, "KV-REQ-001"), "delete.key: expected a key"),
+        (
+            "collections/edit",
+            r#"{"then":[{"put":{"value":1}}]}"#,
+            (400, "KV-REQ-001"),
+            "put.key: expected a key",
+        ),
+        ("collections/edit", r#"{"conditions":[{"puts":0}]}"#, (400, "KV-REQ-001"), "span: expected key"),
+        (
+            "collections/range",
+            r#"{"collection":"c","span":{"key":null}}"#,
+            (400, "KV-REQ-001"),
+            "span: expected key",
+        ),
+        ("collections/watch", r#"{"collection":"c"}"#, (400, "KV-REQ-001"), "span: expected key"),
+        (
+            "kv/put",
+            r#"{"key":"k","value":{"$serde_json::private::Number":"1"}}"#,
+            (400, "KV-REQ-001"),
+            "first member",
+        ),
         ("kv/put", r#"{"key":7,"value":1}"#, (400, "KV-REQ-001"), "key: expected a string"),
         (
             "kv/put",
@@ -179,6 +202,19 @@ async fn a_request_that_is_not_understood_changes_nothing_and_says_why() {
         assert_eq!((response.status, response.header("allow")), (405, "POST"));
     }
     assert_eq!(node.changes(), 0);
+}
+
+#[tokio::test]
+async fn the_empty_key_and_the_empty_prefix_can_be_named() {
+    let node = FaultyNode::start().await;
+    call(node.addr, "kv/put", json!({ "key": "", "value": 1 })).await;
+    assert_eq!(call(node.addr, "kv/get", json!({ "key": "" })).await["value"], 1);
+    let puts = ["", "a"].map(|key| json!({ "put": { "key": key, "value": 1 } }));
+    call(node.addr, "collections/edit", json!({ "collection": "c", "then": puts })).await;
+    for (span, count) in [(json!({ "key": "" }), "1"), (json!({ "prefix": "" }), "2")] {
+        let page = call(node.addr, "collections/range", json!({ "collection": "c", "span": span })).await;
+        assert_eq!(page["count"], count);
+    }
 }
 
 #[tokio::test]
@@ -219,7 +255,7 @@ async fn users_and_their_permissions_apply() {
     let lock = r#"{"collection":"c","name":"l","lease":1}"#;
     for (method, body) in [
         ("kv/put", put("x").as_str()),
-        ("collections/watch", r#"{"collection":"c"}"#),
+        ("collections/watch", r#"{"collection":"c","span":{"prefix":""}}"#),
         ("collections/lock", lock),
         ("collections/unlock", lock),
         ("cluster/leave", ""),
@@ -265,8 +301,13 @@ async fn a_watch_has_one_line_for_each_revision_and_ends_with_its_error() {
     let deleted = watch.next_change().await;
     assert_eq!((&deleted["revision"], deleted["events"][0]["item"].get("value")), (&last["revision"], None));
 
-    let future =
-        call_with(addr, "collections/watch", &[], r#"{"collection":"c","from":"4000000000000000000"}"#).await;
+    let future = call_with(
+        addr,
+        "collections/watch",
+        &[],
+        r#"{"collection":"c","span":{"prefix":""},"from":"4000000000000000000"}"#,
+    )
+    .await;
     assert_error(future, (400, "KV-COL-002"));
     call(addr, "collections/compact", json!({ "collection": "c", "revision": last["revision"] })).await;
     let mut late = Watch::open(addr, json!({ "collection": "c", "from": first })).await;

@@ -153,7 +153,11 @@ async fn waits_count_towards_the_memory_limit() {
 #[ignore = "slow"]
 async fn watches_count_towards_the_memory_limit() {
     let (_node, mut client) = small_node().await;
-    let watch = v1::WatchRequest { collection: "locks".to_owned(), ..Default::default() };
+    let watch = v1::WatchRequest {
+        collection: "locks".to_owned(),
+        span: Some(v1::Span { kind: Some(v1::span::Kind::Prefix(String::new())) }),
+        ..Default::default()
+    };
     let mut open = Vec::new();
     let refusal = loop {
         assert!(open.len() < TOO_MANY_CALLS);

@@ -5573,7 +5573,7 @@ pub struct AddDelOnListResponse {
     #[prost(uint64, tag = "1")]
     pub version: u64,
 }
-/// Changes a part of a document. A TTL of the key starts again.
+/// Changes a part of a document.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PatchRequest {
     /// The key.
@@ -6064,7 +6064,8 @@ pub mod kv_client {
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Compare-and-swap: writes a key if its value is the expected one. Returns
-        /// NOT_FOUND if it does not exist.
+        /// NOT_FOUND if it does not exist. From feature level 7 on, this call,
+        /// AddOnNumber, AddDelOnList and Patch keep the key's time of expiry.
         pub async fn test_and_set(
             &mut self,
             request: impl tonic::IntoRequest<super::TestAndSetRequest>,
@@ -6086,7 +6087,8 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "TestAndSet"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Adds to a number, and removes the key's TTL. A missing key counts as zero.
+        /// Adds to a number. A missing key counts as zero. From feature level 7 on, a
+        /// sum that is not finite is FAILED_PRECONDITION.
         pub async fn add_on_number(
             &mut self,
             request: impl tonic::IntoRequest<super::AddOnNumberRequest>,
@@ -6329,7 +6331,8 @@ pub mod kv_server {
             request: tonic::Request<super::DeleteRequest>,
         ) -> std::result::Result<tonic::Response<super::DeleteResponse>, tonic::Status>;
         /// Compare-and-swap: writes a key if its value is the expected one. Returns
-        /// NOT_FOUND if it does not exist.
+        /// NOT_FOUND if it does not exist. From feature level 7 on, this call,
+        /// AddOnNumber, AddDelOnList and Patch keep the key's time of expiry.
         async fn test_and_set(
             &self,
             request: tonic::Request<super::TestAndSetRequest>,
@@ -6337,7 +6340,8 @@ pub mod kv_server {
             tonic::Response<super::TestAndSetResponse>,
             tonic::Status,
         >;
-        /// Adds to a number, and removes the key's TTL. A missing key counts as zero.
+        /// Adds to a number. A missing key counts as zero. From feature level 7 on, a
+        /// sum that is not finite is FAILED_PRECONDITION.
         async fn add_on_number(
             &self,
             request: tonic::Request<super::AddOnNumberRequest>,
@@ -7267,13 +7271,15 @@ pub struct DeleteCollectionResponse {
 /// A contiguous range of keys in byte order.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Span {
-    /// If unset, the span contains all keys.
+    /// Required. The prefix "" means all keys. Only a read or a watch in gRPC also
+    /// takes a span without a kind for all keys.
     #[prost(oneof = "span::Kind", tags = "1, 2, 3")]
     pub kind: ::core::option::Option<span::Kind>,
 }
 /// Nested message and enum types in `Span`.
 pub mod span {
-    /// If unset, the span contains all keys.
+    /// Required. The prefix "" means all keys. Only a read or a watch in gRPC also
+    /// takes a span without a kind for all keys.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Kind {
         /// One key.
@@ -7868,7 +7874,8 @@ pub struct WatchResponse {
     /// 0.5 ignores it.
     #[prost(bool, tag = "4")]
     pub is_filtered: bool,
-    /// In the first message: probable mistakes in the filter.
+    /// Set only by a node before release 0.9, which accepts words without quotes
+    /// in a filter.
     #[prost(string, repeated, tag = "5")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -9507,7 +9514,8 @@ pub struct FindResponse {
     /// How this page was found.
     #[prost(message, optional, tag = "4")]
     pub plan: ::core::option::Option<FindPlan>,
-    /// Probable mistakes in the filter, such as a word that was taken for text.
+    /// Set only by a node before release 0.9, which accepts words without quotes
+    /// in a filter.
     #[prost(string, repeated, tag = "5")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -9591,7 +9599,8 @@ pub struct WatchKeysResponse {
     /// changes follow when it can.
     #[prost(uint32, tag = "4")]
     pub partitions_unreachable: u32,
-    /// In the first message: probable mistakes in the filter.
+    /// Set only by a node before release 0.9, which accepts words without quotes
+    /// in a filter.
     #[prost(string, repeated, tag = "5")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -11734,6 +11743,9 @@ pub mod transactions_client {
         /// unless it has committed. If the error has the metadata "fenced" and comes
         /// within 50 s of the first request, it was not applied: start again with a new
         /// commit_id.
+        ///
+        /// If a channel's retry policy repeats a commit that writes and has no commit_id,
+        /// the node does not run it, and reports an unknown outcome.
         pub async fn execute(
             &mut self,
             request: impl tonic::IntoRequest<super::ExecuteRequest>,
@@ -11845,6 +11857,9 @@ pub mod transactions_server {
         /// unless it has committed. If the error has the metadata "fenced" and comes
         /// within 50 s of the first request, it was not applied: start again with a new
         /// commit_id.
+        ///
+        /// If a channel's retry policy repeats a commit that writes and has no commit_id,
+        /// the node does not run it, and reports an unknown outcome.
         async fn execute(
             &self,
             request: tonic::Request<super::ExecuteRequest>,

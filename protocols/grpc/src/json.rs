@@ -33,9 +33,10 @@ const TEXT_FACTOR: usize = 2;
 const OPTIONS: Options = Options {
     ignores_unknown_fields: false,
     writes_defaults: true,
-    // An empty span means all keys, and a script's unset variable easily becomes `null`.
+    // A script's unset variable easily becomes `null`, which must stand neither for the empty key nor for all keys.
     required_fields: &[
-        ("kvnode.v1.DeleteItems.span", r#"expected key, prefix or from_to; {"prefix": ""} deletes all keys"#),
+        (".key", r#"expected a key, or "" for the empty key"#),
+        (".span", r#"expected key, prefix or from_to; {"prefix": ""} means all keys"#),
         ("kvnode.v1.FromTo.from", r#"expected a key, or "" for no lower bound"#),
         ("kvnode.v1.FromTo.to", r#"expected a key, or "" for no upper bound"#),
     ],

@@ -64,7 +64,10 @@ async fn a_user_with_permission_for_one_half_changes_and_learns_nothing_of_the_o
         assert_error(call_as(&ring, token, "transactions/point", &request).await, (403, "KV-ACC-003"));
     }
     assert_eq!(as_root("kv/get", json!({ "key": "job/1" })).await["value"], "secret");
-    assert_eq!(as_root("collections/range", json!({ "collection": "control" })).await["revision"], revision);
+    assert_eq!(
+        as_root("collections/range", json!({ "collection": "control", "span": { "prefix": "" } })).await["revision"],
+        revision
+    );
 
     let own = json!({ "commit_id": id(1), "point": point, "collection": "control", "edit": put("claim/1", &unused) });
     assert_eq!(call_as(&ring, &inside, "transactions/commit", &own).await.1["committed"], true);

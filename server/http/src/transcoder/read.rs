@@ -87,7 +87,9 @@ impl Transcoder {
             self.read_field(&field, json, &mut message).map_err(|e| e.inside(&name))?;
             given.push(field);
         }
-        for field in kind.fields().filter(|field| !given.contains(field)) {
+        for field in
+            kind.fields().filter(|field| !given.contains(field) && field.containing_oneof().is_none())
+        {
             self.check_optional(&field).map_err(|e| e.inside(field.name()))?;
         }
         Ok(message)
@@ -95,7 +97,8 @@ impl Transcoder {
 
     /// Fails for one of the required fields.
     fn check_optional(&self, field: &FieldDescriptor) -> Result<(), InvalidField> {
-        let required = self.options.required_fields.iter().find(|(name, _)| *name == field.full_name());
+        let required =
+            self.options.required_fields.iter().find(|(name, _)| field.full_name().ends_with(name));
         required.map_or(Ok(()), |(_, reason)| Err(InvalidField::new(*reason)))
     }
 

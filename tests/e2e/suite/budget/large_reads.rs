@@ -39,7 +39,11 @@ fn routes() -> Vec<(&'static str, Call, usize)> {
     let operations: Vec<v1::Operation> = keys().map(get_of).collect();
     let batch = v1::BatchRequest { operations: operations.clone() };
     let execute = v1::ExecuteRequest { operations, only_reads: true, ..Default::default() };
-    let range = v1::RangeRequest { collection: SHARED.into(), ..Default::default() };
+    let range = v1::RangeRequest {
+        collection: SHARED.into(),
+        span: Some(v1::Span { kind: Some(v1::span::Kind::Prefix(String::new())) }),
+        ..Default::default()
+    };
     let etcd_range = etcd::RangeRequest { key: "d".into(), range_end: "e".into(), ..Default::default() };
     let etcd_reads = each(|key| json!({ "request_range": { "key": STANDARD.encode(key) } }));
     let etcd_span = json!({ "key": STANDARD.encode("d"), "range_end": STANDARD.encode("e") });
@@ -52,7 +56,10 @@ fn routes() -> Vec<(&'static str, Call, usize)> {
             "JSON transaction",
             post("/kvnode/v1/transactions/execute", &json!({ "operations": gets, "only_reads": true })),
         ),
-        ("JSON range", post("/kvnode/v1/collections/range", &json!({ "collection": SHARED }))),
+        (
+            "JSON range",
+            post("/kvnode/v1/collections/range", &json!({ "collection": SHARED, "span": { "prefix": "" } })),
+        ),
         ("gRPC batch", Call::Grpc("/kvnode.v1.Kv/Batch", framed(&batch))),
         ("gRPC transaction", Call::Grpc("/kvnode.v1.Transactions/Execute", framed(&execute))),
         ("gRPC range", Call::Grpc("/kvnode.v1.Collections/Range", framed(&range))),

@@ -68,7 +68,11 @@ pub(super) fn all() -> Vec<Row> {
             ),
             waiter: Call::Grpc(
                 "/kvnode.v1.Collections/Watch",
-                framed(&v1::WatchRequest { collection: SHARED.into(), ..Default::default() }),
+                framed(&v1::WatchRequest {
+                    collection: SHARED.into(),
+                    span: Some(v1::Span { kind: Some(v1::span::Kind::Prefix(String::new())) }),
+                    ..Default::default()
+                }),
             ),
             is_watch: true,
         },
@@ -76,8 +80,14 @@ pub(super) fn all() -> Vec<Row> {
             name: "JSON",
             folder: "grpc",
             largest: post("/kvnode/v1/kv/put", &json!({ "key": "large", "value": large })),
-            unread: post("/kvnode/v1/collections/range", &json!({ "collection": SHARED })),
-            waiter: post("/kvnode/v1/collections/watch", &json!({ "collection": SHARED })),
+            unread: post(
+                "/kvnode/v1/collections/range",
+                &json!({ "collection": SHARED, "span": { "prefix": "" } }),
+            ),
+            waiter: post(
+                "/kvnode/v1/collections/watch",
+                &json!({ "collection": SHARED, "span": { "prefix": "" } }),
+            ),
             is_watch: true,
         },
         Row {
