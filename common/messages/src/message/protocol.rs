@@ -258,6 +258,7 @@ impl Wire for ChangeRefusal {
             | Self::TooLarge { .. }
             | Self::Locked => Protocol::OLDEST,
             Self::Patch(error) => error.reason.needs(),
+            Self::NotFinite => Capability::SafeUpdates.protocol(),
         }
     }
 }
