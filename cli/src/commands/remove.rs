@@ -10,8 +10,7 @@ use client::Client;
 use errors::Diagnostic;
 use formats::health;
 use formats::status::{self, address_of, id_of};
-use proto::v1::member::State;
-use proto::v1::{Member, NodeKind, StatusResponse};
+use proto::v1::StatusResponse;
 use serde_json::json;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -26,10 +25,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
     long_about = "Retire a node that is down for good.\n\nA ring waits for a durable node that is down, because it can \
     return with its data. If its machine or disk is lost, this command tells the ring so. The node can never rejoin with its \
     data directory. Make sure that it is off: a node that is only cut off may hold the newest copy of some keys. To take out \
-    a running node, use 'kvnode leave NODE'.\n\nIf the members that this node cannot reach are a quorum, they may still be \
-    serving, and the removal is only pending: contact with the member cancels it. It becomes final once enough other \
-    members are back, or by 'kvnode salvage --yes' at the same node. If they are exactly half, as in a ring of two, \
-    the removal is final: never run it on both sides of a network partition.",
+    a running node, use 'kvnode leave NODE'.\n\nUnless this node reaches a strict majority of every key's replicas, the others \
+    may still be running, and the removal is only pending: contact with the member cancels it. It becomes final once enough \
+    other members are back, or by 'kvnode salvage --yes' at the same node. A ring of two always needs that step.",
     after_help = "Examples:\n  kvnode remove n-5c1f0e8a7b3d2946\n  kvnode remove 10.2.1.5 --yes"
 )]
 pub(crate) struct Remove {
@@ -38,20 +36,6 @@ pub(crate) struct Remove {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
-}
-
-const EVEN_SPLIT: &str = "Half of the replicas are unreachable, so this node cannot tell whether they are down or only cut off. If the \
-    removed node still runs, and this one is removed there too, both sides accept writes, and the writes of one side must later be \
-    discarded. Check on its machine that it is off.";
-
-/// Whether the unreachable members may be exactly half of a partition's. Then neither side has a quorum, and each can remove the other.
-fn is_even_split(members: &[Member], replication_factor: u32) -> bool {
-    let is_replaced = |m: &&Member| m.state() == State::Dead && m.kind() == NodeKind::Durable && !m.is_absent;
-    let holders = members.iter().filter(|m| m.state() != State::Left && m.kind() != NodeKind::Gateway);
-    let holders = holders.filter(|m| !is_replaced(m));
-    let unreachable = holders.clone().filter(|m| matches!(m.state(), State::Dead | State::Suspected)).count();
-    let (holders, factor) = (holders.count(), usize::try_from(replication_factor).unwrap_or(usize::MAX));
-    unreachable > 0 && [holders, holders.min(factor)].contains(&(2 * unreachable))
 }
 
 fn is_settled(status: &StatusResponse) -> bool {
@@ -73,15 +57,11 @@ async fn settled_status(client: &Client, wait: Duration) -> Option<StatusRespons
 impl Remove {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let mut node = Addressed::first(target).await?;
-        // The removal does not depend on the warning.
-        let members = node.client.members().await.unwrap_or_default();
-        let mut risk = is_even_split(&members, node.status.replication_factor).then_some(EVEN_SPLIT);
         let mut r = node.client.remove_member(&self.node, self.yes).await.map_err(diagnose_new_call)?;
         if !r.executed && !r.already_gone {
             let (id, address) = (id_of(r.node.as_ref()), address_of(r.node.as_ref()));
-            let risk = risk.take().map(|risk| format!(" {risk}")).unwrap_or_default();
             confirm(&format!(
-                "{id} at {address} must be off for good: once removed, it can never return with its data.{risk}"
+                "{id} at {address} must be off for good: once removed, it can never return with its data."
             ))?;
             node = node.again(target).await?;
             r = node.client.remove_member(&id, true).await.map_err(diagnose_new_call)?;
@@ -89,7 +69,7 @@ impl Remove {
         let (id, address) = (id_of(r.node.as_ref()), address_of(r.node.as_ref()));
         let mut lines = vec![match r.executed {
             true if r.pending => format!(
-                "the removal of {id} at {address} is pending, because the unreachable members may still be serving as a quorum. \
+                "the removal of {id} at {address} is pending, because this node reaches no majority, and the others may still be running. \
                  Contact cancels it. If they are lost for good, remove each at this node, then see what would be lost: {}",
                 node.command(target, "salvage")
             ),
@@ -112,7 +92,7 @@ impl Remove {
             "status": after.as_ref().map(status::status),
         });
         let table = rows(&["NODE", "OVERLAY", "EXECUTED"], vec![vec![id, address, r.executed.to_string()]]);
-        let mut notes = Vec::from_iter(risk.filter(|_| is_final).map(|risk| format!("warning: {risk}")));
+        let mut notes = Vec::new();
         if is_final && after.is_some_and(|status| !is_settled(&status)) {
             notes.push(
                 "the ring may still be replacing the node: check 'kvnode status' before you act on a finding"

@@ -1,7 +1,8 @@
 //! `kvnode remove`: retires a node that will not return. Its partitions then treat it as proved dead.
 //!
 //! The command needs no quorum, because disaster recovery starts with it. But the node that runs it may be the one that
-//! is cut off. If the members that it cannot reach could be serving without it, the removal is only *pending*.
+//! is cut off. Unless it reaches a strict majority of every partition, the removal is only *pending*. Otherwise two halves
+//! could remove each other, and both accept writes.
 //!
 //! Invariants:
 //! 1. A pending removal is told to no other node, and is no proof of death.
@@ -44,7 +45,7 @@ impl Removals {
         if needs_survey(ctx, replicas) && self.surveys.len() < SURVEYS_MAX {
             return self.surveys.push((Survey::begin(ctx), Some((request, id))));
         }
-        let outcome = remove(ctx, replicas, id, false);
+        let outcome = remove(ctx, replicas, id, may_lack_majority(ctx, replicas, None));
         ctx.reply(request, Reply::Removed(outcome));
     }
 
@@ -71,7 +72,7 @@ impl Removals {
             return;
         }
         if !needs_survey(ctx, replicas) {
-            check_pending(ctx, replicas, false);
+            check_pending(ctx, replicas, may_lack_majority(ctx, replicas, None));
         } else if self.surveys.is_empty() {
             self.surveys.push((Survey::begin(ctx), None));
         }
@@ -84,19 +85,21 @@ fn conclude(
     survey: &Survey,
     command: Option<(RequestId, NodeId)>,
 ) {
-    let has_quorums = ctx.partitions.all().all(|id| survey.has_quorum(id));
-    let Some((request, id)) = command else { return check_pending(ctx, replicas, has_quorums) };
-    let outcome = remove(ctx, replicas, id, has_quorums);
+    let lacks_majority = may_lack_majority(ctx, replicas, Some(survey));
+    let Some((request, id)) = command else { return check_pending(ctx, replicas, lacks_majority) };
+    let outcome = remove(ctx, replicas, id, lacks_majority);
     ctx.reply(request, Reply::Removed(outcome));
 }
 
-/// Whether only replaced members make it seem that this node may be outvoted.
+/// Whether a survey could show a majority that this node does not know of.
 fn needs_survey(ctx: &Context, replicas: &Replicas) -> bool {
-    ctx.phase != Phase::Left && may_be_outvoted(ctx, replicas, false) && !may_be_outvoted(ctx, replicas, true)
+    matches!(ctx.phase, Phase::Member | Phase::Leaving)
+        && may_lack_majority(ctx, replicas, None)
+        && !may_be_outvoted(ctx, replicas, true)
 }
 
-/// Removes a node, unless it is still in contact. `has_quorums` is the result of a survey that has just ended.
-fn remove(ctx: &mut Context, replicas: &mut Replicas, id: NodeId, has_quorums: bool) -> RemoveOutcome {
+/// Removes a node, unless it is still in contact.
+fn remove(ctx: &mut Context, replicas: &mut Replicas, id: NodeId, lacks_majority: bool) -> RemoveOutcome {
     if !matches!(ctx.phase, Phase::Member | Phase::Leaving) {
         return RemoveOutcome::NotReady;
     }
@@ -114,7 +117,7 @@ fn remove(ctx: &mut Context, replicas: &mut Replicas, id: NodeId, has_quorums: b
         None => replicas.iter().flat_map(|p| &p.log.members().nodes).find(|n| n.id == id).copied(),
     };
     let Some(node) = node else { return RemoveOutcome::Unknown };
-    if !ctx.process.is_dead(id) && may_be_outvoted(ctx, replicas, has_quorums) {
+    if !ctx.process.is_dead(id) && lacks_majority {
         let removal = PendingRemoval { node, requested_at: ctx.now, outvoted_at: ctx.now };
         ctx.peers.pending_removals.insert(id, removal);
         return RemoveOutcome::Pending(node);
@@ -123,11 +126,30 @@ fn remove(ctx: &mut Context, replicas: &mut Replicas, id: NodeId, has_quorums: b
     RemoveOutcome::Removed(node)
 }
 
-/// Whether the members that are unreachable, and not proved dead, may be a quorum of some partition.
+/// Whether this node may reach no strict majority of some partition. `survey` has just ended.
+fn may_lack_majority(ctx: &Context, replicas: &Replicas, survey: Option<&Survey>) -> bool {
+    let Some(survey) = survey else {
+        return may_be_outvoted(ctx, replicas, false) || lacks_replicas(ctx, replicas);
+    };
+    let mut memberships = ctx.partitions.all().filter_map(|id| survey.newest_members(id));
+    memberships.any(|members| is_half_unreachable(ctx, &members.nodes))
+        || may_be_outvoted(ctx, replicas, ctx.partitions.all().all(|id| survey.has_quorum(id)))
+}
+
+/// Whether only other nodes know the members of some partition. A node that has joined one half of it gets no replica.
+fn lacks_replicas(ctx: &Context, replicas: &Replicas) -> bool {
+    ctx.partitions.all().any(|id| replicas.get(id).is_none())
+}
+
+/// Whether at least half of these nodes are unreachable, not counting those that are proved dead.
+fn is_half_unreachable(ctx: &Context, nodes: &[NodeRef]) -> bool {
+    let unreachable = nodes.iter().filter(|n| ctx.member(n.id).is_missing()).count();
+    unreachable > 0 && unreachable >= nodes.iter().filter(|n| ctx.member(n.id).is_live()).count()
+}
+
+/// Whether the members that are unreachable, and not proved dead, may be half of some partition, as far as this node knows.
 fn may_be_outvoted(ctx: &Context, replicas: &Replicas, ignores_replaced: bool) -> bool {
     let is_unreachable = |id: NodeId| ctx.member(id).is_missing();
-    let is_quorum =
-        |nodes: &[NodeRef]| nodes.iter().filter(|n| is_unreachable(n.id)).count() > nodes.len() / 2;
     // The placement soon leaves out unreachable members, so it does not show who holds the other partitions.
     let holders = ctx.members.in_ring().chain(ctx.members.dead_infos()).map(|m| m.node.id);
     let is_ignored = |id: NodeId| ignores_replaced && ctx.members.get(id).is_some_and(Member::is_replaced);
@@ -135,10 +157,10 @@ fn may_be_outvoted(ctx: &Context, replicas: &Replicas, ignores_replaced: bool) -
         holders.filter(|id| id.kind() != NodeKind::Gateway && !is_ignored(*id)).collect();
     let unreachable = holders.iter().filter(|id| is_unreachable(**id)).count();
     let is_minority = unreachable >= holders.iter().filter(|id| ctx.member(**id).is_live()).count()
-        && unreachable > ctx.copies() / 2;
+        && 2 * unreachable >= ctx.copies();
     ctx.partitions.all().any(|id| match replicas.get(id) {
-        Some(p) => is_quorum(&p.log.members().nodes),
-        None => is_minority || is_quorum(&ctx.table_placement(id)),
+        Some(p) => is_half_unreachable(ctx, &p.log.members().nodes),
+        None => is_minority || is_half_unreachable(ctx, &ctx.table_placement(id)),
     })
 }
 
@@ -154,10 +176,9 @@ pub(crate) fn pending(ctx: &Context) -> impl Iterator<Item = NodeRef> {
 }
 
 /// Cancels the removals of members that have returned, and completes those that no longer have to wait.
-fn check_pending(ctx: &mut Context, replicas: &mut Replicas, has_quorums: bool) {
-    let is_outvoted = may_be_outvoted(ctx, replicas, has_quorums);
+fn check_pending(ctx: &mut Context, replicas: &mut Replicas, lacks_majority: bool) {
     for (id, mut removal) in core::mem::take(&mut ctx.peers.pending_removals) {
-        if is_outvoted {
+        if lacks_majority {
             removal.outvoted_at = ctx.now;
         }
         if ctx.peers.retired.contains(&id) {

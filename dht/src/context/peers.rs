@@ -42,7 +42,7 @@ pub(crate) struct PeerState {
 pub(crate) struct PendingRemoval {
     pub(crate) node: NodeRef,
     pub(crate) requested_at: Time,
-    /// The last time at which the unreachable members may have been a quorum.
+    /// The last time at which the unreachable members may have been half of a partition.
     pub(crate) outvoted_at: Time,
 }
 

@@ -32,17 +32,14 @@ fn a_lost_durable_member_blocks_salvage_until_it_is_removed() {
     assert_eq!(error_code(&["salvage", "--yes", &endpoint]), "KV-NODE-012");
     assert_eq!(error_code(&["remove", &second, &endpoint]), "KV-CFG-006");
     let (exit, question) = on_terminal(&format!("remove {second} {endpoint}"), "no\n");
-    assert!(exit == Some(2) && question.contains("both sides accept writes"), "{question}");
+    assert!(exit == Some(2) && question.contains("must be off for good"), "{question}");
 
     let removed = wait_for("it is removed", || match run(&["remove", &second, "--yes", &endpoint]).1 {
         output if output["executed"] == true => Ok(output),
         output => Err(output.to_string()),
     });
-    let advice = removed["status"]["findings"].to_string();
-    assert!(
-        advice.starts_with('[') && !advice.contains("salvage") && !advice.contains("members back"),
-        "{advice}"
-    );
+    assert_eq!(removed["pending"], true, "one of two is no majority");
+    assert_eq!(run(&["salvage", "--yes", &endpoint]).0, 0);
     let (exit, again) = run(&["remove", &id, "--yes", &endpoint]);
     assert!(exit == 0 && again["already_gone"] == true, "{again}");
     wait("the survivor serves", || run(&["get", "k", &endpoint]).0 == 0);

@@ -137,7 +137,7 @@ fn a_majority_that_a_salvage_has_retired_keeps_its_data_and_can_be_recovered() {
 
 /// The two sides diverge, which the simulator's checkers forbid, so each core runs outside it.
 #[test]
-fn two_nodes_that_have_removed_each_other_report_the_split() {
+fn two_nodes_that_have_both_salvaged_the_ring_report_the_split() {
     let mut h = ring(hosts(), 2);
     let refs = [1, 2].map(|host| NodeRef { id: h.at(host), addr: address(host) });
     let mut nodes = [(1, refs[0]), (2, refs[1])].map(|(volume, me)| {
@@ -152,6 +152,7 @@ fn two_nodes_that_have_removed_each_other_report_the_split() {
             let request = match step {
                 0 => Some(Request::Start { seeds, skip_probation: false, replication_factor: None }),
                 400 => Some(Request::Remove { node: refs[other].id }),
+                410 => Some(Request::ForceRecovery { is_dry_run: false }),
                 _ => None,
             };
             request.into_iter().for_each(|request| nodes[own].handle_request(now, RequestId(step), request));

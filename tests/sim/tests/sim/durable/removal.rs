@@ -21,15 +21,43 @@ fn assert_is_turned_away(h: &mut Hosts, host: u16) {
 }
 
 #[test]
-fn a_ring_of_two_is_unavailable_until_its_absent_node_is_removed() {
+fn a_ring_of_two_is_unavailable_until_its_absent_node_is_removed_and_salvaged() {
     let mut h = ring(hosts(), 2);
     let other = h.at(2);
     assert!(matches!(h.remove(1, other), RemoveOutcome::IsLive(_)));
     // Another process at its address proves nothing.
     h.start(2, &[1], false);
     assert!(matches!(h.call(1, put("refused")), Reply::Failed(_)));
-    remove_when_absent(&mut h, 1, other);
+    h.advance_ms(2000);
+    assert!(matches!(h.remove(1, other), RemoveOutcome::Pending(_)));
+    assert_eq!(salvage(&mut h, 1).absent, []);
     h.write(1, "accepted");
+    assert!(h.has(1, "first"));
+}
+
+#[test]
+fn two_halves_of_a_ring_cannot_remove_each_other() {
+    for (size, replication_factor) in [(2, 3), (4, 4)] {
+        let mut h = ring(Hosts::with(1, Config { replication_factor, ..config() }), size);
+        let (one, other): (Vec<u16>, Vec<u16>) = (1..=size).partition(|host| host % 2 == 1);
+        h.separate(&[&one[..], &[5]].concat(), &[&other[..], &[6]].concat());
+        h.advance_ms(3000);
+        // A new node on each side is no member of any partition, so it makes no majority.
+        h.start_durable(5, &[1]);
+        h.start_durable(6, &[2]);
+        h.advance_ms(3000);
+        for (at, removed) in [(1, &other), (5, &other), (2, &one), (6, &one)] {
+            for host in removed {
+                assert!(matches!(h.remove(at, h.at(*host)), RemoveOutcome::Pending(_)), "{host} at {at}");
+            }
+        }
+        h.advance_ms(12_000);
+        for host in [1, 2] {
+            assert!(matches!(h.call(host, put("refused")), Reply::Failed(_)));
+        }
+        h.heal();
+        h.until("the ring is whole", |h| h.is_fully_replicated(usize::from(size) + 2));
+    }
 }
 
 #[test]
