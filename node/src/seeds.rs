@@ -26,12 +26,22 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Resolves `hosts`. Returns the addresses, and an error message for each host that failed.
 pub(crate) async fn resolve(hosts: &[Host]) -> (Vec<SocketAddr>, Vec<String>) {
-    let (mut found, mut failed) = (BTreeSet::new(), Vec::new());
+    let (found, failed) = resolve_each(hosts).await;
+    (distinct(found), failed)
+}
+
+fn distinct(found: Vec<Vec<SocketAddr>>) -> Vec<SocketAddr> {
+    BTreeSet::from_iter(found.into_iter().flatten()).into_iter().collect()
+}
+
+/// Like [`resolve`], with the addresses of each host apart.
+async fn resolve_each(hosts: &[Host]) -> (Vec<Vec<SocketAddr>>, Vec<String>) {
+    let (mut found, mut failed) = (Vec::new(), Vec::new());
     // Concurrently: the name of a node that is down may take the whole timeout.
     let lookups = hosts.iter().map(|h| timeout(RESOLVE_TIMEOUT, net::resolve(&h.host, h.port)));
     for (h, result) in hosts.iter().zip(join_all(lookups.collect::<Vec<_>>()).await) {
         match result {
-            Ok(Ok(addrs)) => found.extend(addrs),
+            Ok(Ok(addrs)) => found.push(addrs),
             Ok(Err(e)) => failed.push(format!("the host name `{}` does not resolve: {e}", h.host)),
             Err(_) => failed.push(format!(
                 "the host name `{}` does not resolve: no answer from DNS within {} s",
@@ -40,7 +50,7 @@ pub(crate) async fn resolve(hosts: &[Host]) -> (Vec<SocketAddr>, Vec<String>) {
             )),
         }
     }
-    (found.into_iter().collect(), failed)
+    (found, failed)
 }
 
 /// How a node gets into a ring.
@@ -74,10 +84,24 @@ pub(crate) struct StartRequest {
 impl StartRequest {
     /// Like [`resolve`], with this node's own address as the core is to see it.
     pub(crate) async fn resolve(&self) -> (Vec<SocketAddr>, Vec<String>) {
-        let (mut seeds, failed) = resolve(&self.hosts).await;
-        seeds.iter_mut().filter(|s| is_bound(**s, self.own.0)).for_each(|s| *s = self.own.1);
-        seeds.retain(|s| self.mode != StartMode::JoinOnly || *s != self.own.1);
-        (seeds, failed)
+        let (found, failed) = resolve_each(&self.hosts).await;
+        (self.seeds_of(found), failed)
+    }
+
+    fn seeds_of(&self, mut found: Vec<Vec<SocketAddr>>) -> Vec<SocketAddr> {
+        let (bound, own) = self.own;
+        found.iter_mut().flatten().filter(|s| is_bound(**s, bound)).for_each(|s| *s = own);
+        // A node that may create the ring waits for every address. A name such as `localhost` has one of each family, and its
+        // node listens at only one of them.
+        if found.iter().flatten().any(|s| *s == own) {
+            let is_own_family = |s: &SocketAddr| s.is_ipv4() == own.is_ipv4();
+            for addresses in found.iter_mut().filter(|addresses| addresses.iter().any(is_own_family)) {
+                addresses.retain(is_own_family);
+            }
+        }
+        let mut seeds = distinct(found);
+        seeds.retain(|s| self.mode != StartMode::JoinOnly || *s != own);
+        seeds
     }
 
     /// Whether some host is not this node. One that does not resolve may be another node that is down.
@@ -214,5 +238,18 @@ mod tests {
         assert!(is_bound(at("127.0.0.9:14195"), at("0.0.0.0:14195")));
         assert!(!is_bound(at("127.0.0.9:1"), at("0.0.0.0:14195")));
         assert!(!is_bound(at("192.0.2.1:14195"), at("0.0.0.0:14195")), "of another machine");
+    }
+
+    #[test]
+    fn a_first_node_does_not_wait_for_the_other_address_family_of_a_name() {
+        let at = |host: &str| SocketAddr::new(host.parse().expect("an address"), 14195);
+        let own = (at("10.2.1.3"), at("10.2.1.3"));
+        let mode = StartMode::Join;
+        let start =
+            StartRequest { hosts: Vec::new(), mode, replication_factor: None, own, is_throwaway: false };
+        let [first, second] = [3, 4].map(|n| vec![at(&format!("10.2.1.{n}")), at(&format!("fd00::{n}"))]);
+        let all = vec![first, second.clone(), vec![at("fd00::5")]];
+        assert_eq!(start.seeds_of(all), ["10.2.1.3", "10.2.1.4", "fd00::5"].map(at));
+        assert_eq!(start.seeds_of(vec![second.clone()]), second, "a node that only joins tries both");
     }
 }

@@ -32,8 +32,8 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 #[command(after_help = "Examples:\n  kvnode healthcheck\n  kvnode healthcheck --endpoint 10.2.1.3:8000")]
 pub(crate) struct Healthcheck {
     /// For a container's health check, because some platforms publish DNS names only for healthy
-    /// containers. The check also passes while no join address resolves, and while a durable node finds no
-    /// ready node at them. After it has passed once, it fails only if the process has not been live for a
+    /// containers. The check also passes while no join address resolves, and while a node that is durable or
+    /// misses a name finds no ready node at them. After it has passed once, it fails only if the process has not been live for a
     /// minute
     #[arg(long)]
     or_awaiting_names: bool,
@@ -84,7 +84,7 @@ impl Healthcheck {
             && !has_passed
             && match settings()? {
                 settings if settings.data_dir.is_some() => has_answered && awaits_peers(&settings).await,
-                settings => awaits_names(&settings).await,
+                settings => awaits_names(&settings, has_answered).await,
             };
         let recorded = match &record {
             Some(record) if is_ok || is_live || is_waiting => record.pass().map(|()| true),
@@ -163,20 +163,22 @@ impl Answer {
     }
 }
 
-/// Whether the node is waiting for DNS: it has join addresses, and none resolves yet. A lookup that times out
-/// counts as unresolved.
-async fn awaits_names(settings: &Settings) -> bool {
+/// Whether a memory-only node is waiting for DNS: none of its join addresses resolves yet, or some do not and no node at the
+/// others is ready. A lookup that times out counts as unresolved.
+async fn awaits_names(settings: &Settings, has_answered: bool) -> bool {
     if settings.join.is_empty() || settings.create {
         return false;
     }
     let mut lookups = JoinSet::new();
     for Host { host, port } in settings.join.clone() {
-        lookups.spawn(async move { net::resolve(&host, port).await.is_ok() });
+        let resolves = async move { net::resolve(&host, port).await.is_ok() };
+        lookups.spawn(async { tokio::time::timeout(CONTAINER_TIMEOUT, resolves).await.unwrap_or(false) });
     }
-    !any_succeeds(lookups).await
+    let (resolved, awaits_peers) = tokio::join!(lookups.join_all(), awaits_peers(settings));
+    !resolved.contains(&true) || resolved.contains(&false) && has_answered && awaits_peers
 }
 
-/// Whether a durable node is waiting for its peers: it has join addresses, and no node there is ready. Such a node
+/// Whether a node is waiting for its peers: it has join addresses, and no node there is ready. Such a node
 /// must be found by name before it can have a quorum. Beside a ready peer it only has to catch up, which a rolling
 /// update must wait for. Peers are assumed to have this node's client port.
 async fn awaits_peers(settings: &Settings) -> bool {

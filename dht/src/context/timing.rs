@@ -39,8 +39,6 @@ pub(crate) enum Timing {
     ChordJoin,
     /// The turn of each node that could bootstrap a lost ring again, in the order of their ids.
     BootstrapTurn,
-    /// The silence of an empty ring's last holder, before the ring is bootstrapped again.
-    SilentHolder,
     /// The news that the other members are leaving too.
     LeaveNotice,
     /// The operations that are on their way to a node which has handed its replicas over.
@@ -79,7 +77,6 @@ impl Context {
             Timing::SnapshotChunk(id) => config.snapshot_timeout + to(id) * 4,
             Timing::ChordJoin => ms(5000) + farthest * 10,
             Timing::BootstrapTurn => ms(1000) + farthest * 3,
-            Timing::SilentHolder => config.dead_after * 30,
             Timing::LeaveNotice => config.suspect_after + farthest,
             Timing::LeaveLinger => ms(50).max(farthest),
             Timing::StopLinger => ms(100) + farthest,

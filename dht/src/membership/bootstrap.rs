@@ -10,9 +10,8 @@
 //! 1. A process creates the initial replicas of a ring at most once. Having discarded its promises there, it
 //!    never returns to that ring under the same id.
 //! 2. A ring is bootstrapped again only if no live node has any of its data, and the nodes that had replicas
-//!    are proved dead or could not have decided anything without this node. The one exception is a single
-//!    holder that has been silent for a long time, in a ring of which no live node knows a key. A ring
-//!    with an absent durable member is never bootstrapped again.
+//!    are proved dead or could not have decided anything without this node. A ring with an absent
+//!    durable member is never bootstrapped again.
 //!
 //! Source: `docs/design/bootstrap.md`.
 
@@ -304,14 +303,11 @@ impl Bootstrap {
         let stagger = ctx.timeout(Timing::BootstrapTurn);
         let wait = if unheard == 0 {
             Duration::ZERO
-        } else if replicas.is_empty() && unheard == 1 {
-            // The holder may only be stalled, and acknowledge a write when it resumes. Several silent holders
-            // suggest a network partition, which is why this case is limited to one.
-            ctx.timeout(Timing::SilentHolder)
         } else if self.is_founder_in_every_quorum(ctx, replicas) {
             // Even if the silent nodes are alive, they have decided nothing without this node.
             stagger
         } else {
+            // A silent holder may only be cut off, and be acknowledging writes.
             return false;
         };
         // Nodes without replicas take turns in the order of their ids, so that only one of them bootstraps. A

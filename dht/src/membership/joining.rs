@@ -1,9 +1,9 @@
 //! Joining or bootstrapping a ring, and bringing restarted nodes back into it.
 //!
-//! A node may bootstrap if its join addresses are empty or include its own. It first waits on probation, so
-//! that a ring which has lost it can reclaim it: members send rejoin probes to the addresses of lost members
-//! and to the join addresses. A probed founder that is alone and has no data asks to join, and abandons its
-//! own ring. Two rings with data never merge automatically.
+//! A node may bootstrap if its join addresses are empty or include its own. It first waits on probation, until its other
+//! join addresses have answered, and so that a ring which has lost it can reclaim it: members send rejoin probes to
+//! the addresses of lost members and to the join addresses. A probed founder that is alone and has no data asks to join,
+//! and abandons its own ring. Two rings with data never merge automatically.
 //!
 //! For example, A, B and C form a ring with data, and all have A's address as their join address:
 //!

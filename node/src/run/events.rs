@@ -161,25 +161,9 @@ impl NodeProcess {
             .chain(self.lookup.failures.lock().iter().cloned())
             .collect::<Vec<_>>()
             .join(", ");
-        if self.dir.is_none() {
-            let fix =
-                "resume or stop those nodes; for a new ring without them, start this node with --create";
-            info!(
-                silent,
-                fix, "creating no ring while a join address accepts connections but does not answer"
-            );
-            self.denied = Some(format!("no ring is created while these may be in one: {silent} ({fix})"));
-            return;
-        }
         let fix = "start those nodes; for a new ring without them, start this node once with --create";
-        info!(
-            silent,
-            fix,
-            "the data directory is empty: creating no ring before every join address has said that it has no data"
-        );
-        self.denied = Some(format!(
-            "an empty data directory creates no ring while these may have data: {silent} ({fix})"
-        ));
+        info!(silent, fix, "creating no ring before every join address has said that it has no data");
+        self.denied = Some(format!("no ring is created while these may have data: {silent} ({fix})"));
     }
 
     fn on_denied(&mut self, by: NodeRef, refusal: JoinRefusal) -> Result<(), RunError> {

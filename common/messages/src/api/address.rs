@@ -23,4 +23,6 @@ pub enum AddressReport {
         /// Its ring.
         ring: RingId,
     },
+    /// A ring that this node cannot join is in contact with it, because their releases or security settings do not match.
+    LockedOut,
 }

@@ -120,7 +120,8 @@ impl Joining {
         let is_extended = ctx.me.id.is_durable() || self.seed_states.has_waited;
         let lag = if is_extended { ROUND_TRIP_ASSUMED * 4 } else { Duration::ZERO };
         if (is_new || is_extended) && has_ring && id < ctx.me.id && ctx.now < self.probation_until + lag {
-            self.defer_until = ctx.now + probation_period(ctx) + ctx.config.rejoin_probe_interval;
+            let until = ctx.now + probation_period(ctx) + ctx.config.rejoin_probe_interval;
+            self.defer_until = self.defer_until.max(until);
         }
     }
 }

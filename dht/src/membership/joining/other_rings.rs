@@ -45,6 +45,7 @@ impl Joining {
         match report {
             AddressReport::Vacant => self.record_occupancy(addr, false),
             AddressReport::Occupied => self.record_occupancy(addr, true),
+            AddressReport::LockedOut => self.on_locked_out(ctx),
             AddressReport::Loading { node, loaded_bytes } => {
                 ctx.members.record_loading(ctx.now, node, loaded_bytes, ctx.config.replace_after);
             }

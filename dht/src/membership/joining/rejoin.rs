@@ -90,7 +90,7 @@ impl Joining {
                     }
                 } else if ctx.phase == Phase::Probation || members > 1 || is_younger {
                     // This node gives way, and must not begin to serve while it waits for its admission.
-                    self.defer_until = ctx.now + probation_period(ctx);
+                    self.defer_until = self.defer_until.max(ctx.now + probation_period(ctx));
                     if may_follow {
                         self.request_ring_switch(ctx, from.addr);
                     }

@@ -5,17 +5,21 @@
 //!
 //! Invariants:
 //! 1. A joining node follows a rejoin probe from another address only if none of its join addresses is in a ring.
-//! 2. A join address that accepts connections but is silent may be in a ring, so the node bootstraps none.
-//! 3. An empty durable node may have lost its disk, so it bootstraps only once every join address has said that it has
-//!    no data.
+//! 2. A node without data may be a restarted member that is cut off from its ring. So it bootstraps only once every
+//!    join address has said that it is in no ring.
+//! 3. A node bootstraps no ring while it is in contact with one that it cannot join, even if it waits for no join address.
 
 use super::{Joining, probation_period};
 use crate::context::Context;
-use messages::api::Event;
+use core::time::Duration;
+use messages::api::{Event, Phase};
 use messages::message::JoinRefusal;
 use ring::Time;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+
+/// A ring probes the address of a lost member several times within this period, even over a slow link.
+const LOCKOUT_QUIET: Duration = Duration::from_secs(5);
 
 /// The latest news from one join address.
 #[derive(Clone, Copy, Debug, Default)]
@@ -105,16 +109,25 @@ impl Joining {
             && members.any(|n| configured.contains(&n.addr) && ctx.member(n.id).is_live())
     }
 
+    /// Extends the probation, because a ring that this node cannot join was just in contact (invariant 3).
+    pub(super) fn on_locked_out(&mut self, ctx: &Context) {
+        if ctx.phase == Phase::Probation {
+            self.defer_until = self.defer_until.max(ctx.now + LOCKOUT_QUIET);
+        }
+    }
+
     /// Starts the probation over while a join address may be in a ring.
     pub(super) fn wait_for_seeds(&mut self, ctx: &mut Context) {
         let (states, is_durable) = (&mut self.seed_states, ctx.me.id.is_durable());
         let is_awaited = |addr: &SocketAddr| {
             let is_occupied = states.states.get(addr).is_some_and(|s| s.is_occupied == Some(true));
-            // Invariants 2 and 3. Only `NotReady` says that an address has no ring with data.
-            (is_durable || is_occupied) && states.recent_refusal(ctx, *addr) != Some(JoinRefusal::NotReady)
+            // A learned address had only an empty ring of one node, which has ended if that memory-only node has.
+            let is_expected = is_durable || is_occupied || states.configured.contains(addr);
+            // Invariant 2. Only `NotReady` says that an address has no ring with data.
+            is_expected && states.recent_refusal(ctx, *addr) != Some(JoinRefusal::NotReady)
         };
         let awaited: Vec<SocketAddr> = self.seeds.iter().copied().filter(is_awaited).collect();
-        if awaited.is_empty() && !(is_durable && self.has_unresolved_seeds) {
+        if awaited.is_empty() && !self.has_unresolved_seeds {
             return;
         }
         let period = probation_period(ctx);

@@ -104,6 +104,11 @@ fn a_memory_only_node_that_is_cut_off_cannot_remove_the_majority() {
     assert!(h.has(1, "key"));
 }
 
+/// The configuration of a node with `--create`.
+fn creating() -> Config {
+    Config { waits_for_seeds: false, ..Config::default() }
+}
+
 /// One core outside the simulator, so that a test can play its transport.
 struct Driven {
     me: NodeRef,
@@ -170,27 +175,64 @@ impl Driven {
 }
 
 #[test]
-fn a_first_node_creates_no_ring_while_a_join_address_is_occupied_but_silent() {
+fn a_first_node_creates_no_ring_before_every_join_address_has_answered() {
     let mut node = Driven::start(1, &[1, 2, 3], Config::default());
     node.report(2, AddressReport::Vacant);
     node.report(3, AddressReport::Occupied);
     node.advance_ms(10_000);
     assert_eq!(node.core.phase(), Phase::Probation);
-    assert_eq!(node.events, [Event::AwaitingSeeds(vec![address(3)])]);
-    node.report(3, AddressReport::Vacant);
-    node.advance_ms(1000);
-    assert_eq!(node.core.phase(), Phase::Member);
+    assert_eq!(node.events, [Event::AwaitingSeeds(vec![address(2), address(3)])]);
+    let mut others = [2, 3].map(|host| Driven::start(host, &[1], Config::default()));
+    for (count, phase) in [(1, Phase::Probation), (2, Phase::Member)] {
+        for _ in 0..20 {
+            let sent = core::mem::take(&mut node.sent);
+            for other in &mut others[..count] {
+                node.sent.clone_from(&sent);
+                node.deliver_to(other);
+                other.deliver_to(&mut node);
+            }
+            node.advance_ms(100);
+        }
+        assert_eq!(node.core.phase(), phase);
+    }
 
-    let mut creator = Driven::start(1, &[1, 2], Config { waits_for_seeds: false, ..Config::default() });
+    let mut creator = Driven::start(1, &[1, 2], creating());
     creator.report(2, AddressReport::Occupied);
     creator.advance_ms(1000);
     assert_eq!(creator.core.phase(), Phase::Member);
 }
 
 #[test]
+fn a_first_node_creates_no_ring_while_a_join_name_does_not_resolve() {
+    let mut node = Driven::start(1, &[1], Config::default());
+    for (is_unresolved, phase) in [(true, Phase::Probation), (false, Phase::Member)] {
+        node.request(Request::SeedsUnresolved(is_unresolved));
+        node.advance_ms(3000);
+        assert_eq!(node.core.phase(), phase);
+    }
+}
+
+#[test]
+fn no_node_creates_a_ring_beside_one_that_it_cannot_join() {
+    for (seeds, waits_for_seeds) in [(&[1][..], true), (&[1, 2], false)] {
+        let mut node = Driven::start(1, seeds, Config { waits_for_seeds, ..Config::default() });
+        for _ in 0..10 {
+            node.report(2, AddressReport::LockedOut);
+            node.advance_ms(2000);
+            assert_eq!(node.core.phase(), Phase::Probation);
+        }
+        node.advance_ms(4000);
+        assert_eq!(node.core.phase(), Phase::Member, "that ring has ended");
+        node.report(2, AddressReport::LockedOut);
+        node.advance_ms(1000);
+        assert_eq!(node.core.phase(), Phase::Member, "a stray node stops no ring");
+    }
+}
+
+#[test]
 fn a_joining_node_follows_no_rejoin_probe_while_its_join_address_is_occupied_but_silent() {
     let (mut foreign, mut node) =
-        (Driven::start(1, &[1, 2], Config::default()), Driven::start(2, &[3], Config::default()));
+        (Driven::start(1, &[1, 2], creating()), Driven::start(2, &[3], Config::default()));
     let mut asks_foreign_ring = |report| {
         node.report(3, report);
         [&mut foreign, &mut node].into_iter().for_each(|n| n.advance_ms(3000));
@@ -203,7 +245,7 @@ fn a_joining_node_follows_no_rejoin_probe_while_its_join_address_is_occupied_but
 
 #[test]
 fn another_ring_is_reported_once_it_stays_at_a_known_address() {
-    let mut node = Driven::start(1, &[1, 2], Config::default());
+    let mut node = Driven::start(1, &[1, 2], creating());
     node.advance_ms(1000);
     let ring = RingId(7);
     let sight_for_ms = |node: &mut Driven, host, millis| {

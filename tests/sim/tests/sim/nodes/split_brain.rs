@@ -50,6 +50,33 @@ fn a_restarted_first_node_rejoins_after_many_nodes_were_lost() {
 }
 
 #[test]
+fn a_node_that_restarts_cut_off_from_its_other_join_addresses_waits_for_its_ring() {
+    let (mut h, ring) = written(1, 3);
+    let cut = h.isolate(1);
+    h.start(1, &[1, 2, 3], false);
+    advance_expecting_one_ring(&mut h, ring, 10_000, 1);
+    assert!(matches!(h.call(1, get("key")), Reply::Failed(_)));
+    h.reconnect(cut);
+    h.until("it rejoins", |h| h.is_fully_replicated(3));
+    assert!(h.has(1, "key"));
+}
+
+#[test]
+fn a_silent_node_with_the_only_replica_of_an_empty_ring_is_not_replaced() {
+    let config = dht::Config { partitions: 1, replication_factor: 1, ..dht::Config::default() };
+    let mut h = Hosts::with(1, config).formed(2);
+    h.advance_ms(2000);
+    let ring = h.cluster.ring().expect("it formed");
+    let (holder, other) = if h.node(1).partitions().next().is_some() { (1, 2) } else { (2, 1) };
+    assert!(h.node(other).partitions().next().is_none());
+    let cut = h.isolate(holder);
+    h.write(holder, "key");
+    advance_expecting_one_ring(&mut h, ring, 40_000, 1);
+    h.reconnect(cut);
+    assert!(h.has(other, "key"));
+}
+
+#[test]
 fn founders_that_restart_together_rejoin() {
     for seed in crate::sample(1..21) {
         let (mut h, ring) = written(seed, 5);
@@ -199,9 +226,9 @@ fn an_unknown_empty_founder_joins_the_ring_that_it_probes() {
     for seed in crate::sample(1..21) {
         let (mut h, ring) = written(seed, 3);
         let cuts = [h.cut(&[1], &[4]), h.cut(&[4], &[1])];
-        h.start(4, &[4, 1], false);
+        h.start(4, &[4, 1], true);
         h.advance_ms(2000);
-        assert_eq!(h.rings().len(), 2, "seed {seed}: it bootstrapped a ring, because no node answered");
+        assert_eq!(h.rings().len(), 2, "seed {seed}: it was told to bootstrap a ring");
         cuts.into_iter().for_each(|c| h.cluster.network().end(c));
         h.advance_ms(2000);
         assert_eq!(h.rings(), BTreeSet::from([Some(ring)]), "seed {seed}");
@@ -215,7 +242,7 @@ fn a_founder_keeps_serving_while_it_cannot_rejoin() {
         let (mut h, ring) = written(seed, 3);
         let cut = h.cut(&[1], &[2, 3]);
         let back = h.cut(&[2, 3], &[1]);
-        let founder = h.start(1, &[1, 2], false);
+        let founder = h.start(1, &[1], false);
         h.advance_ms(2000);
         h.cluster.network().end(back);
         h.advance_ms(2000);
