@@ -4,8 +4,8 @@ use crate::context::memory::{ExternalMemory, MemoryUsage};
 use crate::node::DhtNode;
 use crate::node::defragment::DefragmentCursor;
 use core::time::Duration;
-use messages::api::AddressReport;
-use messages::compat::Protocol;
+use messages::api::{AddressReport, Phase};
+use messages::compat::{Level, Protocol};
 use messages::link::LinkEvent;
 use messages::storage::{WalSpace, WriteBatch};
 use messages::tx_report::TxReport;
@@ -90,6 +90,11 @@ pub trait Core {
     /// Whether the core accepts this message from a member of `ring`.
     fn accepts(&self, ring: Option<RingId>, message: &Message) -> bool;
 
+    /// The feature level of the ring that the core has joined, which decides whether peers have to prove a token.
+    fn ring_level(&self) -> Option<Level> {
+        None
+    }
+
     /// Sets the trace context for the next input only.
     fn set_trace(&mut self, trace: Option<Trace>);
 
@@ -115,6 +120,13 @@ pub trait Core {
 impl Core for DhtNode {
     fn operation_limits(&self) -> (usize, Duration) {
         (self.ctx.config.operations_max, self.ctx.config.operation_deadline)
+    }
+
+    fn ring_level(&self) -> Option<Level> {
+        match self.ctx.phase {
+            Phase::Idle | Phase::Joining | Phase::Probation => None,
+            Phase::Member | Phase::Leaving | Phase::Left => Some(self.ctx.peers.feature_level),
+        }
     }
 
     fn prefetch(&self, messages: &[Message]) {

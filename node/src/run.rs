@@ -318,6 +318,9 @@ impl NodeProcess {
         reasons.extend(problems.iter().map(|p| format!("{p} ({})", p.fix())));
         reasons.extend(self.denied.clone());
         if reasons.is_empty() {
+            reasons.extend(self.peers.lockout());
+        }
+        if reasons.is_empty() {
             reasons.push("no node responded".to_owned());
         }
         let hosts = self.setup.settings.join.iter().map(Host::to_string).collect();

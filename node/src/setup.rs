@@ -29,6 +29,7 @@ impl Setup {
         };
         let cookie = settings.erlang.as_ref().map(cookie).transpose()?;
         let peers = PeerOptions {
+            access: Arc::clone(&access),
             ring_name: settings.ring_name.clone(),
             operation_deadline: settings.core.operation_deadline,
             ..PeerOptions::default().for_memory_limit(settings.core.memory_bytes_max)

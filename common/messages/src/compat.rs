@@ -151,6 +151,9 @@ pub enum Capability {
     SafeUpdates,
     /// The transaction logs of Scalaris' clients carry a commit point.
     ScalarisCommitPoints,
+
+    /// A member that requires a login refuses the nodes that do not prove its token.
+    PeerTokens,
 }
 
 /// What a capability depends on.
@@ -215,6 +218,7 @@ impl Capability {
             Self::CommitPoints | Self::LeasesForKeys | Self::Deltas => Need::Level(Level::L6),
             Self::ClockVersions | Self::MachineZones | Self::RestoresKeepLocks => Need::Level(Level::L7),
             Self::SafeUpdates | Self::ScalarisCommitPoints => Need::Level(Level::L7),
+            Self::PeerTokens => Need::Level(Level::L7),
         }
     }
 

@@ -115,3 +115,70 @@ fn both_ends_of_an_idle_connection_send_keep_alives() {
         ",
     );
 }
+
+/// Connects a second network namespace, `outside`, to the script's. Each has a private and a public address.
+const OUTSIDE: &str = r#"
+    mount -t tmpfs none /run
+    ip netns add outside
+    outside() { ip netns exec outside "$0" "$@"; }
+    ip link add near type veth peer name far netns outside
+    for network in 100.64.0 203.0.113; do
+        ip address add $network.3/24 dev near
+        ip -n outside address add $network.9/24 dev far
+    done
+    ip link set near up
+    ip -n outside link set far up
+    ip -n outside link set lo up
+"#;
+
+#[test]
+#[ignore = "needs namespaces"]
+fn a_node_without_a_login_serves_no_public_client_on_any_port() {
+    let script = r#"
+        kvnode --listen 100.64.0.3 --http-listen 0.0.0.0 --etcd-listen 0.0.0.0 --dns-listen 0.0.0.0 \
+            --erlang-listen 0.0.0.0 --erlang-cookie a-cookie-for-this-test &
+        retry outside put k v --endpoint 100.64.0.3
+        kvnode get k --endpoint 203.0.113.3
+        for port in 8000 2379; do
+            outside get k --endpoint 203.0.113.3:$port 2>&1 | grep KV-ACC-030
+        done
+        # answers PROTOCOL/HOST/PORT BYTES
+        answers() {
+            ip netns exec outside timeout 2 bash -c 'exec 3<>"/dev/$0"; printf "$1" >&3; head -c1 <&3' "$1" "$2" | wc -c
+        }
+        query='\0\1\0\0\0\1\0\0\0\0\0\0\6kvnode\0\0\6\0\1'
+        erlang='\0\22N\0\0\0\15\7\337\177\275\0\0\0\1\0\3a@b'
+        for case in 100.64.0.3=1 203.0.113.3=0; do
+            host=${case%=*} expected=${case#*=}
+            [ "$(answers udp/$host/53 "$query")" = $expected ]
+            [ "$(answers tcp/$host/53 "\0\30$query")" = $expected ]
+            [ "$(answers tcp/$host/4369 '\0\1n')" = $expected ]
+            [ "$(answers tcp/$host/14194 "$erlang")" = $expected ]
+        done
+    "#;
+    isolated(&format!("{OUTSIDE}{script}"));
+}
+
+#[test]
+#[ignore = "needs namespaces"]
+fn a_ring_on_public_addresses_needs_a_login_or_trusted_networks() {
+    let script = r#"
+        kvnode --listen 203.0.113.3 2>first.log &
+        retry kvnode healthcheck --endpoint 203.0.113.3
+        status=0
+        outside --listen 203.0.113.9 --join 203.0.113.3 --trusted-networks 203.0.113.0/24 --join-timeout 2s 2>second.log || status=$?
+        [ $status = 11 ]
+        grep "refuses this node's public address" second.log
+        grep '203.0.113.9 is a public address' first.log
+        port=9000
+        export KVNODE_TOKEN=the-root-token-of-the-tests
+        for flags in '--trusted-networks 203.0.113.0/24' "--root-token $KVNODE_TOKEN"; do
+            port=$((port + 2))
+            flags="$flags --join 203.0.113.3:$port"
+            kvnode --listen 203.0.113.3:$port --http-listen 203.0.113.3:$((port + 1)) $flags &
+            outside --listen 203.0.113.9:$port --http-listen 203.0.113.9:$((port + 1)) $flags &
+            retry has_members 203.0.113.9:$((port + 1)) "203\.0\.113\.[39]:$port" 2
+        done
+    "#;
+    isolated(&format!("{OUTSIDE}{script}"));
+}

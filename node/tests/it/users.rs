@@ -9,6 +9,7 @@ mod documents;
 mod files;
 mod grants;
 mod in_ring;
+mod peers;
 
 use crate::common::folder::Folder;
 use crate::common::launch::{self, Requests, kvnode, wait};

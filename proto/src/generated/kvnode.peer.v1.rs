@@ -62,6 +62,18 @@ pub struct Identity {
     /// How much of its data directory the sender has read, if it is starting and connects only to say so. Otherwise 0.
     #[prost(uint64, tag = "18")]
     pub loaded_bytes: u64,
+    /// Random bytes, new in each handshake, if the sender requires a login.
+    #[prost(bytes = "bytes", tag = "19")]
+    pub challenge: ::prost::bytes::Bytes,
+    /// If both sides have a challenge, an HMAC for each of the sender's tokens. The connecting side sends them in a third message.
+    #[prost(bytes = "bytes", repeated, tag = "20")]
+    pub proofs: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Whether the sender's settings require a proof.
+    #[prost(bool, tag = "21")]
+    pub requires_token: bool,
+    /// The feature level of the sender's ring, if it is a member of one.
+    #[prost(uint32, optional, tag = "22")]
+    pub feature_level: ::core::option::Option<u32>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

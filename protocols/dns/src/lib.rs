@@ -26,6 +26,7 @@ use zone::{Instances, Targets, Zone};
 /// Serves the zone on the DNS port for as long as the node runs.
 pub async fn serve(server: Server, api: Api) {
     let (settings, budget) = (&api.info().settings.discovery, Arc::clone(&api.info().budget));
+    let server = server.only_for(api.info().access.sources().clone());
     server.run(Box::new(Registry::new(&api, settings)), settings.recursion.clone(), budget).await;
 }
 

@@ -2,29 +2,8 @@
 
 use super::AccessControl;
 use config::AutoAddress;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-
-/// From where an address is reachable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum AddressScope {
-    Loopback,
-    Private,
-    Public,
-}
-
-fn address_scope(ip: IpAddr) -> AddressScope {
-    // Shared address space for carrier-grade NAT (RFC 6598).
-    let is_shared = |ip: Ipv4Addr| ip.octets()[0] == 100 && ip.octets()[1] & 0xc0 == 64;
-    let is_private = match ip.to_canonical() {
-        IpAddr::V4(ip) => ip.is_private() || ip.is_link_local() || is_shared(ip),
-        IpAddr::V6(ip) => ip.is_unique_local() || ip.is_unicast_link_local(),
-    };
-    match is_private {
-        _ if ip.to_canonical().is_loopback() => AddressScope::Loopback,
-        true => AddressScope::Private,
-        false => AddressScope::Public,
-    }
-}
+use config::sources::{Sources, is_private};
+use std::net::SocketAddr;
 
 /// Who has access, and whether that deserves a warning.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,20 +32,27 @@ impl AccessControl {
         }
         // A wildcard bind is as exposed as the address of the outgoing interface.
         let ip = if at.ip().is_unspecified() { AutoAddress::without_seed().ip } else { at.ip() };
-        match address_scope(ip) {
-            AddressScope::Loopback => {
-                quiet("authentication is off: any local client has full access".to_owned())
-            }
-            AddressScope::Private => quiet(format!(
-                "authentication is off: anyone who can reach {at} has full access; --root-token-file FILE or --users FILE turns it on"
-            )),
-            AddressScope::Public => Exposure {
-                sentence: format!(
-                    "AUTHENTICATION IS OFF ON A PUBLIC ADDRESS: anyone who can reach {at} has full access; start with \
-                     --root-token-file FILE or --users FILE, or bind a private address"
-                ),
-                is_warning: true,
-            },
+        if at.ip().to_canonical().is_loopback() {
+            return quiet("authentication is off: any local client has full access".to_owned());
+        }
+        let fix = "--root-token-file FILE or --users FILE turns it on";
+        if self.sources != Sources::default() {
+            let networks = "a private network or from --trusted-networks";
+            return quiet(format!(
+                "authentication is off: anyone who can reach {at} from {networks} has full access; {fix}"
+            ));
+        }
+        if is_private(ip) {
+            return quiet(format!(
+                "authentication is off: anyone who can reach {at} from a private network has full access; {fix}"
+            ));
+        }
+        Exposure {
+            sentence: format!(
+                "authentication is off, so {at} refuses clients and peers with public addresses; {fix}, and \
+                 --trusted-networks admits such addresses without it"
+            ),
+            is_warning: true,
         }
     }
 }
@@ -83,9 +69,9 @@ mod tests {
             ("10.2.1.3", "anyone who can reach 10.2.1.3:8000", false),
             ("100.127.0.1", "anyone who can reach", false),
             ("fd00::3", "anyone who can reach [fd00::3]:8000", false),
-            ("203.0.113.3", "PUBLIC ADDRESS", true),
-            ("100.128.0.1", "PUBLIC ADDRESS", true),
-            ("2001:db8::3", "PUBLIC ADDRESS", true),
+            ("203.0.113.3", "refuses clients and peers", true),
+            ("100.128.0.1", "refuses clients and peers", true),
+            ("2001:db8::3", "refuses clients and peers", true),
         ] {
             let open = AccessControl::default().exposure(SocketAddr::new(ip.parse().unwrap(), 8000));
             assert!(open.sentence.contains(part) && open.is_warning == warns, "{ip}: {open:?}");

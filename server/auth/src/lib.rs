@@ -24,6 +24,7 @@ pub mod identity;
 pub mod listing;
 mod local;
 pub mod password;
+pub mod peer_tokens;
 mod permission;
 pub mod range_permission;
 pub mod ring_users;
@@ -41,6 +42,7 @@ pub use scope::Scope;
 
 use audit::{AuditLog, AuditSource};
 use config::Settings;
+use config::sources::Sources;
 use core::time::Duration;
 use errors::Diagnostic;
 use http::header::USER_AGENT;
@@ -70,6 +72,7 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub struct AccessControl {
     trusted_hosts: TrustedHosts,
+    sources: Sources,
     /// `None` if authentication is off.
     logins: Option<Logins>,
     secrets: Option<Arc<LoadedSecrets>>,
@@ -115,6 +118,10 @@ impl AccessControl {
         });
         Ok(AccessControl {
             trusted_hosts: TrustedHosts::new(&settings.http_names),
+            sources: match logins {
+                Some(_) => Sources::Any,
+                None => Sources::PrivateAnd(settings.trusted_networks.clone()),
+            },
             logins,
             secrets,
             reloads: watch::Sender::default(),
@@ -150,6 +157,16 @@ impl AccessControl {
     #[inline]
     pub fn has_users(&self) -> bool {
         self.logins.is_some()
+    }
+
+    /// The source addresses that the node's ports serve without a certificate.
+    pub fn sources(&self) -> &Sources {
+        &self.sources
+    }
+
+    /// What this node proves to its peers, and expects of them. `None` if it requires no login.
+    pub fn peer_tokens(&self) -> Option<peer_tokens::PeerTokens> {
+        Some(self.logins.as_ref()?.users.read().peer_tokens())
     }
 
     /// Refuses a request that a browser sent for another site's page.

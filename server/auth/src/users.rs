@@ -10,6 +10,7 @@ use crate::effective::EffectivePermissions;
 use crate::identity::CertificateNames;
 use crate::local::{LocalUsers, nodes_token_of};
 use crate::password::Password;
+use crate::peer_tokens::PeerTokens;
 use crate::ring_users::{ROOT, RingUser, Role};
 use crate::users_file::{ANONYMOUS, NODES, UserEntry, hash_of, is_hash};
 use parking_lot::{RwLock, RwLockReadGuard};
@@ -65,7 +66,10 @@ impl User {
 /// The users at one instant.
 #[derive(Debug, Default)]
 pub(super) struct Users {
-    nodes_token: Option<String>,
+    /// This node calls others with the first.
+    nodes_tokens: Vec<String>,
+    /// Whether the users file lets clients without credentials do everything.
+    is_open: bool,
     /// By token hash or certificate name.
     by_credential: BTreeMap<String, Arc<User>>,
     /// For `anonymous`, and for interfaces whose own secret stands for a configured user.
@@ -147,8 +151,11 @@ impl Users {
             EffectivePermissions::without_roles(UserEntry { monitor: true, ..UserEntry::default() });
         for token in of_file.chain(local.root_tokens().map(nodes_token_of)) {
             self.add_credential(&hash_of(&token), NODES, &may_monitor, before);
-            self.nodes_token.get_or_insert(token);
+            self.nodes_tokens.push(token);
         }
+        let anonymous = file.as_ref().and_then(|file| file.users.get(ANONYMOUS));
+        self.is_open =
+            anonymous.is_some_and(|user| user.administer && user.write.iter().any(String::is_empty));
         self.file_count = file.as_ref().map(|file| file.users.len());
     }
 
@@ -204,7 +211,11 @@ impl Users {
     }
 
     pub(super) fn nodes_token(&self) -> Option<String> {
-        self.nodes_token.clone()
+        self.nodes_tokens.first().cloned()
+    }
+
+    pub(super) fn peer_tokens(&self) -> PeerTokens {
+        PeerTokens::new(self.nodes_tokens.clone(), !self.is_open)
     }
 }
 

@@ -22,6 +22,7 @@ pub mod safeguard;
 mod scalaris_file;
 pub mod security;
 mod settings;
+pub mod sources;
 mod validation;
 
 pub use auto::{AddressReason, AutoAddress, reachable};
@@ -199,6 +200,13 @@ pub const SETTINGS: &[Setting] = &[
         "Addresses of the load balancers in front of Consul's API, whose X-Forwarded-For says which agent registers a service",
     ),
     setting(
+        "trusted-networks",
+        &["KVNODE_TRUSTED_NETWORKS"],
+        "CIDR,...",
+        "",
+        "Public addresses whose clients and peers a node without a login serves, in addition to the private networks",
+    ),
+    setting(
         "http-names",
         &["KVNODE_HTTP_NAMES"],
         "NAME,...",
@@ -224,7 +232,7 @@ pub const SETTINGS: &[Setting] = &[
         &["KVNODE_USERS"],
         "FILE",
         "",
-        "Users file written by 'kvnode user', identical on every node; without it, a secret or a root token, authentication is off and any client has full access",
+        "Users file written by 'kvnode user', identical on every node; without it, a secret or a root token, authentication is off and any client on a private network has full access",
     ),
     setting(
         "audit-log",

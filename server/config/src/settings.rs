@@ -2,7 +2,7 @@
 
 use super::{CLIENT_PORT, DNS_PORT, Host, Layers, Listen, Origin, PEER_PORT, memory, parse};
 use crate::backup::BackupSettings;
-use crate::discovery::DiscoverySettings;
+use crate::discovery::{DiscoverySettings, Networks};
 use crate::effective::{EffectiveSetting, effective_settings};
 use crate::erlang::ErlangSettings;
 use crate::etcd::{self, EtcdLimits, EtcdListen};
@@ -49,6 +49,8 @@ pub struct Settings {
     pub discovery: DiscoverySettings,
     /// Public host names under which browsers open this node's dashboard.
     pub http_names: Vec<String>,
+    /// The public networks that the node serves even without a login.
+    pub trusted_networks: Networks,
     /// The path of the users file.
     pub users: Option<PathBuf>,
     /// The path of the audit log; `-` is standard output.
@@ -169,6 +171,7 @@ impl Settings {
             dns_listen: checked(layers, "dns-listen", client(DNS_PORT))?,
             discovery: DiscoverySettings::from_layers(layers)?,
             http_names: checked(layers, "http-names", names)?,
+            trusted_networks: checked(layers, "trusted-networks", Networks::parse)?,
             users: path("users"),
             audit_log: path("audit-log"),
             root_token: RootTokenSource::from_layers(layers)?,

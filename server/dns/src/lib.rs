@@ -17,6 +17,7 @@ mod udp;
 pub use responder::Authority;
 
 use config::discovery::Recursion;
+use config::sources::Sources;
 use responder::Responder;
 use runtime::budget::Budget;
 use std::io;
@@ -28,17 +29,27 @@ use tokio::net::TcpListener;
 pub struct Server {
     udp: udp::Socket,
     tcp: TcpListener,
+    sources: Sources,
 }
 
 impl Server {
     /// Binds the UDP socket at the address of `tcp`.
     pub async fn new(tcp: TcpListener) -> io::Result<Server> {
-        Ok(Server { udp: udp::Socket::bind(tcp.local_addr()?).await?, tcp })
+        Ok(Server { udp: udp::Socket::bind(tcp.local_addr()?).await?, tcp, sources: Sources::Any })
+    }
+
+    /// Ignores the clients that `sources` does not admit.
+    #[must_use]
+    pub fn only_for(self, sources: Sources) -> Server {
+        Server { sources, ..self }
     }
 
     /// Serves until it is dropped.
     pub async fn run(self, authority: Box<dyn Authority>, recursion: Recursion, budget: Arc<Budget>) {
         let responder = Arc::new(Responder::new(authority, recursion, budget));
-        tokio::join!(udp::serve(self.udp, &responder), tcp::serve(&self.tcp, &responder));
+        tokio::join!(
+            udp::serve(self.udp, &self.sources, &responder),
+            tcp::serve(&self.tcp, &self.sources, &responder)
+        );
     }
 }

@@ -6,6 +6,7 @@
 use super::query::Query;
 use super::responder::{Request, Responder};
 use super::response::Transport;
+use config::sources::Sources;
 use core::pin::pin;
 use core::time::Duration;
 use futures_util::{StreamExt, stream};
@@ -27,10 +28,11 @@ const PIPELINE_DEPTH_MAX: usize = 8;
 /// The time in which a client must send its next query, or accept a response.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) async fn serve(listener: &TcpListener, responder: &Arc<Responder>) {
+pub(super) async fn serve(listener: &TcpListener, sources: &Sources, responder: &Arc<Responder>) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
-        let ((stream, client), responder) = (listener::accept(listener).await, Arc::clone(responder));
+        let ((stream, client), responder) =
+            (listener::accept_from(listener, sources).await, Arc::clone(responder));
         task::spawn(async move {
             if let Err(error) = serve_connection(stream, &responder).await {
                 debug!(%error, %client, "a DNS connection failed");

@@ -6,6 +6,7 @@
 use super::query::Query;
 use super::responder::{Request, Responder};
 use super::response::Transport;
+use config::sources::{PUBLIC_FIX, Sources};
 use core::time::Duration;
 use futures_util::FutureExt;
 use quinn_udp::{RecvMeta, Transmit, UdpSocketState};
@@ -56,7 +57,7 @@ impl Socket {
     }
 }
 
-pub(super) async fn serve(socket: Socket, responder: &Arc<Responder>) {
+pub(super) async fn serve(socket: Socket, sources: &Sources, responder: &Arc<Responder>) {
     let socket = Arc::new(socket);
     // Slow recursors must not take the slots of the queries about the zone, so they count as another tenant.
     let [of_zone, of_others] = [(); 2].map(|()| Connection::new(&responder.budget).begin_call());
@@ -71,15 +72,16 @@ pub(super) async fn serve(socket: Socket, responder: &Arc<Responder>) {
                 continue;
             }
         };
+        let local_ip = meta.dst_ip.unwrap_or(socket.bound_ip);
+        // An answer would go to whatever source the datagram claims.
+        if !sources.admits(meta.addr.ip(), local_ip) {
+            debug!(client = %meta.addr, fix = PUBLIC_FIX, "ignored a DNS query from a public address");
+            continue;
+        }
         let datagrams = buffer.get(..meta.len).unwrap_or_default().chunks(meta.stride.max(1));
         for datagram in datagrams {
             let Some(query) = Query::parse(datagram) else { continue };
-            let request = Request {
-                query,
-                client_ip: meta.addr.ip(),
-                local_ip: meta.dst_ip.unwrap_or(socket.bound_ip),
-                transport: Transport::Udp,
-            };
+            let request = Request { query, client_ip: meta.addr.ip(), local_ip, transport: Transport::Udp };
             let account = if responder.is_about_zone(&request.query) { &of_zone } else { &of_others };
             let responder = Arc::clone(responder);
             let mut response = async move { responder.respond(&request).await }.boxed();

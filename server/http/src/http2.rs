@@ -10,7 +10,6 @@
 //! 2. Every call has an account until its response is sent.
 
 use super::body::{BodyError, ClientBody, Source};
-use super::client_identity::ClientIdentity;
 use super::inbound::Inbound;
 use super::liveness::Liveness;
 use super::request_stream::{RequestPump, RequestStream};
@@ -153,7 +152,7 @@ fn run_ready(tasks: &mut FuturesUnordered<impl Future<Output = ()>>, context: &m
 /// The fast path of a request and the index of its protocol; `None` if it must take the slow path.
 fn fast_path_of(router: &Router, request: &Request<RecvStream>) -> Option<(usize, FastPath)> {
     let is_eligible = router.client.over_limit.is_none()
-        && router.client.identity != ClientIdentity::RejectedPlaintext
+        && router.client.identity.is_accepted()
         && request.method() == http::Method::POST
         && is_grpc(request)
         && !request.headers().contains_key(&ENCODING)

@@ -267,7 +267,7 @@ impl ClientServer {
             return with_close_deadline(&router, http2::serve(stream, Arc::clone(&router), core)).await;
         }
         let claimed = self.protocols.iter().find(|protocol| protocol.claims_http1(stream.first()));
-        let rest = match claimed.filter(|_| router.client.identity != ClientIdentity::RejectedPlaintext) {
+        let rest = match claimed.filter(|_| router.client.identity.is_accepted()) {
             Some(protocol) => {
                 with_close_deadline(&router, protocol.serve_http1(&router.client, &core, stream)).await
             }
@@ -303,8 +303,9 @@ impl ClientServer {
         key_space: Option<String>,
     ) -> Option<((HttpVersion, ClientStream), ClientIdentity)> {
         let address = socket.local_addr().ok()?;
+        let info = self.api.info();
         let (socket, mut identity) =
-            client_identity::identify(socket, self.api.info().tls().map(Arc::as_ref)).await?;
+            client_identity::identify(socket, info.tls().map(Arc::as_ref), info.access.sources()).await?;
         if let (ClientIdentity::Accepted { listener, .. }, Some(key_space)) = (&mut identity, key_space) {
             *listener = Some(Arc::new(ListenerBinding { key_space, address }));
         }

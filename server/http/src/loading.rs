@@ -1,8 +1,9 @@
 //! Answers the client port while a node reads its data directory: the process is live, but not ready.
 
-use crate::client_identity::{ClientIdentity, identify, tls_required};
+use crate::client_identity::{ClientIdentity, identify};
 use crate::pages::{error_response, respond};
 use crate::protocol::is_grpc;
+use config::sources::Sources;
 use core::convert::Infallible;
 use core::future::ready;
 use core::pin::pin;
@@ -34,15 +35,17 @@ const CONNECTION_TIME_MAX: Duration = Duration::from_secs(5);
 pub fn serve(
     listener: &TcpListener,
     tls: Option<Arc<NodeTls>>,
+    sources: Sources,
     percent: watch::Receiver<u64>,
 ) -> BoxFuture<'_, Infallible> {
     // Boxed, so that the caller's crate does not compile another HTTP server.
-    Box::pin(accept(listener, tls, percent))
+    Box::pin(accept(listener, tls, sources, percent))
 }
 
 async fn accept(
     listener: &TcpListener,
     tls: Option<Arc<NodeTls>>,
+    sources: Sources,
     percent: watch::Receiver<u64>,
 ) -> Infallible {
     let (slots, loaded) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), CancellationToken::new());
@@ -50,7 +53,8 @@ async fn accept(
     loop {
         let slot = Arc::clone(&slots).acquire_owned().await;
         let (socket, _) = listener::accept(listener).await;
-        let connection = serve_connection(socket, tls.clone(), percent.clone(), loaded.clone());
+        let connection =
+            serve_connection(socket, tls.clone(), sources.clone(), percent.clone(), loaded.clone());
         task::spawn(async move {
             let _ = timeout(CONNECTION_TIME_MAX, connection).await;
             drop(slot);
@@ -61,10 +65,11 @@ async fn accept(
 async fn serve_connection(
     socket: TcpStream,
     tls: Option<Arc<NodeTls>>,
+    sources: Sources,
     percent: watch::Receiver<u64>,
     loaded: CancellationToken,
 ) -> Option<()> {
-    let (stream, identity) = identify(socket, tls.as_deref()).await?;
+    let (stream, identity) = identify(socket, tls.as_deref(), &sources).await?;
     let service =
         service_fn(|request| ready(Ok::<_, Infallible>(answer(&request, &identity, *percent.borrow()))));
     let mut builder = Builder::new(TokioExecutor::new());
@@ -80,14 +85,14 @@ async fn serve_connection(
 
 fn answer(request: &Request<Incoming>, identity: &ClientIdentity, percent: u64) -> Response<Body> {
     let progress = format!("reading the data directory: {percent}%");
-    let report = match request.uri().path() {
-        _ if *identity == ClientIdentity::RejectedPlaintext => tls_required(),
-        "/livez" | "/livez/serializable_read" => return respond(StatusCode::OK, "ok\n"),
-        "/readyz" => {
+    let report = match (identity.refusal(), request.uri().path()) {
+        (Some(refusal), _) => refusal,
+        (None, "/livez" | "/livez/serializable_read") => return respond(StatusCode::OK, "ok\n"),
+        (None, "/readyz") => {
             let text = format!("loaded: not ok: {progress}\nnot ready\n");
             return respond(StatusCode::SERVICE_UNAVAILABLE, text);
         }
-        _ => {
+        (None, _) => {
             let (message, fix) = ("the node is starting; nothing was applied", "retry, or use another node");
             Diagnostic::new(errors::NODE_NOT_READY, message, progress, fix)
         }

@@ -2,7 +2,6 @@
 
 use crate::accounted_body::account_response;
 use crate::body::{ClientBody, drain_request};
-use crate::client_identity::{ClientIdentity, tls_required};
 use crate::protocol::{ClientConnection, Protocol, ResponseFuture, Route, is_grpc};
 use crate::{ClientServer, deadline, pages};
 use auth::Caller;
@@ -38,8 +37,8 @@ impl Router {
     /// Runs the CSRF check, then identifies the caller. gRPC requests must have the gRPC content type: a
     /// browser sends that cross-site only after a CORS preflight, which this server never approves.
     fn authenticate(&self, route: Route, request: &Request<ClientBody>) -> Result<Caller, Diagnostic> {
-        if self.client.identity == ClientIdentity::RejectedPlaintext {
-            return Err(tls_required());
+        if let Some(refusal) = self.client.identity.refusal() {
+            return Err(refusal);
         }
         self.server.api.info().access.check_csrf(request)?;
         if route.is_grpc_only && !is_grpc(request) {
@@ -92,7 +91,7 @@ impl Router {
         route: Route,
         mut request: Request<ClientBody>,
     ) -> ResponseFuture {
-        if self.is_for_other_ring(&request) && self.client.identity != ClientIdentity::RejectedPlaintext {
+        if self.is_for_other_ring(&request) && self.client.identity.is_accepted() {
             return self.refuse_for_other_ring(request);
         }
         let account = request.body().account.clone();

@@ -129,6 +129,7 @@ impl EventLoop {
         recent: Arc<RecentActivity>,
         wal: Option<BatchSender>,
     ) -> EventLoop {
+        peers.set_ring_level(core.ring_level());
         EventLoop(Rc::new_cyclic(|inner| {
             let on_input = EventLoop::peer_input_handler(Weak::clone(inner));
             let (operations_max, operation_deadline) = core.operation_limits();
@@ -409,6 +410,7 @@ impl EventLoop {
         let has_started = self.start_waiting();
         let state = &mut *inner.state.borrow_mut();
         let budget = inner.peers.budget();
+        inner.peers.set_ring_level(state.core.ring_level());
         let external = budget.exchange_usage(state.core.memory_usage());
         state.core.set_external_memory(external);
         let is_defragmenting = state.resident.poll(now, &mut *state.core, budget);

@@ -1,5 +1,6 @@
 //! Binds TCP listeners, and accepts their connections.
 
+use config::sources::{PUBLIC_FIX, Sources};
 use core::time::Duration;
 use rustix::io::Errno;
 use std::io;
@@ -26,6 +27,17 @@ pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
             Err(error) => tracing::warn!(%error, at = ?listener.local_addr(), "cannot accept a connection"),
         }
         tokio::time::sleep(ERROR_BACKOFF).await;
+    }
+}
+
+/// Accepts the next connection that `sources` admits, and closes the others. It is for protocols that cannot say why.
+pub async fn accept_from(listener: &TcpListener, sources: &Sources) -> (TcpStream, SocketAddr) {
+    loop {
+        let (stream, from) = accept(listener).await;
+        if stream.local_addr().is_ok_and(|local| sources.admits(from.ip(), local.ip())) {
+            return (stream, from);
+        }
+        tracing::debug!(%from, fix = PUBLIC_FIX, "closed a connection from a public address");
     }
 }
 

@@ -15,6 +15,8 @@
 //! 5. A message is written only to a connection whose protocol version has it.
 //! 6. No address excludes a durable id for good: such a node can return at any address.
 //! 7. Nodes with different ring names exchange no message.
+//! 8. A node with a login exchanges messages only with peers that prove its token (`token`). One without a login exchanges
+//!    none with a public address, unless that has a certificate or is trusted.
 
 mod accept;
 mod checksum;
@@ -33,6 +35,7 @@ mod receiver;
 mod sender;
 mod shared;
 mod thread;
+mod token;
 mod transport;
 mod unsent_limit;
 mod writer;
@@ -43,9 +46,11 @@ pub use duplicates::find_duplicate;
 pub use error::{PACKETS_FIX, PeerError};
 pub use shared::{Duplicate, Peers};
 pub(crate) use thread::{PeerThread, TransportHandle};
+pub use token::members_without_token;
 pub use transport::Transport;
 
 use crate::node_tls::NodeTls;
+use auth::AccessControl;
 use core::time::Duration;
 use messages::api::AddressReport;
 use messages::link::LinkEvent;
@@ -125,6 +130,8 @@ pub struct PeerOptions {
     pub connections_max: usize,
     /// The TLS configuration; `None` for plaintext.
     pub secure: Option<Arc<NodeTls>>,
+    /// The tokens that peers prove, or the addresses that they may have without one.
+    pub access: Arc<AccessControl>,
     /// A peer with another ring name is refused.
     pub ring_name: Option<String>,
     /// When this process started. Of two with one node id, the later gives way.
@@ -150,6 +157,7 @@ impl Default for PeerOptions {
             unacknowledged_max: Duration::from_millis(1500),
             connections_max: 4096,
             secure: None,
+            access: Arc::default(),
             ring_name: None,
             started_at: SystemTime::now(),
         }

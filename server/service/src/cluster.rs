@@ -8,12 +8,13 @@ use crate::discovery::failures;
 use crate::finding_kind::Finding;
 use crate::member_reports::{own_audit_problem, own_certificate_problems, own_certificates, own_secret_ids};
 use crate::{durability, findings};
-use auth::Caller;
+use auth::{Caller, Permission};
 use core::time::Duration;
 use errors::Diagnostic;
 use formats::health::{Severity, contents};
 use formats::status::node_list;
 use messages::api::{LinkStatus, MemberView, NodeStatus, Phase, TransferStatus, ZoneStatus};
+use messages::compat::Capability;
 use messages::{Reply, Request};
 use proto::error::ApiError;
 use proto::v1::member::State;
@@ -356,6 +357,9 @@ impl Api {
 
     /// Raises the ring's feature level if every member supports the newest, or only reports on that.
     pub async fn finish_upgrade(&self, is_dry_run: bool) -> Result<v1::FinishUpgradeResponse, ApiError> {
+        if !is_dry_run {
+            self.check_peer_tokens().await?;
+        }
         let reply = self.call_core(Request::FinishUpgrade { is_dry_run }).await?;
         let Reply::Upgrade(r) = reply else { return Err(unexpected(&reply)) };
         Ok(v1::FinishUpgradeResponse {
@@ -365,6 +369,28 @@ impl Api {
             old: r.old.iter().copied().map(node).collect(),
             silent: r.silent.iter().copied().map(node).collect(),
         })
+    }
+
+    /// Refuses to finish an upgrade that would lock members out for their tokens.
+    async fn check_peer_tokens(&self) -> Result<(), ApiError> {
+        self.handle.caller().authorize(Permission::Administer("upgrade"))?;
+        let is_enforced = self.node_status().await?.durability.feature_level.has(Capability::PeerTokens);
+        let Some(peers) = self.info.peers.as_ref().filter(|_| !is_enforced) else { return Ok(()) };
+        let reply = self.call_core(Request::Members).await?;
+        let Reply::Members(members) = reply else { return Err(unexpected(&reply)) };
+        let live: Vec<NodeRef> =
+            members.iter().filter(|m| m.condition.is_live()).map(|m| m.info.node).collect();
+        let lacking = runtime::peer::members_without_token(peers, &live).await;
+        if lacking.is_empty() {
+            return Ok(());
+        }
+        let lacking: Vec<_> = lacking.into_iter().map(node).collect();
+        let cause = format!(
+            "these members do not have the ring's token, so it would refuse them: {}",
+            node_list(&lacking)
+        );
+        let fix = "give every node the same --secret-file, --root-token-file or --users, then run this again";
+        Err(Diagnostic::new(errors::UPGRADE_BLOCKED, "the upgrade was not finished", cause, fix).into())
     }
 
     /// Dissolves the ring `name` in favour of another. An empty name only reports what that would do.

@@ -117,7 +117,7 @@ impl ServerInfo {
         }
     }
 
-    /// Why the node is alone, if its TLS settings are the cause. A durable node that serves has not lost a ring.
+    /// Why the node is alone, if its release or its security settings are the cause. A durable node that serves has not lost a ring.
     pub(crate) fn lockout(&self, status: &NodeStatus) -> Option<String> {
         let is_alone = status.members_alive <= 1 && (self.disk.is_none() || !status.is_serving());
         let cause = self.peers.as_ref().filter(|_| is_alone)?.lockout()?;

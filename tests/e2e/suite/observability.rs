@@ -56,13 +56,13 @@ pub(crate) fn quiet() -> Res<()> {
     Err(format!("an idle ring keeps logging, within {QUIET:?}:\n{output}"))
 }
 
-/// A node on a public address without users logs a prominent warning. Must run in a private network.
+/// A node on a public address without users warns that it refuses public addresses. Must run in a private network.
 pub(crate) fn public_without_authentication() -> Res<()> {
     // An address reserved for documentation, which no machine has.
     let ip = Ipv4Addr::new(203, 0, 113, 7);
     let added = Command::new("ip").args(["address", "add", &format!("{ip}/32"), "dev", "lo"]).status();
     ensure(added.is_ok_and(|s| s.success()), || format!("this network does not take {ip}"))?;
-    let public_warning = "PUBLIC ADDRESS: anyone who can reach 203.0.113.7:8000";
+    let public_warning = "203.0.113.7:8000 refuses clients and peers with public addresses";
     let node = Ring::single(ip).start_node()?;
     let warned = |node: &Node| node.log().lines().any(|l| l.contains(public_warning) && l.contains("WARN"));
     ensure(warned(&node), || format!("no warning in its output:\n{}", node.log()))?;

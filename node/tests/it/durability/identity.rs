@@ -6,7 +6,7 @@ use harness::address::{address, addresses};
 use proto::peer::{HandshakeRejection, Hello, Welcome};
 use ring::{NodeId, NodeRef, RingId};
 use std::io::{self, Write};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::{fs, thread};
 
 fn copy(folder: &Folder, from: &str, to: &str) {
@@ -80,7 +80,7 @@ fn of_a_member_and_its_exact_copy_only_one_keeps_the_id() {
 
 #[test]
 #[ignore = "slow, but in the gate"]
-fn a_ring_of_an_older_release_at_a_known_address_is_reported() {
+fn no_ring_is_created_beside_one_of_an_older_release_even_with_create() {
     let at = addresses::<2>();
     let listener = TcpListener::bind((at[1], 14195)).unwrap();
     let (sender, ring) = (NodeRef { id: NodeId(5), addr: listener.local_addr().unwrap() }, RingId(7));
@@ -94,9 +94,9 @@ fn a_ring_of_an_older_release_at_a_known_address_is_reported() {
         }
     });
     let folder = Folder::new("older-ring");
-    let node = Process::spawn(&folder, "a", at[0], &at, &["--create"]);
-    node.wait_status("the other ring is a finding", |s| s["foreign_ring"] == ring.to_string());
-    node.wait_log("split brain");
+    let node = Process::spawn(&folder, "a", at[0], &at, &["--create", "--join-timeout", "3s"]);
+    let log = node.exits_with(11);
+    assert!(log.contains("peer protocol versions 2 to 2") && !log.contains("joined the ring"), "{log}");
 }
 
 #[test]
@@ -121,4 +121,25 @@ fn a_removal_without_a_quorum_is_pending_until_salvage_and_recovery_undoes_it() 
     assert!(code == Some(0) && output.contains("undoes the node's removal"), "{output}");
     let [b, _c] = [("b", at[1]), ("c", at[2])].map(|(dir, ip)| Process::spawn(&folder, dir, ip, &at, &[]));
     assert_eq!((b.ok(&["get", "k"]), b.id()), ("v\n".to_owned(), ids[0].clone()));
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn a_first_node_creates_no_ring_while_one_of_an_older_release_calls_it() {
+    let (folder, [own, old]) = (Folder::new("older-caller"), addresses());
+    let sender = NodeRef { id: NodeId(5), addr: (old, 14195).into() };
+    let hello =
+        Hello { protocol: (1, 1), ring: Some(RingId(7)), sender, expected: NodeId::ANY, packet_bytes: 0 };
+    let body = hello.encode();
+    let call = [&Hello::MAGIC[..], &u32::try_from(body.len()).unwrap().to_le_bytes(), &body].concat();
+    let node = Process::spawn(&folder, "a", own, &[own], &["--join-timeout", "3s"]);
+    let exit = thread::spawn(move || node.exits_with(11));
+    while !exit.is_finished() {
+        let _ = TcpStream::connect((own, 14195)).and_then(|mut stream| {
+            stream.write_all(&call).and_then(|()| io::copy(&mut stream, &mut io::sink()))
+        });
+        thread::sleep(core::time::Duration::from_millis(20));
+    }
+    let log = exit.join().unwrap();
+    assert!(log.contains(&format!("{old}:14195 supports")) && !log.contains("joined the ring"), "{log}");
 }

@@ -62,7 +62,7 @@ fn a_ring_with_certificates_and_a_root_token_moves_to_a_secret_without_a_failed_
 
 #[test]
 #[ignore = "slow"]
-fn a_first_node_that_its_ring_cannot_reclaim_is_not_ready() {
+fn a_first_node_that_its_ring_cannot_reclaim_creates_no_ring_and_says_why() {
     let other = "--secret-file other.secret";
     for (before, after, cause) in [
         ("", SECRET, "--tls optional"),
@@ -76,8 +76,8 @@ fn a_first_node_that_its_ring_cannot_reclaim_is_not_ready() {
         site.at(&nodes[1], &format!("put a 1 {before}")).ok();
         nodes.remove(0).leave().unwrap();
         let first = site.nodes(&ips, after).spawn_joining(0, &[]).unwrap();
-        first.wait_log("joined the ring", launch::TIMEOUT).unwrap();
         assert_eq!(site.wait_output(&first, &format!("healthcheck {after}"), cause).code, Some(1));
         assert_eq!(site.wait_output(&first, &format!("status {after}"), cause).code, Some(8));
+        assert!(!first.log().contains("joined the ring"), "{}", first.log());
     }
 }

@@ -97,6 +97,7 @@ fn a_ring_with_a_users_file_upgrades_and_imports_it_without_a_failed_call() {
         }
         wait("the upgrade is finished", || folder.run_as(&root, &nodes[0], "upgrade finish").code == Some(0));
         assert_eq!(folder.run_as(&root, &nodes[1], "user import users.toml").ok(), "imported 2 users");
+        roll(&mut nodes, &[file, token].concat());
         roll(&mut nodes, &token);
         is_done.store(true, Ordering::SeqCst);
         let results = writer.join().unwrap();

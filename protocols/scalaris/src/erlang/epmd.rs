@@ -5,6 +5,7 @@
 
 use crate::erlang::handshake::{read_message, sized};
 use crate::erlang::term::Reader;
+use config::sources::Sources;
 use core::time::Duration;
 use parking_lot::Mutex;
 use runtime::{listener, task};
@@ -72,11 +73,11 @@ impl PortMapper {
     }
 
     /// Never returns.
-    pub(crate) async fn run(mut self) {
+    pub(crate) async fn run(mut self, sources: &Sources) {
         loop {
             let was_available = self.role.is_some();
             match self.role.take() {
-                Some(Role::Serving(listener)) => return serve(listener, self.own).await,
+                Some(Role::Serving(listener)) => return serve(listener, self.own, sources).await,
                 Some(Role::Registered(mut stream)) => _ = stream.read_u8().await,
                 None => {}
             }
@@ -121,12 +122,13 @@ async fn acquire(addr: SocketAddr, own: &Registration) -> io::Result<Role> {
 /// The registered nodes by name.
 type Registry = Mutex<BTreeMap<String, Registration>>;
 
-async fn serve(listener: TcpListener, own: Registration) {
+async fn serve(listener: TcpListener, own: Registration, sources: &Sources) {
     let name = own.entry().map(|(name, _)| name.to_owned()).unwrap_or_default();
     let registry = Arc::new(Mutex::new(BTreeMap::from([(name, own)])));
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
-        let ((stream, _), registry) = (runtime::listener::accept(&listener).await, Arc::clone(&registry));
+        let ((stream, _), registry) =
+            (listener::accept_from(&listener, sources).await, Arc::clone(&registry));
         task::spawn(async move {
             if let Err(error) = answer(stream, &registry).await {
                 debug!(%error, "epmd connection closed");

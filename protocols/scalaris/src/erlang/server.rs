@@ -99,6 +99,7 @@ impl Server {
     /// for the calls in flight. Must be called in the runtime for expensive work.
     pub fn start(self, setup: ServerSetup) -> (ClientListener, impl Future<Output = ()> + Send + use<>) {
         let ServerSetup { api, cookie, user, opened, shutdown } = setup;
+        let sources = api.info().access.sources().clone();
         let slot_count = connections_max(api.info().settings.connections_max);
         let slots = Arc::new(Semaphore::new(usize::try_from(slot_count).unwrap_or(1)));
         let state = Arc::new(ServerState {
@@ -127,7 +128,8 @@ impl Server {
             Ok(())
         };
         let ended = async move {
-            shutdown.run_until_cancelled(join_all(mappers.into_iter().map(PortMapper::run))).await;
+            let mappers = mappers.into_iter().map(|mapper| mapper.run(&sources));
+            shutdown.run_until_cancelled(join_all(mappers)).await;
             shutdown.cancelled().await;
             let _ = timeout(DRAIN_MAX, slots.acquire_many(slot_count)).await;
         };
@@ -144,7 +146,7 @@ impl ServerState {
     ) {
         opened.cancelled().await;
         loop {
-            let (stream, _) = listener::accept(&listener).await;
+            let (stream, _) = listener::accept_from(&listener, self.api.info().access.sources()).await;
             // The client has not sent a call yet, so it has nothing to resend.
             let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned() else {
                 let fix = "raise --connections-max (KVNODE_CONNECTIONS_MAX) or the limit on open files";

@@ -1,13 +1,15 @@
 //! Accepts the connections that peers open, and answers their handshakes.
 
 use super::connect::echo_mtu_probe;
-use super::handshake::{HandshakeError, ONLY_TLS, preview, read_handshake, write_handshake};
+use super::handshake::{HandshakeError, ONLY_PRIVATE, ONLY_TLS, preview, read_handshake, write_handshake};
 use super::receiver::read_frames;
-use super::{PeerInput, PeerInputHandler, Peers};
+use super::token::{self, Exchange, Side, Terms};
+use super::{PeerError, PeerInput, PeerInputHandler, Peers};
 use crate::node_tls::RotationWatch;
 use crate::{listener, task};
 use core::time::Duration;
 use messages::api::AddressReport;
+use messages::compat::Capability;
 use proto::peer::{HandshakeRejection, Hello, Identity, Welcome, offered_protocols};
 use ring::NodeRef;
 use socket2::{SockRef, TcpKeepalive};
@@ -35,6 +37,8 @@ pub(super) struct AcceptedPeer {
     sender: NodeRef,
     protocol: u32,
     loaded_bytes: u64,
+    /// Its terms, unless it has proved a token.
+    unproved: Option<Terms>,
 }
 
 /// Accepts peer connections on the current thread. Never returns.
@@ -67,9 +71,11 @@ async fn serve_connection(
         .with_retries(3);
     SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
     let rotations = RotationWatch::new(peers.secure());
-    let Some((stream, AcceptedPeer { sender, protocol, loaded_bytes })) =
-        answer_peer(stream, from, peers, has_slot).await?
-    else {
+    let answered = answer_peer(stream, from, peers, has_slot).await;
+    if !matches!(answered, Ok(Some(_))) && peers.lockout().is_some() {
+        on_input(PeerInput::Address(from, AddressReport::LockedOut));
+    }
+    let Some((stream, AcceptedPeer { sender, protocol, loaded_bytes, unproved })) = answered? else {
         return Ok(());
     };
     if loaded_bytes > 0 {
@@ -81,6 +87,7 @@ async fn serve_connection(
     tokio::select! {
         biased;
         () = task::poll_when_woken(distrusted) => Err(io::Error::other("its secret was retired")),
+        () = token::until_refused(peers, unproved) => Err(io::Error::other("it has proved no token")),
         ended = read_frames(stream, sender, protocol, peers, on_input) => ended,
     }
 }
@@ -146,19 +153,21 @@ async fn accept_tls(
     Ok(None)
 }
 
-/// Reads and answers the peer's handshake. Returns the peer and the protocol version if it is accepted.
-async fn accept_handshake(
-    stream: &mut MaybeTlsStream,
-    from: SocketAddr,
-    peers: &Peers,
-    has_slot: bool,
-) -> io::Result<Option<AcceptedPeer>> {
-    let refusal = |why| Welcome {
+fn refusal(peers: &Peers, why: HandshakeRejection) -> Welcome {
+    Welcome {
         protocol: offered_protocols(peers.me.id),
         ring: peers.ring(),
         sender: peers.me,
         result: Err(why),
-    };
+    }
+}
+
+/// Reads the peer's first message. `None` if it is something else, which is then logged and answered.
+async fn read_hello(
+    stream: &mut MaybeTlsStream,
+    from: SocketAddr,
+    peers: &Peers,
+) -> io::Result<Option<(Hello, Identity)>> {
     let hello = match read_handshake(stream).await {
         Ok(body) => Hello::decode(body.clone()).and_then(|hello| Ok((hello, Identity::decode(body)?))),
         Err(HandshakeError::Io(e)) => return Err(e),
@@ -186,38 +195,79 @@ async fn accept_handshake(
             return Ok(None);
         }
     };
-    let (hello, identity) = match hello {
-        Ok(hello) => hello,
-        Err(e) => {
-            if peers.may_log(from.ip(), "handshake") {
-                warn!(%from, "malformed peer handshake: {e}");
-            }
-            write_handshake(stream, &refusal(HandshakeRejection::Malformed).encode()).await?;
-            return Ok(None);
+    if let Err(e) = &hello {
+        if peers.may_log(from.ip(), "handshake") {
+            warn!(%from, "malformed peer handshake: {e}");
         }
+        write_handshake(stream, &refusal(peers, HandshakeRejection::Malformed).encode()).await?;
+    }
+    Ok(hello.ok())
+}
+
+/// Reads and answers the peer's handshake. Returns the peer and the protocol version if it is accepted.
+async fn accept_handshake(
+    stream: &mut MaybeTlsStream,
+    from: SocketAddr,
+    peers: &Peers,
+    has_slot: bool,
+) -> io::Result<Option<AcceptedPeer>> {
+    let Some((hello, mut identity)) = read_hello(stream, from, peers).await? else { return Ok(None) };
+    let report = |problem: PeerError| {
+        if peers.may_log(from.ip(), problem.kind()) {
+            warn!(%from, fix = problem.fix(), "refused a peer: {problem}");
+        }
+        peers.record_mismatch(hello.ring, &problem);
     };
-    let answer = if let Some((ours, theirs)) = peers.identity.name_conflict(&identity) {
+    let name_conflict = peers.identity.name_conflict(&identity);
+    if !peers.admits(stream, from.ip()) {
+        if name_conflict.is_none() {
+            report(PeerError::Public { ip: from.ip().to_canonical() });
+        }
+        stream.write_all(ONLY_PRIVATE).await?;
+        return stream.shutdown().await.map(|()| None);
+    }
+    let (addr, terms) = (hello.sender.addr, Terms::of(&identity, hello.protocol.1));
+    let needs_proof = terms.need_proof(Terms::own(peers));
+    let answer = if let Some((ours, theirs)) = name_conflict {
         if peers.may_log(from.ip(), "ring name") {
             warn!(peer = %hello.sender, ours, theirs = ?theirs, "refused a node with another ring name");
         }
-        refusal(HandshakeRejection::WrongNode)
+        refusal(peers, HandshakeRejection::WrongNode)
     } else if peers.note_duplicate(hello.sender, hello.ring, &identity).is_some() {
-        refusal(HandshakeRejection::WrongNode)
+        refusal(peers, HandshakeRejection::WrongNode)
+    } else if needs_proof && !terms.can_prove {
+        let refused = refusal(peers, HandshakeRejection::Version);
+        Welcome { protocol: (Capability::PeerTokens.protocol().number(), refused.protocol.1), ..refused }
     } else if has_slot {
         hello.respond(peers.me, peers.ring())
     } else {
-        refusal(HandshakeRejection::Busy)
+        refusal(peers, HandshakeRejection::Busy)
     };
-    write_handshake(stream, &peers.identity.append_to(answer.encode())).await?;
-    match answer.result {
-        Ok(protocol) => {
-            echo_mtu_probe(stream, hello.packet_bytes).await?;
-            Ok(Some(AcceptedPeer { sender: hello.sender, protocol, loaded_bytes: identity.loaded_bytes }))
-        }
-        Err(why) => {
-            let theirs = format!("{} to {}", hello.protocol.0, hello.protocol.1);
-            debug!(peer = %hello.sender, expected = %hello.expected, theirs, "connection refused: {why:?}");
-            Ok(None)
-        }
+    // Before the answer is written, which fails if the peer has not waited for it.
+    if answer.result == Err(HandshakeRejection::Version) {
+        report(PeerError::Version { addr, theirs: hello.protocol, ours: answer.protocol });
     }
+    let exchange = Exchange::begin(peers, Side::Accepting);
+    let own =
+        Identity { proofs: exchange.prove(&hello, peers.me.id, &identity), ..exchange.identity.clone() };
+    write_handshake(stream, &own.append_to(answer.encode())).await?;
+    let protocol = match answer.result {
+        Ok(protocol) => protocol,
+        Err(why) => {
+            debug!(peer = %hello.sender, expected = %hello.expected, "connection refused: {why:?}");
+            return Ok(None);
+        }
+    };
+    if exchange.has_proofs(&identity) {
+        let third = read_handshake(stream).await.ok().and_then(|body| Identity::decode(body).ok());
+        identity.proofs = third.ok_or_else(|| io::Error::other("the handshake is incomplete"))?.proofs;
+    }
+    let is_proved = exchange.verify(&hello, peers.me.id, &identity);
+    if needs_proof && !is_proved {
+        report(PeerError::Token { addr });
+        return Ok(None);
+    }
+    echo_mtu_probe(stream, hello.packet_bytes).await?;
+    let (loaded_bytes, unproved) = (identity.loaded_bytes, (!is_proved).then_some(terms));
+    Ok(Some(AcceptedPeer { sender: hello.sender, protocol, loaded_bytes, unproved }))
 }

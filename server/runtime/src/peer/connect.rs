@@ -8,11 +8,12 @@
 //! Invariants:
 //! 1. A connection in use has carried a full-size packet in each direction.
 
-use super::handshake::{check_welcome, perform_handshake};
+use super::handshake::{Answer, check_welcome, perform_handshake};
+use super::token::Terms;
 use super::{PeerError, PeerOptions, Peers};
 use core::time::Duration;
 use messages::api::AddressReport;
-use proto::peer::{Hello, Identity, Welcome, offered_protocols};
+use proto::peer::{Hello, offered_protocols};
 use ring::{NodeId, NodeRef};
 use socket2::SockRef;
 use std::io;
@@ -55,6 +56,8 @@ pub(super) struct PeerConnection {
     pub(super) packet_bytes: usize,
     /// The largest packet size that passes, if the path drops full-size packets.
     pub(super) mtu_limit: Option<u16>,
+    /// The peer's terms, unless it has proved a token.
+    pub(super) unproved: Option<Terms>,
 }
 
 /// IP and TCP header bytes, without options.
@@ -195,7 +198,7 @@ async fn handshake(
     addr: SocketAddr,
     peers: &Peers,
     round_trip: Duration,
-) -> Result<(Welcome, Identity), PeerError> {
+) -> Result<Answer, PeerError> {
     let limit = peers.options.handshake_timeout + round_trip * STEP_ROUND_TRIPS;
     timeout(limit, perform_handshake(stream, hello, addr, peers)).await.map_err(|_| PeerError::Silent {
         addr,
@@ -204,7 +207,7 @@ async fn handshake(
 }
 
 /// Asks the process at `addr` who it is, and closes the connection.
-pub(super) async fn ask_identity(addr: SocketAddr, peers: &Peers) -> Result<(Welcome, Identity), PeerError> {
+pub(super) async fn ask_identity(addr: SocketAddr, peers: &Peers) -> Result<Answer, PeerError> {
     let (tcp, round_trip) = socket(addr, peers, None).await?;
     let mut stream = connect_tls((tcp, round_trip), addr, peers, None).await?;
     handshake(&mut stream, &hello(peers, NodeId::ANY, 0), addr, peers, round_trip).await
@@ -232,11 +235,16 @@ async fn attempt(
     let mut stream = connect_tls((stream, round_trip), addr, peers, mtu_limit).await?;
     let hello = hello(peers, expected, packet_bytes);
     let answer = handshake(&mut stream, &hello, addr, peers, round_trip).await?;
-    let sender = answer.0.sender.id;
-    if let Some(ring) = answer.0.ring.filter(|ring| peers.ring().is_some_and(|own| own != *ring)) {
+    let sender = answer.welcome.sender.id;
+    if let Some(ring) = answer.welcome.ring.filter(|ring| peers.ring().is_some_and(|own| own != *ring)) {
         report(AddressReport::OtherRing { node: sender, ring });
     }
     let protocol = check_welcome(&hello, &answer, addr, peers)?;
+    if !peers.admits(&stream, addr.ip()) {
+        let problem = PeerError::Public { ip: addr.ip() };
+        peers.record_mismatch(answer.welcome.ring, &problem);
+        return Err(problem);
+    }
     match timeout(PACKET_WAIT + round_trip * STEP_ROUND_TRIPS, send_mtu_probe(&mut stream, packet_bytes))
         .await
     {
@@ -244,7 +252,8 @@ async fn attempt(
         Ok(Err(e)) => return Err(PeerError::Closed { addr, cause: e.to_string() }),
         Err(_) => return Err(PeerError::Packets { addr, passing: None }),
     }
-    Ok(PeerConnection { stream, peer: NodeRef { id: sender, addr }, protocol, packet_bytes, mtu_limit })
+    let peer = NodeRef { id: sender, addr };
+    Ok(PeerConnection { stream, peer, protocol, packet_bytes, mtu_limit, unproved: answer.unproved })
 }
 
 /// Connects, clamping the MSS in both directions.

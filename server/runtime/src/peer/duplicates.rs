@@ -4,6 +4,7 @@
 
 use super::accept::answer_peer;
 use super::connect::ask_identity;
+use super::handshake::Answer;
 use super::{Duplicate, Peers};
 use core::time::Duration;
 use std::net::SocketAddr;
@@ -58,7 +59,7 @@ async fn ask_all(peers: &Arc<Peers>, addrs: &[SocketAddr]) -> Option<Duplicate> 
     for addr in addrs.iter().copied().filter(|addr| *addr != peers.me.addr) {
         let peers = Arc::clone(peers);
         asked.spawn(async move {
-            let (welcome, identity) = ask_identity(addr, &peers).await.ok()?;
+            let Answer { welcome, identity, .. } = ask_identity(addr, &peers).await.ok()?;
             peers.note_duplicate(welcome.sender, welcome.ring, &identity)
         });
     }

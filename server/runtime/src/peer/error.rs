@@ -1,8 +1,10 @@
 //! Why there is no connection to a peer, and how to fix that.
 
-use proto::peer::PeerWireError;
+use config::sources::PUBLIC_FIX;
+use messages::compat::{Capability, Protocol};
+use proto::peer::{PROTOCOL_MIN, PeerWireError};
 use ring::NodeId;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// The suggested fix for an MTU black hole.
 pub const PACKETS_FIX: &str = "set the MTU of the overlay network, or of that host's interface, to a size that passes; with Docker: \
@@ -112,6 +114,24 @@ pub enum PeerError {
         /// The TLS error.
         cause: tls::Error,
     },
+    /// One side requires a login, and the two have no token in common.
+    #[error("{addr} and this node have no token in common, and one of them requires a login")]
+    Token {
+        /// The peer's overlay address.
+        addr: SocketAddr,
+    },
+    /// This node has no login, and the peer has a public address.
+    #[error("{ip} is a public address, which a node without a login refuses")]
+    Public {
+        /// That address.
+        ip: IpAddr,
+    },
+    /// The peer has no login, and this node has a public address.
+    #[error("{addr} has no login, and refuses this node's public address")]
+    RefusedAsPublic {
+        /// The peer's overlay address.
+        addr: SocketAddr,
+    },
     /// The peer is a kvnode and refused the connection.
     #[error("{addr} refused the connection: {why}")]
     Refused {
@@ -146,6 +166,8 @@ impl PeerError {
             PeerError::WrongNode { .. } => "wrong node",
             PeerError::Packets { .. } => "packets",
             PeerError::Security { .. } => "security",
+            PeerError::Token { .. } => "token",
+            PeerError::Public { .. } | PeerError::RefusedAsPublic { .. } => "public",
             PeerError::Refused { .. } => "refused",
         }
     }
@@ -165,6 +187,9 @@ impl PeerError {
             | PeerError::Duplicate { .. }
             | PeerError::Packets { .. }
             | PeerError::Security { .. }
+            | PeerError::Token { .. }
+            | PeerError::Public { .. }
+            | PeerError::RefusedAsPublic { .. }
             | PeerError::Refused { .. } => true,
         }
     }
@@ -187,7 +212,17 @@ impl PeerError {
             PeerError::NotKvnode { .. } => {
                 "use a node's overlay address (port 14195 by default), not its client port"
             }
-            PeerError::Version { theirs, ours, .. } if theirs.1 < ours.0 => {
+            PeerError::Token { .. } => {
+                "give every node the same --secret-file, --root-token-file or --users; docs/guide/security.md shows how to add or \
+                 change them in a running ring"
+            }
+            PeerError::Public { .. } | PeerError::RefusedAsPublic { .. } => PUBLIC_FIX,
+            PeerError::Version { theirs, .. } if theirs.1 < PROTOCOL_MIN => {
+                "that node's release is too old for this one: upgrade its ring in steps, as docs/guide/older-releases.md describes"
+            }
+            PeerError::Version { theirs, ours, .. }
+                if theirs.1 < ours.0 && !Protocol::from_number(theirs.1).has(Capability::DurableNodes) =>
+            {
                 "upgrade every node to this release without --data-dir, and run 'kvnode upgrade finish --endpoint HOST:PORT' before using --data-dir"
             }
             PeerError::Malformed { .. } | PeerError::Version { .. } => "run the same version on every node",

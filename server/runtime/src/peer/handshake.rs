@@ -1,5 +1,6 @@
 //! The peer handshake: magic bytes, a length, then [`Hello`] or [`Welcome`].
 
+use super::token::{Exchange, Side, Terms};
 use super::{PeerError, Peers};
 use bytes::Bytes;
 use proto::peer::{HandshakeRejection, Hello, Identity, PeerWireError, Welcome};
@@ -14,6 +15,17 @@ const SHOWN_BYTES_MAX: usize = 64;
 
 /// Sent to a plaintext peer if TLS is required. Peers match on these exact bytes.
 pub(super) const ONLY_TLS: &[u8] = b"only nodes with a certificate are let in here";
+
+/// Sent to a peer with a public address by a node without a login. Peers match on these exact bytes.
+pub(super) const ONLY_PRIVATE: &[u8] = b"without a login, only private addresses are let in here";
+
+/// What the accepting side has answered.
+pub(super) struct Answer {
+    pub(super) welcome: Welcome,
+    pub(super) identity: Identity,
+    /// Its terms, unless it has proved a token.
+    pub(super) unproved: Option<Terms>,
+}
 
 /// Why a handshake message could not be read.
 #[derive(Debug)]
@@ -93,13 +105,14 @@ pub(super) async fn perform_handshake(
     hello: &Hello,
     addr: SocketAddr,
     peers: &Peers,
-) -> Result<(Welcome, Identity), PeerError> {
+) -> Result<Answer, PeerError> {
     // A rejected client certificate is reported only after the TLS handshake.
     let broken = |e: io::Error| match peers.secure().and_then(|s| s.explain(&e)) {
         Some(cause) => PeerError::Security { addr, cause },
         None => PeerError::Closed { addr, cause: e.to_string() },
     };
-    write_handshake(stream, &peers.identity.append_to(hello.encode())).await.map_err(broken)?;
+    let exchange = Exchange::begin(peers, Side::Connecting);
+    write_handshake(stream, &exchange.identity.append_to(hello.encode())).await.map_err(broken)?;
     let body = read_handshake(stream).await.map_err(|e| match e {
         HandshakeError::Io(e) => broken(e),
         HandshakeError::Foreign(received) if received.is_empty() => {
@@ -108,17 +121,29 @@ pub(super) async fn perform_handshake(
         HandshakeError::Foreign(received) if ONLY_TLS.starts_with(&received) => {
             PeerError::Security { addr, cause: tls::Error::OnlyTls }
         }
+        HandshakeError::Foreign(received) if ONLY_PRIVATE.starts_with(&received) => {
+            PeerError::RefusedAsPublic { addr }
+        }
         HandshakeError::Foreign(received) => PeerError::NotKvnode { addr, answered: preview(&received) },
         HandshakeError::Malformed(cause) => PeerError::Malformed { addr, cause },
     })?;
     let malformed = |cause| PeerError::Malformed { addr, cause };
-    Ok((Welcome::decode(body.clone()).map_err(malformed)?, Identity::decode(body).map_err(malformed)?))
+    let welcome = Welcome::decode(body.clone()).map_err(malformed)?;
+    let identity = Identity::decode(body).map_err(malformed)?;
+    let is_proved = exchange.verify(hello, welcome.sender.id, &identity);
+    if welcome.result.is_ok() && exchange.has_proofs(&identity) {
+        let proofs = if is_proved { exchange.prove(hello, welcome.sender.id, &identity) } else { Vec::new() };
+        let third = Identity { proofs, ..Identity::default() };
+        write_handshake(stream, &third.append_to(Vec::new())).await.map_err(broken)?;
+    }
+    let unproved = (!is_proved).then(|| Terms::of(&identity, welcome.protocol.1));
+    Ok(Answer { welcome, identity, unproved })
 }
 
 /// Returns the protocol version, if the answer to `hello` allows a connection.
 pub(super) fn check_welcome(
     hello: &Hello,
-    (welcome, identity): &(Welcome, Identity),
+    Answer { welcome, identity, unproved }: &Answer,
     addr: SocketAddr,
     peers: &Peers,
 ) -> Result<u32, PeerError> {
@@ -129,10 +154,17 @@ pub(super) fn check_welcome(
     } else if welcome.sender == peers.me && addr != peers.me.addr {
         return Err(PeerError::Itself { addr });
     }
+    let mismatch = |problem: PeerError| {
+        peers.record_mismatch(welcome.ring, &problem);
+        Err(problem)
+    };
     match welcome.result {
+        Ok(_) if unproved.is_some_and(|theirs| theirs.need_proof(Terms::own(peers))) => {
+            mismatch(PeerError::Token { addr })
+        }
         Ok(protocol) if protocol >= hello.protocol.0 => Ok(protocol),
         Ok(_) | Err(HandshakeRejection::Version) => {
-            Err(PeerError::Version { addr, theirs: welcome.protocol, ours: hello.protocol })
+            mismatch(PeerError::Version { addr, theirs: welcome.protocol, ours: hello.protocol })
         }
         Err(HandshakeRejection::WrongNode) => {
             Err(PeerError::WrongNode { addr, expected: hello.expected, real: welcome.sender.id })

@@ -6,7 +6,7 @@
 use super::connect::{PeerConnection, connect, wait_for_full_mtu};
 use super::departed::Departed;
 use super::sender::{Attachment, Sender};
-use super::{PeerError, PeerInput, PeerInputHandler, Peers};
+use super::{PeerError, PeerInput, PeerInputHandler, Peers, token};
 use crate::node_tls::RotationWatch;
 use crate::task;
 use core::cell::RefCell;
@@ -238,7 +238,12 @@ async fn run(link: Rc<Link>, peers: Arc<Peers>, on_input: PeerInputHandler) {
                 {
                     info!(peer = %peer, "peer is reachable again");
                 }
-                let reason = write_all_messages(&link, &peers, &on_input, connection, &gone, rotations).await;
+                let refused = token::until_refused(&peers, connection.unproved);
+                let reason = tokio::select! {
+                    biased;
+                    () = refused => DisconnectReason::Broken("the peer has proved no token".to_owned()),
+                    reason = write_all_messages(&link, &peers, &on_input, connection, &gone, rotations) => reason,
+                };
                 link.set_open(None, &peers);
                 match reason {
                     DisconnectReason::Idle | DisconnectReason::OtherReceiver | DisconnectReason::Rotated => {}
@@ -296,6 +301,9 @@ async fn connect_and_report(
     let is_occupied = result.as_ref().err().is_none_or(PeerError::may_hide_member);
     *has_stranger = !is_occupied && !matches!(result, Err(PeerError::Connect { .. }));
     report(if is_occupied { AddressReport::Occupied } else { AddressReport::Vacant });
+    if result.is_err() && peers.lockout().is_some() {
+        report(AddressReport::LockedOut);
+    }
     result
 }
 

@@ -1,7 +1,8 @@
-//! Detects a node whose TLS settings have kept it apart from other nodes ever since it started.
+//! Detects a node whose release or security settings have kept it apart from other nodes ever since it started.
 //!
-//! A memory-only node does not know its former ring. If that ring cannot reclaim it, it creates another, and a rolling restart
-//! that went on would lose all data. An inbound handshake therefore counts only if it may come from a member of a ring.
+//! A memory-only node does not know its former ring. If that ring cannot reclaim it, it must neither create another nor be ready,
+//! because a rolling restart that went on would lose all data.
+//! An inbound handshake therefore counts only if it may come from a member of a ring.
 //!
 //! Invariant: a failed handshake proves nothing about the other side, so one that begins after the node's start has no effect.
 

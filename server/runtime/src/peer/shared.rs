@@ -7,15 +7,17 @@ use crate::budget::Budget;
 use crate::in_transit::InTransit;
 use crate::node_tls::NodeTls;
 use core::time::Duration;
+use messages::compat::Level;
 use parking_lot::Mutex;
 use proto::peer::Identity;
 use ring::{NodeRef, RingId};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::time::UNIX_EPOCH;
 use telemetry::metrics::Traffic;
+use tls::MaybeTlsStream;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -25,6 +27,9 @@ const PROBLEMS_MAX: usize = 64;
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Warnings tracked for rate limiting. Beyond this, the log may repeat itself.
 const WARNINGS_TRACKED_MAX: usize = 1024;
+
+/// Stands for the feature level of a node that is in no ring.
+const NO_LEVEL: u32 = u32::MAX;
 
 /// Another process with this node's id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +51,8 @@ pub struct Peers {
     /// The other process with this node's id that was in contact last.
     duplicate: watch::Sender<Option<Duplicate>>,
     ring: AtomicU64,
+    /// The number of the ring's feature level, or [`NO_LEVEL`].
+    ring_level: AtomicU32,
     /// The ring that frames name. It changes only after the core's earlier messages have reached the transport.
     pub(super) frame_ring: Mutex<Option<RingId>>,
     waiting: AtomicUsize,
@@ -75,12 +82,18 @@ impl Peers {
         let started_unix_ms = u64::try_from(started.as_millis()).unwrap_or(u64::MAX);
         Arc::new(Peers {
             me,
-            identity: Identity { ring_name: options.ring_name.clone(), started_unix_ms, loaded_bytes },
+            identity: Identity {
+                ring_name: options.ring_name.clone(),
+                started_unix_ms,
+                loaded_bytes,
+                ..Identity::default()
+            },
             duplicate: watch::Sender::new(None),
             inbound: FrameBudget::new(options.inbound_bytes_max, &budget),
             outbound: FrameBudget::new(options.outbound_bytes_max, &budget),
             options,
             ring: AtomicU64::new(0),
+            ring_level: AtomicU32::new(NO_LEVEL),
             frame_ring: Mutex::new(None),
             waiting: AtomicUsize::new(0),
             problems: Mutex::new(BTreeMap::new()),
@@ -103,6 +116,15 @@ impl Peers {
         self.options.secure.as_ref()
     }
 
+    /// Whether the address at the other end of a connection may be that of a peer. With TLS, it has shown a node's certificate.
+    pub(super) fn admits(&self, stream: &MaybeTlsStream, remote: IpAddr) -> bool {
+        let MaybeTlsStream::Plain(socket) = stream else { return true };
+        let sources = self.options.access.sources();
+        // Behind a NAT, a node reaches itself and the other nodes of its machine at the address that it advertises.
+        remote == self.me.addr.ip()
+            || socket.local_addr().is_ok_and(|local| sources.admits(remote, local.ip()))
+    }
+
     /// The node's memory budget, which peer frames share with client requests and data.
     pub fn budget(&self) -> &Arc<Budget> {
         &self.budget
@@ -123,12 +145,26 @@ impl Peers {
         Some(self.ring.load(Ordering::Relaxed)).filter(|r| *r != 0).map(RingId)
     }
 
+    /// Sets the feature level of the ring that this node has joined.
+    #[inline]
+    pub(crate) fn set_ring_level(&self, level: Option<Level>) {
+        // Other threads read this cache line, and the level rarely changes.
+        if self.ring_level() != level {
+            self.ring_level.store(level.map_or(NO_LEVEL, Level::number), Ordering::Relaxed);
+        }
+    }
+
+    #[inline]
+    pub(super) fn ring_level(&self) -> Option<Level> {
+        Some(self.ring_level.load(Ordering::Relaxed)).filter(|n| *n != NO_LEVEL).map(Level::from_number)
+    }
+
     /// The current connection problems, one per address.
     pub fn problems(&self) -> Vec<PeerError> {
         self.problems.lock().values().cloned().collect()
     }
 
-    /// Why TLS handshakes with other nodes have failed ever since this node started, with the fix.
+    /// Why handshakes with a ring have failed ever since this node started, with the fix.
     pub fn lockout(&self) -> Option<String> {
         self.lockout.lock().cause(Instant::now())
     }
@@ -138,6 +174,13 @@ impl Peers {
         let text = format!("no secure connection to {}: {cause}", addr.ip());
         let fix = PeerError::Security { addr, cause }.fix();
         self.lockout.lock().record(Instant::now(), format!("{text}; {fix}"));
+    }
+
+    /// Records that a node which is in `ring`, if in any, and this node cannot work together.
+    pub(super) fn record_mismatch(&self, ring: Option<RingId>, problem: &PeerError) {
+        if ring.is_some() {
+            self.lockout.lock().record(Instant::now(), format!("{problem}; {}", problem.fix()));
+        }
     }
 
     /// Records or clears the problem with an address. Returns whether that changed anything.

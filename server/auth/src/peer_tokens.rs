@@ -1,0 +1,67 @@
+//! The proof that a peer knows one of this node's tokens: an HMAC of a handshake, which does not reveal the token.
+//!
+//! A node has a token for its users file, one for its root token and one for each secret. One token in common is enough, so a
+//! ring can move from one to another with rolling restarts.
+
+use hmac::{Hmac, KeyInit, Mac};
+use sha2::Sha256;
+
+/// Their proofs have to fit into a handshake message.
+const TOKENS_MAX: usize = 64;
+/// Stands in for the token of a users file that was written without one. Its nodes still refuse those without a login.
+const PUBLIC_TOKEN: &str = "a users file without a token for the nodes";
+
+/// The tokens of a node that requires a login.
+pub struct PeerTokens {
+    tokens: Vec<String>,
+    is_required: bool,
+}
+
+impl PeerTokens {
+    pub(crate) fn new(mut tokens: Vec<String>, is_required: bool) -> PeerTokens {
+        if tokens.is_empty() {
+            tokens.push(PUBLIC_TOKEN.to_owned());
+        }
+        tokens.truncate(TOKENS_MAX);
+        PeerTokens { tokens, is_required }
+    }
+
+    /// Whether peers have to prove a token. They need not while any client may do everything.
+    pub fn is_required(&self) -> bool {
+        self.is_required
+    }
+
+    /// One proof for each token.
+    pub fn prove(&self, transcript: &[u8]) -> Vec<Vec<u8>> {
+        self.macs(transcript).map(|mac| mac.finalize().into_bytes().to_vec()).collect()
+    }
+
+    /// Whether one of the proofs was made with one of the tokens. The comparison takes constant time.
+    pub fn verify(&self, transcript: &[u8], proofs: &[impl AsRef<[u8]>]) -> bool {
+        let is_proved =
+            |mac: Hmac<Sha256>| proofs.iter().any(|proof| mac.clone().verify_slice(proof.as_ref()).is_ok());
+        self.macs(transcript).any(is_proved)
+    }
+
+    fn macs(&self, transcript: &[u8]) -> impl Iterator<Item = Hmac<Sha256>> {
+        let keyed = self.tokens.iter().map(|token| Hmac::<Sha256>::new_from_slice(token.as_bytes()));
+        keyed.map(move |mac| mac.expect("HMAC takes a key of any length").chain_update(transcript))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proof_needs_a_common_token_and_holds_for_one_handshake() {
+        let of = |tokens: &[&str]| PeerTokens::new(tokens.iter().map(|&t| t.to_owned()).collect(), true);
+        let proofs = of(&["a", "b"]).prove(b"first");
+        assert!(of(&["c", "b"]).verify(b"first", &proofs));
+        assert!(!of(&["c", "b"]).verify(b"second", &proofs));
+        assert!(!of(&["c"]).verify(b"first", &proofs));
+        assert!(!of(&["a"]).verify(b"first", &[&proofs[0][..1], &[]]));
+        assert!(!of(&["a"]).verify(b"first", &of(&[]).prove(b"first")));
+        assert!(of(&[]).verify(b"first", &of(&[]).prove(b"first")));
+    }
+}
