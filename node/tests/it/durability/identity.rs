@@ -133,13 +133,15 @@ fn a_first_node_creates_no_ring_while_one_of_an_older_release_calls_it() {
     let body = hello.encode();
     let call = [&Hello::MAGIC[..], &u32::try_from(body.len()).unwrap().to_le_bytes(), &body].concat();
     let node = Process::spawn(&folder, "a", own, &[own], &["--join-timeout", "3s"]);
-    let exit = thread::spawn(move || node.exits_with(11));
-    while !exit.is_finished() {
-        let _ = TcpStream::connect((own, 14195)).and_then(|mut stream| {
-            stream.write_all(&call).and_then(|()| io::copy(&mut stream, &mut io::sink()))
-        });
-        thread::sleep(core::time::Duration::from_millis(20));
-    }
-    let log = exit.join().unwrap();
+    let log = thread::scope(|scope| {
+        let exit = scope.spawn(move || node.exits_with(11));
+        while !exit.is_finished() {
+            let _ = TcpStream::connect((own, 14195)).and_then(|mut stream| {
+                stream.write_all(&call).and_then(|()| io::copy(&mut stream, &mut io::sink()))
+            });
+            thread::sleep(core::time::Duration::from_millis(20));
+        }
+        exit.join().unwrap()
+    });
     assert!(log.contains(&format!("{old}:14195 supports")) && !log.contains("joined the ring"), "{log}");
 }
