@@ -134,7 +134,7 @@ pub(super) enum Command {
     Open(restore::open::Open),
     #[command(about = "Move a collection to a higher revision, after a migration")]
     RaiseRevision(restore::RaiseRevision),
-    /// Check or recover the data directory of a stopped node
+    /// Check, recover or unsecure a data directory
     Data(data::Data),
     #[command(about = "Force recovery of partitions that have lost their quorum")]
     Salvage(salvage::Salvage),

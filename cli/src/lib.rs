@@ -99,6 +99,7 @@ fn run(
     options.fill_from_env(env)?;
     let Some(command) = command else {
         let layers = options.server.layers()?;
+        config::safeguard::refuse_empty(&layers)?;
         serve(Settings::from_layers(&layers)?)?;
         return Ok(Exit::Done);
     };

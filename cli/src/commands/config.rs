@@ -35,6 +35,7 @@ impl Config {
         let ConfigCommand::Show { origin, mut server } = self.what;
         server.config = server.config.or(file);
         let layers = server.layers()?;
+        config::safeguard::refuse_empty(&layers)?;
         let settings = Settings::from_layers(&layers)?;
         let mut table = Vec::new();
         let mut all = Map::new();

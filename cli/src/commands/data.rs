@@ -1,12 +1,14 @@
-//! `data check` and `data recover`: offline tools for the data directory of a stopped node.
+//! `data check`, `data recover` and `data unsecure`: tools for a data directory, which talk to no node.
 
 mod survey;
 
 use crate::confirm::confirm;
-use crate::output::Output;
+use crate::output::{Output, rows};
 use clap::{Args, Subcommand};
+use config::safeguard::Safeguard;
 use errors::{Diagnostic, Exit};
 use runtime::wal::{WalSizes, diagnose};
+use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use storage::{DataDir, OsDisk};
@@ -19,7 +21,7 @@ const REMOVAL_NOTE: &str = "recovery undoes the node's removal in this directory
 const RESUMED_NOTE: &str =
     "an interrupted run was finished first: the files from before it are in the preceding set-aside folder";
 
-/// Check or recover the data directory of a stopped node.
+/// Check, recover or unsecure a data directory.
 #[derive(Debug, Args)]
 pub(crate) struct Data {
     #[command(subcommand)]
@@ -59,6 +61,18 @@ enum DataCommand {
         #[arg(long)]
         yes: bool,
     },
+    /// Let a secured node start with fewer protections
+    #[command(
+        long_about = "Let a secured node start with fewer protections.\n\nA data directory remembers whether its node had a \
+        secret, a login, TLS and '--tls mutual', and the node does not start without them. This makes the directory forget \
+        all four, so that it remembers those of the next start instead. The node may be running, and is not affected until \
+        it restarts.",
+        after_help = "Examples:\n  kvnode data unsecure /var/lib/kvnode\n  kvnode data unsecure /var/lib/kvnode -o json"
+    )]
+    Unsecure {
+        /// The data directory
+        dir: PathBuf,
+    },
 }
 
 impl Data {
@@ -80,8 +94,27 @@ impl Data {
                 Ok(output)
             }
             DataCommand::Recover { dir, dry_run: false, yes } => recover(&dir, yes),
+            DataCommand::Unsecure { dir } => unsecure(&dir),
         }
     }
+}
+
+fn unsecure(path: &Path) -> Result<Output, Diagnostic> {
+    let mut removed = Vec::new();
+    for safeguard in Safeguard::ALL {
+        let disk = Arc::new(OsDisk::default());
+        if DataDir::remove_safeguard(disk, path, safeguard.name()).map_err(|e| diagnose(&e))? {
+            removed.push(safeguard);
+        }
+    }
+    let descriptions: Vec<&str> = removed.iter().map(|safeguard| safeguard.description()).collect();
+    let plain = match removed.is_empty() {
+        true => format!("{} is not secured", path.display()),
+        false => format!("the next start of {} does not need {}", path.display(), descriptions.join(" or ")),
+    };
+    let names: Vec<&str> = removed.iter().map(|safeguard| safeguard.name()).collect();
+    let table = rows(&["REMOVED"], names.iter().map(|name| vec![(*name).to_owned()]).collect());
+    Ok(Output { has_changed: !removed.is_empty(), ..Output::new(plain, json!({ "removed": names }), table) })
 }
 
 fn open_read_only(path: &Path) -> Result<DataDir, Diagnostic> {

@@ -39,7 +39,6 @@ use core::fmt;
 use environment::image_default;
 use errors::Diagnostic;
 use errors::text::trimmed;
-use safeguard::{Safeguard, SafeguardState};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -659,9 +658,6 @@ impl Layers {
             warnings.push(format!(
                 "{name} is set but empty, so this node listens on {default} and is reachable only from this machine"
             ));
-        }
-        if let SafeguardState::Empty(by) = Safeguard::Secret.state(&layers) {
-            warnings.push(format!("{by} is set but empty, so this node has no secret"));
         }
         Ok(Layers { warnings, ..layers })
     }

@@ -1,7 +1,10 @@
-//! The ways in which a node's settings keep strangers out, and the empty settings that leave one of them off.
+//! The ways in which a node's settings keep strangers out, and the refusal of an empty setting that leaves one of them off.
+//!
+//! A shell turns a missing file or variable into an empty value, so such a value is taken for a mistake.
 
 use crate::Layers;
 use crate::security::TlsMode;
+use errors::{Diagnostic, SETTING_INVALID};
 
 /// One kind of protection. A data directory remembers which of them its node had.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,19 +19,9 @@ pub enum Safeguard {
     ClientCertificates,
 }
 
-/// What the settings say about a safeguard.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SafeguardState {
-    /// A setting turns it on.
-    On,
-    /// No setting mentions it.
-    Off,
-    /// It is off, and this flag, variable or line of the file, which could turn it on, is empty.
-    Empty(String),
-}
-
 impl Safeguard {
-    const ALL: [Safeguard; 4] = [Self::Secret, Self::Login, Self::Tls, Self::ClientCertificates];
+    /// Every safeguard.
+    pub const ALL: [Safeguard; 4] = [Self::Secret, Self::Login, Self::Tls, Self::ClientCertificates];
 
     /// Its name in a data directory, which never changes.
     pub fn name(self) -> &'static str {
@@ -60,37 +53,59 @@ impl Safeguard {
         }
     }
 
-    pub(crate) fn state(self, layers: &Layers) -> SafeguardState {
-        let turns_on = |name: &&str| match layers.get(name).0 {
+    fn is_on(self, layers: &Layers) -> bool {
+        self.settings().iter().any(|name| match layers.get(name).0 {
             mode if *name == "tls" => TlsMode::parse(mode) == Ok(TlsMode::ClientCertificates),
             value => !value.is_empty(),
-        };
-        if self.settings().iter().any(turns_on) {
-            return SafeguardState::On;
-        }
-        let empty = self.settings().iter().find_map(|name| layers.emptied.get(name));
-        empty.cloned().map_or(SafeguardState::Off, SafeguardState::Empty)
+        })
     }
 
-    pub(crate) fn states(layers: &Layers) -> Vec<(Safeguard, SafeguardState)> {
-        Self::ALL.into_iter().map(|safeguard| (safeguard, safeguard.state(layers))).collect()
+    pub(crate) fn all_that_are_on(layers: &Layers) -> Vec<Safeguard> {
+        Self::ALL.into_iter().filter(|safeguard| safeguard.is_on(layers)).collect()
     }
+}
+
+/// Fails if a node would lack a protection whose flag, variable or line is empty. This is apart from parsing the settings, which
+/// commands also do to find a node that is already running.
+pub fn refuse_empty(layers: &Layers) -> Result<(), Diagnostic> {
+    let is_set = |name: &&str| !layers.get(name).0.is_empty();
+    let off = Safeguard::ALL.into_iter().filter(|safeguard| !safeguard.is_on(layers));
+    let mut missing: Vec<_> = off.map(|safeguard| (safeguard.description(), safeguard.settings())).collect();
+    // The default cookie is public.
+    const COOKIE_SETTINGS: &[&str] = &["erlang-cookie", "erlang-cookie-file"];
+    if is_set(&"erlang-listen") && !COOKIE_SETTINGS.iter().any(is_set) {
+        missing.push(("an Erlang cookie of its own", COOKIE_SETTINGS));
+    }
+    for (what, settings) in missing {
+        if let Some(setting) = settings.iter().find_map(|name| layers.emptied.get(name)) {
+            let fix = format!(
+                "give {setting} its value, and check the file or variable that it comes from; to run without {what} on purpose, \
+                 remove {setting}"
+            );
+            let cause = format!("the node would run without {what}");
+            return Err(Diagnostic::new(SETTING_INVALID, format!("{setting} is empty"), cause, fix));
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use SafeguardState::{Empty, Off, On};
     use std::collections::BTreeMap;
 
-    fn state(safeguard: Safeguard, flags: &[(&'static str, &str)], env: &[(&str, &str)]) -> SafeguardState {
+    fn layers(flags: &[(&'static str, &str)], env: &[(&str, &str)]) -> Layers {
         let flags = flags.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
         let env = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        safeguard.state(&Layers::resolve(&flags, &env, None).expect("valid"))
+        Layers::resolve(&flags, &env, None).expect("valid")
+    }
+
+    fn refusal(layers: &Layers) -> Option<String> {
+        refuse_empty(layers).err().map(|report| report.message)
     }
 
     #[test]
-    fn an_empty_setting_differs_from_a_missing_one() {
+    fn an_empty_setting_is_refused_and_a_missing_one_is_not() {
         for (safeguard, variable, value) in [
             (Safeguard::Secret, "KVNODE_SECRET", "a"),
             (Safeguard::Secret, "KVNODE_SECRET_FILE", "a"),
@@ -99,32 +114,46 @@ mod tests {
             (Safeguard::Login, "KVNODE_ROOT_TOKEN_FILE", "a"),
             (Safeguard::Login, "KVNODE_USERS", "a"),
             (Safeguard::Tls, "KVNODE_SECRET_FILE", "a"),
+            (Safeguard::Tls, "KVNODE_CA_FILE", "a"),
             (Safeguard::Tls, "KVNODE_CERT_FILE", "a"),
+            (Safeguard::Tls, "KVNODE_KEY_FILE", "a"),
             (Safeguard::ClientCertificates, "KVNODE_TLS", "mutual"),
         ] {
-            assert_eq!(state(safeguard, &[], &[]), Off);
-            assert_eq!(state(safeguard, &[], &[(variable, value)]), On);
+            let (missing, given) = (layers(&[], &[]), layers(&[], &[(variable, value)]));
+            assert_eq!((safeguard.is_on(&missing), refusal(&missing)), (false, None));
+            assert_eq!((safeguard.is_on(&given), refusal(&given)), (true, None));
             for empty in ["", " \r", "\"\""] {
-                assert_eq!(state(safeguard, &[], &[(variable, empty)]), Empty(variable.to_owned()));
+                assert_eq!(refusal(&layers(&[], &[(variable, empty)])), Some(format!("{variable} is empty")));
             }
         }
     }
 
     #[test]
     fn a_flag_or_a_line_of_the_file_can_be_empty_too() {
-        let overridden = state(Safeguard::Login, &[("users", "")], &[("KVNODE_USERS", "a")]);
-        assert_eq!(overridden, Empty("--users".to_owned()));
+        let overridden = layers(&[("users", "")], &[("KVNODE_USERS", "a")]);
+        assert_eq!(refusal(&overridden).as_deref(), Some("--users is empty"));
 
         let path = std::env::temp_dir().join(format!("kvnode-safeguard-{}.toml", std::process::id()));
         std::fs::write(&path, "secret-file = \"\"").expect("written");
         let layers = Layers::resolve(&BTreeMap::new(), &BTreeMap::new(), Some(&path)).expect("valid");
         std::fs::remove_file(&path).expect("removed");
-        assert_eq!(Safeguard::Secret.state(&layers), Empty(format!("{}:1", path.display())));
+        assert_eq!(refusal(&layers), Some(format!("{}:1 is empty", path.display())));
     }
 
     #[test]
-    fn an_empty_setting_does_not_count_beside_one_that_has_a_value() {
-        assert_eq!(state(Safeguard::Login, &[("secret-file", "a")], &[("KVNODE_ROOT_TOKEN", "")]), On);
-        assert_eq!(state(Safeguard::ClientCertificates, &[("tls", "required")], &[("KVNODE_TLS", "")]), Off);
+    fn an_empty_setting_does_not_count_beside_one_that_gives_the_same_protection() {
+        assert_eq!(refusal(&layers(&[("secret-file", "a")], &[("KVNODE_ROOT_TOKEN", "")])), None);
+        assert_eq!(refusal(&layers(&[("tls", "required")], &[("KVNODE_TLS", "")])), None);
+        assert!(refusal(&layers(&[("users", "a")], &[("KVNODE_SECRET", "")])).is_some());
+    }
+
+    #[test]
+    fn an_empty_cookie_does_not_open_the_erlang_port_with_the_public_one() {
+        let listen = ("erlang-listen", "127.0.0.1");
+        for variable in ["KVNODE_ERLANG_COOKIE", "KVNODE_ERLANG_COOKIE_FILE"] {
+            assert_eq!(refusal(&layers(&[listen], &[(variable, "")])), Some(format!("{variable} is empty")));
+            assert_eq!(refusal(&layers(&[], &[(variable, "")])), None);
+            assert_eq!(refusal(&layers(&[listen, ("erlang-cookie", "a")], &[(variable, "")])), None);
+        }
     }
 }

@@ -8,7 +8,7 @@ use crate::erlang::ErlangSettings;
 use crate::etcd::{self, EtcdLimits, EtcdListen};
 use crate::log_filter::{LogSettings, filter};
 use crate::root_token::RootTokenSource;
-use crate::safeguard::{Safeguard, SafeguardState};
+use crate::safeguard::Safeguard;
 use crate::security::{self, TlsSettings};
 use crate::validation::VALUE_BYTES_CEILING;
 use crate::validation::{checked, invalid};
@@ -92,7 +92,7 @@ pub struct Settings {
     /// The TLS configuration. `None` disables TLS.
     pub security: Option<TlsSettings>,
     /// Which kinds of protection these settings turn on.
-    pub safeguards: Vec<(Safeguard, SafeguardState)>,
+    pub safeguards: Vec<Safeguard>,
     /// The log filter, and warnings about these settings.
     pub log: LogSettings,
     /// Every setting as text, with its origin, for display.
@@ -192,7 +192,7 @@ impl Settings {
             allows_bench: checked(layers, "allow-bench", parse::boolean)?,
             security,
             secret,
-            safeguards: Safeguard::states(layers),
+            safeguards: Safeguard::all_that_are_on(layers),
             log: LogSettings { filter: checked(layers, "log", log)?, warnings },
             effective: effective_settings(layers),
         };

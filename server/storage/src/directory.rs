@@ -99,19 +99,27 @@ impl DataDir {
         Ok(self.folder.list()?.has(&format!("{SAFEGUARD_PREFIX}{name}")))
     }
 
-    /// Records durably whether the node has a protection, and returns whether it had it before.
-    pub fn set_safeguard(&self, name: &str, is_on: bool) -> Result<bool, Error> {
+    /// Records durably that the node has a protection.
+    pub fn add_safeguard(&self, name: &str) -> Result<(), Error> {
         self.check_writable()?;
-        let (file, was_on) = (format!("{SAFEGUARD_PREFIX}{name}"), self.has_safeguard(name)?);
-        match (was_on, is_on) {
-            (false, false) => return Ok(false),
-            (false, true) => self.folder.open(&file, Access::Create)?.sync()?,
-            (true, false) => self.folder.remove(&file)?,
-            // The process that created it may have been killed before its sync.
-            (true, true) => {}
+        if !self.has_safeguard(name)? {
+            self.folder.open(&format!("{SAFEGUARD_PREFIX}{name}"), Access::Create)?.sync()?;
         }
-        self.folder.sync()?;
-        Ok(was_on)
+        // Also if the file exists, because the process that created it may have been killed before its sync.
+        self.folder.sync()
+    }
+
+    /// Durably removes the record of a protection from the directory at `path`, and returns whether it had one. It takes no lock,
+    /// because a running node uses these records only when it starts.
+    pub fn remove_safeguard(disk: Arc<dyn Disk>, path: &Path, name: &str) -> Result<bool, Error> {
+        let (folder, file) = (Folder { disk, path: path.to_owned() }, format!("{SAFEGUARD_PREFIX}{name}"));
+        let listing = folder.list()?;
+        if !listing.has(&file) {
+            let is_data_dir = listing.has(IDENTITY) || listing.has(LOCK);
+            return if is_data_dir { Ok(false) } else { Err(Error::NotFound { path: folder.path }) };
+        }
+        folder.remove(&file)?;
+        folder.sync().map(|()| true)
     }
 
     /// The node that owns the directory, or `None` if it has no log. Reads only the identity file.

@@ -116,7 +116,7 @@ fn each_damaged_log_is_set_aside_in_a_folder_of_its_own() {
 fn a_safeguard_outlasts_a_power_cut_and_every_replacement_of_the_log() {
     type Replacement = fn(&DataDir) -> Result<(), Error>;
     let disk = disk_with(&BATCHES[..1], SEGMENT_BYTES);
-    assert!(!open(&disk).unwrap().set_safeguard("login", true).unwrap());
+    open(&disk).unwrap().add_safeguard("login").unwrap();
     let operations: [Replacement; 3] = [
         |dir| dir.set_aside().map(drop),
         |dir| dir.install(NODE, BATCHES[..1].to_vec(), SEGMENT_BYTES).map(drop),
@@ -130,7 +130,8 @@ fn a_safeguard_outlasts_a_power_cut_and_every_replacement_of_the_log() {
     }
     check_is_usable_as_new(&disk);
     let dir = open(&disk).unwrap();
-    assert!(dir.set_safeguard("login", false).unwrap() && !dir.has_safeguard("login").unwrap());
+    let remove = || DataDir::remove_safeguard(Arc::new(disk.clone()), Path::new(PATH), "login").unwrap();
+    assert!(remove() && !dir.has_safeguard("login").unwrap() && !remove());
 }
 
 #[test]
