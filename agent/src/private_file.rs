@@ -3,12 +3,12 @@
 //! Invariant: after a crash it has its old or its new contents.
 
 use crate::log::{Level, Logger};
+use platform::atomic_file::{self, Readers};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fs::{self, File};
-use std::io::{self, BufReader, BufWriter};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::io::{self, BufReader};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 #[derive(Debug)]
@@ -50,10 +50,10 @@ impl PrivateFile {
 
     /// Replaces its contents. It blocks.
     pub(crate) fn write(&self, contents: &impl Serialize) {
-        let (temporary, path) = (self.path.with_added_extension("new"), self.path.display());
-        // It exists only after a crash.
-        let _ = fs::remove_file(&temporary);
-        let result = self.replace(&temporary, contents).inspect_err(|_| drop(fs::remove_file(&temporary)));
+        let path = self.path.display();
+        let result = serde_json::to_vec(contents)
+            .map_err(io::Error::from)
+            .and_then(|bytes| atomic_file::write(&self.path, &bytes, Readers::OnlyOwner));
         match (self.is_failing.swap(result.is_err(), Ordering::Relaxed), result) {
             (false, Err(e)) => (self.log)(
                 Level::Error,
@@ -64,14 +64,5 @@ impl PrivateFile {
             (true, Ok(())) => (self.log)(Level::Info, format!("{path} is up to date again")),
             (false, Ok(())) | (true, Err(_)) => {}
         }
-    }
-
-    fn replace(&self, temporary: &Path, contents: &impl Serialize) -> io::Result<()> {
-        let mut new =
-            BufWriter::new(File::options().write(true).create_new(true).mode(0o600).open(temporary)?);
-        serde_json::to_writer(&mut new, contents)?;
-        new.into_inner()?.sync_all()?;
-        fs::rename(temporary, &self.path)?;
-        File::open(self.path.with_file_name("."))?.sync_all()
     }
 }

@@ -13,6 +13,7 @@
 //!    both die at once, the kernel kills the command itself, but not its descendants.
 //! 3. The tree is gone by its [`Deadline`], whether or not the supervisor runs.
 //! 4. [`Progress::Finished`] is reported only when no process of the tree is left.
+//! 5. The command inherits no variable that holds one of a node's secrets.
 //!
 //! That holds on Linux. Elsewhere there are no subreapers, and the tree lacks the orphans that [`platform::Descendants`] loses.
 //!
@@ -41,6 +42,9 @@ use tree::Tree;
 
 /// The exit code of a command that was ended by SIGKILL.
 const KILLED: u8 = 128 + 9;
+
+/// The variables that hold a node's secrets. Those that only name a file are passed on, because the file's mode protects it.
+const NODE_SECRETS: [&str; 3] = ["KVNODE_SECRET", "KVNODE_ROOT_TOKEN", "KVNODE_ERLANG_COOKIE"];
 
 /// Who receives a forwarded SIGHUP, SIGINT, SIGQUIT or SIGTERM. Other signals go to the command alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,10 +77,11 @@ pub(super) struct Running {
 }
 
 impl Running {
-    /// Starts a command with `variables` added to its environment.
+    /// Starts a command with `variables` added to its environment, and with the variables `withheld` removed from it.
     pub(super) fn start(
         command: &[OsString],
         variables: &[(&str, String)],
+        withheld: &[&str],
         forward: Forward,
         deadline: Option<Deadline>,
     ) -> Result<Running, Diagnostic> {
@@ -87,6 +92,9 @@ impl Running {
             guard.send(&GuardCommand::Deadline(deadline));
             let mut process = this_program()?;
             process.args(["guard", "--"]).args(command).stdin(guard_stdin);
+            for name in NODE_SECRETS.iter().chain(withheld) {
+                process.env_remove(name);
+            }
             process.envs(variables.iter().map(|(name, value)| (name, value))).spawn()?;
             Ok(Running { guard, signals, child_exits, tree, forward, exit_code: None, has_expired: false })
         };

@@ -13,7 +13,6 @@ mod commands;
 mod confirm;
 mod help;
 mod input;
-mod key_file;
 mod keys;
 mod lease_id;
 mod left_behind;

@@ -7,13 +7,17 @@
 //! 4. A failed write to stderr is ignored. A failed write to stdout does not turn an applied change into a
 //!    failure.
 //! 5. Pipes and files receive exact sizes, and each column stays where it is. A new column goes last.
+//! 6. A file that receives a secret, a token, an export or a backup through stdout is first closed to other users.
 
 use clap::ValueEnum;
 use core::fmt;
 use errors::text::escape_for_terminal;
 use errors::{Diagnostic, Exit, rounded_size_text};
 use serde_json::{Value as Json, json};
+use std::fs::{File, Permissions};
 use std::io::{self, IsTerminal, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::PermissionsExt;
 use std::sync::LazyLock;
 
 /// The output format.
@@ -121,6 +125,31 @@ impl Output {
     pub(super) fn with_findings(self, notes: Vec<String>) -> Output {
         Output { exit: if notes.is_empty() { Exit::Done } else { Exit::Findings }, notes, ..self }
     }
+}
+
+/// If stdout is a regular file, takes all permissions from its group and from other users. A shell creates it readable by all.
+pub(super) fn make_stdout_private() -> Result<(), Diagnostic> {
+    let restrict = || -> io::Result<()> {
+        let file = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+        let metadata = file.metadata()?;
+        let mode = metadata.permissions().mode();
+        if !metadata.is_file() || mode & 0o077 == 0 {
+            return Ok(());
+        }
+        match file.set_permissions(Permissions::from_mode(mode & 0o700)) {
+            // The file's owner has shared it with this user and a group, which no shell does by default.
+            Err(_) if mode & 0o004 == 0 => Ok(()),
+            result => result,
+        }
+    };
+    restrict().map_err(|e| {
+        Diagnostic::new(
+            errors::FILE_UNREADABLE,
+            "standard output is a file that every user can read; nothing was written",
+            format!("its mode cannot be changed: {e}"),
+            "create the file with mode 0600 first, or pipe the output to a command that writes it",
+        )
+    })
 }
 
 /// Whether stdout goes to a program or a file, and not to a person.

@@ -327,6 +327,7 @@ async fn to_stdout(
     if io::stdout().is_terminal() {
         return Err(usage("standard output is a terminal", "redirect it, or name a file"));
     }
+    crate::output::make_stdout_private()?;
     let client = target.connect().await?;
     let unwritable = |e: io::Error| output_file::write_error("standard output", &e);
     let download = Download::start(&client, extent, format).await?;

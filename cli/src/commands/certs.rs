@@ -4,10 +4,10 @@
 //! 1. A new key is readable only by its owner. A key is replaced only with `--force`, and keeps its permissions.
 //! 2. Each file is written atomically, the key before its certificate, since nodes reload them on change.
 
-use crate::key_file::write;
 use crate::output::{Output, rows};
 use clap::{Args, Subcommand};
 use errors::{Code, Diagnostic};
+use platform::atomic_file::{self, PRIVATE_MODE, Readers};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose,
@@ -202,9 +202,12 @@ impl OutputOptions {
             };
             return Err(failed(errors::FILE_UNREADABLE, cause, fix));
         }
+        let write = |path, text: &str, new_mode| {
+            atomic_file::write(path, text.as_bytes(), Readers::Unchanged { new_mode })
+        };
         let written = fs::create_dir_all(&self.dir)
-            .and_then(|()| write(&key_path, key.serialize_pem().as_bytes(), 0o600))
-            .and_then(|()| write(&certificate_path, certificate.as_bytes(), 0o644));
+            .and_then(|()| write(&key_path, &key.serialize_pem(), PRIVATE_MODE))
+            .and_then(|()| write(&certificate_path, certificate, 0o644));
         written.map_err(|e| {
             let cause = format!("{} cannot be written: {e}", self.dir.display());
             failed(errors::FILE_UNREADABLE, cause, "pass a writable directory with --dir")

@@ -101,6 +101,9 @@ impl Export {
         }
         let client = target.connect().await?;
         let mut sink = Sink::open(&self.file, layout)?;
+        if sink.is_stdout() {
+            crate::output::make_stdout_private()?;
+        }
         let quietly = |exit| Output { exit, is_silent: true, ..Output::new("", json!(null), Vec::new()) };
         // Returning removes the temporary file. Without one, signals keep their default effect.
         let signals = sink.is_temporary().then(StopSignals::new).and_then(Result::ok);

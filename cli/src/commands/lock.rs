@@ -24,6 +24,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 #[command(after_help = "Waits for the lock, then runs the command with a fencing token in LOCK_TOKEN.\n\
     LOCK_COLLECTION, LOCK_KEY and LOCK_LEASE name the lock and its lease, so that\n\
     'kvnode txn --holding-lock' commits only while the lock is held.\n\
+    The command inherits KVNODE_TOKEN, but not KVNODE_SECRET or KVNODE_ROOT_TOKEN.\n\
     The command and all its descendants are stopped before the lock is released,\n\
     and before it can expire if it cannot be renewed (exit code 4).\n\
     Only --wait limits the wait for the lock; --timeout limits each request.\n\
@@ -159,7 +160,8 @@ impl Lock {
         let (mut terminate, mut kill) = stop_times(expires_at, lease.ttl());
         let variables = lock_variables::of_lock(&self.collection, lock);
         let deadline = Some(Deadline::new(terminate, kill));
-        let mut running = Running::start(&self.command, &variables, Forward::ToGroup, deadline)?;
+        // The command keeps the user's token, which it needs for `txn --holding-lock`.
+        let mut running = Running::start(&self.command, &variables, &[], Forward::ToGroup, deadline)?;
         let loss = loop {
             tokio::select! {
                 biased;

@@ -1,21 +1,20 @@
 //! `secret`: creates a ring's secret, prints its parts, and edits its file for a rotation. It talks to no node.
 
 use crate::input::usage;
-use crate::key_file;
 use crate::options::{ClientOptions, parse_token, read_token};
-use crate::output::{Output, columns, rows};
+use crate::output::{Output, columns, make_stdout_private, rows};
 use clap::{Args, Subcommand};
 use errors::{Diagnostic, count_text};
+use platform::atomic_file::{self, PRIVATE_MODE, Readers};
 use secret::{Secret, SecretFile, SecretSource};
 use serde_json::json;
 use std::fs::{self, OpenOptions};
-use std::io::{self, IsTerminal, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tls::UserCredential;
 
-const PRIVATE_MODE: u32 = 0o600;
 const DISTRIBUTE: &str =
     "copy the file to every node, and wait until 'kvnode status' shows the change at all of them";
 
@@ -98,7 +97,23 @@ impl SecretArgs {
         matches!(self.what, SecretCommand::New { .. })
     }
 
+    fn prints_secret(&self) -> bool {
+        match &self.what {
+            SecretCommand::New { file } => file.as_ref().is_none_or(|path| path == Path::new("-")),
+            SecretCommand::Credential { files } => files.is_empty(),
+            SecretCommand::RootToken | SecretCommand::BackupKeys => true,
+            SecretCommand::List
+            | SecretCommand::Ca
+            | SecretCommand::Add
+            | SecretCommand::Promote { .. }
+            | SecretCommand::Retire { .. } => false,
+        }
+    }
+
     pub(super) fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
+        if self.prints_secret() {
+            make_stdout_private()?;
+        }
         match self.what {
             SecretCommand::New { file: Some(path) } if path != Path::new("-") => create(&path),
             SecretCommand::New { .. } => print_new(),
@@ -160,6 +175,11 @@ fn unwritable(path: &Path, e: &io::Error) -> Diagnostic {
     Diagnostic::new(errors::FILE_UNREADABLE, format!("cannot write {}", path.display()), e.to_string(), fix)
 }
 
+fn replace(path: &Path, text: &str) -> Result<(), Diagnostic> {
+    atomic_file::write(path, text.as_bytes(), Readers::Unchanged { new_mode: PRIVATE_MODE })
+        .map_err(|e| unwritable(path, &e))
+}
+
 fn text(name: &str, value: &str) -> Output {
     let lines = value.lines().map(|line| vec![line.to_owned()]).collect();
     Output::new(value, json!({ name: value }), rows(&[&name.to_uppercase()], lines))
@@ -173,13 +193,6 @@ fn print_new() -> Result<Output, Diagnostic> {
     let secret = Secret::generate()?;
     let mut output = text("secret", &secret.line());
     output.json["id"] = json!(secret.id());
-    let is_public =
-        fs::metadata("/dev/stdout").is_ok_and(|out| out.is_file() && out.permissions().mode() & 0o004 != 0);
-    if is_public && io::stderr().is_terminal() {
-        output.warnings.push(
-            "other users of this machine can read the file; restrict it with 'chmod 600 FILE'".to_owned(),
-        );
-    }
     Ok(output)
 }
 
@@ -187,7 +200,9 @@ fn create(path: &Path) -> Result<Output, Diagnostic> {
     let secret = Secret::generate()?;
     let created = OpenOptions::new().write(true).create_new(true).mode(PRIVATE_MODE).open(path);
     let mut file = created.map_err(|e| unwritable(path, &e))?;
-    let written = writeln!(file, "{}", secret.line()).and_then(|()| file.sync_all());
+    let written = writeln!(file, "{}", secret.line())
+        .and_then(|()| file.sync_all())
+        .and_then(|()| atomic_file::sync_name(path));
     written.inspect_err(|_| drop(fs::remove_file(path))).map_err(|e| unwritable(path, &e))?;
     let mut output = changed(text("file", &path.display().to_string()), &[]);
     output.json["id"] = json!(secret.id());
@@ -225,7 +240,7 @@ fn edit(
     change(&mut file).map_err(|cause| {
         usage("nothing was changed", cause, "'kvnode secret list' shows the secrets and their ids")
     })?;
-    key_file::write(path, file.text().as_bytes(), PRIVATE_MODE).map_err(|e| unwritable(path, &e))?;
+    replace(path, &file.text())?;
     Ok(file)
 }
 
@@ -247,7 +262,7 @@ fn credentials(target: &ClientOptions, files: &[PathBuf]) -> Result<Output, Diag
     let names: Vec<String> = files.iter().map(|path| path.display().to_string()).collect();
     let lines = files.iter().zip(&names).map(|(path, name)| renew(&read_token(path)?, name));
     for (path, line) in files.iter().zip(lines.collect::<Result<Vec<_>, _>>()?) {
-        key_file::write(path, (line + "\n").as_bytes(), PRIVATE_MODE).map_err(|e| unwritable(path, &e))?;
+        replace(path, &(line + "\n"))?;
     }
     Ok(changed(Output { json: json!({ "files": names }), ..text("file", &names.join("\n")) }, &[]))
 }

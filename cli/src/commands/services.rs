@@ -36,7 +36,8 @@ const CHECKS_MAX: usize = 10;
 /// Register a service for as long as it is healthy.
 #[derive(Debug, Args)]
 #[command(after_help = "The service is deregistered while its check fails. With a command, signals are\n\
-    forwarded to it and its exit code is returned.\n\n\
+    forwarded to it and its exit code is returned. It does not inherit KVNODE_TOKEN\n\
+    or KVNODE_SECRET, so give a service that uses the ring a token file.\n\n\
     Examples:\n  kvnode register web 10.2.1.7:80 --health http://10.2.1.7/healthz\n  \
     kvnode register db 10.2.1.7:5432 --health tcp://10.2.1.7:5432 --tag primary\n  \
     kvnode register web 10.2.1.7:8080 -- python3 -m http.server 8080\n  \
@@ -175,7 +176,7 @@ impl Register {
     }
 
     async fn supervise(&self, mut registration: Registrations, files: &Files) -> Result<Exit, Diagnostic> {
-        let mut command = Running::start(&self.command, &[], Forward::ToCommand, None)?;
+        let mut command = Running::start(&self.command, &[], &["KVNODE_TOKEN"], Forward::ToCommand, None)?;
         let progress = tokio::select! {
             progress = command.next() => Ok(progress),
             refusal = self.keep_registered(&mut registration, files) => Err(diagnose(refusal)),

@@ -8,7 +8,7 @@ mod ring;
 
 use crate::input::usage;
 use crate::options::ClientOptions;
-use crate::output::{Output, rows};
+use crate::output::{Output, make_stdout_private, rows};
 use crate::process::block_on;
 use clap::{Args, Subcommand};
 use config::env_value;
@@ -118,6 +118,9 @@ impl User {
         if prints_credential && authorities.is_empty() {
             let cause = "a credential holds the CAs of the ring's secret, and this command has neither the secret nor a credential";
             return Err(usage("nothing was changed", cause, "pass --secret-file FILE, or omit --credential"));
+        }
+        if matches!(&self.what, UserCommand::Edit(edit) if edit.may_print_token()) {
+            make_stdout_private()?;
         }
         let output = match (self.file_of_variable(env), self.file) {
             (_, Some(path)) => file::run(self.what, &path, false),

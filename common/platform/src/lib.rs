@@ -1,7 +1,7 @@
 //! Everything that kvnode does differently on Linux and on other Unix systems.
 //!
 //! `linux` and [`portable`] have the same items, and the root of the crate exports those of the target. Callers use only
-//! the root. `docs/reference/platforms.md` lists what the fallbacks cannot do.
+//! the root. `docs/reference/platforms.md` lists what the fallbacks cannot do. [`atomic_file`] builds on them.
 //!
 //! Invariants:
 //! 1. No other crate of the program has a platform condition, or makes a call that macOS lacks. The exception is
@@ -10,6 +10,7 @@
 //!
 //! Syncs need no fallback: on macOS, `File::sync_data` and `File::sync_all` use `F_FULLFSYNC`, which flushes the drive's cache.
 
+pub mod atomic_file;
 #[cfg(target_os = "linux")]
 pub mod linux;
 pub mod portable;

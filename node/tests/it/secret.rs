@@ -5,6 +5,7 @@ mod access;
 mod backups;
 mod certificates;
 mod empty_settings;
+mod leaks;
 mod migration;
 mod probes;
 mod rotation;

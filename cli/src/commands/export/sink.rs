@@ -56,7 +56,8 @@ impl Sink {
     pub(super) fn finish(&mut self) -> Result<(), Diagnostic> {
         self.out.flush().map_err(|e| self.failed(&e))?;
         let Some((temporary, path)) = self.temporary.take() else { return Ok(()) };
-        self.out.get_ref().sync_all().and_then(|()| Ok(temporary.persist(path)?)).map_err(|e| self.failed(&e))
+        let renamed = self.out.get_ref().sync_all().and_then(|()| Ok(temporary.persist(&path)?));
+        renamed.and_then(|()| platform::atomic_file::sync_name(&path)).map_err(|e| self.failed(&e))
     }
 
     fn failed(&mut self, e: &io::Error) -> Diagnostic {

@@ -100,6 +100,10 @@ impl UserEdit {
         }
     }
 
+    pub(super) fn may_print_token(&self) -> bool {
+        self.is_add() || matches!(self, UserEdit::Token { .. })
+    }
+
     pub(super) fn is_add(&self) -> bool {
         matches!(self, UserEdit::Add { .. })
     }

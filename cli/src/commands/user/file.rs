@@ -10,10 +10,10 @@ use crate::output::Output;
 use auth::ring_users::RingUser;
 use auth::users_file::{ANONYMOUS, UsersFile, generate_token};
 use errors::Diagnostic;
+use platform::atomic_file::{self, PRIVATE_MODE, Readers};
 use serde_json::json;
-use std::fs::{File, OpenOptions};
-use std::io::{self, IsTerminal, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::fs::File;
+use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 
 /// Linux follows no more symlinks in one path either.
@@ -122,14 +122,6 @@ fn lock(path: &Path) -> Option<File> {
     File::open(directory).ok().filter(|directory| directory.lock().is_ok())
 }
 
-/// Gives `new` the owner, group, mode and ACL of the file that it replaces, so that the node can still read it.
-fn copy_permissions(old: &File, new: &File) -> io::Result<()> {
-    let metadata = old.metadata()?;
-    fchown(new, Some(metadata.uid()), Some(metadata.gid()))?;
-    new.set_permissions(metadata.permissions())?;
-    platform::copy_acl(old, new)
-}
-
 /// Replaces the file atomically. A new file is readable by its owner only.
 fn write(path: &Path, file: &UsersFile, former: &[u8]) -> Result<(), Diagnostic> {
     let text = file.text()?;
@@ -137,21 +129,7 @@ fn write(path: &Path, file: &UsersFile, former: &[u8]) -> Result<(), Diagnostic>
     UsersFile::parse(text.as_bytes(), &path.display().to_string())?;
     let is_same = |kept: &String| UsersFile::parse(kept.as_bytes(), "").is_ok_and(|parsed| parsed == *file);
     let text = layout::keep(former, &text).filter(is_same).unwrap_or(text);
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(format!(".{}", std::process::id()));
-    let temporary = PathBuf::from(temporary);
-    let written =
-        OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary).and_then(|mut f| {
-            f.write_all(text.as_bytes())?;
-            if path.exists() {
-                copy_permissions(&File::open(path)?, &f)?;
-            }
-            f.sync_all()?;
-            std::fs::rename(&temporary, path)
-        });
-    written.map_err(|e| {
-        // The temporary file may not exist.
-        let _ = std::fs::remove_file(&temporary);
+    atomic_file::write(path, text.as_bytes(), Readers::Unchanged { new_mode: PRIVATE_MODE }).map_err(|e| {
         let message = format!("cannot write the users file {}", path.display());
         let fix = "run this as root or as the file's owner, with write access to its directory";
         Diagnostic::new(errors::FILE_UNREADABLE, message, e.to_string(), fix)

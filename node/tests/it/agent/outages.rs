@@ -239,7 +239,9 @@ fn a_token_expires_during_an_outage() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn damaged_and_unwritable_files_stop_nothing() {
+    use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
     let (folder, node) = (Folder::new("agent"), launch::node());
     for file in ["registrations.json", "scripts.json"] {
         fs::write(folder.path(file), [0; 40]).unwrap();
@@ -247,17 +249,21 @@ fn damaged_and_unwritable_files_stop_nothing() {
     let agent = Agent::start(&folder, &node.endpoint(), "--state-dir . --script-checks scripts.json");
     assert_eq!(agent.process.log().matches("it is damaged").count(), 2);
     agent.register("old", &Json::Null);
-    // Like a full disk, these make every write fail.
-    for file in ["registrations.json.new", "scripts.json.new"] {
-        wait("no write is in progress", || fs::create_dir(folder.path(file)).is_ok());
-    }
+    let saved = || fs::read_to_string(folder.path("registrations.json")).unwrap_or_default();
+    wait("it is saved", || saved().contains("old"));
+    assert_eq!(fs::metadata(folder.path("registrations.json")).unwrap().permissions().mode() & 0o777, 0o600);
+    // Like a full disk, a limit of 0 makes every write fail.
+    let limit_files = |bytes| {
+        let pid = Pid::from_raw(agent.process.pid().try_into().unwrap());
+        prlimit(pid, Resource::Fsize, Rlimit { current: bytes, ..getrlimit(Resource::Fsize) }).unwrap();
+    };
+    limit_files(Some(0));
     agent.register("web", &script("own", "true"));
     wait("the script runs", || agent.health("web") == 200);
-    let saved = || fs::read_to_string(folder.path("registrations.json")).unwrap_or_default();
     assert!(saved().contains("old") && !saved().contains("web"));
     agent.put("service/deregister/old");
     wait("the outdated file is gone", || saved().is_empty());
-    fs::remove_dir(folder.path("registrations.json.new")).unwrap();
+    limit_files(getrlimit(Resource::Fsize).current);
     agent.put("reload");
     wait("it is written again", || saved().contains("web"));
 }
