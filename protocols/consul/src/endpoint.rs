@@ -109,6 +109,13 @@ pub(crate) enum Form {
 }
 
 impl Endpoint {
+    /// Whether it reads or writes the services and checks of the machine that calls it.
+    pub(crate) fn is_for_callers_machine(&self) -> bool {
+        use RegistrationRoute::{Catalog, ForceLeave, RemoveFromCatalog};
+        matches!(self, Endpoint::Local(_) | Endpoint::Registration(_))
+            && !matches!(self, Endpoint::Registration(Catalog | RemoveFromCatalog | ForceLeave(_)))
+    }
+
     pub(crate) fn parse(path: &str) -> Result<Endpoint, Diagnostic> {
         if let Some(key) = path.strip_prefix("/v1/kv/") {
             let not_text = |_| malformed(format!("the key {} is not UTF-8", abbreviate(key)));

@@ -18,6 +18,7 @@ use sha2::{Digest, Sha256};
 use std::net::{IpAddr, SocketAddr};
 
 const NODE_NAME_BYTES_MAX: usize = 253;
+const FORWARDED_FOR: &str = "x-forwarded-for";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Agent {
@@ -60,17 +61,52 @@ impl Agent {
     }
 }
 
+/// Refuses a request whose agent would be a proxy, behind which two machines would replace each other's services.
+pub(crate) fn refuse_untrusted_proxy(head: &Parts, info: &ServerInfo) -> Result<(), Diagnostic> {
+    let (peer, proxies) = (head.extensions.get::<ClientAddress>(), &info.settings.discovery.trusted_proxies);
+    match peer.and_then(|peer| untrusted_proxy(peer.0, &head.headers, proxies)) {
+        Some(proxy) if !head.headers.contains_key(AGENT_HEADER) => Err(Diagnostic::new(
+            errors::REQUEST_MALFORMED,
+            "the node cannot tell which machine this request is for; nothing was applied",
+            format!("it was forwarded by {proxy}, which is not in --trusted-proxies"),
+            format!(
+                "add {proxy} to --trusted-proxies (KVNODE_TRUSTED_PROXIES) on every node, or name the machine in the header \
+                 X-Kvnode-Agent"
+            ),
+        )),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// The nearest hop that is no trusted proxy, if it says that it has forwarded the request.
+fn untrusted_proxy(peer: IpAddr, headers: &HeaderMap, proxies: &Networks) -> Option<IpAddr> {
+    if !proxies.contains(peer) {
+        let is_forwarded =
+            [FORWARDED_FOR, "forwarded", "x-real-ip"].iter().any(|name| headers.contains_key(*name));
+        return is_forwarded.then_some(peer);
+    }
+    let mut earlier = earlier_hops(headers).skip_while(|hop| hop.is_some_and(|ip| proxies.contains(ip)));
+    let nearest = earlier.next()??;
+    // Two proxies on one path may both name the client.
+    earlier.any(|hop| hop != Some(nearest)).then_some(nearest)
+}
+
+/// The entries of `X-Forwarded-For`, from the nearest on. One that is no address is `None`.
+fn earlier_hops(headers: &HeaderMap) -> impl Iterator<Item = Option<IpAddr>> {
+    let lines = headers.get_all(FORWARDED_FOR).iter().rev();
+    lines.flat_map(|line| line.to_str().unwrap_or_default().rsplit(',')).map(str::trim).map(|text| {
+        let ip = text.parse().or_else(|_| text.parse().map(|address: SocketAddr| address.ip()));
+        ip.ok().map(|ip: IpAddr| ip.to_canonical())
+    })
+}
+
 /// The nearest hop that is no trusted proxy. What lies before it in `X-Forwarded-For` is the client's own claim.
 fn origin(mut hop: IpAddr, headers: &HeaderMap, proxies: &Networks) -> Option<IpAddr> {
-    let lines = headers.get_all("x-forwarded-for").iter().rev();
-    let mut earlier = lines.flat_map(|line| line.to_str().unwrap_or_default().rsplit(',')).map(str::trim);
-    let mut forwarded = None;
+    let (mut earlier, mut forwarded) = (earlier_hops(headers), None);
     while proxies.contains(hop) {
         // A client may be in the network of the proxies.
-        let Some(text) = earlier.next() else { return forwarded };
-        let ip: IpAddr =
-            text.parse().or_else(|_| text.parse().map(|address: SocketAddr| address.ip())).ok()?;
-        hop = *forwarded.insert(ip.to_canonical());
+        let Some(ip) = earlier.next() else { return forwarded };
+        hop = *forwarded.insert(ip?);
     }
     Some(hop)
 }
@@ -100,6 +136,28 @@ pub(crate) fn node_id(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_hop_that_has_forwarded_a_request_must_be_trusted() {
+        let proxies = Networks::parse("10.0.0.0/24").unwrap();
+        for (peer, (name, value), proxy) in [
+            ("10.2.1.7", ("accept", "*/*"), ""),
+            ("10.2.1.7", (FORWARDED_FOR, "10.2.1.8"), "10.2.1.7"),
+            ("10.2.1.7", ("forwarded", "for=10.2.1.8"), "10.2.1.7"),
+            ("10.2.1.7", ("x-real-ip", "10.2.1.8"), "10.2.1.7"),
+            ("10.0.0.1", ("accept", "*/*"), ""),
+            ("10.0.0.1", (FORWARDED_FOR, "10.2.1.8, 10.0.0.2"), ""),
+            ("10.0.0.1", (FORWARDED_FOR, "10.2.1.8, 10.2.1.8"), ""),
+            ("10.0.0.1", (FORWARDED_FOR, "10.2.1.8, 10.6.6.6, 10.0.0.2"), "10.6.6.6"),
+        ] {
+            let headers = HeaderMap::from_iter([(name.parse().unwrap(), value.parse().unwrap())]);
+            assert_eq!(
+                untrusted_proxy(peer.parse().unwrap(), &headers, &proxies),
+                proxy.parse().ok(),
+                "{value}"
+            );
+        }
+    }
 
     #[test]
     fn only_a_trusted_proxy_names_the_client() {

@@ -149,6 +149,9 @@ async fn answer(
         // No other API returns keys for a GET, which the router's CSRF check cannot judge.
         api.info().access.check_rebinding(&head.headers).map_err(|report| keyspace.refuse(report))?;
     }
+    if endpoint.is_for_callers_machine() {
+        identity::refuse_untrusted_proxy(head, api.info())?;
+    }
     let own_agent = || Agent::of(head, &caller, api.info());
     if matches!(params.near.as_deref(), Some("_agent" | "_ip")) {
         params.near = Some(own_agent()?.name);

@@ -132,6 +132,25 @@ fn clients_behind_a_trusted_proxy_are_separate_agents() {
 }
 
 #[test]
+fn a_proxy_that_is_not_trusted_cannot_stand_for_its_clients_machines() {
+    let (node, web) = (launch::node(), json!({ "Name": "web" }));
+    write(&node, "agent/service/register", web.clone());
+    let forwarded = ("x-forwarded-for", "10.2.1.8");
+    for route in ["agent/service/register", "agent/service/deregister/web"] {
+        let refused = put(&node, route, &[forwarded], &web);
+        assert!(refused.status == 400 && refused.body.contains("--trusted-proxies"), "{}", refused.body);
+    }
+    for (route, status) in [("agent/services", 400), ("agent/self", 200), ("catalog/service/web", 200)] {
+        assert_eq!(node.http("GET", &format!("/v1/{route}"), &[forwarded], "").status, status, "{route}");
+    }
+    let in_catalog = json!({ "Node": "db1", "Address": "10.2.1.9", "Service": { "Service": "web" } });
+    assert_eq!(put(&node, "catalog/register", &[forwarded], &in_catalog).status, 200);
+    let named = [forwarded, ("x-kvnode-agent", "10.2.1.8")];
+    assert_eq!(put(&node, "agent/service/register", &named, &web).status, 200);
+    assert_eq!(read(&node, "catalog/service/web").as_array().unwrap().len(), 3);
+}
+
+#[test]
 fn deregistering_what_only_another_machine_has_is_refused() {
     let (node, other) = (launch::node(), [("x-kvnode-agent", "other")]);
     write(&node, "agent/service/register", web("1h"));
@@ -173,7 +192,8 @@ fn a_user_changes_only_its_services_and_needs_a_permission_for_checks_that_nodes
     };
     let web_user = user("web", &["--collection", "services", "--write", "web/"]);
     let db_user = user("db", &["--collection", "services", "--write", "db/", "--checks"]);
-    let (writer, reader) = (user("writer", &["--write", ""]), user("reader", &["--read", "services"]));
+    let (writer, reader) =
+        (user("writer", &["--write", ""]), user("reader", &["--collection", "services", "--read", ""]));
     let node = launch::node_with(&["--users", folder.path("users.toml").to_str().unwrap()]);
     let checked = |name| json!({ "Name": name, "Check": { "TCP": node.endpoint(), "Interval": "1h" } });
     for (token, route, body, status) in [
