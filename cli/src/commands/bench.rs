@@ -1,21 +1,26 @@
 //! `bench`: the command-line front end of `loadgen`.
+//!
+//! Invariant: it touches only keys under a random prefix, and deletes them when it ends, fails or gets a signal.
 
 use crate::client_error::diagnose;
 use crate::input::usage;
 use crate::options::ClientOptions;
 use crate::output::{Output, rows};
+use crate::process::stop_signals;
 use clap::Args;
 use client::Client;
-use errors::Diagnostic;
+use errors::{Diagnostic, Exit};
 use loadgen::{BenchLoad, LoadStats, OperationStats};
 use serde_json::{Value as Json, json};
+use std::pin::pin;
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Benchmark a running ring.
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "Examples:\n  kvnode bench --clients 64 --duration 10s\n  \
+#[command(after_help = "Its keys start with bench- and a random number, and are deleted at the end.\n\n\
+    Examples:\n  kvnode bench --clients 64 --duration 10s\n  \
     kvnode bench --endpoint 10.2.1.3:8000,10.2.1.4:8000 --ratio 0.9 -o json")]
 pub(crate) struct Bench {
     /// Number of concurrent clients, each with one operation in flight
@@ -30,7 +35,7 @@ pub(crate) struct Bench {
     /// Value size in bytes
     #[arg(long, default_value_t = 128, value_name = "N")]
     value_size: usize,
-    /// Number of keys (16 bytes each), accessed uniformly
+    /// Number of keys (33 bytes each), accessed uniformly
     #[arg(long, default_value_t = 10_000, value_name = "N")]
     keys: u64,
     /// Connections per endpoint
@@ -62,6 +67,12 @@ fn stats_row(t: &OperationStats, name: &str, took: Duration) -> Vec<String> {
     row.extend(t.quantiles().iter().map(|(_, us)| format!("{us}")));
     row.extend([t.not_done.to_string(), t.unknown.to_string()]);
     row
+}
+
+/// Deletes the keys of a run. It lists the keys, because a run may have written only a few of very many.
+async fn clear(load: &BenchLoad, clients: &[Client]) -> Result<(), client::Error> {
+    let Some(client) = clients.first() else { return Ok(()) };
+    client.keys(None).delete_prefix(&load.prefix, &mut 0).await.map(drop)
 }
 
 impl Bench {
@@ -98,18 +109,63 @@ impl Bench {
         self.check()?;
         let clients = self.connect(target).await?;
         let load = BenchLoad {
-            prefix: "bench-".to_owned(),
+            prefix: format!("bench-{:016x}-", rand::random::<u64>()),
             keys: self.keys,
             value_bytes: self.value_size,
             clients: self.clients,
             ratio: self.ratio,
         };
+        let (mut signals, stop) = (stop_signals()?, CancellationToken::new());
+        let mut measuring = pin!(self.measure(target, &load, &clients, &stop));
+        let (measured, signal) = tokio::select! {
+            measured = &mut measuring => (measured, None),
+            signal = signals.next() => {
+                stop.cancel();
+                // The writes in flight must end before their keys are deleted.
+                (measuring.await, Some(signal))
+            }
+        };
+        let left_behind = tokio::select! {
+            cleared = clear(&load, &clients) => cleared.err().map(|e| diagnose(e).message),
+            _ = signals.next() => Some("the command got a signal".to_owned()),
+        };
+        let advice = left_behind.map(|cause| {
+            format!(
+                "keys of the benchmark may be left ({cause}); to delete them: kvnode del --prefix {}",
+                load.prefix
+            )
+        });
+        let mut output = measured.map_err(|report| match &advice {
+            Some(advice) if report.code != errors::PERMISSION_DENIED => {
+                Diagnostic { fix: format!("{}; {advice}", report.fix), ..report }
+            }
+            Some(_) | None => report,
+        })?;
+        output.json["prefix"] = json!(load.prefix);
+        output.json["keys_deleted"] = json!(advice.is_none());
+        output.exit = match signal {
+            Some(signal) => Exit::Command(signal.exit_code()),
+            None if advice.is_some() => Exit::Findings,
+            None => Exit::Done,
+        };
+        output.warnings.extend(advice);
+        Ok(output)
+    }
+
+    /// Nothing is written after it has returned.
+    async fn measure(
+        &self,
+        target: &ClientOptions,
+        load: &BenchLoad,
+        clients: &[Client],
+        stop: &CancellationToken,
+    ) -> Result<Output, Diagnostic> {
         if let (Some(first), false) = (clients.first(), self.no_preload) {
-            load.prepare(first).await.map_err(diagnose)?;
+            load.prepare(first, stop).await.map_err(diagnose)?;
         }
         let stats = LoadStats::new()?;
         let began = Instant::now();
-        load.run(&clients, self.duration, &stats, &CancellationToken::new()).await;
+        load.run(clients, self.duration, &stats, stop).await;
         let took = began.elapsed();
         let [reads, writes] = stats.total()?;
         Ok(self.result(&target.endpoints(), &reads, &writes, took))

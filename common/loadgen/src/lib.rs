@@ -178,15 +178,16 @@ impl BenchLoad {
         Value::bytes(&vec![b'x'; self.value_bytes])
     }
 
-    /// Applies an operation to every key, in batches.
+    /// Applies an operation to every key, in batches, until `stop`.
     async fn for_all_keys(
         &self,
         client: &Client,
+        stop: &CancellationToken,
         operation: impl Fn(&str) -> Operation,
     ) -> Result<(), Error> {
         let batch = u64::try_from((1 << 20) / (self.value_bytes + 64)).unwrap_or(1).clamp(1, 200);
         let mut first = 0;
-        while first < self.keys {
+        while first < self.keys && !stop.is_cancelled() {
             let last = (first + batch).min(self.keys);
             let operations: Vec<_> = (first..last).map(|i| operation(&self.key(i))).collect();
             for result in client.batch(&operations).await? {
@@ -197,15 +198,16 @@ impl BenchLoad {
         Ok(())
     }
 
-    /// Writes every key.
-    pub async fn prepare(&self, client: &Client) -> Result<(), Error> {
+    /// Writes every key, or those that it reaches before `stop`.
+    pub async fn prepare(&self, client: &Client, stop: &CancellationToken) -> Result<(), Error> {
         let value = self.value();
-        self.for_all_keys(client, |key| Operation::put(key, &value, Condition::Always)).await
+        self.for_all_keys(client, stop, |key| Operation::put(key, &value, Condition::Always)).await
     }
 
     /// Removes every key.
     pub async fn clear(&self, client: &Client) -> Result<(), Error> {
-        self.for_all_keys(client, |key| Operation::delete(key, Condition::Always)).await
+        self.for_all_keys(client, &CancellationToken::new(), |key| Operation::delete(key, Condition::Always))
+            .await
     }
 
     async fn run_client(

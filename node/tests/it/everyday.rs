@@ -67,6 +67,38 @@ async fn a_changed_ttl_reaches_watches_and_backups_and_spares_the_rest_of_a_leas
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
+fn a_benchmark_touches_no_other_key_and_leaves_none_of_its_own_even_after_a_signal() {
+    let folder = Folder::new("bench");
+    let [node] = folder.rooted_ring(&[]);
+    let keys = || folder.root(&node, "ls bench").ok();
+    folder.root(&node, "put bench-0000000001 mine").ok();
+    for flags in ["--keys 20", "--keys 1000000000 --no-preload"] {
+        folder.root(&node, &format!("bench --clients 2 --duration 100ms {flags}")).ok();
+        assert_eq!(keys(), "bench-0000000001");
+    }
+    let mut command = folder.kvnode();
+    command.args([
+        "bench",
+        "--clients",
+        "1",
+        "--keys",
+        "20",
+        "--duration",
+        "1h",
+        "--endpoint",
+        &node.endpoint(),
+    ]);
+    command.env("KVNODE_TOKEN", crate::common::rooted::ROOT_TOKEN).stdout(std::process::Stdio::null());
+    let mut running = command.spawn().unwrap();
+    crate::common::launch::wait("it has written", || keys().lines().count() > 1);
+    harness::daemon::signal("INT", &[running.id()]).unwrap();
+    assert_eq!(running.wait().unwrap().code(), Some(130));
+    assert_eq!(keys(), "bench-0000000001");
+    assert_eq!(folder.root(&node, "get bench-0000000001").ok(), "mine");
+}
+
+#[test]
 fn a_change_of_the_ttl_needs_permission_to_write() {
     let folder = Folder::new("ttl-users");
     let [node] = &folder.rooted_ring(&[]);

@@ -202,7 +202,7 @@ impl BenchTask {
         let clients = connect(api).await;
         let Some(first) = clients.first() else { return Err("cannot connect to any node".to_owned()) };
         self.update(|r| r.nodes = clients.len());
-        let mut done = self.load.prepare(first).await.map_err(|e| e.to_string());
+        let mut done = self.load.prepare(first, &self.stop).await.map_err(|e| e.to_string());
         if done.is_ok() && !self.stop.is_cancelled() {
             self.update(|r| r.phase = "runs");
             done = self.measure(&clients, duration).await.map_err(|e| e.to_string());

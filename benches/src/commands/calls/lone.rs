@@ -19,7 +19,7 @@ struct Build<'a> {
 }
 
 impl Build<'_> {
-    /// Starts a durable ring, and writes every key through every node, which opens the nodes' client sessions.
+    /// Starts a durable ring, and writes keys through every node, which opens the nodes' client sessions.
     fn start(program: &Path, first_host: u8) -> Res<Build<'_>> {
         let ring = Ring::processes_from(first_host, 3).program(program).start_durable(&scratch("calls")?)?;
         let build = Build { program, ring };
@@ -37,7 +37,7 @@ impl Build<'_> {
     }
 
     fn median_latency_us(&self, (name, ratio): (&str, &str), time: Duration) -> Res<f64> {
-        let text = output(self.bench(time).args(["--no-preload", "--clients", "1", "--ratio", ratio]))?;
+        let text = output(self.bench(time).args(["--clients", "1", "--ratio", ratio]))?;
         let result: Value = serde_json::from_str(&text).map_err(|e| format!("kvnode bench: {e}: {text}"))?;
         let stats = &result[name];
         ensure(stats["first_error"].is_null(), || format!("lone {name} have failed: {stats}"))?;
