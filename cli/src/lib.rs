@@ -37,6 +37,7 @@ mod stale;
 pub mod transfer;
 mod usage_error;
 mod user_change;
+mod user_records;
 mod value_types;
 
 use arguments::Cli;

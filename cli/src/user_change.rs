@@ -1,7 +1,8 @@
-//! Reports the nodes at which a change of the ring's users is not in force.
+//! Reports on a change of the ring's users: the nodes at which it is not in force, and the grants that a conversion has added.
 
 use crate::output::Output;
-use errors::Exit;
+use auth::grant::Grant;
+use errors::{Exit, key_text};
 use proto::v1;
 use serde_json::json;
 
@@ -31,5 +32,26 @@ pub(super) fn report_where_not_in_force(applied: &v1::ApplyUsersResponse, output
                 .push(format!("the change is stored, but these nodes {reason}: {}", nodes.join(", ")));
             output.exit = Exit::Findings;
         }
+    }
+}
+
+/// A grant, with the user or the role that has it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct HeldGrant {
+    /// "user" or "role".
+    pub(super) kind: &'static str,
+    pub(super) name: String,
+    pub(super) grant: Grant,
+}
+
+/// Lists the grants, so that an operator can revoke those that nobody intended.
+pub(super) fn report_converted(grants: &[HeldGrant], output: &mut Output) {
+    let row = |held: &HeldGrant| json!({ held.kind: held.name, "grant": held.grant.to_string() });
+    output.json["converted_grants"] = grants.iter().map(row).collect();
+    if !grants.is_empty() {
+        let head = "a prefix covers only plain keys, so these grants keep the collections; revoke those that you did not intend:";
+        let line =
+            |HeldGrant { kind, name, grant }: &HeldGrant| format!("  {kind} {}: {grant}", key_text(name));
+        output.notes.extend([head.to_owned()].into_iter().chain(grants.iter().map(line)));
     }
 }

@@ -251,6 +251,7 @@ func TestASilentNodeIsLeftByEverythingButASentWrite(t *testing.T) {
 func TestEverythingWorksAtARoundTripOf600Milliseconds(t *testing.T) {
 	t.Parallel()
 	r := securedRing(t, 1)
+	must(r.run("user", "grant", "app", "--collection", "bank/c", "--write", ""))
 	endpoint := newSlowLink(t, r, 300*time.Millisecond)
 	kv := connect(t, Config{Endpoints: endpoint, TokenFile: r.path("app.credential"), DisableRouting: true})
 	must(kv.Put(ctx, "bank/a", 1))

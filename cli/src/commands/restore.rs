@@ -8,6 +8,7 @@ mod collection;
 mod load;
 pub(super) mod open;
 mod pace;
+mod prefixes;
 mod rehearsal;
 mod ring;
 mod ring_records;

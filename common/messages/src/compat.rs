@@ -154,6 +154,9 @@ pub enum Capability {
 
     /// A member that requires a login refuses the nodes that do not prove its token.
     PeerTokens,
+
+    /// A granted prefix other than the empty one covers only plain keys, and not the collections whose names have it.
+    PlainPrefixes,
 }
 
 /// What a capability depends on.
@@ -219,6 +222,7 @@ impl Capability {
             Self::ClockVersions | Self::MachineZones | Self::RestoresKeepLocks => Need::Level(Level::L7),
             Self::SafeUpdates | Self::ScalarisCommitPoints => Need::Level(Level::L7),
             Self::PeerTokens => Need::Level(Level::L7),
+            Self::PlainPrefixes => Need::Level(Level::L7),
         }
     }
 

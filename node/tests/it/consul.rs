@@ -79,8 +79,10 @@ fn a_token_needs_read_permission_on_the_services_until_the_query_ends() {
         assert!(out.status.success(), "{out:?}");
         String::from_utf8(out.stdout).unwrap().trim().to_owned()
     };
-    let (reader, other) =
-        (user(&["add", "reader", "--read", "services"]), user(&["add", "other", "--write", "jobs"]));
+    let (reader, other) = (
+        user(&["add", "reader", "--collection", "services", "--read", ""]),
+        user(&["add", "other", "--write", "jobs"]),
+    );
     let node = launch::node_with(&["--users", &users]);
 
     for path in ["/v1/catalog/services", "/v1/health/state/any", "/v1/agent/self", "/v1/status/peers"] {

@@ -180,6 +180,8 @@ fn a_user_sees_only_what_it_may_read_and_revokes_only_what_it_may_write() {
         format!("Bearer {}", String::from_utf8(token).unwrap().trim())
     };
     let (root, reader) = (bearer(&["root", "--write", ""]), bearer(&["reader", "--read", "public"]));
+    let grant = ["user", "--users", file, "grant", "reader", "--collection", "public", "--read", ""];
+    assert!(kvnode().args(grant).output().unwrap().status.success());
     let node = launch::node_with(&["--users", file]);
     let (root, reader) = ([("authorization", &*root)], [("authorization", &*reader)]);
     let elsewhere = [root[0], ("origin", "http://other.example")];
@@ -305,7 +307,7 @@ fn only_an_administrator_changes_a_collection_and_only_a_monitor_scrapes_its_nam
     };
     let tokens = [
         bearer(&["root", "--write", "", "--administer"]),
-        bearer(&["tenant", "--write", "blue"]),
+        bearer(&["tenant", "--collection", "blue", "--write", ""]),
         bearer(&["prometheus", "--monitor"]),
         "Bearer wrong".to_owned(),
     ];

@@ -40,6 +40,7 @@ impl Clients {
         let root = folder.user(&["add", "root", "--write", "", "--administer"]);
         let certified = ["add", "alice", "--certificate", "alice", "--read", "", "--write", "w/", "--watch"];
         folder.user(&certified);
+        folder.user(&["grant", "alice", "--collection", "w/locks", "--write", ""]);
         let ring =
             folder.hosts(launch::new_ring_at(&ips)).flags(&TLS_FLAGS).flags(&["--users", "users.toml"]);
         let nodes = ring.spawn_nodes().unwrap();

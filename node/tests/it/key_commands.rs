@@ -247,7 +247,7 @@ fn hints_and_listings_reveal_only_what_the_user_may_read() {
     };
     let root = add(&["root", "--write", ""]);
     let shop = add(&["shop", "--read", "c/", "--read", "a/", "--read", "b/none/", "--write", "a/w/"]);
-    let kube = add(&["kube", "--read", "etcd"]);
+    let kube = add(&["kube", "--collection", "etcd", "--read", ""]);
     let node = launch::node_with(&["--users", users.to_str().unwrap()]);
     let [root, shop, kube] = [&root, &shop, &kube].map(|token| Shell { node: &node, token });
     root.run_all(&[

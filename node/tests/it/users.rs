@@ -10,6 +10,7 @@ mod files;
 mod grants;
 mod in_ring;
 mod peers;
+mod prefixes;
 
 use crate::common::folder::Folder;
 use crate::common::launch::{self, Requests, kvnode, wait};
@@ -296,6 +297,11 @@ fn permission_to_read_a_prefix_is_enough_to_export_it_and_shows_nothing_else() {
     {
         assert_eq!(ring.client(&ring.root, &[&["put"], key, &["v"]].concat()).0, Some(0));
     }
+    let (code, printed) = ring.client(&ring.shop, &["export", "--prefix", "r/"]);
+    assert!(code == Some(0) && printed.contains("1 plain, 0 in collections"), "{printed}");
+    assert_eq!(ring.user(&["grant", "shop", "--collection", "r/jobs", "--read", ""]).0, Some(0));
+    let read_job = || ring.client(&ring.shop, &["get", "r/2", "--collection", "r/jobs"]).0;
+    wait("the grant is in force", || read_job() == Some(0));
     let (code, printed) = ring.client(&ring.shop, &["export", "--prefix", "r/"]);
     assert!(code == Some(0) && printed.contains("exported 2: 1 plain, 1 in collections"), "{printed}");
     assert!(!printed.contains("hidden"), "{printed}");

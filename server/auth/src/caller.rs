@@ -5,11 +5,13 @@
 //! 2. Write permission implies read permission, because a failed condition reveals the current value.
 //! 3. A range or a transaction is allowed or refused as a whole. Both branches of a transaction count, and its comparisons are reads.
 //! 4. Only the node itself has any permission in the ring's own collection.
+//! 5. From feature level 7 on, a prefix that was granted without a collection covers no collection, unless it is empty.
 
 use super::access::Access;
 use super::audit::{AuditSource, Entry, Outcome};
 use super::denial;
 use super::effective::EffectivePermissions;
+use super::name_prefixes::PrefixRule;
 use super::permission::Permission;
 use super::range_permission::RangePermission;
 use super::scope::Scope;
@@ -189,7 +191,7 @@ impl Caller {
         user.entry().as_deref().is_some_and(|all| all.entries().any(writes))
     }
 
-    /// Whether any of the caller's permissions can cover a whole collection.
+    /// Whether the caller may ask for the collections that it can read as a whole. An export of plain keys asks for them too.
     pub fn may_read_whole_collections(&self) -> bool {
         let Principal::User { user, .. } = &self.principal else { return true };
         user.entry().as_deref().is_some_and(|entry| {
@@ -578,20 +580,21 @@ fn may_report(entry: &EffectivePermissions, services: &Key, scope: Scope<'_>) ->
 
 /// Whether the user or one of its roles names the permission.
 fn is_listed(all: &EffectivePermissions, permission: Permission<'_>) -> bool {
-    all.entries().any(|entry| is_listed_in(entry, permission))
+    all.entries().any(|entry| is_listed_in(entry, all.prefix_rule, permission))
 }
 
-fn is_listed_in(entry: &UserEntry, permission: Permission<'_>) -> bool {
+fn is_listed_in(entry: &UserEntry, rule: PrefixRule, permission: Permission<'_>) -> bool {
+    // What a prefix of plain keys must match to cover a whole collection. Only the empty prefix matches the empty key.
+    let as_key = |name| if rule == PrefixRule::KeysAndCollections { Key::as_bytes(name) } else { &[] };
     match permission {
         Permission::Read(key) => may_read(entry, key),
         Permission::Write(key) => has_prefix(&entry.write, key),
-        // A prefix of a collection's name grants all of its keys.
         Permission::ReadIn(name, scope) => {
-            may_read(entry, name.as_bytes())
+            may_read(entry, as_key(name))
                 || entry.prefixes_in(name).is_some_and(|keys| allows(keys, Access::Read, scope))
         }
         Permission::WriteIn(name, scope) => {
-            has_prefix(&entry.write, name.as_bytes())
+            has_prefix(&entry.write, as_key(name))
                 || entry.prefixes_in(name).is_some_and(|keys| allows(keys, Access::Write, scope))
         }
         Permission::Checks => entry.checks || entry.administer,
@@ -607,9 +610,20 @@ fn allows(keys: &KeyPrefixes, access: Access, scope: Scope<'_>) -> bool {
         || keys.ranges.iter().any(|range| range.allows(access, scope))
 }
 
+/// Whether the permission would be granted at a lower feature level, and the node does not know the level yet.
+fn awaits_prefix_rule(entry: &EffectivePermissions, permission: Permission<'_>) -> bool {
+    let earlier = || EffectivePermissions {
+        user: Arc::clone(&entry.user),
+        roles: entry.roles.clone(),
+        prefix_rule: PrefixRule::KeysAndCollections,
+    };
+    entry.prefix_rule == PrefixRule::Unknown && is_granted(&earlier(), permission)
+}
+
 fn check(user: &User, permission: Permission<'_>) -> Result<(), Diagnostic> {
     match user.entry().as_deref() {
         Some(entry) if is_granted(entry, permission) => Ok(()),
+        Some(entry) if awaits_prefix_rule(entry, permission) => Err(denial::not_decidable_yet()),
         Some(entry) if is_listed(entry, permission) => {
             Err(denial::denied(&user.name, entry, Permission::Checks))
         }
@@ -629,9 +643,13 @@ mod tests {
     use store::{Change, Condition, ObservedState};
 
     fn caller(entry: UserEntry) -> Caller {
+        caller_under(PrefixRule::OnlyKeys, entry)
+    }
+
+    fn caller_under(prefix_rule: PrefixRule, entry: UserEntry) -> Caller {
         let entry = UserEntry { tokens: vec![hash_of("t")], ..entry };
         let file = UsersFile { users: BTreeMap::from([("u".to_owned(), entry)]), ..UsersFile::default() };
-        let local = crate::local::LocalUsers { file: Some(file), root: None, secrets: None };
+        let local = crate::local::LocalUsers { file: Some(file), root: None, secrets: None, prefix_rule };
         Caller::user(Users::new(&local, None, 0, &Users::default()).by_token("t").unwrap(), None)
     }
 
@@ -662,6 +680,27 @@ mod tests {
                 .authorize_request(&Request::Status)
                 .is_ok()
         );
+    }
+
+    #[test]
+    fn a_prefix_covers_the_names_of_collections_only_under_the_earlier_rule() {
+        let name = Key::new(b"jobs");
+        for (rule, refusal) in [
+            (PrefixRule::OnlyKeys, Some(errors::PERMISSION_DENIED)),
+            (PrefixRule::Unknown, Some(errors::NODE_NOT_READY)),
+            (PrefixRule::KeysAndCollections, None),
+        ] {
+            let code = |prefix: &str, permission| {
+                let user =
+                    caller_under(rule, UserEntry { write: vec![prefix.into()], ..UserEntry::default() });
+                user.authorize(permission).err().map(|report| report.code)
+            };
+            assert_eq!(code("job", Permission::Write(b"jobs")), None);
+            for inside in [Permission::ReadIn(&name, Scope::Any), Permission::WriteIn(&name, Scope::All)] {
+                assert_eq!((code("job", inside), code("", inside)), (refusal, None), "{rule:?}");
+                assert_eq!(code("other", inside), Some(errors::PERMISSION_DENIED));
+            }
+        }
     }
 
     /// A user that may read `r/` and write `w/` in the collection `c`.

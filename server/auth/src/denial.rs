@@ -159,3 +159,12 @@ pub(crate) fn revoked(user: &str) -> Diagnostic {
         "log in again",
     )
 }
+
+pub(crate) fn not_decidable_yet() -> Diagnostic {
+    Diagnostic::new(
+        errors::NODE_NOT_READY,
+        "this node cannot check the permission yet; nothing was applied",
+        "it is in no ring, and whether a prefix covers this collection depends on the ring's feature level",
+        "retry, or use another node",
+    )
+}

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a role is shared and never copied, so memory grows with the sum of users and roles, and not with their product.
 
+use crate::name_prefixes::PrefixRule;
 use crate::ring_users::{RingUser, Role};
 use crate::users_file::UserEntry;
 use std::sync::Arc;
@@ -10,11 +11,16 @@ use std::sync::Arc;
 pub(crate) struct EffectivePermissions {
     pub(crate) user: Arc<RingUser>,
     pub(crate) roles: Box<[Arc<Role>]>,
+    pub(crate) prefix_rule: PrefixRule,
 }
 
 impl EffectivePermissions {
     pub(crate) fn without_roles(entry: UserEntry) -> Arc<EffectivePermissions> {
-        Arc::new(EffectivePermissions { user: Arc::new(entry.into()), roles: Box::default() })
+        EffectivePermissions::under_rule(entry, PrefixRule::OnlyKeys)
+    }
+
+    pub(crate) fn under_rule(entry: UserEntry, prefix_rule: PrefixRule) -> Arc<EffectivePermissions> {
+        Arc::new(EffectivePermissions { user: Arc::new(entry.into()), roles: Box::default(), prefix_rule })
     }
 
     /// The user may do what any of these allows.
@@ -22,7 +28,7 @@ impl EffectivePermissions {
         core::iter::once(&self.user.entry).chain(self.roles.iter().map(|role| &role.permissions))
     }
 
-    /// The prefixes of the plain keys and of the whole collections that the user may read.
+    /// The prefixes of the plain keys that the user may read.
     pub(crate) fn readable(&self) -> impl Iterator<Item = &String> {
         self.entries().flat_map(|entry| entry.read.iter().chain(&entry.write))
     }

@@ -14,7 +14,7 @@ use store::collection::KeyRange;
 pub enum Grant {
     /// Access to the keys with a prefix.
     Keys {
-        /// The collection that holds the keys. Without one, the prefix matches plain keys and the names of whole collections.
+        /// The collection that holds the keys. Without one, the prefix matches plain keys, and if it is empty, all collections too.
         collection: Option<String>,
         /// What the user may do.
         access: Access,
@@ -51,8 +51,8 @@ impl Grant {
     /// Whether this allows everything that `other` does.
     pub fn includes(&self, other: &Grant) -> bool {
         match (self, other.keys()) {
-            (Grant::Keys { collection: None, access, prefix }, Some((Some(name), needed, _))) => {
-                *access >= needed && name.starts_with(prefix)
+            (Grant::Keys { collection: None, access, prefix }, Some((Some(_), needed, _))) => {
+                *access >= needed && prefix.is_empty()
             }
             (Grant::Keys { collection, access, prefix }, Some((name, needed, span))) => {
                 *access >= needed && collection.as_deref() == name && span.has_prefix(prefix.as_bytes())

@@ -23,6 +23,7 @@ pub mod grant;
 pub mod identity;
 pub mod listing;
 mod local;
+pub mod name_prefixes;
 pub mod password;
 pub mod peer_tokens;
 mod permission;
@@ -49,6 +50,7 @@ use http::header::USER_AGENT;
 use http::{Extensions, HeaderMap, Request};
 use identity::CertificateNames;
 use local::{LocalSources, LocalUsers};
+use name_prefixes::PrefixRule;
 use parking_lot::{Mutex, RwLock};
 use password::Password;
 use proto::v1;
@@ -64,6 +66,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use trusted_hosts::TrustedHosts;
 use users::{RingCopy, Users};
+use users_file::UserEntry;
 
 /// How often the local files are polled, and tokens are expired. Container secrets are replaced without a signal.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
@@ -278,6 +281,19 @@ impl AccessControl {
         });
     }
 
+    /// Sets what the prefixes of all users cover, which follows from the ring's feature level.
+    pub fn set_prefix_rule(&self, rule: PrefixRule) {
+        if self.logins.as_ref().is_some_and(|logins| logins.sources.lock().0.prefix_rule != rule) {
+            self.rebuild(|local, _| local.prefix_rule = rule);
+        }
+    }
+
+    /// The users of the users file, by name.
+    pub fn file_users(&self) -> BTreeMap<String, UserEntry> {
+        let file = self.logins.as_ref().and_then(|logins| logins.sources.lock().0.file.clone());
+        file.unwrap_or_default().users
+    }
+
     /// Drops the copy of the ring's users, for a node that starts over.
     pub fn forget_ring_users(&self) {
         if self.has_ring_users() {
@@ -311,7 +327,9 @@ impl AccessControl {
         let mut files = logins.files.lock();
         if files.reload() {
             let digest = files.users().digest();
-            self.rebuild(|local, _| local.clone_from(files.users()));
+            self.rebuild(|local, _| {
+                *local = LocalUsers { prefix_rule: local.prefix_rule, ..files.users().clone() }
+            });
             logins.report.write().digest = digest;
         }
         logins.report.write().problem = files.problem().unwrap_or_default();

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a version of a file that is unreadable, invalid or empty changes nothing.
 
+use crate::name_prefixes::PrefixRule;
 use crate::users_file::{UsersFile, hash_of, token_of, unusable_file};
 use config::Settings;
 use config::root_token::{RootToken, RootTokenSource};
@@ -28,6 +29,8 @@ pub(crate) struct LocalUsers {
     pub(crate) file: Option<UsersFile>,
     pub(crate) root: Option<RootToken>,
     pub(crate) secrets: Option<Arc<SecretFile>>,
+    /// It applies to the ring's users too.
+    pub(crate) prefix_rule: PrefixRule,
 }
 
 impl LocalUsers {
@@ -111,7 +114,11 @@ impl LocalSources {
             None
         };
         let mut sources = LocalSources {
-            users: LocalUsers { file: None, root, secrets: secrets.as_deref().map(LoadedSecrets::current) },
+            users: LocalUsers {
+                root,
+                secrets: secrets.as_deref().map(LoadedSecrets::current),
+                ..LocalUsers::default()
+            },
             file: None,
             root_file,
             root_error: None,

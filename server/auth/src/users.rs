@@ -9,6 +9,7 @@
 use crate::effective::EffectivePermissions;
 use crate::identity::CertificateNames;
 use crate::local::{LocalUsers, nodes_token_of};
+use crate::name_prefixes::PrefixRule;
 use crate::password::Password;
 use crate::peer_tokens::PeerTokens;
 use crate::ring_users::{ROOT, RingUser, Role};
@@ -94,7 +95,7 @@ impl Users {
         users.add_local(local, before);
         users.local_names = users.by_name.keys().cloned().collect();
         if let Some(ring) = ring {
-            users.add_ring(ring, now_s, before);
+            users.add_ring(ring, local.prefix_rule, now_s, before);
         }
         for (credential, user) in &before.by_credential {
             user.revoke_unless(users.by_credential.get(credential));
@@ -136,7 +137,7 @@ impl Users {
             self.add_name(ROOT, &all, before);
         }
         for (name, entry) in file.iter().flat_map(|file| &file.users) {
-            let permissions = EffectivePermissions::without_roles(entry.clone());
+            let permissions = EffectivePermissions::under_rule(entry.clone(), local.prefix_rule);
             for credential in entry.tokens.iter().chain(&entry.certificates) {
                 self.add_credential(credential, name, &permissions, before);
             }
@@ -159,7 +160,7 @@ impl Users {
         self.file_count = file.as_ref().map(|file| file.users.len());
     }
 
-    fn add_ring(&mut self, ring: &RingCopy, now_s: u64, before: &Users) {
+    fn add_ring(&mut self, ring: &RingCopy, prefix_rule: PrefixRule, now_s: u64, before: &Users) {
         let root = Arc::new(Role { permissions: UserEntry::with_all_permissions() });
         let role = |name: &String| if name == ROOT { Some(&root) } else { ring.roles.get(name) };
         for (name, user) in &ring.users {
@@ -167,7 +168,7 @@ impl Users {
                 continue;
             }
             let roles = user.roles.iter().filter_map(role).cloned().collect();
-            let entry = Arc::new(EffectivePermissions { user: Arc::clone(user), roles });
+            let entry = Arc::new(EffectivePermissions { user: Arc::clone(user), roles, prefix_rule });
             for credential in user.credentials() {
                 let expiry_s = user.expiries.get(credential).copied();
                 if expiry_s.is_none_or(|at| at > now_s) {

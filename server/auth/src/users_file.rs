@@ -46,7 +46,7 @@ pub struct UserEntry {
     pub tokens: Vec<String>,
     /// The client certificate names that authenticate as this user.
     pub certificates: Vec<String>,
-    /// The prefixes of the plain keys, and of the names of whole collections, that the user may read.
+    /// The prefixes of the plain keys that the user may read. The empty prefix also covers all collections.
     pub read: Vec<String>,
     /// Those that the user may read and write.
     pub write: Vec<String>,

@@ -357,10 +357,13 @@ impl Api {
 
     /// Raises the ring's feature level if every member supports the newest, or only reports on that.
     pub async fn finish_upgrade(&self, is_dry_run: bool) -> Result<v1::FinishUpgradeResponse, ApiError> {
-        if !is_dry_run {
-            self.check_peer_tokens().await?;
-        }
-        let reply = self.call_core(Request::FinishUpgrade { is_dry_run }).await?;
+        let reply = match is_dry_run {
+            true => self.call_core(Request::FinishUpgrade { is_dry_run }).await?,
+            false => {
+                self.check_peer_tokens().await?;
+                self.raise_feature_level().await?
+            }
+        };
         let Reply::Upgrade(r) = reply else { return Err(unexpected(&reply)) };
         Ok(v1::FinishUpgradeResponse {
             executed: !is_dry_run && r.is_raised(),

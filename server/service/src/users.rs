@@ -7,6 +7,7 @@
 mod change;
 mod confirm;
 mod login;
+mod prefixes;
 
 pub use change::{UserChanges, UserRecords};
 pub use login::LoginError;
@@ -46,10 +47,13 @@ pub(crate) struct UserState {
 
 /// Keeps the node's copy of the ring's users in force until the node stops. `api` has the node's own permissions.
 pub async fn follow(api: Api) {
-    let access = &api.info.access;
-    if !access.has_users() {
-        return;
+    if api.info.access.has_users() {
+        tokio::join!(follow_records(&api), prefixes::follow_rule(&api));
     }
+}
+
+async fn follow_records(api: &Api) {
+    let access = &api.info.access;
     access.forget_ring_users();
     // After a restart, the status shows an unfinished restore only once the replicas have applied their logs.
     let mut may_await_restore = api.info.settings.core.awaits_restore;
@@ -69,14 +73,14 @@ pub async fn follow(api: Api) {
         access.update_ring_users([]);
     }
     let confirm_open = async {
-        while may_await_restore && !has_copy_of_open_ring(&api).await {
+        while may_await_restore && !has_copy_of_open_ring(api).await {
             tokio::time::sleep(RESTORE_POLL_INTERVAL).await;
         }
         api.administration.users.is_ring_open.store(true, Ordering::Release);
         api.apply_copy_of_users().await;
     };
     // A copy that has users is applied without that confirmation, which needs a quorum.
-    tokio::join!(confirm_open, apply_changes(&api));
+    tokio::join!(confirm_open, apply_changes(api));
 }
 
 /// Whether no partition is being restored, and the node's copy of the ring's own collection is newer than any restore.

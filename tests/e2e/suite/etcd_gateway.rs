@@ -155,9 +155,11 @@ pub(crate) fn compared_with_users() -> Res<()> {
     let file = binary::scratch("etcd-users")?.join(format!("{}.toml", std::process::id()));
     let path = file.to_string_lossy();
     let mut users = Vec::new();
-    for args in
-        [["reader", "--read", "etcd"], ["writer", "--write", "etcd"], ["outsider", "--read", "elsewhere"]]
-    {
+    for args in [
+        ["reader", "--collection", "etcd", "--read", ""],
+        ["writer", "--collection", "etcd", "--write", ""],
+        ["outsider", "--collection", "elsewhere", "--read", ""],
+    ] {
         let added = bare_command()?.args(["user", "--users", &path, "add"]).args(args).output();
         let added = added.map_err(|e| format!("kvnode user add: {e}"))?;
         ensure(added.status.success(), || format!("kvnode user add: {added:?}"))?;

@@ -98,8 +98,8 @@ impl Life {
         ring.use_data_dirs();
         ring.add_user("erlang", &["--write", "erlang/"])?;
         let tokens = Tokens {
-            consul: ring.add_user("consul", &["--read", "services"])?,
-            etcd: ring.add_user("etcd", &["--read", "etcd"])?,
+            consul: ring.add_user("consul", &["--collection", "services", "--read", ""])?,
+            etcd: ring.add_user("etcd", &["--collection", "etcd", "--read", ""])?,
         };
         Ok(Life {
             ring,

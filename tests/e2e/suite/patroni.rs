@@ -64,7 +64,7 @@ fn wait_for_renewals(primary: &Daemon) -> Res<()> {
 pub(crate) fn faults() -> Res<()> {
     let mut ring = Ring::namespaces(3)?.prepare()?;
     ring.secure()?;
-    let token = ring.add_user("patroni", &["--write", "etcd"])?;
+    let token = ring.add_user("patroni", &["--collection", "etcd", "--write", ""])?;
     ring.start_missing()?;
     let etcd = json!({
         "hosts": ring.endpoints(), "protocol": "https", "cacert": CA_FILE, "username": "patroni", "password": token,

@@ -118,7 +118,7 @@ pub(crate) fn streams_and_findings() -> Res<()> {
 
     user(&file, &["set", "promoted", "--read", "", "--write", "more/"])?;
     user(&file, &["token", "promoted"])?;
-    user(&file, &["set", "narrowed", "--read", "jobs"])?;
+    user(&file, &["set", "narrowed", "--collection", "jobs", "--read", ""])?;
     user(&file, &["set", "demoted", "--read", "other"])?;
     user(&file, &["token", "rotated", "--only"])?;
     user(&file, &["remove", "removed"])?;

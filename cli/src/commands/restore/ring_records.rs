@@ -1,7 +1,7 @@
 //! Restores the index definitions, users and roles in a backup's header.
 
-use super::Job;
 use super::load::retried;
+use super::{Job, prefixes};
 use crate::backups::file;
 use crate::client_error::diagnose_new_call;
 use crate::confirm::{confirm, has_terminal};
@@ -9,9 +9,9 @@ use crate::input::usage;
 use crate::left_behind;
 use crate::output::Output;
 use crate::ring_name::ring_name;
-use crate::user_change::report_where_not_in_force;
+use crate::user_change::{report_converted, report_where_not_in_force};
 use auth::ring_users::{self, Record, RingUser};
-use backup::ring_records::{self, INDEX_PREFIX};
+use backup::ring_records::{self, INDEX_PREFIX, SavedRecord};
 use errors::{Diagnostic, count_text};
 use messages::compat::{Capability, Level};
 use proto::v1;
@@ -65,11 +65,15 @@ impl Job<'_> {
         }
     }
 
-    async fn load_records(&self, users: bool) -> Result<v1::LoadRingRecordsResponse, Diagnostic> {
-        let prefix = if users { ring_users::PREFIX.as_bytes() } else { INDEX_PREFIX };
+    fn saved_records(&self, prefix: &[u8]) -> Vec<SavedRecord> {
         let all =
             self.summary.header.iter().flat_map(|header| ring_records::decode(header.ring_records.clone()));
-        let wanted: Vec<_> = all.flatten().filter(|record| record.key.starts_with(prefix)).collect();
+        all.flatten().filter(|record| record.key.starts_with(prefix)).collect()
+    }
+
+    async fn load_records(&self, users: bool) -> Result<v1::LoadRingRecordsResponse, Diagnostic> {
+        let mut wanted = self.saved_records(if users { ring_users::PREFIX.as_bytes() } else { INDEX_PREFIX });
+        prefixes::convert(&self.summary, &mut wanted);
         if wanted.is_empty() {
             return Ok(v1::LoadRingRecordsResponse::default());
         }
@@ -103,6 +107,9 @@ impl Job<'_> {
         output
             .notes
             .push(format!("restored {users}; revoke again the tokens that were revoked after the backup"));
+        let mut saved = self.saved_records(ring_users::PREFIX.as_bytes());
+        report_converted(&prefixes::convert(&self.summary, &mut saved), output);
+        output.warnings.extend(prefixes::warning(&self.summary));
         report_where_not_in_force(&loaded.applied.unwrap_or_default(), output);
     }
 

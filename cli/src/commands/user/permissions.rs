@@ -28,8 +28,8 @@ pub(super) struct UserPermissions {
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("prefixes").args(["read", "write"]).multiple(true)))]
 pub(super) struct PermissionFlags {
-    /// Reading the plain keys, and the whole collections, whose names have this
-    /// prefix; '' for all. For etcd's keys, see --collection. Can be repeated
+    /// Reading the plain keys with this prefix; '' for all keys and collections.
+    /// For etcd's keys, see --collection. Can be repeated
     #[arg(long, value_name = "PREFIX")]
     read: Vec<String>,
     /// Like --read, for reading and writing. Can be repeated
@@ -81,7 +81,7 @@ impl PermissionFlags {
     /// A hint if a prefix looks like a key of etcd, to which it does not apply.
     pub(super) fn etcd_hint(&self) -> Option<String> {
         let has_path = self.read.iter().chain(&self.write).any(|prefix| prefix.starts_with('/'));
-        let hint = "without --collection, a prefix matches plain keys and the names of collections; for etcd's keys, add \
+        let hint = "without --collection, a prefix matches only plain keys; for etcd's keys, add \
                     --collection etcd";
         (has_path && self.collection.is_none()).then(|| hint.to_owned())
     }

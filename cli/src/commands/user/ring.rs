@@ -9,6 +9,7 @@ use crate::options::ClientOptions;
 use crate::output::{Output, rows};
 use crate::ring_name::ring_name;
 use crate::user_change::report_where_not_in_force;
+use crate::user_records::{roles, users};
 use auth::ring_users::{RingUser, Role};
 use auth::users_file::UsersFile;
 use client::Client;
@@ -41,16 +42,19 @@ pub(super) async fn run(what: UserCommand, target: &ClientOptions) -> Result<Out
             ring.confirm(edit.unconfirmed_effect())?;
             retried(async || ring.edit(&edit).await).await?
         }
-        UserCommand::List => list::users(&ring.users("").await?, true),
+        UserCommand::List => list::users(&users(&ring.client, "").await?, true),
         UserCommand::Tokens { name } => {
             list::tokens(&ring.user(&name).await?.ok_or_else(|| ring.unknown(&name))?)
         }
         UserCommand::Import { source, overwrite } => ring.import(&source, overwrite).await?,
-        UserCommand::Role(RoleCommand::List) => list::roles(&ring.roles("").await?),
+        UserCommand::Role(RoleCommand::List) => list::roles(&roles(&ring.client, "").await?),
         UserCommand::Role(RoleCommand::Set { name, permissions }) => {
             let set = async || {
-                let former =
-                    ring.roles(&name).await?.into_iter().find(|role| role.name == name).unwrap_or_default();
+                let former = roles(&ring.client, &name)
+                    .await?
+                    .into_iter()
+                    .find(|role| role.name == name)
+                    .unwrap_or_default();
                 let mut role = RingUser::from(Role::from_wire(&former).permissions);
                 let output = permissions.set_role(&mut role);
                 let put_roles = vec![Role { permissions: role.entry }.to_wire(&name, former.revision)];
@@ -92,42 +96,8 @@ impl Ring {
         usage(format!("there is no user {name}"), format!("{} has none of this name", self.name), fix)
     }
 
-    /// All users, or the one with a name.
-    async fn users(&self, name: &str) -> Result<Vec<v1::User>, Diagnostic> {
-        let mut all: Vec<v1::User> = Vec::new();
-        loop {
-            let after = all.last().map(|user| user.name.clone()).unwrap_or_default();
-            let page = self
-                .client
-                .list_users(v1::ListUsersRequest { name: name.to_owned(), after })
-                .await
-                .map_err(diagnose_new_call)?;
-            all.extend(page.users);
-            if !page.has_more {
-                return Ok(all);
-            }
-        }
-    }
-
     async fn user(&self, name: &str) -> Result<Option<v1::User>, Diagnostic> {
-        Ok(self.users(name).await?.into_iter().find(|user| user.name == name))
-    }
-
-    /// All roles, or the one with a name.
-    async fn roles(&self, name: &str) -> Result<Vec<v1::Role>, Diagnostic> {
-        let mut all: Vec<v1::Role> = Vec::new();
-        loop {
-            let after = all.last().map(|role| role.name.clone()).unwrap_or_default();
-            let page = self
-                .client
-                .list_roles(v1::ListRolesRequest { name: name.to_owned(), after })
-                .await
-                .map_err(diagnose_new_call)?;
-            all.extend(page.roles);
-            if !page.has_more {
-                return Ok(all);
-            }
-        }
+        Ok(users(&self.client, name).await?.into_iter().find(|user| user.name == name))
     }
 
     async fn send(&self, request: v1::ApplyUsersRequest) -> Result<v1::ApplyUsersResponse, Diagnostic> {
@@ -197,7 +167,7 @@ impl Ring {
     async fn import(&self, path: &Path, may_overwrite: bool) -> Result<Output, Diagnostic> {
         let file = UsersFile::read(path)?;
         let present: BTreeMap<String, v1::User> =
-            self.users("").await?.into_iter().map(|u| (u.name.clone(), u)).collect();
+            users(&self.client, "").await?.into_iter().map(|u| (u.name.clone(), u)).collect();
         let (mut batches, mut batch_bytes, mut unchanged) = (vec![Vec::new()], 0, 0);
         for (name, entry) in file.users {
             let user =

@@ -108,8 +108,8 @@ async fn a_copy_from_etcd_changes_only_the_key_space_of_its_listener() {
 fn an_administrator_of_one_collection_can_operate_on_no_other() {
     let (folder, ip) = (Folder::new("collection-users"), address());
     let root = folder.user(&["add", "root", "--write", "", "--administer"]);
-    let keeper = folder.user(&["add", "keeper", "--write", "jobs", "--administer"]);
-    let tenant = folder.user(&["add", "tenant", "--write", "jobs"]);
+    let keeper = folder.user(&["add", "keeper", "--collection", "jobs", "--write", "", "--administer"]);
+    let tenant = folder.user(&["add", "tenant", "--collection", "jobs", "--write", ""]);
     let node = folder.spawn(ip, ip, None, &["--users", "users.toml"]);
     let run_as = |token: &str, line: &str| {
         run(folder.kvnode().args([&endpoint(&node), "--token", token, "--timeout=30s"]).args(line.split(' ')))

@@ -387,8 +387,11 @@ fn a_web_page_cannot_read_keys_after_dns_rebinding() {
 #[test]
 fn keys_and_sessions_need_the_permissions_of_their_collection() {
     let folder = Folder::new("consul-users");
-    let tokens =
-        [["writer", "--write", "consul"], ["reader", "--read", "consul"], ["other", "--write", "services"]];
+    let tokens = [
+        ["writer", "--collection", "consul", "--write", ""],
+        ["reader", "--collection", "consul", "--read", ""],
+        ["other", "--collection", "services", "--write", ""],
+    ];
     let [writer, reader, other] = tokens.map(|args| add_user(&folder, &args));
     let node = launch::node_with(&["--users", &folder.path("users.toml").display().to_string()]);
     let txn = |verb: &str| json!([{ "KV": { "Verb": verb, "Key": "a" } }]).to_string();

@@ -17,8 +17,10 @@ async fn calls_need_the_permissions_that_they_need_in_etcd() {
         assert!(out.status.success(), "{out:?}");
         String::from_utf8(out.stdout).unwrap().trim().to_owned()
     };
-    let (reader, other) =
-        (user(&["add", "reader", "--read", "etcd"]), user(&["add", "other", "--read", "x"]));
+    let (reader, other) = (
+        user(&["add", "reader", "--collection", "etcd", "--read", ""]),
+        user(&["add", "other", "--read", "x"]),
+    );
     let (reader, other) = ([("token", reader.as_str())], [("token", other.as_str())]);
     let node = &launch::node_with(&["--users", path]);
     let mut kv = kv(node);

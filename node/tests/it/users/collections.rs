@@ -59,15 +59,16 @@ async fn reads_watches_locks_and_leases_stay_within_the_prefix() {
 }
 
 #[test]
-fn a_grant_can_name_exactly_one_collection() {
+fn a_grant_covers_either_plain_keys_or_exactly_one_collection() {
     let ring = NodeWithUsers::start();
     let exact = ring.add_user(&["exact", "--collection", "services", "--read", ""]);
-    let by_name = ring.add_user(&["by-name", "--read", "services"]);
-    for (token, elsewhere) in [(&exact, Some(7)), (&by_name, Some(3))] {
-        assert_eq!(ring.client(token, &["services"]).0, Some(0));
-        assert_eq!(ring.client(token, &["get", "k", "--collection", "services-private"]).0, elsewhere);
-        assert_eq!(ring.client(token, &["get", "services"]).0, elsewhere);
+    let plain = ring.add_user(&["plain", "--write", "service"]);
+    for (token, listing, key, status) in [(&exact, 0, 7, 200), (&plain, 7, 3, 403)] {
+        assert_eq!(ring.client(token, &["services"]).0, Some(listing));
+        assert_eq!(ring.client(token, &["get", "services"]).0, Some(key));
+        assert_eq!(ring.client(token, &["get", "k", "--collection", "services-private"]).0, Some(7));
+        assert_eq!(ring.client(token, &["put", "db/1", "v", "--collection", "services"]).0, Some(7));
         let page = ring.node.http_get(&format!("/v1/catalog/services?token={token}")).unwrap();
-        assert_eq!(page.status, 200);
+        assert_eq!(page.status, status);
     }
 }

@@ -57,7 +57,7 @@ pub(super) fn to_permission(key_space: &str, grant: &Grant) -> Option<Permission
     let (collection, access, span) = grant.keys()?;
     let span = match collection {
         Some(name) => (name == key_space).then_some(span)?,
-        None => span.contains(&Key::new(key_space.as_bytes())).then(KeyRange::all)?,
+        None => (span == KeyRange::all()).then_some(span)?,
     };
     let key = if span == KeyRange::all() { OPEN } else { span.from.as_bytes() };
     let range_end = match &span.until {

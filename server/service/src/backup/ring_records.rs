@@ -3,6 +3,7 @@
 use crate::Api;
 use crate::ring_collection::{INDEX_PREFIX, RecordWrite, RingRecords};
 use crate::users::{UserChanges, UserRecords};
+use auth::name_prefixes::BACKUP_MARK;
 use auth::ring_users::{self, Record, RingUser, Role};
 use auth::{Caller, Permission};
 use backup::ring_records::{self, SavedRecord};
@@ -66,6 +67,8 @@ impl Api {
 
     /// The header's field with the users, roles and index definitions.
     pub(super) async fn ring_records_for_backup(&self, is_partial: bool) -> Result<Bytes, ApiError> {
+        // The level is read first, because the users are converted before it is raised.
+        let level = self.on_behalf_of(Caller::default()).node_status().await?.durability.feature_level;
         let records = match is_partial {
             true => self.best_ring_records().await,
             false => Some(self.ring_collection.sync().await?),
@@ -75,7 +78,9 @@ impl Api {
             let all = [ring_users::PREFIX.as_bytes(), INDEX_PREFIX]
                 .into_iter()
                 .flat_map(|prefix| records.with_prefix(prefix));
-            ring_records::encode(all.map(|(key, record)| (key.as_bytes(), record.bytes())))
+            let has_users = records.with_prefix(ring_users::PREFIX.as_bytes()).next().is_some();
+            let mark = (has_users && level.has(Capability::PlainPrefixes)).then_some((BACKUP_MARK, &[][..]));
+            ring_records::encode(all.map(|(key, record)| (key.as_bytes(), record.bytes())).chain(mark))
         };
         let bytes = self.ring_collection.copy().map_or(0, |records| records.bytes());
         Ok(offload::convert_if_large(self.account(), bytes, encode).await)

@@ -24,7 +24,7 @@ use store::Key;
 
 const GUARD_KEY: &[u8] = b"auth-guard";
 /// How often a change starts again because one at another node came first.
-const ATTEMPTS_MAX: usize = 32;
+pub(super) const ATTEMPTS_MAX: usize = 32;
 
 /// The ring's users and roles at one revision.
 #[derive(Clone, Debug)]
@@ -57,7 +57,7 @@ impl UserRecords {
         self.0.get(R::key(name).as_bytes()).map_or(0, |record| record.revision)
     }
 
-    fn users(&self) -> impl Iterator<Item = (&str, RingUser)> {
+    pub(super) fn users(&self) -> impl Iterator<Item = (&str, RingUser)> {
         self.stored::<RingUser>().filter_map(|(name, record)| Some((name, RingUser::decode(record.bytes())?)))
     }
 }
@@ -191,7 +191,11 @@ impl Api {
     }
 
     /// Returns false if another change came first.
-    async fn store_changes(&self, records: &UserRecords, changes: UserChanges) -> Result<bool, ApiError> {
+    pub(super) async fn store_changes(
+        &self,
+        records: &UserRecords,
+        changes: UserChanges,
+    ) -> Result<bool, ApiError> {
         if changes.needs_range_permissions()
             && !self.node_status().await?.durability.feature_level.has(Capability::RangePermissions)
         {

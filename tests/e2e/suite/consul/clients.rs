@@ -36,8 +36,8 @@ impl Setup {
         let mut ring = Ring::namespaces(3)?.prepare()?;
         ring.secure()?;
         let (reader, writer) = (
-            ring.add_user("reader", &["--read", "services"])?,
-            ring.add_user("writer", &["--write", "services"])?,
+            ring.add_user("reader", &["--collection", "services", "--read", ""])?,
+            ring.add_user("writer", &["--collection", "services", "--write", ""])?,
         );
         ring.start_missing()?;
         let url = format!("https://{}/v1/status/leader?token={reader}", ring.endpoint(0));

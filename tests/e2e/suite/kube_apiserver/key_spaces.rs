@@ -78,7 +78,9 @@ pub(crate) fn four_control_planes() -> Res<()> {
     let mut ring = Ring::namespaces(3)?.flags(&listeners.each_ref().map(String::as_str)).prepare()?;
     ring.secure()?;
     server::create_credentials(&ring)?;
-    ring.grant(USER, &["--write", "events", "--write", "leases"])?;
+    for collection in ["events", "leases"] {
+        ring.grant(USER, &["--collection", collection, "--write", ""])?;
+    }
     ring.start_missing()?;
 
     let mut planes = Vec::new();

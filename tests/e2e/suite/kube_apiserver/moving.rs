@@ -21,7 +21,7 @@ fn version(object: &Value) -> u64 {
 pub(crate) fn from_etcd() -> Res<()> {
     let mut ring = secured_ring()?;
     ring.start_missing()?;
-    let token = ring.add_user("copier", &["--write", "etcd", "--administer"])?;
+    let token = ring.add_user("copier", &["--collection", "etcd", "--write", "", "--administer"])?;
     ring.issue_host_certificate("etcd")?;
     ring.issue_client_certificate("copier")?;
     let (serving, client) = (Certificate::named("etcd"), Certificate::named("copier"));

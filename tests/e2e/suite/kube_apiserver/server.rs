@@ -26,7 +26,7 @@ pub(crate) struct ApiServer(Daemon);
 pub(crate) fn create_credentials(ring: &Ring) -> Res<()> {
     ring.issue_client_certificate(USER)?;
     ring.issue_host_certificate(SERVING_CERTIFICATE)?;
-    ring.add_user(USER, &["--write", "etcd", "--certificate", USER])?;
+    ring.add_user(USER, &["--collection", "etcd", "--write", "", "--certificate", USER])?;
     std::fs::write(TOKEN_FILE, format!("{TOKEN},test,test,system:masters\n"))
         .map_err(|e| format!("cannot write {TOKEN_FILE}: {e}"))
 }

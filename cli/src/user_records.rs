@@ -1,0 +1,34 @@
+//! Reads the ring's users and roles, page by page.
+
+use crate::client_error::diagnose_new_call;
+use client::Client;
+use errors::Diagnostic;
+use proto::v1;
+
+/// All users, or the one with a name.
+pub(super) async fn users(client: &Client, name: &str) -> Result<Vec<v1::User>, Diagnostic> {
+    let mut all: Vec<v1::User> = Vec::new();
+    loop {
+        let after = all.last().map(|user| user.name.clone()).unwrap_or_default();
+        let request = v1::ListUsersRequest { name: name.to_owned(), after };
+        let page = client.list_users(request).await.map_err(diagnose_new_call)?;
+        all.extend(page.users);
+        if !page.has_more {
+            return Ok(all);
+        }
+    }
+}
+
+/// All roles, or the one with a name.
+pub(super) async fn roles(client: &Client, name: &str) -> Result<Vec<v1::Role>, Diagnostic> {
+    let mut all: Vec<v1::Role> = Vec::new();
+    loop {
+        let after = all.last().map(|role| role.name.clone()).unwrap_or_default();
+        let request = v1::ListRolesRequest { name: name.to_owned(), after };
+        let page = client.list_roles(request).await.map_err(diagnose_new_call)?;
+        all.extend(page.roles);
+        if !page.has_more {
+            return Ok(all);
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! The step to feature level 7, from which a granted prefix covers only plain keys.
+//!
+//! Invariants:
+//! 1. The level is raised only after the users and roles have a grant for each collection that their prefixes cover.
+//! 2. A running node applies the new rule only after it has those grants, so no call is refused in between.
+
+use super::change::ATTEMPTS_MAX;
+use super::{JOIN_POLL_INTERVAL, UserChanges, UserRecords};
+use crate::Api;
+use auth::Caller;
+use auth::grant::Grant;
+use auth::name_prefixes::{self, PrefixRule};
+use auth::ring_users::{Record, RingUser, Role};
+use core::time::Duration;
+use errors::Diagnostic;
+use errors::text::shell_word;
+use messages::api::Phase;
+use messages::compat::Capability;
+use messages::{Failure, Reply, Request};
+use proto::error::ApiError;
+use runtime::offload;
+use std::collections::BTreeSet;
+
+/// How often a node looks whether the upgrade of its ring was finished.
+const LEVEL_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The most commands that an error suggests.
+const COMMANDS_MAX: usize = 20;
+
+/// Keeps the rule in step with the ring's feature level, until that has the last rule.
+pub(super) async fn follow_rule(api: &Api) {
+    let access = &api.info.access;
+    access.set_prefix_rule(PrefixRule::Unknown);
+    let mut had_earlier_rule = false;
+    while let Ok(status) = api.node_status().await {
+        if status.durability.feature_level.has(Capability::PlainPrefixes) && status.phase == Phase::Member {
+            if !had_earlier_rule || api.sync_users(&[]).await.is_ok() {
+                return access.set_prefix_rule(PrefixRule::OnlyKeys);
+            }
+        } else if status.phase == Phase::Member {
+            had_earlier_rule = true;
+            access.set_prefix_rule(PrefixRule::KeysAndCollections);
+        }
+        tokio::time::sleep(if had_earlier_rule { LEVEL_POLL_INTERVAL } else { JOIN_POLL_INTERVAL }).await;
+    }
+}
+
+/// The converted users and roles, and each grant that they gain, with the kind and the name of its holder.
+fn convert_all(
+    records: &UserRecords,
+    existing: &BTreeSet<String>,
+) -> (UserChanges, Vec<(&'static str, String, Grant)>) {
+    let (mut changes, mut gained) = (UserChanges::default(), Vec::new());
+    for (name, mut user) in records.users() {
+        let added = name_prefixes::convert(&mut user.entry, existing);
+        if !added.is_empty() {
+            changes.users.insert(name.to_owned(), Some(user));
+        }
+        gained.extend(added.into_iter().map(|grant| (RingUser::NOUN, name.to_owned(), grant)));
+    }
+    for name in records.names::<Role>() {
+        let Some(mut role) = records.get::<Role>(name) else { continue };
+        let added = name_prefixes::convert(&mut role.permissions, existing);
+        if !added.is_empty() {
+            changes.roles.insert(name.to_owned(), Some(role));
+        }
+        gained.extend(added.into_iter().map(|grant| (Role::NOUN, name.to_owned(), grant)));
+    }
+    (changes, gained)
+}
+
+fn blocked(cause: &str, fix: impl Into<String>) -> ApiError {
+    Diagnostic::new(errors::UPGRADE_BLOCKED, "the upgrade was not finished", cause, fix).into()
+}
+
+impl Api {
+    /// Asks the core to raise the feature level, after converting the users and roles if the new level changes the rule.
+    pub(crate) async fn raise_feature_level(&self) -> Result<Reply, ApiError> {
+        let (raise, node) =
+            (Request::FinishUpgrade { is_dry_run: false }, self.on_behalf_of(Caller::default()));
+        let status = node.node_status().await?;
+        let may_have_users = status.phase == Phase::Member && !status.availability.awaits_restore;
+        if may_have_users
+            && !status.durability.feature_level.has(Capability::PlainPrefixes)
+            && self.handle.caller().may_submit(&raise)
+        {
+            match node.call_core(Request::FinishUpgrade { is_dry_run: true }).await? {
+                Reply::Upgrade(report) if !report.level_max.has(Capability::PlainPrefixes) => {}
+                Reply::Upgrade(report) if report.old.is_empty() && report.silent.is_empty() => {
+                    node.convert_prefixes().await?;
+                }
+                // Asked again, the core might find no obstacle, and raise the level without the conversion.
+                blocked => return Ok(blocked),
+            }
+        }
+        self.call_core(raise).await
+    }
+
+    async fn convert_prefixes(&self) -> Result<(), ApiError> {
+        let _turn = self.administration.users.changing.lock().await;
+        for _ in 0..ATTEMPTS_MAX {
+            let records = self.user_records().await?;
+            if records.names::<RingUser>().chain(records.names::<Role>()).next().is_none()
+                && !self.info.access.file_users().values().any(name_prefixes::has_any)
+            {
+                return Ok(());
+            }
+            let existing = self.collection_names().await?;
+            self.check_users_file(&existing)?;
+            let (read, bytes) = (records.clone(), records.0.bytes());
+            let (changes, gained) =
+                offload::convert_if_large(self.account(), bytes, move || convert_all(&read, &existing)).await;
+            if gained.is_empty() || self.store_changes(&records, changes).await? {
+                for (kind, name, grant) in gained {
+                    tracing::info!(kind, name, %grant, "granted a collection that a prefix has covered");
+                }
+                return Ok(());
+            }
+        }
+        Err(crate::error::failure(&Failure::Busy, "").into())
+    }
+
+    async fn collection_names(&self) -> Result<BTreeSet<String>, ApiError> {
+        match self.call_core(Request::ListCollections).await? {
+            Reply::Collections(listing) if listing.is_complete => {
+                let names = listing.collections.iter().map(|collection| collection.name.as_bytes());
+                Ok(names.map(|name| String::from_utf8_lossy(name).into_owned()).collect())
+            }
+            _ => Err(blocked(
+                "not all collections could be listed, which is needed to convert the users' permissions",
+                "wait until 'kvnode status' reports no problem, then run this again",
+            )),
+        }
+    }
+
+    /// A node cannot edit the file, which the operator copies to all nodes.
+    fn check_users_file(&self, existing: &BTreeSet<String>) -> Result<(), ApiError> {
+        let mut commands = Vec::new();
+        for (name, mut entry) in self.info.access.file_users() {
+            let command =
+                |grant: &Grant| format!("kvnode user --users FILE grant {grant} -- {}", shell_word(&name));
+            commands.extend(name_prefixes::convert(&mut entry, existing).iter().map(command));
+        }
+        if commands.is_empty() {
+            return Ok(());
+        }
+        commands.truncate(COMMANDS_MAX);
+        Err(blocked(
+            "users of the users file have collections through a prefix, which covers only plain keys after the upgrade",
+            format!(
+                "grant those collections, copy the file to every node, then run this again: {}",
+                commands.join("; ")
+            ),
+        ))
+    }
+}
