@@ -120,7 +120,7 @@ pub struct Config {
     pub reports_transactions: bool,
     /// How long a durable member may be down before another durable node takes over its replicas.
     pub replace_after: Duration,
-    /// How long a stopping node may stay to save a last copy or a quorum.
+    /// How long a stopping node may hand over. A memory-only node stays longer if its exit would lose data.
     pub stop_timeout: Duration,
     /// Whether a node creates no ring while a join address may be in one.
     pub waits_for_seeds: bool,

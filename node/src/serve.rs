@@ -109,7 +109,7 @@ pub fn serve(settings: Settings) -> Result<(), Diagnostic> {
             Ok(RunOutcome::Exit(code)) => {
                 runtime.block_on(flush_log(written));
                 runtime.shutdown_background();
-                // A non-zero code identifies the signal that forced the exit. No cleanup remains.
+                // The log already has the reason for a non-zero code. No cleanup remains.
                 return if code == 0 { Ok(()) } else { std::process::exit(i32::from(code)) };
             }
             Err(e) => {

@@ -9,10 +9,12 @@
 //! and A and B exit. Had C and D announced their own stops instead, A and B would have exited at once.
 //!
 //! Invariants:
-//! 1. A node that a partition needs stays until `stop_timeout`, for as long as the other members could relieve it.
+//! 1. A node that a partition needs stays for as long as the other members could relieve it. A durable one exits at
+//!    `stop_timeout`. A memory-only one exits only if that costs no quorum and no last copy, however long it has to wait.
 //! 2. Any other stop ends within [`PATIENCE`], and a stop that is requested a second time ends at once.
 //! 3. A memory-only node that gives up announces that it has left. A durable node never does.
 //! 4. Memory-only members of a partition give up one after another, so that it can drop each of them and keep its quorum.
+//!    They do so when their time runs out, or after [`PATIENCE`] if no other node has room.
 //!
 //! Source: `docs/design/stopping.md`.
 
@@ -135,12 +137,18 @@ impl Stopping {
         } else if self.requests.len() > 1 {
             self.gave_up = Some(StopReason::Interrupted);
             leaving.leave_now(ctx, replicas);
-        } else if elapsed >= turns_begin && elapsed >= turns::deadline(ctx) {
-            self.gave_up = Some(StopReason::TimedOut);
-            leaving.leave_now(ctx, replicas);
+        } else if replicas.iter().any(|p| outlook.awaits_salvage(ctx, p)) {
+            // A forced recovery makes this node the only member, and the handover then continues.
         } else if must_stay {
-            if elapsed >= turns_begin && turns::is_own_turn(ctx, replicas, outlook) {
-                self.gave_up = Some(StopReason::TimedOut);
+            let is_late = elapsed >= turns_begin;
+            // Waiting for room would only risk a kill, after which no partition could drop this node.
+            let is_stuck = elapsed >= PATIENCE && outlook.lacks_only_room(ctx, &self.survey, replicas);
+            if (is_late || is_stuck) && turns::is_own_turn(ctx, replicas, outlook) {
+                self.gave_up.get_or_insert(if is_late {
+                    StopReason::TimedOut
+                } else {
+                    StopReason::NotNeeded
+                });
                 leaving.give_up(ctx);
             }
         } else if elapsed >= PATIENCE.min(turns_begin) || !outlook.has_relief() {

@@ -7,6 +7,7 @@
 //!    senders of all releases follow.
 //! 3. During that, and until an upgrade is finished, data counts as in release 0.5. So what fitted then returns to a restarted node.
 
+use super::rules::MARGIN_PER_MILLE_MIN;
 use crate::context::Context;
 use crate::partition::Partition;
 use crate::replication::Replicas;
@@ -105,6 +106,14 @@ impl Room {
 /// Whether a node with this load has room for a replica. One that has not reported its load is assumed to.
 pub(crate) fn has_room(load: Load, replica_bytes: usize) -> bool {
     load == Load::default() || load.per_mille_with(ring::to_u64(replica_bytes)) <= REPLICA_ROOM_PER_MILLE
+}
+
+/// Whether a node reports too little room to be sure of taking a partition. Right at its limit, it may refuse the snapshot.
+pub(crate) fn is_short_of_room(ctx: &Context, id: NodeId, p: &Partition) -> bool {
+    let load = reported_load(ctx, id);
+    load != Load::default()
+        && load.per_mille_with(ring::to_u64(p.counted.live_bytes()))
+            > REPLICA_ROOM_PER_MILLE - MARGIN_PER_MILLE_MIN
 }
 
 /// The load that a node has last reported, or the default if it has not.

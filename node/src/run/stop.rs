@@ -10,6 +10,7 @@ use crate::notify;
 use crate::run_error::RunError;
 use core::future::pending;
 use core::time::Duration;
+use errors::Exit;
 use messages::{Reply, Request};
 use ring::members::MemberState;
 use runtime::handle::{HandleError, NodeHandle};
@@ -33,7 +34,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(9);
 /// Within this after the first signal the process ends, unless a partition needs the node for longer.
 const PROMPT_EXIT: Duration = Duration::from_millis(9600);
-/// Otherwise it ends within this after the handover. The core gets as much time beyond `--stop-timeout` to reply.
+/// Otherwise it ends within this after the handover. A durable node's core gets as much time beyond `--stop-timeout` to reply.
 const LATE_EXIT: Duration = Duration::from_secs(2);
 /// Client calls in flight get at least this long, even after those times.
 const DRAIN_MIN: Duration = Duration::from_millis(100);
@@ -161,15 +162,17 @@ impl NodeProcess {
             clients.before_exit().await;
             handle.request(Request::Stop).await
         };
-        let limit = self.setup.settings.core.stop_timeout.saturating_add(LATE_EXIT);
+        let stop_timeout = self.setup.settings.core.stop_timeout;
+        // A memory-only node may hold last copies, which only a second signal or a kill takes from it.
+        let limit = if is_durable { stop_timeout.saturating_add(LATE_EXIT) } else { Duration::MAX };
         let leaving = async {
             let first = timeout(limit, hand_over);
-            // The timeout also covers a virtual node that a client has just added and that is slow to join.
             let others = timeout(limit, virtual_nodes.leave_all());
             tokio::join!(first, others).0
         };
         let (overdue, mut is_overdue) = (sleep(PROMPT_EXIT), false);
-        tokio::pin!(leaving, overdue);
+        let (expiry, mut has_expired) = (sleep(stop_timeout), false);
+        tokio::pin!(leaving, overdue, expiry);
         let left = loop {
             tokio::select! {
                 left = &mut leaving => break left,
@@ -180,7 +183,11 @@ impl NodeProcess {
                 }
                 () = &mut overdue, if !is_overdue => {
                     is_overdue = true;
-                    info!("still handing over, for up to --stop-timeout: a partition needs this node for its quorum");
+                    info!("still handing over: a partition needs this node for its quorum or its last copy");
+                }
+                () = &mut expiry, if !has_expired && !is_durable => {
+                    has_expired = true;
+                    report::log_overstay();
                 }
                 error = wal_failure(&mut self.wal_threads) => return Err(error),
                 Some(event) = self.events.recv() => {
@@ -190,6 +197,7 @@ impl NodeProcess {
                 }
             }
         };
+        let exit = if was_joined && !is_durable { report::memory_only_exit(&left) } else { Exit::Done };
         self.log_end(left, was_joined, is_last);
         // Reject requests that peers sent before they learned of the leave, so their outcome is not unknown.
         let end = if is_overdue { Instant::now() + LATE_EXIT } else { began + PROMPT_EXIT };
@@ -210,7 +218,7 @@ impl NodeProcess {
             () = quorum_lost(&handle, is_durable) => {}
             second = signals.next() => return Ok(second.exit_code()),
         }
-        Ok(0)
+        Ok(exit.number())
     }
 
     /// Makes the process's nodes give up at once, so that their partitions need not wait for them.

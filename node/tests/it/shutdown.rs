@@ -1,8 +1,8 @@
 //! What clients see while a node shuts down.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::common::launch;
-use harness::address::address;
+use crate::common::launch::{self, Requests};
+use harness::address::{address, addresses};
 use rustix::process::Signal;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
@@ -61,4 +61,21 @@ fn a_panic_in_one_task_aborts_the_process() {
     let (status, _) = node.wait_exit(launch::TIMEOUT).unwrap();
     assert_eq!(status.signal(), Some(Signal::ABORT.as_raw()), "{}", node.log());
     node.wait_log("WIRE_TEST_PANIC is set", launch::TIMEOUT).unwrap();
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn a_node_with_last_copies_stays_beyond_its_timeout_until_the_other_member_has_them() {
+    let flags = ["--replication-factor", "1", "--stop-timeout", "1s"];
+    let mut nodes = launch::new_ring_at(&addresses::<2>()).flags(&flags).start_nodes().unwrap();
+    let keys: Vec<String> = (0..12).map(|n| format!("key-{n}")).collect();
+    keys.iter().for_each(|key| assert_eq!(nodes[0].run_cli(&["put", key, "v"]).0, Some(0)));
+    nodes[1].signal("STOP").unwrap();
+    nodes[0].signal("TERM").unwrap();
+    nodes[0].wait_log("staying beyond --stop-timeout", launch::TIMEOUT).unwrap();
+    nodes[0].wait_log("still handing over", launch::TIMEOUT).unwrap();
+    nodes[1].signal("CONT").unwrap();
+    let (status, _) = nodes[0].wait_exit(launch::TIMEOUT).unwrap();
+    assert!(status.success(), "{}", nodes[0].log());
+    keys.iter().for_each(|key| assert_eq!(nodes[1].run_cli(&["get", key]).0, Some(0), "{key}"));
 }

@@ -510,7 +510,7 @@ pub const SETTINGS: &[Setting] = &[
         &["KVNODE_STOP_TIMEOUT"],
         "TIME",
         "110s",
-        "How long a stopping node may stay to save a last copy or a quorum; keep it ten seconds below the time after which the platform kills the process",
+        "How long a stopping node may hand over, unless its exit would lose data; keep it ten seconds below the time after which the platform kills the process",
     ),
     setting(
         "join-timeout",

@@ -8,6 +8,7 @@
 use super::survey::Survey;
 use crate::context::Context;
 use crate::partition::Partition;
+use crate::rebalance::room::is_short_of_room;
 use crate::replication::Replicas;
 use messages::api::{StopReason, StopReport};
 use messages::compat::Capability;
@@ -72,17 +73,46 @@ impl Outlook {
 
     /// Whether a partition would lose its quorum or its last copy with this node, and the other members could relieve it.
     pub(super) fn needs_this_node(&self, ctx: &Context, survey: &Survey, p: &Partition) -> bool {
-        let is_reliable = |id: NodeId| {
-            self.staying_voters.contains(&id)
-                && (!ctx.me.id.is_durable() || ctx.peers.is_up_to_date(id))
-                // The survey covers only the partitions of which this node is a member.
-                && (!p.log.is_member(&ctx.process) || survey.has_replica(ctx, id, p.id))
-        };
+        let is_reliable = |id: NodeId| self.is_reliable(ctx, survey, p, id);
         // Even without enough members for a handover, it is worth waiting for those that the partition already has.
         let could_be_relieved = self.has_relief() || !lacks_quorum_of(p, |id| self.relief.contains(&id));
         (lacks_quorum_of(p, is_reliable) || !is_established(p))
             && could_be_relieved
             && self.may_decide(ctx, p)
+    }
+
+    /// Whether a partition can count on a member's vote after this node's exit.
+    fn is_reliable(&self, ctx: &Context, survey: &Survey, p: &Partition, id: NodeId) -> bool {
+        self.staying_voters.contains(&id)
+            && (!ctx.me.id.is_durable() || ctx.peers.is_up_to_date(id))
+            // The survey covers only the partitions of which this node is a member.
+            && (!p.log.is_member(&ctx.process) || survey.has_replica(ctx, id, p.id))
+    }
+
+    /// Whether each partition that needs this node has a member that stays, and could shrink to that, but cannot grow
+    /// because no other node has room for it.
+    pub(super) fn lacks_only_room(&self, ctx: &Context, survey: &Survey, replicas: &Replicas) -> bool {
+        let is_going = |id: NodeId| {
+            id == ctx.me.id || !self.relief.contains(&id) && ctx.member(id).votes(Vote::Promptly)
+        };
+        replicas.iter().filter(|p| self.needs_this_node(ctx, survey, p)).all(|p| {
+            let members = p.log.members();
+            let is_reliable = |n: &NodeRef| self.is_reliable(ctx, survey, p, n.id);
+            let mut others = self.relief.iter().filter(|id| !members.contains(**id)).peekable();
+            members.nodes.iter().any(is_reliable)
+                && members.nodes.iter().all(|n| is_reliable(n) || is_going(n.id))
+                && others.peek().is_some()
+                && others.all(|id| is_short_of_room(ctx, *id, p))
+        })
+    }
+
+    /// Whether a partition has lost its quorum for good, and its data would end with the stopping nodes although others stay.
+    pub(super) fn awaits_salvage(&self, ctx: &Context, p: &Partition) -> bool {
+        self.has_relief()
+            && p.log.is_member(&ctx.process)
+            && !self.may_decide(ctx, p)
+            && !p.log.members().nodes.iter().any(|n| self.relief.contains(&n.id))
+            && !p.records.is_empty()
     }
 
     /// Whether a partition needs other members in order to do without this durable node. Waiting is enough for one that only

@@ -1,4 +1,4 @@
-//! The order in which memory-only nodes give up when their time runs out.
+//! The order in which memory-only nodes give up when their time runs out, or when no other node has room.
 //!
 //! A partition can drop a member that has announced its end, as long as fewer than a quorum have done so. The members of
 //! {A, B, C} therefore keep it alive at C if A gives up first, and B only after the partition has become {B, C}.
@@ -10,30 +10,17 @@ use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::StopReason;
 use ring::NodeRef;
-use ring::members::{MemberState, Vote};
+use ring::members::Vote;
 
 /// The last part of `stop_timeout`, in which the nodes take their turns. It is at most a quarter of that time.
 const TURNS_TIME_MAX: Duration = Duration::from_secs(10);
 
-fn turns_time(ctx: &Context) -> Duration {
-    TURNS_TIME_MAX.min(ctx.config.stop_timeout / 4)
-}
-
-/// How long after its signal a node may take its turn.
+/// How long after its signal a node takes its turn even though its handover could go on.
 pub(super) fn begin(ctx: &Context) -> Duration {
-    ctx.config.stop_timeout - turns_time(ctx)
+    ctx.config.stop_timeout - TURNS_TIME_MAX.min(ctx.config.stop_timeout / 4)
 }
 
-/// How long after its signal a node leaves even if its turn has not come. Nodes that were stopped together must not reach
-/// that time together, so it is the earlier, the more of the leaving members come after this node.
-pub(super) fn deadline(ctx: &Context) -> Duration {
-    let leaving = ctx.members.in_ring().filter(|m| m.state == MemberState::Leaving);
-    let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
-    let later = count(leaving.clone().filter(|m| m.node.id > ctx.me.id).count());
-    ctx.config.stop_timeout - turns_time(ctx) / 2 * later / count(leaving.count()).max(1)
-}
-
-/// Whether every partition would keep its quorum if this node gave up now. Otherwise the node uses the rest of its time.
+/// Whether every partition would keep its quorum if this node gave up now.
 pub(super) fn is_own_turn(ctx: &Context, replicas: &Replicas, outlook: &Outlook) -> bool {
     !replicas.iter().any(|p| awaits_turn(ctx, outlook, p))
         && outlook.report(ctx, replicas, StopReason::TimedOut).without_quorum == 0

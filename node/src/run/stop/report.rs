@@ -1,5 +1,8 @@
-//! The last log line of a stopping node, which says what it leaves behind and what the operator has to do about it.
+//! The last log line and the exit code of a stopping node, which say what it leaves behind and what the operator has to do about it.
 
+use super::StopOutcome;
+use errors::Exit;
+use messages::Reply;
 use messages::api::{StopReason, StopReport};
 use std::path::Path;
 use tracing::{error, info, warn};
@@ -53,5 +56,38 @@ pub(super) fn log_memory_only_end(left: StopReport, was_last: bool) {
             replicas,
             without_quorum, last_copies, cause, fix, "left the ring without handing over all replicas"
         );
+    }
+}
+
+/// Reports a memory-only node that is still needed when its time has run out.
+pub(super) fn log_overstay() {
+    let fix = "see 'kvnode status' at another node, and bring back the members that it misses; a second signal exits and \
+               loses the data";
+    warn!(
+        fix,
+        "staying beyond --stop-timeout: an exit would lose data that the other members have not taken over"
+    );
+}
+
+/// The exit code of a node whose replicas end with it. A ring that stops as a whole is meant to lose its data.
+pub(super) fn memory_only_exit(left: &StopOutcome) -> Exit {
+    match left {
+        Ok(Ok(Reply::Stopped(left))) if left.without_quorum == 0 || left.members_staying == 0 => Exit::Done,
+        Ok(Ok(Reply::Stopped(_))) => Exit::Findings,
+        Ok(_) | Err(_) => Exit::Internal,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stop_that_leaves_the_other_members_without_a_quorum_does_not_exit_with_0() {
+        let code = |members_staying, without_quorum| {
+            let left = StopReport { members_staying, replicas: 9, without_quorum, ..StopReport::default() };
+            memory_only_exit(&Ok(Ok(Reply::Stopped(left)))).number()
+        };
+        assert_eq!([code(1, 1), code(1, 0), code(0, 9)], [8, 0, 0]);
     }
 }

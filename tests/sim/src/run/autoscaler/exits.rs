@@ -2,8 +2,9 @@
 //!
 //! Checks:
 //! 1. At an exit, each of the node's partitions has a quorum without it. Otherwise its timeout has expired, or too few
-//!    members could have relieved it.
-//! 2. A node exits by itself within its grace period. Without a recent fault, it exits within ten seconds once no
+//!    members could have relieved it. In a ring without room, a memory-only node may also leave a partition to its only
+//!    other member, which then has to regain the quorum.
+//! 2. A node exits by itself within its grace period, unless it is memory-only and a fault has blocked its handover. Without a recent fault, it exits within ten seconds once no
 //!    partition needs a stopping node.
 
 use super::Autoscaler;
@@ -86,7 +87,11 @@ impl<M: Machine> Run<M> {
                 victim.needed_at = now;
             }
             let elapsed = now.since(victim.signal_at);
-            if elapsed >= victim.grace && victim.grace < self.settings.config.stop_timeout {
+            let is_hasty = elapsed >= victim.grace && victim.grace < self.settings.config.stop_timeout;
+            let is_overdue = elapsed >= victim.grace + self.paused_time_max();
+            let may_keep_data =
+                !self.is_durable() && (a.has_killed || self.settings.profile != Profile::Steady);
+            if is_hasty || is_overdue && may_keep_data {
                 self.cluster.coverage().count("SIGKILL");
                 self.cluster.crash(victim.node.id);
                 self.nemesis.record_outage(now, now + self.settings.failover_time());
@@ -95,9 +100,7 @@ impl<M: Machine> Run<M> {
                 self.dispose_of(a, &victim);
                 continue;
             }
-            if elapsed >= victim.grace + self.paused_time_max()
-                || now.since(victim.needed_at) > PROMPT_EXIT_TIME
-            {
+            if is_overdue || now.since(victim.needed_at) > PROMPT_EXIT_TIME {
                 let text = format!("{} still runs {elapsed:?} after SIGTERM", victim.node);
                 return violated("exit", format!("{text}\n{}", self.cluster.describe()));
             }
@@ -165,10 +168,24 @@ impl<M: Machine> Run<M> {
         let turns_time = if self.is_durable() { Duration::ZERO } else { TURNS_TIME };
         let has_expired =
             now.since(victim.signal_at) + turns_time + self.drift_in_stop_timeout() >= config.stop_timeout;
+        // The other member of a pair can drop a node that has announced its end.
+        let is_pair = |id: &PartitionId| {
+            let members = replicas.get(id).and_then(|holders| newest_members(holders));
+            members.is_some_and(|m| m.nodes.len() == 2 && m.contains(victim.node.id))
+        };
+        let mut voting = crashed_within(config.suspect_after);
+        voting.push(victim.node.id);
+        let shrinks = !self.is_durable()
+            && a.plan.strain.is_short_of_memory()
+            && !abandoned.is_empty()
+            && abandoned.iter().all(is_pair)
+            && abandoned.is_disjoint(&without_majority(&voting, &silent));
         let excuse = if abandoned.is_empty() {
             "exit just after a crash"
         } else if has_expired {
             "exit at the timeout"
+        } else if shrinks {
+            "exit for lack of room"
         } else if abandoned.is_subset(&hopeless) || !self.could_be_relieved(a, victim, &could_vote) {
             "exit for lack of members"
         } else {
@@ -181,7 +198,7 @@ impl<M: Machine> Run<M> {
         // because a partition can drop one after another, unless it has a member that was killed.
         let lacks_time = self.settings.profile != Profile::Steady;
         let lacks_room = a.plan.strain.is_short_of_memory() && (self.is_durable() || a.has_killed);
-        if !has_expired || lacks_time || lacks_room {
+        if !(has_expired || shrinks) || lacks_time || lacks_room {
             a.excused.extend(lost);
         }
         Ok(())

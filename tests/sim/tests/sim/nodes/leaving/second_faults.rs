@@ -5,6 +5,7 @@ use crate::nodes::room;
 use core::time::Duration;
 use dht::Config;
 use messages::api::StopReason;
+use messages::{Reply, Request};
 use sim::hosts::Hosts;
 use sim::process::Release;
 
@@ -39,6 +40,38 @@ fn a_scale_in_outlasts_the_pause_of_a_staying_node_and_an_outage_of_the_network(
         assert!(left.iter().all(|l| l.reason == StopReason::NotNeeded && l.without_quorum == 0), "{left:?}");
         h.time_to_read(1, &keys);
     }
+}
+
+#[test]
+fn memory_only_nodes_keep_their_data_beyond_the_timeout_for_a_paused_member() {
+    let config = Config { partitions: 16, stop_timeout: Duration::from_secs(12), ..Config::default() };
+    let mut h = ring(config, 4, false);
+    let (keys, paused) = (write_values(&mut h, 10), h.at(4));
+    h.cluster.pause(paused);
+    let stops = signal(&mut h, &[1, 2, 3]);
+    h.advance_ms(40_000);
+    assert!((1..=3).any(|host| h.is_running(host)));
+    h.cluster.resume(paused).expect("no violation");
+    let left = reports(&mut h, stops);
+    assert!(left.iter().all(|l| l.without_quorum == 0), "{left:?}");
+    h.time_to_read(4, &keys);
+}
+
+#[test]
+fn a_node_keeps_the_last_copy_of_a_partition_without_a_quorum_until_that_is_salvaged() {
+    let mut h = ring(Config { partitions: 1, ..Config::default() }, 4, false);
+    let keys = write_values(&mut h, 10);
+    h.advance_ms(2000);
+    let (members, others): (Vec<u16>, Vec<u16>) = (1..=4).partition(|host| h.replica(*host).is_some());
+    members[1..].iter().for_each(|host| h.crash(*host));
+    h.advance_ms(35_000);
+    let stops = signal(&mut h, &members[..1]);
+    h.advance_ms(15_000);
+    assert!(h.is_running(members[0]));
+    let reply = h.call(others[0], Request::ForceRecovery { is_dry_run: false });
+    assert!(matches!(&reply, Reply::Recovered(report) if report.partitions_lost == 0), "{reply:?}");
+    assert_eq!(reports(&mut h, stops)[0].without_quorum, 0);
+    h.time_to_read(others[0], &keys);
 }
 
 #[test]

@@ -133,17 +133,21 @@ fn last_copies_move_first_and_nodes_that_run_out_of_time_give_up_in_turn() {
 
 #[test]
 #[ignore = "slow, but in the gate"]
-fn a_nearly_full_ring_keeps_its_quorums_while_one_node_after_another_stops() {
-    let mut h = ring(Config { stop_timeout: Duration::from_secs(20), ..config(3) }, 6, false);
-    let keys = fill(&mut h, 80);
-    for host in [6, 5] {
-        let (_, left) = stop(&mut h, &[host]);
-        assert!(matches!(left[..], [StopReport { replicas: 1.., without_quorum: 0, .. }]), "{left:?}");
-        h.advance_ms(5000);
+fn nodes_whose_replicas_fit_nowhere_exit_within_ten_seconds_and_cost_no_quorum() {
+    for steps in [&[&[6][..], &[5]][..], &[&[6], &[5], &[4]], &[&[5, 6]]] {
+        let mut h = ring(config(3), 6, false);
+        let keys = fill(&mut h, 80);
+        for hosts in steps {
+            let (took, left) = stop(&mut h, hosts);
+            assert!(took < TEN_SECONDS, "{hosts:?} of {steps:?}: {took:?}");
+            assert!(left.iter().all(|l| l.replicas > 0 && l.without_quorum == 0), "{left:?}");
+            h.advance_ms(5000);
+        }
+        assert!(h.cluster.memberships().values().any(|m| m.nodes.len() == 1), "no quorum was at stake");
+        let status = h.status(1);
+        assert!(!status.is_fully_replicated && status.partitions_without_quorum == 0, "{status:?}");
+        h.time_to_read(1, &keys);
     }
-    let status = h.status(1);
-    assert!(!status.is_fully_replicated && status.partitions_without_quorum == 0, "{status:?}");
-    h.time_to_read(1, &keys);
 }
 
 #[test]
@@ -179,7 +183,7 @@ fn a_member_that_is_silent_now_and_then_keeps_no_durable_node_beyond_ten_seconds
 }
 
 #[test]
-fn a_last_copy_that_no_member_takes_is_reported_by_its_node_and_by_the_ring() {
+fn a_last_copy_that_no_member_takes_is_kept_until_a_second_signal_and_then_reported() {
     let stop_timeout = Duration::from_secs(20);
     let mut h =
         ring(Config { partitions: 8, replication_factor: 1, stop_timeout, ..Config::default() }, 2, false);
@@ -187,10 +191,12 @@ fn a_last_copy_that_no_member_takes_is_reported_by_its_node_and_by_the_ring() {
     h.advance_ms(2000);
     let held = h.node(2).partitions().count();
     h.mute(&[2], &[1], "SnapshotChunk");
-    let (took, left) = stop(&mut h, &[2]);
-    assert!((stop_timeout..stop_timeout + Duration::from_secs(1)).contains(&took), "{took:?}");
+    signal(&mut h, &[2]);
+    h.advance_ms(40_000);
+    assert!(h.is_running(2));
+    let (_, left) = stop(&mut h, &[2]);
     let StopReport { reason, replicas, without_quorum, last_copies, .. } = left[0];
-    assert_eq!((reason, replicas, without_quorum, last_copies), (StopReason::TimedOut, held, held, held));
+    assert_eq!((reason, replicas, without_quorum, last_copies), (StopReason::Interrupted, held, held, held));
     h.advance_ms(5000);
     assert_eq!(h.status(1).partitions_without_quorum, held);
 }
