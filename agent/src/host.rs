@@ -122,6 +122,7 @@ impl Host {
         let budget = Arc::<Budget>::default();
         budget.set_limits(Limits {
             memory_bytes,
+            is_memory_shared: false,
             message_bytes_max: BODY_BYTES_MAX,
             operation_deadline: patience,
         });

@@ -8,7 +8,7 @@ mod memory;
 
 pub use alarm::Alarm;
 pub use descendants::Descendants;
-pub use memory::memory_limit_bytes;
+pub use memory::{MemoryPools, memory_limit_bytes};
 
 use crate::types::Fingerprint;
 use rustix::fs::{

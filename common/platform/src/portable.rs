@@ -84,6 +84,22 @@ pub fn memory_limit_bytes() -> Option<u64> {
         .or_else(|| setting("_PHYS_PAGES")?.checked_mul(setting("PAGESIZE")?))
 }
 
+/// The memory that this process shares with others. It cannot be read cheaply, so no pool is known.
+#[derive(Debug)]
+pub struct MemoryPools;
+
+impl MemoryPools {
+    /// Finds no pools.
+    pub fn find() -> MemoryPools {
+        MemoryPools
+    }
+
+    /// An empty list.
+    pub fn read(&self) -> Option<Vec<crate::types::MemoryPool>> {
+        Some(Vec::new())
+    }
+}
+
 fn number_from(program: &str, arguments: &[&str]) -> Option<u64> {
     output_of(program, arguments)?.parse().ok()
 }

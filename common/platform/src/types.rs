@@ -27,3 +27,12 @@ impl From<Metadata> for Fingerprint {
         Fingerprint { inode: metadata.ino(), bytes: metadata.len() }
     }
 }
+
+/// Memory that this process shares with others: that of the machine, or of a cgroup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryPool {
+    /// Its size.
+    pub total_bytes: u64,
+    /// What is free, or holds only caches that the system can drop.
+    pub available_bytes: u64,
+}

@@ -35,6 +35,8 @@ impl MemoryUsage {
 pub struct ExternalMemory {
     /// What data may never use.
     pub reserve_bytes: usize,
+    /// What the machine cannot supply at the moment, because other processes use it.
+    pub withheld_bytes: usize,
     /// What clients, peers and the disk hold at the moment.
     pub granted_bytes: usize,
     /// What large transactions have to leave to the program itself at the moment.
@@ -103,11 +105,16 @@ impl Context {
 
     /// The memory for clients' calls, if the core uses this much.
     pub(crate) fn call_bytes_max(&self, used_bytes: usize) -> usize {
-        self.config.memory_bytes_max.saturating_sub(used_bytes).max(self.memory.external.reserve_bytes)
+        self.supplied_bytes().saturating_sub(used_bytes).max(self.memory.external.reserve_bytes)
     }
 
     /// The part of this node's memory limit that is available for data.
     pub(crate) fn data_bytes_max(&self) -> usize {
-        self.config.memory_bytes_max.saturating_sub(self.memory.external.reserve_bytes)
+        self.supplied_bytes().saturating_sub(self.memory.external.reserve_bytes)
+    }
+
+    /// The part of this node's memory limit that its machine can supply.
+    fn supplied_bytes(&self) -> usize {
+        self.config.memory_bytes_max.saturating_sub(self.memory.external.withheld_bytes)
     }
 }

@@ -42,7 +42,11 @@ fn to_usize(bytes: u64) -> usize {
 /// The other members fill no sooner than this node, which refuses writes by its own memory.
 fn is_smaller(ctx: &Context, m: &Member) -> bool {
     let limit_bytes = m.info.profile.as_ref().map_or(u64::MAX, |profile| profile.memory_bytes_max);
-    m.is_in_ring() && m.info.load.data_bytes_max > 0 && to_usize(limit_bytes) < ctx.config.memory_bytes_max
+    // A member whose machine is short of memory reports less for data than its limit allows.
+    let data_bytes_max = to_usize(m.info.load.data_bytes_max);
+    m.is_in_ring()
+        && data_bytes_max > 0
+        && (to_usize(limit_bytes) < ctx.config.memory_bytes_max || data_bytes_max < ctx.data_bytes_max())
 }
 
 /// As at the leader, a restore does not count the overhead.

@@ -69,6 +69,7 @@ mod scalaris;
 mod scalaris_bytes;
 mod scripts;
 mod secret;
+mod shared_machine;
 mod shutdown;
 mod snapshots;
 mod stale_reads;

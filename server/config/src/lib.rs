@@ -409,7 +409,7 @@ pub const SETTINGS: &[Setting] = &[
         &["KVNODE_MAX_MEMORY"],
         "SIZE",
         "70%",
-        "Memory limit for data and calls: a size such as 2GiB, or a percentage of the container's or machine's memory",
+        "Memory limit for data and calls: a size such as 2GiB, or a percentage of the container's or machine's memory, which shrinks when other processes leave less",
     ),
     setting(
         "zone",

@@ -75,6 +75,8 @@ pub struct Settings {
     pub replication_factor_is_given: bool,
     /// The core's limits and timeouts.
     pub core: dht::Config,
+    /// Whether the memory limit is a percentage, and so gives way when other processes have taken the memory.
+    pub is_memory_shared: bool,
     /// The maximum size of a JSON-RPC request body.
     pub jsonrpc_bytes_max: usize,
     /// The maximum number of client connections.
@@ -166,6 +168,7 @@ impl Settings {
             backup: BackupSettings::from_layers(layers)?,
             is_rehearsal: false,
             is_dev: false,
+            is_memory_shared: layers.get("max-memory").0.trim_end().ends_with('%'),
             http_listen: checked(layers, "http-listen", client(CLIENT_PORT))?,
             http_advertise: checked(layers, "http-advertise", advertised)?,
             dns_listen: checked(layers, "dns-listen", client(DNS_PORT))?,

@@ -50,6 +50,8 @@ const PROGRAM_BYTES_PER_BYTE: usize = 3;
 pub struct Limits {
     /// The limit for stored data and grants together.
     pub memory_bytes: usize,
+    /// Whether that limit is a share of memory that other processes may use too, so that it gives way to them.
+    pub is_memory_shared: bool,
     /// The largest request.
     pub message_bytes_max: usize,
     /// The time that an operation may take, including its wait for slots.
@@ -57,8 +59,12 @@ pub struct Limits {
 }
 
 impl Limits {
-    const NONE: Limits =
-        Limits { memory_bytes: usize::MAX, message_bytes_max: 0, operation_deadline: Duration::from_secs(5) };
+    const NONE: Limits = Limits {
+        memory_bytes: usize::MAX,
+        is_memory_shared: false,
+        message_bytes_max: 0,
+        operation_deadline: Duration::from_secs(5),
+    };
 
     /// Bytes that data may not use: a quarter of the limit, but no more than three of the largest requests. On a small node up to a
     /// third, so that any value that it could accept can be read.
@@ -141,6 +147,7 @@ pub struct Budget {
     holders: Mutex<FxHashMap<Holder, usize>>,
     connections: AtomicUsize,
     excess_bytes: AtomicUsize,
+    withheld_bytes: AtomicUsize,
     slots: SlotPools,
 }
 
@@ -161,6 +168,7 @@ impl Budget {
         *self.core.lock() = core;
         ExternalMemory {
             reserve_bytes: self.limits().reserve_bytes(),
+            withheld_bytes: self.withheld_bytes(),
             // A third of a request's grant is the value that it writes. Writes would otherwise wait for their own memory.
             granted_bytes: self.held().saturating_sub(self.held_by(Class::Requests) / 3),
             margin_bytes: self.margin_beside(self.held_by(Class::Responses)),
@@ -170,6 +178,21 @@ impl Budget {
     /// Sets by how much a process whose calls took all free memory would exceed its tolerated size, according to a measurement.
     pub(crate) fn set_excess_bytes(&self, bytes: usize) {
         self.excess_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Lowers the limit by what the machine cannot supply, according to a measurement.
+    pub(crate) fn set_withheld_bytes(&self, bytes: usize) {
+        self.withheld_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// The part of the limit that the machine cannot supply at the moment.
+    pub fn withheld_bytes(&self) -> usize {
+        self.withheld_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Bytes that data may use at the moment.
+    pub fn data_bytes_max(&self) -> usize {
+        self.limits().data_bytes_max().saturating_sub(self.withheld_bytes())
     }
 
     fn held_by(&self, class: Class) -> usize {
@@ -188,7 +211,7 @@ impl Budget {
 
     /// Bytes of live data that may still be written.
     pub fn data_bytes_free(&self) -> usize {
-        self.limits().data_bytes_max().saturating_sub(self.core.lock().live_bytes)
+        self.data_bytes_max().saturating_sub(self.core.lock().live_bytes)
     }
 
     /// Where the memory goes: the name and the bytes of each class, after those of the core.
@@ -210,7 +233,10 @@ impl Budget {
 
     /// What is left for grants and transactions, if the core uses this much.
     fn free_bytes(&self, core_bytes: usize) -> usize {
-        self.limits().memory_bytes.saturating_sub(core_bytes).max(self.limits().reserve_bytes())
+        self.limits()
+            .memory_bytes
+            .saturating_sub(core_bytes + self.withheld_bytes())
+            .max(self.limits().reserve_bytes())
     }
 
     /// What is left for grants. Connections are not refused for memory, so they take at most half.

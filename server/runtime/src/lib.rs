@@ -18,6 +18,7 @@ pub mod offload;
 pub mod peer;
 mod resident;
 pub mod signals;
+mod supply;
 pub mod task;
 pub mod value_trees;
 pub mod wal;

@@ -2,14 +2,16 @@
 //!
 //! When memory that nothing counts has grown, a pass of the [`Defragmenter`] returns it. What remains makes the budget admit
 //! fewer large calls at once. If the process exceeds its limit all the same, the core delays the writes that add data.
+//! Each reading also applies the machine's [supply](crate::supply).
 //!
 //! Invariants:
-//! 1. The measurement never reduces the memory for data, and costs no history. A pause of growth ends before a write's deadline.
+//! 1. The resident size never reduces the memory for data, and costs no history. A pause of growth ends before a write's deadline.
 //! 2. A process that does not grow is not slowed, however large it is.
 
 use crate::allocator;
 use crate::budget::{Budget, PROGRAM_BYTES};
 use crate::defragmenter::Defragmenter;
+use crate::supply::SupplyWatch;
 use core::time::Duration;
 use dht::Core;
 use errors::rounded_size_text;
@@ -24,6 +26,8 @@ const DEBUG_CODE_BYTES: usize = if IS_DEBUG_BUILD { 40 << 20 } else { 0 };
 /// The time between two readings, near the limit and far from it.
 const READING_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const READING_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// The spare memory of a machine is read often enough for so many nodes that grow at once.
+const SHARING_NODES: usize = 4;
 /// Growth by less than this fraction of the limit, or less than [`STEP_BYTES_MIN`], is worth neither a pass nor another pause.
 const STEP_DIVISOR: usize = 64;
 const STEP_BYTES_MIN: usize = 8 << 20;
@@ -132,6 +136,7 @@ pub(crate) struct ResidentWatch {
     /// The uncounted memory that the last pass has left.
     residue_bytes: usize,
     pauses: Pauses,
+    supply: SupplyWatch,
 }
 
 impl ResidentWatch {
@@ -153,12 +158,29 @@ impl ResidentWatch {
         // A busy thread never parks.
         allocator::trim();
         let Some(reading) = Reading::take(core, budget) else { return };
-        // A node hardly grows faster than a byte in a nanosecond.
-        let safe_for = Duration::from_nanos(to_u64(reading.room_bytes()));
-        self.next_reading_at = now + safe_for.clamp(READING_INTERVAL_MIN, READING_INTERVAL_MAX);
         // Only live data is sure to be resident. Log entries share their values with it, and grants come before their allocations.
         self.residue_bytes =
             self.residue_bytes.min(reading.resident_bytes.saturating_sub(reading.live_bytes));
+
+        let (mut room_bytes, mut is_worth_a_pass) =
+            (reading.room_bytes(), reading.is_worth_a_pass(self.residue_bytes));
+        if budget.limits().is_memory_shared
+            && let Some(supply) = self.supply.read()
+        {
+            let gap_bytes = reading.uncounted_bytes().saturating_sub(self.residue_bytes);
+            let data_bytes_max = supply.data_bytes_max(reading.counted_bytes, gap_bytes);
+            let withheld_bytes = budget.limits().data_bytes_max().saturating_sub(data_bytes_max);
+            budget.set_withheld_bytes(withheld_bytes);
+            self.supply.log_change(supply, withheld_bytes > 0);
+            allocator::set_limit(
+                reading.limit_bytes.min(reading.resident_bytes.saturating_add(supply.spare_bytes())),
+            );
+            room_bytes = room_bytes.min(supply.spare_bytes() / SHARING_NODES);
+            is_worth_a_pass |= withheld_bytes > 0 && supply.is_worth_a_pass(gap_bytes);
+        }
+        // A node hardly grows faster than a byte in a nanosecond.
+        let safe_for = Duration::from_nanos(to_u64(room_bytes));
+        self.next_reading_at = now + safe_for.clamp(READING_INTERVAL_MIN, READING_INTERVAL_MAX);
 
         budget.set_excess_bytes(reading.excess_bytes());
         let pause_max = budget.limits().operation_deadline / PAUSE_DIVISOR;
@@ -168,7 +190,7 @@ impl ResidentWatch {
         if self.pass.is_some() || now < self.next_pass_at {
             return;
         }
-        if is_paused || reading.is_worth_a_pass(self.residue_bytes) {
+        if is_paused || is_worth_a_pass {
             self.pass = Some((Defragmenter::default(), now));
         }
     }

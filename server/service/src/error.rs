@@ -94,7 +94,7 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
         Failure::Full => Diagnostic::new(
             errors::MEMORY_FULL,
             "memory or disk is full; nothing was applied",
-            "a node that stores the key has reached its --max-memory, or its disk is nearly full",
+            "a node that stores the key has reached its --max-memory, or its machine's memory or its disk is nearly full",
             "delete keys, add nodes, raise --max-memory (KVNODE_MAX_MEMORY) or free disk space; 'kvnode status' names \
              the node",
         ),

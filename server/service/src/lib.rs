@@ -87,6 +87,7 @@ impl Api {
         let core = &info.settings.core;
         info.budget.set_limits(Limits {
             memory_bytes: core.memory_bytes_max,
+            is_memory_shared: info.settings.is_memory_shared,
             message_bytes_max: info.message_bytes_max(),
             operation_deadline: core.operation_deadline,
         });

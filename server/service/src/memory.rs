@@ -16,6 +16,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 const MEMORY_FIX: &str = "delete keys, raise --max-memory or add nodes";
+const MACHINE_FIX: &str = "delete keys, free memory on its machine or add nodes on other machines";
 const MEMORY_OR_DISK_FIX: &str = "delete keys, raise --max-memory, free disk space or add nodes";
 /// A node counts as full when less than this fraction of its memory for data is left, and the largest value does not fit.
 const FULL_DIVISOR: u64 = 20;
@@ -27,7 +28,7 @@ const REUSE_TIME: Duration = Duration::from_millis(2);
 pub(crate) fn to_proto(budget: &Budget) -> v1::Memory {
     let class = |(name, bytes): (&str, u64)| v1::MemoryClass { name: name.to_owned(), bytes };
     v1::Memory {
-        data_bytes_max: to_u64(budget.limits().data_bytes_max()),
+        data_bytes_max: to_u64(budget.data_bytes_max()),
         data_bytes_free: to_u64(budget.data_bytes_free()),
         classes: budget.usage().into_iter().map(class).collect(),
     }
@@ -47,7 +48,10 @@ pub(crate) fn findings(s: &NodeStatus, members: &[MemberView], info: &ServerInfo
     if is_full(own.data_bytes_free, own.data_bytes_max) {
         let [free, max] = [own.data_bytes_free, own.data_bytes_max].map(rounded_size_text);
         let addr = s.node.addr;
-        out.push(FindingKind::MemberFull.with(format!("memory is full at {addr}: {free} of {max} is left for data, and larger writes are refused: {MEMORY_FIX}")));
+        let fix = if info.budget.withheld_bytes() > 0 { MACHINE_FIX } else { MEMORY_FIX };
+        out.push(FindingKind::MemberFull.with(format!(
+            "memory is full at {addr}: {free} of {max} is left for data, and larger writes are refused: {fix}"
+        )));
     }
     // An impaired member has a finding of its own.
     let others =

@@ -5,6 +5,8 @@
 //!
 //! Source: Linux, "Control Group v2" and "Memory Resource Controller" (v1); proc(5), `/proc/PID/mountinfo`.
 
+use crate::types::MemoryPool;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// The cgroup v2 and v1 files that limit memory. A cgroup above `memory.high` is throttled.
@@ -14,7 +16,77 @@ const DEFAULT_MOUNTS: [&str; 3] = ["/sys/fs/cgroup", "/sys/fs/cgroup/memory", "/
 
 /// The minimum of the physical memory and the limits of this process's cgroups.
 pub fn memory_limit_bytes() -> Option<u64> {
-    system_limits(Path::new("/")).into_iter().min()
+    MemoryPools::find().limit_bytes()
+}
+
+/// The memory that this process shares with others: that of the machine, and of each cgroup with a lower limit.
+#[derive(Debug)]
+pub struct MemoryPools {
+    root: PathBuf,
+    cgroups: Vec<PathBuf>,
+}
+
+impl MemoryPools {
+    /// Finds the cgroups that have a limit now.
+    pub fn find() -> MemoryPools {
+        MemoryPools::find_below(Path::new("/"))
+    }
+
+    fn find_below(root: &Path) -> MemoryPools {
+        let total_bytes = machine_bytes(root).unwrap_or(u64::MAX);
+        let is_limited = |group: &PathBuf| cgroup_limit_bytes(group).is_some_and(|bytes| bytes < total_bytes);
+        MemoryPools { root: root.to_owned(), cgroups: cgroups(root).into_iter().filter(is_limited).collect() }
+    }
+
+    fn limit_bytes(&self) -> Option<u64> {
+        self.cgroups
+            .iter()
+            .filter_map(|group| cgroup_limit_bytes(group))
+            .chain(machine_bytes(&self.root))
+            .min()
+    }
+
+    /// The present state of each pool, or `None` if that of the machine cannot be read.
+    pub fn read(&self) -> Option<Vec<MemoryPool>> {
+        let info = text(&self.root.join("proc/meminfo"));
+        // ZFS gives up its cache when memory is short, but the kernel does not count that cache as available.
+        let zfs = text(&self.root.join("proc/spl/kstat/zfs/arcstats"));
+        let zfs_bytes = field(&zfs, "size").unwrap_or(0).saturating_sub(field(&zfs, "c_min").unwrap_or(0));
+        let machine = MemoryPool {
+            total_bytes: field(&info, "MemTotal:")? << 10,
+            available_bytes: (field(&info, "MemAvailable:")? << 10).saturating_add(zfs_bytes),
+        };
+        Some(self.cgroups.iter().filter_map(|group| cgroup_pool(group)).chain([machine]).collect())
+    }
+}
+
+fn text(path: &Path) -> String {
+    std::fs::read_to_string(path).unwrap_or_default()
+}
+
+/// The last number in the line that starts with the word `name`.
+fn field(text: &str, name: &str) -> Option<u64> {
+    let line = text.lines().find(|line| line.split_whitespace().next() == Some(name))?;
+    line.split_whitespace().rev().find_map(|word| word.parse().ok())
+}
+
+fn machine_bytes(root: &Path) -> Option<u64> {
+    Some(field(&text(&root.join("proc/meminfo")), "MemTotal:")? << 10)
+}
+
+fn cgroup_limit_bytes(group: &Path) -> Option<u64> {
+    let own = LIMITS.iter().filter_map(|name| text(&group.join(name)).trim().parse().ok());
+    // In v1, this shows the limit of an ancestor that a container cannot see.
+    own.chain(field(&text(&group.join("memory.stat")), "hierarchical_memory_limit")).min()
+}
+
+/// A cgroup's own figure for its usage includes the page cache, which a durable node fills. So this adds up what cannot be dropped.
+fn cgroup_pool(group: &Path) -> Option<MemoryPool> {
+    let (total_bytes, stat) = (cgroup_limit_bytes(group)?, text(&group.join("memory.stat")));
+    let sum =
+        |anonymous, shared| Some(field(&stat, anonymous)?.saturating_add(field(&stat, shared).unwrap_or(0)));
+    let used_bytes = sum("anon", "shmem").or_else(|| sum("total_rss", "total_shmem"))?;
+    Some(MemoryPool { total_bytes, available_bytes: total_bytes.saturating_sub(used_bytes) })
 }
 
 /// A mounted cgroup hierarchy: its mount point, and the cgroup at the root of the mount.
@@ -23,13 +95,10 @@ struct Mount {
     root: String,
 }
 
-/// Physical memory and all cgroup limits, read from the file system at `root`.
-fn system_limits(root: &Path) -> Vec<u64> {
-    let text = |path: &str| std::fs::read_to_string(root.join(path)).unwrap_or_default();
-    let total = |l: &str| l.strip_prefix("MemTotal:")?.trim().strip_suffix("kB")?.trim().parse::<u64>().ok();
-    let mut limits: Vec<u64> =
-        text("proc/meminfo").lines().find_map(total).map(|kib| kib << 10).into_iter().collect();
-    let groups = text("proc/self/cgroup");
+/// The directories in which this process's cgroups and their ancestors may be, in the file system at `root`.
+fn cgroups(root: &Path) -> BTreeSet<PathBuf> {
+    let mut found = BTreeSet::new();
+    let groups = text(&root.join("proc/self/cgroup"));
     // `0::PATH` for v2, `N:CONTROLLERS:PATH` for v1.
     let own = groups.lines().filter_map(|l| {
         let (_, rest) = l.split_once(':')?;
@@ -37,7 +106,7 @@ fn system_limits(root: &Path) -> Vec<u64> {
         (controllers.is_empty() || controllers.split(',').any(|c| c == "memory")).then_some(path)
     });
     let own: Vec<&str> = own.collect();
-    for mount in mounts(&text("proc/self/mountinfo")) {
+    for mount in mounts(&text(&root.join("proc/self/mountinfo"))) {
         let at = root.join(mount.at.strip_prefix("/").unwrap_or(&mount.at));
         for path in own.iter().copied().chain(["/"]) {
             // A container may see host paths while only its own cgroup is mounted.
@@ -45,12 +114,10 @@ fn system_limits(root: &Path) -> Vec<u64> {
             if below.split('/').any(|part| part == "..") {
                 continue;
             }
-            let groups = Path::new(below).ancestors().map(|group| at.join(group));
-            let files = groups.flat_map(|group| LIMITS.map(|name| group.join(name)));
-            limits.extend(files.filter_map(|f| std::fs::read_to_string(f).ok()?.trim().parse::<u64>().ok()));
+            found.extend(Path::new(below).ancestors().map(|group| at.join(group)));
         }
     }
-    limits
+    found
 }
 
 fn mounts(mountinfo: &str) -> Vec<Mount> {
@@ -68,19 +135,60 @@ fn mounts(mountinfo: &str) -> Vec<Mount> {
 mod tests {
     use super::*;
 
-    /// The limit on an 8 GiB machine with these files.
-    fn least(name: &str, files: &[(&str, &str)]) -> u64 {
+    /// Examines an 8 GiB machine with these files, of whose memory 1 GiB is available.
+    fn examine<T>(name: &str, files: &[(&str, &str)], get: impl Fn(&MemoryPools) -> Option<T>) -> T {
         let root = std::env::temp_dir().join(format!("kvnode-memory-{name}-{}", std::process::id()));
-        for (path, text) in
-            files.iter().chain(&[("proc/meminfo", "MemTotal:        8388608 kB\nMemFree: 1 kB\n")])
-        {
+        for (path, text) in files.iter().chain(&[(
+            "proc/meminfo",
+            "MemTotal:        8388608 kB\nMemFree: 1 kB\nMemAvailable: 1048576 kB\n",
+        )]) {
             let path = root.join(path);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, text).unwrap();
         }
-        let limits = system_limits(&root);
+        let got = get(&MemoryPools::find_below(&root));
         std::fs::remove_dir_all(&root).unwrap();
-        limits.into_iter().min().unwrap()
+        got.unwrap()
+    }
+
+    fn least(name: &str, files: &[(&str, &str)]) -> u64 {
+        examine(name, files, MemoryPools::limit_bytes)
+    }
+
+    /// The size and the available bytes of each pool.
+    fn pools(name: &str, files: &[(&str, &str)]) -> Vec<(u64, u64)> {
+        examine(name, files, MemoryPools::read).iter().map(|p| (p.total_bytes, p.available_bytes)).collect()
+    }
+
+    #[test]
+    fn a_v1_container_finds_the_limit_of_a_parent_that_it_cannot_see() {
+        let files = [
+            ("sys/fs/cgroup/memory/memory.limit_in_bytes", "9223372036854771712\n"),
+            (
+                "sys/fs/cgroup/memory/memory.stat",
+                "rss 1\nhierarchical_memory_limit 9000\ntotal_cache 7000\ntotal_rss 2000\n",
+            ),
+        ];
+        assert_eq!(least("hidden", &files), 9000);
+        assert_eq!(pools("hidden", &files), [(9000, 7000), (8 << 30, 1 << 30)]);
+    }
+
+    #[test]
+    fn the_other_processes_of_a_parent_cgroup_use_up_its_memory_but_its_page_cache_does_not() {
+        let files = [
+            ("proc/self/cgroup", "0::/nodes/a\n"),
+            ("sys/fs/cgroup/nodes/memory.max", "9000\n"),
+            ("sys/fs/cgroup/nodes/memory.stat", "anon_thp 1\nanon 5000\nfile 4000\nshmem 500\n"),
+            ("sys/fs/cgroup/nodes/a/memory.max", "max\n"),
+            ("sys/fs/cgroup/nodes/a/memory.stat", "anon 100\n"),
+        ];
+        assert_eq!(pools("siblings", &files), [(9000, 3500), (8 << 30, 1 << 30)]);
+    }
+
+    #[test]
+    fn the_cache_of_zfs_is_available_down_to_its_minimum() {
+        let cache = ("proc/spl/kstat/zfs/arcstats", "name type data\nc_min 4 1000\nsize 4 5000\n");
+        assert_eq!(pools("zfs", &[cache]), [(8 << 30, (1 << 30) + 4000)]);
     }
 
     #[test]

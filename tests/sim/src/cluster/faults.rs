@@ -144,6 +144,14 @@ impl<M: Machine> Cluster<M> {
         }
     }
 
+    /// Tells a process how much of its memory limit its machine cannot supply.
+    pub fn withhold_memory(&mut self, node: NodeId, withheld_bytes: usize) {
+        self.transcript.note(self.now, "memory withheld", &[node.0, ring::to_u64(withheld_bytes)]);
+        if let Some(p) = self.processes.get_mut(&node) {
+            p.machine.set_external_memory(ExternalMemory { withheld_bytes, ..ExternalMemory::default() });
+        }
+    }
+
     /// Tells every process that it is larger than its limit, or that it no longer is.
     pub fn set_growth_paused(&mut self, is_paused: bool) {
         self.transcript.note(self.now, "growth paused", &[u64::from(is_paused)]);

@@ -141,6 +141,21 @@ fn a_pause_of_growth_delays_only_the_writes_that_add_data_and_costs_no_history()
 }
 
 #[test]
+fn a_member_whose_machine_is_short_of_memory_is_full_sooner_and_still_deletes() {
+    let mut h = ring(3);
+    let short = h.at(3);
+    h.cluster.withhold_memory(short, LIMIT / 2);
+    h.advance_ms(3000);
+    let written = fill(&mut h, |i| put_plain(&format!("key {i}")));
+    assert!((28..=32).contains(&written), "{written} values");
+    let change = Change::Delete { condition: Condition::Always };
+    assert!(write(&mut h, Request::Change { key: key("key 0"), change }).is_some());
+    h.cluster.withhold_memory(short, 0);
+    h.advance_ms(3000);
+    assert!(fill(&mut h, |i| put_plain(&format!("later {i}"))) >= 28);
+}
+
+#[test]
 fn history_is_kept_while_a_quarter_of_the_memory_is_free() {
     let mut h = ring(3);
     let first = write(&mut h, put_in("c", "state", VALUE_BYTES)).expect("the write fits");
