@@ -111,7 +111,12 @@ impl Outlook {
         self.has_relief()
             && p.log.is_member(&ctx.process)
             && !self.may_decide(ctx, p)
-            && !p.log.members().nodes.iter().any(|n| self.relief.contains(&n.id))
+            && !p
+                .log
+                .members()
+                .nodes
+                .iter()
+                .any(|n| self.relief.contains(&n.id) || has_stopped_with_disk(ctx, n.id))
             && !p.records.is_empty()
     }
 
@@ -137,23 +142,43 @@ impl Outlook {
     /// What this node leaves behind if it exits now.
     pub(super) fn report(&self, ctx: &Context, replicas: &Replicas, reason: StopReason) -> StopReport {
         let held = replicas.iter().filter(|p| p.log.is_member(&ctx.process));
-        // Memory-only members go one after another, and each is dropped. Durable ones that stop together all stay members.
-        let remains = |id: NodeId| id != ctx.me.id && ctx.member(id).is_live() && !ctx.is_stopping(id);
-        // The survivors can drop a memory-only node that has announced its end.
-        let mut afterwards = ctx.process.clone();
-        if !ctx.me.id.is_durable() {
-            afterwards.me.id = NodeId::ANY;
-            afterwards.prove_dead(ctx.me.id);
-        }
-        let is_last = |p: &&Partition| !p.log.members().nodes.iter().any(|n| remains(n.id));
+        let is_last = |p: &&Partition| !p.log.members().nodes.iter().any(|n| remains(ctx, n.id));
         StopReport {
             reason,
             members_staying: self.relief.len(),
             replicas: held.clone().count(),
-            without_quorum: held.clone().filter(|p| !p.log.has_quorum(&afterwards, remains)).count(),
+            without_quorum: count_without_quorum(ctx, replicas, |id| remains(ctx, id)),
             last_copies: held.filter(is_last).count(),
         }
     }
+}
+
+/// Whether every partition would have a quorum after this node's exit, at the latest when its stopped durable members return.
+pub(super) fn is_exit_safe(ctx: &Context, replicas: &Replicas) -> bool {
+    count_without_quorum(ctx, replicas, |id| remains(ctx, id) || has_stopped_with_disk(ctx, id)) == 0
+}
+
+/// How many of this node's partitions have no quorum after its exit, if the members that `votes` accepts go on voting.
+fn count_without_quorum(ctx: &Context, replicas: &Replicas, votes: impl Fn(NodeId) -> bool) -> usize {
+    // The survivors can drop a memory-only node that has announced its end.
+    let mut afterwards = ctx.process.clone();
+    if !ctx.me.id.is_durable() {
+        afterwards.me.id = NodeId::ANY;
+        afterwards.prove_dead(ctx.me.id);
+    }
+    let held = replicas.iter().filter(|p| p.log.is_member(&ctx.process));
+    held.filter(|p| !p.log.has_quorum(&afterwards, &votes)).count()
+}
+
+/// Whether a member outlasts this node. Memory-only members go one after another, and each is dropped. Durable ones that stop
+/// together all stay members.
+fn remains(ctx: &Context, id: NodeId) -> bool {
+    id != ctx.me.id && ctx.member(id).is_live() && !ctx.is_stopping(id)
+}
+
+/// Whether a member has announced a stop after which its replicas are on its disk.
+fn has_stopped_with_disk(ctx: &Context, id: NodeId) -> bool {
+    id.is_durable() && ctx.is_stopping(id) && !ctx.process.is_dead(id)
 }
 
 /// Whether a member is not expected to vote again during this stop.

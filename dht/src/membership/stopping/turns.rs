@@ -3,12 +3,11 @@
 //! A partition can drop a member that has announced its end, as long as fewer than a quorum have done so. The members of
 //! {A, B, C} therefore keep it alive at C if A gives up first, and B only after the partition has become {B, C}.
 
-use super::outlook::{Outlook, is_established, proposed_members};
+use super::outlook::{Outlook, is_established, is_exit_safe, proposed_members};
 use crate::context::Context;
 use crate::partition::Partition;
 use crate::replication::Replicas;
 use core::time::Duration;
-use messages::api::StopReason;
 use ring::NodeRef;
 use ring::members::Vote;
 
@@ -22,8 +21,7 @@ pub(super) fn begin(ctx: &Context) -> Duration {
 
 /// Whether every partition would keep its quorum if this node gave up now.
 pub(super) fn is_own_turn(ctx: &Context, replicas: &Replicas, outlook: &Outlook) -> bool {
-    !replicas.iter().any(|p| awaits_turn(ctx, outlook, p))
-        && outlook.report(ctx, replicas, StopReason::TimedOut).without_quorum == 0
+    !replicas.iter().any(|p| awaits_turn(ctx, outlook, p)) && is_exit_safe(ctx, replicas)
 }
 
 /// Whether a partition first has to drop a leaving member with a lower id, or to finish dropping one.

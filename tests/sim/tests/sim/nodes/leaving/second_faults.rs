@@ -75,6 +75,19 @@ fn a_node_keeps_the_last_copy_of_a_partition_without_a_quorum_until_that_is_salv
 }
 
 #[test]
+fn a_memory_only_node_does_not_outstay_its_timeout_for_data_on_the_disks_of_stopped_members() {
+    let mut h =
+        ring(Config { partitions: 8, stop_timeout: Duration::from_secs(12), ..Config::default() }, 2, true);
+    h.start(3, &[1], false);
+    h.start(4, &[1], false);
+    write_values(&mut h, 10);
+    h.advance_ms(8000);
+    stop(&mut h, &[1, 2]);
+    let (took, left) = stop(&mut h, &[3]);
+    assert!(took < Duration::from_secs(13) && left[0].without_quorum > 0, "{took:?}, {left:?}");
+}
+
+#[test]
 fn a_node_that_is_evicted_after_a_scale_in_stays_until_the_absent_member_is_replaced() {
     let (mut h, keys) = small_ring(4, true);
     stop(&mut h, &[4]);
