@@ -229,7 +229,8 @@ impl DhtNode {
             live_bytes: self.replicas.live_bytes() + self.replicas.health_room_bytes,
             reclaimable_bytes: self.replicas.reclaimable_bytes()
                 + self.replicas.index_bytes()
-                + self.replicas.cut_bytes(),
+                + self.replicas.cut_bytes()
+                + self.replicas.pinned_bytes(),
             in_flight_bytes: self.gateway.bytes() + self.in_flight_bytes(),
             transaction_bytes: self.ctx.memory.transaction_bytes,
         }

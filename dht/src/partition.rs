@@ -177,8 +177,7 @@ struct PendingRequests {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ReplicaUsage {
     pub(crate) keys: usize,
-    /// Records with their history, states that backups have pinned, and writes that were proposed here and not
-    /// applied yet.
+    /// Records with their history, and writes that were proposed here and not applied yet.
     pub(crate) bytes: usize,
     /// The part of `bytes` that compaction can free.
     pub(crate) history_bytes: usize,
@@ -189,6 +188,8 @@ pub(crate) struct ReplicaUsage {
     pub(crate) index_bytes: usize,
     /// The pins of snapshots for clients.
     pub(crate) cut_bytes: usize,
+    /// The pins of backups.
+    pub(crate) pinned_bytes: usize,
     pub(crate) reservation_bytes: usize,
     /// What the records take beyond `bytes`, see [`Records::overhead_bytes`].
     pub(crate) overhead_bytes: usize,
@@ -315,13 +316,14 @@ impl Partition {
         let log_bytes = self.log_bytes();
         ReplicaUsage {
             keys: self.records.len(),
-            bytes: self.records.bytes() + self.records.pinned_bytes() + self.proposed_bytes,
+            bytes: self.records.bytes() + self.proposed_bytes,
             history_bytes: self.records.collections().history_bytes(),
             log_bytes,
             surplus_log_bytes: if self.is_log_cheaper() { 0 } else { log_bytes },
             change_log_bytes: self.records.change_log.bytes(),
             index_bytes: self.indexes.bytes(),
             cut_bytes: self.records.cut_bytes(),
+            pinned_bytes: self.records.pinned_bytes(),
             reservation_bytes: self.pending.reservations.bytes,
             overhead_bytes: self.records.overhead_bytes(),
             unsettled: usize::from(!self.is_settled()),

@@ -680,7 +680,7 @@ impl Replicas {
             .chain(next_end)
             .chain(self.next_settling(ctx))
             .chain(self.backlog.next_timeout(ctx.now))
-            .chain(self.pin_deadlines.values().copied())
+            .chain(self.next_pin_end(ctx))
             .chain(self.former.next_timeout())
             .min()
     }

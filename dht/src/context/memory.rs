@@ -13,7 +13,7 @@ const WINDOW_S: u64 = 60;
 pub struct MemoryUsage {
     /// The records without their history, and the room for changes of health.
     pub live_bytes: usize,
-    /// History, retained log, change logs, indexes and the pins of snapshots, which give way when memory is short.
+    /// History, retained log, change logs, indexes and the pins of snapshots and backups, which give way when memory is short.
     pub reclaimable_bytes: usize,
     /// Pending operations and incoming snapshots.
     pub in_flight_bytes: usize,

@@ -1,7 +1,7 @@
 //! What a node keeps of a replica that has moved away, so that a backup or a listing in progress misses nothing.
 //!
 //! Invariants:
-//! 1. Former records answer only the pages of the backups that had pinned them, and count as this node's data until those end.
+//! 1. Former records answer only the pages of the backups that had pinned them, and count as their pins until those end.
 //! 2. The collections of a partition that this node has led are reported for as long as a listing can take.
 
 use super::Replicas;
@@ -39,6 +39,13 @@ impl FormerReplicas {
         self.pinned.iter_mut().filter(move |former| former.partition == id).map(|former| &mut former.records)
     }
 
+    /// Each backup that keeps some records, with their size.
+    pub(super) fn backup_pins(&self) -> impl Iterator<Item = (u64, usize)> {
+        self.pinned.iter().flat_map(|former| {
+            former.records.backup_pins().map(|(backup, _)| (backup, former.counted.pinned_bytes))
+        })
+    }
+
     pub(super) fn expire_collections(&mut self, now: Time) {
         while self.collections.pop_front_if(|(until, _)| *until <= now).is_some() {}
     }
@@ -58,8 +65,11 @@ impl Replicas {
             }
         }
         if p.records.has_backup_pins() {
-            let ReplicaUsage { bytes, overhead_bytes, .. } = p.usage();
-            let counted = ReplicaUsage { bytes, overhead_bytes, ..ReplicaUsage::default() };
+            let ReplicaUsage { bytes, overhead_bytes, pinned_bytes, .. } = p.usage();
+            let counted = ReplicaUsage {
+                pinned_bytes: bytes + overhead_bytes + pinned_bytes,
+                ..ReplicaUsage::default()
+            };
             self.usage.replace(ReplicaUsage::default(), counted);
             let records = core::mem::take(&mut p.records);
             self.former.pinned.push(PinnedRecords { partition: p.id, records, counted });

@@ -19,6 +19,8 @@ use store::{Action, Command, Key, Records, SessionSeq};
 const OVERHEAD_FACTOR: usize = 9;
 /// Reservations take at most this fraction of the unused memory.
 const RESERVATIONS_DIVISOR: usize = 16;
+/// The pins of backups may always take this fraction of the memory limit.
+const PINS_DIVISOR: usize = 64;
 /// One pass over the logs ends when it has dropped this many entries.
 const TRIMMED_ENTRIES_MAX: u64 = 8192;
 
@@ -38,6 +40,7 @@ impl ReplicaUsage {
         self.change_log_bytes = self.change_log_bytes + now.change_log_bytes - before.change_log_bytes;
         self.index_bytes = self.index_bytes + now.index_bytes - before.index_bytes;
         self.cut_bytes = self.cut_bytes + now.cut_bytes - before.cut_bytes;
+        self.pinned_bytes = self.pinned_bytes + now.pinned_bytes - before.pinned_bytes;
         self.reservation_bytes = self.reservation_bytes + now.reservation_bytes - before.reservation_bytes;
         self.overhead_bytes = self.overhead_bytes + now.overhead_bytes - before.overhead_bytes;
         self.restoring = self.restoring + now.restoring - before.restoring;
@@ -93,6 +96,18 @@ impl Replicas {
         (self.unused_bytes(ctx).saturating_sub(self.usage.index_bytes) / 2).max(partitions * store::PIN_BYTES)
     }
 
+    /// Bytes that only backups need: their pins, and the former replicas that have such pins.
+    pub(crate) fn pinned_bytes(&self) -> usize {
+        self.usage.pinned_bytes
+    }
+
+    /// The limit on them. Data, indexes and snapshots come first, but even a full node has room for a backup that saves little.
+    pub(super) fn pinned_bytes_max(&self, ctx: &Context) -> usize {
+        let free_bytes =
+            self.headroom_bytes(ctx).saturating_sub(self.usage.index_bytes + self.usage.cut_bytes);
+        (free_bytes / 4 * 3).max(ctx.config.memory_bytes_max / PINS_DIVISOR)
+    }
+
     /// Whether a transaction may reserve a key, and others that take `further_bytes`.
     pub(super) fn has_room_to_reserve(&self, ctx: &Context, further_bytes: usize) -> bool {
         self.usage.reservation_bytes + further_bytes < self.unused_bytes(ctx) / RESERVATIONS_DIVISOR
@@ -126,9 +141,9 @@ impl Replicas {
         }
     }
 
-    /// Bytes of all records, with their history and their overhead.
+    /// Bytes of all records, with their history, their overhead and the pins of backups.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.usage.bytes + self.usage.overhead_bytes
+        self.usage.bytes + self.usage.overhead_bytes + self.usage.pinned_bytes
     }
 
     /// Bytes of all records, without their history.
@@ -151,7 +166,8 @@ impl Replicas {
     /// The budget for history and retained log: the headroom minus a quarter of the limit, but at least half
     /// of the headroom. The rest absorbs the writes that arrive during a compaction.
     pub(crate) fn reclaimable_bytes_max(&self, ctx: &Context) -> usize {
-        let headroom = self.unused_bytes(ctx).saturating_sub(self.usage.index_bytes + self.usage.cut_bytes);
+        let ReplicaUsage { index_bytes, cut_bytes, pinned_bytes, .. } = self.usage;
+        let headroom = self.unused_bytes(ctx).saturating_sub(index_bytes + cut_bytes + pinned_bytes);
         (headroom / 2).max(headroom.saturating_sub(ctx.config.memory_bytes_max / 4))
     }
 

@@ -1,5 +1,7 @@
 //! The states that backups have pinned on this node. A pin is read wherever it is, even if its replica no longer
 //! leads or has moved away, and is dropped if its coordinator falls silent.
+//!
+//! Invariant: pins never count as data, so they refuse no write. If they outgrow the free memory, their backup fails instead.
 
 use super::Replicas;
 use crate::context::Context;
@@ -8,7 +10,8 @@ use core::time::Duration;
 use messages::backup::{BackupOp, BackupOpResult};
 use messages::chain::{ChangesPage, ChangesRequest, DeltaSource};
 use messages::message::AttemptResult;
-use ring::PartitionId;
+use ring::{PartitionId, Time};
+use std::collections::BTreeMap;
 use store::Records;
 use store::chain::{DeltaCursor, DeltaPageBuilder};
 
@@ -95,6 +98,31 @@ impl Replicas {
     pub(super) fn expire_pins(&mut self, ctx: &mut Context) {
         let expired: Vec<_> = self.pin_deadlines.extract_if(.., |_, at| *at <= ctx.now).collect();
         expired.into_iter().for_each(|(backup, _)| self.release_backup(ctx, backup));
+        if self.are_pins_too_large(ctx)
+            && let Some(backup) = self.largest_backup()
+        {
+            self.release_backup(ctx, backup);
+        }
+    }
+
+    /// When pins have to be dropped next.
+    pub(super) fn next_pin_end(&self, ctx: &Context) -> Option<Time> {
+        if self.are_pins_too_large(ctx) { Some(ctx.now) } else { self.pin_deadlines.values().copied().min() }
+    }
+
+    fn are_pins_too_large(&self, ctx: &Context) -> bool {
+        self.pinned_bytes() > 0 && self.pinned_bytes() > self.pinned_bytes_max(ctx)
+    }
+
+    /// The backup whose pins take the most memory.
+    fn largest_backup(&self) -> Option<u64> {
+        let mut sizes = BTreeMap::<u64, usize>::new();
+        for (backup, bytes) in
+            self.iter().flat_map(|p| p.records.backup_pins()).chain(self.former.backup_pins())
+        {
+            *sizes.entry(backup).or_default() += bytes;
+        }
+        sizes.into_iter().max_by_key(|(_, bytes)| *bytes).map(|(backup, _)| backup)
     }
 
     /// Drops the pins of a backup, also those of former replicas.

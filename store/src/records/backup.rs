@@ -198,6 +198,11 @@ impl Records {
         self.pins.iter().filter(|pin| pin.is_of_backup).map(|pin| pin.saved_bytes).sum()
     }
 
+    /// The backups that have a pin here, each with its part of [`Records::pinned_bytes`].
+    pub fn backup_pins(&self) -> impl Iterator<Item = (u64, usize)> {
+        self.pins.iter().filter(|pin| pin.is_of_backup).map(|pin| (pin.id.backup, pin.saved_bytes))
+    }
+
     /// About `bytes_max` of the entries after a position, or `None` if there is no such pin at `index`.
     pub fn pinned_page(
         &self,

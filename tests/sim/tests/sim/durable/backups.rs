@@ -247,6 +247,28 @@ fn writes_resume_and_pins_expire_when_the_coordinator_dies() {
 }
 
 #[test]
+fn a_backup_that_nobody_reads_ends_before_its_memory_refuses_a_write() {
+    let config = Config { partitions: 32, memory_bytes_max: 4 << 20, ..Config::default() };
+    let mut h = Hosts::with(1, config).formed(3);
+    let overwrite = |h: &mut Hosts, keys: u8, byte: u8| {
+        for number in 0..keys {
+            let change =
+                Change::Put { value: Value::bytes(&vec![byte; 32_000]), condition: Condition::Always };
+            let reply = h.call(1, Request::Change { key: Key::new(&[b'k', number]), change });
+            assert!(matches!(reply, Reply::Changed { .. }), "{reply:?}");
+        }
+    };
+    overwrite(&mut h, 110, 1);
+    h.advance_ms(5000);
+    for (overwritten, expected) in [(3, Ok(110)), (110, Err(BackupError::Lost))] {
+        let begun = backup_step(&mut h, 1, BackupRequest::Begin).expect("it begins");
+        overwrite(&mut h, overwritten, overwritten);
+        assert_eq!(read_backup(&mut h, 1, begun, |_| ()).map(|all| all.len()), expected);
+    }
+    assert_eq!(back_up(&mut h, 1).map(|all| all.len()), Ok(110));
+}
+
+#[test]
 fn a_slow_reader_keeps_its_backup_and_an_idle_one_loses_it() {
     let mut h = empty_ring(1, 3, 3);
     populate(&mut h);
