@@ -8,6 +8,7 @@
 //! 2. Reads are still served when data fills the memory, because data may not use the reserve.
 //! 3. No connection, tenant or user can take all that the others leave, except with a single message.
 //! 4. The node's own work is counted, but never refused or delayed.
+//! 5. Backups leave most of the reserve to clients, so a full node can still be read and emptied.
 
 mod account;
 mod classes;
@@ -39,6 +40,8 @@ const SMALL_HOLDER_BYTES: usize = 256 << 10;
 /// The overdraft of all of them is this fraction of the limit, up to [`OVERDRAFT_BYTES_MAX`].
 const OVERDRAFT_DIVISOR: usize = 64;
 const OVERDRAFT_BYTES_MAX: usize = 4 << 20;
+/// The buffers of backups count for at most this fraction of the reserve.
+const BACKUPS_DIVISOR: usize = 4;
 /// The program and the allocator's overhead. A small node counts only this fraction of its limit.
 pub(crate) const PROGRAM_BYTES: usize = 40 << 20;
 const PROGRAM_DIVISOR: usize = 6;
@@ -199,9 +202,17 @@ impl Budget {
         self.classes[class.index()].load(Ordering::Relaxed)
     }
 
-    /// The bytes of all grants.
+    /// The bytes of all grants. On a small node, the buffers of backups could fill the reserve, so their rest counts as the program's.
     pub fn held(&self) -> usize {
-        self.classes.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum()
+        let counted = |class| {
+            let bytes = self.held_by(class);
+            if class == Class::Backups && bytes > 0 {
+                bytes.min(self.limits().reserve_bytes() / BACKUPS_DIVISOR)
+            } else {
+                bytes
+            }
+        };
+        Class::ALL.into_iter().map(counted).sum()
     }
 
     /// Bytes that further grants may use.

@@ -21,6 +21,8 @@ pub enum Class {
     Peers,
     /// The batch that is being written to disk, and the audit log's unwritten lines.
     Wal,
+    /// The buffers of the backups that the node writes to its destination.
+    Backups,
 }
 
 pub(super) struct ClassRow {
@@ -32,8 +34,15 @@ pub(super) struct ClassRow {
 }
 
 impl Class {
-    pub(super) const ALL: [Class; 6] =
-        [Class::Requests, Class::Responses, Class::Waiters, Class::Events, Class::Peers, Class::Wal];
+    pub(super) const ALL: [Class; 7] = [
+        Class::Requests,
+        Class::Responses,
+        Class::Waiters,
+        Class::Events,
+        Class::Peers,
+        Class::Wal,
+        Class::Backups,
+    ];
 
     #[inline]
     pub(super) fn row(self) -> ClassRow {
@@ -44,6 +53,7 @@ impl Class {
             Class::Events => ("events", 0, Some((REQUEST_MEMORY_EXHAUSTED, "for the watch's events"))),
             Class::Peers => ("peers", 0, None),
             Class::Wal => ("wal", 0, None),
+            Class::Backups => ("backups", 0, None),
         };
         ClassRow { name, free_bytes, refusal }
     }

@@ -44,6 +44,17 @@ fn a_connection_and_a_tenant_leave_memory_for_the_others_and_release_all() {
 }
 
 #[test]
+fn backups_leave_a_full_node_the_memory_for_a_batch_of_deletes_and_borrow_none_from_data() {
+    let budget = Arc::<Budget>::default();
+    budget.set_limits(Limits { memory_bytes: 64 * MIB, message_bytes_max: 16 * MIB, ..Limits::NONE });
+    let _base_and_delta = [(); 2].map(|()| Account::of_node(&budget).force(Class::Backups, 13 * MIB));
+    let full = MemoryUsage { live_bytes: budget.limits().data_bytes_max(), ..MemoryUsage::default() };
+    let external = budget.exchange_usage(full);
+    assert!(external.granted_bytes < external.reserve_bytes);
+    assert!(call(&budget, "jobs").reserve(Class::Requests, 8 * MIB).is_ok());
+}
+
+#[test]
 fn the_memory_of_the_program_reduces_concurrency_but_not_the_size_of_a_call() {
     let budget = budget_of(256 * MIB);
     budget.exchange_usage(MemoryUsage { live_bytes: 176 * MIB, ..MemoryUsage::default() });
@@ -266,6 +277,9 @@ fn tables() -> Result<String, core::fmt::Error> {
             Class::Events => "events that are queued for watchers, once for each tenant",
             Class::Peers => "large frames to and from other nodes",
             Class::Wal => "the batch that is being written to disk, and the audit log's unwritten lines",
+            Class::Backups => {
+                "the buffers of scheduled backups, which take at most a quarter of the reserve from calls"
+            }
         };
         let row = class.row();
         let free =

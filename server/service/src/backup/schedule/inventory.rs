@@ -116,7 +116,7 @@ impl Api {
         let listed = tokio::spawn(async move {
             let (began, own) = (Instant::now(), location.clone());
             let read = move |_: &Supervision| {
-                let _memory = node.account().force(Class::Responses, memory_bytes(&own, 0));
+                let _memory = node.account().force(Class::Backups, memory_bytes(&own, 0));
                 Inventory::read(own).map(Arc::new)
             };
             let listed = lister.worker.run(&location, read).await;

@@ -69,7 +69,7 @@ impl ChainTask {
         link: LinkId,
         supervision: &Supervision,
     ) -> Result<Result<OpenChain, Discontinued>, Diagnostic> {
-        let _memory = self.api.account().force(Class::Responses, memory_bytes(&self.location, 0));
+        let _memory = self.api.account().force(Class::Backups, memory_bytes(&self.location, 0));
         let storage = destination::open_sendable(&self.location, &config::environment()?)?;
         let keys = BackupKeys::parse(self.api.info.backup_keys())?;
         let job = self.job(Transfer { storage: &*storage, keys: &keys, supervision });
@@ -92,7 +92,7 @@ impl ChainTask {
         supervision: &Supervision,
     ) -> Result<OpenChain, Diagnostic> {
         let _memory =
-            self.api.account().force(Class::Responses, memory_bytes(&self.location, chain.tip.base_bytes));
+            self.api.account().force(Class::Backups, memory_bytes(&self.location, chain.tip.base_bytes));
         let keys = BackupKeys::parse(self.api.info.backup_keys())?;
         let job = self.job(Transfer { storage: &*chain.storage, keys: &keys, supervision });
         let appended = job.append(&chain.tip, ring_entries, &mut delta);

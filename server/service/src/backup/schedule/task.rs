@@ -64,8 +64,7 @@ impl Task {
         bytes_estimate: u64,
         supervision: &Supervision,
     ) -> Result<Attempted, Diagnostic> {
-        let _memory =
-            self.api.account().force(Class::Responses, memory_bytes(&self.location, bytes_estimate));
+        let _memory = self.api.account().force(Class::Backups, memory_bytes(&self.location, bytes_estimate));
         let (storage, keys) = (self.open()?, BackupKeys::parse(self.api.info.backup_keys())?);
         let transfer = Transfer { storage: &*storage, keys: &keys, supervision };
         // An interrupted attempt may still publish its file, which would then look foreign unless a later one is recorded.
