@@ -12,8 +12,8 @@ type Collection struct {
 	client *Client
 }
 
-func (k KeySpace) deleteItemsWithPrefix(ctx context.Context, prefix string) (uint64, error) {
-	request := &pb.EditRequest{Collection: k.collection, Then: []*pb.EditOperation{deleteItems(prefixSpan(prefix))}}
+func (k KeySpace) deleteSpan(ctx context.Context, span *pb.Span) (uint64, error) {
+	request := &pb.EditRequest{Collection: k.collection, Then: []*pb.EditOperation{deleteItems(span)}}
 	response, err := pb.NewCollectionsClient(k.transport).Edit(ctx, request)
 	if err != nil {
 		return 0, err

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"google.golang.org/grpc/codes"
 )
 
 func TestATTLIsReadChangedAndKept(t *testing.T) {
@@ -78,6 +80,23 @@ func TestAPrefixThatWasDeletedInPartIsNotReportedAsUntouched(t *testing.T) {
 	deleted, err := kv.DeletePrefix(ctx, t.Name())
 	fails(t, err, "", ErrOutcomeUnknown)
 	equal(t, []uint64{deleted, must(kv.DeletePrefix(ctx, t.Name()))}, []uint64{2, 1})
+}
+
+func TestAPrefixIsDeletedInPartsIfTheNodeRefusesItWhole(t *testing.T) {
+	p := newProxy(t, sharedRing(t))
+	kv, prefix := p.client(t), t.Name()
+	for _, refused := range []struct {
+		keys         KeySpace
+		method, code string
+	}{{kv.KeySpace, "Kv/Batch", codeRequestsFull}, {kv.Collection(prefix).KeySpace, "Collections/Edit", codeChangeTooLarge}} {
+		for _, key := range []string{"a1", "a2", "a3", "a4", "b"} {
+			must(refused.keys.Put(ctx, prefix+key, 1))
+		}
+		p.answer(refused.method, nodeError(codes.ResourceExhausted, refused.code, "not_done"))
+		equal(t, must(refused.keys.DeletePrefix(ctx, prefix+"a")), uint64(4))
+		equal(t, p.count(refused.method), 3)
+		equal(t, listed(refused.keys, Query{Prefix: prefix}), []string{"b=1"})
+	}
 }
 
 func TestStaleReadsWorkWithoutAQuorumAndSayTheirAge(t *testing.T) {

@@ -13,40 +13,23 @@ const (
 	pageKeys = 500
 	// The last key of a batch of deletes may exceed this.
 	deleteBatchBytesMax = 64 << 10
+	// The same for each revision of a collection's deletion that needs several.
+	deletePartKeysMax  = 50_000
+	deletePartBytesMax = 4 << 20
 )
+
+// errPartFull ends a listing early.
+var errPartFull = errors.New("the part is full")
 
 // DeletePrefix deletes all keys with a prefix, and returns their number.
 //
-// A collection deletes them in one revision. Plain keys are deleted in batches, so a key that is written meanwhile may
-// stay. If that stops halfway, the error matches [ErrOutcomeUnknown], and you can call it again.
+// A collection deletes fewer than 200,000 in one revision. More, and plain keys, are deleted in batches, so a key that
+// is written meanwhile may stay. If that stops halfway, the error matches [ErrOutcomeUnknown], and you can call it again.
 func (k KeySpace) DeletePrefix(ctx context.Context, prefix string) (deleted uint64, err error) {
 	if k.isCollection {
-		return k.deleteItemsWithPrefix(ctx, prefix)
-	}
-	var ops []Op
-	bytes := 0
-	flush := func() (failure error) {
-		results, failure := k.batch(ctx, ops)
-		ops, bytes = nil, 0
-		for _, result := range results {
-			if result.Existed {
-				deleted++
-			}
-			if result.Err != nil && !errors.Is(failure, ErrOutcomeUnknown) {
-				failure = result.Err
-			}
-		}
-		return failure
-	}
-	err = k.listPlainKeys(ctx, prefix, false, func(entry Entry) error {
-		ops, bytes = append(ops, OpDelete(entry.Key)), bytes+len(entry.Key)
-		if len(ops) < pageKeys && bytes < deleteBatchBytesMax {
-			return nil
-		}
-		return flush()
-	})
-	if err == nil && len(ops) > 0 {
-		err = flush()
+		deleted, err = k.deleteItemsWithPrefix(ctx, prefix)
+	} else {
+		deleted, err = k.deletePlainKeysWithPrefix(ctx, prefix)
 	}
 	var e *Error
 	if deleted > 0 && errors.As(err, &e) {
@@ -56,6 +39,82 @@ func (k KeySpace) DeletePrefix(ctx context.Context, prefix string) (deleted uint
 		}
 	}
 	return deleted, err
+}
+
+func isRefusal(err error, code string) bool {
+	var e *Error
+	return errors.As(err, &e) && e.Code == code && !e.isUnknown
+}
+
+func (k KeySpace) deletePlainKeysWithPrefix(ctx context.Context, prefix string) (deleted uint64, err error) {
+	var ops []Op
+	bytes, opsMax := 0, pageKeys
+	flush := func() error {
+		for len(ops) > 0 {
+			batch := ops
+			if len(batch) > opsMax {
+				batch = batch[:opsMax]
+			}
+			results, failure := k.batch(ctx, batch)
+			if isRefusal(failure, codeRequestsFull) && len(batch) > 1 {
+				// A node that is short of memory still takes small requests.
+				opsMax = len(batch) / 2
+				continue
+			}
+			for _, result := range results {
+				if result.Existed {
+					deleted++
+				}
+				if result.Err != nil && !errors.Is(failure, ErrOutcomeUnknown) {
+					failure = result.Err
+				}
+			}
+			if failure != nil {
+				return failure
+			}
+			ops = ops[len(batch):]
+		}
+		bytes = 0
+		return nil
+	}
+	err = k.listPlainKeys(ctx, prefix, false, func(entry Entry) error {
+		ops, bytes = append(ops, OpDelete(entry.Key)), bytes+len(entry.Key)
+		if len(ops) < pageKeys && bytes < deleteBatchBytesMax {
+			return nil
+		}
+		return flush()
+	})
+	if err == nil {
+		err = flush()
+	}
+	return deleted, err
+}
+
+func (k KeySpace) deleteItemsWithPrefix(ctx context.Context, prefix string) (deleted uint64, err error) {
+	for {
+		count, refusal := k.deleteSpan(ctx, prefixSpan(prefix))
+		if !isRefusal(refusal, codeChangeTooLarge) {
+			return deleted + count, refusal
+		}
+		end, keys, bytes := prefix+"\x00", 0, 0
+		err = k.List(ctx, Query{Prefix: prefix, KeysOnly: true}, func(entry Entry) error {
+			end, keys, bytes = entry.Key+"\x00", keys+1, bytes+len(entry.Key)
+			if keys == deletePartKeysMax || bytes >= deletePartBytesMax {
+				return errPartFull
+			}
+			return nil
+		})
+		if err != nil && !errors.Is(err, errPartFull) {
+			return deleted, err
+		}
+		count, err = k.deleteSpan(ctx, &pb.Span{Kind: &pb.Span_FromTo{FromTo: &pb.FromTo{From: prefix, To: end}}})
+		if err != nil {
+			return deleted, err
+		} else if count == 0 {
+			return deleted, refusal
+		}
+		deleted += count
+	}
 }
 
 func (k KeySpace) listInReverse(ctx context.Context, q Query, visit func(Entry) error) error {

@@ -379,6 +379,19 @@ class PlainKeys(Verbs, Case):
             self.assertRaises(kvnode.UnavailableError, self.keys.delete_prefix, self.p)
         self.assertEqual(self.keys.delete_prefix(self.p), 1)
 
+    def test_a_prefix_is_deleted_in_smaller_batches_if_the_node_is_short_of_memory(self):
+        self.fill({str(n): n for n in range(9)})
+        transport = self.kv._inner._transport
+        call = transport.call
+
+        async def refuse_large_batches(method, request, effect):
+            if method == "kv/batch" and len(request["operations"]) > 2:
+                raise kvnode.UnavailableError("KV-REQ-007", "not enough memory", "cause", "fix")
+            return await call(method, request, effect)
+
+        with mock.patch.object(transport, "call", refuse_large_batches):
+            self.assertEqual(self.keys.delete_prefix(self.p), 9)
+
     def test_a_commit_changes_and_keeps_a_ttl(self):
         self.keys.put(self.p, 1)
         operations = [kvnode.Operation.set_ttl(self.p, 3600), kvnode.Operation.incr(self.p, keep_ttl=True)]
@@ -446,6 +459,24 @@ class CollectionKeys(Verbs, Case):
         (lease,) = (int(each["lease"]) for each in shared_ring().leases(self.name))
         leases = {entry.key: entry.lease for entry in self.keys.find()}
         self.assertEqual(leases, {"disturbed": None, "expires": lease, "stays": None})
+
+    def test_a_prefix_that_is_too_large_for_one_revision_is_deleted_in_several(self):
+        self.fill({"a": 0, "q": 0} | {f"p/{n}": n for n in range(5)})
+        transport = self.kv._inner._transport
+        call = transport.call
+        refusals = [kvnode.RejectedError("KV-COL-005", "too large", "cause", "fix")] * 2
+
+        async def refuse_the_whole_prefix(method, request, *args, **more):
+            if method == "collections/edit" and refusals and "prefix" in request["then"][0]["delete"]["span"]:
+                raise refusals.pop()
+            return await call(method, request, *args, **more)
+
+        with (
+            mock.patch.object(transport, "call", refuse_the_whole_prefix),
+            mock.patch("kvnode._prefix.PART_KEYS_MAX", 2),
+        ):
+            self.assertEqual(self.keys.delete_prefix(self.p + "p/"), 5)
+        self.assertEqual((refusals, list(self.keys.ls(self.p))), ([], [self.p + "a", self.p + "q"]))
 
     def test_a_deleted_prefix_is_found_in_the_history_and_undone(self):
         first = self.keys.put("p/a", 1)

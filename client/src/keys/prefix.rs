@@ -98,16 +98,23 @@ async fn page_ends(pages: &mut Pages<'_>) -> Result<Vec<String>, Error> {
 }
 
 async fn delete_plain_keys(kv: &Client, mut pages: Pages<'_>, deleted: &mut u64) -> Result<(), Error> {
+    let mut keys_max = BATCH_KEYS_MAX;
     while let Some(page) = pages.next().await? {
         let mut keys = page.iter().peekable();
         while keys.peek().is_some() {
-            let (mut batch, mut bytes) = (Vec::new(), 0);
-            while let Some(listed) = keys.next_if(|_| batch.len() < BATCH_KEYS_MAX && bytes < BATCH_BYTES_MAX)
-            {
+            let (mut batch, mut bytes, unsent) = (Vec::new(), 0, keys.clone());
+            while let Some(listed) = keys.next_if(|_| batch.len() < keys_max && bytes < BATCH_BYTES_MAX) {
                 bytes += listed.key().len();
                 batch.push(Operation::delete(listed.key(), Condition::Always));
             }
-            let answers = kv.batch(&batch).await?;
+            let answers = match kv.batch(&batch).await {
+                // A node that is short of memory still takes small requests.
+                Err(e) if e.has_code(errors::REQUEST_MEMORY_EXHAUSTED) && batch.len() > 1 => {
+                    (keys, keys_max) = (unsent, batch.len() / 2);
+                    continue;
+                }
+                answers => answers?,
+            };
             *deleted += ring::to_u64(answers.iter().flatten().filter(|answer| answer.existed).count());
             // An unknown outcome must not be hidden by an error that says "not applied".
             let failures = answers.into_iter().filter_map(Result::err);

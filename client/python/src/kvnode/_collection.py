@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from dataclasses import dataclass
 from typing import Any, Literal, TypeVar
 
-from . import _retry
+from . import _prefix, _retry
 from ._collection_transaction import CollectionTransaction
 from ._edit import key_not_found, put_keeping_lease, read_without_value, value_differs, version_differs, version_in
 from ._feed import CollectionFeed, Event, Feed, event_of
@@ -162,8 +162,11 @@ class Collection(KeySpace):
         return int((await self._edit({"delete": {"span": {"key": key}}}, key, if_version))[0]["count"]) > 0
 
     async def delete_prefix(self, prefix: str) -> int:
-        """Deletes all keys with a prefix in one revision, and returns their number."""
-        return int((await self._edit({"delete": {"span": {"prefix": prefix}}}))[0]["count"])
+        """Like `kvnode.Collection.delete_prefix`."""
+        return await _prefix.delete_items(prefix, self._delete_span, self.ls)
+
+    async def _delete_span(self, span: Message) -> int:
+        return int((await self._edit({"delete": {"span": span}}))[0]["count"])
 
     async def cas(self, key: str, old: object, new: object, *, keep_ttl: bool = False) -> int:
         edit = {

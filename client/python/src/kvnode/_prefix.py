@@ -1,43 +1,83 @@
-"""Deletes any number of plain keys in batches.
+"""Deletes any number of keys, in as many requests as that takes.
 
 Invariant: a failure is reported as not applied only if no key was deleted.
 """
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 
 from ._transport import Effect, Transport
-from ._wire import error_of_operation
-from .errors import Error, OutcomeUnknownError
+from ._wire import NO_MEMORY_FOR_REQUEST, Message, error_of_operation
+from .errors import Error, NotAppliedError, OutcomeUnknownError
 
+CHANGE_TOO_LARGE = "KV-COL-005"
 # The last key of a batch may exceed the limit on bytes.
 BATCH_KEYS_MAX = 500
 BATCH_BYTES_MAX = 64 << 10
+# The same for each revision of a collection's deletion that needs several.
+PART_KEYS_MAX = 50_000
+PART_BYTES_MAX = 4 << 20
 
 
 async def delete_all(transport: Transport, keys: AsyncIterator[str]) -> int:
-    """Returns how many of the keys existed."""
-    deleted = 0
+    """Deletes plain keys, and returns how many of them existed."""
+    deleted, keys_max = 0, BATCH_KEYS_MAX
     try:
-        while batch := await _next_batch(keys):
+        unsent: list[str] = []
+        while unsent := unsent or await _next_keys(keys, BATCH_KEYS_MAX, BATCH_BYTES_MAX):
+            batch = unsent[:keys_max]
             request = {"operations": [{"delete": {"key": key}} for key in batch]}
-            results = (await transport.call("kv/batch", request, Effect.WRITE))["results"]
+            try:
+                results = (await transport.call("kv/batch", request, Effect.WRITE))["results"]
+            except NotAppliedError as error:
+                if error.code != NO_MEMORY_FOR_REQUEST or len(batch) == 1:
+                    raise
+                # A node that is short of memory still takes small requests.
+                keys_max = len(batch) // 2
+                continue
+            unsent = unsent[len(batch) :]
             deleted += sum(result["delete"]["existed"] for result in results if "delete" in result)
             if failures := [error_of_operation(result["error"]) for result in results if "error" in result]:
                 raise max(failures, key=lambda error: isinstance(error, OutcomeUnknownError))
     except Error as error:
         if not deleted:
             raise
-        message = f"{deleted} keys were deleted before this error: {error.message}"
-        fix = f"call delete_prefix again; {error.fix}"
-        raise OutcomeUnknownError(error.code, message, error.cause, fix, error.facts) from error
+        raise _stopped_after(deleted, error) from error
     return deleted
 
 
-async def _next_batch(keys: AsyncIterator[str]) -> list[str]:
+async def delete_items(
+    prefix: str, delete_span: Callable[[Message], Awaitable[int]], ls: Callable[[str], AsyncIterator[str]]
+) -> int:
+    """Deletes the keys of a collection, in one revision if that is within the limits of an edit."""
+    deleted = 0
+    try:
+        while True:
+            try:
+                return deleted + await delete_span({"prefix": prefix})
+            except NotAppliedError as error:
+                if error.code != CHANGE_TOO_LARGE:
+                    raise
+                part = await _next_keys(ls(prefix), PART_KEYS_MAX, PART_BYTES_MAX)
+                count = await delete_span({"from_to": {"from": prefix, "to": part[-1] + "\0"}}) if part else 0
+                if not count:
+                    raise
+                deleted += count
+    except Error as error:
+        if not deleted:
+            raise
+        raise _stopped_after(deleted, error) from error
+
+
+def _stopped_after(deleted: int, error: Error) -> OutcomeUnknownError:
+    message = f"{deleted} keys were deleted before this error: {error.message}"
+    return OutcomeUnknownError(error.code, message, error.cause, f"call delete_prefix again; {error.fix}", error.facts)
+
+
+async def _next_keys(keys: AsyncIterator[str], keys_max: int, bytes_max: int) -> list[str]:
     batch, size_bytes = [], 0
     async for key in keys:
         batch.append(key)
         size_bytes += len(key.encode())
-        if len(batch) == BATCH_KEYS_MAX or size_bytes >= BATCH_BYTES_MAX:
+        if len(batch) == keys_max or size_bytes >= bytes_max:
             break
     return batch

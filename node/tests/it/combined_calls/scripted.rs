@@ -1,4 +1,4 @@
-//! The Rust client against a server that answers `Kv.Combine` as a test says.
+//! The Rust client against a server that answers `Kv.Combine` as a test says, and has memory only for small batches.
 
 use bytes::{Bytes, BytesMut};
 use client::{Client, Error, Outcome, Value};
@@ -13,7 +13,7 @@ use prost::Message;
 use proto::error::ApiError;
 use proto::framing::{framed, take_message};
 use proto::v1::operation_result::Kind as Done;
-use proto::v1::{CombineRequest, CombineResponse, CombinedResult, OperationResult, PutResponse};
+use proto::v1::{self, CombineRequest, CombineResponse, CombinedResult, OperationResult, PutResponse};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,6 +74,22 @@ async fn serve(
         "/kvnode.v1.Kv/Put" => {
             seen.lock().single_puts += 1;
             return send(&mut respond, &WRITTEN).send_trailers(ok_trailers()).unwrap();
+        }
+        "/kvnode.v1.Kv/ListKeys" => {
+            let keys = (0..5).map(|n| v1::ListedKey { key: format!("k{n}"), ..Default::default() }).collect();
+            let page = v1::ListKeysResponse { keys, ..Default::default() };
+            return send(&mut respond, &page).send_trailers(ok_trailers()).unwrap();
+        }
+        "/kvnode.v1.Kv/Batch" => {
+            let count = v1::BatchRequest::decode(take_message(&mut body).unwrap()).unwrap().operations.len();
+            if count > 2 {
+                return drop(
+                    respond.send_response(refusal(errors::REQUEST_MEMORY_EXHAUSTED).into_http(), true),
+                );
+            }
+            let deleted = Done::Delete(v1::DeleteResponse { existed: true, ..Default::default() });
+            let results = vec![OperationResult { kind: Some(deleted) }; count];
+            return send(&mut respond, &v1::BatchResponse { results }).send_trailers(ok_trailers()).unwrap();
         }
         "/kvnode.v1.Kv/Combine" => script,
         path => return drop(respond.send_response(Status::unimplemented(path).into_http(), true)),
@@ -203,4 +219,11 @@ async fn a_call_that_is_cancelled_while_it_gathers_is_not_sent() {
     assert_eq!((first, cancelled, third, fourth), (Ok(1), None, Ok(1), Ok(1)));
     tokio::time::sleep(Duration::from_millis(20)).await;
     assert_eq!(*seen.lock(), Seen { single_puts: 1, combined: vec![2], cancelled: 0 });
+}
+
+#[tokio::test]
+async fn a_prefix_is_deleted_in_smaller_batches_if_the_node_is_short_of_memory() {
+    let ((kv, _), mut deleted) = (start(Script::Answer, false).await, 0);
+    kv.keys(None).delete_prefix("k", &mut deleted).await.unwrap();
+    assert_eq!(deleted, 5);
 }

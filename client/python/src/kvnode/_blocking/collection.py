@@ -48,7 +48,7 @@ class Collection(KeySpace):
         )
 
     def delete_prefix(self, prefix: str) -> int:
-        """Deletes all keys with a prefix in one revision, and returns their number."""
+        """Deletes all keys with a prefix, and returns their number. Fewer than 200,000 take one revision."""
         return run(self._inner.delete_prefix(prefix))
 
     def watch_from(

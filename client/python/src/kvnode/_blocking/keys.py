@@ -109,8 +109,9 @@ class KeySpace:
     def delete_prefix(self, prefix: str) -> int:
         """Deletes all keys with a prefix, and returns their number.
 
-        A collection deletes them in one revision. Plain keys are deleted in batches, so a key that is written meanwhile
-        may stay. If that stops halfway, it raises `OutcomeUnknownError`, and you can call it again.
+        A collection deletes fewer than 200,000 in one revision. More, and plain keys, are deleted in batches, so a key
+        that is written meanwhile may stay. If that stops halfway, it raises `OutcomeUnknownError`, and you can call it
+        again.
         """
         return run(self._inner.delete_prefix(prefix))
 
