@@ -3,10 +3,12 @@
 //! Invariant: success is reported, to the user and to the ring's metric, only for a backup that was verified.
 
 mod download;
+mod earlier;
 mod list;
 mod now;
 mod output_file;
 mod retention;
+mod source;
 
 use crate::backups::retry::BackupRetry;
 use crate::backups::signal::stop_signal;
@@ -14,7 +16,7 @@ use crate::backups::stored::{self, BackupChoice};
 use crate::backups::{file, report};
 use crate::options::ClientOptions;
 use crate::outage;
-use crate::output::{Format, Output, is_piped, print, print_stderr};
+use crate::output::{Format, Output, print};
 use crate::partial::{self, Missing};
 use crate::process::block_on;
 use backup::{Reader, Summary};
@@ -23,12 +25,12 @@ use clap::{Args, Subcommand};
 use client::Client;
 use config::backup::Location;
 use core::pin::pin;
-use destination::encryption::BackupKeys;
 use destination::listing::Listing;
 use download::{Download, Extent, interrupted};
 use errors::{Diagnostic, Exit};
 use futures_util::future::{FusedFuture, FutureExt};
 use output_file::{OutputFile, usage};
+use source::Source;
 use std::io::{self, IsTerminal, Write};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
@@ -39,12 +41,13 @@ use tokio::task::block_in_place;
 #[derive(Debug, Args)]
 #[command(
     long_about = "Save one consistent instant of the whole ring, or of one collection.\n\nWith --now, the ring saves to its \
-    --backup-to, and the command waits until that backup is verified. Otherwise the command writes the backup itself. A file \
-    is encrypted only with --encrypt, and replaces an existing one only once it is complete, synced and verified.\n\nThe ring \
+    --backup-to, and the command waits until that backup is verified. Otherwise the command writes the backup itself. If the \
+    ring has a secret, the command needs it, and encrypts the backup. A file replaces an existing one only once it is complete, \
+    synced and verified. It never replaces another ring's data, or data with nothing.\n\nThe ring \
     keeps serving. A backup has all keys, collections, leases and quotas. The user needs to administer the ring and to read all \
     keys, or the whole collection.",
     after_help = "Examples:\n  kvnode backup --now\n  kvnode backup ring.backup\n  \
-    kvnode backup ring.backup.age --encrypt --secret-file ring.secret\n  kvnode backup s3://archive/ring --secret-file ring.secret\n  \
+    kvnode backup ring.backup.age --secret-file ring.secret\n  kvnode backup s3://archive/ring --secret-file ring.secret\n  \
     kvnode backup /var/backups/kvnode --keep 14\n  kvnode backup jobs.backup --collection jobs",
     override_usage = "kvnode backup [OPTIONS] --now\n       kvnode backup [OPTIONS] <FILE>\n       kvnode backup list [OPTIONS] <DESTINATION>\n       kvnode backup verify [OPTIONS] <FILE>",
     subcommand_negates_reqs = true,
@@ -56,16 +59,20 @@ pub(crate) struct Backup {
     #[arg(required_unless_present = "now")]
     file: Option<PathBuf>,
     /// Have the ring save to its --backup-to, and wait until that is verified
-    #[arg(long, conflicts_with_all = ["file", "collection", "keep", "encrypt"])]
+    #[arg(long, conflicts_with_all = ["file", "collection", "keep", "encrypt", "unencrypted"])]
     now: bool,
     /// With --now: if a copy of this ring has saved to the same destination, declare that this ring's
     /// backups are the ones to keep and restore
     #[arg(long, conflicts_with = "file")]
     take_over: bool,
-    /// Encrypt the backup with the ring's secret. In S3, that is the default if a
-    /// secret is given
-    #[arg(long, conflicts_with = "keep")]
+    /// Fail if no secret is given, instead of saving a ring without a secret
+    /// unencrypted
+    #[arg(long)]
     encrypt: bool,
+    /// Do not encrypt the backup although the ring has a secret, for a user or a
+    /// reader who must not have that secret
+    #[arg(long, conflicts_with = "encrypt")]
+    unencrypted: bool,
     /// Save only this collection
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     collection: Option<String>,
@@ -90,15 +97,9 @@ enum BackupCommand {
     )]
     List {
         /// s3://BUCKET/PATH or a directory, as in the nodes' --backup-to
-        destination: Option<PathBuf>,
+        destination: PathBuf,
         #[command(flatten)]
         choice: BackupChoice,
-        /// For a backup to the file "list"
-        #[arg(long, hide = true, conflicts_with = "destination", value_parser = NonEmptyStringValueParser::new())]
-        collection: Option<String>,
-        /// For a backup to the directory "list"
-        #[arg(long, hide = true, conflicts_with = "destination")]
-        keep: Option<NonZeroUsize>,
     },
     /// Check a backup without a ring, and show what it holds
     #[command(
@@ -114,40 +115,24 @@ enum BackupCommand {
 }
 
 impl Backup {
-    /// Without a destination, `backup list` saves to the file "list", as it did before the subcommand existed.
-    fn take_bare_list_as_file(&mut self, format: Format) {
-        if let (None, Some(BackupCommand::List { destination: None, choice, collection, keep })) =
-            (&self.file, &self.what)
-            && choice.is_empty()
+    pub(super) fn run(self, target: &ClientOptions, format: Format) -> Result<Exit, Diagnostic> {
+        if self.what.is_some()
+            && (self.now || self.take_over || self.encrypt || self.unencrypted || self.partial)
         {
-            let (collection, keep) = (collection.clone().or(self.collection.clone()), keep.or(self.keep));
-            (self.file, self.collection, self.keep, self.what) =
-                (Some("list".into()), collection, keep, None);
-            if format != Format::Json {
-                print_stderr(
-                    "note: this saves a backup as \"list\"; to list backups, run 'kvnode backup list DESTINATION'",
-                );
-            }
-        }
-    }
-
-    pub(super) fn run(mut self, target: &ClientOptions, format: Format) -> Result<Exit, Diagnostic> {
-        if self.what.is_some() && (self.now || self.take_over || self.encrypt || self.partial) {
             return Err(usage(
                 "'list' and 'verify' take no backup",
-                "omit --now, --take-over, --encrypt and --partial",
+                "omit --now, --take-over, --encrypt, --unencrypted and --partial",
             ));
         } else if self.now {
             return print(&block_on(false, now::run(target, self.take_over, format))??, format);
         }
-        self.take_bare_list_as_file(format);
         let collection = self.collection.as_deref();
         let path = match (self.file, self.what) {
             (None, Some(_)) if collection.is_some() => {
                 return Err(usage("'list' and 'verify' are for whole files", "omit --collection"));
             }
             (Some(path), None) => path,
-            (None, Some(BackupCommand::List { destination: Some(destination), choice, .. })) => {
+            (None, Some(BackupCommand::List { destination, choice })) => {
                 return print(&list::run(&destination, &choice, format)?, format);
             }
             (None, Some(BackupCommand::Verify { file, choice })) => {
@@ -166,9 +151,6 @@ impl Backup {
                 missing.report(&mut output);
                 return print(&output, format);
             }
-            (None, _) => {
-                return Err(usage("no destination was given", "run 'kvnode backup list DESTINATION'"));
-            }
             _ => return Err(usage("both a file and a subcommand were given", "see 'kvnode backup --help'")),
         };
         let extent = collection
@@ -176,9 +158,7 @@ impl Backup {
         if self.partial {
             partial::check_new_file(&path)?;
         }
-        let is_s3 = path.to_string_lossy().starts_with("s3://");
-        let keys = if self.encrypt || is_s3 { target.backup_keys() } else { Vec::new() };
-        if self.encrypt && keys.is_empty() {
+        if self.encrypt && target.backup_keys().is_empty() {
             return Err(usage(
                 "--encrypt needs the ring's secret",
                 "pass --secret-file FILE (KVNODE_SECRET_FILE)",
@@ -186,31 +166,29 @@ impl Backup {
         } else if self.keep.is_some() && !path.is_dir() {
             return Err(usage("--keep needs an existing directory", "create it, or omit --keep"));
         }
-        let keys = &BackupKeys::parse(keys)?;
+        let source = Source::new(target, self.unencrypted)?;
         if file::is_standard(&path) {
-            let output = block_on(true, to_stdout(target, extent, keys, format))??;
+            let output = block_on(true, to_stdout(&source, extent, format))??;
             output.print_to_stderr(format);
             return Ok(output.exit);
-        } else if (is_s3 || self.encrypt)
+        } else if path.to_string_lossy().starts_with("s3://")
             && let Some(location) = stored::location(&path)?
         {
             if collection.is_some() {
                 return Err(usage(
-                    "a destination holds only backups of whole rings",
+                    "a bucket holds only backups of whole rings",
                     "name a local file, or omit --collection",
                 ));
             }
-            return print(&block_on(true, to_destination(target, &location, keys, format))??, format);
+            return print(&block_on(true, to_destination(&source, &location, format))??, format);
         }
-        let destination = OutputFile::new(&path, collection)?;
-        let mut output = block_on(true, to_file(target, extent, &destination, keys, self.keep, format))??;
-        if collection.is_none() && has_encrypted_backups(&path) {
-            let fix = "delete it, and use --now or --encrypt";
+        let destination = OutputFile::new(&path, collection, source.is_encrypted)?;
+        let mut output = block_on(true, to_file(&source, extent, &destination, self.keep, format))??;
+        if collection.is_none() && !source.is_encrypted && has_encrypted_backups(&path) {
+            let fix = "delete it, and use --now or the secret";
             output.warnings.push(format!(
                 "this file is not encrypted, so a restore of its directory with the secret is refused: {fix}"
             ));
-        } else if !self.encrypt && !is_piped() && !target.backup_keys().is_empty() {
-            output.notes.push("this file is not encrypted; --encrypt would use the ring's secret".to_owned());
         }
         print(&output, format)
     }
@@ -225,12 +203,12 @@ fn has_encrypted_backups(path: &Path) -> bool {
 
 /// Stores the backup as a ring would, with this process's access to the destination.
 async fn to_destination(
-    target: &ClientOptions,
+    source: &Source<'_>,
     location: &Location,
-    keys: &BackupKeys,
     format: Format,
 ) -> Result<Output, Diagnostic> {
-    let (storage, client) = (stored::open(location)?, target.connect().await?);
+    let (storage, client) = (stored::open(location)?, source.connect().await?);
+    let (target, keys) = (source.target, &source.encrypting_keys());
     let (mut retry, mut stop) = (BackupRetry::new(&client, format), pin!(stop_signal().fuse()));
     let (name, summary) = loop {
         let saved = Download::start(&client, Extent::Ring, format).await.and_then(|download| {
@@ -247,28 +225,22 @@ async fn to_destination(
         }
     };
     let path = location.file(&name);
-    let mut output = finish(&client, Path::new(&path), &summary, &format!("saved {path}")).await;
-    output.notes.extend(
-        (!name.ends_with(".age"))
-            .then(|| "the backup is not encrypted, because no secret was given".to_owned()),
-    );
-    Ok(output)
+    Ok(finish(&client, Path::new(&path), &summary, &format!("saved {path}")).await)
 }
 
 async fn to_file(
-    target: &ClientOptions,
+    source: &Source<'_>,
     extent: Extent<'_>,
     destination: &OutputFile,
-    keys: &BackupKeys,
     keep: Option<NonZeroUsize>,
     format: Format,
 ) -> Result<Output, Diagnostic> {
-    let client = target.connect().await?;
+    let (target, client) = (source.target, source.connect().await?);
     let abandoned = destination.remove_abandoned();
     let attempts = async {
         let mut retry = BackupRetry::new(&client, format);
         loop {
-            match save(&client, extent, destination, keys, format).await {
+            match save(&client, extent, destination, source, format).await {
                 Ok(saved) => return Ok(saved),
                 // The client has already retried until its deadline.
                 Err(report) if outage::is_cause_of(&report, target).await => return Err(report),
@@ -286,7 +258,7 @@ async fn to_file(
         .notes
         .extend(abandoned.iter().map(|name| format!("deleted {name}, which an interrupted backup had left")));
     if let (Some(keep), Some(header)) = (keep, &summary.header) {
-        let retention::Pruned { deleted, foreign } = retention::prune(&path, header, keep)?;
+        let retention::Pruned { deleted, foreign } = retention::prune(&path, header, keep, &source.keys)?;
         output.notes.extend(deleted.iter().map(|name| format!("deleted {name}")));
         if let Some(oldest) = foreign.first() {
             output.notes.push(format!(
@@ -304,31 +276,26 @@ async fn save(
     client: &Client,
     extent: Extent<'_>,
     destination: &OutputFile,
-    keys: &BackupKeys,
+    source: &Source<'_>,
     format: Format,
 ) -> Result<(PathBuf, Summary), Diagnostic> {
     let unwritable = |e: io::Error| destination.error(&e);
-    let mut temporary = keys.encrypt(destination.create()?).map_err(unwritable)?;
+    let mut temporary = source.encrypting_keys().encrypt(destination.create()?).map_err(unwritable)?;
     let mut download = Download::start(client, extent, format).await?;
     while let Some(chunk) = download.next().await? {
         temporary.write_all(&chunk.data).map_err(unwritable)?;
     }
     drop(download);
-    destination.commit(temporary.finish().map_err(unwritable)?, keys, format)
+    destination.commit(temporary.finish().map_err(unwritable)?, &source.keys, format)
 }
 
 /// What was written cannot be taken back, so this makes one attempt.
-async fn to_stdout(
-    target: &ClientOptions,
-    extent: Extent<'_>,
-    keys: &BackupKeys,
-    format: Format,
-) -> Result<Output, Diagnostic> {
+async fn to_stdout(source: &Source<'_>, extent: Extent<'_>, format: Format) -> Result<Output, Diagnostic> {
     if io::stdout().is_terminal() {
         return Err(usage("standard output is a terminal", "redirect it, or name a file"));
     }
     crate::output::make_stdout_private()?;
-    let client = target.connect().await?;
+    let (client, keys) = (source.connect().await?, source.encrypting_keys());
     let unwritable = |e: io::Error| output_file::write_error("standard output", &e);
     let download = Download::start(&client, extent, format).await?;
     let (mut output, never) =

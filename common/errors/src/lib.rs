@@ -371,6 +371,8 @@ catalogue! {
     BACKUP_NOT_FOUND = "KV-BAK-022", NotFound, 404, Storage, NotDone;
     /// It is not clear which backup is meant, or that backup should be encrypted and is not.
     BACKUP_AMBIGUOUS = "KV-BAK-023", InvalidArgument, 400, Usage, NotDone;
+    /// The file holds a backup that the new one cannot take the place of.
+    BACKUP_NOT_REPLACED = "KV-BAK-055", FailedPrecondition, 409, Condition, NotDone;
     /// Another process uses the data directory.
     DATA_LOCKED = "KV-DATA-001", FailedPrecondition, 409, Storage, NotDone;
     /// The path is not a kvnode data directory: it is missing, or holds other files.

@@ -4,6 +4,8 @@ import { bytes, errorBox, h } from "./dom.js";
 
 /** How long the browser gets to start saving the file. */
 const SAVE_MS = 60000;
+/** How an encrypted file starts. */
+const AGE_MAGIC = "age-encryption.org/";
 
 /** The backup as { file }, or { error }. */
 async function fetchBackup(url) {
@@ -25,10 +27,11 @@ export async function downloadBackup(out, collection) {
     return null;
   }
   const part = collection ? `${collection.replace(/[^\w-]+/g, "_").slice(0, 64)}-` : "";
-  const name = `kvnode-${part}${new Date().toISOString().replace(/[-:]|\.\d+/g, "")}.backup`;
+  const isEncrypted = (await file.slice(0, AGE_MAGIC.length).text()) === AGE_MAGIC;
+  const name = `kvnode-${part}${new Date().toISOString().replace(/[-:]|\.\d+/g, "")}.backup${isEncrypted ? ".age" : ""}`;
   const href = URL.createObjectURL(file);
   h("a", { href, download: name }).click();
   setTimeout(() => URL.revokeObjectURL(href), SAVE_MS);
-  out.replaceChildren(h("p", { class: "soft" }, `Downloaded ${name}, ${bytes(file.size)}. It holds every key${collection ? " of the collection" : ""}, unencrypted.`));
+  out.replaceChildren(h("p", { class: "soft" }, `Downloaded ${name}, ${bytes(file.size)}. It holds every key${collection ? " of the collection" : ""}, ${isEncrypted ? "encrypted with the ring's secret" : "unencrypted"}.`));
   return name;
 }

@@ -55,7 +55,7 @@ pub(super) async fn save(api: &Api) -> Answer {
 }
 
 pub(super) async fn download(api: &Api) -> Response<Body> {
-    respond(api.take_backup().await, Some(api.clone()))
+    respond(api.take_backup().await.and_then(|chunks| api.encrypt_backup(chunks)), Some(api.clone()))
 }
 
 pub(super) async fn download_collection(api: &Api, query: Option<&str>) -> Response<Body> {
@@ -65,7 +65,10 @@ pub(super) async fn download_collection(api: &Api, query: Option<&str>) -> Respo
         return Dashboard::error_response(COLLECTION_PATH, &report);
     };
     let name: Vec<u8> = percent_decode_str(name).collect();
-    respond(api.take_collection_backup(Key::new(&name)).await, None)
+    respond(
+        api.take_collection_backup(Key::new(&name)).await.and_then(|chunks| api.encrypt_backup(chunks)),
+        None,
+    )
 }
 
 /// An error aborts the response, so no client takes a part for the whole file. `api` records a complete download as stored.

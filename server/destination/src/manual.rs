@@ -14,6 +14,16 @@ use std::io::Read;
 /// A command does not know the size. This gives parts of about 20 MiB in S3.
 const BYTES_ESTIMATE: u64 = 100 << 30;
 
+/// The name under which a destination lists an encrypted backup, whose header it cannot read.
+pub fn encrypted_name(ring: RingId, time_s: u64) -> String {
+    ManualName { ring, time_s, is_encrypted: true }.to_string()
+}
+
+/// Whether this is such a name.
+pub fn is_encrypted_name(name: &str) -> bool {
+    ManualName::parse(name).is_some_and(|name| name.is_encrypted)
+}
+
 /// Stores, verifies and publishes the backup of a whole ring. Returns the file's name, and what it holds.
 pub fn save(
     storage: &dyn Storage,

@@ -4,6 +4,7 @@ mod collection;
 mod contents;
 mod cut;
 mod delta;
+mod encrypted;
 mod full;
 mod pinned;
 mod ring_records;
@@ -59,7 +60,7 @@ fn backup_error_of(collection: &str, error: &BackupError) -> ApiError {
         BackupError::Lost => (
             errors::BACKUP_INTERRUPTED,
             "the backup was interrupted",
-            "a node has stopped or dropped the backup's state, or the client read nothing for a minute"
+            "a node has stopped or needed the backup's memory for writes, or the client read nothing for a minute"
                 .to_owned(),
             "start it again; if it keeps failing, check the nodes' free memory and the speed of the destination",
         ),

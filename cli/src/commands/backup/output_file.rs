@@ -6,12 +6,15 @@
 //! 3. A partial file is deleted by a later backup, but never while its own backup runs.
 //! 4. A backup that is named by its time replaces no other, not even one of the same second.
 
+use super::earlier;
 use crate::backups::{file, report};
 use crate::output::Format;
-use backup::Summary;
+use backup::{Header, Summary};
 use core::time::Duration;
 use destination::encryption::BackupKeys;
+use destination::manual;
 use errors::Diagnostic;
+use ring::RingId;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Seek};
 use std::path::{Path, PathBuf};
@@ -19,6 +22,7 @@ use tempfile::NamedTempFile;
 
 /// The names of a backup in a directory after their [`name_prefix`], with 0 for any digit. The second is for further backups of the same second, and sorts later.
 const NAME_PATTERNS: [&str; 2] = ["00000000T000000Z.backup", "00000000T000000Z_000.backup"];
+const ENCRYPTED_SUFFIX: &str = ".age";
 const BACKUPS_PER_SECOND_MAX: u32 = 999;
 /// A file's name has at most this much of its collection's name.
 const LABEL_CHARS_MAX: usize = 64;
@@ -36,6 +40,7 @@ pub(super) struct OutputFile {
     /// `None` if the file is named by its time.
     file: Option<PathBuf>,
     name_prefix: String,
+    is_encrypted: bool,
 }
 
 /// The error for a destination or flags with which no backup can be taken.
@@ -54,15 +59,20 @@ pub(super) fn write_error(name: &str, error: &io::Error) -> Diagnostic {
 }
 
 /// What precedes the time in a file's name. Two collections can share it, so only the header tells their files apart.
-pub(super) fn name_prefix(collection: Option<&str>) -> String {
+fn name_prefix(collection: Option<&str>) -> String {
     let Some(name) = collection else { return "kvnode-".to_owned() };
     let portable = |c: char| if c.is_ascii_alphanumeric() || matches!(c, '-' | '.') { c } else { '_' };
     let label: String = name.chars().take(LABEL_CHARS_MAX).map(portable).collect();
     format!("kvnode-{label}-")
 }
 
-pub(super) fn is_backup_name(name: &str, prefix: &str) -> bool {
-    let Some(name) = name.strip_prefix(prefix) else { return false };
+/// Whether the command gives such a name to a backup of this collection, or of a whole ring.
+pub(super) fn is_backup_name(name: &str, collection: Option<&str>) -> bool {
+    if collection.is_none() && manual::is_encrypted_name(name) {
+        return true;
+    }
+    let Some(name) = name.strip_prefix(&name_prefix(collection)) else { return false };
+    let name = name.strip_suffix(ENCRYPTED_SUFFIX).unwrap_or(name);
     let fits = |(found, wanted): (u8, u8)| found == wanted || (wanted == b'0' && found.is_ascii_digit());
     NAME_PATTERNS
         .iter()
@@ -83,12 +93,16 @@ fn is_abandoned(partial: &Path, uses_lock: bool) -> io::Result<bool> {
 }
 
 impl OutputFile {
-    pub(super) fn new(path: &Path, collection: Option<&str>) -> Result<OutputFile, Diagnostic> {
+    pub(super) fn new(
+        path: &Path,
+        collection: Option<&str>,
+        is_encrypted: bool,
+    ) -> Result<OutputFile, Diagnostic> {
         let name_prefix = name_prefix(collection);
         let failed = |e: io::Error| write_error(&path.display().to_string(), &e);
         let file = match fs::metadata(path) {
             Ok(found) if found.is_dir() => {
-                return Ok(OutputFile { directory: path.to_owned(), file: None, name_prefix });
+                return Ok(OutputFile { directory: path.to_owned(), file: None, name_prefix, is_encrypted });
             }
             // Renaming would replace the device or pipe itself.
             Ok(found) if !found.is_file() => {
@@ -106,6 +120,7 @@ impl OutputFile {
             directory: directory.unwrap_or(Path::new(".")).to_owned(),
             file: Some(file),
             name_prefix,
+            is_encrypted,
         })
     }
 
@@ -153,22 +168,36 @@ impl OutputFile {
             .and_then(|mut content| file::verify_content(&mut content, bytes, "", format))
             .map_err(|e| e.diagnose("the new backup"))?;
         let persisted = match &self.file {
-            Some(path) => temporary.persist(path).map(|_| path.clone()).map_err(|e| e.error),
-            None => {
-                self.persist_by_time(temporary, summary.header.as_ref().map_or(0, |header| header.time_ms))
+            Some(path) => {
+                earlier::check_replaceable(path, &summary, keys)?;
+                temporary.persist(path).map(|_| path.clone()).map_err(|e| e.error)
             }
+            None => self.persist_by_time(temporary, &summary.header.clone().unwrap_or_default()),
         };
         let path = persisted.map_err(|e| self.error(&e))?;
         File::open(&self.directory).and_then(|directory| directory.sync_all()).map_err(|e| self.error(&e))?;
         Ok((path, summary))
     }
 
-    fn persist_by_time(&self, mut temporary: NamedTempFile, time_ms: u64) -> io::Result<PathBuf> {
-        let time = report::time_text(time_ms).replace(['-', ':'], "");
-        let path_of = |number: u32| {
-            let suffix = if number == 1 { String::new() } else { format!("_{number:03}") };
-            self.directory.join(format!("{}{time}{suffix}.backup", self.name_prefix))
-        };
+    /// The name of the backup with this number among those of its second.
+    fn name_by_time(&self, header: &Header, number: u32) -> String {
+        if self.is_encrypted && header.collection.is_none() {
+            return manual::encrypted_name(
+                RingId(header.ring),
+                header.time_ms / 1000 + u64::from(number - 1),
+            );
+        }
+        let time = report::time_text(header.time_ms).replace(['-', ':'], "");
+        let number = if number == 1 { String::new() } else { format!("_{number:03}") };
+        format!(
+            "{}{time}{number}.backup{}",
+            self.name_prefix,
+            if self.is_encrypted { ENCRYPTED_SUFFIX } else { "" }
+        )
+    }
+
+    fn persist_by_time(&self, mut temporary: NamedTempFile, header: &Header) -> io::Result<PathBuf> {
+        let path_of = |number: u32| self.directory.join(self.name_by_time(header, number));
         // A number that `--keep` has freed would sort this backup before older ones.
         let last = (1..=BACKUPS_PER_SECOND_MAX).rfind(|number| path_of(*number).exists()).unwrap_or(0);
         for path in (last + 1..=BACKUPS_PER_SECOND_MAX).map(path_of) {
@@ -191,7 +220,7 @@ mod tests {
     #[test]
     fn only_the_partial_files_of_ended_backups_are_removed() {
         let folder = tempfile::tempdir().unwrap();
-        let destination = OutputFile::new(folder.path(), None).unwrap();
+        let destination = OutputFile::new(folder.path(), None, false).unwrap();
         let mut running = destination.create().unwrap();
         running.write_all(b"x").unwrap();
         for (name, age) in [

@@ -5,14 +5,15 @@
 //! 2. A backup with data is deleted only if `keep` newer backups of the same have data.
 //! 3. The backup that was just saved stays, even if a clock was wrong.
 
-use super::output_file::{is_backup_name, name_prefix};
-use backup::{FileError, Header, Reader};
+use super::earlier::Earlier;
+use super::output_file::is_backup_name;
+use backup::{FileError, Header};
+use destination::encryption::BackupKeys;
 use errors::Diagnostic;
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::num::NonZeroUsize;
 use std::path::Path;
-use store::backup::BackupEntry;
 
 #[derive(Default)]
 pub(super) struct Pruned {
@@ -23,32 +24,28 @@ pub(super) struct Pruned {
 }
 
 /// Whether a backup has any key or lease. `None` if it is partial, or of another ring or collection than `saved`.
-fn has_data(path: &Path, saved: &Header) -> Result<Option<bool>, FileError> {
+fn has_data(path: &Path, saved: &Header, keys: &BackupKeys) -> Result<Option<bool>, FileError> {
     // Opening a pipe would block.
     let metadata = fs::metadata(path)?;
     if !metadata.is_file() || metadata.len() == 0 {
         return Ok(metadata.is_file().then_some(false));
     }
-    let mut file = File::open(path)?;
-    let mut reader = Reader::open(&mut file, "")?;
-    if reader.header().is_none_or(|header| {
-        header.is_partial() || header.ring != saved.ring || header.collection != saved.collection
-    }) {
-        return Ok(None);
-    }
-    // A collection keeps its quota when it loses its keys.
-    while let Some(block) = reader.next_block()? {
-        if block.entries()?.iter().any(|entry| !matches!(entry, BackupEntry::Quota { .. })) {
-            return Ok(Some(true));
-        }
-    }
-    Ok(Some(false))
+    let Earlier { header, has_data } = Earlier::read(path, keys)?;
+    let is_own = header.is_some_and(|header| {
+        !header.is_partial() && header.ring == saved.ring && header.collection == saved.collection
+    });
+    Ok(is_own.then_some(has_data))
 }
 
 /// Keeps the `keep` newest backups like `saved`, and the `keep` newest that have data, in its directory.
-pub(super) fn prune(saved: &Path, header: &Header, keep: NonZeroUsize) -> Result<Pruned, Diagnostic> {
+pub(super) fn prune(
+    saved: &Path,
+    header: &Header,
+    keep: NonZeroUsize,
+    keys: &BackupKeys,
+) -> Result<Pruned, Diagnostic> {
     let mut pruned = Pruned::default();
-    match delete_old(saved, header, keep, &mut pruned) {
+    match delete_old(saved, header, keep, keys, &mut pruned) {
         Ok(()) => Ok(pruned),
         Err(e) => {
             let message = format!("{} was saved, but older backups cannot be deleted", saved.display());
@@ -66,17 +63,24 @@ pub(super) fn prune(saved: &Path, header: &Header, keep: NonZeroUsize) -> Result
     }
 }
 
-fn delete_old(saved: &Path, header: &Header, keep: NonZeroUsize, pruned: &mut Pruned) -> io::Result<()> {
+fn delete_old(
+    saved: &Path,
+    header: &Header,
+    keep: NonZeroUsize,
+    keys: &BackupKeys,
+    pruned: &mut Pruned,
+) -> io::Result<()> {
     let directory = saved.parent().unwrap_or(Path::new("."));
-    let (mut names, prefix) = (Vec::new(), name_prefix(header.collection.as_deref()));
+    let (mut names, collection) = (Vec::new(), header.collection.as_deref());
     for entry in fs::read_dir(directory)? {
-        names.extend(entry?.file_name().into_string().ok().filter(|name| is_backup_name(name, &prefix)));
+        names.extend(entry?.file_name().into_string().ok().filter(|name| is_backup_name(name, collection)));
     }
-    names.sort_by_cached_key(|name| (saved.ends_with(name), name.clone()));
+    // Every name ends with its time.
+    names.sort_by_cached_key(|name| (saved.ends_with(name), name.rsplit('-').next().map(str::to_owned)));
 
     let (mut newer, mut newer_with_data, mut old) = (0, 0, Vec::new());
     for name in names.into_iter().rev() {
-        let Ok(Some(has_data)) = has_data(&directory.join(&name), header) else {
+        let Ok(Some(has_data)) = has_data(&directory.join(&name), header, keys) else {
             pruned.foreign.push(name);
             continue;
         };

@@ -83,3 +83,20 @@ async fn a_backup_goes_to_a_pipe_or_a_directory_and_a_failed_one_replaces_nothin
     done(&target, &["backup", &file]);
     assert!(entries(saved).len() == 1 && entries(saved) == entries(&file));
 }
+
+#[test]
+fn a_file_with_data_is_replaced_only_by_data_of_the_same_ring_and_collection() {
+    let (folder, node, other) = (Folder::new("backup-replaced"), launch::node(), launch::node());
+    let file = path(&folder, "nightly");
+    done(&other, &["backup", &file]);
+    for node in [&node, &other] {
+        done(node, &["put", "k", "v", "--collection", "jobs"]);
+    }
+    let [_, good] = [(); 2].map(|()| done(&node, &["backup", &file]));
+    assert_eq!(refused(&other, &["backup", &file]), "KV-BAK-055");
+    assert_eq!(refused(&node, &["backup", &file, "--collection", "jobs"]), "KV-BAK-055");
+    done(&node, &["del", "k", "--collection", "jobs"]);
+    assert_eq!(refused(&node, &["backup", &file]), "KV-BAK-055");
+    assert_eq!(done(&node, &["backup", "verify", &file])["sha256"], good["sha256"]);
+    assert_eq!(names(&folder), ["nightly"]);
+}

@@ -31,7 +31,7 @@ fn offline(site: &Site, line: &str) -> Json {
 #[test]
 fn a_requested_backup_has_the_last_write() {
     let site = site();
-    let node = site.node(TO_DIRECTORY);
+    let node = site.node(&format!("{TO_DIRECTORY} --backup-continuous=false"));
     site.root(&node, "backup --now").fails(9, "never held any data");
     site.add_shop(&node);
     site.at(&node, "backup --now --token-file shop.credential").fails(7, "KV-ACC-003");
@@ -50,21 +50,60 @@ fn a_requested_backup_has_the_last_write() {
 }
 
 #[test]
-fn a_manual_backup_is_encrypted_on_request() {
+fn a_manual_backup_of_a_ring_with_a_secret_is_unencrypted_only_on_request() {
     let site = site();
     let node = site.node("");
-    site.root(&node, "put k v").ok();
+    site.root(&node, "put k v --collection jobs").ok();
     site.root(&node, "backup --now").fails(2, "no --backup-to");
     site.at(&node, "backup file --encrypt").fails(2, "needs the ring's secret");
-    site.root(&node, "backup backups --encrypt --collection jobs").fails(2, "whole rings");
-    for target in ["file", "backups"] {
-        site.root(&node, &format!("backup {target} --encrypt")).ok();
+    for target in ["file", "file", "backups", "jobs --collection jobs"] {
+        site.root(&node, &format!("backup {target}")).ok();
     }
-    let line = format!("backup - --encrypt {SECRET} --endpoint {}", node.endpoint());
+    let line = format!("backup - {SECRET} --endpoint {}", node.endpoint());
     fs::write(site.0.path("piped"), site.0.kvnode().args(line.split(' ')).output().unwrap().stdout).unwrap();
-    for source in ["file", "backups", "piped"] {
+    for source in ["file", "backups", "jobs", "piped"] {
         site.run(&format!("backup verify {source}")).fails(9, "no secret was given");
-        assert_eq!(offline(&site, &format!("backup verify {source}"))["keys"], 1);
+        assert_eq!(offline(&site, &format!("backup verify {source}"))["collection_keys"], 1);
+    }
+
+    site.write("job.credential", &site.secret(&format!("credential --token {}", site.secret("root-token"))));
+    site.at(&node, "backup plain --token-file job.credential").fails(2, "--unencrypted");
+    site.at(&node, "backup file --unencrypted --token-file job.credential").fails(4, "KV-BAK-055");
+    site.at(&node, "backup plain --unencrypted --token-file job.credential").ok();
+    site.run("backup verify plain").ok();
+}
+
+#[test]
+fn keep_counts_encrypted_backups_and_the_unencrypted_ones_before_them() {
+    let site = site();
+    let node = site.node("");
+    site.root(&node, "put k v --collection jobs").ok();
+    let mut kept = Vec::new();
+    for part in ["", "--collection jobs"] {
+        let saved = ["--unencrypted", "", ""].map(|flag| {
+            json(&site.root(&node, &format!("backup backups --keep 1 {part} {flag} -o json")).ok())
+        });
+        kept.push(site.0.path(saved[2]["file"].as_str().unwrap()));
+    }
+    assert_eq!(fs::read_dir(site.0.path("backups")).unwrap().count(), 2);
+    assert!(kept.iter().all(|file| fs::read(file).unwrap().starts_with(b"age-encryption.org/")));
+    assert_eq!(offline(&site, "backup verify backups")["collection_keys"], 1);
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn the_dashboard_downloads_encrypted_backups() {
+    let site = site();
+    let node = site.node("");
+    site.root(&node, "put k v --collection jobs").ok();
+    site.write("ca.pem", &site.secret("ca"));
+    let login = format!("Authorization: Bearer {}", site.secret("root-token"));
+    for route in ["backup", "collections/backup?collection=jobs"] {
+        let url = format!("https://{}/ui/api/{route}", node.endpoint());
+        let downloaded = curl(&site.0, &["-f", "-X", "POST", "-H", &login, "-o", "downloaded", &url]);
+        assert_eq!(downloaded.0, Some(0), "{downloaded:?}");
+        site.run("backup verify downloaded").fails(9, "no secret was given");
+        assert_eq!(offline(&site, "backup verify downloaded")["collection_keys"], 1);
     }
 }
 
@@ -157,7 +196,7 @@ fn a_copy_of_the_ring_is_reported_until_the_original_takes_over() {
     let original = start(ip, "data");
     assert_eq!(site.root(&original, "backup --now --take-over").err, "");
     assert_eq!(offline(&site, "restore backups --rehearse")["keys"], 2);
-    site.root(&original, "backup backups").fails(0, "is not encrypted");
+    site.root(&original, "backup backups --unencrypted").fails(0, "is not encrypted");
 }
 
 #[test]

@@ -140,7 +140,7 @@ impl Schedule<'_> {
         let (api, location) = (self.api.clone(), self.settings.location.clone());
         let (ring, term, id) = (subject.ring, subject.term, subject.tip.id);
         let work = move |supervision: &Supervision| {
-            let _memory = api.account().force(Class::Responses, memory_bytes(&location, 0));
+            let _memory = api.account().force(Class::Backups, memory_bytes(&location, 0));
             let storage = destination::open(&location, &config::environment()?)?;
             let keys = BackupKeys::parse(api.info.backup_keys())?;
             let transfer = Transfer { storage: &*storage, keys: &keys, supervision };
