@@ -26,6 +26,7 @@ mod verify;
 
 pub use config::{Config, PREFETCHED_MESSAGES_MAX};
 pub use context::memory::{ExternalMemory, MemoryUsage};
+pub use context::restore_wait::is_marked_for_restore;
 pub use driver::Core;
 pub use durability::replay::{Replay, ReplaySummary, RestoreError};
 pub use node::DhtNode;

@@ -36,6 +36,7 @@ use runtime::handle::NodeHandle;
 use runtime::peer::Peers;
 use runtime::signals::{StopSignal, StopSignals};
 use runtime::wal::WalThreads;
+use service::backup::schedule::former::FormerBackups;
 use service::drain::Drain;
 use service::info::ServerInfo;
 use service::virtual_nodes::{VirtualNodeSpec, VirtualNodes};
@@ -99,6 +100,8 @@ struct NodeProcess {
     drain: Drain,
     joined: watch::Sender<bool>,
     lookup: Arc<Lookup>,
+    /// What `--backup-to` held when the node started.
+    former_backups: FormerBackups,
     /// What the join addresses last answered.
     denied: Option<String>,
     /// Where `status` and `/readyz` read what the node waits for.
@@ -158,7 +161,7 @@ async fn open(setup: &mut Setup) -> Result<(Option<DataDir>, Sockets, Loaded), R
 impl NodeProcess {
     async fn start(mut setup: Setup) -> Result<NodeProcess, RunError> {
         let (dir, sockets, loaded) = open(&mut setup).await?;
-        let Loaded { core, node, clock, is_restored, wal, disk, repair } = loaded;
+        let Loaded { core, node, clock, is_restored, wal, disk, repair, former_backups } = loaded;
         let settings = &setup.settings;
         let start = start_request(settings, &sockets, is_restored, repair.is_some());
         let mode = start.mode;
@@ -239,6 +242,7 @@ impl NodeProcess {
             drain,
             joined,
             lookup,
+            former_backups,
             denied: None,
             join_obstacle,
             restart: None,

@@ -1,4 +1,4 @@
-//! Keeps a new ring closed to clients until a backup has been restored into it (`--await-restore`).
+//! Keeps a new ring closed to clients until a backup has been restored into it (`--await-restore`, or backups in `--backup-to`).
 //!
 //! The node that creates the ring marks its id. So every member knows from its first moment, and nothing has to be written.
 //!
@@ -16,7 +16,8 @@ use store::restore::RestoreState;
 const MARK: u64 = 0xba_c0de;
 const MARK_MASK: u64 = 0xff_ffff;
 
-pub(crate) fn is_marked(ring: RingId) -> bool {
+/// Whether a ring was created to await a restore. It may have been opened since.
+pub fn is_marked_for_restore(ring: RingId) -> bool {
     ring.0 & MARK_MASK == MARK
 }
 
@@ -24,7 +25,7 @@ pub(crate) fn is_marked(ring: RingId) -> bool {
 pub(crate) fn ring_id(random: u64, awaits_restore: bool) -> RingId {
     match RingId(random.max(1)) {
         _ if awaits_restore => RingId(random & !MARK_MASK | MARK),
-        id if is_marked(id) => RingId(id.0 ^ 1),
+        id if is_marked_for_restore(id) => RingId(id.0 ^ 1),
         id => id,
     }
 }
@@ -41,7 +42,7 @@ pub(crate) enum RestoreWait {
 impl RestoreWait {
     /// The state of a node that enters this ring.
     pub(crate) fn on_entering(ring: RingId, has_data: bool) -> RestoreWait {
-        match (is_marked(ring), has_data) {
+        match (is_marked_for_restore(ring), has_data) {
             (false, _) => RestoreWait::Open,
             (true, true) => RestoreWait::PresumedOpen,
             (true, false) => RestoreWait::Closed,

@@ -126,7 +126,8 @@ impl Bootstrap {
         replicas.clear(ctx);
         let before = ctx.ring;
         // The new ring must stay closed to clients if the one that it replaces was.
-        let awaits_restore = ctx.config.awaits_restore || before.is_some_and(restore_wait::is_marked);
+        let awaits_restore =
+            ctx.config.awaits_restore || before.is_some_and(restore_wait::is_marked_for_restore);
         let ring = restore_wait::ring_id(ctx.rng.next_u64(), awaits_restore);
         ctx.enter_ring(ring, false);
         ctx.first_version = ctx.version_clock_ms().map_or(0, clock_version);

@@ -177,6 +177,7 @@ impl DhtNode {
                 partitions_unclaimed: s.unclaimed,
                 awaited_without_room: missing.awaited_without_room,
                 awaits_restore: ctx.awaits_restore(),
+                is_restore_begun: ctx.awaits_restore() && ctx.members.has_data(),
                 ..self.lasting_faults()
             },
             links: self.ctx.link_statuses(),

@@ -133,6 +133,9 @@ impl NodeProcess {
         } else if self.setup.settings.core.awaits_restore && !is_creator && self.mode != StartMode::Restored {
             self.tasks.spawn(warn_if_ring_is_open(self.handle.clone(), ring, self.client_addr));
         }
+        if is_creator {
+            self.tasks.spawn(self.former_backups.settle(self.api.clone()));
+        }
         let role = if is_creator { "creator" } else { "member" };
         let client = self.client_addr;
         let next = format!("kvnode --endpoint {client} status");

@@ -17,6 +17,7 @@ use messages::compat::Level;
 use ring::{NodeId, NodeKind, NodeRef};
 use runtime::event_loop::Clock;
 use runtime::wal::{self, WalPort, WalSizes, WalThreads};
+use service::backup::schedule::former::FormerBackups;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -46,6 +47,8 @@ pub(super) struct Loaded {
     pub(super) disk: Option<Arc<DiskStats>>,
     /// Set if the directory is damaged or outdated. The core is then that of a gateway.
     pub(super) repair: Option<Repair>,
+    /// Unless they are absent, a ring that the core creates awaits a restore.
+    pub(super) former_backups: FormerBackups,
 }
 
 /// What was read from a data directory.
@@ -69,10 +72,13 @@ pub(super) fn lock(path: &Path) -> Result<DataDir, RunError> {
 
 /// Creates the core, and answers probes on the client port for as long as that takes.
 pub(super) async fn load(dir: Option<DataDir>, setup: &Setup, sockets: &Sockets) -> Result<Loaded, RunError> {
+    let former_backups = look_for_backups(dir.as_ref(), setup).await;
+    let awaits_restore = setup.settings.core.awaits_restore || former_backups != FormerBackups::Absent;
     let (percent, progress) = watch::channel(0);
     let loaded_bytes = Arc::new(AtomicU64::new(0));
     let loader = Loader {
-        config: setup.settings.core.clone(),
+        config: Config { awaits_restore, ..setup.settings.core.clone() },
+        former_backups,
         addr: sockets.addr,
         client_addr: sockets.client_addr,
         percent,
@@ -114,8 +120,20 @@ pub(super) async fn load(dir: Option<DataDir>, setup: &Setup, sockets: &Sockets)
     }
 }
 
+/// Looks only if that can decide whether a new ring is closed, so that a silent destination delays no member's restart.
+async fn look_for_backups(dir: Option<&DataDir>, setup: &Setup) -> FormerBackups {
+    let Some(backup) = &setup.settings.backup else { return FormerBackups::Absent };
+    let is_member =
+        dir.and_then(DataDir::recent_node_record).is_some_and(|node| node.ring.is_some() && !node.has_left);
+    if is_member || setup.settings.core.awaits_restore {
+        return FormerBackups::Absent;
+    }
+    FormerBackups::look(&backup.location).await
+}
+
 struct Loader {
     config: Config,
+    former_backups: FormerBackups,
     addr: SocketAddr,
     client_addr: SocketAddr,
     percent: watch::Sender<u64>,
@@ -131,9 +149,17 @@ impl Loader {
 
     fn without_wal(&self, kind: NodeKind) -> Result<Loaded, RunError> {
         let (node, clock) = (NodeRef { id: NodeId::new(kind, random()?), addr: self.addr }, Clock::start());
-        let config = self.config_with(clock);
-        let core = DhtNode::new(config, node, Some(self.client_addr), random()?, clock.now());
-        Ok(Loaded { core, node, clock, is_restored: false, wal: None, disk: None, repair: None })
+        let core = DhtNode::new(self.config_with(clock), node, Some(self.client_addr), random()?, clock.now());
+        Ok(Loaded {
+            core,
+            node,
+            clock,
+            is_restored: false,
+            wal: None,
+            disk: None,
+            repair: None,
+            former_backups: self.former_backups,
+        })
     }
 
     fn gateway(&self, repair: Repair) -> Result<Loaded, RunError> {
@@ -224,7 +250,16 @@ impl Loader {
         let disk = Arc::new(DiskStats::new(dir.path().to_owned(), began.elapsed()));
         let wal = wal::start(wal, sizes, Arc::clone(&disk)).map_err(RunError::internal)?;
         let is_restored = summary.node.is_some_and(|node| node.ring.is_some());
-        Ok(Loaded { core, node, clock, is_restored, wal: Some(wal), disk: Some(disk), repair: None })
+        Ok(Loaded {
+            core,
+            node,
+            clock,
+            is_restored,
+            wal: Some(wal),
+            disk: Some(disk),
+            repair: None,
+            former_backups: self.former_backups,
+        })
     }
 }
 

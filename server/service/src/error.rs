@@ -65,7 +65,7 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
         Failure::AwaitingRestore => Diagnostic::new(
             errors::NODE_NOT_READY,
             "the ring awaits a restore; nothing was applied",
-            "it was created with --await-restore, and no backup has been restored into it yet",
+            "it is new, and was created with --await-restore or with a --backup-to that may hold backups",
             format!("retry; an administrator has to {AWAITED_RESTORE_FIX}"),
         ),
         Failure::Stalled => Diagnostic::new(

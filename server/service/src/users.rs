@@ -55,20 +55,21 @@ pub async fn follow(api: Api) {
 async fn follow_records(api: &Api) {
     let access = &api.info.access;
     access.forget_ring_users();
-    // After a restart, the status shows an unfinished restore only once the replicas have applied their logs.
-    let mut may_await_restore = api.info.settings.core.awaits_restore;
-    let feature_level = loop {
+    let (feature_level, ring) = loop {
         match api.node_status().await {
             // Without a copy, the node tells the users of the backup to retry, instead of refusing their tokens.
             Ok(status) if status.availability.awaits_restore => {
-                may_await_restore = true;
-                tokio::time::sleep(RESTORE_POLL_INTERVAL).await;
+                tokio::time::sleep(RESTORE_POLL_INTERVAL).await
             }
-            Ok(status) if status.phase == Phase::Member => break status.durability.feature_level,
+            Ok(status) if status.phase == Phase::Member => {
+                break (status.durability.feature_level, status.ring);
+            }
             Ok(_) => tokio::time::sleep(JOIN_POLL_INTERVAL).await,
             Err(_) => return,
         }
     };
+    // After a restart, the status shows an unfinished restore only once the replicas have applied their logs.
+    let may_await_restore = ring.is_some_and(dht::is_marked_for_restore);
     if !feature_level.has(Capability::RingCollection) {
         access.update_ring_users([]);
     }

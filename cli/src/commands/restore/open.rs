@@ -13,8 +13,8 @@ use serde_json::json;
 /// Open a ring that awaits a restore, without any data.
 #[derive(Debug, Args)]
 #[command(
-    long_about = "Open a ring that awaits a restore, without any data.\n\nA ring that was created with --await-restore serves \
-    no client until 'kvnode restore' or this command has run. The keys that an unfinished restore has loaded are discarded. \
+    long_about = "Open a ring that awaits a restore, without any data.\n\nA new ring that has --await-restore, or \
+    finds backups in --backup-to, serves no client until 'kvnode restore' or this command has run. The keys that an unfinished restore has loaded are discarded. \
     A ring that is open already is not changed. The user needs to administer the ring and to write all keys.",
     after_help = "Examples:\n  kvnode open\n  kvnode open --endpoint 10.2.1.3 -o json"
 )]

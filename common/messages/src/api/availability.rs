@@ -35,4 +35,6 @@ pub struct AvailabilityStatus {
     pub partitions_unserved: usize,
     /// Whether the ring is closed to clients until a backup has been restored into it.
     pub awaits_restore: bool,
+    /// Whether the ring awaits a restore, and one has begun.
+    pub is_restore_begun: bool,
 }

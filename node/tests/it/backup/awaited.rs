@@ -1,4 +1,4 @@
-//! `--await-restore`, `kvnode open`, and the refusal of a ring that a client has reached first.
+//! `--await-restore`, a new ring that finds backups, `kvnode open`, and the refusal of a ring that a client has reached first.
 
 use crate::common::folder::Folder;
 use crate::common::launch::{self, Requests, wait};
@@ -7,6 +7,7 @@ use crate::dns::{SERVFAIL, look_up};
 use client::{Client, v1};
 use harness::address::{address, addresses};
 use harness::process::Node;
+use std::fs;
 
 const HEARTBEAT: (&str, &str, &str) = ("PUT", "/v1/kvnode/heartbeat", r#"{"address": "10.2.1.7"}"#);
 
@@ -112,6 +113,43 @@ fn a_ring_is_opened_without_data_and_then_names_what_keeps_a_restore_out() {
     {
         refused.fails(4, part);
     }
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn a_new_ring_that_finds_backups_awaits_their_restore_even_if_the_destination_appears_late() {
+    let folder = Folder::new("former-backups");
+    let start = || folder.rooted_nodes(&[address()]).flags(&["--backup-to", "saved"]).start_node().unwrap();
+    fs::create_dir(folder.path("saved")).unwrap();
+    let old = start();
+    folder.root(&old, "put balance 100").ok();
+    folder.root(&old, "backup --now").ok();
+    old.kill().unwrap();
+
+    let prompt = start();
+    fs::rename(folder.path("saved"), folder.path("unmounted")).unwrap();
+    let late = start();
+    late.wait_log("stays closed until it can look for backups", launch::TIMEOUT).unwrap();
+    fs::rename(folder.path("unmounted"), folder.path("saved")).unwrap();
+    for node in [&prompt, &late] {
+        node.wait_log("because the destination has backups", launch::TIMEOUT).unwrap();
+        folder.root(node, "get balance --timeout 1s").fails(5, "awaits a restore");
+    }
+    folder.root(&late, "restore saved").ok();
+    assert_eq!(folder.root(&late, "get balance").ok(), "100");
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn a_new_ring_opens_by_itself_once_it_sees_that_the_destination_is_empty() {
+    let folder = Folder::new("no-former-backups");
+    let node = folder.rooted_nodes(&[address()]).flags(&["--backup-to", "saved"]).start_node().unwrap();
+    wait("the status says why the ring is closed", || {
+        let status = folder.root(&node, "status").out;
+        status.contains("awaits a restore") && status.contains("check that the directory exists")
+    });
+    fs::create_dir(folder.path("saved")).unwrap();
+    wait("the ring opens", || folder.root(&node, "put k v").code == Some(0));
 }
 
 #[tokio::test]
