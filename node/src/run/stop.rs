@@ -158,7 +158,7 @@ impl NodeProcess {
         info!(?signal, "{what}; a second signal exits immediately");
         let hand_over = async {
             // Draining ends every backup.
-            api.save_last_delta().await;
+            api.save_before_stop().await;
             clients.before_exit().await;
             handle.request(Request::Stop).await
         };

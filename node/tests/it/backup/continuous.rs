@@ -1,4 +1,4 @@
-//! `--backup-continuous` with a directory.
+//! Continuous backups with a directory.
 
 use super::{done, path};
 use crate::common::folder::{Folder, on_terminal};
@@ -27,8 +27,8 @@ impl Site {
         Site { folder, destination }
     }
 
-    fn flags(&self) -> [&str; 5] {
-        ["--backup-to", &self.destination, "--backup-continuous", "--backup-every", "1s"]
+    fn flags(&self) -> [&str; 4] {
+        ["--backup-to", &self.destination, "--backup-every", "1s"]
     }
 
     fn files(&self, suffix: &str) -> BTreeSet<String> {
@@ -158,6 +158,67 @@ fn a_node_saves_a_last_delta_when_it_stops() {
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
+fn a_node_that_stops_before_its_first_backup_takes_one_and_logs_up_to_when() {
+    for flag in ["--backup-continuous=true", "--backup-continuous=false"] {
+        let site = Site::new();
+        let mut node = launch::node_with(&["--backup-to", &site.destination, flag]);
+        done(&node, &["put", "only", "v"]);
+        node.signal("TERM").unwrap();
+        node.wait_exit(launch::TIMEOUT).unwrap();
+        let log = node.log();
+        assert!(
+            log.contains("have every write from before the stop") && log.contains("saved_until"),
+            "{log}"
+        );
+        assert_eq!(site.saved_keys(), 1);
+    }
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn nodes_that_stop_together_stay_until_the_last_write_is_saved() {
+    let site = Site::new();
+    let ring = launch::new_ring_at(&addresses::<3>()).flags(&["--backup-to", &site.destination]);
+    let mut nodes = ring.start_nodes().unwrap();
+    nodes[0].wait_fully_replicated().unwrap();
+    done(&nodes[0], &["put", "in the base", "v"]);
+    wait("a node saves the deltas", || nodes.iter().any(|node| node.log().contains(HOLDER)));
+    done(&nodes[0], &["put", "last", "v"]);
+    nodes.sort_by_key(|node| node.log().contains(HOLDER));
+    nodes.iter().for_each(|node| node.signal("TERM").unwrap());
+    for node in &mut nodes {
+        node.wait_exit(launch::TIMEOUT).unwrap();
+        assert!(node.log().contains("have every write from before the stop"), "{}", node.log());
+    }
+    assert_eq!(site.saved_keys(), 2);
+}
+
+#[tokio::test]
+#[ignore = "slow, but in the gate"]
+async fn a_full_node_is_emptied_and_stops_while_its_bucket_is_silent() {
+    let bucket = std::net::TcpListener::bind((address(), 0)).unwrap();
+    let url = format!("http://{}", bucket.local_addr().unwrap());
+    let env = [("AWS_ENDPOINT_URL", &*url), ("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "b")];
+    let flags = ["--backup-to", "s3://b/ring", "--max-memory", "16MiB", "--stop-timeout", "1s"];
+    let mut node = launch::new_ring_at(&[address()]).flags(&flags).env(&env).start_node().unwrap();
+    done(&node, &["open"]);
+    let (kv, mut written) = (super::connect(&node).await, 0);
+    while kv.put(&format!("k/{written}"), super::noise(1, 12_000)).await.is_ok() {
+        written += 1;
+    }
+    assert!(written > 500, "{written} keys are less than a batch");
+    wait("the backup has its buffers", || {
+        !node.http_get("/metrics").unwrap().body.contains("class=\"backups\"} 0\n")
+    });
+    done(&node, &["del", "--prefix", "k/", "--yes"]);
+    assert!(kv.get("k/0").await.unwrap().is_none());
+    node.signal("TERM").unwrap();
+    node.wait_exit(launch::TIMEOUT).unwrap();
+    assert!(node.log().contains("the backups may lack the last writes"), "{}", node.log());
+}
+
+#[test]
 #[ignore = "needs script"]
 fn a_terminal_shows_the_restorable_times_in_both_formats() {
     let site = Site::new();
@@ -261,14 +322,15 @@ fn every_node_knows_the_figure_and_names_those_without_the_setting() {
     let site = Site::new();
     let first = launch::node_with(&site.flags());
     let join = |flags: &[&str]| launch::ready(launch::spawn(address(), &[first.ip()], flags));
-    let (partly, without) = (join(&["--backup-to", &site.destination]), join(&[]));
+    let (partly, without) =
+        (join(&["--backup-to", &site.destination, "--backup-continuous=false"]), join(&[]));
     for key in ["a", "b"] {
         put_and_wait(&first, key);
     }
     for (node, name) in
         [(&first, partly.endpoint()), (&without, partly.endpoint()), (&partly, "this node".into())]
     {
-        wait("the node is named", || reports(node, &format!("--backup-continuous is not set at {name},")));
+        wait("the node is named", || reports(node, &format!("--backup-continuous is off at {name},")));
         wait_saved(node);
     }
     assert_eq!(site.saved_keys(), 2);

@@ -10,12 +10,14 @@ mod chain_record;
 mod chain_view;
 mod claim;
 mod deltas;
+pub mod former;
 pub mod inventory;
 mod open_chain;
 mod proof;
 mod record;
 pub(crate) mod report;
 mod request;
+mod stop;
 mod task;
 mod worker;
 

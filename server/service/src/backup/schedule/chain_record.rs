@@ -79,6 +79,9 @@ pub(super) struct ChainRecord {
     /// Why the holder cannot check that a restore would find the chain.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) doubt: String,
+    /// The revision of the last [request of a stopping node](super::stop) whose earlier writes are saved. Release 0.8 drops it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) answered: Option<u64>,
 }
 
 /// What an attempt of the schedule does.

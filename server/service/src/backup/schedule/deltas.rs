@@ -1,4 +1,4 @@
-//! Takes the deltas of `--backup-continuous`. One node holds the turn, and keeps it until it stops or fails.
+//! Takes the deltas of a continuous backup. One node holds the turn, and keeps it until it stops or fails.
 //!
 //! This turn is separate from that of the full backups, so deltas go on while a base is written, at this node or at another.
 //!
@@ -11,8 +11,7 @@ use super::claim::{self, Claim, Vacancy};
 use super::open_chain::{ChainTask, Discontinued, OpenChain};
 use super::record::{ScheduleRecord, sentence};
 use super::worker::{ChunkReader, Worker};
-use super::{Schedule, has_chains};
-use crate::Api;
+use super::{Schedule, has_chains, stop};
 use crate::backup::CHAIN_ENDED;
 use crate::backup::delta::Delta;
 use core::time::Duration;
@@ -24,7 +23,7 @@ use proto::error::ApiError;
 use ring::RingId;
 use telemetry::moment::Moment;
 use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 use tracing::{debug, info, warn};
 
 /// A holder whose requests hang must soon let another node try. A part of an upload takes 20 s on the slowest link.
@@ -33,13 +32,13 @@ const STUCK_AFTER: Duration = Duration::from_secs(60);
 const INTERVALS_PER_OPENING: u32 = 90;
 /// The same while the node's check of the destination fails. Deltas would go on into a directory that has lost its mount.
 const INTERVALS_PER_DOUBTFUL_OPENING: u32 = 3;
-/// How long the last delta may delay a stop.
-const LAST_DELTA_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why a delta was not saved.
 enum Unsaved {
     /// The ring waits for a base.
     NoChain,
+    /// This node is about to exit, and leaves the turn to the others.
+    Stopping,
     Broken(LinkId, Discontinued),
     Failed(Diagnostic),
 }
@@ -53,19 +52,6 @@ impl From<Diagnostic> for Unsaved {
 impl From<ApiError> for Unsaved {
     fn from(error: ApiError) -> Unsaved {
         Unsaved::Failed(error.diagnostic().clone())
-    }
-}
-
-impl Api {
-    /// If it is this node's turn, saves a last delta and leaves the turn to the others. The node takes it no more.
-    pub async fn save_last_delta(&self) {
-        let view = &self.administration.backups;
-        view.stopping.cancel();
-        let mut holding = view.is_holding.subscribe();
-        let saved = timeout(LAST_DELTA_TIMEOUT, holding.wait_for(|is_holding| !is_holding));
-        if let Some(Err(_)) = self.info.shutdown.run_until_cancelled(saved).await {
-            info!("stopping without a last delta, which takes too long");
-        }
     }
 }
 
@@ -111,13 +97,17 @@ impl Holder<'_> {
             info!(term = record.term, "this node saves the ring's changes");
         }
         loop {
-            let (began, is_last, claim) = (Instant::now(), stopping.is_cancelled(), record.clone());
+            let (began, request, claim) = (Instant::now(), stop::last_request(api), record.clone());
             let result = tokio::select! {
+                biased;
+                () = stopping.cancelled() => Err(Unsaved::Stopping),
                 result = self.save(&mut record) => result,
                 () = claim::renew(api, &claim) => return info!("another node has taken over the deltas"),
             };
             let saved_at = result.map_err(|unsaved| conclude(&mut record, unsaved)).ok();
-            record.is_held &= !is_last;
+            if saved_at.is_some() {
+                record.answered = request;
+            }
             let writes = || {
                 let mut written = record.clone();
                 written.lag_ms = saved_at.map_or(record.lag_ms, |at| at.until(Moment::now()));
@@ -133,7 +123,11 @@ impl Holder<'_> {
                 }
                 None => Instant::now() + record.retry_pause(settings),
             };
-            stopping.run_until_cancelled(sleep_until(next)).await;
+            tokio::select! {
+                () = sleep_until(next) => {}
+                () = stop::request_after(api, request) => {}
+                () = stopping.cancelled() => {}
+            }
         }
     }
 
@@ -220,7 +214,7 @@ impl Holder<'_> {
 /// Logs why no delta was saved, and notes it in `record`.
 fn conclude(record: &mut ChainRecord, unsaved: Unsaved) {
     match unsaved {
-        Unsaved::NoChain => record.is_held = false,
+        Unsaved::NoChain | Unsaved::Stopping => record.is_held = false,
         Unsaved::Broken(link, Discontinued::Damaged(why)) => {
             warn!(
                 code = why.code.code,

@@ -37,7 +37,7 @@ impl Requests {
         !all.is_empty()
     }
 
-    fn add(&self, occasion: Occasion) -> Result<oneshot::Receiver<Outcome>, Diagnostic> {
+    pub(super) fn add(&self, occasion: Occasion) -> Result<oneshot::Receiver<Outcome>, Diagnostic> {
         let ((sender, receiver), mut all) = (oneshot::channel(), self.0.lock());
         all.retain(|(_, caller)| !caller.is_closed());
         if all.len() == WAITING_MAX {
