@@ -50,7 +50,7 @@ enum Command {
     Network(network::Settings),
     /// The clients' latency and the nodes' memory during an encrypted backup of --backup-to
     ScheduledBackup(scheduled_backup::Settings),
-    /// The loss in a disaster with --backup-continuous, and what its deltas cost
+    /// The loss in a disaster with continuous backups, and what its deltas cost
     ContinuousBackup(continuous_backup::Settings),
     /// Idle CPU time with a thousand agents, the time from a failure to DNS, and an agent's memory compared with Consul's; needs `ulimit -n 20000`
     Agents(agents::Settings),

@@ -82,6 +82,13 @@ impl Args for ServerFlags {
                         arg.value_name(name).action(ArgAction::Append)
                     }
                     Some(name) => arg.value_name(name),
+                    None if s.default == "true" => arg
+                        .action(ArgAction::Set)
+                        .value_parser(clap::value_parser!(bool))
+                        .value_name("BOOL")
+                        .num_args(0..=1)
+                        .require_equals(true)
+                        .default_missing_value("true"),
                     None => arg.action(ArgAction::SetTrue),
                 })
             })

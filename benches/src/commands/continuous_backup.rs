@@ -1,4 +1,4 @@
-//! What `--backup-continuous` loses in a disaster and what it costs, for three memory-only nodes that save to a directory.
+//! What a continuous backup loses in a disaster and what it costs, for three memory-only nodes that save to a directory.
 //!
 //! The directory is created only after the latency without backups was measured. Values do not compress, and the small writes are
 //! spread over all large keys, so that every part of the data changes.
@@ -185,8 +185,9 @@ pub(crate) fn run(settings: &Settings) -> Res<()> {
     let (directory, limit) = (folder.join("saved"), format!("{}MB", 3 * settings.megabytes + 500));
     let memory = ["--max-memory", &limit];
     let plan = Ring::processes_from(12, 3).flags(&memory);
-    let nodes =
-        plan.flags(&["--backup-to", &directory.to_string_lossy(), "--backup-continuous"]).start_nodes()?;
+    let nodes = plan.flags(&["--backup-to", &directory.to_string_lossy()]).start_nodes()?;
+    // The destination is created later, so the ring cannot see that it has nothing to restore.
+    cli::json(&["open", "--endpoint", &nodes[0].endpoint()])?;
     let client = Client::builder(nodes.iter().map(Node::endpoint)).deadline(TIMEOUT);
     let kv = runtime.block_on(client.connect()).map_err(text)?;
     let mut bench = Bench { runtime, kv, directory, keys: Keys::new(1, count) };

@@ -111,7 +111,15 @@ pub(crate) fn run(settings: &Settings) -> Res<()> {
     let credential = kvnode(&["secret", "credential", "--token", &kvnode(&["secret", "root-token"])?])?;
 
     let limit = format!("{}MiB", settings.max_memory_mib);
-    let flags = ["--backup-to", destination, "--backup-every", "5s", "--max-memory", &limit];
+    let flags = [
+        "--backup-to",
+        destination,
+        "--backup-continuous=false",
+        "--backup-every",
+        "5s",
+        "--max-memory",
+        &limit,
+    ];
     let nodes = Ring::processes_from(12, 3).env(&env).flags(&flags).spawn_nodes()?;
     let client = Client::builder(nodes.iter().map(Node::endpoint)).token(&credential).deadline(TIMEOUT);
     let kv = until("the ring has all its replicas", TIMEOUT, || {
@@ -119,6 +127,8 @@ pub(crate) fn run(settings: &Settings) -> Res<()> {
         let status = runtime.block_on(kv.status()).map_err(text)?;
         ensure(status.tolerated_failures == 1, || status.findings.join("; ")).map(|()| kv)
     })?;
+    // The destination is created later, so the ring cannot see that it has nothing to restore.
+    kvnode(&["open", "--endpoint", &nodes[0].endpoint()])?;
     runtime.block_on(preload(&kv, keys))?;
 
     println!(

@@ -91,8 +91,8 @@ impl BackupSettings {
         let location = |text: &str| (!text.is_empty()).then(|| Location::parse(text)).transpose();
         let location = checked(layers, "backup-to", location)?;
         let is_continuous = checked(layers, "backup-continuous", parse::boolean)?;
-        if is_continuous && location.is_none() {
-            let (_, origin) = layers.get("backup-continuous");
+        let (_, origin) = layers.get("backup-continuous");
+        if is_continuous && location.is_none() && *origin != Origin::Default {
             return Err(Diagnostic::new(
                 errors::SETTING_INVALID,
                 format!("the setting backup-continuous (from {origin}) needs a destination"),
@@ -137,11 +137,12 @@ mod tests {
     }
 
     #[test]
-    fn a_continuous_backup_needs_a_destination_and_has_a_delta_at_least_every_ten_seconds() {
+    fn a_continuous_backup_is_the_default_needs_a_destination_and_has_a_delta_at_least_every_ten_seconds() {
         let (continuous, to) = (("backup-continuous", "true"), ("backup-to", "s3://b"));
         let read = |flags: &[_]| crate::Settings::from_flags(flags).map(|settings| settings.backup.unwrap());
         assert!(read(&[continuous]).unwrap_err().fix.contains("--backup-to"));
-        assert!(!read(&[to]).unwrap().is_continuous);
+        assert!(read(&[to]).unwrap().is_continuous);
+        assert!(!read(&[to, ("backup-continuous", "false")]).unwrap().is_continuous);
         let delta_s =
             |every| read(&[continuous, to, ("backup-every", every)]).unwrap().delta_interval().as_secs();
         assert_eq!([delta_s("1h"), delta_s("2s")], [10, 2]);

@@ -116,14 +116,15 @@ pub const SETTINGS: &[Setting] = &[
         &["KVNODE_BACKUP_TO"],
         "DESTINATION",
         "",
-        "Where the ring saves its backups: s3://BUCKET/PATH, with the usual AWS variables, or a directory that all nodes share; off unless set",
+        "Where the ring saves its backups: s3://BUCKET/PATH, with the usual AWS variables, or a directory that all nodes share; \
+         a new ring that finds backups there awaits a restore; off unless set",
     ),
     setting(
         "backup-every",
         &["KVNODE_BACKUP_EVERY"],
         "TIME",
         "15m",
-        "Interval between the full backups of --backup-to, or with --backup-continuous the shortest one; no file is added while nothing changes",
+        "Shortest interval between the full backups of --backup-to; no file is added while nothing changes",
     ),
     Setting {
         value_name: None,
@@ -131,8 +132,9 @@ pub const SETTINGS: &[Setting] = &[
             "backup-continuous",
             &["KVNODE_BACKUP_CONTINUOUS"],
             "",
-            "false",
-            "Save what has changed to --backup-to every ten seconds, or every --backup-every if that is shorter",
+            "true",
+            "Save what has changed to --backup-to every ten seconds, or every --backup-every if that is shorter; \
+             --backup-continuous=false takes only full backups",
         )
     },
     setting(
@@ -336,7 +338,8 @@ pub const SETTINGS: &[Setting] = &[
             &["KVNODE_AWAIT_RESTORE"],
             "",
             "false",
-            "If this node creates a ring, keep that ring closed to clients until 'kvnode restore' or 'kvnode open' has run",
+            "If this node creates a ring, keep that ring closed to clients until 'kvnode restore' or 'kvnode open' has run, \
+             even if --backup-to has no backups",
         )
     },
     setting(

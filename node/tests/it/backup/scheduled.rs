@@ -33,9 +33,12 @@ fn after_next_backup(node: &Node, directory: &str) -> Vec<Json> {
 fn a_ring_saves_its_changes_and_is_restored_to_a_time() {
     let folder = Folder::new("backup-scheduled");
     let directory = path(&folder, "saved");
-    let flags = ["--backup-to", &directory, "--backup-every", "1s"];
+    let flags = ["--backup-to", &directory, "--backup-every", "1s", "--backup-continuous=false"];
     let (source, target) = (launch::node_with(&flags), launch::node_with(&flags));
     wait("the missing directory is reported", || reports(&source, "check that the directory exists"));
+    for node in [&source, &target] {
+        done(node, &["open"]);
+    }
     fs::create_dir(&directory).unwrap();
     wait("the finding ends", || !reports(&source, "backup"));
     assert_eq!((fs::read_dir(&directory).unwrap().count(), metric(&source, "failure")), (0, 0.0));
@@ -70,6 +73,7 @@ fn the_last_success_and_failure_outlast_a_restart() {
     let start =
         |flags: &[&str]| launch::ready(launch::spawn(ip, &[], &[&["--data-dir", &data], flags].concat()));
     let node = start(&["--backup-to", &missing]);
+    done(&node, &["open"]);
     done(&node, &["put", "k", "v"]);
     done(&node, &["backup", &path(&folder, "manual")]);
     wait("the failure is reported", || reports(&node, "the last backup failed"));
@@ -110,11 +114,8 @@ fn with_a_secret_an_unencrypted_backup_is_read_only_if_it_is_named() {
 }
 
 #[test]
-fn list_without_a_destination_is_still_the_name_of_a_file() {
-    let (folder, node) = (Folder::new("backup-named-list"), launch::node());
-    done(&node, &["put", "k", "v", "--collection", "jobs"]);
-    let args = ["backup", "list", "--collection", "jobs", "--endpoint", &node.endpoint()];
-    let out = launch::kvnode().current_dir(folder.path("")).args(args).output().unwrap();
-    assert!(String::from_utf8_lossy(&out.stderr).contains("backup list DESTINATION"), "{out:?}");
-    assert_eq!(done(&node, &["backup", "verify", &path(&folder, "list")])["only_collection"], "jobs");
+fn list_without_a_destination_writes_nothing() {
+    let (folder, node) = (Folder::new("backup-bare-list"), launch::node());
+    folder.run_as("", &node, "backup list").fails(2, "DESTINATION");
+    assert!(!folder.path("list").exists());
 }

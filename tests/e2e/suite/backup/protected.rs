@@ -65,7 +65,7 @@ impl Minio {
     fn node(&self, user: &str, destination: &str) -> Res<Node> {
         let data = self.folder.join("node").to_string_lossy().into_owned();
         Ring::processes(1)
-            .flags(&["--backup-to", destination, "--data-dir", &data])
+            .flags(&["--backup-to", destination, "--backup-continuous=false", "--data-dir", &data])
             .env(&self.env(user))
             .start_node()
     }

@@ -1,4 +1,4 @@
-//! `--backup-to` with a real S3 server.
+//! The full backups of `--backup-to` with a real S3 server.
 
 use super::proxy::{S3Fault, S3Proxy};
 use super::text;
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// Its path needs escaping in URLs and in XML.
 const DESTINATION: &str = "s3://backups/r&d/ring é+1";
-const FLAGS: [&str; 4] = ["--backup-to", DESTINATION, "--backup-every", "2s"];
+const FLAGS: [&str; 5] = ["--backup-to", DESTINATION, "--backup-every", "2s", "--backup-continuous=false"];
 const TIMEOUT: Duration = Duration::from_secs(150);
 
 type Env<'a> = &'a [(&'a str, &'a str)];
@@ -104,6 +104,8 @@ pub(crate) fn wrong_settings() -> Res<()> {
             .env(&[("KVNODE_BACKUP_TO", DESTINATION), wrong])
             .start_node()?;
         wait_finding(&node.endpoint(), finding, true)?;
+        wait_finding(&node.endpoint(), "awaits a restore", true)?;
+        kvnode(&[], &["open", "--endpoint", &node.endpoint()])?;
         cli::put(&node.endpoint(), "k", "v")?;
         wait_finding(&node.endpoint(), "the last backup failed", true)?;
         ensure(!node.log().contains(s3.env()[2].1) && !node.log().contains("X-Amz"), || node.log())?;

@@ -254,7 +254,7 @@ impl Api {
 
     fn continuous_findings(&self, status: &NodeStatus, others: &[(String, BackupFindings)]) -> Vec<String> {
         if !has_chains(status) {
-            let text = "--backup-continuous saves no deltas at the ring's feature level, so only full backups are taken: see \
+            let text = "--backup-to saves no deltas at the ring's feature level, so only full backups are taken: see \
                         'kvnode upgrade status'";
             return vec![text.to_owned()];
         }
@@ -266,7 +266,7 @@ impl Api {
             all.filter(|(_, has_it)| *has_it == Some(false)).map(|(node, _)| node).collect();
         let partly = named(&without, |node| (*node).to_owned()).map(|nodes| {
             format!(
-                "--backup-continuous is not set at {nodes}, so only the other nodes save deltas, and full backups are still taken \
+                "--backup-continuous is off at {nodes}, so only the other nodes save deltas, and full backups are still taken \
                  every --backup-every: give all nodes the same settings"
             )
         });
