@@ -80,6 +80,12 @@ impl BackupEntry {
             }
     }
 
+    /// The name, the version and the TTL of a plain key that has a TTL.
+    pub fn expiring(&self) -> Option<(&Key, Index, u64)> {
+        let BackupEntry::Key { key, version, ttl_ms, .. } = self else { return None };
+        Some((key, *version, (*ttl_ms)?))
+    }
+
     /// The highest version or revision in it.
     pub fn version(&self) -> Index {
         match self {

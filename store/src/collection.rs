@@ -64,6 +64,7 @@ use revision_log::{ChangedKey, RevisionLog};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use txn::ScanLimit;
+use write::PendingRevision;
 
 /// What a key counts, excluding its own bytes and its versions. Quotas depend on it, so it never changes.
 const KEY_BYTES: usize = 100;
@@ -148,6 +149,9 @@ pub enum CollectionEdit {
         /// The lease's TTL.
         ttl_s: u64,
     },
+    /// Like [`CollectionEdit::LiveTxn`], in a commit that also writes plain keys. It marks its revision as *joint*, because the
+    /// collection's history shows only a part of that commit. Needs feature level 7.
+    JointTxn(Txn),
 }
 
 impl CollectionEdit {
@@ -155,7 +159,9 @@ impl CollectionEdit {
     #[inline]
     pub fn txn(&self) -> Option<&Txn> {
         match self {
-            CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) => Some(txn),
+            CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) | CollectionEdit::JointTxn(txn) => {
+                Some(txn)
+            }
             CollectionEdit::Grant { .. }
             | CollectionEdit::GrantForKeys { .. }
             | CollectionEdit::Revoke { .. }
@@ -167,7 +173,9 @@ impl CollectionEdit {
     #[inline]
     pub fn txn_mut(&mut self) -> Option<&mut Txn> {
         match self {
-            CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) => Some(txn),
+            CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) | CollectionEdit::JointTxn(txn) => {
+                Some(txn)
+            }
             CollectionEdit::Grant { .. }
             | CollectionEdit::GrantForKeys { .. }
             | CollectionEdit::Revoke { .. }
@@ -184,6 +192,7 @@ impl CollectionEdit {
             }
             CollectionEdit::Txn(_)
             | CollectionEdit::LiveTxn(_)
+            | CollectionEdit::JointTxn(_)
             | CollectionEdit::Revoke { .. }
             | CollectionEdit::Compact { .. } => None,
         }
@@ -196,6 +205,7 @@ impl CollectionEdit {
             CollectionEdit::Compact { .. } => true,
             CollectionEdit::Txn(_)
             | CollectionEdit::LiveTxn(_)
+            | CollectionEdit::JointTxn(_)
             | CollectionEdit::Grant { .. }
             | CollectionEdit::GrantForKeys { .. }
             | CollectionEdit::Revoke { .. } => false,
@@ -208,6 +218,13 @@ impl CollectionEdit {
             && !txn.is_cheap()
         {
             *self = CollectionEdit::LiveTxn(core::mem::take(txn));
+        }
+    }
+
+    /// Turns a transaction into a [`CollectionEdit::JointTxn`].
+    pub fn mark_joint(&mut self) {
+        if let Some(txn) = self.txn_mut() {
+            *self = CollectionEdit::JointTxn(core::mem::take(txn));
         }
     }
 
@@ -224,7 +241,9 @@ impl CollectionEdit {
     /// Whether a node accepts this edit even when its memory is full.
     pub fn is_allowed_when_full(&self) -> bool {
         match self {
-            CollectionEdit::Txn(t) | CollectionEdit::LiveTxn(t) => t.is_allowed_when_full(),
+            CollectionEdit::Txn(t) | CollectionEdit::LiveTxn(t) | CollectionEdit::JointTxn(t) => {
+                t.is_allowed_when_full()
+            }
             CollectionEdit::Grant { .. } | CollectionEdit::GrantForKeys { .. } => false,
             CollectionEdit::Revoke { .. } | CollectionEdit::Compact { .. } => true,
         }
@@ -386,8 +405,16 @@ impl Collection {
     ) -> Result<EditResult, StoreError> {
         let (mut txn, was_settled, changes) = (None, self.is_settled(), self.changes.len());
         match edit {
-            CollectionEdit::Txn(t) => txn = Some(self.txn(index, t, ScanLimit::StoredKeys, observer)?),
-            CollectionEdit::LiveTxn(t) => txn = Some(self.txn(index, t, ScanLimit::LiveKeys, observer)?),
+            CollectionEdit::Txn(t) => {
+                txn = Some(self.txn(PendingRevision::new(index, observer), t, ScanLimit::StoredKeys)?);
+            }
+            CollectionEdit::LiveTxn(t) => {
+                txn = Some(self.txn(PendingRevision::new(index, observer), t, ScanLimit::LiveKeys)?);
+            }
+            CollectionEdit::JointTxn(t) => {
+                let pending = PendingRevision { is_joint: true, ..PendingRevision::new(index, observer) };
+                txn = Some(self.txn(pending, t, ScanLimit::LiveKeys)?);
+            }
             CollectionEdit::Grant { lease, ttl_s } | CollectionEdit::GrantForKeys { lease, ttl_s } => {
                 if self.leases.contains_key(lease) {
                     return Err(StoreError::LeaseExists);

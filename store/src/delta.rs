@@ -38,6 +38,11 @@ pub enum ListedScope {
 }
 
 impl BackupChange {
+    /// The entry that it puts, if it does.
+    pub fn entry(&self) -> Option<&BackupEntry> {
+        if let BackupChange::Put(entry) = self { Some(entry) } else { None }
+    }
+
     /// An upper bound of its encoded size.
     pub fn size_bytes(&self) -> usize {
         let names_bytes = match self {

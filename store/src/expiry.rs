@@ -199,6 +199,11 @@ impl ExpiryTimers {
         }
     }
 
+    /// A lower bound of the time since a key was written with this version and a TTL.
+    pub fn key_age_ms(&self, now: Time, version: Index) -> u64 {
+        self.key_starts.age_ms(now, version)
+    }
+
     /// Whether the next renewal of this lease has to be logged.
     pub fn is_checkpointed(&self, lease: &Expiring) -> bool {
         self.timers.get(lease).is_some_and(|timer| timer.is_checkpointed)

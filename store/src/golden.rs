@@ -2,6 +2,7 @@
 //! data directories hold them. Once released, `golden/level-2.txt` is never regenerated.
 
 mod increments;
+mod joint_revisions;
 mod level_3;
 mod level_4;
 mod level_5;

@@ -207,6 +207,8 @@ catalogue! {
     REVISION_NOT_FOUND = "KV-COL-011", NotFound, 404, NotFound, NotDone;
     /// The lock was still taken when `kvnode lock --wait` gave up. The command has not run.
     LOCK_TAKEN = "KV-COL-012", Aborted, 409, LockTaken, NotDone;
+    /// The revision's transaction also wrote plain keys, so an undo would take back only a part of it.
+    UNDO_PARTIAL = "KV-COL-060", FailedPrecondition, 409, Condition, NotDone;
     /// An expression, or the field of an index, is malformed or too complex.
     EXPRESSION_MALFORMED = "KV-FIND-001", InvalidArgument, 400, Usage, NotDone;
     /// The ring or the key space has the most indexes that it may have.
@@ -373,6 +375,10 @@ catalogue! {
     BACKUP_AMBIGUOUS = "KV-BAK-023", InvalidArgument, 400, Usage, NotDone;
     /// The file holds a backup that the new one cannot take the place of.
     BACKUP_NOT_REPLACED = "KV-BAK-055", FailedPrecondition, 409, Condition, NotDone;
+    /// The export lacks its end, and `--partial` was not given.
+    EXPORT_INCOMPLETE = "KV-BAK-060", InvalidArgument, 400, Storage, NotDone;
+    /// The export would replace another ring's export, or a file with keys by one without any.
+    EXPORT_WOULD_REPLACE = "KV-BAK-061", FailedPrecondition, 409, Condition, NotDone;
     /// Another process uses the data directory.
     DATA_LOCKED = "KV-DATA-001", FailedPrecondition, 409, Storage, NotDone;
     /// The path is not a kvnode data directory: it is missing, or holds other files.

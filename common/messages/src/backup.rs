@@ -80,6 +80,10 @@ pub enum BackupOpResult {
     },
     /// To `Changes`.
     Changes(ChangesPage),
+    /// Like `Page`, with the milliseconds that are left for each key with a TTL, in order. Needs protocol 9.
+    ExpiringPage(BackupPage, Vec<u64>),
+    /// The same for `Changes`.
+    ExpiringChanges(ChangesPage, Vec<u64>),
 }
 
 impl BackupOpResult {
@@ -89,6 +93,10 @@ impl BackupOpResult {
             BackupOpResult::Pinned(_, pin) => 24 * (pin.locked_by.len() + pin.commits.len()),
             BackupOpResult::Page(page) => page.entries.iter().map(BackupEntry::size_bytes).sum(),
             BackupOpResult::Changes(page) => page.size_bytes(),
+            BackupOpResult::ExpiringPage(page, left_ms) => {
+                page.entries.iter().map(BackupEntry::size_bytes).sum::<usize>() + 10 * left_ms.len()
+            }
+            BackupOpResult::ExpiringChanges(page, left_ms) => page.size_bytes() + 10 * left_ms.len(),
             BackupOpResult::Progress { .. } => size_of::<PartitionProgress>(),
             BackupOpResult::Confirmed(_)
             | BackupOpResult::Inspected { .. }

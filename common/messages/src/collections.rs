@@ -43,7 +43,12 @@ pub enum Query {
     /// Like [`Query::Lease`], with one page of its keys. Below protocol 7 it is sent as that query. Later pages name the revision
     /// of the first, and the last key so far.
     LeaseKeysAfter(LeaseId, Option<(Index, Key)>),
+    /// Those of these revisions whose commits also wrote plain keys. Needs feature level 7.
+    JointRevisions(Vec<Index>),
 }
+
+/// The most revisions in a [`Query::JointRevisions`].
+pub const JOINT_REVISIONS_MAX: usize = 512;
 
 impl Query {
     /// The size of its transaction. Other queries are small.
@@ -97,6 +102,8 @@ pub enum QueryData {
         /// The lease, with one page of keys.
         view: LeaseView,
     },
+    /// To [`Query::JointRevisions`].
+    JointRevisions(Vec<Index>),
 }
 
 impl QueryResult {
@@ -106,6 +113,7 @@ impl QueryResult {
             QueryData::Page(page) => page.items.iter().map(CollectionItem::size_bytes).sum(),
             QueryData::Changes { revisions, .. } => revisions.iter().map(RevisionEvents::size_bytes).sum(),
             QueryData::Leases(leases) | QueryData::LeasePage { leases, .. } => 8 * leases.len(),
+            QueryData::JointRevisions(revisions) => 10 * revisions.len(),
             QueryData::Lease(None) => 0,
             QueryData::Lease(Some(view)) | QueryData::LeaseKeyPage { view, .. } => {
                 view.keys.iter().map(|k| 8 + k.as_bytes().len()).sum()

@@ -157,6 +157,11 @@ pub enum Capability {
 
     /// A granted prefix other than the empty one covers only plain keys, and not the collections whose names have it.
     PlainPrefixes,
+
+    /// The pages of a backup say when their keys expire.
+    BackupExpiry,
+    /// A collection marks the revisions whose commits also wrote plain keys.
+    JointRevisions,
 }
 
 /// What a capability depends on.
@@ -196,6 +201,7 @@ impl Capability {
             | Self::SlowDiskGreetings
             | Self::LeasePages => Need::Protocol(Protocol::V7),
             Self::SheddingIntoReserve | Self::DisputedHandovers => Need::Protocol(Protocol::V8),
+            Self::BackupExpiry => Need::Protocol(Protocol::V9),
 
             Self::DurableNodes | Self::BalancedPlacement | Self::Patches | Self::Backups => {
                 Need::Level(Level::L1)
@@ -223,6 +229,7 @@ impl Capability {
             Self::SafeUpdates | Self::ScalarisCommitPoints => Need::Level(Level::L7),
             Self::PeerTokens => Need::Level(Level::L7),
             Self::PlainPrefixes => Need::Level(Level::L7),
+            Self::JointRevisions => Need::Level(Level::L7),
         }
     }
 

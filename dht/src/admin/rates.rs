@@ -43,7 +43,7 @@ impl CollectionRates {
             | Query::Txn(_)
             | Query::Renew(_)
             | Query::Versions(..) => self.count(name),
-            Query::Changes { .. } | Query::Summary => {}
+            Query::Changes { .. } | Query::Summary | Query::JointRevisions(_) => {}
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::Operations;
 use crate::gateway::GatewayOp;
+use core::mem::take;
 use messages::api::backup::BackupReply;
 use messages::backup::{BackupOp, BackupOpResult};
 use messages::chain::{ChangesPage, ChangesRequest, DeltaSource};
@@ -32,6 +33,15 @@ pub(super) struct EntrySources {
     unread: BTreeMap<PartitionId, EntrySource>,
     /// What the current request has read.
     entries: Vec<BackupEntry>,
+    left_ms: BTreeMap<Key, u64>,
+}
+
+/// Pairs the keys with a TTL among the entries of a page with the times that came with it.
+fn by_key<'a>(
+    entries: impl Iterator<Item = &'a BackupEntry>,
+    left_ms: Vec<u64>,
+) -> impl Iterator<Item = (Key, u64)> {
+    entries.filter_map(BackupEntry::expiring).map(|(key, ..)| key.clone()).zip(left_ms)
 }
 
 impl EntrySources {
@@ -71,6 +81,7 @@ pub(super) struct ChangeSources {
     unread: BTreeMap<PartitionId, NodeSources>,
     /// What the current request has read.
     changes: Vec<BackupChange>,
+    left_ms: BTreeMap<Key, u64>,
 }
 
 impl ChangeSources {
@@ -137,6 +148,17 @@ impl Sources {
         match (self, result) {
             (Sources::Entries(all), BackupOpResult::Page(page)) => all.on_page(partition, page),
             (Sources::Changes(all), BackupOpResult::Changes(page)) => all.on_page(partition, page)?,
+            (Sources::Entries(all), BackupOpResult::ExpiringPage(page, left_ms)) => {
+                // The backup of one collection must not carry the names of plain keys.
+                if all.collection.is_none() {
+                    all.left_ms.extend(by_key(page.entries.iter(), left_ms));
+                }
+                all.on_page(partition, page);
+            }
+            (Sources::Changes(all), BackupOpResult::ExpiringChanges(page, left_ms)) => {
+                all.left_ms.extend(by_key(page.changes.iter().filter_map(BackupChange::entry), left_ms));
+                all.on_page(partition, page)?;
+            }
             (_, _) => return None,
         }
         Some(())
@@ -153,12 +175,16 @@ impl Sources {
     pub(super) fn take_reply(&mut self) -> BackupReply {
         let is_last = self.is_exhausted();
         match self {
-            Sources::Entries(all) => {
-                BackupReply::Entries { entries: core::mem::take(&mut all.entries), is_last }
-            }
-            Sources::Changes(all) => {
-                BackupReply::Changes { changes: core::mem::take(&mut all.changes), is_last }
-            }
+            Sources::Entries(all) => BackupReply::Entries {
+                entries: take(&mut all.entries),
+                left_ms: take(&mut all.left_ms),
+                is_last,
+            },
+            Sources::Changes(all) => BackupReply::Changes {
+                changes: take(&mut all.changes),
+                left_ms: take(&mut all.left_ms),
+                is_last,
+            },
         }
     }
 }

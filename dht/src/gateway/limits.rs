@@ -107,7 +107,8 @@ pub(crate) fn check_edit(
 /// The reason to reject a query of this collection, if there is one.
 pub(crate) fn check_query(ctx: &Context, collection: &Key, query: &Query) -> Option<Failure> {
     let is_too_new = matches!(query, Query::Summary) && !ctx.all_have(Capability::CollectionSummaries)
-        || matches!(query, Query::Versions(..)) && !ctx.all_have(Capability::Documents);
+        || matches!(query, Query::Versions(..)) && !ctx.all_have(Capability::Documents)
+        || matches!(query, Query::JointRevisions(_)) && !ctx.ring_has(Capability::JointRevisions);
     check(&ctx.config, collection, None).or(is_too_new.then_some(Failure::UpgradeNotFinished))
 }
 

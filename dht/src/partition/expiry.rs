@@ -114,6 +114,19 @@ impl Partition {
         }
     }
 
+    /// What is left now of the TTL that a key had at a backup's cut, where it had this version. It is never too little.
+    pub(crate) fn pinned_ttl_ms(&self, ctx: &Context, key: &Key, version: Index, ttl_ms: u64) -> u64 {
+        if self.records.runs_ttl_of(key, version)
+            && let Some(left) = self.ttl(ctx, key)
+        {
+            return u64::try_from(left.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
+        }
+        // That TTL has no timer: it has ended since the cut, or its write is still in a lock.
+        let age_ms =
+            self.expiry.timers.as_ref().map_or(0, |timers| timers.key_age_ms(ctx.running_time, version));
+        ttl_ms.saturating_sub(age_ms.max(self.records.logged_age_ms(version)))
+    }
+
     /// The remaining time of a lease, which is zero if it does not exist. `None` while its expiry is proposed.
     pub(super) fn lease_remaining(&self, ctx: &Context, name: &Key, id: LeaseId) -> Option<Duration> {
         match self.records.collections().get(name).lease(id) {
@@ -386,7 +399,8 @@ impl Partition {
             }
         }
         let is_due = !expiry.is_checking && expiry.paused_until <= now && timers.is_due(now, &self.records);
-        expiry.timers.take_if(|timers| timers.is_empty());
+        // A backup may still ask for the ages of the keys that have expired since its cut.
+        expiry.timers.take_if(|timers| timers.is_empty() && !self.records.has_backup_pins());
         if is_due {
             expiry.is_checking = true;
             self.queue_read_after(AttemptCaller::internal(ctx.me), ReadTarget::Expiry(now), self.log.last());

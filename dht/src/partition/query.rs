@@ -87,6 +87,7 @@ impl Partition {
             | Query::LeasesAfter(_)
             | Query::Txn(_)
             | Query::Summary
+            | Query::JointRevisions(_)
             | Query::Versions(..) => false,
         };
         // The lease is still in the records, but a renewal could no longer save it.
@@ -122,6 +123,7 @@ impl Partition {
             Query::Changes { after, include_previous } => {
                 return self.answer_watch(ctx, caller, name, *after, *include_previous);
             }
+            Query::JointRevisions(among) => collection.joint_revisions(among).map(QueryData::JointRevisions),
             Query::Txn(txn) => collection.read_txn(txn).map(QueryData::Txn),
             Query::LeasesAfter(after) => Ok(self.lease_page(&name, *after)),
             Query::Leases => Ok(QueryData::Leases(collection.leases().map(|(id, _)| id).collect())),

@@ -9,11 +9,14 @@ use crate::partition::AttemptCaller;
 use core::time::Duration;
 use messages::backup::{BackupOp, BackupOpResult};
 use messages::chain::{ChangesPage, ChangesRequest, DeltaSource};
+use messages::compat::Capability;
 use messages::message::AttemptResult;
 use ring::{PartitionId, Time};
 use std::collections::BTreeMap;
 use store::Records;
+use store::backup::BackupEntry;
 use store::chain::{DeltaCursor, DeltaPageBuilder};
+use store::delta::BackupChange;
 
 /// How long pins outlive the last operation of their backup.
 const PIN_TTL: Duration = Duration::from_secs(90);
@@ -37,15 +40,26 @@ impl Replicas {
                 ctx.memory.is_watched = true;
                 return false;
             }
-            BackupOp::Changes(request) => {
-                self.read_changes(ctx, request).map_or(BackupOpResult::Lost, BackupOpResult::Changes)
-            }
+            BackupOp::Changes(request) => match self.read_changes(ctx, request) {
+                Some(page) => {
+                    match self.times_left(ctx, caller, page.changes.iter().filter_map(BackupChange::entry)) {
+                        Some(left_ms) => BackupOpResult::ExpiringChanges(page, left_ms),
+                        None => BackupOpResult::Changes(page),
+                    }
+                }
+                None => BackupOpResult::Lost,
+            },
             BackupOp::Page { pin, after, committed } => {
                 let bytes_max = ctx.config.snapshot_chunk_bytes_max;
                 let mut all = self.get(id).map(|p| &p.records).into_iter().chain(self.former.pinned(id));
                 let page =
                     all.find_map(|records| records.pinned_page(*pin, after.as_ref(), committed, bytes_max));
-                page.map_or(BackupOpResult::Lost, BackupOpResult::Page)
+                page.map_or(BackupOpResult::Lost, |page| {
+                    match self.times_left(ctx, caller, page.entries.iter()) {
+                        Some(left_ms) => BackupOpResult::ExpiringPage(page, left_ms),
+                        None => BackupOpResult::Page(page),
+                    }
+                })
             }
             BackupOp::KeepAlive(backup) => {
                 self.pin_deadlines.entry(*backup).and_modify(|at| *at = ctx.now + PIN_TTL);
@@ -59,6 +73,30 @@ impl Replicas {
         };
         caller.respond(ctx, AttemptResult::Backup(Box::new(result)));
         true
+    }
+
+    /// The milliseconds that are left for each pinned key with a TTL. `None` if there is no such key, or the caller is too old.
+    fn times_left<'a>(
+        &self,
+        ctx: &Context,
+        caller: AttemptCaller,
+        entries: impl Iterator<Item = &'a BackupEntry>,
+    ) -> Option<Vec<u64>> {
+        if !ctx.peer_has(caller.node.id, Capability::BackupExpiry) {
+            return None;
+        }
+        let left_ms = entries.filter_map(BackupEntry::expiring).map(|(key, version, ttl_ms)| {
+            let id = ctx.partition(key);
+            match self.get(id) {
+                Some(p) => p.pinned_ttl_ms(ctx, key, version, ttl_ms),
+                // The replica has logged the ages of its keys before it moved away.
+                None => {
+                    let ages_ms = self.former.pinned(id).map(|records| records.logged_age_ms(version));
+                    ttl_ms.saturating_sub(ages_ms.max().unwrap_or(0))
+                }
+            }
+        });
+        Some(Vec::from_iter(left_ms)).filter(|left_ms| !left_ms.is_empty())
     }
 
     fn read_changes(&mut self, ctx: &Context, request: &ChangesRequest) -> Option<ChangesPage> {

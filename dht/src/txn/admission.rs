@@ -49,6 +49,7 @@ pub(super) fn complete_commit(ctx: &Context, request: &mut TxRequest) -> Option<
     let Some(point) = point.or_else(|| point_of_log(ctx, request)) else {
         return Some(Reply::Failed(Failure::PointUnfit));
     };
+    let is_joint = request.may_write() && ctx.ring_has(Capability::JointRevisions);
     let once = request.once.as_mut()?;
     once.point = Some(point);
     if Some(point.ring) != ctx.ring {
@@ -59,7 +60,11 @@ pub(super) fn complete_commit(ctx: &Context, request: &mut TxRequest) -> Option<
     {
         return Some(Reply::Failed(Failure::PointUnfit));
     }
-    complete_collection(ctx, once.collection.as_mut()?)
+    let part = once.collection.as_mut()?;
+    if is_joint && let Some(edit) = &mut part.edit {
+        edit.mark_joint();
+    }
+    complete_collection(ctx, part)
 }
 
 /// The read point of the first key of the log that may be written, or else of its first key. All sendings of a commit must get

@@ -205,6 +205,7 @@ impl Service for GrpcApi {
             | QueryData::Changes { .. }
             | QueryData::Renewed(_)
             | QueryData::Versions(_)
+            | QueryData::JointRevisions(_)
             | QueryData::Txn(_)
             | QueryData::LeasePage { .. }
             | QueryData::LeaseKeyPage { .. }

@@ -426,7 +426,7 @@ impl Caller {
             return Ok(leases);
         }
         match edit {
-            CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) => {
+            CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) | CollectionEdit::JointTxn(txn) => {
                 self.authorize_txn(collection, txn, &mut leases)?
             }
             CollectionEdit::Grant { .. } | CollectionEdit::GrantForKeys { .. } => {}

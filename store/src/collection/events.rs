@@ -1,5 +1,6 @@
 //! The events of a collection's revisions, from which watches are served.
 
+use super::history::JOINT_BIT;
 use super::revision_log::ChangedKey;
 use super::{Collection, IMMEDIATE_KEYS_MAX, KeyEvent, RevisionEvents, StoreError};
 use crate::record::Index;
@@ -45,6 +46,19 @@ impl Collection {
             bytes += all.push_mut(RevisionEvents { revision, events }).size_bytes();
         }
         Ok(all)
+    }
+
+    /// Those of some revisions whose commits also wrote plain keys.
+    pub fn joint_revisions(&self, among: &[Index]) -> Result<Vec<Index>, StoreError> {
+        if among.iter().any(|revision| *revision < self.compacted) {
+            return Err(StoreError::Compacted(self.compacted));
+        }
+        let is_joint = |revision: &Index| {
+            let first = self.changes.since(*revision).next();
+            let found = first.and_then(|change| self.histories.get(&change.key)?.at(*revision));
+            found.is_some_and(|(version, _)| version.sub_revision & JOINT_BIT != 0)
+        };
+        Ok(among.iter().copied().filter(is_joint).collect())
     }
 
     fn is_large(&self, revision: Index) -> bool {

@@ -14,6 +14,8 @@ use serde::{Deserialize, Serialize};
 
 /// What a version counts, excluding its value.
 const VERSION_BYTES: usize = 48;
+/// Set in the sub-revisions of a joint revision. The mark thereby takes no memory, and travels in snapshots with the versions.
+pub(super) const JOINT_BIT: u32 = 1 << 31;
 
 /// The state of a key as written by one revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,7 +23,7 @@ pub struct KeyVersion<V = Option<Value>> {
     pub(crate) mod_revision: Index,
     pub(crate) create_revision: Index,
     pub(super) version: u32,
-    /// The events of a revision are ordered by this, and then by their keys.
+    /// The events of a revision are ordered by this, and then by their keys. It may include [`JOINT_BIT`].
     pub(super) sub_revision: u32,
     pub(super) lease: LeaseId,
     /// `None` is a tombstone.
@@ -32,6 +34,12 @@ pub struct KeyVersion<V = Option<Value>> {
 pub type VersionRef<'a> = KeyVersion<Option<ValueRef<'a>>>;
 
 impl<V> KeyVersion<V> {
+    /// Its place among the events of its revision.
+    #[inline]
+    pub(super) fn place(&self) -> u32 {
+        self.sub_revision & !JOINT_BIT
+    }
+
     #[inline]
     pub(super) fn with_value<W>(&self, value: W) -> KeyVersion<W> {
         let KeyVersion { mod_revision, create_revision, version, sub_revision, lease, .. } = *self;

@@ -23,7 +23,7 @@ pub(crate) struct IncomingCollection {
 }
 
 fn change_of(key: &Key, version: VersionRef<'_>) -> ChangedKey {
-    ChangedKey { revision: version.mod_revision, sub_revision: version.sub_revision, key: key.clone() }
+    ChangedKey { revision: version.mod_revision, sub_revision: version.place(), key: key.clone() }
 }
 
 impl IncomingCollection {

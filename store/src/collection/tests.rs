@@ -395,7 +395,7 @@ fn a_check_that_a_range_is_unmodified_visits_only_the_neighbours_of_modified_key
         let (span, target) = (KeyRange::prefix(prefix.as_bytes()), CompareOperand::ModRevision(bound));
         let txn =
             Txn { compares: vec![Compare { span, relation: Relation::Less, target }], ..Txn::default() };
-        let done = c.txn(4, &txn, txn::ScanLimit::LiveKeys, &mut Unobserved).unwrap();
+        let done = c.txn(PendingRevision::new(4, &mut Unobserved), &txn, txn::ScanLimit::LiveKeys).unwrap();
         assert_eq!(done.succeeded, expected, "{prefix:?} below {bound}");
     }
 }

@@ -10,7 +10,7 @@
 use super::item::{CollectionItem, KeyRange, LeaseId, RangeEnd};
 use super::query::{PageBudget, Projection, RangeQuery, RangeResult};
 use super::update::{PlannedUpdate, PlannedUpdates, Update};
-use super::write::{Observer, PendingRevision};
+use super::write::PendingRevision;
 use super::{Collection, Compare, KeyVersion, StoreError};
 use crate::key::Key;
 use crate::record::Index;
@@ -277,10 +277,9 @@ impl TxnCheck<'_> {
 impl Collection {
     pub(super) fn txn(
         &mut self,
-        index: Index,
+        mut pending: PendingRevision<'_>,
         txn: &Txn,
         limit: ScanLimit,
-        observer: &mut dyn Observer,
     ) -> Result<TxnResult, StoreError> {
         let plan = self.plan(txn);
         let mut check = TxnCheck::new(txn, limit);
@@ -288,11 +287,10 @@ impl Collection {
         if check.has_too_many_stored && !self.purges.is_empty() {
             // The result must not depend on how much this replica has freed.
             let mut steps = usize::MAX;
-            self.settle(&mut steps, observer);
-            return self.txn(index, txn, limit, observer);
+            self.settle(&mut steps, pending.observer);
+            return self.txn(pending, txn, limit);
         }
         checked?;
-        let mut pending = PendingRevision::new(index, observer);
         let done = self.run(&plan, &mut pending, &mut check.updates.all.into_iter());
         if done.is_err() {
             self.violate("a transaction failed after it had passed its check");

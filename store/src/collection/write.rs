@@ -1,6 +1,6 @@
 //! Adds versions to the keys of a collection, and keeps its counters, its leases and its log of revisions in step.
 
-use super::history::KeyTotals;
+use super::history::{JOINT_BIT, KeyTotals};
 use super::revision_log::ChangedKey;
 use super::{Collection, KEY_BYTES, KeyVersion, Lease, LeaseId, VersionRef};
 use crate::key::Key;
@@ -31,6 +31,8 @@ pub(super) struct PendingRevision<'a> {
     pub(super) index: Index,
     /// The sub-revision of the next change.
     pub(super) changes: u32,
+    /// Whether its commit also writes plain keys.
+    pub(super) is_joint: bool,
     pub(super) observer: &'a mut dyn Observer,
     /// The leases that end with their keys, and have lost one.
     pub(super) left_leases: BTreeSet<LeaseId>,
@@ -38,13 +40,13 @@ pub(super) struct PendingRevision<'a> {
 
 impl PendingRevision<'_> {
     pub(super) fn new(index: Index, observer: &mut dyn Observer) -> PendingRevision<'_> {
-        PendingRevision { index, changes: 0, observer, left_leases: BTreeSet::new() }
+        PendingRevision { index, changes: 0, is_joint: false, observer, left_leases: BTreeSet::new() }
     }
 
     /// The tombstone of the next change.
     pub(super) fn next_tombstone(&mut self) -> KeyVersion<()> {
-        let sub_revision = self.changes;
-        self.changes = sub_revision.saturating_add(1);
+        let sub_revision = if self.is_joint { self.changes | JOINT_BIT } else { self.changes };
+        self.changes = self.changes.saturating_add(1);
         KeyVersion { mod_revision: self.index, sub_revision, ..KeyVersion::default() }
     }
 }
@@ -110,12 +112,12 @@ impl Collection {
         self.histories.push(key, |key, last| {
             let live = last.filter(|last| last.value.is_some());
             let version = build(live);
-            let KeyVersion { mod_revision: revision, sub_revision, lease, .. } = version;
+            let KeyVersion { mod_revision: revision, lease, .. } = version;
             if last.is_some_and(|last| last.mod_revision >= revision) {
                 self.violation.get_or_insert("a key changed twice in one revision");
             }
             observer.on_key_written(key, revision, live);
-            self.changes.insert(ChangedKey { revision, sub_revision, key: key.clone() });
+            self.changes.insert(ChangedKey { revision, sub_revision: version.place(), key: key.clone() });
             self.versions_bytes += version.borrowed().size_bytes()
                 + if last.is_none() { KEY_BYTES + key.as_bytes().len() } else { 0 };
             if let Some(before) = live {

@@ -54,6 +54,13 @@ impl KeyStarts {
         }
     }
 
+    /// A lower bound of the age of the TTL that a version has started, also if its key is gone.
+    pub(super) fn age_ms(&self, now: Time, version: Index) -> u64 {
+        let step = self.0.get(self.0.partition_point(|step| step.up_to < version));
+        step.and_then(|step| u64::try_from(signed(now.0 / 1000).saturating_sub(step.began_ms)).ok())
+            .unwrap_or(0)
+    }
+
     /// The steps without those whose keys lose little by taking the time of the next.
     fn merged(&self, now_ms: i64, precision: i64) -> Vec<Step> {
         let mut kept: Vec<Step> = Vec::new();

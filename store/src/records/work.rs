@@ -87,8 +87,12 @@ impl Records {
 
     fn edit_work_bytes(&self, name: &Key, edit: &CollectionEdit, pending_bytes: usize) -> usize {
         match edit {
-            CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) if txn.is_cheap() => 0,
-            CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) => {
+            CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) | CollectionEdit::JointTxn(txn)
+                if txn.is_cheap() =>
+            {
+                0
+            }
+            CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) | CollectionEdit::JointTxn(txn) => {
                 self.collections.get(name).txn_work_bytes(txn, pending_bytes)
             }
             CollectionEdit::Revoke { lease } => self.collections.get(name).revoke_work_bytes(*lease),

@@ -3,6 +3,7 @@
 use super::Failure;
 use crate::partition_set::PartitionSet;
 use paxos::Index;
+use std::collections::BTreeMap;
 use store::Key;
 use store::admin::AdminStep;
 use store::backup::BackupEntry;
@@ -111,6 +112,8 @@ pub enum BackupReply {
     Entries {
         /// About 2 MiB at most, unless values are large. There may be none.
         entries: Vec<BackupEntry>,
+        /// The milliseconds that are left for the plain keys with a TTL. Members before release 0.9 do not report them.
+        left_ms: BTreeMap<Key, u64>,
         /// Whether the backup is complete.
         is_last: bool,
     },
@@ -133,6 +136,8 @@ pub enum BackupReply {
     Changes {
         /// About 2 MiB at most, unless values are large. There may be none.
         changes: Vec<BackupChange>,
+        /// As in [`BackupReply::Entries`].
+        left_ms: BTreeMap<Key, u64>,
         /// Whether the delta is complete.
         is_last: bool,
     },

@@ -148,6 +148,7 @@ impl LevelMin for CollectionEdit {
         match self {
             Self::Txn(txn) => txn.level_min(),
             Self::LiveTxn(txn) => Capability::LiveKeyLimits.level().and(txn.level_min()),
+            Self::JointTxn(txn) => Capability::JointRevisions.level().and(txn.level_min()),
             Self::GrantForKeys { .. } => Capability::LeasesForKeys.level(),
             Self::Grant { .. } | Self::Revoke { .. } | Self::Compact { .. } => Level::L0,
         }

@@ -325,6 +325,7 @@ impl Wire for Query {
             Self::Txn(_) => Capability::ReadOnlyTxns.protocol(),
             Self::LeasesAfter(_) | Self::LeaseKeysAfter(..) => Capability::LeasePages.protocol(),
             Self::Versions(..) => Capability::Documents.protocol(),
+            Self::JointRevisions(_) => Capability::JointRevisions.protocol(),
         }
     }
 }
@@ -341,6 +342,7 @@ impl Wire for QueryResult {
             QueryData::LeasePage { .. } | QueryData::LeaseKeyPage { .. } => Capability::LeasePages.protocol(),
             QueryData::Txn(_) => Capability::ReadOnlyTxns.protocol(),
             QueryData::Versions(_) => Capability::Documents.protocol(),
+            QueryData::JointRevisions(_) => Capability::JointRevisions.protocol(),
         }
     }
 }
@@ -379,6 +381,7 @@ impl Wire for BackupOpResult {
             }
             Self::Inspected { restore, .. } => restore.needs(),
             Self::Progress { .. } | Self::Changes(_) => Capability::Deltas.protocol(),
+            Self::ExpiringPage(..) | Self::ExpiringChanges(..) => Capability::BackupExpiry.protocol(),
             Self::Page(page) => Capability::Backups
                 .protocol()
                 .and(page.entries.level_min().protocol_min())

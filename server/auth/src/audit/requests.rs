@@ -76,7 +76,7 @@ pub(super) fn describe(request: &Request, reply: Option<&Reply>, record: Record<
         Request::Transact(transaction) => return describe_commit(transaction, reply, outcome, record),
         Request::Edit { collection, edit } => {
             let (action, target) = match edit {
-                CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) => {
+                CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) | CollectionEdit::JointTxn(txn) => {
                     let edited =
                         if let Some(Reply::Edited(edited)) = reply { (**edited).as_ref().ok() } else { None };
                     return describe_txn(

@@ -47,7 +47,7 @@ impl PinnedCollection {
         self.api.authorize_step(BackupRequest::BeginCollection { collection: self.collection.clone() })?;
         let node = self.api.on_behalf_of(Caller::default());
         let reply = node.backup_step(BackupRequest::Next { backup: self.backup }).await?;
-        let BackupReply::Entries { entries, is_last } = reply else { return Err(mismatch(reply)) };
+        let BackupReply::Entries { entries, is_last, .. } = reply else { return Err(mismatch(reply)) };
         let item = |entry| if let BackupEntry::Item { item, .. } = entry { Some(item) } else { None };
         Ok((entries.into_iter().filter_map(item).collect(), is_last))
     }

@@ -125,6 +125,7 @@ impl Collections {
             | Query::LeasesAfter(_)
             | Query::Txn(_)
             | Query::Summary
+            | Query::JointRevisions(_)
             | Query::Versions(..) => false,
         }
     }

@@ -141,10 +141,10 @@ impl ChainFollower {
         mut link: Box<OpenLink>,
         page: BackupReply,
     ) -> Result<(), String> {
-        let (is_delta, is_last) = if let BackupReply::Entries { entries, is_last } = page {
+        let (is_delta, is_last) = if let BackupReply::Entries { entries, is_last, .. } = page {
             link.entries.extend(entries);
             (false, is_last)
-        } else if let BackupReply::Changes { changes, is_last } = page {
+        } else if let BackupReply::Changes { changes, is_last, .. } = page {
             link.changes.extend(changes);
             (true, is_last)
         } else {

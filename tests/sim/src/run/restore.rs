@@ -51,7 +51,7 @@ impl<M: Machine> Run<M> {
                 continue;
             };
             let mut all = Vec::new();
-            while let Some(BackupReply::Entries { entries, is_last }) =
+            while let Some(BackupReply::Entries { entries, is_last, .. }) =
                 self.backup_step(BackupRequest::Next { backup })?
             {
                 all.extend(entries);

@@ -15,7 +15,7 @@ impl TxClients {
                 (open.backup, open.txn.completed) = (Some(backup), Some(at));
                 backup
             }
-            (Some(BackupReply::Entries { entries, is_last }), Some((backup, begun_at))) => {
+            (Some(BackupReply::Entries { entries, is_last, .. }), Some((backup, begun_at))) => {
                 entries.iter().for_each(|entry| record_entry(&mut open, entry));
                 if is_last {
                     // Only the first read of a key counts, so this adds those that the backup lacks.

@@ -298,3 +298,39 @@ fn a_ring_that_can_still_be_rolled_back_is_not_backed_up() {
     let result: Result<BackupReply, _> = backup_step(&mut h, 2, BackupRequest::Begin);
     assert_eq!(result, Err(BackupError::UpgradeNotFinished));
 }
+
+#[test]
+fn a_backup_says_what_is_left_of_each_ttl_even_if_the_key_has_ended_since_the_cut() {
+    let mut h = super::support::ring(super::support::hosts(), 3);
+    let key = |name: &str| Key::new(name.as_bytes());
+    for (name, ttl_ms) in [("deleted", 60_000), ("expired", 5000), ("running", 60_000)] {
+        let change = Change::PutFor { value: Value::int(1), condition: Condition::Always, ttl_ms };
+        assert!(matches!(h.call(1, Request::Change { key: key(name), change }), Reply::Changed { .. }));
+    }
+    let begin = |h: &mut Hosts, host| match backup_step(h, host, BackupRequest::Begin) {
+        Ok(BackupReply::Begun { backup, .. }) => (host, backup),
+        other => panic!("it began with {other:?}"),
+    };
+    let read = |h: &mut Hosts, (host, backup)| match backup_step(h, host, BackupRequest::Next { backup }) {
+        Ok(BackupReply::Entries { left_ms, .. }) => {
+            ["deleted", "expired", "running"].map(|name| left_ms[&key(name)])
+        }
+        other => panic!("a page is {other:?}"),
+    };
+    let delete = |h: &mut Hosts, name| {
+        let change = Change::Delete { condition: Condition::Always };
+        assert!(matches!(h.call(1, Request::Change { key: key(name), change }), Reply::Changed { .. }));
+    };
+    h.advance_ms(2000);
+    let (first, second) = (begin(&mut h, 1), begin(&mut h, 2));
+    delete(&mut h, "deleted");
+    h.advance_ms(8000);
+    assert!(!h.has(1, "expired"));
+    let left_ms = read(&mut h, first);
+    assert!(matches!(left_ms, [49_000..=50_100, 0, 49_000..=50_000]), "{left_ms:?}");
+
+    delete(&mut h, "running");
+    h.advance_ms(40_000);
+    let left_ms = read(&mut h, second);
+    assert!(matches!(left_ms, [9000..=10_100, 0, 9000..=10_100]), "{left_ms:?}");
+}

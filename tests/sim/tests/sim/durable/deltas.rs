@@ -44,7 +44,7 @@ fn read_base(h: &mut Hosts, host: u16, begun: BackupReply) -> ChainState {
     let mut all = Vec::new();
     loop {
         let page = backup_step(h, host, BackupRequest::Next { backup });
-        let Ok(BackupReply::Entries { entries, is_last }) = page else { panic!("a base has {page:?}") };
+        let Ok(BackupReply::Entries { entries, is_last, .. }) = page else { panic!("a base has {page:?}") };
         all.extend(entries);
         if is_last {
             return ChainState::new(partitions.expect("they are the ring's"), position, all);
@@ -63,7 +63,7 @@ fn read_delta(h: &mut Hosts, host: u16, chain: &mut ChainState, begun: BackupRep
     let mut all = Vec::new();
     loop {
         let page = backup_step(h, host, BackupRequest::Next { backup });
-        let Ok(BackupReply::Changes { changes, is_last }) = page else { panic!("a delta has {page:?}") };
+        let Ok(BackupReply::Changes { changes, is_last, .. }) = page else { panic!("a delta has {page:?}") };
         all.extend(changes);
         if is_last {
             chain.apply(position, all.clone()).expect("the delta is valid");

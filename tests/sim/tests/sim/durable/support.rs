@@ -142,7 +142,8 @@ pub(crate) fn read_backup(
     let mut all = Vec::new();
     loop {
         between(h);
-        let BackupReply::Entries { entries, is_last } = backup_step(h, host, BackupRequest::Next { backup })?
+        let BackupReply::Entries { entries, is_last, .. } =
+            backup_step(h, host, BackupRequest::Next { backup })?
         else {
             panic!("a backup has no entries")
         };
