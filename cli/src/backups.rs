@@ -8,3 +8,4 @@ pub(crate) mod retry;
 pub(crate) mod signal;
 pub(crate) mod source;
 pub(crate) mod stored;
+pub(crate) mod ttls;

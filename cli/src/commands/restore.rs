@@ -16,6 +16,7 @@ mod ring_records;
 use crate::Serve;
 use crate::backups::source::BackupSource;
 use crate::backups::stored::BackupChoice;
+use crate::backups::ttls::TtlChoice;
 use crate::backups::{file, report};
 use crate::client_error::diagnose_new_call;
 use crate::confirm::{confirm, has_terminal};
@@ -38,7 +39,7 @@ use std::time::Instant;
 #[derive(Debug, Args)]
 #[command(
     long_about = "Load a backup into an empty ring, or one collection into a serving ring.\n\nThe whole file is verified \
-    first. TTLs and leases start again with their full time. This also reads what 'etcdctl snapshot save' wrote from kvnode. \
+    first. Plain keys keep their time of expiry, and leases start again with their full time. This also reads what 'etcdctl snapshot save' wrote from kvnode. \
     The user needs to administer the ring and to write all keys, or the whole collection.\n\nAn empty ring may have any size \
     and replication factor. It serves no client until everything is loaded; if the restore is interrupted, run it again. Keys \
     keep their versions.\n\nWith --collection, or from a backup of one collection, the ring keeps serving. The collection is \
@@ -73,6 +74,8 @@ pub(crate) struct Restore {
     /// collections
     #[arg(long)]
     partial: bool,
+    #[command(flatten)]
+    ttls: TtlChoice,
     /// Restore the users and roles after the keys. Tokens that were revoked after the backup then work
     /// again. This is the default for a destination, an encrypted file, and a ring that awaits its restore
     #[arg(long, conflicts_with_all = ["collection", "new_name", "overwrite"])]

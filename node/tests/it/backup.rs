@@ -128,9 +128,15 @@ async fn everything_is_restored_into_a_ring_of_another_size() {
     assert_eq!((restored.ttl_seconds, restored.keys), (3600, vec!["k0".to_owned()]));
     assert_compacted(&new, "jobs", revision + 1).await;
 
-    // A backup of the restored ring has the same entries, and so the same TTLs.
+    // A backup of the restored ring has the same entries, with what was left of the TTLs.
     done(&targets[1], &["backup", &again]);
-    assert!(entries(&file) == entries(&again));
+    let [(before, full_ms), (after, left_ms)] = [&file, &again].map(|file| {
+        let (expiring, lasting): (Vec<_>, Vec<_>) =
+            entries(file).into_iter().partition(|e| e.expiring().is_some());
+        (lasting, Vec::from_iter(expiring.iter().filter_map(|entry| Some(entry.expiring()?.2))))
+    });
+    assert!(before == after && full_ms == [3_600_000]);
+    assert!(matches!(left_ms[..], [3_000_000..=3_600_000]), "{left_ms:?}");
     assert!(new.put("k0", Value::int(1)).await.unwrap() >= first);
     assert!(new.collection("jobs").put("k0", &Value::int(1)).await.unwrap() >= first);
     assert!(new.collection("unused").put("k", &Value::int(1)).await.unwrap() >= first);

@@ -113,6 +113,16 @@ impl Block {
         self.for_each(&mut |entry| entries.push(entry)).map(|()| entries)
     }
 
+    /// Like [`Block::entries`], each with the Unix time in milliseconds at which it expires, if the file has that.
+    pub fn timed_entries(&self) -> Result<Vec<(BackupEntry, Option<u64>)>, FileError> {
+        let mut entries = Vec::new();
+        self.for_each_record(ENTRIES, |entry: Entry, _| {
+            let expires_at_ms = entry.expires_at_ms();
+            entry.validate().map(|entry| entries.push((entry, expires_at_ms)))
+        })?;
+        Ok(entries)
+    }
+
     /// Moves the first of a block's entries into a block of their own: as many as fit `content_bytes_max`, and at least one.
     pub fn take_from(entries: &mut &[BackupEntry], content_bytes_max: usize) -> Block {
         let mut content = Vec::new();
@@ -151,7 +161,19 @@ impl Block {
         partitions: u32,
         visit: &mut dyn FnMut(BackupChange),
     ) -> Result<(), FileError> {
-        self.for_each_record(CHANGES, |change: Change, _| change.validate(partitions).map(&mut *visit))
+        self.for_each_timed_change(partitions, &mut |change, _| visit(change))
+    }
+
+    /// Visits each change together with the time of expiry of the key that it puts.
+    pub(crate) fn for_each_timed_change(
+        &self,
+        partitions: u32,
+        visit: &mut dyn FnMut(BackupChange, Option<u64>),
+    ) -> Result<(), FileError> {
+        self.for_each_record(CHANGES, |change: Change, _| {
+            let expires_at_ms = change.expires_at_ms();
+            change.validate(partitions).map(|change| visit(change, expires_at_ms))
+        })
     }
 
     fn for_each_record<M: Message + Default>(
@@ -186,7 +208,7 @@ pub fn fuzz_block(bytes: &[u8]) {
         let _ = block.record::<crate::Header>(ENTRIES).map(|header| header.has_valid_link());
         let _ = block.for_each(&mut |entry| assert_eq!(Entry::new(&entry).validate(), Ok(entry)));
         let _ = Block { kind: CHANGES, ..block }.for_each_change(u32::MAX, &mut |change| {
-            assert_eq!(Change::new(&change).validate(u32::MAX), Ok(change));
+            assert_eq!(Change::new(&change, &crate::ExpiryTimes::new()).validate(u32::MAX), Ok(change));
         });
     }
 }

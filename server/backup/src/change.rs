@@ -1,5 +1,6 @@
 //! The protobuf records of a delta's changes. Like the other records, none has a repeated or recursive field.
 
+use crate::ExpiryTimes;
 use crate::schema::Entry;
 use bytes::Bytes;
 use prost::{Message, Oneof};
@@ -104,9 +105,9 @@ impl Name {
 }
 
 impl Change {
-    pub(crate) fn new(change: &BackupChange) -> Change {
+    pub(crate) fn new(change: &BackupChange, expiries: &ExpiryTimes) -> Change {
         let kind = match change {
-            BackupChange::Put(entry) => Kind::Put(Entry::new(entry)),
+            BackupChange::Put(entry) => Kind::Put(Entry::expiring(entry, expiries)),
             BackupChange::Delete(position) => Kind::Delete(Name::new(position)),
             BackupChange::Keep(position) => Kind::Keep(Name::new(position)),
             BackupChange::KeepCollection(name) => Kind::KeepCollection(bytes_of(name)),
@@ -116,6 +117,10 @@ impl Change {
             BackupChange::List(ListedScope::Leases(name)) => Kind::ListLeases(bytes_of(name)),
         };
         Change { kind: Some(kind) }
+    }
+
+    pub(crate) fn expires_at_ms(&self) -> Option<u64> {
+        if let Some(Kind::Put(entry)) = &self.kind { entry.expires_at_ms() } else { None }
     }
 
     /// Converts it to the core's type, or says why no ring with so many partitions can have written it.

@@ -2,7 +2,7 @@
 //!
 //! No record has a repeated or recursive field, so decoding one allocates no more than its length.
 
-use crate::DELTAS_MAX;
+use crate::{DELTAS_MAX, ExpiryTimes};
 use bytes::Bytes;
 use prost::{Message, Oneof};
 use ring::{Partitions, Space};
@@ -182,6 +182,9 @@ struct PlainKey {
     version: u64,
     #[prost(uint64, optional, tag = "4")]
     ttl_ms: Option<u64>,
+    /// Releases before 0.9 omit and skip it.
+    #[prost(uint64, optional, tag = "5")]
+    expires_at_ms: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -230,6 +233,7 @@ impl Entry {
                 value: of_value(value),
                 version: *version,
                 ttl_ms: *ttl_ms,
+                expires_at_ms: None,
             }),
             BackupEntry::Item { collection, item } => Kind::Item(Item {
                 collection: of_key(collection),
@@ -248,6 +252,19 @@ impl Entry {
             }
         };
         Entry { kind: Some(kind) }
+    }
+
+    /// Like [`Entry::new`], with its time of expiry if that is among `expiries`.
+    pub(crate) fn expiring(entry: &BackupEntry, expiries: &ExpiryTimes) -> Entry {
+        let mut record = Entry::new(entry);
+        if let (Some(Kind::Key(plain)), Some((key, ..))) = (&mut record.kind, entry.expiring()) {
+            plain.expires_at_ms = expiries.get(key).copied();
+        }
+        record
+    }
+
+    pub(crate) fn expires_at_ms(&self) -> Option<u64> {
+        if let Some(Kind::Key(plain)) = &self.kind { plain.expires_at_ms } else { None }
     }
 
     /// Converts it to the core's type, or says why no ring can have written it.

@@ -3,7 +3,10 @@
 use crate::block::{Block, BlockBuilder, CHANGES, ENTRIES, HEADER, TRAILER};
 use crate::change::Change;
 use crate::schema::Entry;
-use crate::{ChangeCounts, Counts, DELTA_FORMAT, FileError, Header, PARTIAL_FORMAT, QUOTAS_FORMAT, preamble};
+use crate::{
+    ChangeCounts, Counts, DELTA_FORMAT, ExpiryTimes, FileError, Header, PARTIAL_FORMAT, QUOTAS_FORMAT,
+    preamble,
+};
 use bytes::Bytes;
 use prost::Message;
 use sha2::{Digest, Sha256};
@@ -29,11 +32,20 @@ impl Writer {
 
     /// Adds entries.
     pub fn write(&mut self, entries: &[BackupEntry]) -> Result<(), FileError> {
+        self.write_expiring(entries, &ExpiryTimes::new())
+    }
+
+    /// Adds entries, with the times at which their keys expire.
+    pub fn write_expiring(
+        &mut self,
+        entries: &[BackupEntry],
+        expiries: &ExpiryTimes,
+    ) -> Result<(), FileError> {
         for entry in entries {
             if matches!(entry, BackupEntry::Quota { .. }) && self.format < QUOTAS_FORMAT {
                 return Err(FileError::QuotaUnsupported(self.format));
             }
-            self.file.push(&Entry::new(entry))?;
+            self.file.push(&Entry::expiring(entry, expiries))?;
             self.counts.add(entry);
         }
         Ok(())
@@ -78,8 +90,17 @@ impl DeltaWriter {
 
     /// Adds changes.
     pub fn write(&mut self, changes: &[BackupChange]) -> Result<(), FileError> {
+        self.write_expiring(changes, &ExpiryTimes::new())
+    }
+
+    /// Adds changes, with the times at which their keys expire.
+    pub fn write_expiring(
+        &mut self,
+        changes: &[BackupChange],
+        expiries: &ExpiryTimes,
+    ) -> Result<(), FileError> {
         for change in changes {
-            self.file.push(&Change::new(change))?;
+            self.file.push(&Change::new(change, expiries))?;
             self.counts.add(change);
         }
         Ok(())

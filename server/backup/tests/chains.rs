@@ -3,6 +3,7 @@
 
 use backup::chain::{Chain, ChainFiles, check};
 use backup::{ChainEnd, ChangeCounts, DeltaWriter, FileError, Header, LinkCut, Reader, Summary, Writer};
+use backup::{ExpiryTimes, TtlRule};
 use bytes::Bytes;
 use errors::Diagnostic;
 use proptest::prelude::*;
@@ -21,6 +22,8 @@ use store::{Key, LeaseId, Value};
 /// Never rewrite these. A new format gets new files.
 const BASE: &[u8] = include_bytes!("data/format-1-base.backup");
 const FORMAT_4: &[u8] = include_bytes!("data/format-4.delta");
+const EXPIRING_BASE: &[u8] = include_bytes!("data/format-1-expiring.backup");
+const EXPIRING_DELTA: &[u8] = include_bytes!("data/format-4-expiring.delta");
 const PARTITIONS: u32 = 2;
 
 type State = BTreeMap<BackupPosition, BackupEntry>;
@@ -482,4 +485,45 @@ proptest! {
             prop_assert_eq!(merged(&chain_of(&links).1).unwrap(), file);
         }
     }
+}
+
+#[test]
+fn the_golden_times_of_expiry_survive_a_merge_and_decide_the_ttls() {
+    const NOW_MS: u64 = 1_790_000_100_000;
+    let expiring = |key: &str| BackupEntry::Key {
+        key: name(key),
+        value: Value::int(1),
+        version: 1,
+        ttl_ms: Some(60_000),
+    };
+    let times = |all: &[(&str, u64)]| ExpiryTimes::from_iter(all.iter().map(|(key, ms)| (name(key), *ms)));
+    let mut writer = Writer::new(&header(0, "ann").into_base(cut(0)), 1);
+    let of_base = times(&[
+        ("ahead", NOW_MS + 900_000),
+        ("ended", NOW_MS),
+        ("renewed", NOW_MS - 1),
+        ("running", NOW_MS + 7),
+    ]);
+    writer
+        .write_expiring(&["ahead", "ended", "renewed", "running", "untimed"].map(expiring), &of_base)
+        .unwrap();
+    let base = writer.finish().concat();
+    let end = ChainEnd::of(&verify(&base).unwrap()).unwrap();
+    let mut writer = DeltaWriter::new(&end.next_header(header(1, "ann"), cut(1)));
+    writer.write_expiring(&[Put(expiring("renewed"))], &times(&[("renewed", NOW_MS + 9)])).unwrap();
+    assert_eq!([base, writer.finish().concat()], [EXPIRING_BASE, EXPIRING_DELTA]);
+
+    let file = merged(&chain_of(&[EXPIRING_BASE.into(), EXPIRING_DELTA.into()]).1).unwrap();
+    let block = Reader::open(&mut file.as_slice(), "").unwrap().next_block().unwrap().unwrap();
+    let ttls = |rule| {
+        let (block, expired) = block.with_ttls(rule).unwrap();
+        let timed = block.timed_entries().unwrap();
+        assert!(timed.iter().all(|(_, expires_at_ms)| expires_at_ms.is_none()));
+        let all = timed.iter().filter_map(|(entry, _)| entry.expiring());
+        (all.map(|(key, _, ttl_ms)| (key.clone(), ttl_ms)).collect(), expired)
+    };
+    let left = times(&[("ahead", 60_000), ("renewed", 9), ("running", 7), ("untimed", 60_000)]);
+    assert_eq!(ttls(TtlRule::LeftAt(NOW_MS)), (left, 1));
+    let full = times(&["ahead", "ended", "renewed", "running", "untimed"].map(|key| (key, 60_000)));
+    assert_eq!(ttls(TtlRule::Full), (full, 0));
 }

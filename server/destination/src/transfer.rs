@@ -176,7 +176,10 @@ impl Transfer<'_> {
         let mut reader = open(name, &mut tee)?;
         let mut digest = Sha256::new_with_prefix(self.keys.recipient().unwrap_or_default());
         reader.header().into_iter().for_each(|header| digest.update(&header.ring_records));
+        let is_delta = reader.header().is_some_and(Header::is_delta);
         while let Some(block) = reader.next_block()? {
+            // Each backup measures the times of expiry anew, so they differ a little even in an idle ring.
+            let block = if is_delta { block } else { block.with_ttls(backup::TtlRule::Full)?.0 };
             digest.update(block.bytes());
         }
         Ok((BASE64_STANDARD.encode(digest.finalize()), reader.sha256()))

@@ -34,8 +34,9 @@ where
 }
 
 impl Job<'_> {
-    /// Calls `send` for each block, or with `only` for each that has an entry of that collection.
-    pub(super) async fn load<F, A>(&self, only: Option<&str>, send: F) -> Result<(), Diagnostic>
+    /// Calls `send` for each block, or with `only` for each that has an entry of that collection. Returns the number of
+    /// keys that it has left out because they have expired.
+    pub(super) async fn load<F, A>(&self, only: Option<&str>, send: F) -> Result<u64, Diagnostic>
     where
         F: Fn(Client, Block) -> A + Clone + Send + Sync + 'static,
         A: Future<Output = Result<(), client::Error>> + Send,
@@ -44,10 +45,12 @@ impl Job<'_> {
         let (mut source, format) = (self.file.read().map_err(unreadable)?, self.format);
         let mut reader = Reader::open(&mut source, self.flags.etcd_collection()).map_err(unreadable)?;
         let bar = report::bar("restoring", self.summary.file_bytes, format);
-        let (mut loads, mut loading_bytes) = (JoinSet::new(), 0);
+        let (mut loads, mut loading_bytes, mut expired) = (JoinSet::new(), 0, 0);
         let (retry_lock, only) = (Arc::new(RwLock::new(())), only.map(|name| Key::new(name.as_bytes())));
         while let Some(block) = reader.next_block().map_err(unreadable)? {
             bar.set_position(reader.offset());
+            let (block, left_out) = block.with_ttls(self.flags.ttls.rule()).map_err(unreadable)?;
+            expired += left_out;
             let entries = block.entries().map_err(unreadable)?;
             if let Some(name) = &only
                 && !entries.iter().any(|entry| backup::is_of_collection(entry, name))
@@ -76,7 +79,7 @@ impl Job<'_> {
                 what: "the file has changed since it was verified",
             }));
         }
-        Ok(())
+        Ok(expired)
     }
 }
 

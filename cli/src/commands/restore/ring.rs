@@ -5,6 +5,7 @@ use super::load::retried;
 use super::pace::Pace;
 use crate::backups::file;
 use crate::backups::retry::is_transient;
+use crate::backups::ttls::expired_note;
 use crate::output::Output;
 use client::{Client, v1};
 use errors::{Diagnostic, count_text};
@@ -104,6 +105,7 @@ impl Job<'_> {
 
     pub(super) async fn complete_ring(&self, begun: Begun) -> Result<Output, Diagnostic> {
         let v1::BeginRestoreResponse { restore, is_loaded, is_awaited } = begun.response;
+        let mut expired = 0;
         if !is_loaded {
             let pace = Arc::new(Pace::new());
             let send = move |client: Client, block: backup::Block| {
@@ -112,7 +114,7 @@ impl Job<'_> {
                     move |part: backup::Block| v1::LoadBlockRequest { restore, block: part.bytes().clone() };
                 async move { pace.send(block, |part| client.load_block(request(part))).await }
             };
-            self.load(None, send).await.map_err(unfinished)?;
+            expired = self.load(None, send).await.map_err(unfinished)?;
         }
         self.restore_indexes().await.map_err(unfinished)?;
         let early_users =
@@ -129,6 +131,10 @@ impl Job<'_> {
         };
         let mut output = self.output(&headline).await;
         output.json["first_version"] = json!(first_version);
+        if expired > 0 {
+            output.json["expired"] = json!(expired);
+        }
+        output.notes.extend(expired_note(expired));
         self.compare_copies(&mut output).await;
         match early_users {
             Some(loaded) => self.report_users(loaded, &mut output),

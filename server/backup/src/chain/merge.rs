@@ -3,7 +3,9 @@
 use super::survivors::Survivors;
 use super::{BrokenLink, Point, broken, open, unlinked};
 use crate::reader::Trailer;
-use crate::{Block, ChainEnd, ChangeCounts, Counts, FileError, Header, QUOTAS_FORMAT, Reader, Writer};
+use crate::{
+    Block, ChainEnd, ChangeCounts, Counts, ExpiryTimes, FileError, Header, QUOTAS_FORMAT, Reader, Writer,
+};
 use bytes::{Buf, Bytes};
 use errors::Diagnostic;
 use std::collections::VecDeque;
@@ -159,12 +161,15 @@ impl Pass {
                 }
             }),
             Trailer::Changes(counts) => {
-                let mut entries = Vec::new();
-                block.for_each_change(survivors.partition_count(), &mut |change| {
+                let (mut entries, mut expiries) = (Vec::new(), ExpiryTimes::new());
+                block.for_each_timed_change(survivors.partition_count(), &mut |change, expires_at_ms| {
                     counts.add(&change);
-                    entries.extend(survivors.apply(change, *number));
+                    if let Some(entry) = survivors.apply(change, *number) {
+                        expiries.extend(expires_at_ms.map(|at_ms| (entry.routing_key().clone(), at_ms)));
+                        entries.push(entry);
+                    }
                 })?;
-                writer.write(&entries)
+                writer.write_expiring(&entries, &expiries)
             }
         }
     }

@@ -5,12 +5,14 @@
 use super::mismatch;
 use crate::Api;
 use auth::Caller;
-use backup::{Header, LinkCut};
+use backup::{ExpiryTimes, Header, LinkCut};
 use bytes::Bytes;
 use messages::api::NodeStatus;
 use messages::api::backup::{BackupReply, BackupRequest, CutPosition};
 use proto::error::ApiError;
 use runtime::task;
+use std::collections::BTreeMap;
+use store::Key;
 use telemetry::moment::Moment;
 
 /// How often a cut is taken if users or indexes change during each. The last one gets the records from just after it.
@@ -30,6 +32,13 @@ where
         }
     }
     request().await
+}
+
+/// The times of expiry of a page that has just been read. Any delay since makes them later, and never earlier.
+pub(super) fn expiry_times(mut left_ms: BTreeMap<Key, u64>) -> ExpiryTimes {
+    let now_ms = Moment::now().unix_ms();
+    left_ms.values_mut().for_each(|ms| *ms = ms.saturating_add(now_ms));
+    left_ms
 }
 
 /// A backup that the core has begun. Dropping it releases its pins.

@@ -1,10 +1,10 @@
 //! Produces the file of a delta, and finds out whether one is needed.
 
-use super::cut::PinnedCut;
+use super::cut::{PinnedCut, expiry_times};
 use super::mismatch;
 use super::stream::{BackupStream, Sender};
 use crate::Api;
-use backup::{ChainEnd, DeltaWriter, Header};
+use backup::{ChainEnd, DeltaWriter, ExpiryTimes, Header};
 use messages::api::backup::{BackupReply, BackupRequest, CutPosition};
 use proto::error::ApiError;
 use runtime::offload;
@@ -18,8 +18,8 @@ pub(super) enum Delta {
     Changed { file: BackupStream, ring_entries: u64 },
 }
 
-/// Some changes, and whether they are the last.
-type Page = (Vec<BackupChange>, bool);
+/// Some changes, when their keys expire, and whether they are the last.
+type Page = (Vec<BackupChange>, ExpiryTimes, bool);
 
 impl Api {
     /// Whether the ring may differ from the end of a chain, with which it was equal at `since`. It holds back no write.
@@ -61,10 +61,12 @@ impl Api {
     async fn next_changes(&self, cut: &mut PinnedCut) -> Result<Page, ApiError> {
         loop {
             let reply = self.backup_step(BackupRequest::Next { backup: cut.backup }).await?;
-            let BackupReply::Changes { changes, is_last } = reply else { return Err(mismatch(reply)) };
+            let BackupReply::Changes { changes, left_ms, is_last } = reply else {
+                return Err(mismatch(reply));
+            };
             cut.is_read = is_last;
             if is_last || !changes.is_empty() {
-                return Ok((changes, is_last));
+                return Ok((changes, expiry_times(left_ms), is_last));
             }
         }
     }
@@ -80,10 +82,10 @@ impl Api {
         let mut writer =
             offload::convert_if_large(self.account(), bytes, move || DeltaWriter::new(&header)).await;
         loop {
-            let (changes, is_last) = page;
+            let (changes, expiries, is_last) = page;
             let bytes = changes.iter().map(BackupChange::size_bytes).sum();
             let written = offload::convert_if_large(self.account(), bytes, move || {
-                writer.write(&changes).map(|()| writer)
+                writer.write_expiring(&changes, &expiries).map(|()| writer)
             });
             writer = written.await.map_err(|e| e.diagnose("the delta"))?;
             let count = writer.counts().total();

@@ -1,6 +1,6 @@
 //! Produces the file of a full backup: of the ring, of its partitions that have a quorum, or of one collection.
 
-use super::cut::PinnedCut;
+use super::cut::{PinnedCut, expiry_times};
 use super::stream::{BackupStream, Sender};
 use super::{backup_result, mismatch};
 use crate::Api;
@@ -126,14 +126,17 @@ impl Api {
             // The core reads the next page while these bytes are sent.
             to.send(writer.take(), writer.counts().total(), cut.entries_estimate).await?;
             let reply = backup_result(page.answer().await.map_err(closed)?)?;
-            let BackupReply::Entries { entries, is_last } = reply else { return Err(mismatch(reply)) };
+            let BackupReply::Entries { entries, left_ms, is_last } = reply else {
+                return Err(mismatch(reply));
+            };
+            let expiries = expiry_times(left_ms);
             if let Some(name) = collection {
                 self.authorize_step(BackupRequest::BeginCollection { collection: name.clone() })?;
             }
             pending = if is_last { None } else { Some(next().await.map_err(closed)?) };
             let bytes = entries.iter().map(BackupEntry::size_bytes).sum();
             let written = offload::convert_if_large(self.account(), bytes, move || {
-                writer.write(&entries).map(|()| writer)
+                writer.write_expiring(&entries, &expiries).map(|()| writer)
             });
             writer = written.await.map_err(|e| e.diagnose("the backup"))?;
         }
