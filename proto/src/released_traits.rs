@@ -27,8 +27,8 @@ impl Eq for UndoRequest {}
 
 impl Hash for UndoRequest {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let UndoRequest { collection, revision, dry_run, skip_changed, ranges, prefix } = self;
-        (collection, revision, dry_run, skip_changed, ranges, prefix).hash(state);
+        let UndoRequest { collection, revision, dry_run, skip_changed, ranges, prefix, partial } = self;
+        (collection, revision, dry_run, skip_changed, ranges, prefix, partial).hash(state);
     }
 }
 

@@ -28,7 +28,8 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 #[command(after_help = "It shows the change and asks. It changes nothing, and exits with 4, if any of\n\
     those keys has changed since, unless --skip-changed is given. Locks, sessions\n\
     and the keys of ended leases stay as they are. An undo is a revision too, and\n\
-    can be undone.\n\n\
+    can be undone. If a revision's transaction also wrote plain keys, the command\n\
+    changes nothing and exits with 4, unless --partial is given.\n\n\
     Several revisions are undone as one change. A range has the revisions of all\n\
     clients, so look at it with 'kvnode history' first, or narrow it with --prefix.\n\n\
     Examples:\n  kvnode undo 4711 --collection jobs\n  kvnode undo 4711,4715 --collection jobs --dry-run\n  \
@@ -46,6 +47,9 @@ pub(crate) struct Undo {
     /// Leave the keys that have changed since, and undo the others
     #[arg(long)]
     skip_changed: bool,
+    /// Also undo revisions whose transactions wrote plain keys too, which stay as they are
+    #[arg(long)]
+    partial: bool,
     /// Do not ask for confirmation; required without a terminal
     #[arg(long)]
     yes: bool,
@@ -130,7 +134,8 @@ impl Undo {
     }
 
     async fn send(&self, collection: &Collection, is_dry_run: bool) -> Result<UndoResponse, Diagnostic> {
-        let options = UndoOptions::default().skip_changed(self.skip_changed).dry_run(is_dry_run);
+        let options =
+            UndoOptions::default().skip_changed(self.skip_changed).partial(self.partial).dry_run(is_dry_run);
         collection.undo_ranges(&self.revisions, &self.prefix, options).await.map_err(|e| match e.detail() {
             Some(detail) if detail.code == errors::NOT_IMPLEMENTED.code && self.single().is_none() => {
                 diagnose(e)

@@ -502,6 +502,17 @@ class CollectionKeys(Verbs, Case):
         with self.keys.watch_from(first, "p/a") as watch:
             self.assertEqual([value for _, value in take(watch, 4)], [1, None, "gone", None])
 
+    def test_a_part_of_a_transaction_is_undone_only_on_request(self):
+        def body(tx):
+            tx.put(self.name, 1)
+            tx.collection(self.name).put("half", 1)
+
+        self.kv.transaction(body)
+        revision = next(self.keys.history("half")).version
+        with self.fails(kvnode.NotAppliedError, "KV-COL-060"):
+            self.keys.undo(revision)
+        self.assertEqual(self.keys.undo(revision, partial=True).deleted, 1)
+
     def test_several_revisions_are_undone_as_one_change(self):
         self.keys.put("p/a", 1)
         first = self.keys.put("p/a", 2)

@@ -25,6 +25,7 @@ pub struct History {
 pub struct UndoOptions {
     dry_run: bool,
     skip_changed: bool,
+    partial: bool,
 }
 
 impl UndoOptions {
@@ -38,6 +39,12 @@ impl UndoOptions {
     #[must_use]
     pub fn skip_changed(self, skip_changed: bool) -> UndoOptions {
         UndoOptions { skip_changed, ..self }
+    }
+
+    /// Also undoes revisions whose transactions wrote plain keys too. Those keys stay as they are.
+    #[must_use]
+    pub fn partial(self, partial: bool) -> UndoOptions {
+        UndoOptions { partial, ..self }
     }
 }
 
@@ -55,7 +62,7 @@ impl Collection {
 
     /// Puts back what a revision replaced, in one new revision. Fails with [`Error::Conflict`] if any of those keys has changed
     /// since. Locks, sessions and the keys of ended leases are left as they are. An undo that exceeds the size of one edit takes
-    /// several revisions.
+    /// several revisions. A revision whose transaction also wrote plain keys is refused, see [`UndoOptions::partial`].
     pub async fn undo(&self, revision: u64) -> Result<v1::UndoResponse, Error> {
         self.undo_with(revision, UndoOptions::default()).await
     }
@@ -112,9 +119,9 @@ impl Collection {
         request: v1::UndoRequest,
         options: UndoOptions,
     ) -> Result<v1::UndoResponse, Error> {
-        let UndoOptions { dry_run, skip_changed } = options;
+        let UndoOptions { dry_run, skip_changed, partial } = options;
         let request =
-            &v1::UndoRequest { collection: self.name.to_string(), dry_run, skip_changed, ..request };
+            &v1::UndoRequest { collection: self.name.to_string(), dry_run, skip_changed, partial, ..request };
         let call = |channel| async move { documents(channel).undo(request.clone()).await };
         Ok(self.client.run(Target::Leader(&self.name), dry_run, call).await?.0.into_inner())
     }

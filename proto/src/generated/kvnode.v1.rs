@@ -2932,6 +2932,9 @@ pub struct LeadersResponse {
     /// For each partition, in order, the index of its leader in `nodes`.
     #[prost(uint32, repeated, tag = "3")]
     pub leaders: ::prost::alloc::vec::Vec<u32>,
+    /// The ID of the ring. Nodes before release 0.9 leave it empty.
+    #[prost(string, tag = "4")]
+    pub ring: ::prost::alloc::string::String,
 }
 /// The request for Locate.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9675,6 +9678,10 @@ pub struct UndoRequest {
     /// Only the keys with this prefix. It needs "ranges".
     #[prost(string, tag = "6")]
     pub prefix: ::prost::alloc::string::String,
+    /// Also undoes revisions whose transactions wrote plain keys too. Those keys
+    /// stay as they are. Without it, such a revision fails with KV-COL-060.
+    #[prost(bool, tag = "7")]
+    pub partial: bool,
 }
 /// The revisions of a collection between two bounds. It must have at least one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -20,6 +20,7 @@ PHRASES = {
     "'kvnode put KEY VALUE'": "put(key, value)",
     "'kvnode watch PREFIX --initial'": "watch(prefix, with_values=True)",
     "--skip-changed": "skip_changed=True",
+    "--partial to undo": "partial=True to undo",
 }
 PERMISSION_DENIED = "KV-ACC-003"
 OWN_COLLECTION = re.compile(r"""^(the user's keys are in a collection, so) add --collection=("[^"]*"|[^\s";]+);""")

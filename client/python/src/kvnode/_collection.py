@@ -266,13 +266,22 @@ class Collection(KeySpace):
         return Pages(self._transport, "documents/history", {"collection": self.name, "key": key}, _versions)
 
     async def undo(
-        self, revision: int | Iterable[int], *, prefix: str = "", dry_run: bool = False, skip_changed: bool = False
+        self,
+        revision: int | Iterable[int],
+        *,
+        prefix: str = "",
+        dry_run: bool = False,
+        skip_changed: bool = False,
+        partial: bool = False,
     ) -> Undo:
         """Like `kvnode.Collection.undo`."""
         request = {"collection": self.name, "dry_run": dry_run, **_selected_revisions(revision, prefix)}
         if skip_changed:
             # Nodes before 0.6 refuse the field.
             request["skip_changed"] = True
+        if partial:
+            # Nodes before 0.9 refuse the field.
+            request["partial"] = True
         done = await self._transport.call("documents/undo", request, Effect.READ if dry_run else Effect.WRITE)
         changes = tuple(UndoChange(each["key"], each["action"].lower(), each["reason"]) for each in done["changes"])
         return Undo(int(done["revision"]), int(done["restored"]), int(done["deleted"]), int(done["skipped"]), changes)

@@ -131,3 +131,34 @@ async fn an_undo_that_skips_changed_keys_completes_beside_a_writer_and_loses_non
     let items = c.list(Span::all()).await.unwrap().items;
     assert_eq!(items.iter().filter(|item| item.value.as_ref() == Some(&new)).count(), writes.len());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_part_of_a_transaction_is_undone_only_on_request() {
+    let node = launch::node();
+    let bank = connect(&node, "bank").await;
+    let commit = async |steps: &[&str]| {
+        expect_at(&node, &[&["txn"], steps].concat(), 0, "");
+        bank.get("bob").await.unwrap().unwrap().changed
+    };
+    let first = commit(&["in bank incr bob 100"]).await;
+    let transfer = commit(&["incr alice -10", "in bank incr bob 10"]).await;
+    let reading = commit(&["get alice", "in bank incr bob 1"]).await;
+    bank.undo(reading).await.unwrap();
+
+    let refused = bank.undo(transfer).await.unwrap_err();
+    assert_eq!(refused.detail().unwrap().code, "KV-COL-060");
+    for revisions in [transfer.to_string(), format!("{first}..")] {
+        for flag in ["--yes", "--dry-run"] {
+            let undo = ["undo", &revisions, "--collection", "bank", flag];
+            expect_at(&node, &undo, 4, &format!("revision {transfer} also wrote plain keys"));
+        }
+    }
+    assert_eq!(value(&bank, "bob").await, Some(Value::int(110)));
+    expect_at(
+        &node,
+        &["undo", &transfer.to_string(), "--collection", "bank", "--partial", "--yes"],
+        0,
+        "undone",
+    );
+    assert_eq!(value(&bank, "bob").await, Some(Value::int(100)));
+}

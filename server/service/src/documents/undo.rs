@@ -10,6 +10,7 @@
 //! 3. The caller needs permission to write every key of the revision, and learns none of them otherwise.
 //! 4. All keys are checked before the first edit, and no error after that edit says that nothing was applied.
 //! 5. After its first edit, an undo skips keys that change and waits out refusals, because it may hold the last copy of the values.
+//! 6. A revision whose transaction also wrote plain keys is undone only at the caller's request, because those have no history.
 
 mod net_change;
 mod plan;
@@ -160,6 +161,7 @@ impl Api {
         while after < last {
             let batch = reads::revisions_after(node, collection, after).await.map_err(failed)?;
             after = batch.up_to;
+            let mut undone = Vec::new();
             for RevisionEvents { revision, mut events } in batch.revisions {
                 let Some(place) = selection.place_of(revision) else {
                     if revision < last {
@@ -170,6 +172,9 @@ impl Api {
                 is_found[place] = true;
                 events.retain(|event| event.current.key.as_bytes().starts_with(selection.prefix.as_bytes()));
                 self.authorize_undo(collection, &events)?;
+                if !events.is_empty() && !selection.accepts_partial {
+                    undone.push(revision);
+                }
                 let (mut new, growth) = change.merge(events);
                 let bytes = new.iter().map(|e| {
                     e.size_bytes() + COPIES * (size_of::<KeyEvent>() + e.current.key.as_bytes().len())
@@ -178,6 +183,9 @@ impl Api {
                 memory.resize(bytes)?;
                 reads::add_previous(node, collection, revision, &mut new, memory).await.map_err(failed)?;
                 change.add(new);
+            }
+            if let Some(joint) = reads::first_joint(node, collection, &undone).await.map_err(failed)? {
+                return Err(report::partial(selection, joint));
             }
         }
         match selection.ranges.iter().zip(is_found).find(|(_, is_found)| !is_found) {

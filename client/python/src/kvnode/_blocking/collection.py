@@ -95,15 +95,22 @@ class Collection(KeySpace):
         return iterate(self._inner.history(key))
 
     def undo(
-        self, revision: int | Iterable[int], *, prefix: str = "", dry_run: bool = False, skip_changed: bool = False
+        self,
+        revision: int | Iterable[int],
+        *,
+        prefix: str = "",
+        dry_run: bool = False,
+        skip_changed: bool = False,
+        partial: bool = False,
     ) -> Undo:
         """Puts back what a revision replaced, in one new revision unless that would exceed the size of an edit.
 
         A list or a `range` of revisions is undone as one change. With `prefix`, only those keys are undone.
         With `skip_changed`, the keys that have changed since are left as they are, and the others are undone.
+        A revision whose transaction also wrote plain keys is undone only with `partial`, and those keys stay as they are.
 
         Raises:
             ConflictError: Some of its keys have changed since.
             HistoryGoneError: The earlier values are compacted.
         """
-        return run(self._inner.undo(revision, prefix=prefix, dry_run=dry_run, skip_changed=skip_changed))
+        return run(self._inner.undo(revision, prefix=prefix, dry_run=dry_run, skip_changed=skip_changed, partial=partial))

@@ -4,7 +4,7 @@ use super::plan::Plan;
 use crate::collections::{CollectionError, Collections, WatchBatch};
 use futures_util::future::try_join_all;
 use messages::Failure;
-use messages::collections::{Query, QueryData};
+use messages::collections::{JOINT_REVISIONS_MAX, Query, QueryData};
 use runtime::budget::Grant;
 use runtime::handle::HandleError;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +29,28 @@ pub(super) async fn revisions_after(
         return Err(StoreError::Compacted(after + 1).into());
     }
     Ok(WatchBatch { revisions, up_to })
+}
+
+/// The first of some revisions whose transaction also wrote plain keys.
+pub(super) async fn first_joint(
+    node: &Collections,
+    name: &Key,
+    revisions: &[u64],
+) -> Result<Option<u64>, CollectionError> {
+    for among in revisions.chunks(JOINT_REVISIONS_MAX) {
+        let read = match node.query(name, Query::JointRevisions(among.to_vec())).await {
+            // Such a ring has not marked any revision.
+            Err(CollectionError::Failure(Failure::UpgradeNotFinished)) => break,
+            read => read?,
+        };
+        let QueryData::JointRevisions(joint) = read.data else {
+            return Err(CollectionError::UnexpectedReply);
+        };
+        if let Some(first) = joint.first() {
+            return Ok(Some(*first));
+        }
+    }
+    Ok(None)
 }
 
 /// Adds the missing previous values. All are read before the first write, which may cause them to be compacted.

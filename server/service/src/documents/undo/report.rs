@@ -90,6 +90,18 @@ pub(super) fn not_found(collection: &Key, range: &RangeInclusive<u64>, prefix: &
     Diagnostic::new(errors::REVISION_NOT_FOUND, message, cause, fix).with("revisions", revisions).into()
 }
 
+/// The transaction of the revision `joint` also wrote plain keys.
+pub(super) fn partial(selection: &Selection, joint: u64) -> ApiError {
+    Diagnostic::new(
+        errors::UNDO_PARTIAL,
+        format!("{selection} cannot be undone as a whole; nothing was applied"),
+        format!("the transaction of revision {joint} also wrote plain keys, which have no history"),
+        "reverse it with another transaction, or add --partial to undo only the collection's keys",
+    )
+    .with("revision", joint)
+    .into()
+}
+
 pub(super) fn compacted(selection: &Selection) -> Diagnostic {
     Diagnostic::new(
         errors::REVISION_COMPACTED,

@@ -13,6 +13,8 @@ pub(super) struct Selection {
     /// At least one. They are in ascending order, and do not overlap.
     pub(super) ranges: Vec<RangeInclusive<u64>>,
     pub(super) prefix: String,
+    /// Whether a revision may be only a part of its transaction.
+    pub(super) accepts_partial: bool,
 }
 
 fn malformed(cause: impl Into<String>, fix: &str) -> Diagnostic {
@@ -28,8 +30,13 @@ pub(super) fn range_text(range: &RangeInclusive<u64>) -> String {
 impl Selection {
     pub(super) fn of(request: &v1::UndoRequest) -> Result<Selection, Diagnostic> {
         let v1::UndoRequest { revision, ranges, prefix, .. } = request;
+        let accepts_partial = request.partial;
         if ranges.is_empty() && prefix.is_empty() {
-            return Ok(Selection { ranges: vec![*revision..=*revision], prefix: String::new() });
+            return Ok(Selection {
+                ranges: vec![*revision..=*revision],
+                prefix: String::new(),
+                accepts_partial,
+            });
         } else if ranges.is_empty() || *revision != 0 {
             // An older node would undo that revision for all keys.
             let cause = "'ranges' and 'prefix' cannot be combined with 'revision'";
@@ -47,7 +54,7 @@ impl Selection {
             let cause = format!("{} overlaps {}", range_text(&pair[0]), range_text(&pair[1]));
             return Err(malformed(cause, "name each revision once"));
         }
-        Ok(Selection { ranges, prefix: prefix.clone() })
+        Ok(Selection { ranges, prefix: prefix.clone(), accepts_partial })
     }
 
     pub(super) fn first(&self) -> u64 {
