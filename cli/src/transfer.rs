@@ -5,12 +5,14 @@
 //! 2. A reader holds one record at a time, and refuses an oversized or deeply nested one before parsing it.
 //! 3. Input that could have two meanings is never guessed at. An error names the line and the cause.
 
+mod bounds;
 mod csv;
 mod json;
 mod record;
 mod text;
 mod value;
 
+pub(crate) use bounds::{Bounds, Place};
 pub(crate) use record::{FileFormat, ReadError, Record};
 
 use client::Value;
@@ -24,6 +26,7 @@ const VALUE_BYTES_MAX: usize = 30 << 20;
 pub(crate) struct RecordReader<R> {
     text: Text<R>,
     parser: Parser,
+    bounds: Bounds,
 }
 
 enum Parser {
@@ -39,18 +42,19 @@ impl<R: Read> RecordReader<R> {
             Some(format) => format != FileFormat::Csv,
             None => json::starts_like_json(json::without_comments(text.peek()?)),
         };
+        let mut bounds = Bounds::default();
         let parser = match is_json {
             true => Parser::Json(json::Parser::new(format)),
-            false => Parser::Csv(csv::Parser::new(&mut text)?),
+            false => Parser::Csv(csv::Parser::new(&mut text, &mut bounds)?),
         };
-        Ok(RecordReader { text, parser })
+        Ok(RecordReader { text, parser, bounds })
     }
 
     /// The next record, and the line on which it starts.
     pub(crate) fn read(&mut self) -> Result<Option<(u64, Record)>, ReadError> {
         let next = match &mut self.parser {
-            Parser::Csv(parser) => parser.read(&mut self.text)?,
-            Parser::Json(parser) => parser.read(&mut self.text)?,
+            Parser::Csv(parser) => parser.read(&mut self.text, &mut self.bounds)?,
+            Parser::Json(parser) => parser.read(&mut self.text, &mut self.bounds)?,
         };
         if let Some((line, record)) = &next
             && record.value.as_bytes().len() > VALUE_BYTES_MAX
@@ -59,6 +63,11 @@ impl<R: Read> RecordReader<R> {
             return Err(ReadError::new(*line, cause, "split the value over several keys"));
         }
         Ok(next)
+    }
+
+    /// The marks of exports so far.
+    pub(crate) fn bounds(&self) -> &Bounds {
+        &self.bounds
     }
 
     /// Describes what the input had so far that records cannot carry.
@@ -81,17 +90,17 @@ pub(crate) enum RecordLayout {
 }
 
 impl RecordLayout {
-    /// What a file starts with.
-    pub(crate) fn header(self) -> &'static str {
-        if self == RecordLayout::Jsonl { "" } else { csv::HEADER }
+    /// What a file starts with, given the place of its first record.
+    pub(crate) fn header(self, first: Place<'_>) -> String {
+        if self == RecordLayout::Jsonl { String::new() } else { csv::header_row(first) }
     }
 
     /// A record with its line end.
-    pub(crate) fn format(self, record: &Record) -> String {
+    pub(crate) fn format(self, record: &Record, place: Place<'_>) -> String {
         match self {
-            RecordLayout::Jsonl => json::format(record),
+            RecordLayout::Jsonl => json::format(record, place),
             RecordLayout::Csv | RecordLayout::Spreadsheet => {
-                csv::format(record, self == RecordLayout::Spreadsheet)
+                csv::format(record, self == RecordLayout::Spreadsheet, place)
             }
         }
     }
@@ -119,7 +128,8 @@ pub fn round_trip(bytes: &[u8], visit: &mut dyn FnMut(&[u8], &Value)) {
         let record = Record { flags: None, ..record };
         visit(&record.key, &record.value);
         for layout in [RecordLayout::Jsonl, RecordLayout::Csv, RecordLayout::Spreadsheet] {
-            let written = format!("{}{}", layout.header(), layout.format(&record));
+            let only = Place { is_first: true, is_last: true, ring: Some("r-1") };
+            let written = format!("{}{}", layout.header(only), layout.format(&record, only));
             let again = RecordReader::new(io::Cursor::new(&written), None).and_then(|mut r| r.read());
             assert_eq!(again.ok().flatten().map(|(_, r)| r).as_ref(), Some(&record), "{written}");
         }
@@ -137,6 +147,52 @@ mod tests {
             values.push(value::to_text(&record.value));
         }
         Ok((values.join(" "), reader.warnings()))
+    }
+
+    fn export(layout: RecordLayout, ring: Option<&str>) -> String {
+        let ttl = Some(std::time::Duration::from_millis(29_500));
+        let row = |(n, key): (usize, &str)| {
+            let (collection, value) = (Some("jobs".to_owned()), Value::string("x"));
+            let record = Record { collection, key: key.into(), value, ttl, flags: None };
+            layout.format(&record, Place { is_first: n == 0, is_last: n == 2, ring })
+        };
+        let rows: String = ["a", "b", "c"].into_iter().enumerate().map(row).collect();
+        layout.header(Place { is_first: true, is_last: false, ring }) + &rows
+    }
+
+    /// The records and the ring of a file that counts as whole.
+    fn whole(file: &str) -> Option<(Vec<Record>, Option<String>)> {
+        let (mut reader, mut records) = (RecordReader::new(file.as_bytes(), None).ok()?, Vec::new());
+        while let Some((_, record)) = reader.read().ok()? {
+            records.push(record);
+        }
+        let is_whole = !reader.bounds().is_open() && !records.is_empty() && reader.warnings().is_empty();
+        is_whole.then(|| (records, reader.bounds().ring.clone()))
+    }
+
+    #[test]
+    fn exports_keep_their_bytes_and_name_their_ring() {
+        for (layout, golden) in [
+            (RecordLayout::Jsonl, include_str!("transfer/golden/export.jsonl")),
+            (RecordLayout::Csv, include_str!("transfer/golden/export.csv")),
+        ] {
+            assert_eq!(export(layout, Some("r-1")), golden);
+            assert_eq!(whole(golden).map(|(all, ring)| (all.len(), ring)), Some((3, Some("r-1".to_owned()))));
+        }
+    }
+
+    #[test]
+    fn an_export_that_is_cut_at_any_byte_counts_as_whole_only_if_it_has_lost_nothing() {
+        for layout in [RecordLayout::Jsonl, RecordLayout::Csv] {
+            let file = export(layout, None);
+            let all = whole(&file);
+            assert!(all.is_some() && whole(&file.replace('\n', "\r\n")) == all);
+            for cut in (0..file.len()).map(|end| &file[..end]) {
+                assert!(whole(cut).is_none() || whole(cut) == all, "{cut:?}");
+            }
+            let first_two: String = file.split_inclusive('\n').take(2).collect();
+            assert!(whole(&file.repeat(2)).is_some() && whole(&(first_two + &file)).is_none());
+        }
     }
 
     #[test]

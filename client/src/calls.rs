@@ -43,6 +43,16 @@ impl Client {
         self.ask_any(call).await
     }
 
+    /// The ID of the ring, or an empty string if the node is in none. It needs no permission, unless the node runs a release
+    /// before 0.9.
+    pub async fn ring_id(&self) -> Result<String, Error> {
+        let call = |c| async move { ClusterClient::new(c).leaders(v1::LeadersRequest {}).await };
+        match self.ask_any(call).await {
+            Ok(answer) if !answer.ring.is_empty() => Ok(answer.ring),
+            Ok(_) | Err(_) => Ok(self.status().await?.ring),
+        }
+    }
+
     /// Lists the members of the ring.
     pub async fn members(&self) -> Result<Vec<v1::Member>, Error> {
         let call = |c| async move { ClusterClient::new(c).members(v1::MembersRequest {}).await };

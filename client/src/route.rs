@@ -109,7 +109,12 @@ mod tests {
     fn view() -> v1::LeadersResponse {
         let partitions = Partitions::new(Space::new(3).expect("valid"), 1024).expect("valid");
         let leaders = partitions.all().map(|id| u32::from(id == partitions.locate(b"apple").0)).collect();
-        v1::LeadersResponse { replication_factor: 3, nodes: vec!["a".into(), "b".into()], leaders }
+        v1::LeadersResponse {
+            replication_factor: 3,
+            nodes: vec!["a".into(), "b".into()],
+            leaders,
+            ..Default::default()
+        }
     }
 
     /// The nodes that many calls are routed to.

@@ -4,14 +4,16 @@
 //! 1. A key that exists during the whole export is written exactly once, with a value that it had during the export.
 //! 2. Memory does not grow with the number of keys.
 //! 3. An export that fails never replaces an existing file.
-//! 4. With `--snapshot`, all keys are those of one instant, or the export fails.
+//! 4. Without `--overwrite`, neither an empty export nor another ring's replaces a file with keys.
+//! 5. Unless a flag or a warning says otherwise, all keys are those of one instant, or the export fails.
 
 mod plain_keys;
+mod replaced;
 mod sink;
 
 use crate::bulk::collections::list_patiently;
 use crate::bulk::reader::Reader;
-use crate::client_error::diagnose;
+use crate::client_error::{diagnose, diagnose_new_call};
 use crate::input::usage;
 use crate::keys::snapshot;
 use crate::left_behind;
@@ -24,6 +26,7 @@ use client::v1::LeasesRequest;
 use client::{Client, Error, Find, Listed, Listing, Range, Snapshot, Span, Ttl};
 use errors::{Diagnostic, Exit};
 use plain_keys::PlainKeys;
+use replaced::Replaced;
 use runtime::signals::StopSignals;
 use serde_json::json;
 use sink::Sink;
@@ -35,6 +38,10 @@ use std::time::Duration;
 const LEASES_MAX: usize = 10_000;
 const COLLECTIONS_INCOMPLETE: &str = "the list of collections is incomplete, so some may be missing: a member does not \
     answer or has too many. Check 'kvnode status', or export them one by one with --collection";
+const NO_SNAPSHOTS: &str = "the export may have only a part of a transaction, because a node is too old for snapshots. \
+    Upgrade all nodes, or stop the clients and pass --no-snapshot";
+/// How often an export begins, if it keeps losing its instant.
+const ATTEMPTS_MAX: u32 = 3;
 /// Other formats that people may expect from a name.
 const OTHER_EXTENSIONS: [&str; 20] = [
     "xlsx", "xlsm", "xlsb", "xls", "ods", "numbers", "tsv", "yaml", "yml", "toml", "xml", "sql", "db",
@@ -52,8 +59,7 @@ enum ExportFormat {
 /// Write keys to a file, as JSON Lines or CSV.
 ///
 /// Without flags, writes the plain keys and all collections, with their types
-/// and remaining TTLs. The ring stays online, so the result shows one instant
-/// only with --snapshot.
+/// and remaining TTLs. The ring stays online, and the result shows one instant.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode export all.jsonl\n  kvnode export --prefix user/ users.csv\n  \
     kvnode export --collection etcd | gzip > etcd.jsonl.gz")]
@@ -74,10 +80,16 @@ pub(crate) struct Export {
     /// Only the keys of this collection
     #[arg(long, value_name = "NAME")]
     collection: Option<String>,
-    /// Write all keys as they were at one instant. It fails if a node stops
-    /// meanwhile, or after ten minutes
-    #[arg(long)]
+    /// Fail, instead of warning, if a node before release 0.6 prevents a snapshot
+    #[arg(long, conflicts_with = "no_snapshot")]
     snapshot: bool,
+    /// Read the keys one after another, which may split transactions. Such an
+    /// export can take more than ten minutes, and outlasts the loss of a node
+    #[arg(long)]
+    no_snapshot: bool,
+    /// Replace the file even if it is of another ring, or the export has no keys
+    #[arg(long, conflicts_with = "partial")]
+    overwrite: bool,
     /// Leave out the partitions that have no quorum, name them, and exit with 8.
     /// The file must not exist
     #[arg(long, conflicts_with_all = ["collection", "snapshot"])]
@@ -100,10 +112,18 @@ impl Export {
             partial::check_new_file(&self.file)?;
         }
         let client = target.connect().await?;
-        let mut sink = Sink::open(&self.file, layout)?;
+        let ring = match client.ring_id().await.map_err(diagnose) {
+            Ok(ring) => Some(ring).filter(|ring| !ring.is_empty()),
+            // An older node tells only users who may monitor it.
+            Err(e) if e.code == errors::PERMISSION_DENIED => None,
+            Err(e) => return Err(e),
+        };
+        let mut sink = Sink::open(&self.file, layout, ring.clone())?;
         if sink.is_stdout() {
             crate::output::make_stdout_private()?;
         }
+        let replaced = if sink.is_temporary() && !self.overwrite { Replaced::find(&self.file) } else { None };
+        replaced.iter().try_for_each(|file| file.check_ring(ring.as_deref()))?;
         let quietly = |exit| Output { exit, is_silent: true, ..Output::new("", json!(null), Vec::new()) };
         // Returning removes the temporary file. Without one, signals keep their default effect.
         let signals = sink.is_temporary().then(StopSignals::new).and_then(Result::ok);
@@ -114,17 +134,8 @@ impl Export {
             }
         };
         let mut opened = None;
-        let write = async {
-            opened = snapshot::open_if(&client, self.snapshot && self.collection.is_none()).await?;
-            match &opened {
-                Some(snapshot) => self.write_snapshot(&client, snapshot, &mut sink).await,
-                None if self.partial => self.write_available(&client, &mut sink).await,
-                None if self.collection.is_some() => self.write_all(&client, target, &mut sink).await,
-                None => self.write_all(&client, target, &mut sink).await.map_err(partial::suggest),
-            }
-        };
         let ended = tokio::select! {
-            written = write => Ok(written),
+            written = self.write(&client, target, &mut opened, &mut sink) => Ok(written),
             signal = stopped => Err(signal),
         };
         snapshot::release(opened).await;
@@ -132,7 +143,13 @@ impl Export {
             Ok(written) => written,
             Err(signal) => return Ok(quietly(Exit::Command(signal.exit_code()))),
         };
-        let counts = match written.and_then(|counts| sink.finish().map(|()| counts)) {
+        let finished = written.and_then(|counts| {
+            replaced
+                .iter()
+                .try_for_each(|file| file.check_keys(counts.plain_keys + counts.collection_keys))?;
+            sink.finish(counts.missing.is_empty()).map(|()| counts)
+        });
+        let counts = match finished {
             // The reader closed the pipe, as `head` does.
             Err(_) if sink.is_closed() => return Ok(quietly(Exit::Done)),
             counts => counts?,
@@ -148,6 +165,60 @@ impl Export {
         }
         output.print_to_stderr(format);
         Ok(quietly(output.exit))
+    }
+
+    /// Writes the records, and begins again if their instant is lost before anyone has seen them.
+    async fn write(
+        &self,
+        client: &Client,
+        target: &ClientOptions,
+        opened: &mut Option<Snapshot>,
+        sink: &mut Sink,
+    ) -> Result<Counts, Diagnostic> {
+        if self.partial {
+            return self.write_available(client, sink).await;
+        } else if self.collection.is_none() && self.no_snapshot {
+            return self.write_all(client, target, false, sink).await.map_err(partial::suggest);
+        }
+        let mut retries = 1..ATTEMPTS_MAX;
+        loop {
+            let lost = match self.write_instant(client, target, opened, sink).await {
+                Err(e) if [errors::SNAPSHOT_LOST, errors::REVISION_COMPACTED].contains(&e.code) => e,
+                result => return result,
+            };
+            snapshot::release(opened.take()).await;
+            if retries.next().is_none() || !sink.restart()? {
+                let fix = "run it again; if it keeps failing, take a backup, or pass --no-snapshot, which may split transactions";
+                return Err(Diagnostic { fix: fix.to_owned(), ..lost });
+            }
+        }
+    }
+
+    async fn write_instant(
+        &self,
+        client: &Client,
+        target: &ClientOptions,
+        opened: &mut Option<Snapshot>,
+        sink: &mut Sink,
+    ) -> Result<Counts, Diagnostic> {
+        if self.collection.is_some() {
+            // A revision is an instant of its collection.
+            return self.write_all(client, target, !self.no_snapshot, sink).await;
+        }
+        let written = match client.snapshot_for(snapshot::TTL).await.map_err(diagnose_new_call) {
+            Ok(snapshot) => self.write_snapshot(client, opened.insert(snapshot), sink).await,
+            Err(e)
+                if !self.snapshot
+                    && [errors::NOT_IMPLEMENTED, errors::UPGRADE_UNFINISHED].contains(&e.code) =>
+            {
+                self.write_all(client, target, false, sink).await.map(|mut counts| {
+                    counts.warnings.push(NO_SNAPSHOTS.to_owned());
+                    counts
+                })
+            }
+            Err(e) => Err(e),
+        };
+        written.map_err(partial::suggest)
     }
 
     /// Names what a whole ring or collection has beside its keys, as far as the user may see that.
@@ -206,6 +277,7 @@ impl Export {
         &self,
         client: &Client,
         target: &ClientOptions,
+        at_one_revision: bool,
         sink: &mut Sink,
     ) -> Result<Counts, Diagnostic> {
         let mut counts = Counts::default();
@@ -214,7 +286,7 @@ impl Export {
             let mut keys = PlainKeys::new(client, target, &self.prefix);
             while let Some(records) = keys.next_batch().await? {
                 for record in records {
-                    sink.write(&record)?;
+                    sink.write(record)?;
                     counts.plain_keys += 1;
                 }
             }
@@ -230,7 +302,7 @@ impl Export {
             names.extend(listed.collections.into_iter().map(|summary| summary.name));
         }
         for name in names {
-            let revision = if self.snapshot { self.latest_revision(client, &name).await? } else { 0 };
+            let revision = if at_one_revision { self.latest_revision(client, &name).await? } else { 0 };
             counts.add_collection(self.write_collection(client, &name, revision, sink).await?);
         }
         Ok(counts)
@@ -245,7 +317,7 @@ impl Export {
             for listed in page {
                 let Listed::Plain(listed, Some(value)) = listed else { continue };
                 let ttl = if let Ttl::Remaining(ttl) = listed.ttl { Some(ttl) } else { None };
-                sink.write(&Record {
+                sink.write(Record {
                     collection: None,
                     key: listed.key.into_bytes(),
                     value,
@@ -296,7 +368,7 @@ impl Export {
             for document in page.documents {
                 let Some(value) = document.value else { continue };
                 let ttl = if let Ttl::Remaining(ttl) = document.ttl { Some(ttl) } else { None };
-                sink.write(&Record {
+                sink.write(Record {
                     collection: None,
                     key: document.key.into_bytes(),
                     value,
@@ -330,12 +402,12 @@ impl Export {
             }
             let ttl = match ttls.get(&item.lease) {
                 // The key belongs to the snapshot, and expires as soon as it is imported.
-                Some(None) if self.snapshot => Some(Duration::ZERO),
+                Some(None) if revision != 0 => Some(Duration::ZERO),
                 // The lease has just ended, and the key with it.
                 Some(None) => continue,
                 ttl => ttl.copied().flatten(),
             };
-            sink.write(&Record {
+            sink.write(Record {
                 collection: Some(name.to_owned()),
                 key: item.key,
                 value: item.value,

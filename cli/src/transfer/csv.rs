@@ -4,6 +4,7 @@ mod guard;
 mod header;
 mod row;
 
+use super::bounds::{Bounds, Place, RING_FIELD};
 use super::record::{FENCE, ReadError, Record, from_base64, ttl_from_ms};
 use super::text::Text;
 use super::value;
@@ -17,7 +18,6 @@ use std::io::Read;
 use std::time::Duration;
 use store::value::View;
 
-pub(super) const HEADER: &str = "key,value,type,ttl_ms,collection,key_base64\n";
 /// A string that is longer is written as JSON, so that doubling its quotes cannot exceed the limit of a row.
 const STRING_BYTES_MAX: usize = 24 << 20;
 
@@ -26,8 +26,15 @@ fn is_plain(text: &str) -> bool {
     !text.contains(|c: char| c.is_control() && c != '\n' && c != '\t')
 }
 
+/// The header, given the place of the first record.
+pub(super) fn header_row(first: Place<'_>) -> String {
+    let type_cell = if first.is_first { "\"type\"" } else { "type" };
+    let ring = first.ring.map(|_| format!(",{RING_FIELD}")).unwrap_or_default();
+    format!("key,value,{type_cell},ttl_ms,collection,key_base64{ring}\n")
+}
+
 /// A row of CSV.
-pub(super) fn format(record: &Record, is_for_spreadsheet: bool) -> String {
+pub(super) fn format(record: &Record, is_for_spreadsheet: bool, place: Place<'_>) -> String {
     let mut guards = Guards::new(is_for_spreadsheet);
     let (key, key_base64) = match str::from_utf8(&record.key) {
         Ok(key) if is_plain(key) => (guards.cell("key", key), String::new()),
@@ -37,7 +44,10 @@ pub(super) fn format(record: &Record, is_for_spreadsheet: bool) -> String {
     let ttl = record.ttl_ms().map(|ms| ms.to_string()).unwrap_or_default();
     let collection = record.collection.as_deref().map(|name| collection_cell(name, &mut guards));
     let (collection, type_cell) = (collection.unwrap_or_default(), guards.type_cell(type_name));
-    format!("{key},{value},{type_cell},{ttl},{collection},{key_base64}\n")
+    let type_cell = if place.is_last { format!("\"{type_cell}\"") } else { type_cell };
+    let ring =
+        place.ring.map(|ring| format!(",{}", if place.is_first { ring } else { "" })).unwrap_or_default();
+    format!("{key},{value},{type_cell},{ttl},{collection},{key_base64}{ring}\n")
 }
 
 /// A name with control characters is written as a JSON string, and so is one that could be mistaken for that.
@@ -178,21 +188,29 @@ pub(super) struct Parser {
 
 impl Parser {
     /// Skips to the header and reads it.
-    pub(super) fn new(text: &mut Text<impl Read>) -> Result<Parser, ReadError> {
-        Ok(Parser { header: Header::find(text)? })
+    pub(super) fn new(text: &mut Text<impl Read>, bounds: &mut Bounds) -> Result<Parser, ReadError> {
+        let header = Header::find(text)?;
+        bounds.starts += u64::from(header.as_ref().is_some_and(Header::starts_export));
+        Ok(Parser { header })
     }
 
     pub(super) fn warnings(&self) -> Vec<String> {
         self.header.as_ref().map(Header::warnings).unwrap_or_default()
     }
 
-    pub(super) fn read(&self, text: &mut Text<impl Read>) -> Result<Option<(u64, Record)>, ReadError> {
+    pub(super) fn read(
+        &self,
+        text: &mut Text<impl Read>,
+        bounds: &mut Bounds,
+    ) -> Result<Option<(u64, Record)>, ReadError> {
         let Some(header) = &self.header else { return Ok(None) };
         while let Some((line, cells)) = Row::new(header.dialect).read(text)? {
             let is_fence = matches!(cells.as_slice(), [cell] if !cell.is_quoted && cell.text.trim() == FENCE);
-            if !is_fence && header.is_record(line, &cells)? {
+            let is_record = !is_fence && header.is_record(line, &cells)?;
+            let is_marked = header.observe(&cells, is_record, bounds);
+            if is_record {
                 let cells = header.select(&cells);
-                if header.is_export() {
+                if header.is_export() && !is_marked {
                     check_encoding(line, cells)?;
                 }
                 return Ok(Some((line, record(line, cells, header.is_export())?)));

@@ -2,6 +2,7 @@
 //!
 //! The input is cut into objects by matching brackets, so an object may span lines, and an array may be of any length.
 
+use super::bounds::{Bounds, Place};
 use super::record::{FENCE, FileFormat, RECORD_BYTES_MAX, ReadError, Record, from_base64, ttl_from_ms};
 use super::text::Text;
 use super::value::{self, DEPTH_MAX, JsonError};
@@ -23,7 +24,7 @@ const COMMENTS: [&str; 3] = ["#", "//", FENCE];
 const IGNORED_MAX: usize = 10;
 
 /// A line of JSON Lines.
-pub(super) fn format(record: &Record) -> String {
+pub(super) fn format(record: &Record, place: Place<'_>) -> String {
     let key = match str::from_utf8(&record.key) {
         Ok(key) => format!("\"key\":{}", Json::from(key)),
         Err(_) => format!("\"key_base64\":\"{}\"", STANDARD.encode(&record.key)),
@@ -31,11 +32,12 @@ pub(super) fn format(record: &Record) -> String {
     let collection = record.collection.as_deref().map(|name| format!("\"collection\":{},", Json::from(name)));
     let ttl = record.ttl_ms().map(|ms| format!(",\"ttl_ms\":{ms}"));
     format!(
-        "{{{}{key},\"type\":\"{}\",\"value\":{}{}}}\n",
+        "{{{}{key},\"type\":\"{}\",\"value\":{}{}{}}}\n",
         collection.unwrap_or_default(),
         record.value.type_name(),
         value::to_text(&record.value),
-        ttl.unwrap_or_default()
+        ttl.unwrap_or_default(),
+        place.json_tail()
     )
 }
 
@@ -93,6 +95,7 @@ struct Fields {
     /// `kvnode get -o json` has it.
     #[serde(rename = "version")]
     _version: Option<IgnoredAny>,
+    exported_from: Option<String>,
     /// Only Consul has these.
     #[serde(default, deserialize_with = "flags")]
     flags: Option<u64>,
@@ -170,7 +173,11 @@ impl Parser {
         self.ignored.iter().map(|name| format!("the member \"{name}\" is not imported")).collect()
     }
 
-    pub(super) fn read(&mut self, text: &mut Text<impl Read>) -> Result<Option<(u64, Record)>, ReadError> {
+    pub(super) fn read(
+        &mut self,
+        text: &mut Text<impl Read>,
+        bounds: &mut Bounds,
+    ) -> Result<Option<(u64, Record)>, ReadError> {
         if !self.skip_to_object(text)? {
             return Ok(None);
         }
@@ -180,8 +187,11 @@ impl Parser {
             let fix = "copy the keys from the running etcd: kvnode copy --from etcd://HOST:2379 --to HOST";
             return Err(ReadError::new(line, cause, fix));
         }
-        let fields = Fields::parse(&take_object(text)?)
-            .map_err(|e| ReadError::new(line + e.lines_before, e.cause, FIX))?;
+        let object = take_object(text)?;
+        let fields =
+            Fields::parse(&object).map_err(|e| ReadError::new(line + e.lines_before, e.cause, FIX))?;
+        bounds.observe_json(&object);
+        bounds.observe_ring(fields.exported_from.as_deref());
         let room = IGNORED_MAX - self.ignored.len();
         self.ignored.extend(fields.unknown.keys().take(room).map(|name| errors::abbreviate(name)));
         let is_consul = self.is_consul(line, &fields)?;

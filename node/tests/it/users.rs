@@ -287,6 +287,10 @@ fn permission_to_read_all_keys_is_enough_for_an_export() {
     let (code, printed) = ring.client(&reader, &["export"]);
     assert!(code == Some(0) && printed.contains("exported 2: 1 plain, 1 in collections"), "{printed}");
     assert_eq!(ring.client(&reader, &["status"]).0, Some(7));
+    let folder = Folder::new("users-export");
+    let file = folder.path("all.jsonl").display().to_string();
+    assert_eq!(ring.client(&reader, &["export", &file]).0, Some(0));
+    assert!(std::fs::read_to_string(file).unwrap().contains("exported_from"), "the file names its ring");
 }
 
 #[test]

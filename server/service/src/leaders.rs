@@ -15,7 +15,9 @@ impl Api {
         let api = self.for_placement();
         let reply = api.call_core(Request::Ring).await?;
         let Reply::Ring(partitions) = reply else { return Err(unexpected(&reply)) };
-        let replication_factor = u32::from(api.node_status().await?.space.factor());
+        let status = api.node_status().await?;
+        let replication_factor = u32::from(status.space.factor());
+        let ring = status.ring.map(|ring| ring.to_string()).unwrap_or_default();
         let (mut nodes, mut indexes) = (Vec::new(), BTreeMap::new());
         let index_of = |leader: Option<NodeId>| {
             *indexes.entry(leader).or_insert_with(|| {
@@ -24,7 +26,7 @@ impl Api {
             })
         };
         let leaders = partitions.iter().map(leader).map(index_of).collect();
-        Ok(v1::LeadersResponse { replication_factor, nodes, leaders })
+        Ok(v1::LeadersResponse { replication_factor, nodes, leaders, ring })
     }
 }
 

@@ -1,10 +1,10 @@
 //! Where an export goes: a file that appears only when it is complete, a device or pipe, or stdout.
 
-use crate::transfer::{Record, RecordLayout};
+use crate::transfer::{Place, Record, RecordLayout};
 use errors::Diagnostic;
 use errors::text::escape_for_terminal;
 use std::fs::File;
-use std::io::{self, BufWriter, IsTerminal, Write};
+use std::io::{self, BufWriter, IsTerminal, Seek, Write};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use tempfile::TempPath;
@@ -17,18 +17,32 @@ pub(super) struct Sink {
     /// The file that is being written, and the path that it gets at the end. Only its owner can read it.
     temporary: Option<(TempPath, PathBuf)>,
     layout: RecordLayout,
+    /// The id of the ring, which only a file names.
+    ring: Option<String>,
+    /// The latest record. It waits, because the last one has a mark.
+    pending: Option<Record>,
+    has_written: bool,
     is_terminal: bool,
     is_closed: bool,
 }
 
 impl Sink {
-    pub(super) fn open(path: &Path, layout: RecordLayout) -> Result<Sink, Diagnostic> {
+    pub(super) fn open(path: &Path, layout: RecordLayout, ring: Option<String>) -> Result<Sink, Diagnostic> {
         let (file, temporary) = create(path).map_err(|e| unwritable(path, &e))?;
         let is_terminal = file.is_terminal();
         let out = BufWriter::with_capacity(BUFFER_BYTES, file);
-        let mut sink = Sink { path: path.to_owned(), out, temporary, layout, is_terminal, is_closed: false };
-        sink.write_text(layout.header())?;
-        Ok(sink)
+        let (path, ring) = (path.to_owned(), ring.filter(|_| temporary.is_some()));
+        Ok(Sink {
+            path,
+            out,
+            temporary,
+            layout,
+            ring,
+            pending: None,
+            has_written: false,
+            is_terminal,
+            is_closed: false,
+        })
     }
 
     pub(super) fn is_stdout(&self) -> bool {
@@ -44,8 +58,33 @@ impl Sink {
         self.is_closed
     }
 
-    pub(super) fn write(&mut self, record: &Record) -> Result<(), Diagnostic> {
-        let line = self.layout.format(record);
+    /// Discards all records. Returns false if a reader may have some already.
+    pub(super) fn restart(&mut self) -> Result<bool, Diagnostic> {
+        if self.is_temporary() {
+            self.out.rewind().and_then(|()| self.out.get_ref().set_len(0)).map_err(|e| self.failed(&e))?;
+        } else if self.has_written {
+            return Ok(false);
+        }
+        (self.pending, self.has_written) = (None, false);
+        Ok(true)
+    }
+
+    pub(super) fn write(&mut self, record: Record) -> Result<(), Diagnostic> {
+        self.pending.replace(record).map_or(Ok(()), |earlier| self.write_record(&earlier, false))
+    }
+
+    fn write_record(&mut self, record: &Record, is_last: bool) -> Result<(), Diagnostic> {
+        let is_first = !std::mem::replace(&mut self.has_written, true);
+        // Nothing imports from a screen.
+        let place = if self.is_terminal {
+            Place::default()
+        } else {
+            Place { is_first, is_last, ring: self.ring.as_deref() }
+        };
+        let mut line = self.layout.format(record, place);
+        if is_first {
+            line.insert_str(0, &self.layout.header(place));
+        }
         self.write_text(&if self.is_terminal { escape_for_terminal(line.as_bytes()) } else { line })
     }
 
@@ -53,7 +92,12 @@ impl Sink {
         self.out.write_all(text.as_bytes()).map_err(|e| self.failed(&e))
     }
 
-    pub(super) fn finish(&mut self) -> Result<(), Diagnostic> {
+    /// Ends the output. Only a whole export gets the mark of its end.
+    pub(super) fn finish(&mut self, is_whole: bool) -> Result<(), Diagnostic> {
+        match self.pending.take() {
+            Some(last) => self.write_record(&last, is_whole)?,
+            None => self.write_text(&self.layout.header(Place::default()))?,
+        }
         self.out.flush().map_err(|e| self.failed(&e))?;
         let Some((temporary, path)) = self.temporary.take() else { return Ok(()) };
         let renamed = self.out.get_ref().sync_all().and_then(|()| Ok(temporary.persist(&path)?));

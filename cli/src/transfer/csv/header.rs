@@ -1,5 +1,6 @@
 //! Finds the header of a CSV file, and checks rows against it.
 
+use super::super::bounds::{Bounds, RING_FIELD};
 use super::super::json::{BEFORE_JSON_FIX, starts_like_json};
 use super::super::record::ReadError;
 use super::super::text::Text;
@@ -9,6 +10,7 @@ use std::io::Read;
 pub(super) const COLUMNS: [&str; 6] = ["key", "value", "type", "ttl_ms", "collection", "key_base64"];
 const KEY: usize = 0;
 const VALUE: usize = 1;
+const TYPE: usize = 2;
 const DELIMITERS: [char; 4] = [',', ';', '\t', '|'];
 /// How many non-empty lines may precede the header.
 const TITLE_LINES_MAX: usize = 100;
@@ -30,6 +32,7 @@ pub(super) struct Header {
     /// The first columns that are not imported, as the file spells them.
     ignored: Vec<String>,
     is_key_quoted: bool,
+    is_type_quoted: bool,
     /// The index of each of [`COLUMNS`] in a row.
     indexes: [Option<usize>; COLUMNS.len()],
 }
@@ -87,10 +90,11 @@ impl Header {
         let ignored = names
             .iter()
             .zip(&cells)
-            .filter(|(name, _)| !name.is_empty() && !COLUMNS.contains(&name.as_str()));
+            .filter(|(name, _)| !name.is_empty() && *name != RING_FIELD && !COLUMNS.contains(&name.as_str()));
         let ignored =
             ignored.take(NAMED_COLUMNS_MAX).map(|(_, cell)| errors::abbreviate(&cell.text)).collect();
-        Some(Header { dialect, names, ignored, is_key_quoted, indexes })
+        let is_type_quoted = indexes[TYPE].is_some_and(|index| cells[index].is_quoted);
+        Some(Header { dialect, names, ignored, is_key_quoted, is_type_quoted, indexes })
     }
 
     fn without_duplicates(self, line: u64) -> Result<Header, ReadError> {
@@ -107,6 +111,27 @@ impl Header {
     /// Whether the file has all the columns of an export.
     pub(super) fn is_export(&self) -> bool {
         self.indexes.iter().all(Option::is_some)
+    }
+
+    /// Whether it has the mark with which an export begins.
+    pub(super) fn starts_export(&self) -> bool {
+        self.is_export() && self.is_type_quoted && !self.is_key_quoted
+    }
+
+    /// Adds what a record or a repeated header says about its export. Returns whether it has a mark.
+    pub(super) fn observe(&self, cells: &[Cell], is_record: bool, bounds: &mut Bounds) -> bool {
+        if is_record && bounds.ring.is_none() {
+            let ring =
+                self.names.iter().position(|name| name == RING_FIELD).and_then(|index| cells.get(index));
+            bounds.observe_ring(ring.map(|cell| cell.text.as_str()));
+        }
+        let selected = self.select(cells);
+        // A row that lacks its last cells may have been cut.
+        let is_marked = self.starts_export()
+            && selected.iter().all(Option::is_some)
+            && selected[TYPE].is_some_and(|cell| cell.is_quoted);
+        *if is_record { &mut bounds.ends } else { &mut bounds.starts } += u64::from(is_marked);
+        is_marked
     }
 
     /// A row's cell in each of [`COLUMNS`].

@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const KEYS: u64 = 12_000;
+/// A snapshot does not outlast the move of a replica.
+const EXPORT: [&str; 2] = ["export", "--no-snapshot"];
 
 #[test]
 #[ignore = "slow"]
@@ -18,7 +20,7 @@ fn bulk_commands_finish_while_the_placement_keeps_changing() {
     assert_eq!(import(&nodes[0], &[], numbered_csv(KEYS)).counts(), (0, [KEYS, 0, 0, 0]));
     assert_eq!(run(&nodes[0], &["put", "job", "v", "--collection", "jobs"], b"").code, 0);
     let (expected, backup) =
-        (run(&nodes[0], &["export"], b"").out, folder.path("all.backup").display().to_string());
+        (run(&nodes[0], &EXPORT, b"").out, folder.path("all.backup").display().to_string());
 
     let is_over = AtomicBool::new(false);
     let change_placement = || {
@@ -33,7 +35,7 @@ fn bulk_commands_finish_while_the_placement_keeps_changing() {
         let changes = scope.spawn(change_placement);
         std::thread::sleep(Duration::from_secs(1));
         let copy = ["copy", "--from", &nodes[0].endpoint(), "--to", &destination.endpoint()];
-        let results = [&["export"][..], &copy, &["backup", &backup]].map(|args| run(&nodes[0], args, b""));
+        let results = [&EXPORT[..], &copy, &["backup", &backup]].map(|args| run(&nodes[0], args, b""));
         is_over.store(true, Ordering::Relaxed);
         (results, changes.join().unwrap())
     });
@@ -41,7 +43,7 @@ fn bulk_commands_finish_while_the_placement_keeps_changing() {
     assert!(changes >= 2, "the placement was changed {changes} times");
     results.iter().for_each(|ran| assert_eq!(ran.code, 0, "{}", ran.err));
     assert!(results[0].out == expected, "the export has {} lines", results[0].out.lines().count());
-    assert!(run(&destination, &["export"], b"").out == expected, "the copy differs");
+    assert!(run(&destination, &EXPORT, b"").out == expected, "the copy differs");
     assert_eq!(
         run(&destination, &["import", &backup, "--dry-run", "-o", "json"], b"").counts().1,
         [0, 0, KEYS, 0]

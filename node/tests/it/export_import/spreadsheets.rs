@@ -106,8 +106,15 @@ fn only_formulas_are_guarded_unless_the_export_is_for_a_spreadsheet() {
         [0, 1].map(|form| rows.iter().fold(header.to_owned(), |file, row| file + row[form] + ",,\"c\",\n"));
     assert_eq!(import(&node, &[], &plain).counts(), (0, [6, 0, 0, 0]));
     assert_eq!(import(&node, &[], &guarded).counts(), (0, [0, 0, 6, 0]));
-    assert_eq!(run(&node, &["export", "--format", "csv"], b"").out, plain);
-    assert_eq!(run(&node, &["export", "--spreadsheet"], b"").out, guarded);
+    let with_marks = |file: &str, last_type: &str| {
+        let (start, end) = file.rsplit_once(last_type).unwrap();
+        format!("{}\"{last_type}\"{end}", start.replacen("type", "\"type\"", 1))
+    };
+    assert_eq!(run(&node, &["export", "--format", "csv"], b"").out, with_marks(&plain, "string"));
+    assert_eq!(
+        run(&node, &["export", "--spreadsheet"], b"").out,
+        with_marks(&guarded, "string+value_bytes=32767")
+    );
     assert_eq!(run(&node, &["export", "--spreadsheet", "--format", "jsonl"], b"").code, 2);
 }
 
