@@ -7,11 +7,13 @@
 //! 1. Values that other clients wrote at the destination are overwritten only with `--overwrite`.
 //! 2. An interrupted copy can be rerun: keys that were already copied are recognized by their value.
 //! 3. Each key is counted once: as copied, skipped or differing.
-//! 4. A key, TTL or quota that may not have been copied produces a warning and exit code 8.
+//! 4. A key, TTL or quota that may not have been copied produces a warning and exit code 8. So does a key that only the
+//!    destination has, unless `--delete` removes it.
 
 mod collections;
 mod counts;
 mod etcd;
+mod extra_keys;
 mod keys;
 mod leases;
 mod progress;
@@ -21,6 +23,7 @@ mod rings;
 use crate::bulk::lister::Lister;
 use crate::bulk::listing::{Expiry, Listing};
 use crate::bulk::nodes::Nodes;
+use crate::confirm::{confirm, has_terminal};
 use crate::input::usage;
 use crate::left_behind;
 use crate::options::{ClientOptions, endpoint};
@@ -31,6 +34,7 @@ use collections::CollectionCopier;
 use counts::Counts;
 use errors::{Diagnostic, count_text};
 use etcd::EtcdFlags;
+use extra_keys::ExtraKeys;
 use indicatif::ProgressBar;
 use keys::{KeyCopier, KeyOutcome, KeyTask};
 use rings::{connect, ring_of};
@@ -55,13 +59,15 @@ const PASSES_MAX: usize = 10;
 ///
 /// Both rings stay online, and changes made at the source during the copy are
 /// copied too. Run it again to resume after an interruption, or to catch up.
+/// If the destination has keys that the source does not, such as those that were
+/// deleted since an earlier copy, the exit code is 8, unless --delete is given.
 ///
 /// With --from etcd://HOST:PORT, copies a live etcd into the key space that the
 /// ring serves at that address and to that user, verifies it, and raises its
 /// revision above etcd's.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode copy --from 10.2.1.3 --to 10.3.1.3\n  \
-    kvnode copy --from 10.2.1.3,10.2.1.4 --to 10.3.1.3 --overwrite -o json\n  \
+    kvnode copy --from 10.2.1.3,10.2.1.4 --to 10.3.1.3 --overwrite --delete -o json\n  \
     kvnode copy --from etcd://10.2.1.3:2379 --to 10.3.1.3 --follow")]
 pub(crate) struct Copy {
     /// Client addresses of the source ring. Before release 0.4, its other nodes must be
@@ -79,6 +85,12 @@ pub(crate) struct Copy {
     /// also delete the keys of etcd's collection that the source does not have
     #[arg(long)]
     overwrite: bool,
+    /// Delete the keys that only the destination has, in all collections too
+    #[arg(long)]
+    delete: bool,
+    /// With --delete: do not ask on a terminal
+    #[arg(long, requires = "delete")]
+    yes: bool,
     #[command(flatten)]
     etcd: EtcdFlags,
 }
@@ -286,10 +298,71 @@ impl Copy {
                     .to_owned(),
             );
         }
-        let mut output =
-            result(&ledger.counts(&collections).await, rings, began.elapsed(), has_converged, warnings);
+        let mut counts = ledger.counts(&collections).await;
+        match self.settle_extra_keys(&copier, &collections, &listing, target, &mut counts).await {
+            Ok(warning) => warnings.extend(warning),
+            Err(why) if self.delete => return Err(why.with("copied", counts.copied).with("skipped", counts.skipped)),
+            Err(why) => warnings.push(format!(
+                "the destination may have keys that the source does not, because the comparison has failed: {}: {}",
+                why.message, why.cause
+            )),
+        }
+        let mut output = result(&counts, rings, began.elapsed(), has_converged, warnings);
         left_behind::report(&mut output, copy_indexes(&copier.from, &copier.to).await);
         Ok(output)
+    }
+
+    /// Counts the keys that only the destination has, and with `--delete` deletes them. Returns a warning if any are left.
+    async fn settle_extra_keys(
+        &self,
+        copier: &KeyCopier,
+        collections: &CollectionCopier,
+        source: &Listing,
+        target: &ClientOptions,
+        counts: &mut Counts,
+    ) -> Result<Option<String>, Diagnostic> {
+        let destination = Lister::new(Nodes::new(&copier.to, "--to", &self.to, target), "").all().await?;
+        let mut extra = ExtraKeys::find(copier, collections, source, destination).await?;
+        let found = extra.count();
+        if self.delete && found > 0 {
+            self.approve_deletion(&extra, counts)?;
+            // The connection may have been closed while the prompt waited.
+            extra = extra
+                .delete(&connect(&self.to, target).await?)
+                .await
+                .map_err(|why| interrupted(why, counts))?;
+        }
+        (counts.deleted, counts.extra) = (found - extra.count(), extra.count());
+        let advice = match self.delete {
+            true => {
+                "they were written meanwhile or their deletion is unconfirmed, so run the same command again"
+            }
+            false => "the source may have deleted them since an earlier copy, and --delete removes them",
+        };
+        let keys = count_text(counts.extra, "key");
+        Ok(extra.first().map(|first| {
+            format!("the destination has {keys} that the source does not (first: {first}); {advice}")
+        }))
+    }
+
+    fn approve_deletion(&self, extra: &ExtraKeys, counts: &Counts) -> Result<(), Diagnostic> {
+        let keys = count_text(extra.count(), "key");
+        if counts.copied + counts.skipped + counts.differing == 0 {
+            return Err(usage(
+                format!("--delete would remove all data of the destination, {keys}; nothing was deleted"),
+                "the source has no key at all, so it may have restarted without its data",
+                "check --from and --to; to only delete keys, use 'kvnode del --prefix'",
+            ));
+        } else if self.yes || !has_terminal() {
+            return Ok(());
+        }
+        let (ring, first) = (self.to.join(","), extra.first().unwrap_or_default());
+        confirm(&format!("This deletes {keys} that only the ring at {ring} has, such as {first}.")).map_err(
+            |refused| Diagnostic {
+                message: "the keys were copied, but the deletion was not confirmed".to_owned(),
+                ..refused
+            },
+        )
     }
 
     /// Whether the source is etcd. Fails if some flags are for the other kind of source.
@@ -302,6 +375,7 @@ impl Copy {
             true if self.from_token.is_some() => {
                 ("--from-token is for a ring", "log in to etcd with --from-user and --from-password-file")
             }
+            true if self.delete => ("--delete is for a ring", "from etcd, --overwrite also deletes keys"),
             false if self.etcd != EtcdFlags::default() => (
                 "--follow and the other flags under 'From etcd' in the help need etcd as the source",
                 "write --from etcd://HOST:PORT, or remove those flags",
@@ -363,17 +437,20 @@ fn result(
         "copied {}, skipped {skipped} that had the same value, {changed} changed meanwhile",
         count_text(copied, "key")
     );
+    if counts.deleted > 0 {
+        plain.push_str(&format!(", deleted {} that only the destination had", counts.deleted));
+    }
     if collections > 0 {
         plain.push_str(&format!("; collections: {collections}, leases: {leases}"));
     }
     let json = json!({
         "from": rings.0, "to": rings.1, "copied": copied, "skipped": skipped, "changed": changed,
-        "removed": removed, "differing": differing, "bytes": bytes, "seconds": took.as_secs_f64(),
+        "removed": removed, "differing": differing, "extra": counts.extra, "deleted": counts.deleted, "bytes": bytes, "seconds": took.as_secs_f64(),
         "settled": has_converged, "collections": collections, "leases": leases, "warnings": warnings,
     });
     let table = rows_of(&["WHAT", "KEYS"], &json, &["copied", "skipped", "changed", "removed", "differing"]);
     let output = Output::new(plain, json, table).with_findings(warnings);
-    Output { has_changed: copied + removed + leases > 0, ..output }
+    Output { has_changed: copied + removed + counts.deleted + leases > 0, ..output }
 }
 
 /// Copies the keys to the destination, with several batches in flight.

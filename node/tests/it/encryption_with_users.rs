@@ -94,7 +94,7 @@ impl Clients {
         });
         let copy = ["copy", "--from", &from, "--to", &to, "--from-token", &self.root];
         let (code, output) = run_as(&self.folder, "", "", &copy);
-        assert_eq!(code, Some(0), "{output}");
+        assert!(code == Some(8) && output.contains("1 key that the source does not"), "{output}");
         assert_eq!(run_as(&self.folder, &to, "", &["get", "w/1"]), (Some(0), "v\n".to_owned()));
     }
 

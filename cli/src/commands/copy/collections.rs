@@ -53,6 +53,8 @@ struct CollectionLedger {
     passes: usize,
     /// The source's revision before the last pass, if that pass found nothing to write.
     verified: Option<u64>,
+    /// Whether a pass has left a key at the destination that the source does not have.
+    has_extra_keys: bool,
 }
 
 impl CollectionLedger {
@@ -73,6 +75,7 @@ impl CollectionLedger {
                 return Some(Write { item, is_delete: true, expected });
             }
             self.keys.remove(&item.key);
+            self.has_extra_keys = true;
             return None;
         };
         let is_equal = |t: &Item| t.value.as_bytes() == item.value.as_bytes() && t.lease == item.lease;
@@ -221,6 +224,15 @@ impl CollectionCopier {
             }
         }
         Ok(is_equal)
+    }
+
+    pub(super) fn has_copied(&self, name: &str) -> bool {
+        self.ledgers.contains_key(name)
+    }
+
+    /// The copied collections in which the destination may have keys that the source does not.
+    pub(super) fn with_extra_keys(&self) -> impl Iterator<Item = String> {
+        self.ledgers.iter().filter(|(_, ledger)| ledger.has_extra_keys).map(|(name, _)| name.clone())
     }
 
     /// Adds the collections' key and lease totals to `counts`.

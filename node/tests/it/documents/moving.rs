@@ -37,7 +37,8 @@ fn indexes_are_restored_and_copied_and_what_is_left_is_named() {
     let writer = folder.root(to, "user add writer --write '' --monitor").ok();
     let limited = folder.run_as(&writer, to, &format!("{copy} --from-token {ROOT_TOKEN}"));
     assert!(limited.err.contains("left out 2 index definitions"), "{limited:?}");
-    says(to, &copy, "--only-users");
+    // The destination has collections of its own.
+    folder.root(to, &copy).fails(8, "--only-users");
     assert_eq!(indexed(), [true; 4]);
     assert_eq!(folder.root(to, "import one").err, "");
 }

@@ -1,0 +1,166 @@
+//! Finds and deletes the *extra* keys: those that the destination has after a copy, but the source does not.
+//!
+//! A ring does not remember deletions, so a key that the source has deleted since an earlier copy looks like one that a client
+//! wrote at the destination.
+//!
+//! Invariants:
+//! 1. A key is extra only if a quorum of the source has shown it to be absent.
+//! 2. It is deleted only on the condition that it still has the version with which it was found.
+
+use super::collections::CollectionCopier;
+use super::keys::KeyCopier;
+use crate::bulk::collections::list_patiently;
+use crate::bulk::listing::Listing;
+use crate::bulk::reader::{Item, Reader};
+use crate::bulk::writer::{Write, Writer};
+use crate::client_error::diagnose;
+use client::{Client, Condition, Error, Operation, Value};
+use errors::{Diagnostic, key_text};
+use std::collections::BTreeMap;
+
+/// Limits on one call. They are within those of an etcd transaction.
+const BATCH_KEYS_MAX: usize = 100;
+const BATCH_BYTES_MAX: usize = 64 << 10;
+
+/// A key of the destination, and its version there.
+type Found = (Vec<u8>, u64);
+
+/// By collection, where `None` stands for the plain keys. No list is empty.
+#[derive(Debug, Default)]
+pub(super) struct ExtraKeys(BTreeMap<Option<String>, Vec<Found>>);
+
+/// Splits keys into batches whose names are either all UTF-8 or all binary.
+fn batches(keys: &[Found]) -> impl Iterator<Item = &[Found]> {
+    let (mut count, mut bytes) = (0, 0);
+    keys.chunk_by(move |(last, _), (next, _)| {
+        (count, bytes) = (count + 1, bytes + last.len());
+        let is_alike = str::from_utf8(last).is_ok() == str::from_utf8(next).is_ok();
+        let fits = is_alike && count < BATCH_KEYS_MAX && bytes < BATCH_BYTES_MAX;
+        if !fits {
+            (count, bytes) = (0, 0);
+        }
+        fits
+    })
+}
+
+/// Those of some plain keys that a ring does not have.
+async fn absent(ring: &Client, keys: &[Found]) -> Result<Vec<Found>, Error> {
+    let mut absent = Vec::new();
+    for batch in batches(keys) {
+        let gets: Vec<_> =
+            batch.iter().map(|(key, _)| Operation::get(&String::from_utf8_lossy(key))).collect();
+        for (found, answer) in batch.iter().zip(ring.batch(&gets).await?) {
+            let exists = match answer {
+                Ok(answer) => answer.value.is_some(),
+                Err(Error::NotFound(_)) => false,
+                Err(_) => ring.get(&String::from_utf8_lossy(&found.0)).await?.is_some(),
+            };
+            absent.extend((!exists).then(|| found.clone()));
+        }
+    }
+    Ok(absent)
+}
+
+async fn of_collection(KeyCopier { from, to, .. }: &KeyCopier, name: &str) -> Result<Vec<Found>, Diagnostic> {
+    let (mut source, mut destination, mut extra) =
+        (Reader::new(from, name), Reader::new(to, name), Vec::new());
+    while destination.peek().await?.is_some()
+        && let Some(item) = destination.take()
+    {
+        while source.peek().await?.is_some_and(|key| key < item.key.as_slice()) {
+            source.take();
+        }
+        if source.peek().await? != Some(item.key.as_slice()) {
+            extra.push((item.key, item.changed));
+        }
+    }
+    Ok(extra)
+}
+
+impl ExtraKeys {
+    /// Compares the rings, given the plain keys that each has listed last.
+    pub(super) async fn find(
+        copier: &KeyCopier,
+        collections: &CollectionCopier,
+        source: &Listing,
+        destination: Listing,
+    ) -> Result<ExtraKeys, Diagnostic> {
+        let unlisted = destination.keys.into_iter().filter(|(key, _)| !source.keys.contains_key(key));
+        let unlisted: Vec<Found> = unlisted.map(|(key, listed)| (key.into_bytes(), listed.version)).collect();
+        let mut all = BTreeMap::from([(None, absent(&copier.from, &unlisted).await.map_err(diagnose)?)]);
+        if collections.are_supported {
+            let listed = list_patiently(&copier.to).await.map_err(diagnose)?.collections;
+            // The list may be incomplete, but those that were copied are known.
+            let others =
+                listed.into_iter().map(|summary| summary.name).filter(|name| !collections.has_copied(name));
+            for name in Vec::from_iter(collections.with_extra_keys().chain(others)) {
+                let keys = of_collection(copier, &name).await?;
+                all.insert(Some(name), keys);
+            }
+        }
+        all.retain(|_, keys| !keys.is_empty());
+        Ok(ExtraKeys(all))
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.0.values().map(Vec::len).sum()
+    }
+
+    /// Names the first of them.
+    pub(super) fn first(&self) -> Option<String> {
+        let (collection, keys) = self.0.first_key_value()?;
+        let key = key_text(&String::from_utf8_lossy(&keys.first()?.0));
+        Some(match collection {
+            Some(name) => format!("\"{key}\" of the collection \"{}\"", key_text(name)),
+            None => format!("\"{key}\""),
+        })
+    }
+
+    /// Deletes them, and returns those that may be left.
+    pub(super) async fn delete(self, to: &Client) -> Result<ExtraKeys, Diagnostic> {
+        let mut left = BTreeMap::new();
+        for (collection, keys) in self.0 {
+            let mut kept = Vec::new();
+            for batch in batches(&keys) {
+                kept.extend(match &collection {
+                    Some(name) => delete_items(to, name, batch).await?,
+                    None => delete_plain(to, batch).await.map_err(diagnose)?,
+                });
+            }
+            left.extend((!kept.is_empty()).then_some((collection, kept)));
+        }
+        Ok(ExtraKeys(left))
+    }
+}
+
+/// Returns the keys that may be left.
+async fn delete_plain(to: &Client, keys: &[Found]) -> Result<Vec<Found>, Error> {
+    let delete = |(key, version): &Found| {
+        Operation::delete(&String::from_utf8_lossy(key), Condition::Version(*version))
+    };
+    let mut left = Vec::new();
+    for (found, result) in keys.iter().zip(to.batch(&Vec::from_iter(keys.iter().map(delete))).await?) {
+        match result {
+            Ok(_) | Err(Error::NotFound(_) | Error::Conflict { version: 0, .. }) => {}
+            Err(Error::Conflict { .. } | Error::Unknown(_)) => left.push(found.clone()),
+            Err(e) => return Err(e),
+        }
+    }
+    Ok(left)
+}
+
+/// Like [`delete_plain`], in a collection.
+async fn delete_items(to: &Client, name: &str, keys: &[Found]) -> Result<Vec<Found>, Diagnostic> {
+    let deletion = |(key, expected): &Found| {
+        let item = Item { key: key.clone(), value: Value::string(""), lease: 0, created: 0, changed: 0 };
+        Write { item, is_delete: true, expected: *expected }
+    };
+    let (mut writer, mut left) = (Writer::new(to, name), Vec::new());
+    if writer.apply(&Vec::from_iter(keys.iter().map(deletion))).await?.is_none() {
+        // One key that has changed must not keep the others.
+        for found in keys {
+            left.extend(writer.apply(&[deletion(found)]).await?.is_none().then(|| found.clone()));
+        }
+    }
+    Ok(left)
+}
