@@ -7,7 +7,7 @@
 //! 2. A key with a different value is replaced only with `--overwrite`. So an interrupted import can be repeated.
 //! 3. Each record is counted once: as created, overwritten, unchanged or kept, or with `--delete` as changed since the preview.
 //! 4. Memory does not grow with the number of records, except for the names of Consul's keys that have flags or locks.
-//!    `--delete` takes 24 bytes for each key in its scope, and twice that for one that expires.
+//!    `--delete` takes 24 bytes for each key in its scope, and three times that for one that expires.
 
 mod backup_records;
 mod batch;
@@ -18,17 +18,21 @@ mod coverage;
 mod duplicates;
 mod extra_keys;
 mod key_versions;
+mod live_ttls;
+mod prefixes;
 mod reset;
 mod saved_flags;
 
 use crate::backups::source::BackupSource;
 use crate::backups::stored::BackupChoice;
+use crate::backups::ttls::{TtlChoice, expired_note};
 use crate::confirm::{confirm, has_terminal};
 use crate::left_behind;
 use crate::options::ClientOptions;
 use crate::output::{Format, Output, rows};
 use crate::ring_name::ring_name;
 use crate::transfer::{FileFormat, ReadError, Record, RecordReader};
+use backup::TtlRule;
 use backup_records::BackupRecords;
 use batch::{Batch, Policy};
 use batcher::Batcher;
@@ -38,12 +42,15 @@ use counts::Counts;
 use coverage::Coverage;
 use duplicates::Duplicates;
 use errors::Diagnostic;
+use prefixes::Prefixes;
 use reset::Reset;
 use saved_flags::SavedFlags;
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
 use std::path::PathBuf;
+use std::sync::OnceLock;
 use tempfile::SpooledTempFile;
 use tokio::task::JoinSet;
 
@@ -61,7 +68,7 @@ const SIGNATURE_BYTES: u64 = 8;
 /// whole file is checked before anything is written.
 ///
 /// From the backup of a ring it takes the plain keys, or with --collection the
-/// keys of that collection. Keys with a lease are left out.
+/// keys of that collection. Keys that have a lease or have expired are left out.
 ///
 /// A key that already exists with a different value is kept, and the exit code
 /// is 8, unless --overwrite is given. On a terminal, the command asks before it
@@ -73,7 +80,7 @@ const SIGNATURE_BYTES: u64 = 8;
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  kvnode import all.jsonl\n  kvnode import users.csv --overwrite --dry-run\n  \
-    kvnode import ring.backup --prefix cfg/\n  \
+    kvnode import ring.backup --prefix cfg/ --prefix flags/\n  \
     kvnode import /backups --at 10m --prefix jobs/ --overwrite --delete\n  \
     consul kv export | kvnode import - --collection consul"
 )]
@@ -85,18 +92,21 @@ pub(crate) struct Import {
     /// The file's format [default: detected from its contents]
     #[arg(long, value_enum)]
     format: Option<FileFormat>,
-    /// Only keys with this prefix
-    #[arg(long, default_value = "", hide_default_value = true)]
-    prefix: String,
+    /// Only keys with this prefix; repeat the flag for several
+    #[arg(long)]
+    prefix: Vec<String>,
     /// Write all keys to this collection, whichever the file names
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     collection: Option<String>,
     /// Import the flags of Consul's keys too. Use it if the nodes' --consul-collection is not 'consul'
     #[arg(long, requires = "collection")]
     keep_flags: bool,
-    /// Accept a backup of 'kvnode backup --partial', which lacks some keys
+    /// Accept a file that lacks some keys: an export that was cut short, or one of
+    /// 'kvnode export --partial' or 'kvnode backup --partial'
     #[arg(long)]
     partial: bool,
+    #[command(flatten)]
+    ttls: TtlChoice,
     /// Replace keys that exist with a different value
     #[arg(long)]
     overwrite: bool,
@@ -109,6 +119,15 @@ pub(crate) struct Import {
     /// Check the file and count what would change, but write nothing
     #[arg(long)]
     dry_run: bool,
+    #[arg(skip)]
+    selection: OnceLock<Selection>,
+}
+
+/// Which keys of the file are imported. It is fixed once, so that all passes over the file find the same keys.
+#[derive(Debug)]
+struct Selection {
+    prefixes: Prefixes,
+    ttl_rule: TtlRule,
 }
 
 /// A file, or the copy of a pipe.
@@ -145,6 +164,10 @@ struct Checked {
     warnings: Vec<String>,
     flags: SavedFlags,
     indexes: Vec<v1::Index>,
+    /// The keys of a backup that are left out because they have expired.
+    expired: u64,
+    /// The prefixes with which the file has no record, if there are several.
+    unmatched: Vec<String>,
     /// Only with `--delete`.
     coverage: Option<Coverage>,
 }
@@ -159,13 +182,22 @@ async fn missing_indexes_note(client: &Client, mut saved: Vec<v1::Index>) -> Opt
     left_behind::indexes_note(&saved, "an import writes only keys")
 }
 
+/// Expired keys are no finding, because the ring would not have them either.
+fn report_expired(output: &mut Output, expired: u64) {
+    if let Some(note) = expired_note(expired) {
+        output.notes.push(note);
+        output.json["expired"] = expired.into();
+    }
+}
+
 impl Import {
     pub(super) async fn run(mut self, target: &ClientOptions, format: Format) -> Result<Output, Diagnostic> {
         let (mut input, mut checked) = self.open_checked(target)?;
         if let Some(coverage) = checked.coverage.take() {
             return Reset { import: &self, target, checked, coverage }.run(input, format).await;
         }
-        let Checked { warnings, flags, indexes, .. } = checked;
+        let Checked { mut warnings, flags, indexes, expired, unmatched, .. } = checked;
+        warnings.extend(unmatched.iter().map(|prefix| self.unmatched_warning(prefix)));
         let mut client = target.connect().await?;
         if self.overwrite && !self.dry_run && !self.yes && has_terminal() {
             self.confirm_overwriting(&client, target, &mut input, &flags).await?;
@@ -178,7 +210,7 @@ impl Import {
         );
         match self.write_all(&client, policy, input, &flags, &mut counts).await {
             Ok(()) => {
-                let mut output = self.output(&counts, warnings);
+                let mut output = self.output(&counts, expired, warnings);
                 if counts.overwritten > 0 {
                     let ring = ring_name(&client, target).await;
                     output
@@ -202,6 +234,15 @@ impl Import {
             .with("created", counts.created)
             .with("overwritten", counts.overwritten)),
         }
+    }
+
+    fn selection(&self) -> &Selection {
+        self.selection
+            .get_or_init(|| Selection { prefixes: Prefixes::new(&self.prefix), ttl_rule: self.ttls.rule() })
+    }
+
+    fn prefixes(&self) -> &Prefixes {
+        &self.selection().prefixes
     }
 
     /// Asks if a dry run finds keys to overwrite, and rewinds the input.
@@ -287,10 +328,15 @@ impl Import {
         }
         let consul = self.collection.as_deref().filter(|_| self.keep_flags).unwrap_or("consul");
         let (mut flagged, mut flags) = (0, SavedFlags::new(consul, is_backup));
+        let mut matched = BTreeSet::new();
         while let Some((line, record)) = self.read(&mut reader).map_err(refused)? {
+            matched.extend(self.prefixes().find(&record.key));
             flagged += u64::from(record.flags.is_some_and(|flags| flags != 0));
             flags.collect(&record);
             duplicates.add(line, &record).map_err(no_space)?;
+        }
+        if matches!(&reader, Records::Text(text) if text.bounds().is_open()) && !self.partial {
+            return Err(refused(self.incomplete()));
         }
         match duplicates.find().map_err(no_space)? {
             Some((first, line)) => {
@@ -301,16 +347,29 @@ impl Import {
                 let lost = (flagged > 0 && !self.keeps_flags()).then(|| {
 format!("Consul's flags are imported only with --collection consul or --keep-flags; keys that have flags: {flagged}")
 });
-                let (warnings, indexes, coverage) = match &mut reader {
-                    Records::Text(reader) => (reader.warnings(), Vec::new(), None),
+                let unmatched =
+                    self.prefixes().iter().enumerate().filter(|(place, _)| !matched.contains(place));
+                let unmatched = unmatched
+                    .filter(|_| self.prefixes().iter().count() > 1)
+                    .map(|(_, prefix)| prefix.to_owned())
+                    .collect();
+                let (warnings, indexes, expired, coverage) = match &mut reader {
+                    Records::Text(reader) => (reader.warnings(), Vec::new(), 0, None),
                     Records::Backup(reader) => {
                         let coverage = reader.finish_coverage(&self.name()).map_err(refused)?;
                         let absence = if self.delete { None } else { reader.absence() };
                         let warnings = absence.into_iter().chain(reader.warnings()).collect();
-                        (warnings, reader.indexes(self.collection.as_deref()), coverage)
+                        (warnings, reader.indexes(self.collection.as_deref()), reader.expired, coverage)
                     }
                 };
-                Ok(Checked { warnings: warnings.into_iter().chain(lost).collect(), flags, indexes, coverage })
+                Ok(Checked {
+                    warnings: warnings.into_iter().chain(lost).collect(),
+                    flags,
+                    indexes,
+                    expired,
+                    unmatched,
+                    coverage,
+                })
             }
         }
     }
@@ -331,13 +390,14 @@ format!("Consul's flags are imported only with --collection consul or --keep-fla
         if is_backup {
             // `--delete` refuses a partial backup with a reason of its own.
             let accepts_partial = self.partial || self.delete;
-            let records = BackupRecords::open(input, self.collection.clone(), &self.prefix, accepts_partial);
+            let records =
+                BackupRecords::open(input, self.collection.clone(), self.selection(), accepts_partial);
             return records.map(Box::new).map(Records::Backup).map_err(|e| e.diagnose(&self.name()));
         }
         RecordReader::new(input, self.format).map(Box::new).map(Records::Text).map_err(|e| self.invalid(e))
     }
 
-    /// The next record with the prefix, and its line. A backup has no lines, and gives 0.
+    /// The next record with a prefix, and its line. A backup has no lines, and gives 0.
     fn read(&self, records: &mut Records<'_>) -> Result<Option<(u64, Record)>, Diagnostic> {
         loop {
             let next = match records {
@@ -347,7 +407,7 @@ format!("Consul's flags are imported only with --collection consul or --keep-fla
                 }
             };
             let Some((line, record)) = next else { return Ok(None) };
-            if record.key.starts_with(self.prefix.as_bytes()) {
+            if self.prefixes().find(&record.key).is_some() {
                 return self
                     .place(line, record)
                     .map(|record| Some((line, record)))
@@ -429,6 +489,19 @@ format!("Consul's flags are imported only with --collection consul or --keep-fla
         Diagnostic::new(errors::FILE_UNREADABLE, message, cause, e.fix).with("line", e.line)
     }
 
+    fn incomplete(&self) -> Diagnostic {
+        Diagnostic::new(
+            errors::EXPORT_INCOMPLETE,
+            format!("{} is not a whole export", self.name()),
+            "it has the start of an export but not its end, so the export has failed or was partial, or its last record was removed",
+            "export it again, or add --partial to import the keys that it has",
+        )
+    }
+
+    fn unmatched_warning(&self, prefix: &str) -> String {
+        format!("{} has no key to import with the prefix \"{}\"", self.name(), errors::key_text(prefix))
+    }
+
     fn kept_warning(&self, counts: &Counts) -> Option<String> {
         let (line, key) = counts.first_kept.as_ref()?;
         let place = if *line > 0 { format!(" on line {line}") } else { String::new() };
@@ -438,17 +511,14 @@ format!("Consul's flags are imported only with --collection consul or --keep-fla
         ))
     }
 
-    fn output(&self, counts: &Counts, mut warnings: Vec<String>) -> Output {
+    fn output(&self, counts: &Counts, expired: u64, mut warnings: Vec<String>) -> Output {
         let Counts { created, overwritten, unchanged, kept, .. } = *counts;
         let read = counts.read();
-        if read == 0 && warnings.is_empty() && !self.prefix.is_empty() {
-            warnings.push(format!(
-                "{} has no key to import with the prefix \"{}\"",
-                self.name(),
-                errors::key_text(&self.prefix)
-            ));
-        } else if read == 0 && warnings.is_empty() {
-            warnings.push(format!("{} has no records; check the command that wrote it", self.name()));
+        if read + expired == 0 && warnings.is_empty() {
+            warnings.push(match self.prefixes().iter().find(|prefix| !prefix.is_empty()) {
+                Some(prefix) => self.unmatched_warning(prefix),
+                None => format!("{} has no records; check the command that wrote it", self.name()),
+            });
         }
         warnings.extend(self.kept_warning(counts));
         let plain = match self.dry_run {
@@ -465,7 +535,8 @@ format!("Consul's flags are imported only with --collection consul or --keep-fla
         });
         let row = [read, created, overwritten, unchanged, kept].map(|n| n.to_string()).to_vec();
         let table = rows(&["READ", "CREATED", "OVERWRITTEN", "UNCHANGED", "KEPT"], vec![row]);
-        let output = Output::new(plain, json, table).with_findings(warnings);
+        let mut output = Output::new(plain, json, table).with_findings(warnings);
+        report_expired(&mut output, expired);
         Output { has_changed: !self.dry_run && counts.written() > 0, ..output }
     }
 }

@@ -1,9 +1,13 @@
 //! `kvnode export` and `kvnode import`, against real nodes.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod copy;
+mod expiry;
 mod moving_replicas;
 mod reset;
+mod site;
 mod spreadsheets;
+mod whole;
 
 use crate::common::folder::{Folder, on_terminal};
 use crate::common::launch::{self, kvnode, wait};
@@ -386,7 +390,11 @@ fn an_export_of_several_pages_has_each_key_once_in_byte_order() {
     numbers.sort_by_cached_key(u64::to_string);
     let expected = numbers.iter().map(|n| format!(r#"{{"key":"k{n}","type":"string","value":"{n}"}}"#));
     let exported = run(&node, &["export"], b"");
-    assert!(exported.code == 0 && exported.out.lines().eq(expected), "{}", exported.err);
+    assert!(
+        exported.code == 0 && exported.out.replace([' ', '\t'], "").lines().eq(expected),
+        "{}",
+        exported.err
+    );
 }
 
 #[test]
@@ -404,12 +412,15 @@ fn a_ring_exports_each_key_once_without_a_node_and_fails_without_a_quorum() {
     let folder = Folder::new("export-ring");
     let path = folder.path("keys.csv").display().to_string();
     // The list of collections may be incomplete while the node is being missed, which is exit code 8.
+    let live = run(&nodes[0], &["export", "--no-snapshot"], b"");
+    assert!(matches!(live.code, 0 | 8) && live.out.lines().count() == 2500, "{}", live.err);
     let exported = run(&nodes[0], &["export", &path], b"");
-    assert!(matches!(exported.code, 0 | 8), "{exported:?}");
+    assert_eq!(exported.code, 0, "{exported:?}");
     let file = std::fs::read_to_string(&path).unwrap();
-    let expected: BTreeSet<String> = (0..KEYS).map(|n| format!("\"k{n}\",\"{n}\",string,,,")).collect();
+    let expected: BTreeSet<String> = (0..KEYS).map(|n| format!("k{n},{n},string")).collect();
     assert_eq!(file.lines().count(), expected.len() + 1);
-    assert_eq!(file.lines().skip(1).map(str::to_owned).collect::<BTreeSet<_>>(), expected);
+    let first_cells = |row: &str| Vec::from_iter(row.replace('"', "").split(',').take(3)).join(",");
+    assert_eq!(file.lines().skip(1).map(first_cells).collect::<BTreeSet<_>>(), expected);
 
     nodes.pop();
     let failed = run(&nodes[0], &["export", &path, "--timeout", "200ms"], b"");

@@ -1,13 +1,17 @@
 //! The keys of one key space in a backup, as records to import.
 //!
-//! Invariant: a key with a lease is left out, so an import revives no lock, session or registration.
+//! Invariants:
+//! 1. A key with a lease is left out, so an import revives no lock, session or registration.
+//! 2. A key that has expired counts as absent from the backup.
 
+use super::Selection;
 use super::coverage::{self, Coverage};
 use super::key_versions::KeyVersionsBuilder;
+use crate::backups::ttls::now_ms;
 use crate::left_behind::saved_indexes;
 use crate::partial::{self, Missing};
 use crate::transfer::Record;
-use backup::{FileError, Reader};
+use backup::{FileError, Reader, TtlRule};
 use client::v1;
 use errors::{Diagnostic, count_text, key_text};
 use ring::RingId;
@@ -21,9 +25,13 @@ pub(super) struct BackupRecords<'a> {
     reader: Reader<'a>,
     /// The key space; `None` stands for the plain keys.
     collection: Option<String>,
-    prefix: &'a str,
-    block: std::vec::IntoIter<BackupEntry>,
+    selection: &'a Selection,
+    /// The unread entries of a block, with their times of expiry.
+    block: std::vec::IntoIter<(BackupEntry, Option<u64>)>,
     leased: u64,
+    pub(super) expired: u64,
+    /// Whether a key gets its full TTL, instead of what is left of it.
+    restarts_ttls: bool,
     /// Whether the key space has keys with the prefix, and else a collection that has some.
     has_keys: bool,
     other_collection: Option<String>,
@@ -38,7 +46,7 @@ impl<'a> BackupRecords<'a> {
     pub(super) fn open(
         input: &'a mut dyn Read,
         collection: Option<String>,
-        prefix: &'a str,
+        selection: &'a Selection,
         accepts_partial: bool,
     ) -> Result<BackupRecords<'a>, FileError> {
         let reader = Reader::open(input, "")?;
@@ -48,9 +56,11 @@ impl<'a> BackupRecords<'a> {
         Ok(BackupRecords {
             reader,
             collection,
-            prefix,
+            selection,
             block,
             leased: 0,
+            expired: 0,
+            restarts_ttls: false,
             has_keys: false,
             other_collection: None,
             has_key_space: false,
@@ -82,6 +92,7 @@ impl<'a> BackupRecords<'a> {
             ring: RingId(header.ring),
             keys,
             leased: self.leased,
+            restarts_ttls: self.restarts_ttls,
             absence,
         }))
     }
@@ -89,17 +100,17 @@ impl<'a> BackupRecords<'a> {
     /// The next record. The file's checksum has been verified once there is none.
     pub(super) fn read(&mut self) -> Result<Option<Record>, FileError> {
         loop {
-            while let Some(entry) = self.block.next() {
-                if let Some(record) = self.select(entry) {
+            while let Some((entry, expires_at_ms)) = self.block.next() {
+                if let Some(record) = self.select(entry, expires_at_ms) {
                     return Ok(Some(record));
                 }
             }
             let Some(block) = self.reader.next_block()? else { return Ok(None) };
-            self.block = block.entries()?.into_iter();
+            self.block = block.timed_entries()?.into_iter();
         }
     }
 
-    fn select(&mut self, entry: BackupEntry) -> Option<Record> {
+    fn select(&mut self, entry: BackupEntry, expires_at_ms: Option<u64>) -> Option<Record> {
         let (collection, key, value, ttl_ms, lease) = match entry {
             BackupEntry::Key { key, value, ttl_ms, .. } => (None, key, value, ttl_ms, LeaseId::NONE),
             BackupEntry::Item { collection, item } => {
@@ -109,32 +120,47 @@ impl<'a> BackupRecords<'a> {
         };
         self.has_key_space |=
             collection.as_ref().map(|name| name.as_bytes()) == self.collection.as_ref().map(String::as_bytes);
-        let key = key.as_bytes().starts_with(self.prefix.as_bytes()).then(|| key.as_bytes().to_vec())?;
+        let key = self.selection.prefixes.find(key.as_bytes()).map(|_| key.as_bytes().to_vec())?;
         let collection = collection.map(|name| String::from_utf8_lossy(name.as_bytes()).into_owned());
         if collection != self.collection {
             self.other_collection = self.other_collection.take().or(collection);
             return None;
         }
         self.has_keys = true;
+        let ttl = match ttl_ms {
+            Some(full_ms) => Some(self.ttl(full_ms, expires_at_ms)?),
+            None => None,
+        };
         if let Some(covered) = &mut self.covered {
             covered.add(&key, 0);
         }
         self.leased += u64::from(lease != LeaseId::NONE);
-        (lease == LeaseId::NONE).then_some(Record {
-            collection,
-            key,
-            value,
-            ttl: ttl_ms.map(Duration::from_millis),
-            flags: None,
-        })
+        (lease == LeaseId::NONE).then_some(Record { collection, key, value, ttl, flags: None })
+    }
+
+    /// The TTL to write a key with now, or `None` if the key had expired when the import began.
+    fn ttl(&mut self, full_ms: u64, expires_at_ms: Option<u64>) -> Option<Duration> {
+        let rule = self.selection.ttl_rule;
+        if rule.ttl_ms(full_ms, expires_at_ms).is_none() {
+            self.expired += 1;
+            return None;
+        } else if rule == TtlRule::Full || expires_at_ms.is_none() {
+            self.restarts_ttls = true;
+            return Some(Duration::from_millis(full_ms));
+        }
+        // A key that has expired since then is in the preview, so it is written, and expires at once.
+        Some(Duration::from_millis(TtlRule::LeftAt(now_ms()).ttl_ms(full_ms, expires_at_ms).unwrap_or(1)))
     }
 
     /// The backup's indexes of the selected keys, as indexes of the collection that those are written to.
     pub(super) fn indexes(&self, destination: Option<&str>) -> Vec<v1::Index> {
         let source = self.collection.as_deref().unwrap_or_default();
         let mut indexes = saved_indexes(self.reader.header(), source, destination.unwrap_or(source));
-        indexes
-            .retain(|index| index.prefix.starts_with(self.prefix) || self.prefix.starts_with(&index.prefix));
+        indexes.retain(|index| {
+            let overlaps =
+                |prefix: &str| index.prefix.starts_with(prefix) || prefix.starts_with(&index.prefix);
+            self.selection.prefixes.iter().any(overlaps)
+        });
         indexes
     }
 

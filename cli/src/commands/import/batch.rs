@@ -7,6 +7,7 @@
 use super::consul_flags::{self, SideRecords};
 use super::counts::Counts;
 use super::key_versions::KeyVersions;
+use super::live_ttls::LiveTtls;
 use crate::bulk::reader::Item;
 use crate::bulk::writer::{Write, Writer};
 use crate::client_error::diagnose;
@@ -32,15 +33,15 @@ pub(super) struct Policy {
     /// With `--delete`, the versions of the file's keys in the ring, or 0 for absent ones. A dry run records them. Any other run
     /// writes only the keys that still have them.
     pub(super) previewed: Option<Arc<KeyVersions>>,
-    /// With `--delete`, the versions of the file's keys that have a TTL or a lease in the ring.
-    pub(super) expiring: Option<Arc<KeyVersions>>,
+    /// With `--delete`, the file's keys that have a TTL or a lease in the ring.
+    pub(super) expiring: Option<Arc<LiveTtls>>,
 }
 
 impl Policy {
-    /// Whether this version of a record's key is going to expire, although the record is permanent.
-    fn has_gained_ttl(&self, record: &Record, version: u64) -> bool {
-        record.ttl.is_none()
-            && self.expiring.as_ref().is_some_and(|keys| keys.get(&record.key) == Some(version))
+    /// Whether this version of a record's key is known to expire at another time than the record.
+    fn has_other_ttl(&self, record: &Record, version: u64) -> bool {
+        (self.is_dry_run || !self.has_changed(&record.key, version))
+            && self.expiring.as_ref().is_some_and(|live| live.differs(record, version))
     }
 
     /// Whether the preview has seen another version of a key.
@@ -168,7 +169,7 @@ fn plan(task: Task, present: Option<Entry>, policy: &Policy, counts: &mut Counts
     let version = present.as_ref().map_or(0, |entry| entry.version);
     let is_equal = present.is_some_and(|entry| is_same(&entry.value, &task.record))
         && task.record.flags.is_none_or(|flags| flags == task.side_records.flags())
-        && !policy.has_gained_ttl(&task.record, version);
+        && !policy.has_other_ttl(&task.record, version);
     if policy.is_dry_run
         && let Some(previewed) = &policy.previewed
     {

@@ -38,6 +38,8 @@ pub(super) struct Counts {
     /// The keys that the file does not have: those that are deleted, and those that stay because they have a lease.
     pub(super) deleted: u64,
     pub(super) leased: u64,
+    /// The places of the prefixes in which a preview has found keys to delete.
+    pub(super) prefixes_with_deletions: BTreeSet<usize>,
     /// The keys that are left alone because they have changed since the preview, whether or not the file has them.
     pub(super) changed: u64,
     /// Only a dry run fills the first three.
@@ -56,6 +58,7 @@ impl Counts {
         self.first_kept = self.first_kept.take().into_iter().chain(other.first_kept).min();
         self.deleted += other.deleted;
         self.leased += other.leased;
+        self.prefixes_with_deletions.extend(other.prefixes_with_deletions);
         self.changed += other.changed;
         self.created_keys.merge(&other.created_keys);
         self.overwritten_keys.merge(&other.overwritten_keys);

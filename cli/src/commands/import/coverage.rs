@@ -20,6 +20,8 @@ pub(super) struct Coverage {
     pub(super) keys: Arc<KeyVersions>,
     /// The number of those with a lease.
     pub(super) leased: u64,
+    /// Whether some of its keys get their full TTL, instead of their time of expiry.
+    pub(super) restarts_ttls: bool,
     /// If it has no keys, a warning that says so.
     pub(super) absence: Option<String>,
 }
@@ -34,7 +36,7 @@ fn key_space(collection: Option<&str>) -> String {
 }
 
 pub(super) fn not_a_backup(file: &str) -> Diagnostic {
-    let cause = "it is not a backup, and an export may be filtered or cut short without any sign of that";
+    let cause = "it is not a backup, and an export may be filtered without any sign of that";
     usage(message(file), cause, format!("pass a backup or a destination of backups, or {WITHOUT_DELETE}"))
 }
 

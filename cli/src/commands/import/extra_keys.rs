@@ -9,6 +9,8 @@ use super::batch::{PAUSE, TRIES_MAX, read_one};
 use super::consul_flags::is_valid_key;
 use super::counts::Counts;
 use super::key_versions::{KeyVersions, KeyVersionsBuilder};
+use super::live_ttls::LiveTtlsBuilder;
+use super::prefixes::Prefixes;
 use crate::bulk::lister::Lister;
 use crate::bulk::listing::Expiry;
 use crate::bulk::nodes::Nodes;
@@ -22,6 +24,7 @@ use errors::{Diagnostic, key_text};
 use std::collections::VecDeque;
 use std::mem::take;
 use store::Key;
+use tokio::time::Instant;
 
 /// Limits on one deletion. That of a collection is within the limits of an etcd transaction.
 const PLAIN_KEYS_MAX: usize = 500;
@@ -35,11 +38,13 @@ struct LiveKey {
     has_lease: bool,
     /// Whether it has a TTL or a lease that writing it would remove. A Consul session keeps its key.
     expires: bool,
+    /// When its TTL ends, if it is a plain key.
+    deadline: Option<Instant>,
     /// The version of the record with its Consul flags, or 0 if it has none.
     flags_version: u64,
 }
 
-/// Lists the keys of the scope.
+/// Lists the keys with one prefix.
 enum LiveKeys<'a> {
     Plain(Box<Lister>, VecDeque<LiveKey>),
     Collection(Reader<'a>),
@@ -53,6 +58,7 @@ async fn next_item(reader: &mut Reader<'_>) -> Result<Option<LiveKey>, Diagnosti
         version: item.changed,
         has_lease: item.lease != 0,
         expires: item.lease != 0,
+        deadline: None,
         flags_version: 0,
     };
     Ok(reader.take().map(live))
@@ -94,6 +100,7 @@ impl LiveKeys<'_> {
                         version: listed.version,
                         has_lease: false,
                         expires: matches!(listed.expiry, Expiry::At(_)),
+                        deadline: if let Expiry::At(at) = listed.expiry { Some(at) } else { None },
                         flags_version: 0,
                     }));
                 }
@@ -103,21 +110,31 @@ impl LiveKeys<'_> {
     }
 }
 
+async fn next_of_all(listings: &mut Vec<LiveKeys<'_>>) -> Result<Option<LiveKey>, Diagnostic> {
+    while let Some(listing) = listings.last_mut() {
+        if let Some(key) = listing.next().await? {
+            return Ok(Some(key));
+        }
+        listings.pop();
+    }
+    Ok(None)
+}
+
 /// The extra keys of one scope.
 pub(super) struct ExtraKeys<'a> {
     pub(super) client: &'a Client,
     pub(super) target: &'a ClientOptions,
     /// `None` stands for the plain keys.
     pub(super) collection: Option<&'a str>,
-    pub(super) prefix: &'a str,
+    pub(super) prefixes: &'a Prefixes,
     pub(super) is_consul: bool,
     /// The backup's keys in the scope.
     pub(super) saved: &'a KeyVersions,
 }
 
 impl<'a> ExtraKeys<'a> {
-    fn list(&self) -> LiveKeys<'a> {
-        let ExtraKeys { client, target, prefix, .. } = *self;
+    fn list(&self, prefix: &'a str) -> LiveKeys<'a> {
+        let ExtraKeys { client, target, .. } = *self;
         match self.collection {
             Some(name) if self.is_consul => LiveKeys::Consul(Reader::with_prefix(client, name, prefix)),
             Some(name) => LiveKeys::Collection(Reader::with_prefix(client, name, prefix)),
@@ -128,8 +145,15 @@ impl<'a> ExtraKeys<'a> {
         }
     }
 
-    async fn next(&self, live: &mut LiveKeys<'_>) -> Result<Option<LiveKey>, Diagnostic> {
-        while let Some(key) = live.next().await? {
+    /// The listings of all prefixes, with the first at the end.
+    fn list_all(&self) -> Vec<LiveKeys<'a>> {
+        let mut all: Vec<_> = self.prefixes.iter().map(|prefix| self.list(prefix)).collect();
+        all.reverse();
+        all
+    }
+
+    async fn next(&self, live: &mut Vec<LiveKeys<'_>>) -> Result<Option<LiveKey>, Diagnostic> {
+        while let Some(key) = next_of_all(live).await? {
             if self.saved.get(&key.name).is_none() {
                 return Ok(Some(key));
             }
@@ -141,29 +165,30 @@ impl<'a> ExtraKeys<'a> {
     pub(super) async fn preview(
         &self,
         counts: &mut Counts,
-    ) -> Result<(KeyVersions, KeyVersions), Diagnostic> {
-        let (mut live, mut planned) = (self.list(), KeyVersionsBuilder::default());
-        let mut expiring = KeyVersionsBuilder::default();
-        while let Some(key) = live.next().await? {
+    ) -> Result<(KeyVersions, LiveTtlsBuilder), Diagnostic> {
+        let (mut live, mut planned) = (self.list_all(), KeyVersionsBuilder::default());
+        let mut expiring = LiveTtlsBuilder::new();
+        while let Some(key) = next_of_all(&mut live).await? {
             if self.saved.get(&key.name).is_some() {
                 if key.expires {
-                    expiring.add(&key.name, key.version);
+                    expiring.add(&key.name, key.version, key.deadline);
                 }
             } else if key.has_lease {
                 counts.leased += 1;
             } else {
                 planned.add(&key.name, key.version);
                 counts.deleted += 1;
+                counts.prefixes_with_deletions.extend(self.prefixes.find(&key.name));
                 counts.deleted_keys.add(&key.name);
             }
         }
-        Ok((planned.finish(), expiring.finish()))
+        Ok((planned.finish(), expiring))
     }
 
     /// Deletes those that are as the preview has found them.
     pub(super) async fn delete(&self, planned: &KeyVersions, counts: &mut Counts) -> Result<(), Diagnostic> {
         let keys_max = if self.collection.is_some() { COLLECTION_KEYS_MAX } else { PLAIN_KEYS_MAX };
-        let (mut live, mut batch, mut bytes) = (self.list(), Vec::new(), 0);
+        let (mut live, mut batch, mut bytes) = (self.list_all(), Vec::new(), 0);
         while let Some(key) = self.next(&mut live).await? {
             match planned.get(&key.name) {
                 None if key.has_lease => counts.leased += 1,

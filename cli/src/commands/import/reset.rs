@@ -9,11 +9,10 @@ use super::batch::Policy;
 use super::counts::{Counts, Sample};
 use super::coverage::Coverage;
 use super::extra_keys::ExtraKeys;
-use super::key_versions::KeyVersions;
-use super::{Checked, Import, Input, missing_indexes_note};
+use super::live_ttls::LiveTtls;
+use super::{Checked, Import, Input, missing_indexes_note, report_expired};
 use crate::backups::report::time_text;
 use crate::confirm::confirm;
-use crate::keys::scope_text;
 use crate::left_behind;
 use crate::options::ClientOptions;
 use crate::output::{Format, Output, columns, print_stderr, rows};
@@ -63,7 +62,7 @@ impl Reset<'_> {
         let Reset { import, target, checked, .. } = &self;
         let (mut client, mut preview) = (target.connect().await?, Counts::default());
         let (planned, expiring) = self.extra_keys(&client).preview(&mut preview).await?;
-        let expiring = Arc::new(expiring);
+        let expiring = Arc::new(expiring.finish(self.coverage.restarts_ttls));
         import
             .write_all(&client, self.policy(true, &expiring), &mut input, &checked.flags, &mut preview)
             .await?;
@@ -90,11 +89,12 @@ impl Reset<'_> {
         let verb = if import.dry_run { "is" } else { "was" };
         output.notes.insert(0, format!("the source {verb} {origin}, and the target {verb} {ring}"));
         output.json["target"] = ring.into();
+        report_expired(&mut output, checked.expired);
         left_behind::report(&mut output, missing_indexes_note(&client, checked.indexes.clone()).await);
         Ok(output)
     }
 
-    fn policy(&self, is_dry_run: bool, expiring: &Arc<KeyVersions>) -> Policy {
+    fn policy(&self, is_dry_run: bool, expiring: &Arc<LiveTtls>) -> Policy {
         Policy {
             overwrites: self.import.overwrite,
             is_dry_run,
@@ -108,7 +108,7 @@ impl Reset<'_> {
             client,
             target: self.target,
             collection: self.import.collection.as_deref(),
-            prefix: &self.import.prefix,
+            prefixes: self.import.prefixes(),
             is_consul: self.import.keeps_flags(),
             saved: &self.coverage.keys,
         }
@@ -141,7 +141,7 @@ impl Reset<'_> {
     /// Shows the preview, and asks unless `--yes` was given.
     fn announce(&self, preview: &Counts, origin: &str, ring: &str, format: Format) -> Result<(), Diagnostic> {
         let import = self.import;
-        let scope = scope_text("the keys", import.collection.as_deref(), &import.prefix);
+        let scope = import.prefixes().scope_text(import.collection.as_deref());
         let Counts { created, overwritten, deleted, .. } = preview;
         let absence =
             self.coverage.absence.as_ref().map(|text| format!(" Note that {text}.")).unwrap_or_default();
@@ -176,6 +176,13 @@ impl Reset<'_> {
         let mut warnings = self.checked.warnings.clone();
         // A prefix that neither side has is probably misspelled.
         warnings.extend(self.coverage.absence.clone().filter(|_| preview.deleted == 0));
+        let is_unused = |prefix: &&String| {
+            let place = self.import.prefixes().find(prefix.as_bytes());
+            place.is_some_and(|place| !preview.prefixes_with_deletions.contains(&place))
+        };
+        warnings.extend(
+            self.checked.unmatched.iter().filter(is_unused).map(|p| self.import.unmatched_warning(p)),
+        );
         warnings.extend(self.import.kept_warning(done));
         if done.leased > 0 {
             let verb = if self.import.dry_run { "would not delete" } else { "did not delete" };

@@ -1,80 +1,20 @@
 //! `kvnode import --delete`.
 
-use super::{HOUR, Ran, connect, run};
-use crate::common::folder::Folder;
-use crate::common::launch::{self, Requests};
-use client::{Client, Condition, Edit, Listing, Ttl, Value};
-use harness::process::Node;
+use super::site::{Site, numbers};
+use super::{HOUR, run};
+use crate::common::launch::Requests;
+use client::{Condition, Edit, Ttl, Value};
 use proto::etcd::etcdserverpb::request_op::Request;
 use proto::etcd::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use serde_json::{Value as Json, json};
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Command, Stdio};
 
 const KEY_SPACES: [Option<&str>; 2] = [None, Some("c")];
 
-/// A node, and a folder for its backups.
-struct Site {
-    node: Node,
-    kv: Client,
-    folder: Folder,
-}
-
-impl Site {
-    async fn new() -> Site {
-        let node = launch::node();
-        Site { kv: connect(&node).await, node, folder: Folder::new("reset") }
-    }
-
-    /// Runs a command line, in which `@` stands for the folder.
-    fn run(&self, line: &str) -> Ran {
-        let line = line.replace('@', &self.folder.path("").display().to_string());
-        run(&self.node, &Vec::from_iter(line.split_whitespace()), b"")
-    }
-
-    #[track_caller]
-    fn expect(&self, line: &str, code: i32, part: &str) -> Ran {
-        let ran = self.run(line);
-        assert!(ran.code == code && format!("{}{}", ran.out, ran.err).contains(part), "{line}: {ran:?}");
-        ran
-    }
-
-    #[track_caller]
-    fn json(&self, line: &str, code: i32) -> Json {
-        let ran = self.expect(&format!("{line} -o json"), code, "");
-        assert_eq!(ran.err, "");
-        serde_json::from_str(&ran.out).unwrap()
-    }
-
-    async fn change(&self, space: Option<&str>, number: i64, puts: &[&str], deletes: &[&str]) {
-        let keys = self.kv.keys(space);
-        for key in puts {
-            keys.put(key, Value::int(number), Condition::Always, None).await.unwrap();
-        }
-        for key in deletes {
-            keys.delete(key, Condition::Always).await.unwrap();
-        }
-    }
-
-    async fn state(&self, space: Option<&str>) -> BTreeMap<String, Value> {
-        let mut listing = Listing::default();
-        listing.has_values = true;
-        let (mut pages, mut all) = (self.kv.keys(space).pages(listing), BTreeMap::new());
-        while let Some(page) = pages.next().await.unwrap() {
-            all.extend(page.iter().map(|listed| (listed.key().to_owned(), listed.value().unwrap().clone())));
-        }
-        all
-    }
-}
-
 fn flag(space: Option<&str>) -> String {
     space.map(|name| format!("--collection {name}")).unwrap_or_default()
-}
-
-fn numbers(pairs: &[(&str, i64)]) -> BTreeMap<String, Value> {
-    pairs.iter().map(|(key, number)| ((*key).to_owned(), Value::int(*number))).collect()
 }
 
 fn counts(json: &Json) -> [u64; 5] {
@@ -193,7 +133,7 @@ async fn only_a_whole_backup_that_covers_the_scope_deletes_anything() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leases_are_left_alone_ttls_restart_and_binary_keys_are_deleted() {
+async fn leases_are_left_alone_ttls_return_and_binary_keys_are_deleted() {
     let site = Site::new().await;
     let (kv, etcd, one) = (&site.kv, site.kv.collection("etcd"), Value::int(1));
     let lease = etcd.grant(HOUR).await.unwrap();
@@ -242,6 +182,48 @@ async fn a_key_that_has_only_gained_a_ttl_becomes_permanent_again() {
         assert!(matches!(restored.ttl, Ttl::Never), "{restored:?}");
         assert_eq!(counts(&site.json(&import, 0)), [0, 0, 0, 2, 0]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_ttl_that_was_removed_extended_or_shortened_comes_back() {
+    let site = Site::new().await;
+    let keys = ["extended", "removed", "same", "shortened"];
+    for key in keys {
+        site.kv.put_for(key, Value::int(1), Condition::Always, HOUR).await.unwrap();
+    }
+    site.expect("backup @ring.backup", 0, "");
+    site.kv.put("removed", Value::int(1)).await.unwrap();
+    site.expect("ttl extended 9h", 0, "");
+    site.expect("ttl shortened 10m", 0, "");
+    let import = "import @ring.backup --overwrite --delete --yes";
+    assert_eq!(counts(&site.json(import, 0)), [0, 3, 0, 1, 0]);
+    for key in keys {
+        let ttl = site.kv.keys(None).describe(key).await.unwrap().unwrap().ttl;
+        assert!(matches!(ttl, Ttl::Remaining(left) if HOUR / 2 < left && left <= HOUR), "{key}: {ttl:?}");
+    }
+    assert_eq!(counts(&site.json(import, 0)), [0, 0, 0, 4, 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn several_prefixes_are_reset_together_and_one_that_matches_nothing_is_reported() {
+    let site = Site::new().await;
+    for space in KEY_SPACES {
+        site.change(space, 1, &["a/1", "a/b/1", "b/1", "c/1"], &[]).await;
+    }
+    site.expect("backup @ring.backup", 0, "");
+    site.expect("export @all.jsonl", 0, "");
+    for space in KEY_SPACES {
+        site.change(space, 2, &["a/b/1", "a/b/2", "b/1", "b/2", "c/2", "d/2"], &["a/1", "c/1"]).await;
+        let scope = format!("--prefix c/ --prefix a/b/ --prefix a/ --prefix d/ {}", flag(space));
+        let import = format!("import @ring.backup --overwrite --delete {scope}");
+        site.expect(&import, 2, r#"the keys with the prefixes "a/", "c/", "d/""#);
+        assert_eq!(counts(&site.json(&format!("{import} --yes"), 0)), [2, 1, 3, 0, 0]);
+        let reset = numbers(&[("a/1", 1), ("a/b/1", 1), ("b/1", 2), ("b/2", 2), ("c/1", 1)]);
+        assert_eq!(site.state(space).await, reset);
+        site.expect(&import, 8, r#"no key to import with the prefix "d/""#);
+    }
+    site.expect("import @all.jsonl --prefix a/ --prefix c/", 0, "read 6:");
+    site.expect("import @all.jsonl --prefix a/ --prefix cc/", 8, r#"no key to import with the prefix "cc/""#);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,0 +1,42 @@
+//! `kvnode copy`, repeated after the source has deleted keys.
+
+use super::site::{Site, numbers};
+
+const KEY_SPACES: [Option<&str>; 3] = [None, Some("c"), Some("emptied")];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_that_the_source_has_deleted_are_reported_or_deleted() {
+    let (source, target) = (Site::new().await, Site::new().await);
+    let copy = format!("copy --from {} --to {}", source.node.endpoint(), target.node.endpoint());
+    for space in KEY_SPACES {
+        source.change(space, 1, &["a revoked", "kept", "revoked"], &[]).await;
+    }
+    assert_eq!(source.json(&copy, 0)["extra"], 0);
+    for space in KEY_SPACES {
+        source.change(space, 1, &[], &["a revoked", "revoked"]).await;
+    }
+    source.kv.delete_collection("emptied").await.unwrap();
+
+    source.expect(
+        &format!("{copy} --overwrite"),
+        8,
+        r#"7 keys that the source does not (first: "a revoked")"#,
+    );
+    assert_eq!(target.state(Some("c")).await.len(), 3);
+    let done = source.json(&format!("{copy} --delete"), 0);
+    assert!(done["deleted"] == 7 && done["extra"] == 0, "{done}");
+    for (space, left) in KEY_SPACES.into_iter().zip([&[("kept", 1)][..], &[("kept", 1)], &[]]) {
+        assert_eq!(target.state(space).await, numbers(left));
+    }
+    source.expect(&copy, 0, "skipped 2");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_source_without_keys_deletes_nothing() {
+    let (source, target) = (Site::new().await, Site::new().await);
+    target.change(None, 1, &["last copy"], &[]).await;
+    let copy =
+        format!("copy --from {} --to {} --delete --yes", source.node.endpoint(), target.node.endpoint());
+    source.expect(&copy, 2, "the source has no key at all");
+    assert_eq!(target.state(None).await, numbers(&[("last copy", 1)]));
+}
