@@ -860,7 +860,7 @@ type UndoRequest struct {
 	// Only the keys with this prefix. It needs "ranges".
 	Prefix string `protobuf:"bytes,6,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// Also undoes revisions whose transactions wrote plain keys too. Those keys
-	// stay as they are. Without it, such a revision fails with KV-COL-060.
+	// stay as they are. Without it, such a revision fails with KV-COL-013.
 	Partial bool `protobuf:"varint,7,opt,name=partial,proto3" json:"partial,omitempty"`
 }
 

@@ -509,7 +509,7 @@ class CollectionKeys(Verbs, Case):
 
         self.kv.transaction(body)
         revision = next(self.keys.history("half")).version
-        with self.fails(kvnode.NotAppliedError, "KV-COL-060"):
+        with self.fails(kvnode.NotAppliedError, "KV-COL-013"):
             self.keys.undo(revision)
         self.assertEqual(self.keys.undo(revision, partial=True).deleted, 1)
 

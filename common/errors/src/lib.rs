@@ -158,7 +158,7 @@ catalogue! {
     /// The patch exceeds a limit on its operations, bytes copied, bytes processed or nesting depth.
     PATCH_TOO_LARGE = "KV-VAL-004", ResourceExhausted, 413, Usage, NotDone;
     /// The sum of an addition would be infinite, or not a number.
-    SUM_NOT_FINITE = "KV-VAL-040", FailedPrecondition, 409, Condition, NotDone;
+    SUM_NOT_FINITE = "KV-VAL-005", FailedPrecondition, 409, Condition, NotDone;
     /// The key exists, but the condition requires it to be absent.
     KEY_EXISTS = "KV-CON-001", Aborted, 409, Condition, NotDone;
     /// The key's version differs from the expected one.
@@ -208,7 +208,7 @@ catalogue! {
     /// The lock was still taken when `kvnode lock --wait` gave up. The command has not run.
     LOCK_TAKEN = "KV-COL-012", Aborted, 409, LockTaken, NotDone;
     /// The revision's transaction also wrote plain keys, so an undo would take back only a part of it.
-    UNDO_PARTIAL = "KV-COL-060", FailedPrecondition, 409, Condition, NotDone;
+    UNDO_PARTIAL = "KV-COL-013", FailedPrecondition, 409, Condition, NotDone;
     /// An expression, or the field of an index, is malformed or too complex.
     EXPRESSION_MALFORMED = "KV-FIND-001", InvalidArgument, 400, Usage, NotDone;
     /// The ring or the key space has the most indexes that it may have.
@@ -284,7 +284,7 @@ catalogue! {
     /// The ring has no user or role of this name.
     USER_NOT_FOUND = "KV-ACC-005", NotFound, 404, NotFound, NotDone;
     /// A node without a login refused a client with a public address.
-    PUBLIC_CLIENT = "KV-ACC-030", PermissionDenied, 403, Auth, NotDone;
+    PUBLIC_CLIENT = "KV-ACC-006", PermissionDenied, 403, Auth, NotDone;
     /// A gRPC call lacks the gRPC content type.
     NOT_GRPC = "KV-REQ-006", InvalidArgument, 415, Usage, NotDone;
     /// The memory budget for in-flight requests is exhausted.
@@ -374,11 +374,11 @@ catalogue! {
     /// It is not clear which backup is meant, or that backup should be encrypted and is not.
     BACKUP_AMBIGUOUS = "KV-BAK-023", InvalidArgument, 400, Usage, NotDone;
     /// The file holds a backup that the new one cannot take the place of.
-    BACKUP_NOT_REPLACED = "KV-BAK-055", FailedPrecondition, 409, Condition, NotDone;
+    BACKUP_NOT_REPLACED = "KV-BAK-024", FailedPrecondition, 409, Condition, NotDone;
     /// The export lacks its end, and `--partial` was not given.
-    EXPORT_INCOMPLETE = "KV-BAK-060", InvalidArgument, 400, Storage, NotDone;
+    EXPORT_INCOMPLETE = "KV-BAK-025", InvalidArgument, 400, Storage, NotDone;
     /// The export would replace another ring's export, or a file with keys by one without any.
-    EXPORT_WOULD_REPLACE = "KV-BAK-061", FailedPrecondition, 409, Condition, NotDone;
+    EXPORT_WOULD_REPLACE = "KV-BAK-026", FailedPrecondition, 409, Condition, NotDone;
     /// Another process uses the data directory.
     DATA_LOCKED = "KV-DATA-001", FailedPrecondition, 409, Storage, NotDone;
     /// The path is not a kvnode data directory: it is missing, or holds other files.

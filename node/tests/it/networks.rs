@@ -140,7 +140,7 @@ fn a_node_without_a_login_serves_no_public_client_on_any_port() {
         retry outside put k v --endpoint 100.64.0.3
         kvnode get k --endpoint 203.0.113.3
         for port in 8000 2379; do
-            outside get k --endpoint 203.0.113.3:$port 2>&1 | grep KV-ACC-030
+            outside get k --endpoint 203.0.113.3:$port 2>&1 | grep KV-ACC-006
         done
         # answers PROTOCOL/HOST/PORT BYTES
         answers() {

@@ -70,7 +70,7 @@ fn what_is_left_is_delivered_and_never_taken_for_the_whole() {
         2 * left.lines().count()
     );
     run("backup verify left.backup").fails(8, "incomplete");
-    run("import left.jsonl --dry-run").fails(9, "KV-BAK-060");
+    run("import left.jsonl --dry-run").fails(9, "KV-BAK-025");
 
     for (command, option, exit) in [("restore", "", 0), ("import", " --dry-run", 8), ("import", "", 8)] {
         let target = launch::node();

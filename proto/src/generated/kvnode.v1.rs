@@ -9679,7 +9679,7 @@ pub struct UndoRequest {
     #[prost(string, tag = "6")]
     pub prefix: ::prost::alloc::string::String,
     /// Also undoes revisions whose transactions wrote plain keys too. Those keys
-    /// stay as they are. Without it, such a revision fails with KV-COL-060.
+    /// stay as they are. Without it, such a revision fails with KV-COL-013.
     #[prost(bool, tag = "7")]
     pub partial: bool,
 }

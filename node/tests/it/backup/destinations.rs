@@ -93,10 +93,10 @@ fn a_file_with_data_is_replaced_only_by_data_of_the_same_ring_and_collection() {
         done(node, &["put", "k", "v", "--collection", "jobs"]);
     }
     let [_, good] = [(); 2].map(|()| done(&node, &["backup", &file]));
-    assert_eq!(refused(&other, &["backup", &file]), "KV-BAK-055");
-    assert_eq!(refused(&node, &["backup", &file, "--collection", "jobs"]), "KV-BAK-055");
+    assert_eq!(refused(&other, &["backup", &file]), "KV-BAK-024");
+    assert_eq!(refused(&node, &["backup", &file, "--collection", "jobs"]), "KV-BAK-024");
     done(&node, &["del", "k", "--collection", "jobs"]);
-    assert_eq!(refused(&node, &["backup", &file]), "KV-BAK-055");
+    assert_eq!(refused(&node, &["backup", &file]), "KV-BAK-024");
     assert_eq!(done(&node, &["backup", "verify", &file])["sha256"], good["sha256"]);
     assert_eq!(names(&folder), ["nightly"]);
 }

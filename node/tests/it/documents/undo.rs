@@ -146,7 +146,7 @@ async fn a_part_of_a_transaction_is_undone_only_on_request() {
     bank.undo(reading).await.unwrap();
 
     let refused = bank.undo(transfer).await.unwrap_err();
-    assert_eq!(refused.detail().unwrap().code, "KV-COL-060");
+    assert_eq!(refused.detail().unwrap().code, "KV-COL-013");
     for revisions in [transfer.to_string(), format!("{first}..")] {
         for flag in ["--yes", "--dry-run"] {
             let undo = ["undo", &revisions, "--collection", "bank", flag];

@@ -44,7 +44,7 @@ async fn an_export_without_its_end_is_refused_unless_it_was_rewritten_or_is_acce
         let whole = source.expect(&format!("export --format {format}"), 0, "").out;
         assert_eq!(import(&target.node, &["--dry-run"], &whole).counts(), (0, [3, 0, 0, 0]));
         let refused = import(&target.node, &[], without_last(&whole));
-        assert!(refused.code == 9 && refused.err.contains("KV-BAK-060"), "{refused:?}");
+        assert!(refused.code == 9 && refused.err.contains("KV-BAK-025"), "{refused:?}");
         assert!(target.state(None).await.is_empty());
         let accepted = import(&target.node, &["--partial", "--dry-run"], without_last(&whole));
         assert_eq!(accepted.counts(), (0, [2, 0, 0, 0]));
@@ -78,7 +78,7 @@ async fn neither_an_empty_export_nor_another_rings_replaces_a_file() {
     // The files of release 0.8 name no ring.
     let old = folder.path("old.jsonl");
     fs::write(&old, "{\"key\":\"order\",\"type\":\"integer\",\"value\":1}\n").unwrap();
-    first.expect(&format!("export {} --prefix none", old.display()), 4, "KV-BAK-061");
+    first.expect(&format!("export {} --prefix none", old.display()), 4, "KV-BAK-026");
     first.expect(&format!("export {}", old.display()), 0, "exported 1");
     assert_eq!(fs::read_dir(folder.path("")).unwrap().count(), 3, "a temporary file is left");
 }

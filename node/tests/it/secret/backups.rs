@@ -68,7 +68,7 @@ fn a_manual_backup_of_a_ring_with_a_secret_is_unencrypted_only_on_request() {
 
     site.write("job.credential", &site.secret(&format!("credential --token {}", site.secret("root-token"))));
     site.at(&node, "backup plain --token-file job.credential").fails(2, "--unencrypted");
-    site.at(&node, "backup file --unencrypted --token-file job.credential").fails(4, "KV-BAK-055");
+    site.at(&node, "backup file --unencrypted --token-file job.credential").fails(4, "KV-BAK-024");
     site.at(&node, "backup plain --unencrypted --token-file job.credential").ok();
     site.run("backup verify plain").ok();
 }
