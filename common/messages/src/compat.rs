@@ -146,18 +146,14 @@ pub enum Capability {
     MachineZones,
     /// The restore of a collection keeps its locks.
     RestoresKeepLocks,
-
     /// A write that depends on a key's value keeps its TTL, and a sum that is not finite is refused.
     SafeUpdates,
     /// The transaction logs of Scalaris' clients carry a commit point.
     ScalarisCommitPoints,
-
     /// A member that requires a login refuses the nodes that do not prove its token.
     PeerTokens,
-
     /// A granted prefix other than the empty one covers only plain keys, and not the collections whose names have it.
     PlainPrefixes,
-
     /// The pages of a backup say when their keys expire.
     BackupExpiry,
     /// A collection marks the revisions whose commits also wrote plain keys.
@@ -225,11 +221,14 @@ impl Capability {
             | Self::ReadOnlyTxns
             | Self::CompareNotes => Need::Level(Level::L5),
             Self::CommitPoints | Self::LeasesForKeys | Self::Deltas => Need::Level(Level::L6),
-            Self::ClockVersions | Self::MachineZones | Self::RestoresKeepLocks => Need::Level(Level::L7),
-            Self::SafeUpdates | Self::ScalarisCommitPoints => Need::Level(Level::L7),
-            Self::PeerTokens => Need::Level(Level::L7),
-            Self::PlainPrefixes => Need::Level(Level::L7),
-            Self::JointRevisions => Need::Level(Level::L7),
+            Self::ClockVersions
+            | Self::MachineZones
+            | Self::RestoresKeepLocks
+            | Self::SafeUpdates
+            | Self::ScalarisCommitPoints
+            | Self::PeerTokens
+            | Self::PlainPrefixes
+            | Self::JointRevisions => Need::Level(Level::L7),
         }
     }
 

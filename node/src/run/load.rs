@@ -149,7 +149,8 @@ impl Loader {
 
     fn without_wal(&self, kind: NodeKind) -> Result<Loaded, RunError> {
         let (node, clock) = (NodeRef { id: NodeId::new(kind, random()?), addr: self.addr }, Clock::start());
-        let core = DhtNode::new(self.config_with(clock), node, Some(self.client_addr), random()?, clock.now());
+        let core =
+            DhtNode::new(self.config_with(clock), node, Some(self.client_addr), random()?, clock.now());
         Ok(Loaded {
             core,
             node,

@@ -5,6 +5,7 @@
 //! failure here means that the change needs a new protocol version. Renaming Rust items does not affect the bytes.
 
 mod backup;
+mod clock_versions;
 mod expiry_and_undo;
 mod layouts;
 mod limits;

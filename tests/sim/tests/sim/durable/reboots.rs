@@ -26,12 +26,13 @@ fn ring() -> Hosts {
 }
 
 fn partitions_at(h: &Hosts, host: u16) -> BTreeSet<PartitionId> {
-    h.cluster.process_at(address(host)).unwrap().machine.partitions().map(|p| p.id).collect()
+    h.cluster.process_at(address(host)).expect("it runs").machine.partitions().map(|p| p.id).collect()
 }
 
 /// The members of each replica at the other machines, with the index of the entry that has set them.
 fn memberships(h: &Hosts) -> Vec<(PartitionId, u64, Vec<NodeId>)> {
-    let replicas = (4..=6).flat_map(|host| h.cluster.process_at(address(host)).unwrap().machine.partitions());
+    let replicas =
+        (4..=6).flat_map(|host| h.cluster.process_at(address(host)).expect("it runs").machine.partitions());
     replicas
         .map(|p| (p.id, p.log.members().index, p.log.members().nodes.iter().map(|n| n.id).collect()))
         .collect()
