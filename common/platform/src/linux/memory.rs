@@ -20,10 +20,14 @@ pub fn memory_limit_bytes() -> Option<u64> {
 }
 
 /// The memory that this process shares with others: that of the machine, and of each cgroup with a lower limit.
+///
+/// The machine's does not count if the process's own cgroup has a limit. That memory was allotted to it, and a scheduler
+/// that fills the machine with other containers evicts those first.
 #[derive(Debug)]
 pub struct MemoryPools {
     root: PathBuf,
     cgroups: Vec<PathBuf>,
+    is_allotted: bool,
 }
 
 impl MemoryPools {
@@ -35,7 +39,14 @@ impl MemoryPools {
     fn find_below(root: &Path) -> MemoryPools {
         let total_bytes = machine_bytes(root).unwrap_or(u64::MAX);
         let is_limited = |group: &PathBuf| cgroup_limit_bytes(group).is_some_and(|bytes| bytes < total_bytes);
-        MemoryPools { root: root.to_owned(), cgroups: cgroups(root).into_iter().filter(is_limited).collect() }
+        let (own, all) = cgroups(root);
+        let is_allotted =
+            own.iter().filter_map(|group| own_limit_bytes(group)).any(|bytes| bytes < total_bytes);
+        MemoryPools {
+            root: root.to_owned(),
+            cgroups: all.into_iter().filter(is_limited).collect(),
+            is_allotted,
+        }
     }
 
     fn limit_bytes(&self) -> Option<u64> {
@@ -56,7 +67,8 @@ impl MemoryPools {
             total_bytes: field(&info, "MemTotal:")? << 10,
             available_bytes: (field(&info, "MemAvailable:")? << 10).saturating_add(zfs_bytes),
         };
-        Some(self.cgroups.iter().filter_map(|group| cgroup_pool(group)).chain([machine]).collect())
+        let cgroups = self.cgroups.iter().filter_map(|group| cgroup_pool(group));
+        Some(cgroups.chain((!self.is_allotted).then_some(machine)).collect())
     }
 }
 
@@ -74,8 +86,12 @@ fn machine_bytes(root: &Path) -> Option<u64> {
     Some(field(&text(&root.join("proc/meminfo")), "MemTotal:")? << 10)
 }
 
+fn own_limit_bytes(group: &Path) -> Option<u64> {
+    LIMITS.iter().filter_map(|name| text(&group.join(name)).trim().parse().ok()).min()
+}
+
 fn cgroup_limit_bytes(group: &Path) -> Option<u64> {
-    let own = LIMITS.iter().filter_map(|name| text(&group.join(name)).trim().parse().ok());
+    let own = own_limit_bytes(group).into_iter();
     // In v1, this shows the limit of an ancestor that a container cannot see.
     own.chain(field(&text(&group.join("memory.stat")), "hierarchical_memory_limit")).min()
 }
@@ -95,9 +111,9 @@ struct Mount {
     root: String,
 }
 
-/// The directories in which this process's cgroups and their ancestors may be, in the file system at `root`.
-fn cgroups(root: &Path) -> BTreeSet<PathBuf> {
-    let mut found = BTreeSet::new();
+/// The directories in which this process's own cgroups may be, and those together with their ancestors, in the file system at `root`.
+fn cgroups(root: &Path) -> (Vec<PathBuf>, BTreeSet<PathBuf>) {
+    let (mut leaves, mut found) = (Vec::new(), BTreeSet::new());
     let groups = text(&root.join("proc/self/cgroup"));
     // `0::PATH` for v2, `N:CONTROLLERS:PATH` for v1.
     let own = groups.lines().filter_map(|l| {
@@ -114,10 +130,11 @@ fn cgroups(root: &Path) -> BTreeSet<PathBuf> {
             if below.split('/').any(|part| part == "..") {
                 continue;
             }
+            leaves.push(at.join(below));
             found.extend(Path::new(below).ancestors().map(|group| at.join(group)));
         }
     }
-    found
+    (leaves, found)
 }
 
 fn mounts(mountinfo: &str) -> Vec<Mount> {
@@ -183,6 +200,12 @@ mod tests {
             ("sys/fs/cgroup/nodes/a/memory.stat", "anon 100\n"),
         ];
         assert_eq!(pools("siblings", &files), [(9000, 3500), (8 << 30, 1 << 30)]);
+    }
+
+    #[test]
+    fn a_container_with_a_limit_of_its_own_does_not_give_way_to_the_machine() {
+        let files = [("sys/fs/cgroup/memory.max", "9000\n"), ("sys/fs/cgroup/memory.stat", "anon 100\n")];
+        assert_eq!(pools("allotted", &files), [(9000, 8900)]);
     }
 
     #[test]
