@@ -83,13 +83,14 @@ impl Api {
             && !status.durability.feature_level.has(Capability::PlainPrefixes)
             && self.handle.caller().may_submit(&raise)
         {
-            match node.call_core(Request::FinishUpgrade { is_dry_run: true }).await? {
-                Reply::Upgrade(report) if !report.level_max.has(Capability::PlainPrefixes) => {}
-                Reply::Upgrade(report) if report.old.is_empty() && report.silent.is_empty() => {
-                    node.convert_prefixes().await?;
-                }
+            let reply = node.call_core(Request::FinishUpgrade { is_dry_run: true }).await?;
+            let Reply::Upgrade(report) = &reply else { return Ok(reply) };
+            if report.level_max.has(Capability::PlainPrefixes) {
                 // Asked again, the core might find no obstacle, and raise the level without the conversion.
-                blocked => return Ok(blocked),
+                if !report.old.is_empty() || !report.silent.is_empty() {
+                    return Ok(reply);
+                }
+                node.convert_prefixes().await?;
             }
         }
         self.call_core(raise).await
@@ -116,19 +117,20 @@ impl Api {
                 return Ok(());
             }
         }
-        Err(crate::error::failure(&Failure::Busy, "").into())
+        Err(crate::error::failure(&Failure::Busy, ""))
     }
 
     async fn collection_names(&self) -> Result<BTreeSet<String>, ApiError> {
-        match self.call_core(Request::ListCollections).await? {
-            Reply::Collections(listing) if listing.is_complete => {
-                let names = listing.collections.iter().map(|collection| collection.name.as_bytes());
-                Ok(names.map(|name| String::from_utf8_lossy(name).into_owned()).collect())
-            }
-            _ => Err(blocked(
+        if let Reply::Collections(listing) = self.call_core(Request::ListCollections).await?
+            && listing.is_complete
+        {
+            let names = listing.collections.iter().map(|collection| collection.name.as_bytes());
+            Ok(names.map(|name| String::from_utf8_lossy(name).into_owned()).collect())
+        } else {
+            Err(blocked(
                 "not all collections could be listed, which is needed to convert the users' permissions",
                 "wait until 'kvnode status' reports no problem, then run this again",
-            )),
+            ))
         }
     }
 
