@@ -48,7 +48,6 @@ use ring::{NodeId, NodeRef, PartitionId, PartitionMap, Placement, Time};
 use settle::Settling;
 use smaller_members::SmallerMembers;
 use std::collections::{BTreeMap, BTreeSet};
-use store::first_version::clock_version;
 use store::{Command, Records};
 
 /// While something can expire, the node wakes at least this often. That bounds the clock jump that can go
@@ -538,10 +537,10 @@ impl Replicas {
                 ctx.totals.elections_won += 1;
                 p.led_until = Some(Time(u64::MAX));
                 p.start_expiry(ctx);
-                if let Some(now_ms) = ctx.version_clock_ms()
-                    && ctx.has_recovered_node(&p.log.members().nodes)
+                if let Some(first) = ctx.version_after_repair(&p.log.members().nodes)
+                    && p.records.version_at(p.log.chosen()) < first
                 {
-                    p.propose_internal(Command::RaiseVersions { first: clock_version(now_ms) });
+                    p.propose_internal(Command::RaiseVersions { first });
                 }
                 self.usage.recount(p);
                 self.end_election(id);

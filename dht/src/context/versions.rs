@@ -5,19 +5,32 @@
 use super::Context;
 use crate::durability::replay::RECOVERY_BOOTS;
 use messages::compat::Capability;
-use paxos::BOOT_SHIFT;
-use ring::NodeRef;
+use paxos::{BOOT_SHIFT, Index};
+use ring::members::MemberInfo;
+use ring::{NodeRef, Time};
+use store::first_version::clock_version;
 
 impl Context {
     /// The wall clock in milliseconds since the Unix epoch, if this ring takes versions from it.
     pub(crate) fn version_clock_ms(&self) -> Option<u64> {
-        let origin_ms = self.config.clock_origin_ms?;
-        self.ring_has(Capability::ClockVersions).then(|| origin_ms.saturating_add(self.now.0 / 1000))
+        self.version_clock_ms_at(self.now)
     }
 
-    /// Whether `kvnode data recover` has repaired the directory of one of these nodes. Their log may then have lost its end.
-    pub(crate) fn has_recovered_node(&self, nodes: &[NodeRef]) -> bool {
-        let mut members = nodes.iter().filter_map(|node| self.member_info(node.id));
-        members.any(|member| member.incarnation >> BOOT_SHIFT >= RECOVERY_BOOTS)
+    fn version_clock_ms_at(&self, time: Time) -> Option<u64> {
+        let origin_ms = self.config.clock_origin_ms?;
+        self.ring_has(Capability::ClockVersions).then(|| origin_ms.saturating_add(time.0 / 1000))
+    }
+
+    /// The version that a log with these members must have reached, if `kvnode data recover` has repaired the directory of one.
+    ///
+    /// The log may then have lost its end, which was written before that member's present boot.
+    pub(crate) fn version_after_repair(&self, nodes: &[NodeRef]) -> Option<Index> {
+        let is_repaired = |member: &&MemberInfo| member.incarnation >> BOOT_SHIFT >= RECOVERY_BOOTS;
+        let booted_by = |member: &MemberInfo| match member.node.id {
+            id if id == self.me.id => self.started_at,
+            id => self.peers.verified_at(id).unwrap_or(self.now),
+        };
+        let members = nodes.iter().filter_map(|node| self.member_info(node.id));
+        self.version_clock_ms_at(members.filter(is_repaired).map(booted_by).max()?).map(clock_version)
     }
 }
