@@ -158,7 +158,7 @@ async fn a_stream_may_carry_more_requests_than_fit_into_memory() {
 #[ignore = "slow, but in the gate"]
 async fn a_write_whose_response_does_not_fit_is_not_reported_as_refused() {
     for path in ["fast", "general", "JSON"] {
-        let node = launch::node_with(&["--max-memory", "16MiB"]);
+        let node = launch::node_with(&["--max-memory", "8MiB"]);
         let mut kv = kv(&node);
         let large = |n| proto::etcd::etcdserverpb::PutRequest {
             key: format!("k{n}").into(),
