@@ -60,7 +60,9 @@ fn run(steps: &[Step<'_>], pair: u8, client: &Path, server: &Path) -> Res<Vec<Ou
         let linked = program.canonicalize().and_then(|program| symlink(program, folder.join(name)));
         linked.map_err(|e| format!("cannot link {}: {e}", program.display()))?;
     }
-    let ring = |last| Ring::at(&[loopback(last)]).program(server).flags(&["--max-memory", "1GiB"]);
+    // The default zone differs from release 0.9 on.
+    let flags = ["--max-memory", "1GiB", "--zone", "east"];
+    let ring = |last| Ring::at(&[loopback(last)]).program(server).flags(&flags);
     let data_dir = folder.join("data").display().to_string();
     let node = ring(10 + pair).flags(&["--data-dir", &data_dir]).start_node()?;
     let spare = ring(20 + pair).start_node()?;
