@@ -85,7 +85,8 @@ pub(crate) struct Copy {
     /// also delete the keys of etcd's collection that the source does not have
     #[arg(long)]
     overwrite: bool,
-    /// Delete the keys that only the destination has, in all collections too
+    /// Delete the keys that only the destination has, in all collections too,
+    /// except for the locks and registrations of its own clients
     #[arg(long)]
     delete: bool,
     /// With --delete: do not ask on a terminal
@@ -324,7 +325,7 @@ impl Copy {
         let destination = Lister::new(Nodes::new(&copier.to, "--to", &self.to, target), "").all().await?;
         let mut extra = ExtraKeys::find(copier, collections, source, destination).await?;
         let found = extra.count();
-        if self.delete && found > 0 {
+        if self.delete && extra.deletable() > 0 {
             self.approve_deletion(&extra, counts)?;
             // The connection may have been closed while the prompt waited.
             extra = extra
@@ -333,11 +334,12 @@ impl Copy {
                 .map_err(|why| interrupted(why, counts))?;
         }
         (counts.deleted, counts.extra) = (found - extra.count(), extra.count());
-        let advice = match self.delete {
-            true => {
-                "they were written meanwhile or their deletion is unconfirmed, so run the same command again"
-            }
-            false => "the source may have deleted them since an earlier copy, and --delete removes them",
+        let advice = if extra.deletable() == 0 {
+            "they belong to locks or registrations there, and stay until their leases end"
+        } else if self.delete {
+            "some were written meanwhile or their deletion is unconfirmed, so run the same command again"
+        } else {
+            "the source may have deleted them since an earlier copy, and --delete removes them"
         };
         let keys = count_text(counts.extra, "key");
         Ok(extra.first().map(|first| {
@@ -346,7 +348,7 @@ impl Copy {
     }
 
     fn approve_deletion(&self, extra: &ExtraKeys, counts: &Counts) -> Result<(), Diagnostic> {
-        let keys = count_text(extra.count(), "key");
+        let keys = count_text(extra.deletable(), "key");
         if counts.copied + counts.skipped + counts.differing == 0 {
             return Err(usage(
                 format!("--delete would remove all data of the destination, {keys}; nothing was deleted"),

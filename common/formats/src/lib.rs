@@ -4,6 +4,7 @@ pub mod discovery;
 pub mod health;
 pub mod history;
 pub mod json;
+pub mod lease_ids;
 pub mod location;
 pub mod locks;
 pub mod status;

@@ -6,9 +6,12 @@
 //! Invariants:
 //! 1. A key is extra only if a quorum of the source has shown it to be absent.
 //! 2. It is deleted only on the condition that it still has the version with which it was found.
+//! 3. A key is *held*, and is never deleted, if it has a lease that the source lacks and that is more than a TTL. Its holder may
+//!    still renew it, and deleting it would hand a lock to the next waiter.
 
 use super::collections::CollectionCopier;
 use super::keys::KeyCopier;
+use super::leases;
 use crate::bulk::collections::list_patiently;
 use crate::bulk::listing::Listing;
 use crate::bulk::reader::{Item, Reader};
@@ -16,7 +19,9 @@ use crate::bulk::writer::{Write, Writer};
 use crate::client_error::diagnose;
 use client::{Client, Condition, Error, Operation, Value};
 use errors::{Diagnostic, key_text};
-use std::collections::BTreeMap;
+use formats::lease_ids::ttl_of;
+use std::collections::{BTreeMap, BTreeSet};
+use store::LeaseId;
 
 /// Limits on one call. They are within those of an etcd transaction.
 const BATCH_KEYS_MAX: usize = 100;
@@ -25,9 +30,14 @@ const BATCH_BYTES_MAX: usize = 64 << 10;
 /// A key of the destination, and its version there.
 type Found = (Vec<u8>, u64);
 
-/// By collection, where `None` stands for the plain keys. No list is empty.
-#[derive(Debug, Default)]
-pub(super) struct ExtraKeys(BTreeMap<Option<String>, Vec<Found>>);
+/// Keys by collection, where `None` stands for the plain keys. No list is empty.
+type ByCollection = BTreeMap<Option<String>, Vec<Found>>;
+
+#[derive(Debug)]
+pub(super) struct ExtraKeys {
+    unheld: ByCollection,
+    held: ByCollection,
+}
 
 /// Splits keys into batches whose names are either all UTF-8 or all binary.
 fn batches(keys: &[Found]) -> impl Iterator<Item = &[Found]> {
@@ -61,20 +71,31 @@ async fn absent(ring: &Client, keys: &[Found]) -> Result<Vec<Found>, Error> {
     Ok(absent)
 }
 
-async fn of_collection(KeyCopier { from, to, .. }: &KeyCopier, name: &str) -> Result<Vec<Found>, Diagnostic> {
-    let (mut source, mut destination, mut extra) =
-        (Reader::new(from, name), Reader::new(to, name), Vec::new());
+/// The key to which a record belongs. Consul keeps a key's flags and lock in records that continue its name after a NUL.
+fn owner(record: &[u8]) -> &[u8] {
+    record.split(|byte| *byte == 0).next().unwrap_or(record)
+}
+
+/// The extra keys of a collection: those that are held, and the others.
+async fn of_collection(copier: &KeyCopier, name: &str) -> Result<(Vec<Found>, Vec<Found>), Diagnostic> {
+    let mirrored = leases::ids(&copier.from, name).await.map_err(diagnose)?;
+    let (mut source, mut destination) = (Reader::new(&copier.from, name), Reader::new(&copier.to, name));
+    let (mut extra, mut held) = (Vec::new(), BTreeSet::new());
     while destination.peek().await?.is_some()
         && let Some(item) = destination.take()
     {
         while source.peek().await?.is_some_and(|key| key < item.key.as_slice()) {
             source.take();
         }
-        if source.peek().await? != Some(item.key.as_slice()) {
-            extra.push((item.key, item.changed));
+        if source.peek().await? == Some(item.key.as_slice()) {
+            continue;
         }
+        if item.lease != 0 && !mirrored.contains(&item.lease) && ttl_of(LeaseId(item.lease)).is_none() {
+            held.insert(owner(&item.key).to_vec());
+        }
+        extra.push((item.key, item.changed));
     }
-    Ok(extra)
+    Ok(extra.into_iter().partition(|(key, _)| held.contains(owner(key))))
 }
 
 impl ExtraKeys {
@@ -87,28 +108,37 @@ impl ExtraKeys {
     ) -> Result<ExtraKeys, Diagnostic> {
         let unlisted = destination.keys.into_iter().filter(|(key, _)| !source.keys.contains_key(key));
         let unlisted: Vec<Found> = unlisted.map(|(key, listed)| (key.into_bytes(), listed.version)).collect();
-        let mut all = BTreeMap::from([(None, absent(&copier.from, &unlisted).await.map_err(diagnose)?)]);
+        let mut held = ByCollection::new();
+        let mut unheld = BTreeMap::from([(None, absent(&copier.from, &unlisted).await.map_err(diagnose)?)]);
         if collections.are_supported {
             let listed = list_patiently(&copier.to).await.map_err(diagnose)?.collections;
             // The list may be incomplete, but those that were copied are known.
             let others =
                 listed.into_iter().map(|summary| summary.name).filter(|name| !collections.has_copied(name));
             for name in Vec::from_iter(collections.with_extra_keys().chain(others)) {
-                let keys = of_collection(copier, &name).await?;
-                all.insert(Some(name), keys);
+                let (of_holders, others) = of_collection(copier, &name).await?;
+                held.insert(Some(name.clone()), of_holders);
+                unheld.insert(Some(name), others);
             }
         }
-        all.retain(|_, keys| !keys.is_empty());
-        Ok(ExtraKeys(all))
+        for all in [&mut unheld, &mut held] {
+            all.retain(|_, keys| !keys.is_empty());
+        }
+        Ok(ExtraKeys { unheld, held })
     }
 
     pub(super) fn count(&self) -> usize {
-        self.0.values().map(Vec::len).sum()
+        self.deletable() + self.held.values().map(Vec::len).sum::<usize>()
+    }
+
+    /// The number of those that are not held.
+    pub(super) fn deletable(&self) -> usize {
+        self.unheld.values().map(Vec::len).sum()
     }
 
     /// Names the first of them.
     pub(super) fn first(&self) -> Option<String> {
-        let (collection, keys) = self.0.first_key_value()?;
+        let (collection, keys) = self.unheld.first_key_value().or(self.held.first_key_value())?;
         let key = key_text(&String::from_utf8_lossy(&keys.first()?.0));
         Some(match collection {
             Some(name) => format!("\"{key}\" of the collection \"{}\"", key_text(name)),
@@ -116,10 +146,10 @@ impl ExtraKeys {
         })
     }
 
-    /// Deletes them, and returns those that may be left.
+    /// Deletes those that are not held, and returns all that may be left.
     pub(super) async fn delete(self, to: &Client) -> Result<ExtraKeys, Diagnostic> {
         let mut left = BTreeMap::new();
-        for (collection, keys) in self.0 {
+        for (collection, keys) in self.unheld {
             let mut kept = Vec::new();
             for batch in batches(&keys) {
                 kept.extend(match &collection {
@@ -129,7 +159,7 @@ impl ExtraKeys {
             }
             left.extend((!kept.is_empty()).then_some((collection, kept)));
         }
-        Ok(ExtraKeys(left))
+        Ok(ExtraKeys { unheld: left, held: self.held })
     }
 }
 

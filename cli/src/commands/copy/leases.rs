@@ -87,7 +87,7 @@ impl Leases {
     }
 }
 
-async fn ids(ring: &Client, collection: &str) -> Result<BTreeSet<i64>, Error> {
+pub(super) async fn ids(ring: &Client, collection: &str) -> Result<BTreeSet<i64>, Error> {
     let all = ring.leases(LeasesRequest { collection: collection.to_owned(), lease: 0 }).await?;
     Ok(all.leases.iter().map(|l| l.lease).collect())
 }

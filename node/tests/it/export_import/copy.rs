@@ -1,6 +1,8 @@
 //! `kvnode copy`, repeated after the source has deleted keys.
 
+use super::HOUR;
 use super::site::{Site, numbers};
+use client::{Edit, Value};
 
 const KEY_SPACES: [Option<&str>; 3] = [None, Some("c"), Some("emptied")];
 
@@ -39,4 +41,25 @@ async fn a_source_without_keys_deletes_nothing() {
         format!("copy --from {} --to {} --delete --yes", source.node.endpoint(), target.node.endpoint());
     source.expect(&copy, 2, "the source has no key at all");
     assert_eq!(target.state(None).await, numbers(&[("last copy", 1)]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lock_of_the_destination_is_not_deleted_but_a_key_with_a_ttl_or_a_copied_lease_is() {
+    let (source, target) = (Site::new().await, Site::new().await);
+    let copy = format!("copy --from {} --to {} --delete", source.node.endpoint(), target.node.endpoint());
+    let hold = async |site: &Site, key: &str| {
+        let jobs = site.kv.collection("jobs");
+        let lease = jobs.grant(HOUR).await.unwrap();
+        jobs.edit(Edit::new().put_with(key, &Value::int(1), lease)).await.unwrap();
+    };
+    source.change(None, 1, &["kept"], &[]).await;
+    source.expect("put grant v --ttl 1h --collection jobs", 0, "");
+    hold(&source, "released").await;
+    source.expect(&copy, 0, "copied 3");
+    source.change(Some("jobs"), 1, &[], &["grant", "released"]).await;
+    hold(&target, "lock").await;
+
+    let done = source.json(&copy, 8);
+    assert!(done["deleted"] == 2 && done["extra"] == 1, "{done}");
+    assert_eq!(target.state(Some("jobs")).await, numbers(&[("lock", 1)]));
 }

@@ -3,11 +3,11 @@
 use super::{backup_error_of, decode_block, mismatch};
 use crate::Api;
 use crate::collections::CollectionError;
-use crate::collections::lease_ids::ttl_of;
 use crate::error::{closed, collection_error, failure, unexpected};
 use auth::Caller;
 use consul_keys::layout::Kind;
 use errors::{Diagnostic, key_text};
+use formats::lease_ids::ttl_of;
 use messages::api::backup::{BackupError, BackupReply, BackupRequest};
 use messages::collections::{CollectionSummary, Query, QueryData};
 use messages::{Failure, Reply, Request};

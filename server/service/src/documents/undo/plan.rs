@@ -1,7 +1,7 @@
 //! Decides what an undo does to each key, and builds its edits.
 
-use crate::collections::lease_ids::ttl_of;
 use consul_keys::layout::Kind;
+use formats::lease_ids::ttl_of;
 use formats::locks::{KeyFacts, lock_name};
 use proto::client_api::CONFLICT_VALUE_BYTES_MAX;
 use std::collections::{BTreeMap, BTreeSet};

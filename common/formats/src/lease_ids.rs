@@ -23,13 +23,13 @@ const COUNT_MAX: u64 = (1 << 14) - 1;
 const UNITS_S: [u64; 4] = [1, 60, 3600, 86_400];
 
 /// The ID of an ordinary lease, from 64 random bits. It has no mark.
-pub(super) fn ordinary(random: u64) -> LeaseId {
+pub fn ordinary(random: u64) -> LeaseId {
     let id = random >> 1;
     LeaseId((if id >> MARK_SHIFT == MARK { id >> 1 } else { id }).cast_signed())
 }
 
 /// The ID of a lease that only gives keys this TTL.
-pub(super) fn for_keys(random: u64, ttl_s: u64) -> LeaseId {
+pub fn for_keys(random: u64, ttl_s: u64) -> LeaseId {
     let mut counts = (0..).zip(UNITS_S).map(|(unit, unit_s): (u64, _)| (unit, ttl_s.div_ceil(unit_s)));
     let (unit, count) = counts.find(|(_, count)| *count <= COUNT_MAX).unwrap_or((3, COUNT_MAX));
     LeaseId(
@@ -39,7 +39,7 @@ pub(super) fn for_keys(random: u64, ttl_s: u64) -> LeaseId {
 }
 
 /// The TTL in seconds that the ID of a lease for keys has. `None` for any other ID.
-pub(crate) fn ttl_of(lease: LeaseId) -> Option<u64> {
+pub fn ttl_of(lease: LeaseId) -> Option<u64> {
     let id = lease.0.cast_unsigned();
     let unit_s = UNITS_S.get(usize::try_from(id >> UNIT_SHIFT & 3).ok()?)?;
     (id >> MARK_SHIFT == MARK).then(|| unit_s * (id >> COUNT_SHIFT & COUNT_MAX))
