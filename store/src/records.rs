@@ -212,12 +212,6 @@ impl Records {
         Some(ttl_ms.saturating_sub(KeyAge::lookup_ms(&self.key_ages, *version)))
     }
 
-    /// Whether the TTL that a key had at this version has begun, and is still its current one.
-    pub fn runs_ttl_of(&self, key: &Key, version: Index) -> bool {
-        self.expiring.get(key).is_some_and(|(started, _)| *started <= version)
-            && self.record(key).is_some_and(|record| record.version >= version)
-    }
-
     /// The age of the TTL that a version has started, as last logged.
     pub fn logged_age_ms(&self, version: Index) -> u64 {
         KeyAge::lookup_ms(&self.key_ages, version)

@@ -116,15 +116,15 @@ impl Partition {
 
     /// What is left now of the TTL that a key had at a backup's cut, where it had this version. It is never too little.
     pub(crate) fn pinned_ttl_ms(&self, ctx: &Context, key: &Key, version: Index, ttl_ms: u64) -> u64 {
-        if self.records.runs_ttl_of(key, version)
-            && let Some(left) = self.ttl(ctx, key)
-        {
+        let started = self.records.pinned_ttl_start(key, version);
+        let is_running = self.records.expiring().get(key).is_some_and(|(current, _)| *current == started);
+        if is_running && let Some(left) = self.ttl(ctx, key) {
             return u64::try_from(left.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
         }
         // That TTL has no timer: it has ended since the cut, or its write is still in a lock.
         let age_ms =
-            self.expiry.timers.as_ref().map_or(0, |timers| timers.key_age_ms(ctx.running_time, version));
-        ttl_ms.saturating_sub(age_ms.max(self.records.logged_age_ms(version)))
+            self.expiry.timers.as_ref().map_or(0, |timers| timers.key_age_ms(ctx.running_time, started));
+        ttl_ms.saturating_sub(age_ms.max(self.records.logged_age_ms(started)))
     }
 
     /// The remaining time of a lease, which is zero if it does not exist. `None` while its expiry is proposed.

@@ -91,7 +91,10 @@ impl Replicas {
                 Some(p) => p.pinned_ttl_ms(ctx, key, version, ttl_ms),
                 // The replica has logged the ages of its keys before it moved away.
                 None => {
-                    let ages_ms = self.former.pinned(id).map(|records| records.logged_age_ms(version));
+                    let ages_ms = self
+                        .former
+                        .pinned(id)
+                        .map(|records| records.logged_age_ms(records.pinned_ttl_start(key, version)));
                     ttl_ms.saturating_sub(ages_ms.max().unwrap_or(0))
                 }
             }

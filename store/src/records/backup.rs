@@ -39,6 +39,8 @@ pub(crate) struct Pin {
     locks: BTreeMap<Key, Lock>,
     /// The pinned state of the quotas, the locked keys, and the keys and leases that have changed. `None` means absent.
     saved: BTreeMap<BackupPosition, Option<BackupEntry>>,
+    /// For a saved key and its version, the earlier version that had started its TTL.
+    ttl_starts: BTreeMap<(Key, Index), Index>,
     /// The collections that were replaced as a whole, as they were then.
     kept: BTreeMap<Key, Arc<Collection>>,
     saved_bytes: usize,
@@ -58,6 +60,15 @@ impl Pin {
             self.saved_bytes += SAVED_KEY_BYTES + entry.as_ref().map_or(key_bytes, BackupEntry::size_bytes);
             entry
         });
+    }
+
+    fn save_ttl_start(&mut self, key: &Key, version: Index, started: Index) {
+        if started < version
+            && version <= self.summary.version_max
+            && self.ttl_starts.insert((key.clone(), version), started).is_none()
+        {
+            self.saved_bytes += SAVED_KEY_BYTES;
+        }
     }
 
     /// Whether it reads this collection from the current state.
@@ -102,6 +113,7 @@ impl Pin {
 
     pub(super) fn discard(self, garbage: &mut Garbage) {
         garbage.add(self.saved.into_iter());
+        garbage.add(self.ttl_starts.into_iter());
         self.kept.into_values().filter_map(Arc::into_inner).for_each(|unused| unused.discard(garbage));
     }
 
@@ -169,12 +181,16 @@ impl Records {
             summary,
             locks: BTreeMap::new(),
             saved: BTreeMap::new(),
+            ttl_starts: BTreeMap::new(),
             kept: BTreeMap::new(),
             saved_bytes: 0,
             link: None,
         };
-        for key in locks.keys() {
+        for (key, lock) in &locks {
             pin.save(BackupPosition::Key(key.clone()), self.current_entry(key));
+            if let (Intent::PutKeepingTtl(_), Some((started, _))) = (&lock.intent, self.expiring.get(key)) {
+                pin.save_ttl_start(key, lock.version, *started);
+            }
         }
         Pin { locks, ..pin }
     }
@@ -313,9 +329,25 @@ impl Records {
     /// Saves a plain key that is about to change.
     pub(crate) fn save_key(&mut self, key: &Key) {
         let entry = self.current_entry(key);
+        let started = self.expiring.get(key).map(|(started, _)| *started);
         for pin in &mut self.pins {
             pin.save(BackupPosition::Key(key.clone()), entry.clone());
+            if let (true, Some(entry), Some(started)) = (pin.is_of_backup, &entry, started) {
+                pin.save_ttl_start(key, entry.version(), started);
+            }
         }
+    }
+
+    /// The version that started the TTL which a key has in a backup's pin, where it has this version. It is an earlier one if
+    /// later writes have kept the TTL.
+    pub fn pinned_ttl_start(&self, key: &Key, version: Index) -> Index {
+        let is_unchanged = self.record(key).is_some_and(|record| record.version == version);
+        let started = if is_unchanged {
+            self.expiring.get(key).map(|(started, _)| *started)
+        } else {
+            self.pins.iter().find_map(|pin| pin.ttl_starts.get(&(key.clone(), version)).copied())
+        };
+        started.unwrap_or(version)
     }
 }
 

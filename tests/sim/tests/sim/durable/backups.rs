@@ -322,6 +322,9 @@ fn a_backup_says_what_is_left_of_each_ttl_even_if_the_key_has_ended_since_the_cu
         assert!(matches!(h.call(1, Request::Change { key: key(name), change }), Reply::Changed { .. }));
     };
     h.advance_ms(2000);
+    // The TTL of this key is older than its version.
+    let change = Change::AddOnNumber { by: Value::int(1) }.keeping_ttl();
+    assert!(matches!(h.call(1, Request::Change { key: key("deleted"), change }), Reply::Changed { .. }));
     let (first, second) = (begin(&mut h, 1), begin(&mut h, 2));
     delete(&mut h, "deleted");
     h.advance_ms(8000);
