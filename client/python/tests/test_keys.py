@@ -117,7 +117,9 @@ class Verbs:
                 self.keys.cas(self.p, other, 2)
             self.assertEqual(caught.exception.facts["version"], str(version))
         version = self.keys.cas(self.p, {"b": b"x", "a": 1}, "text")
-        self.assertEqual(self.keys.entry(self.p), kvnode.Entry(self.p, "text", version))
+        entry = self.keys.entry(self.p)
+        self.assertEqual((entry.value, entry.version), ("text", version))
+        self.assertTrue(entry.lease or entry.ttl)
 
     def test_a_stale_read_says_how_old_it_is(self):
         missing = self.keys.get_stale(self.p, "default", max_age=30)

@@ -50,14 +50,13 @@ class Channel(unittest.TestCase):
         request = example.tx.CommitRequest(operations=[example.kv.Operation(put=large)], point=point, commit_id=MARKER)
         self.assertTrue(self.after_a_lost_response(stub, "Commit", request).committed)
 
-    def test_a_retried_grant_succeeds_unless_it_has_chosen_its_id(self):
+    def test_a_grant_is_not_retried(self):
         messages, services = grpc.protos_and_services("kvnode/v1/collections.proto")
-        request = messages.GrantRequest(collection=MARKER.decode(), ttl_seconds=60)
-        self.assertNotEqual(self.after_a_lost_response(services.CollectionsStub, "Grant", request).lease, 0)
-        request.lease = 7
-        with self.assertRaises(grpc.RpcError) as caught:
-            self.after_a_lost_response(services.CollectionsStub, "Grant", request)
-        self.assertEqual(caught.exception.code(), grpc.StatusCode.ABORTED)
+        for lease in (0, 7):
+            request = messages.GrantRequest(collection=MARKER.decode(), ttl_seconds=60, lease=lease)
+            with self.assertRaises(grpc.RpcError) as caught:
+                self.after_a_lost_response(services.CollectionsStub, "Grant", request)
+            self.assertEqual(caught.exception.code(), grpc.StatusCode.UNAVAILABLE)
 
 
 unittest.main(argv=sys.argv[:1])
