@@ -8,7 +8,7 @@ use crate::discovery::failures;
 use crate::finding_kind::Finding;
 use crate::member_reports::{own_audit_problem, own_certificate_problems, own_certificates, own_secret_ids};
 use crate::{durability, findings};
-use auth::{Caller, Permission};
+use auth::Caller;
 use core::time::Duration;
 use errors::Diagnostic;
 use formats::health::{Severity, contents};
@@ -376,7 +376,10 @@ impl Api {
 
     /// Refuses to finish an upgrade that would lock members out for their tokens.
     async fn check_peer_tokens(&self) -> Result<(), ApiError> {
-        self.handle.caller().authorize(Permission::Administer("upgrade"))?;
+        // The request itself is then refused, and audited once.
+        if !self.handle.caller().may_submit(&Request::FinishUpgrade { is_dry_run: false }) {
+            return Ok(());
+        }
         let is_enforced = self.node_status().await?.durability.feature_level.has(Capability::PeerTokens);
         let Some(peers) = self.info.peers.as_ref().filter(|_| !is_enforced) else { return Ok(()) };
         let reply = self.call_core(Request::Members).await?;

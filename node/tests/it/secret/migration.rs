@@ -75,7 +75,9 @@ fn a_first_node_that_its_ring_cannot_reclaim_creates_no_ring_and_says_why() {
         site.wait_ready(&nodes[1], before);
         site.at(&nodes[1], &format!("put a 1 {before}")).ok();
         nodes.remove(0).leave().unwrap();
-        let first = site.nodes(&ips, after).spawn_joining(0, &[]).unwrap();
+        // Unlike the first node of a new ring, it has a probation.
+        let restarted = site.0.hosts(launch::nodes_at(&ips)).flags(&Vec::from_iter(after.split_whitespace()));
+        let first = restarted.spawn_joining(0, &[]).unwrap();
         assert_eq!(site.wait_output(&first, &format!("healthcheck {after}"), cause).code, Some(1));
         assert_eq!(site.wait_output(&first, &format!("status {after}"), cause).code, Some(8));
         assert!(!first.log().contains("joined the ring"), "{}", first.log());

@@ -111,7 +111,8 @@ fn peers_restart_while_the_last_replica_is_paused() {
         let (mut h, ring) = written(seed, 3);
         let last = h.at(3);
         h.cluster.pause(last);
-        h.advance_ms([0, 100, 700, 2000][usize::try_from(seed % 4).expect("small")]);
+        let pause_ms = [0, 100, 700, 2000][usize::try_from(seed % 4).expect("small")];
+        h.advance_ms(pause_ms);
         h.start(1, &[1, 2, 3], false);
         // If both restart at once, no running node remembers the ring.
         let were_together = seed % 3 == 0;
@@ -123,24 +124,20 @@ fn peers_restart_while_the_last_replica_is_paused() {
         h.advance_ms(10_000);
         let had = h.take(had);
         let is_denied = matches!(had, Some(Some(Reply::Value { value: None, .. })));
-        assert!(were_together || !is_denied, "seed {seed}: an unreachable key was reported as absent");
+        assert!(!is_denied, "seed {seed}: an unreachable key was reported as absent");
+        assert!(h.rings().iter().flatten().all(|r| *r == ring), "seed {seed}: a second ring");
         let have_rejoined = h.cluster.processes().all(|p| p.ring == Some(ring));
-        assert!(were_together || have_rejoined, "seed {seed}: a second ring, though a node knew the first");
+        assert!(
+            were_together || have_rejoined,
+            "seed {seed}: a node knew the ring, and did not reclaim the other"
+        );
         h.cluster.resume(last).expect("no invariant is violated");
         h.advance_ms(5000);
-        if h.rings() == BTreeSet::from([Some(ring)]) {
-            salvage_partitions_without_quorum(&mut h);
-            assert!(h.has(1, "key"), "seed {seed}");
-            continue;
-        }
-        for host in [1, 3] {
-            let id = h.submit(host, Request::Status);
-            let Some(Reply::Status(status)) = h.reply(id) else { panic!("no status") };
-            assert!(
-                status.foreign_ring.is_some(),
-                "seed {seed}: host {host} does not say that there are two rings"
-            );
-        }
+        assert_eq!(h.rings(), BTreeSet::from([Some(ring)]), "seed {seed}");
+        salvage_partitions_without_quorum(&mut h);
+        // After a long pause, the partitions have dropped the third node, so the other two had the only copies.
+        let were_all_copies_lost = were_together && pause_ms == 2000;
+        assert!(were_all_copies_lost || h.has(1, "key"), "seed {seed}");
     }
 }
 
