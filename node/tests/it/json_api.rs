@@ -310,7 +310,8 @@ async fn a_watch_has_one_line_for_each_revision_and_ends_with_its_error() {
     .await;
     assert_error(future, (400, "KV-COL-002"));
     call(addr, "collections/compact", json!({ "collection": "c", "revision": last["revision"] })).await;
-    let mut late = Watch::open(addr, json!({ "collection": "c", "from": first })).await;
+    let mut late =
+        Watch::open(addr, json!({ "collection": "c", "span": { "prefix": "" }, "from": first })).await;
     assert_eq!(late.next_change().await["error"]["code"], "KV-COL-001");
     assert_eq!(late.next().await, None);
 
@@ -326,7 +327,7 @@ async fn a_watch_that_is_not_read_buffers_little_and_misses_nothing() {
     let addr = node.client_addr();
     let mut watches = Vec::new();
     for _ in 0..4 {
-        watches.push(Watch::open(addr, json!({ "collection": "c" })).await);
+        watches.push(Watch::open(addr, json!({ "collection": "c", "span": { "prefix": "" } })).await);
     }
     // Each event has 50 KB in the node, and 300 KB as JSON.
     let (before, put) =
