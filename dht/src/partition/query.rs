@@ -199,7 +199,7 @@ fn read_page(
 
 /// Whether a collection had this revision before its first write. That counts as compacted, but the next revision has the
 /// same keys, because the first entry of a log writes nothing.
-fn is_empty_revision(ctx: &Context, collection: &store::Collection, revision: Index) -> bool {
+pub(super) fn is_empty_revision(ctx: &Context, collection: &store::Collection, revision: Index) -> bool {
     let first = ctx.first_version;
     revision == first && collection.revision() > first && super::watches::has_whole_history(collection, first)
 }
