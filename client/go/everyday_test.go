@@ -92,6 +92,7 @@ func TestAPrefixIsDeletedInPartsIfTheNodeRefusesItWhole(t *testing.T) {
 		for _, key := range []string{"a1", "a2", "a3", "a4", "b"} {
 			must(refused.keys.Put(ctx, prefix+key, 1))
 		}
+		p.inject(refused.method)
 		p.answer(refused.method, nodeError(codes.ResourceExhausted, refused.code, "not_done"))
 		equal(t, must(refused.keys.DeletePrefix(ctx, prefix+"a")), uint64(4))
 		equal(t, p.count(refused.method), 3)
