@@ -88,9 +88,9 @@ impl Folder {
 
     /// Runs `kvnode user` on the users file. Returns the new token, if any.
     pub(crate) fn user(&self, args: &[&str]) -> String {
-        let (code, printed) = run(self.kvnode().args(["user", "--users", "users.toml"]).args(args));
-        assert_eq!(code, Some(0), "{args:?}: {printed}");
-        printed.trim_end().to_owned()
+        let ran = self.kvnode().args(["user", "--users", "users.toml"]).args(args).output().unwrap();
+        assert!(ran.status.success(), "{args:?}: {ran:?}");
+        String::from_utf8_lossy(&ran.stdout).trim_end().to_owned()
     }
 
     /// Makes these nodes run in this folder.
