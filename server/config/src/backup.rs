@@ -79,6 +79,8 @@ pub struct BackupSettings {
     pub interval: Duration,
     /// Whether the ring also saves its changes, in between full backups.
     pub is_continuous: bool,
+    /// Whether `is_continuous` is the default, which members of release 0.8 do not share.
+    pub is_default: bool,
 }
 
 impl BackupSettings {
@@ -92,7 +94,8 @@ impl BackupSettings {
         let location = checked(layers, "backup-to", location)?;
         let is_continuous = checked(layers, "backup-continuous", parse::boolean)?;
         let (_, origin) = layers.get("backup-continuous");
-        if is_continuous && location.is_none() && *origin != Origin::Default {
+        let is_default = *origin == Origin::Default;
+        if is_continuous && location.is_none() && !is_default {
             return Err(Diagnostic::new(
                 errors::SETTING_INVALID,
                 format!("the setting backup-continuous (from {origin}) needs a destination"),
@@ -100,7 +103,7 @@ impl BackupSettings {
                 "also set --backup-to (KVNODE_BACKUP_TO)",
             ));
         }
-        Ok(location.map(|location| BackupSettings { location, interval, is_continuous }))
+        Ok(location.map(|location| BackupSettings { location, interval, is_continuous, is_default }))
     }
 
     /// The time between two deltas of a continuous backup.

@@ -27,12 +27,13 @@ use crate::ring_collection::{RecordWrite, RingRecords};
 use chain_record::{ChainRecord, FullBackup};
 use claim::{Claim, Vacancy, superseded};
 use config::backup::BackupSettings;
+use core::sync::atomic::Ordering;
 use core::time::Duration;
 use destination::pace::Supervision;
 use destination::save::{AttemptEnd, Occasion};
 use errors::Diagnostic;
 use messages::api::{NodeStatus, Phase};
-use messages::compat::Capability;
+use messages::compat::{Capability, Level};
 use proto::error::ApiError;
 use proto::v1::SaveBackupResponse;
 use record::{ScheduleRecord, sentence};
@@ -88,6 +89,16 @@ fn has_chains(status: &NodeStatus) -> bool {
     status.durability.feature_level.has(Capability::Deltas)
 }
 
+/// Whether no member can be of release 0.8, whose backups are continuous only on request, and which ignores a stopping node.
+fn is_upgraded(status: &NodeStatus) -> bool {
+    status.durability.feature_level.includes(Level::L7)
+}
+
+/// Whether this node saves deltas. The default waits for the upgrade, so that the members agree meanwhile.
+fn saves_deltas(settings: &BackupSettings, status: &NodeStatus) -> bool {
+    settings.is_continuous && has_chains(status) && (!settings.is_default || is_upgraded(status))
+}
+
 struct Schedule<'a> {
     api: &'a Api,
     settings: &'a BackupSettings,
@@ -102,6 +113,7 @@ impl Schedule<'_> {
                 && let (Phase::Member, Some(ring)) = (status.phase, status.ring)
                 && let Some((records, _)) = self.api.ring_collection.last_known()
             {
+                self.api.administration.backups.is_upgraded.store(is_upgraded(&status), Ordering::Relaxed);
                 return (status, ring, records);
             }
         }
@@ -142,7 +154,7 @@ impl Schedule<'_> {
                 continue;
             }
             let (node, seen) = (status.node.addr.to_string(), view.observe(&records));
-            let (kind, interval) = match self.settings.is_continuous && has_chains(&status) {
+            let (kind, interval) = match saves_deltas(self.settings, &status) {
                 true => {
                     let is_behind = view.unsaved().is_some_and(|unsaved| unsaved > UNSAVED_MAX);
                     ChainRecord::read(&records).next_full_backup(&seen.record, self.settings, is_behind)

@@ -216,7 +216,12 @@ mod tests {
 
     fn settings() -> BackupSettings {
         let location = Location::parse("s3://b/ring").unwrap();
-        BackupSettings { location, interval: Duration::from_secs(900), is_continuous: true }
+        BackupSettings {
+            location,
+            interval: Duration::from_secs(900),
+            is_continuous: true,
+            is_default: false,
+        }
     }
 
     /// The records of a ring whose chain has a base and some deltas.

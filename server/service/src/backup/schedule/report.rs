@@ -15,6 +15,7 @@ use crate::availability::named;
 use crate::finding_kind::{Finding, FindingKind};
 use crate::member_reports::BackupFindings;
 use crate::ring_collection::RingRecords;
+use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 use formats::health::age_text;
 use messages::api::{NodeStatus, Phase};
@@ -69,6 +70,7 @@ pub(crate) struct ScheduleView {
     observed: Mutex<Option<Observed>>,
     /// Why this node cannot use the destination.
     problem: Mutex<Option<String>>,
+    pub(super) is_upgraded: AtomicBool,
     pub(super) requests: Requests,
     pub(super) chain: ChainView,
     pub(super) proof: Proof,
@@ -204,14 +206,22 @@ impl Api {
         BackupFindings {
             of_ring,
             own: view.problem.lock().clone().unwrap_or_default(),
-            is_continuous: Some(settings.is_continuous),
+            is_continuous: self.own_continuity(),
         }
+    }
+
+    /// Whether this node's backups are continuous. `None` without a destination, and while the default waits for the upgrade.
+    fn own_continuity(&self) -> Option<bool> {
+        let settings = self.info.settings.backup.as_ref()?;
+        let is_in_force =
+            !settings.is_default || self.administration.backups.is_upgraded.load(Ordering::Relaxed);
+        is_in_force.then_some(settings.is_continuous)
     }
 
     /// Whether this node, or a member that it has heard from, has `--backup-continuous`.
     pub(crate) fn is_backup_continuous(&self) -> bool {
         let others = self.administration.member_reports.backups();
-        self.info.settings.backup.as_ref().is_some_and(|settings| settings.is_continuous)
+        self.own_continuity() == Some(true)
             || others.iter().any(|(_, other)| other.is_continuous == Some(true))
     }
 
@@ -258,8 +268,7 @@ impl Api {
                         'kvnode upgrade status'";
             return vec![text.to_owned()];
         }
-        let own =
-            self.info.settings.backup.as_ref().map(|settings| ("this node", Some(settings.is_continuous)));
+        let own = Some(("this node", self.own_continuity()));
         let all =
             own.into_iter().chain(others.iter().map(|(node, other)| (node.as_str(), other.is_continuous)));
         let without: Vec<&str> =

@@ -9,8 +9,8 @@
 
 use super::chain_record::ChainRecord;
 use super::claim::Claim;
-use super::has_chains;
 use super::record::ScheduleRecord;
+use super::{is_upgraded, saves_deltas};
 use crate::Api;
 use crate::ring_collection::{RecordWrite, RingRecords};
 use config::backup::BackupSettings;
@@ -77,13 +77,15 @@ impl Api {
 
     async fn save_and_log(&self, settings: &BackupSettings, status: &NodeStatus) {
         let is_alone = status.members_alive <= 1;
-        let is_continuous = settings.is_continuous && has_chains(status);
+        let is_continuous = saves_deltas(settings, status);
+        let can_ask =
+            is_continuous && (is_upgraded(status) || *self.administration.backups.is_holding.borrow());
         let limit = if is_alone { LONE_SAVE_TIMEOUT } else { SAVE_TIMEOUT };
         let began = Moment::now();
         let cause = if status.partitions_without_quorum > 0 {
             "the ring has no quorum".to_owned()
-        } else if !is_continuous && !is_alone {
-            // Otherwise a rolling restart would begin a full backup at every node.
+        } else if !can_ask && !is_alone {
+            // Otherwise a rolling restart would begin a full backup at every node, or wait for a holder that never answers.
             return info!(saved_until = self.saved_until(), "the backups are left to the other nodes");
         } else {
             match timeout(limit.min(self.info.settings.core.stop_timeout), self.save_writes(is_continuous))
