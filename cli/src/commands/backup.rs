@@ -26,7 +26,7 @@ use client::Client;
 use config::backup::Location;
 use core::pin::pin;
 use destination::listing::Listing;
-use download::{Download, Extent, interrupted};
+use download::{Extent, interrupted};
 use errors::{Diagnostic, Exit};
 use futures_util::future::{FusedFuture, FutureExt};
 use output_file::{OutputFile, usage};
@@ -207,11 +207,11 @@ async fn to_destination(
     location: &Location,
     format: Format,
 ) -> Result<Output, Diagnostic> {
-    let (storage, client) = (stored::open(location)?, source.connect().await?);
+    let (storage, client) = (stored::open(location)?, source.target.connect().await?);
     let (target, keys) = (source.target, &source.encrypting_keys());
     let (mut retry, mut stop) = (BackupRetry::new(&client, format), pin!(stop_signal().fuse()));
     let (name, summary) = loop {
-        let saved = Download::start(&client, Extent::Ring, format).await.and_then(|download| {
+        let saved = source.download(&client, Extent::Ring, format).await.and_then(|download| {
             let mut no_copy = io::sink();
             let mut content = download.into_reader(&mut no_copy, stop.as_mut());
             block_in_place(|| destination::manual::save(&*storage, keys, &mut content))
@@ -235,7 +235,7 @@ async fn to_file(
     keep: Option<NonZeroUsize>,
     format: Format,
 ) -> Result<Output, Diagnostic> {
-    let (target, client) = (source.target, source.connect().await?);
+    let (target, client) = (source.target, source.target.connect().await?);
     let abandoned = destination.remove_abandoned();
     let attempts = async {
         let mut retry = BackupRetry::new(&client, format);
@@ -281,7 +281,7 @@ async fn save(
 ) -> Result<(PathBuf, Summary), Diagnostic> {
     let unwritable = |e: io::Error| destination.error(&e);
     let mut temporary = source.encrypting_keys().encrypt(destination.create()?).map_err(unwritable)?;
-    let mut download = Download::start(client, extent, format).await?;
+    let mut download = source.download(client, extent, format).await?;
     while let Some(chunk) = download.next().await? {
         temporary.write_all(&chunk.data).map_err(unwritable)?;
     }
@@ -295,9 +295,9 @@ async fn to_stdout(source: &Source<'_>, extent: Extent<'_>, format: Format) -> R
         return Err(usage("standard output is a terminal", "redirect it, or name a file"));
     }
     crate::output::make_stdout_private()?;
-    let (client, keys) = (source.connect().await?, source.encrypting_keys());
+    let (client, keys) = (source.target.connect().await?, source.encrypting_keys());
     let unwritable = |e: io::Error| output_file::write_error("standard output", &e);
-    let download = Download::start(&client, extent, format).await?;
+    let download = source.download(&client, extent, format).await?;
     let (mut output, never) =
         (keys.encrypt(io::stdout()).map_err(unwritable)?, pin!(core::future::pending::<()>()));
     let mut content = download.into_reader(&mut output, never);

@@ -2,8 +2,11 @@
 //!
 //! Invariant: a ring with a secret is saved unencrypted only on request.
 
+use super::download::{Download, Extent};
 use super::output_file::usage;
+use crate::client_error::diagnose_new_call;
 use crate::options::ClientOptions;
+use crate::output::Format;
 use client::Client;
 use destination::encryption::BackupKeys;
 use errors::Diagnostic;
@@ -28,16 +31,24 @@ impl<'a> Source<'a> {
         if self.is_encrypted { self.keys.clone() } else { BackupKeys::default() }
     }
 
-    /// Fails if the ring has a secret that the command lacks.
-    pub(super) async fn connect(&self) -> Result<Client, Diagnostic> {
-        let client = self.target.connect().await?;
+    /// Starts a backup. It fails before the first byte if the ring has a secret that the command lacks.
+    pub(super) async fn download(
+        &self,
+        client: &Client,
+        extent: Extent<'_>,
+        format: Format,
+    ) -> Result<Download, Diagnostic> {
+        let download = Download::start(client, extent, format).await?;
         if self.is_encrypted || self.wants_unencrypted {
-            return Ok(client);
+            return Ok(download);
         }
-        let has_secret = match client.status().await {
+        let has_secret = match client.status().await.map_err(diagnose_new_call) {
             Ok(status) => !status.secrets.is_empty(),
             // Only a ring with a secret issues credentials that name its authority.
-            Err(_) => !self.target.ring_authorities().is_empty(),
+            Err(denied) if denied.code == errors::PERMISSION_DENIED => {
+                !self.target.ring_authorities().is_empty()
+            }
+            Err(error) => return Err(error),
         };
         if has_secret {
             return Err(usage(
@@ -46,6 +57,6 @@ impl<'a> Source<'a> {
                  read, pass --unencrypted",
             ));
         }
-        Ok(client)
+        Ok(download)
     }
 }
