@@ -19,18 +19,20 @@ fn a_first_node_waits_for_a_join_address_that_accepts_connections_but_is_silent(
     wait("the node with --create serves", || creator.is_ready());
     node.wait_log("creating no ring", launch::TIMEOUT).unwrap();
     assert!(!node.is_ready());
-    drop(silent);
-    wait("the node serves once nothing listens there", || node.is_ready());
+    drop((silent, creator));
+    let _second = launch::spawn(silent_ip, &[node_ip], &[]);
+    wait("it serves once the address has answered", || node.is_ready());
 }
 
-/// As a published container port does while its node is down.
+/// As a published container port does while its node is down, or is cut off.
 #[test]
-fn a_first_node_does_not_wait_for_a_join_address_that_closes_every_connection() {
+fn a_first_node_waits_for_a_join_address_that_closes_every_connection() {
     let [node_ip, closing_ip] = addresses();
     let closing = TcpListener::bind((closing_ip, 14195)).unwrap();
     thread::spawn(move || closing.incoming().for_each(drop));
     let node = launch::spawn(node_ip, &[node_ip, closing_ip], &[]);
-    wait("the node serves", || node.is_ready());
+    node.wait_log("creating no ring", launch::TIMEOUT).unwrap();
+    assert!(!node.is_ready());
 }
 
 #[test]
@@ -38,7 +40,7 @@ fn a_first_node_does_not_wait_for_a_join_address_that_closes_every_connection() 
 fn rings_with_different_names_stay_apart_and_a_node_without_one_joins() {
     let [blue_ip, green_ip, stray_ip] = addresses();
     // The blue ring probes the address of the green one, which is empty and would give way.
-    let blue = launch::spawn(blue_ip, &[blue_ip, green_ip], &["--ring-name", "blue"]);
+    let blue = launch::spawn(blue_ip, &[blue_ip, green_ip], &["--ring-name", "blue", "--create"]);
     wait("the blue ring has data", || blue.run_cli(&["put", "owner", "blue"]).0 == Some(0));
     let green = launch::spawn(green_ip, &[green_ip], &["--ring-name", "green"]);
     wait("the blue ring reports the other", || blue.run_cli(&["status"]).1.contains("another ring"));
