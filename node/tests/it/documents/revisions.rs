@@ -277,7 +277,7 @@ async fn a_new_ring_has_its_whole_history_and_no_revision_of_an_earlier_ring() {
     let first = change(&c, &[("k", 2)], &[]).await;
     assert!(earlier < empty && empty < first, "{earlier}, {empty}, {first}");
     for from in [1, empty, first] {
-        expect(&node, &format!("watch k --from {from} --revisions 1"), 0, &first.to_string());
+        expect(&node, &format!("watch k --from {from} --revisions 1"), 0, "put k 2");
     }
     expect(&node, &format!("get k --revision {empty}"), 3, "KV-KEY-001");
     let (_, printed) = node.run_cli(&["watch", "k", "--collection", "c", "--from", &earlier.to_string()]);
