@@ -486,7 +486,7 @@ impl Gateway {
         let GatewayOp::FollowerRead(collection, query) = &o.operation else { return };
         let has_all =
             |p: &&Partition| p.log.is_member(&ctx.process) && p.log.chosen() >= index && !p.is_stopped;
-        match replicas.get(o.partition).filter(has_all).and_then(|p| p.page(ctx, collection, query)) {
+        match replicas.get(o.partition).filter(has_all).and_then(|p| p.page(collection, query)) {
             Some(result) => {
                 self.complete(ctx, op_id, OperationResult::Answered(AttemptResult::Queried(Box::new(result))))
             }

@@ -172,8 +172,7 @@ impl Replicas {
                 continue;
             }
             let is_alone = nodes.len() == 1;
-            let mut p =
-                Partition::new(id, Replica::bootstrap(nodes), Records::starting_at(0, ctx.first_version));
+            let mut p = Partition::new(id, Replica::bootstrap(nodes), Records::founding(ctx.first_version));
             p.provenance = Provenance::Independent;
             persistence::write_new_replica(ctx, &mut p);
             self.all.insert(id, p);

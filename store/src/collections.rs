@@ -17,6 +17,9 @@ use std::borrow::Cow;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// How a snapshot marks the ring's first version in place of a dropped revision. No version is that high.
+const FIRST_VERSION_MARK: Index = 1 << 63;
+
 /// The name of the staged copy that a restore of this collection loads. It sorts after the names of clients.
 pub(crate) fn staged_name(name: &Key) -> Key {
     Key::new(&[&[RESERVED], name.as_bytes()].concat())
@@ -25,6 +28,14 @@ pub(crate) fn staged_name(name: &Key) -> Key {
 /// Whether a collection holds the keys of clients.
 pub(crate) fn is_of_clients(name: &Key) -> bool {
     !name.is_reserved() && !name.is_ring_collection()
+}
+
+fn empty_collection(revision: Index, is_first_version: bool) -> Collection {
+    let mut collection = Collection::new(revision);
+    if is_first_version {
+        collection.restart_at(revision);
+    }
+    collection
 }
 
 /// Sums over the collections of a partition. They are read after every log entry, so they are maintained incrementally.
@@ -70,8 +81,10 @@ impl Totals {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Collections {
     pub(crate) all: BTreeMap<Key, Collection>,
-    /// The highest revision of any dropped collection.
+    /// The highest revision of any dropped collection, or else the version after which the ring has started.
     pub(crate) dropped: Index,
+    /// Whether it is the latter. Like revision 1 in etcd, that revision has no events, and so is not compacted.
+    is_at_first_version: bool,
     totals: Totals,
     /// The first invariant that any collection has violated.
     pub(crate) violation: Option<&'static str>,
@@ -82,7 +95,34 @@ impl Collections {
     pub fn get(&self, name: &Key) -> Cow<'_, Collection> {
         // Revision 1 has no events that could be lost: see `Command::KeepFirstRevision`.
         let revision = if self.dropped == 1 { 0 } else { self.dropped };
-        self.all.get(name).map_or_else(|| Cow::Owned(Collection::new(revision)), Cow::Borrowed)
+        let empty = || Cow::Owned(empty_collection(revision, self.is_at_first_version));
+        self.all.get(name).map_or_else(empty, Cow::Borrowed)
+    }
+
+    /// The collections of a ring that starts after this version.
+    pub(crate) fn founding(first_version: Index) -> Collections {
+        Collections {
+            dropped: first_version,
+            is_at_first_version: first_version > 0,
+            ..Collections::default()
+        }
+    }
+
+    /// Records that a collection has ended at this revision.
+    pub(crate) fn record_drop(&mut self, revision: Index) {
+        if revision > self.dropped {
+            (self.dropped, self.is_at_first_version) = (revision, false);
+        }
+    }
+
+    /// Where new collections start, as a snapshot has it.
+    pub(crate) fn encoded_start(&self) -> Index {
+        if self.is_at_first_version { self.dropped | FIRST_VERSION_MARK } else { self.dropped }
+    }
+
+    pub(crate) fn install_start(&mut self, encoded: Index) {
+        (self.dropped, self.is_at_first_version) =
+            (encoded & !FIRST_VERSION_MARK, encoded & FIRST_VERSION_MARK != 0);
     }
 
     /// The highest revision of any dropped collection, if there is no collection with this name.
@@ -230,12 +270,13 @@ impl Collections {
         let existing =
             self.all.entry(name.clone()).and_modify(|collection| self.totals.subtract(name, collection));
         let has_existed = matches!(existing, Entry::Occupied(_));
-        let collection = existing.or_insert_with(|| Collection::new(self.dropped));
+        let collection = existing.or_insert_with(|| empty_collection(self.dropped, self.is_at_first_version));
         let done = change(collection, observer);
         collection.purge(observer);
         self.violation = self.violation.or(collection.violation);
         if collection.is_droppable() && !name.is_reserved() {
-            self.dropped = self.dropped.max(collection.revision());
+            let revision = collection.revision();
+            self.record_drop(revision);
             return (done, self.all.remove(name).filter(|_| has_existed));
         }
         self.totals.add(name, collection);

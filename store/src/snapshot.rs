@@ -330,7 +330,7 @@ impl Records {
             removed: self.removed,
             expiring: self.expiring.iter().map(|(k, m)| (k.clone(), *m)).collect(),
             collections: self.collections.metadata(with_leases),
-            collections_dropped: self.collections.dropped,
+            collections_dropped: self.collections.encoded_start(),
             versioning: self.versioning,
             placement_override: self.placement_override.clone(),
             key_ages: self.key_ages.clone(),

@@ -167,10 +167,7 @@ impl Partition {
         let revision = match &query.scope {
             FindScope::Plain(_) => 0,
             FindScope::Collection { name, revision: 0 } => self.records.collections().get(name).revision(),
-            FindScope::Collection { name, revision } => {
-                let collection = self.records.collections().get(name);
-                revision + u64::from(super::query::is_empty_revision(ctx, &collection, *revision))
-            }
+            FindScope::Collection { revision, .. } => *revision,
         };
         query.budget.keys_max = query.budget.keys_max.clamp(1, PAGE_KEYS_MAX);
         query.budget.bytes_max =

@@ -10,7 +10,7 @@ use crate::context::Context;
 use messages::collections::{CollectionSummary, LeaseView, Query, QueryData, QueryResult};
 use messages::message::{AttemptResult, Rejection};
 use ring::{NodeRef, to_u64};
-use store::collection::{KeyRange, LEASE_PAGE_LEN, Op, PageBudget, RangeEnd, Txn};
+use store::collection::{KeyRange, LEASE_PAGE_LEN, PageBudget, RangeEnd};
 use store::{Index, Key, LeaseId, StoreError};
 
 /// The keys of a lease that a query asks for: one page of them, all, or the first outside some prefixes.
@@ -110,7 +110,7 @@ impl Partition {
             Query::Page(range, budget) => {
                 // Only half of a message is used, because the last item of a page may exceed the budget.
                 let bytes_max = budget.bytes_max.min(u64::try_from(bytes_max / 2).unwrap_or(u64::MAX));
-                read_page(ctx, &collection, range, PageBudget { bytes_max, ..*budget })
+                collection.page(range, PageBudget { bytes_max, ..*budget }).map(QueryData::Page)
             }
             Query::Versions(key, before, budget) => {
                 let bytes_max = budget.bytes_max.min(to_u64(bytes_max / 2));
@@ -124,7 +124,7 @@ impl Partition {
                 return self.answer_watch(ctx, caller, name, *after, *include_previous);
             }
             Query::JointRevisions(among) => collection.joint_revisions(among).map(QueryData::JointRevisions),
-            Query::Txn(txn) => read_txn(ctx, &collection, txn),
+            Query::Txn(txn) => collection.read_txn(txn).map(QueryData::Txn),
             Query::LeasesAfter(after) => Ok(self.lease_page(&name, *after)),
             Query::Leases => Ok(QueryData::Leases(collection.leases().map(|(id, _)| id).collect())),
             Query::Summary => Ok(QueryData::Summary(Box::new(summary(&name, &collection, Some(ctx.me))))),
@@ -171,53 +171,12 @@ impl Partition {
     }
 
     /// Reads a range of a collection from this replica's state.
-    pub(crate) fn page(
-        &self,
-        ctx: &Context,
-        name: &Key,
-        query: &Query,
-    ) -> Option<Result<QueryResult, StoreError>> {
+    pub(crate) fn page(&self, name: &Key, query: &Query) -> Option<Result<QueryResult, StoreError>> {
         let (Query::Page(range, budget), false) = (query, self.records.is_restoring()) else { return None };
         let collection = self.records.collections().get(name);
-        let page = read_page(ctx, &collection, range, *budget);
+        let page = collection.page(range, *budget).map(QueryData::Page);
         Some(page.map(|data| QueryResult { revision: collection.revision(), data }))
     }
-}
-
-fn read_page(
-    ctx: &Context,
-    collection: &store::Collection,
-    range: &store::collection::RangeQuery,
-    budget: PageBudget,
-) -> Result<QueryData, StoreError> {
-    if is_empty_revision(ctx, collection, range.revision) {
-        let range = store::collection::RangeQuery { revision: range.revision + 1, ..range.clone() };
-        return collection.page(&range, budget).map(QueryData::Page);
-    }
-    collection.page(range, budget).map(QueryData::Page)
-}
-
-/// Whether a collection had this revision before its first write. That counts as compacted, but the next revision has the
-/// same keys, because the first entry of a log writes nothing.
-pub(super) fn is_empty_revision(ctx: &Context, collection: &store::Collection, revision: Index) -> bool {
-    let first = ctx.first_version;
-    revision == first && collection.revision() > first && super::watches::has_whole_history(collection, first)
-}
-
-/// Clients read several keys of a transaction's revision in this way.
-fn read_txn(ctx: &Context, collection: &store::Collection, txn: &Txn) -> Result<QueryData, StoreError> {
-    let reads_empty =
-        |op: &Op| matches!(op, Op::Range(range) if is_empty_revision(ctx, collection, range.revision));
-    if !txn.success.iter().any(reads_empty) {
-        return collection.read_txn(txn).map(QueryData::Txn);
-    }
-    let mut txn = txn.clone();
-    for op in &mut txn.success {
-        if let Op::Range(range) = op {
-            range.revision += Index::from(is_empty_revision(ctx, collection, range.revision));
-        }
-    }
-    collection.read_txn(&txn).map(QueryData::Txn)
 }
 
 /// Describes a collection, without its rate.

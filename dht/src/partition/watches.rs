@@ -194,14 +194,6 @@ fn revision_bytes_max(config: &Config) -> usize {
     config.message_bytes_max / 32 * 31 - batch_bytes_max(config)
 }
 
-/// Whether nothing of a collection is compacted, in a ring that has started after this version.
-///
-/// Its history then begins at the next version, so that the revisions of earlier rings count as compacted. But clients may
-/// name its beginning as in etcd, by the revision 1, or by the revision that they have read while it was empty.
-pub(super) fn has_whole_history(collection: &store::Collection, first_version: Index) -> bool {
-    first_version > 0 && collection.compacted() == first_version + 1
-}
-
 /// The first changes after revision `after`.
 fn changes(
     config: &Config,
@@ -210,8 +202,8 @@ fn changes(
     mut after: Index,
     include_previous: bool,
 ) -> Result<QueryData, StoreError> {
-    if (after <= 1 || after.saturating_add(1) == origins.ring) && has_whole_history(collection, origins.ring)
-    {
+    if after <= 1 && collection.compacted() == origins.ring {
+        // The whole history is there, although its first revision is not 1.
         after = after.max(origins.ring);
     }
     let has_seen_writes = after > origins.ring.max(1);

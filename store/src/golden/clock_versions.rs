@@ -25,5 +25,8 @@ fn raised_versions_and_kept_locks_keep_their_bytes_and_effects() {
     assert_eq!(log.records.version_at((1 << 52) + 1), 3001);
     log.records.begin_bounded_snapshot(1, 1 << 20, true);
     text += &line("snapshot", &log.records.next_chunk(1, usize::MAX).unwrap());
+    let mut founding = crate::Records::founding(4000);
+    founding.begin_bounded_snapshot(1, 1 << 20, true);
+    text += &line("founding", &founding.next_chunk(1, usize::MAX).unwrap());
     assert!(text == include_str!("clock-versions.txt"), "these differ from their golden bytes:\n{text}");
 }

@@ -35,7 +35,7 @@ impl Records {
                 if !self.replace_collection(name, None) {
                     return CommandResult::Aborted;
                 }
-                self.collections.dropped = version;
+                self.collections.record_drop(version);
             }
             AdminStep::BeginRestore { first_version } => {
                 version = self.raise_version(version, RESTORED_VERSION_MAX.min(*first_version));
@@ -96,7 +96,7 @@ impl Records {
         restored.restart_at(revision);
         if restored.is_droppable() {
             self.replace_collection(name, None);
-            self.collections.dropped = revision;
+            self.collections.record_drop(revision);
         } else {
             self.replace_collection(name, Some(restored));
         }

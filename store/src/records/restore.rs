@@ -48,10 +48,18 @@ impl Records {
         !self.is_restoring() && (self.len() + self.collections.lease_count() > 0 || !self.has_no_locks())
     }
 
+    /// The first state of a partition, in a ring that starts after this version.
+    pub fn founding(first_version: Index) -> Records {
+        Records {
+            collections: crate::collections::Collections::founding(first_version),
+            ..Records::starting_at(0, first_version)
+        }
+    }
+
     /// An empty state whose log continues after `index`, and whose versions and revisions continue after `version`.
     pub fn starting_at(index: Index, version: Index) -> Records {
         let mut records = Records { removed: version, ..Records::default() };
-        records.collections.dropped = version;
+        records.collections.record_drop(version);
         records.continue_at(index, version);
         records
     }

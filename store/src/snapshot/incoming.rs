@@ -103,7 +103,7 @@ impl Records {
         self.expiring = metadata.expiring.into_iter().collect();
         self.key_ages = metadata.key_ages;
         self.tx_state = metadata.tx_state;
-        self.collections.dropped = metadata.collections_dropped;
+        self.collections.install_start(metadata.collections_dropped);
         for listed in &metadata.collections {
             let collection = arrived.remove(&listed.name).unwrap_or_default().finish(listed);
             self.collections.replace(&listed.name, Some(collection));
