@@ -10,7 +10,7 @@ use super::listing::{Expiry, ListedKey, Listing};
 use super::nodes::Nodes;
 use crate::client_error::{diagnose, diagnose_new_call};
 use crate::outage;
-use client::Error;
+use client::{Client, Error};
 use errors::{Diagnostic, Exit};
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +34,15 @@ impl From<HeldRange> for ListedRange {
     fn from(range: HeldRange) -> ListedRange {
         ListedRange { keys: range.keys, replicas: Some(range.replicas) }
     }
+}
+
+/// Fails unless the user may read all keys with the prefix, because the ring would silently leave out the others.
+/// Permissions go by prefix, so a user who may read the prefix itself as a key may read them all.
+pub(crate) async fn check_permission(client: &Client, prefix: &str) -> Result<(), Diagnostic> {
+    let Err(e) = client.get(prefix).await else { return Ok(()) };
+    let report = diagnose(e);
+    // No key has a prefix that is too long to be one.
+    if report.code == errors::KEY_TOO_LONG { Ok(()) } else { Err(report) }
 }
 
 /// Where a listing continues.
@@ -105,7 +114,7 @@ impl Lister {
     }
 
     async fn first_range(&mut self) -> Result<Option<ListedRange>, Diagnostic> {
-        self.check_permission().await?;
+        check_permission(&self.nodes.client, &self.prefix).await?;
         match self.read_page(None).await.map_err(diagnose_new_call) {
             Err(e) if [errors::NOT_IMPLEMENTED, errors::UPGRADE_UNFINISHED].contains(&e.code) => {
                 let mut lister = Box::new(HeldLister::new());
@@ -115,15 +124,6 @@ impl Lister {
             }
             range => range.map(Some),
         }
-    }
-
-    /// Fails unless the user may read all keys with the prefix, because the ring would silently leave out the others.
-    /// Permissions go by prefix, so a user who may read the prefix itself as a key may read them all.
-    async fn check_permission(&self) -> Result<(), Diagnostic> {
-        let Err(e) = self.nodes.client.get(&self.prefix).await else { return Ok(()) };
-        let report = diagnose(e);
-        // No key has a prefix that is too long to be one.
-        if report.code == errors::KEY_TOO_LONG { Ok(()) } else { Err(report) }
     }
 
     async fn read_page(&mut self, after: Option<&str>) -> Result<ListedRange, Error> {

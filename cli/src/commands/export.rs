@@ -12,6 +12,7 @@ mod replaced;
 mod sink;
 
 use crate::bulk::collections::list_patiently;
+use crate::bulk::lister::check_permission;
 use crate::bulk::reader::Reader;
 use crate::client_error::{diagnose, diagnose_new_call};
 use crate::input::usage;
@@ -205,6 +206,7 @@ impl Export {
             // A revision is an instant of its collection.
             return self.write_all(client, target, !self.no_snapshot, sink).await;
         }
+        check_permission(client, &self.prefix).await.map_err(partial::suggest)?;
         let written = match client.snapshot_for(snapshot::TTL).await.map_err(diagnose_new_call) {
             Ok(snapshot) => self.write_snapshot(client, opened.insert(snapshot), sink).await,
             Err(e)

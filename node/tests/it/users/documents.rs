@@ -83,9 +83,7 @@ async fn a_snapshot_needs_and_enforces_the_ordinary_read_permissions() {
         snapshot.find(&Find::prefix("s/")).await.unwrap_err(),
     ];
     assert!(refusals.iter().all(|e| e.detail().unwrap().status == tonic::Code::PermissionDenied));
-    for name in ["hidden", "r/jobs"] {
-        root.collection(name).put("r/2", &Value::int(1)).await.unwrap();
-    }
+    root.collection("hidden").put("r/2", &Value::int(1)).await.unwrap();
     let (code, exported) = ring.client(&ring.shop, &["export", "--snapshot", "--prefix", "r/"]);
-    assert!(code == Some(0) && exported.contains("exported 2") && !exported.contains("hidden"), "{exported}");
+    assert!(code == Some(0) && exported.contains("exported 1") && !exported.contains("hidden"), "{exported}");
 }
