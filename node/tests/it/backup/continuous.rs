@@ -200,11 +200,11 @@ async fn a_full_node_is_emptied_and_stops_while_its_bucket_is_silent() {
     let bucket = std::net::TcpListener::bind((address(), 0)).unwrap();
     let url = format!("http://{}", bucket.local_addr().unwrap());
     let env = [("AWS_ENDPOINT_URL", &*url), ("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "b")];
-    let flags = ["--backup-to", "s3://b/ring", "--max-memory", "16MiB", "--stop-timeout", "1s"];
+    let flags = ["--backup-to", "s3://b/ring", "--max-memory", "16MiB", "--stop-timeout", "2s"];
     let mut node = launch::new_ring_at(&[address()]).flags(&flags).env(&env).start_node().unwrap();
     done(&node, &["open"]);
-    let (kv, mut written) = (super::connect(&node).await, 0);
-    while kv.put(&format!("k/{written}"), super::noise(1, 12_000)).await.is_ok() {
+    let (kv, value, mut written) = (super::connect(&node).await, super::noise(1, 12_000), 0);
+    while kv.put(&format!("k/{written}"), value.clone()).await.is_ok() {
         written += 1;
     }
     assert!(written > 500, "{written} keys are less than a batch");

@@ -88,8 +88,11 @@ impl Api {
             // Otherwise a rolling restart would begin a full backup at every node, or wait for a holder that never answers.
             return info!(saved_until = self.saved_until(), "the backups are left to the other nodes");
         } else {
-            match timeout(limit.min(self.info.settings.core.stop_timeout), self.save_writes(is_continuous))
-                .await
+            match timeout(
+                limit.min(self.info.settings.core.stop_timeout / 2),
+                self.save_writes(is_continuous),
+            )
+            .await
             {
                 Ok(Ok(false)) => return,
                 Ok(Ok(true)) => {
