@@ -13,6 +13,7 @@ fn backup_and_restore_use_tls_and_need_their_permissions() {
     let root = folder.user(&["add", "root", "--write", "", "--administer"]);
     let saver = folder.user(&["add", "saver", "--read", "", "--administer"]);
     let partial = folder.user(&["add", "partial", "--collection", "jobs", "--write", "", "--administer"]);
+    folder.user(&["grant", "partial", "--write", "jobs"]);
     let writer = folder.user(&["add", "writer", "--write", "", "--watch"]);
     let node = folder.spawn(ip, ip, Some("required"), &["--users", "users.toml"]);
     let run_as = |token: &str, args: &[&str]| {
