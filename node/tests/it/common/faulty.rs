@@ -19,6 +19,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use store::change::ValueChange;
 use store::{Change, ChangeRefusal, Condition};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -29,7 +30,7 @@ pub(crate) const LOST_KEY: &str = "lost";
 pub(crate) const DEAD_KEY: &str = "dead";
 /// A transaction holds this key.
 pub(crate) const LOCKED_KEY: &str = "locked";
-/// This key is deleted just before any write that is conditional on its version.
+/// This key is deleted just before the result of an edit is written on the condition of its version.
 pub(crate) const VANISHING_KEY: &str = "vanishing";
 /// Operations on this key are held back.
 pub(crate) const SILENT_KEY: &str = "silent";
@@ -63,7 +64,9 @@ fn fault_of_key(request: &Request) -> Option<Fault> {
         (LOCKED_KEY, _) => {
             Fault::Reply(Reply::Refused { refusal: ChangeRefusal::Locked, version: 1, value: None })
         }
-        (VANISHING_KEY, Some(Change::Put { condition: Condition::Version(_), .. })) => {
+        (VANISHING_KEY, Some(Change::KeepingTtl(write)))
+            if matches!(**write, ValueChange::Put(_, Condition::Version(_))) =>
+        {
             let change = Change::Delete { condition: Condition::Always };
             Fault::After(Request::Change { key: key.clone(), change })
         }

@@ -125,5 +125,6 @@ fn the_simulator_rejects_a_patch_that_is_proposed_at_level_0() {
     assert!(passes(&h, Level::L0));
     h.submit(1, merge("a", Data::Bool(true)));
     h.step_until("the proposal is rejected", |h| !passes(h, Level::L0));
-    assert!(passes(&h, Level::L1));
+    // A new ring proposes it as a write that keeps the TTL.
+    assert!(passes(&h, Level::L5));
 }
