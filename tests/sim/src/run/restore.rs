@@ -14,6 +14,8 @@ use store::{Change, Condition};
 const NEW_HOSTS: [u16; 3] = [201, 202, 203];
 /// Above every version of a run.
 const FIRST_VERSION: u64 = 1 << 32;
+/// The same if the source has started from the clock of any host.
+const ABOVE_ALL_CLOCKS: u64 = 1 << 51;
 
 impl<M: Machine> Run<M> {
     pub(super) fn restore_into_new_ring(&mut self) -> Result<(), Violation> {
@@ -64,7 +66,8 @@ impl<M: Machine> Run<M> {
     }
 
     fn restore(&mut self, entries: Vec<BackupEntry>) -> Result<(), Violation> {
-        let begin = BackupRequest::BeginRestore { backup: 1, first_version: FIRST_VERSION };
+        let first_version = self.settings.config.clock_origin_ms.map_or(FIRST_VERSION, |_| ABOVE_ALL_CLOCKS);
+        let begin = BackupRequest::BeginRestore { backup: 1, first_version };
         if let Some(BackupReply::RestoreBegun { restore, .. }) = self.backup_step(begin)?
             && self.backup_step(BackupRequest::Load { restore, entries })?.is_some()
             && self.backup_step(BackupRequest::FinishRestore { restore })?.is_some()
