@@ -17,7 +17,7 @@
 use crate::admin::removal;
 use crate::admin::survey::{Survey, SurveyReply};
 use crate::context::Context;
-use crate::partition::Partition;
+use crate::partition::{Partition, SERVICE_REGISTRY};
 use crate::replication::Replicas;
 use messages::api::{Event, Phase, RecoveryReport, Reply, RequestId};
 use messages::message::Message;
@@ -25,6 +25,7 @@ use paxos::Index;
 use rand_core::RngCore;
 use ring::{NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
+use store::Key;
 use store::first_version::first_version;
 use store::recovery::{RECOVERY_EPOCH_SHIFT, RECOVERY_ID_SHIFT, recovery_epoch, recovery_id};
 
@@ -140,6 +141,7 @@ pub(crate) fn continued_version(
     let own = replicas.get(id);
     // Without a survivor, the other partitions tell how far restores and recoveries have taken the ring.
     let witnesses = own.into_iter().chain(replicas.iter().filter(|_| own.is_none()));
+    let registry = ctx.partition(&Key::new(SERVICE_REGISTRY));
     let Some(now_ms) = ctx.version_clock_ms() else {
         return witnesses.map(|p| p.records.version_at(start_index)).fold(start_index, Index::max);
     };
@@ -154,7 +156,14 @@ pub(crate) fn continued_version(
     // In a ring from before feature level 7, an earlier recovery may have taken the versions as high as its log index.
     let may_be_ahead = own.is_none() && ctx.first_version == 0 && recovery_epoch(start_index) > 1;
     let floor = if may_be_ahead { start_index } else { ctx.first_version };
-    witnesses.map(above).fold(first_version(floor, now_ms), Index::max)
+    let witnesses = witnesses.filter(|p| p.id == id || p.id != registry);
+    let version = witnesses.map(above).fold(first_version(floor, now_ms), Index::max);
+    if id != registry {
+        return version;
+    }
+    // Agents learn from the upper half of the registry's revision that it may have lost their records. The clock changes that
+    // half only once an hour.
+    ((version >> u32::BITS) + recovery_epoch(start_index)).saturating_mul(1 << u32::BITS)
 }
 
 /// Restarts a partition with this node as its only member, unless the command is stale.
