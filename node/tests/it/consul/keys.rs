@@ -199,13 +199,15 @@ fn many_writers_of_a_held_key_need_few_attempts_each() {
     const WRITERS: u64 = 100;
     let node = launch::node();
     let id = session(&node, &json!({}));
+    assert!(is_done(&node, "kv/before", ""));
+    let before = index(&get(&node, "/v1/kv/before"));
     let paths: Vec<_> = (0..WRITERS).map(|n| format!("/v1/kv/a?acquire={id}&flags={n}")).collect();
     let calls = paths.iter().map(|path| harness::http::request(node.client_addr(), "PUT", path, &[], ""));
     for response in block_on(futures_util::future::join_all(calls)) {
         assert_eq!(response.unwrap().body, "true");
     }
     // An index counts log entries, failed commits included.
-    let entries = index(&get(&node, "/v1/kv/a"));
+    let entries = index(&get(&node, "/v1/kv/a")) - before;
     assert!((WRITERS..3 * WRITERS).contains(&entries), "{entries}");
 }
 
