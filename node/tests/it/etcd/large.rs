@@ -157,7 +157,8 @@ async fn a_stream_may_carry_more_requests_than_fit_into_memory() {
 #[tokio::test]
 #[ignore = "slow, but in the gate"]
 async fn a_write_whose_response_does_not_fit_is_not_reported_as_refused() {
-    for path in ["fast", "general", "JSON"] {
+    // The gateway calls the general path.
+    for path in ["fast", "JSON"] {
         let node = launch::node_with(&["--max-memory", "8MiB"]);
         let mut kv = kv(&node);
         let large = |n| proto::etcd::etcdserverpb::PutRequest {
@@ -180,8 +181,7 @@ async fn a_write_whose_response_does_not_fit_is_not_reported_as_refused() {
             );
         } else {
             let delete = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: true };
-            let metadata: &[_] = if path == "general" { &[("grpc-encoding", "identity")] } else { &[] };
-            let status = kv.delete_range(super::with_metadata(delete, metadata)).await.map(drop).unwrap_err();
+            let status = kv.delete_range(delete).await.map(drop).unwrap_err();
             assert_eq!(
                 (status.code(), status.message()),
                 (tonic::Code::Unavailable, "etcdserver: request timed out"),
