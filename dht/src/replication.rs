@@ -28,7 +28,6 @@ pub(crate) mod proofs;
 mod settle;
 mod smaller_members;
 
-use crate::admin::forced_recovery::continued_version;
 use crate::context::Context;
 use crate::context::journal::Stream;
 use crate::partition::{AttemptCaller, AttemptEffect, Partition, ReplicaUsage};
@@ -255,10 +254,15 @@ impl Replicas {
         true
     }
 
-    /// Restarts a partition from the local replica, with this node as only member. Returns its number of
-    /// keys.
-    pub(crate) fn force_recover(&mut self, ctx: &mut Context, id: PartitionId, start_index: Index) -> usize {
-        let version = continued_version(ctx, self, id, start_index);
+    /// Restarts a partition from the local replica, with this node as only member. Its log and its versions continue after these.
+    /// Returns its number of keys.
+    pub(crate) fn force_recover(
+        &mut self,
+        ctx: &mut Context,
+        id: PartitionId,
+        start_index: Index,
+        version: Index,
+    ) -> usize {
         let mut records = Records::starting_at(start_index, version);
         if let Some(p) = self.remove(ctx, id) {
             records = p.records;

@@ -132,12 +132,7 @@ fn silent_durable_members(ctx: &Context, s: &Survey) -> Vec<NodeRef> {
 }
 
 /// The version with which a partition continues at `start_index`. It is above all that its lost replicas can have issued.
-pub(crate) fn continued_version(
-    ctx: &Context,
-    replicas: &Replicas,
-    id: PartitionId,
-    start_index: Index,
-) -> Index {
+fn continued_version(ctx: &Context, replicas: &Replicas, id: PartitionId, start_index: Index) -> Index {
     let own = replicas.get(id);
     // Without a survivor, the other partitions tell how far restores and recoveries have taken the ring.
     let witnesses = own.into_iter().chain(replicas.iter().filter(|_| own.is_none()));
@@ -179,7 +174,8 @@ pub(crate) fn recover_partition(
         && replicas.get(id).map_or(0, |p| p.log.members().index) <= lost_membership
         && start_index > lost_membership
     {
-        let keys = replicas.force_recover(ctx, id, start_index);
+        let version = continued_version(ctx, replicas, id, start_index);
+        let keys = replicas.force_recover(ctx, id, start_index, version);
         ctx.emit(Event::PartitionRecovered {
             partition: id,
             recovery_epoch: recovery_epoch(start_index),

@@ -4,6 +4,8 @@ use messages::greeting::BootMark;
 
 /// The most boots that are remembered.
 const BOOTS_MAX: usize = 256;
+/// A recovered directory skips this many boots, to get ahead of those that its peers remember.
+pub(crate) const RECOVERY_BOOTS: u64 = 1000;
 
 /// The boots of this node. A memory-only node has one.
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 //! Source: `docs/design/cuts.md`, "Versions".
 
 use super::Context;
-use crate::durability::replay::RECOVERY_BOOTS;
+use super::boots::RECOVERY_BOOTS;
 use messages::compat::Capability;
 use paxos::{BOOT_SHIFT, Index};
 use ring::members::MemberInfo;

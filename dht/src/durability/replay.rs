@@ -9,6 +9,7 @@
 //! partitions, and most of their time would go to cache misses.
 
 use crate::config::{Config, SURPLUS_LOG_BYTES_MAX};
+use crate::context::boots::RECOVERY_BOOTS;
 use crate::context::journal::{Journal, Stream, StreamKind, WalPosition};
 use crate::partition::Partition;
 use core::fmt;
@@ -19,9 +20,6 @@ use paxos::{Entry, EntryPayload, LogSnapshot, LogUpdate, Replica};
 use ring::{NodeId, PartitionId};
 use std::collections::BTreeMap;
 use store::{Action, Change, Command, IncomingSnapshot, Records, SnapshotChunk};
-
-/// A recovered directory skips this many boots, to get ahead of those that its peers remember.
-pub(crate) const RECOVERY_BOOTS: u64 = 1000;
 
 /// The most bytes of collected puts that wait to be applied.
 const COLLECTED_BYTES_MAX: usize = 16 << 20;

@@ -7,7 +7,6 @@
 //!    senders of all releases follow.
 //! 3. During that, and until an upgrade is finished, data counts as in release 0.5. So what fitted then returns to a restarted node.
 
-use super::rules::MARGIN_PER_MILLE_MIN;
 use crate::context::Context;
 use crate::partition::Partition;
 use crate::replication::Replicas;
@@ -20,6 +19,8 @@ use std::collections::BTreeMap;
 /// A node takes no new replica that would bring it above this share of its memory for data. The rest is for the
 /// requests that it serves, so that replacing a failed node never costs a second one.
 pub(crate) const REPLICA_ROOM_PER_MILLE: u64 = 850;
+/// The least that a receiver stays below a nearly full sender, or below its limit for replicas.
+pub(super) const MARGIN_PER_MILLE_MIN: u64 = 10;
 
 /// The same share while the reserve is open. Concurrent writes can have filled a former process slightly beyond its limit.
 const RESTORING_ROOM_PER_MILLE: u64 = 1020;

@@ -6,7 +6,7 @@
 use crate::config::Config;
 use crate::context::Context;
 use crate::partition::Partition;
-use crate::rebalance::room::REPLICA_ROOM_PER_MILLE;
+use crate::rebalance::room::{MARGIN_PER_MILLE_MIN, REPLICA_ROOM_PER_MILLE};
 use messages::compat::Capability;
 use ring::Load;
 
@@ -14,8 +14,6 @@ use ring::Load;
 const REPLICA_RECEIVER_PERCENT_MAX: u128 = 90;
 /// The same for a leadership and the sender's rate. It is closer, because such a move copies no data and has only R - 1 receivers.
 const LEADER_RECEIVER_PERCENT_MAX: u128 = 95;
-/// The least that a receiver stays below a nearly full sender, or below its limit for replicas.
-pub(super) const MARGIN_PER_MILLE_MIN: u64 = 10;
 /// Leaders that spread by rate count from this fraction of the busy rate on.
 const COUNTED_RATE_DIVISOR: u64 = 5;
 

@@ -2,6 +2,7 @@
 
 use crate::FileError;
 use crate::change::Change;
+use crate::expiry::TtlRule;
 use crate::input::Input;
 use crate::schema::Entry;
 use bytes::{Buf, BufMut, Bytes};
@@ -196,6 +197,26 @@ impl Block {
             record.and_then(|record| visit(record, encoded)).map_err(|what| self.damaged(what))?;
         }
         if rest.is_empty() { Ok(()) } else { Err(self.damaged("a block has too many entries")) }
+    }
+
+    /// The block without times of expiry, and with the TTLs of a rule instead. Also returns how many expired keys it has left out.
+    pub fn with_ttls(&self, rule: TtlRule) -> Result<(Block, u64), FileError> {
+        let timed = self.timed_entries()?;
+        if timed.iter().all(|(_, expires_at_ms)| expires_at_ms.is_none()) {
+            return Ok((self.clone(), 0));
+        }
+        let (mut entries, mut expired) = (Vec::with_capacity(timed.len()), 0);
+        for (mut entry, expires_at_ms) in timed {
+            if let BackupEntry::Key { ttl_ms: Some(ttl_ms), .. } = &mut entry {
+                let Some(left_ms) = rule.ttl_ms(*ttl_ms, expires_at_ms) else {
+                    expired += 1;
+                    continue;
+                };
+                *ttl_ms = left_ms;
+            }
+            entries.push(entry);
+        }
+        Ok((Block::take_from(&mut entries.as_slice(), usize::MAX), expired))
     }
 }
 

@@ -36,6 +36,7 @@ mod sender;
 mod shared;
 mod thread;
 mod token;
+mod token_survey;
 mod transport;
 mod unsent_limit;
 mod writer;
@@ -46,7 +47,7 @@ pub use duplicates::find_duplicate;
 pub use error::{PACKETS_FIX, PeerError};
 pub use shared::{Duplicate, Peers};
 pub(crate) use thread::{PeerThread, TransportHandle};
-pub use token::members_without_token;
+pub use token_survey::members_without_token;
 pub use transport::Transport;
 
 use crate::node_tls::NodeTls;

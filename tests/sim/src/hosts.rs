@@ -26,9 +26,6 @@ use ring::{NodeId, RingId};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Change, Condition, Key, Value};
 
-/// A wall clock for the start of a simulation.
-pub const CLOCK_ORIGIN_MS: u64 = 1_800_000_000_000;
-
 /// The timeout of every wait in a script.
 const LIMIT: Duration = Duration::from_secs(60);
 /// Fewer partitions than in production, because each is checked after every event.

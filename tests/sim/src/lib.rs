@@ -34,6 +34,7 @@ pub mod order;
 pub mod process;
 pub mod queue;
 pub mod relay;
+pub mod release;
 pub mod report;
 pub mod resources;
 pub mod rng;

@@ -24,6 +24,9 @@ use plan::Plan;
 use std::net::SocketAddr;
 use swarm::Swarm;
 
+/// A wall clock for the start of a simulation.
+pub const CLOCK_ORIGIN_MS: u64 = 1_800_000_000_000;
+
 /// The time within which a healthy quorum serves, with the default timeouts.
 pub const FAILOVER_TIME: Duration = Duration::from_secs(5);
 
@@ -169,7 +172,7 @@ impl Settings {
         }
         s.topology = Topology::draw(seed, &mut s.config);
         // The other runs have the small versions of a ring that an earlier release has created.
-        s.config.clock_origin_ms = (seed % 2 == 1).then_some(crate::hosts::CLOCK_ORIGIN_MS);
+        s.config.clock_origin_ms = (seed % 2 == 1).then_some(CLOCK_ORIGIN_MS);
         if scenario == Scenario::Autoscaler {
             autoscaler::apply(&mut s);
         }

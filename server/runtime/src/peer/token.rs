@@ -11,20 +11,15 @@
 //! Source: `docs/design/bootstrap.md`, "Peers that require a login".
 
 use super::Peers;
-use super::connect::ask_identity;
 use auth::peer_tokens::PeerTokens;
 use bytes::Bytes;
 use core::time::Duration;
 use messages::compat::{Capability, Level, Protocol};
 use proto::peer::{Hello, Identity};
-use ring::{NodeId, NodeRef};
-use std::sync::Arc;
-use tokio::task::JoinSet;
+use ring::NodeId;
 
 /// How often a connection without a proof is checked against the ring's level and the users file.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// The most members that are asked for a proof at once.
-const ASKED_MAX: usize = 64;
 
 /// An end of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -103,7 +98,7 @@ impl Exchange {
 /// What decides whether a node does without a proof, and whether others do without its proof.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Terms {
-    requires_token: bool,
+    pub(super) requires_token: bool,
     level: Option<Level>,
     /// Whether its release can prove a token.
     pub(super) can_prove: bool,
@@ -145,35 +140,6 @@ pub(super) async fn until_refused(peers: &Peers, unproved: Option<Terms>) {
     while !Terms::own(peers).refuses(theirs) {
         tokio::time::sleep(RECHECK_INTERVAL).await;
     }
-}
-
-/// The members that the ring would refuse for their tokens at the newest feature level. It asks each with a new handshake,
-/// because files are reloaded. Members of older releases, and those that do not answer, are left out.
-pub async fn members_without_token(peers: &Arc<Peers>, members: &[NodeRef]) -> Vec<NodeRef> {
-    let mut unproved = Vec::new();
-    for chunk in members.chunks(ASKED_MAX) {
-        let mut asked = JoinSet::new();
-        for member in chunk.iter().copied().filter(|member| member.id != peers.me.id) {
-            let peers = Arc::clone(peers);
-            asked.spawn(async move {
-                let answer = ask_identity(member.addr, &peers).await.ok()?;
-                Some((member, answer.unproved.filter(|_| answer.welcome.sender.id == member.id)?))
-            });
-        }
-        unproved.extend(asked.join_all().await.into_iter().flatten().filter(|(_, terms)| terms.can_prove));
-    }
-    let is_required =
-        Terms::own(peers).requires_token || unproved.iter().any(|(_, terms)| terms.requires_token);
-    if !is_required {
-        return Vec::new();
-    }
-    if !peers.options.access.has_users() {
-        unproved.retain(|(_, terms)| !terms.requires_token);
-        unproved.push((peers.me, Terms::own(peers)));
-    }
-    let mut lacking: Vec<NodeRef> = unproved.into_iter().map(|(member, _)| member).collect();
-    lacking.sort_by_key(|member| member.addr);
-    lacking
 }
 
 #[cfg(test)]

@@ -6,7 +6,8 @@
 use super::{Hosts, PARTITIONS};
 use crate::machine::Machine;
 use crate::network::address;
-use crate::process::{ProcessKind, Release};
+use crate::process::ProcessKind;
+use crate::release::Release;
 use crate::volume::{DATA_DIR, Exit, Volume, VolumeId};
 use dht::{Config, Replay};
 use messages::api::layout::{LayoutChange, LayoutReport};

@@ -19,7 +19,7 @@ use super::{FORM_TIME, HEAL_TIME, POLL_INTERVAL, Run};
 use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
 use crate::network::{address, host};
-use crate::process::Release;
+use crate::release::Release;
 use crate::rng::{RngStream, SimRng};
 use crate::settings::autoscaler::{Scaling, Strain};
 use actions::{Action, SecondFault, Stopped};

@@ -1,7 +1,7 @@
 //! The settings of the scenario `autoscaler`.
 
 use super::Settings;
-use crate::process::Release;
+use crate::release::Release;
 use crate::rng::{RngStream, SimRng};
 use crate::run_kind::{Profile, Storage};
 use crate::topology::Topology;

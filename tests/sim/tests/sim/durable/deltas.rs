@@ -17,7 +17,7 @@ use sim::cluster::SimTimer;
 use sim::deltas::ChainState;
 use sim::hosts::{Hosts, durable_config};
 use sim::network::NetworkConditions;
-use sim::process::Release;
+use sim::release::Release;
 use std::collections::BTreeMap;
 use store::admin::AdminStep;
 use store::collection::{Op, Put, Txn};

@@ -10,7 +10,7 @@ use ring::Zone;
 use ring::members::Handicap;
 use sim::hosts::{Hosts, PARTITIONS, get};
 use sim::network::NetworkConditions;
-use sim::process::Release;
+use sim::release::Release;
 use sim::topology::Topology;
 use store::{Change, Condition, Key, Value};
 

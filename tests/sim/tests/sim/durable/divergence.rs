@@ -8,7 +8,7 @@ use messages::{Message, Reply, Request};
 use ring::PartitionId;
 use sim::hosts::Hosts;
 use sim::network::NetworkConditions;
-use sim::process::Release;
+use sim::release::Release;
 use sim::rng::{RngStream, SimRng};
 use store::backup::BackupEntry;
 use store::{Change, Condition, Key, Value};

@@ -177,7 +177,7 @@ fn two_nodes_that_have_both_salvaged_the_ring_report_the_split() {
 
 #[test]
 fn a_log_that_was_recovered_from_old_copies_issues_no_version_again() {
-    let clock_origin_ms = Some(sim::hosts::CLOCK_ORIGIN_MS);
+    let clock_origin_ms = Some(sim::settings::CLOCK_ORIGIN_MS);
     let mut h = ring(Hosts::with(1, Config { clock_origin_ms, ..config() }), 3);
     let write = |h: &mut Hosts| {
         h.write(1, "key");

@@ -7,7 +7,7 @@ use messages::api::RemoveOutcome;
 use messages::{Reply, Request};
 use ring::NodeId;
 use sim::hosts::Hosts;
-use sim::process::Release;
+use sim::release::Release;
 use store::Key;
 
 fn hosts() -> Hosts {

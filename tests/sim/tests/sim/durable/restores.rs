@@ -12,7 +12,7 @@ use messages::message::PartitionOp;
 use messages::stale::StaleTarget;
 use messages::{Failure, Message, Reply, Request};
 use sim::hosts::{Hosts, durable_config, get, put};
-use sim::process::Release;
+use sim::release::Release;
 use std::sync::LazyLock;
 use store::backup::BackupEntry;
 use store::collection::{

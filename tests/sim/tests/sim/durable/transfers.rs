@@ -4,7 +4,7 @@ use super::support::{config, hosts, ring, segments, write_keys};
 use dht::Config;
 use messages::Message;
 use sim::hosts::Hosts;
-use sim::process::Release;
+use sim::release::Release;
 
 /// The WAL segments that the receiver has filled when its transfer stalls.
 const SEGMENTS_RECEIVED: usize = 12;

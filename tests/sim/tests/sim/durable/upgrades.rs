@@ -9,7 +9,7 @@ use messages::storage::{NodeRecord, WalRecord, WriteBatch};
 use messages::{Event, Reply, Request};
 use sim::hosts::Hosts;
 use sim::network::NetworkConditions;
-use sim::process::Release;
+use sim::release::Release;
 use sim::volume::{DATA_DIR, DiskSettings, Exit};
 use std::path::Path;
 use std::sync::Arc;

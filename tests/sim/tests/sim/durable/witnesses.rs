@@ -8,7 +8,7 @@ use dht::Config;
 use messages::verify::{ComparisonState, Provenance};
 use messages::{Failure, Reply, Request};
 use sim::hosts::Hosts;
-use sim::process::Release;
+use sim::release::Release;
 
 /// The key that is damaged. It is the last one, and stays so.
 pub(super) const KEY: &str = "x last";

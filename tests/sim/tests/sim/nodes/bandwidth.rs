@@ -5,7 +5,7 @@ use dht::Config;
 use messages::{Reply, Request};
 use sim::hosts::{Hosts, PARTITIONS, get};
 use sim::network::host;
-use sim::process::Release;
+use sim::release::Release;
 use store::{Change, Condition, Key, Value};
 
 const MIB: usize = 1 << 20;

@@ -9,7 +9,7 @@ use messages::{Failure, Message, Reply, Request, RequestId};
 use ring::layout::{Copies, PlacementRule};
 use ring::{NodeRef, Position};
 use sim::hosts::{Hosts, durable_config};
-use sim::process::Release;
+use sim::release::Release;
 use std::collections::BTreeSet;
 use store::key::RING_COLLECTION;
 use store::{Change, Condition, Key, Value};

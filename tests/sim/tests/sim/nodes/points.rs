@@ -9,7 +9,7 @@ use messages::commit::{CommitPoint, OnceCommit, PointRequest};
 use messages::tx::Step;
 use messages::{Failure, Reply, Request};
 use sim::hosts::Hosts;
-use sim::process::Release;
+use sim::release::Release;
 use std::time::Duration;
 use store::admin::AdminStep;
 use store::collection::{KeyRange, Op};

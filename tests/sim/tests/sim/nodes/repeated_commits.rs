@@ -5,7 +5,7 @@ use messages::api::TxRequest;
 use messages::tx::TxLog;
 use messages::{Failure, Reply};
 use sim::hosts::Hosts;
-use sim::process::Release;
+use sim::release::Release;
 use store::Value;
 
 const UNKNOWN: Reply = Reply::Failed(Failure::CommitUnknown);

@@ -5,7 +5,7 @@ use messages::api::{TxOutcome, TxRequest};
 use messages::tx::{Step, TxLog};
 use messages::{Failure, Reply, Request};
 use sim::hosts::Hosts;
-use sim::process::Release;
+use sim::release::Release;
 use store::{Change, Condition, Value};
 
 fn create(key: &str) -> Step {

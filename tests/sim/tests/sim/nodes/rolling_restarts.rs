@@ -7,7 +7,7 @@ use messages::api::layout::LayoutChange;
 use ring::layout::PlacementRule;
 use sim::hosts::Hosts;
 use sim::orchestrator::{Orchestrator, Signal};
-use sim::process::Release;
+use sim::release::Release;
 
 const START_PERIOD: Duration = Duration::from_secs(15);
 

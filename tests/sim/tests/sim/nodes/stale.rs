@@ -8,7 +8,7 @@ use messages::tx::Step;
 use messages::{Failure, Reply, Request};
 
 use sim::hosts::{Hosts, durable_config};
-use sim::process::Release;
+use sim::release::Release;
 use store::{Change, Condition, Key, Value};
 
 const PROMPT: Duration = Duration::from_millis(100);

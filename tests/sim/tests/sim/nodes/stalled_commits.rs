@@ -6,7 +6,7 @@ use messages::api::TxRequest;
 use messages::tx::TxLog;
 use messages::{Failure, Message, Reply, Request, RequestId};
 use sim::hosts::Hosts;
-use sim::process::Release;
+use sim::release::Release;
 use store::Value;
 
 /// Longer than a partition keeps a commit id.

@@ -3,7 +3,7 @@
 use core::time::Duration;
 use dht::Config;
 use sim::hosts::{Hosts, durable_config};
-use sim::process::Release;
+use sim::release::Release;
 
 #[test]
 fn an_isolated_node_claims_no_quorum_for_remote_partitions() {

@@ -5,7 +5,7 @@ use dht::Config;
 use messages::compat::Level;
 use messages::{Failure, Reply, Request};
 use sim::hosts::{Hosts, durable_config};
-use sim::process::Release;
+use sim::release::Release;
 use store::patch::Patch;
 use store::{Change, ChangeRefusal, Condition, Data, Key, Value};
 

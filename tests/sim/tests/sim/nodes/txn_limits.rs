@@ -7,7 +7,7 @@ use messages::api::TxRequest;
 use messages::tx::Step;
 use messages::{Failure, Reply, Request, RequestId};
 use sim::hosts::{Hosts, PARTITIONS};
-use sim::process::Release;
+use sim::release::Release;
 use store::{Change, Key, Value};
 
 const MIB: usize = 1 << 20;

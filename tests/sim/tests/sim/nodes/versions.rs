@@ -2,7 +2,8 @@
 
 use dht::Config;
 use messages::{Reply, Request};
-use sim::hosts::{CLOCK_ORIGIN_MS, Hosts, get};
+use sim::hosts::{Hosts, get};
+use sim::settings::CLOCK_ORIGIN_MS;
 
 const KEYS: usize = 40;
 

@@ -7,7 +7,7 @@ use dht::Config;
 use messages::api::StopReason;
 use messages::{Reply, Request};
 use sim::hosts::Hosts;
-use sim::process::Release;
+use sim::release::Release;
 
 const PROMPTLY: Duration = Duration::from_secs(2);
 

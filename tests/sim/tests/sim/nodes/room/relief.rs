@@ -6,7 +6,7 @@ use messages::compat::Level;
 use messages::{Failure, Reply, Request};
 use sim::hosts::Hosts;
 use sim::network::host;
-use sim::process::Release;
+use sim::release::Release;
 use sim::workload::key_per_partition;
 use store::{Change, Condition, Key, Value};
 
