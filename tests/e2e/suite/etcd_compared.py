@@ -50,7 +50,7 @@ class Comparison:
 
     def revision(self):
         """One for each server, or a fault."""
-        return self.random.choice(self.seen[-12:]) if self.flag(0.9) else (1 << 40, 1 << 40)
+        return self.random.choice(self.seen[-12:]) if self.flag(0.9) else (1 << 60, 1 << 60)
 
     def range(self):
         r = {"key": self.key(), "range_end": text(self.random.choice(ENDS))}
