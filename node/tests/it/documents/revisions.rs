@@ -279,7 +279,7 @@ async fn a_new_ring_has_its_whole_history_and_no_revision_of_an_earlier_ring() {
     for from in [1, empty, first] {
         expect(&node, &format!("watch k --from {from} --revisions 1"), 0, "put k 2");
     }
-    expect(&node, &format!("get k --revision {empty}"), 3, "KV-KEY-001");
+    assert_eq!(json_of(&node, &format!("ls --revision {empty}"), 0)["items"], json!([]));
     let (_, printed) = node.run_cli(&["watch", "k", "--collection", "c", "--from", &earlier.to_string()]);
     assert!(printed.contains("KV-COL-001"), "{printed}");
 }

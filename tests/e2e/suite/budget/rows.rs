@@ -128,7 +128,7 @@ pub(super) fn all() -> Vec<Row> {
             folder: "consul",
             largest: Call::Http("PUT /v1/kv/large".into(), vec![b'x'; 512 << 10].into()),
             unread: get("/v1/kv/tree/?recurse"),
-            waiter: get("/v1/kv/wake?recurse&index=999999999"),
+            waiter: get("/v1/kv/wake?recurse&index=9007199254740991"),
             is_watch: true,
         },
         Row {
