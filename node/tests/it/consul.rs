@@ -93,9 +93,10 @@ fn a_token_needs_read_permission_on_the_services_until_the_query_ends() {
             }
         }
     }
+    let seen = index(&get(&node, &format!("/v1/catalog/services?token={reader}")));
     let revoked = thread::scope(|scope| {
         let waiting =
-            scope.spawn(|| get(&node, &format!("/v1/catalog/services?index=1000&wait=60s&token={reader}")));
+            scope.spawn(|| get(&node, &format!("/v1/catalog/services?index={seen}&wait=60s&token={reader}")));
         user(&["remove", "reader"]);
         waiting.join().unwrap()
     });
