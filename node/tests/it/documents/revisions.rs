@@ -280,6 +280,5 @@ async fn a_new_ring_has_its_whole_history_and_no_revision_of_an_earlier_ring() {
         expect(&node, &format!("watch k --from {from} --revisions 1"), 0, "put k 2");
     }
     assert_eq!(json_of(&node, &format!("ls --revision {empty}"), 0)["items"], json!([]));
-    let (_, printed) = node.run_cli(&["watch", "k", "--collection", "c", "--from", &earlier.to_string()]);
-    assert!(printed.contains("KV-COL-001"), "{printed}");
+    expect(&node, &format!("watch k --from {earlier}"), 4, "KV-COL-001");
 }
