@@ -46,7 +46,7 @@ impl DhtNode {
         let ctx = &self.ctx;
         let holders = ctx.hash_ring().iter().map(|(_, n)| n).filter(|n| ctx.member(n.id).is_live());
         let mut zones: Vec<Option<&Zone>> = holders.map(|n| zone_of(ctx, n.id)).collect();
-        // Nobody expects a ring on one machine to outlive it, and a machine may stand in any of the named zones.
+        // A ring on one machine cannot survive its loss, and a machine may be in any of the named zones.
         let is_on_one_machine =
             ctx.hash_ring().iter().all(|(_, n)| zones.first() == Some(&zone_of(ctx, n.id)));
         if is_on_one_machine || zones.iter().flatten().any(|zone| !zone.is_machine()) {

@@ -95,7 +95,7 @@ impl FormerBackups {
 }
 
 impl Api {
-    /// Whether the ring awaits a restore that nobody has begun.
+    /// Whether the ring awaits a restore that has not begun.
     async fn is_closed_and_empty(&self) -> bool {
         self.node_status()
             .await
