@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! 1. Only this module orders protocols and levels. Other code asks for a [`Capability`].
-//! 2. Every variant of a message or a command is classified, in `message::protocol` or `commands`, or the crate does not compile.
+//! 2. Every variant that this release adds to a message or a command is classified, in `message::protocol` or `commands`.
 //! 3. What a released capability needs never changes.
 //!
 //! Source: `docs/design/older-releases.md`, "Feature levels".
@@ -273,7 +273,7 @@ impl Protocol {
     /// The protocol of release 0.9.
     pub const V9: Protocol = Protocol(9);
     /// The oldest protocol that this release speaks.
-    pub const OLDEST: Protocol = Protocol::V2;
+    pub const OLDEST: Protocol = Protocol::V8;
     /// The newest protocol that this release speaks.
     pub const NEWEST: Protocol = Protocol::V9;
 
@@ -330,6 +330,8 @@ impl Level {
     pub const L6: Level = Level(6);
     /// The level of release 0.9.
     pub const L7: Level = Level(7);
+    /// The lowest level at which this release serves. A ring at a lower level is raised to it first.
+    pub const OLDEST: Level = Protocol::OLDEST.level_max();
     /// The highest level that this release supports.
     pub const NEWEST: Level = Protocol::NEWEST.level_max();
 

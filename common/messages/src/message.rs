@@ -17,7 +17,6 @@
 //!
 //! Assumes: the transport identifies sender and receiver, and drops messages addressed to another process.
 
-mod adapt;
 mod protocol;
 
 use crate::backup::{BackupOp, BackupOpResult};
