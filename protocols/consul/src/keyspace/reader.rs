@@ -20,7 +20,8 @@ use runtime::offload;
 use service::collections::{CollectionError, RANGE_BYTES_MAX, Stale, needs_slot, page_result, query_request};
 use std::collections::{BTreeMap, BTreeSet};
 use store::collection::{
-    CollectionItem, KEYS_MAX, KeyRange, PageBudget, Projection, RangeEnd, RangePage, RangeQuery, RangeResult,
+    CollectionItem, KEYS_MAX, KeyRange, Op, PageBudget, Projection, RangeEnd, RangePage, RangeQuery,
+    RangeResult, Txn, TxnOpResult,
 };
 use store::{Key, StoreError};
 
@@ -94,6 +95,45 @@ impl<'a> Reader<'a> {
             items.extend(chunk.into_iter().filter(|item| Kind::split(&item.key).is_some()));
         }
         Ok(Records::group(items).remove(key).unwrap_or_default())
+    }
+
+    /// The records of several keys, in their order. Each value counts towards the limit.
+    pub(super) async fn keys(&mut self, keys: &[&Key]) -> Result<Vec<Records>, Error> {
+        // Only the leader runs a transaction, and a stale read must work without one.
+        let is_one_read = keys.len() > 1 && !self.consistency.is_stale();
+        let mut read_together =
+            if is_one_read { self.keys_together(keys).await? } else { Vec::new() }.into_iter();
+        let mut all = Vec::with_capacity(keys.len());
+        for key in keys {
+            let records = match read_together.next() {
+                Some(records) => records,
+                None => self.key(key).await?,
+            };
+            self.keep(records.get(Kind::Value).map_or(0, CollectionItem::size_bytes)).await?;
+            all.push(records);
+        }
+        Ok(all)
+    }
+
+    async fn keys_together(&mut self, keys: &[&Key]) -> Result<Vec<Records>, Error> {
+        let keyspace = self.keyspace;
+        let read = |key: &&Key| {
+            Op::Range(RangeQuery { revision: self.revision, ..RangeQuery::of(layout::key_span(key)) })
+        };
+        let txn = Txn { success: keys.iter().map(read).collect(), ..Txn::default() };
+        let (revision, done) =
+            keyspace.collections().transact(&keyspace.name, txn).await.map_err(|e| keyspace.error(e))?;
+        if self.revision == 0 {
+            self.revision = revision;
+        }
+        let mut all = Vec::with_capacity(keys.len());
+        for (key, result) in keys.iter().zip(done.results) {
+            let TxnOpResult::Range(range) = result else {
+                return Err(keyspace.error(CollectionError::UnexpectedReply));
+            };
+            all.push(Records::group(range.items).remove(*key).unwrap_or_default());
+        }
+        Ok(all)
     }
 
     /// The records of all keys with a prefix.

@@ -8,11 +8,11 @@ use crate::response::Error;
 use auth::Scope;
 use consul_keys::attempt::{self, Attempted, COMPARED_KEYS_MAX};
 use consul_keys::draft::{Draft, Operation, Outcome, Verb};
-use consul_keys::layout::Kind;
 use core::time::Duration;
 use errors::{Diagnostic, duration_text};
 use ring::backoff::Backoff;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use store::Key;
 use store::collection::KeyRange;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -93,15 +93,15 @@ fn turn_of(operations: &[Operation]) -> &'static Mutex<()> {
 /// Reads what the operations name. Each counts towards the limit, also if it repeats another, because each can return its entries.
 async fn load(reader: &mut Reader<'_>, operations: &[Operation]) -> Result<Draft, Error> {
     let mut draft = Draft::default();
+    let keys: Vec<&Key> = operations.iter().filter(|op| !op.verb.is_on_tree()).map(|op| &op.key).collect();
+    for (key, records) in keys.iter().zip(reader.keys(&keys).await?) {
+        draft.load((*key).clone(), records);
+    }
     for Operation { key, verb } in operations {
         if *verb == Verb::GetTree {
             reader.tree(key).await?.into_iter().for_each(|(key, records)| draft.load(key, records));
         } else if *verb == Verb::DeleteTree {
             draft.delayed_keys.extend(reader.delayed_keys(key).await?);
-        } else {
-            let records = reader.key(key).await?;
-            reader.keep(records.get(Kind::Value).map_or(0, |item| item.size_bytes())).await?;
-            draft.load(key.clone(), records);
         }
         if let Verb::Lock(_, id) = verb
             && !draft.sessions.contains_key(id)
