@@ -23,6 +23,17 @@ type CollectionsClient interface {
 	Range(ctx context.Context, in *RangeRequest, opts ...grpc.CallOption) (*RangeResponse, error)
 	// Runs a transaction that changes any number of keys in one revision.
 	Edit(ctx context.Context, in *EditRequest, opts ...grpc.CallOption) (*EditResponse, error)
+	// Renames all keys with a prefix, in one revision. They keep their values and
+	// leases. If the keys change meanwhile, the node tries again for a few seconds.
+	// It needs write permission on both prefixes. Nothing is moved after:
+	//
+	//	ABORTED              a key has the new prefix (KV-CON-001), or the keys
+	//	                     kept changing (KV-TX-001)
+	//	INVALID_ARGUMENT     one prefix begins with the other, a key holds or
+	//	                     awaits a lock, or the collection is Consul's
+	//	RESOURCE_EXHAUSTED   the keys and values exceed the size of one edit
+	//	UNIMPLEMENTED        the node runs a release before 0.9
+	MovePrefix(ctx context.Context, in *MovePrefixRequest, opts ...grpc.CallOption) (*MovePrefixResponse, error)
 	// Reads a key with the time that its lease has left. NOT_FOUND if the key
 	// does not exist.
 	DescribeItem(ctx context.Context, in *DescribeItemRequest, opts ...grpc.CallOption) (*DescribeItemResponse, error)
@@ -61,8 +72,8 @@ type CollectionsClient interface {
 	PutFor(ctx context.Context, in *PutForRequest, opts ...grpc.CallOption) (*PutResponse, error)
 	// Describes one collection. NOT_FOUND if it does not exist.
 	DescribeCollection(ctx context.Context, in *DescribeCollectionRequest, opts ...grpc.CallOption) (*DescribeCollectionResponse, error)
-	// Sets or removes the limit on a collection's keys and leases. It needs the
-	// administer permission, and write permission on the whole collection.
+	// Sets or removes a collection's quota in bytes, or its quota in keys. It needs
+	// the administer permission, and write permission on the whole collection.
 	SetQuota(ctx context.Context, in *SetQuotaRequest, opts ...grpc.CallOption) (*SetQuotaResponse, error)
 	// Deletes a collection with its keys, leases, history and quota. Its watches
 	// end with OUT_OF_RANGE. It needs the same permissions as SetQuota. NOT_FOUND
@@ -99,6 +110,15 @@ func (c *collectionsClient) Range(ctx context.Context, in *RangeRequest, opts ..
 func (c *collectionsClient) Edit(ctx context.Context, in *EditRequest, opts ...grpc.CallOption) (*EditResponse, error) {
 	out := new(EditResponse)
 	err := c.cc.Invoke(ctx, "/kvnode.v1.Collections/Edit", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *collectionsClient) MovePrefix(ctx context.Context, in *MovePrefixRequest, opts ...grpc.CallOption) (*MovePrefixResponse, error) {
+	out := new(MovePrefixResponse)
+	err := c.cc.Invoke(ctx, "/kvnode.v1.Collections/MovePrefix", in, out, opts...)
 	if err != nil {
 		return nil, err
 	}
@@ -264,6 +284,17 @@ type CollectionsServer interface {
 	Range(context.Context, *RangeRequest) (*RangeResponse, error)
 	// Runs a transaction that changes any number of keys in one revision.
 	Edit(context.Context, *EditRequest) (*EditResponse, error)
+	// Renames all keys with a prefix, in one revision. They keep their values and
+	// leases. If the keys change meanwhile, the node tries again for a few seconds.
+	// It needs write permission on both prefixes. Nothing is moved after:
+	//
+	//	ABORTED              a key has the new prefix (KV-CON-001), or the keys
+	//	                     kept changing (KV-TX-001)
+	//	INVALID_ARGUMENT     one prefix begins with the other, a key holds or
+	//	                     awaits a lock, or the collection is Consul's
+	//	RESOURCE_EXHAUSTED   the keys and values exceed the size of one edit
+	//	UNIMPLEMENTED        the node runs a release before 0.9
+	MovePrefix(context.Context, *MovePrefixRequest) (*MovePrefixResponse, error)
 	// Reads a key with the time that its lease has left. NOT_FOUND if the key
 	// does not exist.
 	DescribeItem(context.Context, *DescribeItemRequest) (*DescribeItemResponse, error)
@@ -302,8 +333,8 @@ type CollectionsServer interface {
 	PutFor(context.Context, *PutForRequest) (*PutResponse, error)
 	// Describes one collection. NOT_FOUND if it does not exist.
 	DescribeCollection(context.Context, *DescribeCollectionRequest) (*DescribeCollectionResponse, error)
-	// Sets or removes the limit on a collection's keys and leases. It needs the
-	// administer permission, and write permission on the whole collection.
+	// Sets or removes a collection's quota in bytes, or its quota in keys. It needs
+	// the administer permission, and write permission on the whole collection.
 	SetQuota(context.Context, *SetQuotaRequest) (*SetQuotaResponse, error)
 	// Deletes a collection with its keys, leases, history and quota. Its watches
 	// end with OUT_OF_RANGE. It needs the same permissions as SetQuota. NOT_FOUND
@@ -324,6 +355,9 @@ func (UnimplementedCollectionsServer) Range(context.Context, *RangeRequest) (*Ra
 }
 func (UnimplementedCollectionsServer) Edit(context.Context, *EditRequest) (*EditResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method Edit not implemented")
+}
+func (UnimplementedCollectionsServer) MovePrefix(context.Context, *MovePrefixRequest) (*MovePrefixResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method MovePrefix not implemented")
 }
 func (UnimplementedCollectionsServer) DescribeItem(context.Context, *DescribeItemRequest) (*DescribeItemResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method DescribeItem not implemented")
@@ -430,6 +464,24 @@ func _Collections_Edit_Handler(srv interface{}, ctx context.Context, dec func(in
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(CollectionsServer).Edit(ctx, req.(*EditRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Collections_MovePrefix_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MovePrefixRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CollectionsServer).MovePrefix(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/kvnode.v1.Collections/MovePrefix",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CollectionsServer).MovePrefix(ctx, req.(*MovePrefixRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -704,6 +756,10 @@ var _Collections_serviceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Edit",
 			Handler:    _Collections_Edit_Handler,
+		},
+		{
+			MethodName: "MovePrefix",
+			Handler:    _Collections_MovePrefix_Handler,
 		},
 		{
 			MethodName: "DescribeItem",

@@ -22,6 +22,11 @@ type DocumentsClient interface {
 	// that matches throughout is returned, but a page is no snapshot. A partition
 	// without a quorum is an error, never a shorter answer.
 	Find(ctx context.Context, in *FindRequest, opts ...grpc.CallOption) (*FindResponse, error)
+	// Returns one page of a listing or a find, of plain keys or of a collection.
+	// The page can start after any key, and group keys into folders. The call can
+	// also count keys. It is as consistent as Find. A node before release 0.9
+	// returns UNIMPLEMENTED.
+	Page(ctx context.Context, in *PageRequest, opts ...grpc.CallOption) (*PageResponse, error)
 	// Streams the changes of the plain keys with a prefix that the caller may
 	// read. A copy that applies the events converges on the ring's state, and no
 	// key goes back in time. Intermediate values may be skipped, a state may be
@@ -61,6 +66,15 @@ func NewDocumentsClient(cc grpc.ClientConnInterface) DocumentsClient {
 func (c *documentsClient) Find(ctx context.Context, in *FindRequest, opts ...grpc.CallOption) (*FindResponse, error) {
 	out := new(FindResponse)
 	err := c.cc.Invoke(ctx, "/kvnode.v1.Documents/Find", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *documentsClient) Page(ctx context.Context, in *PageRequest, opts ...grpc.CallOption) (*PageResponse, error) {
+	out := new(PageResponse)
+	err := c.cc.Invoke(ctx, "/kvnode.v1.Documents/Page", in, out, opts...)
 	if err != nil {
 		return nil, err
 	}
@@ -153,6 +167,11 @@ type DocumentsServer interface {
 	// that matches throughout is returned, but a page is no snapshot. A partition
 	// without a quorum is an error, never a shorter answer.
 	Find(context.Context, *FindRequest) (*FindResponse, error)
+	// Returns one page of a listing or a find, of plain keys or of a collection.
+	// The page can start after any key, and group keys into folders. The call can
+	// also count keys. It is as consistent as Find. A node before release 0.9
+	// returns UNIMPLEMENTED.
+	Page(context.Context, *PageRequest) (*PageResponse, error)
 	// Streams the changes of the plain keys with a prefix that the caller may
 	// read. A copy that applies the events converges on the ring's state, and no
 	// key goes back in time. Intermediate values may be skipped, a state may be
@@ -188,6 +207,9 @@ type UnimplementedDocumentsServer struct {
 
 func (UnimplementedDocumentsServer) Find(context.Context, *FindRequest) (*FindResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method Find not implemented")
+}
+func (UnimplementedDocumentsServer) Page(context.Context, *PageRequest) (*PageResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method Page not implemented")
 }
 func (UnimplementedDocumentsServer) WatchKeys(*WatchKeysRequest, Documents_WatchKeysServer) error {
 	return status.Errorf(codes.Unimplemented, "method WatchKeys not implemented")
@@ -234,6 +256,24 @@ func _Documents_Find_Handler(srv interface{}, ctx context.Context, dec func(inte
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(DocumentsServer).Find(ctx, req.(*FindRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Documents_Page_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PageRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DocumentsServer).Page(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/kvnode.v1.Documents/Page",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DocumentsServer).Page(ctx, req.(*PageRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -356,6 +396,10 @@ var _Documents_serviceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Find",
 			Handler:    _Documents_Find_Handler,
+		},
+		{
+			MethodName: "Page",
+			Handler:    _Documents_Page_Handler,
 		},
 		{
 			MethodName: "History",

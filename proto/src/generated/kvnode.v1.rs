@@ -7199,7 +7199,7 @@ pub struct CollectionSummary {
     /// The part of that which counts towards the quota: its keys and leases.
     #[prost(uint64, tag = "6")]
     pub data_bytes: u64,
-    /// Its quota, if it has one.
+    /// Its quota in bytes, if it has one.
     #[prost(uint64, optional, tag = "7")]
     pub quota_bytes: ::core::option::Option<u64>,
     /// The ID of the node that leads its partition; empty if none does.
@@ -7212,6 +7212,9 @@ pub struct CollectionSummary {
     /// reports it.
     #[prost(uint64, tag = "10")]
     pub operations_per_second: u64,
+    /// Its quota in keys, if it has one.
+    #[prost(uint64, optional, tag = "11")]
+    pub quota_keys: ::core::option::Option<u64>,
 }
 /// The request for DescribeCollection.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7236,22 +7239,32 @@ pub struct SetQuotaRequest {
     /// The collection's name. It is created if it does not exist.
     #[prost(string, tag = "1")]
     pub collection: ::prost::alloc::string::String,
-    /// One of these is required.
-    #[prost(oneof = "set_quota_request::Quota", tags = "2, 3")]
+    /// One of these is required. Each leaves the other kind of quota as it is. A
+    /// node before release 0.9 refuses the last two, as it does an empty request.
+    #[prost(oneof = "set_quota_request::Quota", tags = "2, 3, 4, 5")]
     pub quota: ::core::option::Option<set_quota_request::Quota>,
 }
 /// Nested message and enum types in `SetQuotaRequest`.
 pub mod set_quota_request {
-    /// One of these is required.
+    /// One of these is required. Each leaves the other kind of quota as it is. A
+    /// node before release 0.9 refuses the last two, as it does an empty request.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Quota {
-        /// The new quota, above 0. The write that crosses it is applied. Later ones
-        /// are refused, except for deletes.
+        /// The new quota in bytes, above 0. The write that crosses it is applied.
+        /// Later ones are refused, except for deletes.
         #[prost(uint64, tag = "2")]
         QuotaBytes(u64),
-        /// Must be true. Removes the quota.
+        /// Must be true. Removes the quota in bytes.
         #[prost(bool, tag = "3")]
         None(bool),
+        /// The new quota in keys, above 0. An edit that would raise the number of keys
+        /// above it changes nothing, and fails with RESOURCE_EXHAUSTED (KV-COL-008).
+        /// The key of a lock counts too. It needs feature level 7.
+        #[prost(uint64, tag = "4")]
+        QuotaKeys(u64),
+        /// Must be true. Removes the quota in keys.
+        #[prost(bool, tag = "5")]
+        NoKeyQuota(bool),
     }
 }
 /// The response of SetQuota.
@@ -7694,6 +7707,30 @@ pub struct DeleteItemsResult {
     #[prost(message, repeated, tag = "2")]
     pub before: ::prost::alloc::vec::Vec<Item>,
 }
+/// Renames the keys with a prefix.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MovePrefixRequest {
+    /// The collection.
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    /// The prefix that the keys have.
+    #[prost(string, tag = "2")]
+    pub from: ::prost::alloc::string::String,
+    /// The prefix that replaces it. No key may have it yet.
+    #[prost(string, tag = "3")]
+    pub to: ::prost::alloc::string::String,
+}
+/// The keys were renamed.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MovePrefixResponse {
+    /// Their number. It is 0 if no key had the prefix, whatever keys have the new
+    /// one. So a move whose outcome was unknown can be repeated.
+    #[prost(uint64, tag = "1")]
+    pub moved: u64,
+    /// The collection's revision after the move.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+}
 /// Grants a lease.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GrantRequest {
@@ -8111,6 +8148,39 @@ pub mod collections_client {
                 .insert(GrpcMethod::new("kvnode.v1.Collections", "Edit"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// Renames all keys with a prefix, in one revision. They keep their values and
+        /// leases. If the keys change meanwhile, the node tries again for a few seconds.
+        /// It needs write permission on both prefixes. Nothing is moved after:
+        /// ABORTED              a key has the new prefix (KV-CON-001), or the keys
+        /// kept changing (KV-TX-001)
+        /// INVALID_ARGUMENT     one prefix begins with the other, a key holds or
+        /// awaits a lock, or the collection is Consul's
+        /// RESOURCE_EXHAUSTED   the keys and values exceed the size of one edit
+        /// UNIMPLEMENTED        the node runs a release before 0.9
+        pub async fn move_prefix(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MovePrefixRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::MovePrefixResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Collections/MovePrefix",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Collections", "MovePrefix"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
         /// Reads a key with the time that its lease has left. NOT_FOUND if the key
         /// does not exist.
         pub async fn describe_item(
@@ -8401,8 +8471,8 @@ pub mod collections_client {
                 .insert(GrpcMethod::new("kvnode.v1.Collections", "DescribeCollection"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Sets or removes the limit on a collection's keys and leases. It needs the
-        /// administer permission, and write permission on the whole collection.
+        /// Sets or removes a collection's quota in bytes, or its quota in keys. It needs
+        /// the administer permission, and write permission on the whole collection.
         pub async fn set_quota(
             &mut self,
             request: impl tonic::IntoRequest<super::SetQuotaRequest>,
@@ -8485,6 +8555,22 @@ pub mod collections_server {
             &self,
             request: tonic::Request<super::EditRequest>,
         ) -> std::result::Result<tonic::Response<super::EditResponse>, tonic::Status>;
+        /// Renames all keys with a prefix, in one revision. They keep their values and
+        /// leases. If the keys change meanwhile, the node tries again for a few seconds.
+        /// It needs write permission on both prefixes. Nothing is moved after:
+        /// ABORTED              a key has the new prefix (KV-CON-001), or the keys
+        /// kept changing (KV-TX-001)
+        /// INVALID_ARGUMENT     one prefix begins with the other, a key holds or
+        /// awaits a lock, or the collection is Consul's
+        /// RESOURCE_EXHAUSTED   the keys and values exceed the size of one edit
+        /// UNIMPLEMENTED        the node runs a release before 0.9
+        async fn move_prefix(
+            &self,
+            request: tonic::Request<super::MovePrefixRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::MovePrefixResponse>,
+            tonic::Status,
+        >;
         /// Reads a key with the time that its lease has left. NOT_FOUND if the key
         /// does not exist.
         async fn describe_item(
@@ -8571,8 +8657,8 @@ pub mod collections_server {
             tonic::Response<super::DescribeCollectionResponse>,
             tonic::Status,
         >;
-        /// Sets or removes the limit on a collection's keys and leases. It needs the
-        /// administer permission, and write permission on the whole collection.
+        /// Sets or removes a collection's quota in bytes, or its quota in keys. It needs
+        /// the administer permission, and write permission on the whole collection.
         async fn set_quota(
             &self,
             request: tonic::Request<super::SetQuotaRequest>,
@@ -8796,6 +8882,51 @@ pub mod collections_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = EditSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Collections/MovePrefix" => {
+                    #[allow(non_camel_case_types)]
+                    struct MovePrefixSvc<T: Collections>(pub Arc<T>);
+                    impl<
+                        T: Collections,
+                    > tonic::server::UnaryService<super::MovePrefixRequest>
+                    for MovePrefixSvc<T> {
+                        type Response = super::MovePrefixResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::MovePrefixRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Collections>::move_prefix(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = MovePrefixSvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -9522,6 +9653,75 @@ pub struct FindResponse {
     #[prost(string, repeated, tag = "5")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+/// Asks for one page of keys, or for their number.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PageRequest {
+    /// The collection; empty for the plain keys.
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    /// Only keys with this prefix.
+    #[prost(string, tag = "2")]
+    pub prefix: ::prost::alloc::string::String,
+    /// Only the keys whose values match. If unset, every key does.
+    #[prost(message, optional, tag = "3")]
+    pub filter: ::core::option::Option<Filter>,
+    /// The maximum number of keys and folders together, at most 10,000; 0 means
+    /// 1000. A count ignores it.
+    #[prost(uint32, tag = "4")]
+    pub limit: u32,
+    /// The "next_page" of the previous response; empty for the first page. Leave
+    /// the other fields as they were, except "limit". A collection is read at the
+    /// revision of its first page, and returns OUT_OF_RANGE once that is compacted.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub page: ::prost::bytes::Bytes,
+    /// Only keys after this one, which need not exist; empty for all keys. If it is
+    /// a folder or lies in one, the page starts after that whole folder.
+    #[prost(string, tag = "6")]
+    pub after: ::prost::alloc::string::String,
+    /// If set, a key that contains it after the prefix is not returned. Its folder
+    /// is returned instead, once: the key up to and including that first delimiter.
+    /// With a filter, only folders with a match are. Not allowed with SHOWS_COUNT.
+    #[prost(string, tag = "7")]
+    pub delimiter: ::prost::alloc::string::String,
+    /// Whether to return keys and values, only keys, or only their number.
+    #[prost(enumeration = "Shows", tag = "8")]
+    pub shows: i32,
+    /// Reads in descending order, so "after" means before in byte order. Not
+    /// allowed with a filter or a snapshot.
+    #[prost(bool, tag = "9")]
+    pub reverse: bool,
+    /// In a collection, the revision to read at; 0 means the latest.
+    #[prost(uint64, tag = "10")]
+    pub revision: u64,
+    /// For plain keys, the id of the snapshot to read in; empty for none.
+    #[prost(string, tag = "11")]
+    pub snapshot: ::prost::alloc::string::String,
+}
+/// One page of keys, or a part of their number.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PageResponse {
+    /// The keys that are in no folder, in the requested order.
+    #[prost(message, repeated, tag = "1")]
+    pub documents: ::prost::alloc::vec::Vec<Document>,
+    /// The folders, in the requested order. Each ends with the delimiter.
+    #[prost(string, repeated, tag = "2")]
+    pub folders: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// An opaque token for the next page; empty if this is the last. A page has
+    /// fewer entries than its limit only if it is the last, or has reached about
+    /// 1 MiB, or has taken a second. It may then even be empty.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub next_page: ::prost::bytes::Bytes,
+    /// With SHOWS_COUNT, the keys that this call has counted. While "next_page" is
+    /// set, call again with it and add up the counts.
+    #[prost(uint64, tag = "4")]
+    pub count: u64,
+    /// In a collection, the revision that was read.
+    #[prost(uint64, tag = "5")]
+    pub revision: u64,
+    /// How this page was found.
+    #[prost(message, optional, tag = "6")]
+    pub plan: ::core::option::Option<FindPlan>,
+}
 /// A key and its value.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Document {
@@ -9939,6 +10139,28 @@ pub mod documents_client {
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Documents", "Find"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// Returns one page of a listing or a find, of plain keys or of a collection.
+        /// The page can start after any key, and group keys into folders. The call can
+        /// also count keys. It is as consistent as Find. A node before release 0.9
+        /// returns UNIMPLEMENTED.
+        pub async fn page(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PageRequest>,
+        ) -> std::result::Result<tonic::Response<super::PageResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Documents/Page");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Documents", "Page"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
         /// Streams the changes of the plain keys with a prefix that the caller may
         /// read. A copy that applies the events converges on the ring's state, and no
         /// key goes back in time. Intermediate values may be skipped, a state may be
@@ -10121,6 +10343,14 @@ pub mod documents_server {
             &self,
             request: tonic::Request<super::FindRequest>,
         ) -> std::result::Result<tonic::Response<super::FindResponse>, tonic::Status>;
+        /// Returns one page of a listing or a find, of plain keys or of a collection.
+        /// The page can start after any key, and group keys into folders. The call can
+        /// also count keys. It is as consistent as Find. A node before release 0.9
+        /// returns UNIMPLEMENTED.
+        async fn page(
+            &self,
+            request: tonic::Request<super::PageRequest>,
+        ) -> std::result::Result<tonic::Response<super::PageResponse>, tonic::Status>;
         /// Server streaming response type for the WatchKeys method.
         type WatchKeysStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::WatchKeysResponse, tonic::Status>,
@@ -10292,6 +10522,49 @@ pub mod documents_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FindSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Documents/Page" => {
+                    #[allow(non_camel_case_types)]
+                    struct PageSvc<T: Documents>(pub Arc<T>);
+                    impl<T: Documents> tonic::server::UnaryService<super::PageRequest>
+                    for PageSvc<T> {
+                        type Response = super::PageResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PageRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Documents>::page(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PageSvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
