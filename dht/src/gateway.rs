@@ -42,7 +42,6 @@ use acks::Acks;
 use core::time::Duration;
 use decisions::UnackedDecisions;
 use messages::collections::Query;
-use messages::compat::Capability;
 use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
 use messages::tx::ReservingRead;
 pub(crate) use operation::{GatewayOp, OperationResult, Waiter};
@@ -220,11 +219,6 @@ impl Gateway {
             o.awaits_opening = true;
             return self.send_attempt(ctx, op_id);
         }
-        if let PartitionOp::TxReadUpTo(key, _) = &op
-            && !ctx.peer_has(target.id, Capability::TxQueries)
-        {
-            op = PartitionOp::TxRead(key.clone());
-        }
         let is_probe = o.replace_with_probe(ctx, target.id, &mut op);
         // A probe is small, so it does not add to the backlog that would hold back the write itself.
         if !is_probe && ctx.is_link_overloaded(target.id, o.size) {
@@ -237,10 +231,8 @@ impl Gateway {
         (o.sent_at, o.wake_at) = (ctx.now, (ctx.now + o.attempt_timeout(ctx)).min(o.began + o.timeout));
         let (partition, attempt, wake_at, trace) = (o.partition, o.attempt, o.wake_at, o.trace);
         let promise_count = ctx.process.promise_count(target.id);
-        let waits_for_locks = !matches!(
-            o.operation,
-            GatewayOp::TryExecute(_) | GatewayOp::Read(_) | GatewayOp::TxRead { waits_for_locks: false, .. }
-        );
+        let waits_for_locks =
+            !matches!(o.operation, GatewayOp::Read(_) | GatewayOp::TxRead { waits_for_locks: false, .. });
         // The queue must stay in order. Behind the distant timeout of a long poll, every ordinary one would
         // have to go into `wakeups`, and would wake the node even after its operation has ended.
         let is_ordinary = wake_at <= ctx.now + ctx.config.attempt_timeout;
@@ -270,10 +262,10 @@ impl Gateway {
                 let value_bytes_max = ring::to_u64(*value_bytes_max);
                 PartitionOp::Reserve(ReservingRead { key: key.clone(), value_bytes_max, turn: *turn })
             }
-            GatewayOp::TxRead { key, value_bytes_max, .. } if ctx.ring_has(Capability::SharedLocks) => {
+            GatewayOp::TxRead { key, value_bytes_max, .. } => {
                 PartitionOp::TxReadUpTo(key.clone(), ring::to_u64(*value_bytes_max))
             }
-            GatewayOp::Read(key) | GatewayOp::TxRead { key, .. } => PartitionOp::Read(key.clone()),
+            GatewayOp::Read(key) => PartitionOp::Read(key.clone()),
             GatewayOp::TxStatus(tx) => PartitionOp::TxStatus(*tx),
             GatewayOp::CommitStatus(id) => PartitionOp::CommitStatus(*id),
             GatewayOp::Point(read) => PartitionOp::Point(read.clone()),
@@ -293,7 +285,7 @@ impl Gateway {
                     Opening::Named(name) => PartitionOp::OpenNamedSession(name),
                 }
             }
-            GatewayOp::Execute(action) | GatewayOp::TryExecute(action) => {
+            GatewayOp::Execute(action) => {
                 let action = action.clone();
                 // A write that has its number must go on, since the acknowledgements may be waiting for it.
                 if needs_seq && self.is_held_back(ctx, session.partition) {

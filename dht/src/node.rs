@@ -67,7 +67,7 @@ use messages::api::backup::{BackupError, BackupRequest};
 use messages::api::{AddressReport, Effect, Failure, Phase, Reply, Request, RequestId, TxRequest};
 use messages::collections::Query;
 use messages::commit::PointRequest;
-use messages::compat::{Capability, Level, Protocol};
+use messages::compat::{Level, Protocol};
 use messages::cut::ClientSnapshotRequest;
 use messages::find::FindQuery;
 use messages::key_watch::KeyWatch;
@@ -157,11 +157,8 @@ impl DhtNode {
             dead_probe_interval: config.rejoin_probe_interval,
             ..DetectorConfig::default()
         };
-        let protocol = config.peer_protocol_max;
-        let profile = protocol
-            .has(Capability::Profiles)
-            .then(|| Arc::new(config.profile(me.id, config.feature_level_max())));
-        let leadership = protocol.has(Capability::LeadershipReports).then(Arc::default);
+        let profile = Some(Arc::new(config.profile(me.id, config.feature_level_max())));
+        let leadership = Some(Arc::default());
         let info = MemberInfo { client_addr, profile, leadership, ..MemberInfo::new(me) };
         let members = Members::new(detector, info, rng.next_u64());
         // Invalid settings are rejected where they are parsed. Here they fall back to the defaults.
@@ -311,9 +308,6 @@ impl DhtNode {
     /// Returns true if a message from this ring is to be dropped. The sender is greeted if it has to learn why.
     fn should_drop(&mut self, from: NodeRef, message: &Message) -> bool {
         let ctx = &mut self.ctx;
-        if ctx.ring_has(Capability::Greetings) && ctx.peers.is_legacy(from.id) {
-            return true;
-        }
         let is_dropped = ctx.peers.retired.contains(&from.id)
             || (ctx.is_ungreeted(from.id) || greetings::is_displaced(ctx, from))
                 && !matches!(message, Message::Greeting(_));
@@ -326,10 +320,7 @@ impl DhtNode {
 
     /// Records the protocol version that a handshake with `peer` has negotiated.
     pub fn handle_peer_protocol(&mut self, peer: NodeRef, protocol: Protocol) {
-        if let Some(forgotten) = self.ctx.peers.set_protocol(peer.id, protocol) {
-            self.ctx.process.set_takes_partial_promises(forgotten, true);
-        }
-        self.ctx.process.set_takes_partial_promises(peer.id, protocol.has(Capability::PartialPromises));
+        self.ctx.peers.set_protocol(peer.id, protocol);
     }
 
     /// Handles a request from a client or from the server process.
@@ -619,15 +610,10 @@ impl DhtNode {
     }
 
     fn begin_edit(&mut self, id: RequestId, collection: Key, mut edit: CollectionEdit) {
-        if let CollectionEdit::GrantForKeys { lease, ttl_s } = edit
-            && !self.ctx.ring_has(Capability::LeasesForKeys)
-        {
-            edit = CollectionEdit::Grant { lease, ttl_s };
+        if let Some(txn) = edit.txn_mut() {
+            limits::adapt_txn(&self.ctx, txn);
         }
-        let too_new = edit.txn_mut().and_then(|txn| limits::adapt_txn(&self.ctx, txn));
-        let invalid = too_new
-            .or_else(|| limits::check_edit(&self.ctx.config, &collection, Some(&edit)))
-            .or_else(|| limits::check_collection_level(self.ctx.peers.feature_level, &collection));
+        let invalid = limits::check_edit(&self.ctx.config, &collection, Some(&edit));
         if invalid.is_none() && edit.txn().is_some_and(Txn::reads_back_too_much) {
             return self.ctx.reply(id, Reply::Edited(Box::new(Err(StoreError::TooLarge))));
         }
@@ -635,13 +621,11 @@ impl DhtNode {
         self.rates.count(&collection);
         if let Some(txn) = edit.txn_mut()
             && txn.is_read_only()
-            && self.ctx.ring_has(Capability::ReadOnlyTxns)
         {
             let query = Query::Txn(Box::new(core::mem::take(txn)));
             return self.begin_operation(id, invalid, partition, GatewayOp::Query(collection, query));
-        } else if self.ctx.ring_has(Capability::LiveKeyLimits) {
-            edit.ignore_deleted_keys();
         }
+        edit.ignore_deleted_keys();
         self.begin_operation(id, invalid, partition, GatewayOp::Execute(Action::Edit { collection, edit }));
     }
 
@@ -697,9 +681,7 @@ impl DhtNode {
     }
 
     fn begin_snapshot_step(&mut self, id: RequestId, request: ClientSnapshotRequest) {
-        let is_too_new =
-            matches!(request, ClientSnapshotRequest::Open { .. }) && !self.ctx.all_have(Capability::Sweeps);
-        match self.not_ready().or(is_too_new.then_some(Failure::UpgradeNotFinished)) {
+        match self.not_ready() {
             None => self.cuts.on_request(&mut self.ctx, id, request),
             Some(failure) => self.ctx.reply(id, Reply::Failed(failure)),
         }
@@ -713,8 +695,7 @@ impl DhtNode {
     }
 
     fn begin_key_watch(&mut self, id: RequestId, watch: KeyWatch) {
-        let is_too_new = !self.ctx.all_have(Capability::Documents);
-        match self.not_ready().or(is_too_new.then_some(Failure::UpgradeNotFinished)) {
+        match self.not_ready() {
             None => self.subscriber.begin(&mut self.ctx, &self.replicas, id, watch),
             Some(failure) => self.ctx.reply(id, Reply::Failed(failure)),
         }

@@ -87,14 +87,13 @@ impl Peers {
         !self.protocol(id).has(Capability::Greetings)
     }
 
-    /// Records the result of a handshake. A durable node keeps its id when it is upgraded or rolled back. Returns the node that was forgotten to make room, if any.
-    pub(crate) fn set_protocol(&mut self, id: NodeId, protocol: Protocol) -> Option<NodeId> {
+    /// Records the result of a handshake. A durable node keeps its id when it is upgraded or rolled back.
+    pub(crate) fn set_protocol(&mut self, id: NodeId, protocol: Protocol) {
         if protocol == Protocol::NEWEST {
             self.older.remove(&id);
         } else if self.older.insert(id, protocol).is_none() && self.older.len() > OLDER_PEERS_MAX {
-            return self.older.pop_first().map(|(id, _)| id);
+            self.older.pop_first();
         }
-        None
     }
 
     pub(crate) fn report(&self, id: NodeId) -> Option<&PeerReport> {

@@ -10,7 +10,7 @@ use messages::keys::KeyQuery;
 use messages::sweep::SweepTarget;
 use ring::PartitionId;
 use store::backup::BackupEntry;
-use store::collection::{CompareOperand, KeyRange, Op, Txn};
+use store::collection::{KeyRange, Op, Txn};
 use store::{Change, CollectionEdit, Key, REMOVED_ITEMS_MAX, Value};
 
 /// The command for a client's change of a plain key, at the ring's feature level.
@@ -19,19 +19,10 @@ pub(crate) fn adapt_change(ctx: &Context, change: Change) -> Change {
     if ctx.ring_has(Capability::SafeUpdates) { change.into_safe_update() } else { change }
 }
 
-/// Gives a transaction's updates this node's limit, and lowers its comparisons to the ring's feature level. Returns the reason to
-/// reject it, if there is one.
-pub(crate) fn adapt_txn(ctx: &Context, txn: &mut Txn) -> Option<Failure> {
-    let is_current = ctx.ring_has(Capability::CollectionUpdates);
-    if !is_current {
-        for compare in &mut txn.compares {
-            if let CompareOperand::Text { text, .. } = &compare.target {
-                compare.target = CompareOperand::Value(text.clone());
-            }
-        }
-    }
+/// Gives a transaction's updates this node's limit, and their form at the ring's feature level.
+pub(crate) fn adapt_txn(ctx: &Context, txn: &mut Txn) {
     for op in txn.success.iter_mut().chain(&mut txn.failure) {
-        let failure = match op {
+        match op {
             Op::Update(update) => {
                 // The limit travels in the entry, because replicas with different settings must agree.
                 update.value_bytes_max = update.value_bytes_max.min(ring::to_u64(ctx.config.value_bytes_max));
@@ -39,16 +30,11 @@ pub(crate) fn adapt_txn(ctx: &Context, txn: &mut Txn) -> Option<Failure> {
                 if matches!(update.change, Change::AddOnNumber { .. }) {
                     update.change = adapt_change(ctx, update.change.clone());
                 }
-                (!is_current).then_some(Failure::UpgradeNotFinished)
             }
             Op::Txn(nested) => adapt_txn(ctx, nested),
-            Op::Range(_) | Op::Put(_) | Op::Delete { .. } => None,
-        };
-        if failure.is_some() {
-            return failure;
+            Op::Range(_) | Op::Put(_) | Op::Delete { .. } => {}
         }
     }
-    None
 }
 
 /// The partition of a find, or the reason to reject it.
@@ -59,8 +45,7 @@ pub(crate) fn check_find(ctx: &Context, query: &FindQuery) -> Result<PartitionId
     };
     let failure = key_too_long(&ctx.config, &query.span.from)
         .or_else(|| check(&ctx.config, query.collection()?, None))
-        .or((!ctx.partitions.contains(partition)).then_some(Failure::NotReady { phase: ctx.phase }))
-        .or_else(|| (!ctx.all_have(Capability::Documents)).then_some(Failure::UpgradeNotFinished));
+        .or((!ctx.partitions.contains(partition)).then_some(Failure::NotReady { phase: ctx.phase }));
     failure.map_or(Ok(partition), Err)
 }
 
@@ -68,9 +53,6 @@ pub(crate) fn check_find(ctx: &Context, query: &FindQuery) -> Result<PartitionId
 pub(crate) fn check_sweep(ctx: &Context, target: &SweepTarget) -> Option<Failure> {
     let config = &ctx.config;
     match target {
-        SweepTarget::ReverseListing { .. } if !ctx.all_have(target.capability()) => {
-            Some(Failure::UpgradeNotFinished)
-        }
         SweepTarget::Listing { prefix, after } | SweepTarget::ReverseListing { prefix, after } => {
             check(config, prefix, None).or_else(|| key_too_long(config, after.as_ref()?))
         }
@@ -106,9 +88,7 @@ pub(crate) fn check_edit(
 
 /// The reason to reject a query of this collection, if there is one.
 pub(crate) fn check_query(ctx: &Context, collection: &Key, query: &Query) -> Option<Failure> {
-    let is_too_new = matches!(query, Query::Summary) && !ctx.all_have(Capability::CollectionSummaries)
-        || matches!(query, Query::Versions(..)) && !ctx.all_have(Capability::Documents)
-        || matches!(query, Query::JointRevisions(_)) && !ctx.ring_has(Capability::JointRevisions);
+    let is_too_new = matches!(query, Query::JointRevisions(_)) && !ctx.ring_has(Capability::JointRevisions);
     check(&ctx.config, collection, None).or(is_too_new.then_some(Failure::UpgradeNotFinished))
 }
 
@@ -151,20 +131,13 @@ pub(crate) fn check_feature_level(level: Level, change: &Change) -> Option<Failu
     (!level.includes(change.level_min())).then_some(Failure::UpgradeNotFinished)
 }
 
-/// The reason to reject an edit of a collection that not every node of a ring at this feature level keeps apart from clients' data.
-pub(crate) fn check_collection_level(level: Level, collection: &Key) -> Option<Failure> {
-    (!level.has(Capability::RingCollection) && collection.is_ring_collection())
-        .then_some(Failure::UpgradeNotFinished)
-}
-
 /// The partition of a query of plain keys, or the reason to reject it.
 pub(crate) fn check_key_query(ctx: &Context, query: &KeyQuery) -> Result<PartitionId, Failure> {
     let (partition, after) = query.page_start().unwrap_or_else(|| (ctx.partition(query.prefix()), None));
     let failure = check(&ctx.config, query.prefix(), None)
         .or_else(|| key_too_long(&ctx.config, after?))
         // The caller has counted the partitions of a ring that this node is no longer in.
-        .or((!ctx.partitions.contains(partition)).then_some(Failure::NotReady { phase: ctx.phase }))
-        .or_else(|| (!ctx.all_have(query.capability())).then_some(Failure::UpgradeNotFinished));
+        .or((!ctx.partitions.contains(partition)).then_some(Failure::NotReady { phase: ctx.phase }));
     failure.map_or(Ok(partition), Err)
 }
 

@@ -1,6 +1,6 @@
 //! Opens the gateway's client sessions.
 //!
-//! From feature level 5 on, a write that finds no session names one, and travels right behind its opening. A transaction opens its
+//! A write that finds no session names one, and travels right behind its opening. A transaction opens its
 //! sessions ahead of its writes, and lets the partitions choose their IDs, which are shorter.
 //!
 //! For example, a gateway's first write to a partition sends `OpenNamedSession` and the write together, which
@@ -17,7 +17,6 @@
 use super::sessions::Opening;
 use super::{Gateway, GatewayOp, OperationResult, SessionKey, Waiter};
 use crate::context::Context;
-use messages::compat::Capability;
 use messages::message::AttemptResult;
 use rand_core::RngCore;
 use store::{CommandResult, SessionName, SessionSeq};
@@ -48,7 +47,7 @@ impl Gateway {
         let session = self.sessions.get(key);
         let awaits_confirmation = !session.is_usable() && o.operation.is_commit_with_id();
         if o.seq.is_none() && !awaits_confirmation {
-            if session.needs_name() && ctx.ring_has(Capability::NamedSessions) {
+            if session.needs_name() {
                 let generation = self.generation_floor.saturating_add(1);
                 session.set_name(SessionName {
                     session: ctx.rng.next_u64(),

@@ -50,11 +50,11 @@ pub(crate) enum Waiter {
 #[derive(Clone, Debug)]
 pub(crate) enum GatewayOp {
     Read(Key),
-    /// Like `Read`, with a read point from feature level 4 on. It may wait for the decision about a write intent.
+    /// Like `Read`, with a read point. It may wait for the decision about a write intent.
     TxRead {
         key: Key,
         waits_for_locks: bool,
-        /// A leader that can do so omits a larger value.
+        /// The leader omits a larger value.
         value_bytes_max: usize,
         /// If set, the read reserves the key.
         turn: Option<Turn>,
@@ -74,8 +74,6 @@ pub(crate) enum GatewayOp {
     OpenSession(Opening),
     /// Apply an action at most once.
     Execute(Action),
-    /// Like `Execute`, but fails instead of waiting for a transaction's lock.
-    TryExecute(Action),
     /// Like `Execute`, with a sequence number that was reserved earlier.
     ExecuteWithSeq(SessionSeq, Action),
     /// A step of a backup, at the given node or else at the leader.
@@ -86,9 +84,7 @@ impl GatewayOp {
     /// The action that it applies, if any.
     pub(super) fn action(&self) -> Option<&Action> {
         match self {
-            GatewayOp::Execute(action)
-            | GatewayOp::TryExecute(action)
-            | GatewayOp::ExecuteWithSeq(_, action) => Some(action),
+            GatewayOp::Execute(action) | GatewayOp::ExecuteWithSeq(_, action) => Some(action),
             GatewayOp::Read(_)
             | GatewayOp::TxRead { .. }
             | GatewayOp::TxStatus(_)

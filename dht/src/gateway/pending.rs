@@ -5,7 +5,6 @@ use crate::context::Context;
 use crate::context::timing::Timing;
 use core::time::Duration;
 use messages::collections::Query;
-use messages::compat::Capability;
 use messages::link::{Class, Lane, PAYLOAD_BYTES_MIN};
 use messages::message::{PartitionOp, Rejection, WriteProbe};
 use messages::trace::Trace;
@@ -99,10 +98,7 @@ impl PendingOperation {
         }
         // A leader's request holds for one attempt, which may be lost in turn.
         let wanted_by = self.wanted_by.take();
-        let probes = wanted_by != Some(target)
-            && target != ctx.me.id
-            && self.is_probed(ctx)
-            && ctx.peer_has(target, Capability::FlowControl);
+        let probes = wanted_by != Some(target) && target != ctx.me.id && self.is_probed(ctx);
         if probes {
             *op = PartitionOp::Probe(WriteProbe { seq, size_bytes: ring::to_u64(self.size) });
         }

@@ -6,11 +6,10 @@ use crate::replication::Replicas;
 use messages::api::{Denial, Failure, Reply, TxOutcome, TxRequest, TxResponse};
 use messages::commit::CommitPoint;
 use messages::compat::Capability;
-use messages::tx::WriteTtl;
 use std::collections::BTreeSet;
 use store::collection::Txn;
 use store::transaction::once::{CollectionDenial, CollectionPart, Guard};
-use store::{Change, CollectionEdit, Key, StoreError};
+use store::{CollectionEdit, Key, StoreError};
 
 /// The reason to reject a call, if there is one.
 pub(super) fn check(ctx: &Context, request: &TxRequest) -> Option<Failure> {
@@ -34,18 +33,14 @@ pub(super) fn check(ctx: &Context, request: &TxRequest) -> Option<Failure> {
     if keys > keys_max {
         keys = request.keys().collect::<BTreeSet<_>>().len();
     }
-    check_level(ctx, request).or((keys > keys_max).then_some(Failure::TooManyKeys { keys, keys_max }))
+    let mut changes = request.steps.iter().filter_map(|step| step.change.as_ref());
+    let too_new = changes.find_map(|change| limits::check_feature_level(ctx.peers.feature_level, change));
+    too_new.or((keys > keys_max).then_some(Failure::TooManyKeys { keys, keys_max }))
 }
 
 /// Gives a commit with a point what its client has left to the gateway. Returns the reply that rejects it, if there is one.
 pub(super) fn complete_commit(ctx: &Context, request: &mut TxRequest) -> Option<Reply> {
     let point = request.once.as_ref()?.point;
-    if !ctx.ring_has(Capability::CommitPoints) {
-        // Only a node that knows the level gives out points, or lets a log stand for one. This node soon will, so a retry helps.
-        let ring = point.map(|point| point.ring).or(request.log.trailer.ring);
-        let is_imminent = ring.is_some() && ring == ctx.ring;
-        return Some(Reply::Failed(if is_imminent { Failure::Busy } else { Failure::UpgradeNotFinished }));
-    }
     let Some(point) = point.or_else(|| point_of_log(ctx, request)) else {
         return Some(Reply::Failed(Failure::PointUnfit));
     };
@@ -85,15 +80,15 @@ fn point_of_log(ctx: &Context, request: &TxRequest) -> Option<CommitPoint> {
 fn complete_collection(ctx: &Context, part: &mut CollectionPart) -> Option<Reply> {
     let config = &ctx.config;
     let (keys, keys_max) = (part.reads.len(), config.transaction_keys_max);
-    let too_new =
-        part.edit.as_mut().and_then(CollectionEdit::txn_mut).and_then(|txn| limits::adapt_txn(ctx, txn));
+    if let Some(txn) = part.edit.as_mut().and_then(CollectionEdit::txn_mut) {
+        limits::adapt_txn(ctx, txn);
+    }
     let guarded = part
         .guards
         .iter()
         .filter_map(|guard| if let Guard::Lock { key, .. } = guard { Some(key) } else { None });
     let mut named = part.reads.iter().map(|(key, _)| key).chain(guarded);
-    let failure = too_new
-        .or_else(|| limits::check_edit(config, &part.name, part.edit.as_ref()))
+    let failure = limits::check_edit(config, &part.name, part.edit.as_ref())
         .or(part.name.is_ring_collection().then_some(Failure::KeyReserved))
         .or((keys > keys_max).then_some(Failure::TooManyKeys { keys, keys_max }))
         .or_else(|| named.find_map(|key| limits::key_too_long(config, key)));
@@ -105,47 +100,6 @@ fn complete_collection(ctx: &Context, part: &mut CollectionPart) -> Option<Reply
     // This depends on the request alone, so no node runs any sending of it.
     let too_large = TxOutcome::Denied(Denial::Collection(CollectionDenial::Refused(StoreError::TooLarge)));
     edit.txn().is_some_and(Txn::reads_back_too_much).then(|| TxResponse::ended(too_large).into())
-}
-
-/// What the ring needs for this change to be a step of a transaction. The first commit protocol cannot write a TTL.
-fn step_capability(change: &Change) -> Option<Capability> {
-    match change {
-        Change::PutFor { .. } | Change::Patch { .. } => Some(Capability::SharedLocks),
-        Change::SetTtl { .. } | Change::KeepingTtl(_) => Some(Capability::TtlChanges),
-        Change::Increment { .. } => Some(Capability::SafeUpdates),
-        Change::Put { .. }
-        | Change::Delete { .. }
-        | Change::TestAndSet { .. }
-        | Change::AddOnNumber { .. }
-        | Change::AddOnNumberFor { .. }
-        | Change::AddDelOnList { .. } => None,
-    }
-}
-
-/// The reason to reject a call that needs a higher feature level than this node knows of, if there is one.
-fn check_level(ctx: &Context, request: &TxRequest) -> Option<Failure> {
-    let trailer = &request.log.trailer;
-    let needed = || request.steps.iter().filter_map(|step| step_capability(step.change.as_ref()?));
-    // A lack of shared locks is judged below, because this node may be about to learn their level.
-    if needed().any(|capability| capability != Capability::SharedLocks && !ctx.ring_has(capability)) {
-        return Some(Failure::UpgradeNotFinished);
-    }
-    if !ctx.ring_has(Capability::TtlChanges) && trailer.ttls.values().any(|ttl| *ttl == WriteTtl::Keep) {
-        // The node that wrote this log knows the level already. This node soon will, so a retry helps.
-        return Some(Failure::Busy);
-    }
-    // The log of another ring says nothing about this ring's level. The coordinator rejects it.
-    if ctx.ring_has(Capability::SharedLocks) || trailer.ring.is_some_and(|ring| Some(ring) != ctx.ring) {
-        None
-    } else if !trailer.read_points.is_empty() || !trailer.ttls.is_empty() {
-        // This node is about to learn the level. Until then it would record an id whose expiry leaves no trace.
-        Some(Failure::Busy)
-    } else if needed().any(|capability| capability == Capability::SharedLocks) {
-        Some(Failure::UpgradeNotFinished)
-    } else {
-        // A node of an earlier release would answer the repetition of such a commit with "not applied".
-        (request.op.is_some() && request.has_new_keys()).then_some(Failure::KeyNotInLog)
-    }
 }
 
 /// The keys of a commit's log that a local replica shows to have changed. Such a commit need not take any lock.

@@ -41,7 +41,7 @@ use core::time::Duration;
 use fetching::{Fetch, Fetched};
 use messages::api::{Failure, Reply, TxOutcome, TxRequest, TxResponse};
 use messages::commit::CommitPoint;
-use messages::compat::{Capability, Level};
+use messages::compat::Level;
 use messages::tx::{Turn, TxLog};
 use messages::tx_report::TxPhase;
 use plan::Participant;
@@ -129,8 +129,6 @@ pub(super) struct Coordinator {
     partitions: Partitions,
     ring: Option<RingId>,
     level: Level,
-    /// Whether the ring is below feature level 4, and so has only exclusive locks without an age.
-    is_legacy: bool,
     value_bytes_max: usize,
     /// The size limit of the keys and values in one partition, which travel in one entry.
     participant_bytes_max: usize,
@@ -145,7 +143,6 @@ pub(super) struct Coordinator {
     results: Option<Vec<Reply>>,
     /// The current round, if it is one of reads.
     fetch: Option<Fetch>,
-    validation_rounds: u32,
     /// The keys to report if a repeated commit turns out not to be applied.
     conflict_keys: Vec<Key>,
     participants: Vec<Participant>,
@@ -172,7 +169,6 @@ impl Coordinator {
             partitions: ctx.partitions,
             ring: ctx.ring,
             level: ctx.peers.feature_level,
-            is_legacy: !ctx.ring_has(Capability::SharedLocks),
             value_bytes_max: ctx.config.value_bytes_max,
             participant_bytes_max: ctx.config.payload_bytes_max(),
             large_bytes_min: ctx.config.large_bytes_min(),
@@ -182,7 +178,6 @@ impl Coordinator {
             round_len: 0,
             results: None,
             fetch: None,
-            validation_rounds: 0,
             conflict_keys: Vec::new(),
             participants: Vec::new(),
             decider: PartitionId(0),
@@ -230,14 +225,10 @@ impl Coordinator {
         } else if self.needs_consistent_reads() {
             // Locks are log entries, which pay only where two rounds of reads would hardly agree. A single
             // read is consistent by itself.
-            return !self.is_legacy
-                && (request.conflicts > 0 || self.call.is_contended)
-                && request.steps.len() > 1;
+            return (request.conflicts > 0 || self.call.is_contended) && request.steps.len() > 1;
         }
-        let is_retried = request.conflicts > 0 && request.log.entries.is_empty();
         let can_commit = request.commit && request.log.failed.is_none();
-        // Legacy locks that wait are taken one partition at a time, so only a retry accepts that cost.
-        can_commit && request.may_write() && request.has_new_keys() && (!self.is_legacy || is_retried)
+        can_commit && request.may_write() && request.has_new_keys()
     }
 
     pub(super) fn poll_output(&mut self) -> Option<CoordinatorOutput> {
@@ -365,9 +356,6 @@ impl Coordinator {
             // The cause may be that the commit has succeeded before.
             self.conflict_keys = keys;
             self.resolve();
-        } else if self.is_legacy && self.call.request.log.entries.is_empty() {
-            // Only this attempt has seen the outdated values, so another one can read them again.
-            self.retry(keys);
         } else {
             self.deny(conflict(keys), sendings);
             self.unlock();
@@ -376,7 +364,7 @@ impl Coordinator {
 
     /// Ends an attempt that was aborted, or that has waited too long for these keys.
     fn on_interrupted(&mut self, keys: Vec<Key>) {
-        if self.is_legacy || self.is_repetition() {
+        if self.is_repetition() {
             self.on_conflict(keys, OtherSendings::MayStillCommit)
         } else {
             // No key is known to have changed, so the same log can still commit.

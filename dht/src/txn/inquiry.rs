@@ -22,7 +22,6 @@ use super::results::{applied, not_applied};
 use crate::context::Context;
 use crate::gateway::{Gateway, GatewayOp, OperationResult, Waiter};
 use messages::api::{Failure, Reply, TxOutcome, TxResponse};
-use messages::compat::Capability;
 use messages::message::AttemptResult;
 use ring::PartitionId;
 use std::collections::BTreeSet;
@@ -56,11 +55,10 @@ impl Inquiry {
     /// Asks the partitions on behalf of a job.
     pub(super) fn begin(&self, ctx: &mut Context, gateway: &mut Gateway, job: u64) {
         // `Action::Resolve` fences the id for as long as it is kept. `Action::Fence` would last longer, but
-        // makes the partition's slow transactions conflict. A leader of an earlier release cannot read an
-        // id, and gets the entry too.
+        // makes the partition's slow transactions conflict.
         let operation = match self.question {
-            Question::LookUp(id) if ctx.all_have(Capability::TxQueries) => GatewayOp::CommitStatus(id),
-            Question::LookUp(op) | Question::Fence(op) => GatewayOp::Execute(Action::Resolve { op }),
+            Question::LookUp(id) => GatewayOp::CommitStatus(id),
+            Question::Fence(op) => GatewayOp::Execute(Action::Resolve { op }),
             Question::FenceOnce(ticket) => GatewayOp::Execute(Action::FenceOnce(ticket)),
         };
         for partition in &self.deciders {

@@ -8,7 +8,6 @@ use crate::gateway::{GatewayOp, OperationResult, limits};
 use core::time::Duration;
 use messages::api::{Failure, Reply};
 use messages::commit::{CommitPoint, ItemReservation, PointRead, PointRequest};
-use messages::compat::Capability;
 use messages::message::AttemptResult;
 use ring::PartitionId;
 
@@ -17,22 +16,16 @@ const LIFETIME_DIVISOR: u32 = 6;
 /// A large commit is expected to arrive at this rate, which is half of that of the slowest supported link.
 const COMMIT_BYTES_PER_MS: u64 = 128;
 
-/// For how long clients should use a point for new commits. Zero if the ring has no such commits yet.
+/// For how long clients should use a point for new commits.
 pub(super) fn lifetime(ctx: &Context) -> Duration {
-    if ctx.ring_has(Capability::CommitPoints) {
-        ctx.config.commit_id_retention / LIFETIME_DIVISOR
-    } else {
-        Duration::ZERO
-    }
+    ctx.config.commit_id_retention / LIFETIME_DIVISOR
 }
 
 /// The reason to reject a request for a point, if there is one.
 pub(crate) fn check(ctx: &Context, request: &PointRequest) -> Option<Failure> {
     let (config, keys) = (&ctx.config, request.reserved_keys.len());
     let keys_max = config.transaction_keys_max;
-    (!ctx.ring_has(Capability::CommitPoints))
-        .then_some(Failure::UpgradeNotFinished)
-        .or_else(|| limits::check(config, &request.decider, None))
+    limits::check(config, &request.decider, None)
         .or((keys > keys_max).then_some(Failure::TooManyKeys { keys, keys_max }))
         .or_else(|| request.reserved_keys.iter().find_map(|key| limits::key_too_long(config, key)))
 }

@@ -6,7 +6,6 @@ use crate::context::Context;
 use crate::gateway::Gateway;
 use core::time::Duration;
 use messages::api::TxRequest;
-use messages::compat::Capability;
 use messages::message::Message;
 use messages::tx::{Turn, TurnEnd};
 use ring::{NodeRef, PartitionId};
@@ -24,7 +23,7 @@ const TURN_ROUNDS: u32 = 16;
 
 /// The turn of a call that reserves keys. `clock_us` is its arrival by the coordinators' clock.
 pub(super) fn turn(ctx: &Context, request: &TxRequest, clock_us: u64) -> Option<Turn> {
-    if request.reserved_keys.is_empty() || !ctx.ring_has(Capability::Reservations) {
+    if request.reserved_keys.is_empty() {
         return None;
     }
     let turn = new_turn(ctx, request.keys_len(), request.conflicts, clock_us);
@@ -55,10 +54,6 @@ pub(super) fn release(ctx: &mut Context, gateway: &Gateway, request: &TxRequest,
     }
     let started_us = request.log.trailer.started_us.or(turn.map(|turn| turn.started_us));
     let Some(started_us) = started_us else { return };
-    // The age may come from the client's log, while this node does not know the feature level yet.
-    if !ctx.ring_has(Capability::Reservations) {
-        return;
-    }
     // The second list overwrites the first, so one written key makes it a writer in that partition.
     let mut ends = BTreeMap::new();
     ends.extend(request.keys().map(|key| (ctx.partition(key), TurnEnd::Reader)));

@@ -2,7 +2,6 @@
 //!
 //! Invariant: locks are released only when the decision is known, or if none was proposed.
 
-use super::plan::legacy_keys;
 use super::{Coordinator, CoordinatorOutput, Operations, Round, Stage, applied, not_applied};
 use crate::gateway::{GatewayOp, OperationResult};
 use messages::api::{Failure, Reply, TxOutcome};
@@ -40,20 +39,12 @@ impl Coordinator {
         let (op, is_repeated) = (self.call.request.op, self.call.request.is_retry);
         let keys = self.participants[self.decider_index()].keys.clone();
         let participants = self.participants.iter().map(|p| p.id).collect();
-        let action = match (self.ticket(), self.is_legacy, self.tx) {
-            (Some(ticket), ..) => self.conclusion_once(ticket, participants, self.accesses(keys)),
-            (None, true, None) => Action::Commit { keys: legacy_keys(keys), op },
-            (None, true, Some(_)) => Action::Decide { participants, op },
-            (None, false, tx) => {
-                let ticket =
-                    op.map(|id| CommitTicket { id, read: self.read_point(self.decider), is_repeated });
-                Action::Conclude(Box::new(Conclusion {
-                    tx,
-                    participants,
-                    ticket,
-                    accesses: self.accesses(keys),
-                }))
-            }
+        let accesses = self.accesses(keys);
+        let action = if let Some(ticket) = self.ticket() {
+            self.conclusion_once(ticket, participants, accesses)
+        } else {
+            let ticket = op.map(|id| CommitTicket { id, read: self.read_point(self.decider), is_repeated });
+            Action::Conclude(Box::new(Conclusion { tx: self.tx, participants, ticket, accesses }))
         };
         let operation = match self.tx {
             // The transaction's id is the sequence number of its decision. The gateway fills in
@@ -78,13 +69,6 @@ impl Coordinator {
             }
             OperationResult::Answered(AttemptResult::Applied(CommandResult::Forgotten)) => {
                 return Err(Failure::CommitUnknown);
-            }
-            OperationResult::Answered(AttemptResult::Applied(CommandResult::Done { version, .. })) => {
-                // A legacy commit's versions come from its locks, or from this entry if it has none.
-                if self.tx.is_none() {
-                    self.record_answer(index, version, &[]);
-                }
-                self.on_committed();
             }
             OperationResult::Answered(AttemptResult::Applied(CommandResult::Committed)) => {
                 self.on_committed_earlier()

@@ -9,7 +9,7 @@
 //!
 //! Invariants:
 //! 1. At most [`READS_IN_FLIGHT_MAX`] reads are in flight, and none is begun after one has failed.
-//! 2. A value is kept only if a step needs it. One that a leader sends despite the limit is charged when it arrives.
+//! 2. A value is kept only if a step needs it.
 
 use super::{Coordinator, CoordinatorOutput, Stage, not_applied};
 use crate::gateway::{GatewayOp, OperationResult};
@@ -65,20 +65,8 @@ impl Fetch {
                 return self.omitted.push(index);
             }
             KeyState::without_value(version)
-        } else if let OperationResult::Answered(
-            AttemptResult::Read { version, value } | AttemptResult::TxRead { version, value, .. },
-        ) = result
-        {
-            let size_bytes = value.as_ref().map_or(0, |value| value.as_bytes().len());
-            if size_bytes <= read.value_bytes_max {
-                KeyState::of(version, value)
-            } else if read.value_bytes_max == 0 {
-                KeyState::without_value(version)
-            } else {
-                // A leader of an earlier release ignores the limit.
-                self.large_bytes = self.large_bytes.saturating_add(size_bytes);
-                KeyState::of(version, value)
-            }
+        } else if let OperationResult::Answered(AttemptResult::TxRead { version, value, .. }) = result {
+            KeyState::of(version, value)
         } else {
             return self.fail(not_applied(&result));
         };
@@ -96,11 +84,11 @@ impl Fetch {
 impl Coordinator {
     /// Starts a round of reads.
     pub(super) fn read(&mut self, stage: Stage, keys: Vec<Key>) {
-        // A validation needs no values, unless it replaces the first round of a reader that will not take locks yet.
+        // A validation needs no values.
         let needs_values = self.results.is_none()
             && !keys.is_empty()
             && stage != Stage::Rereading
-            && (stage != Stage::Validating || self.is_legacy);
+            && stage != Stage::Validating;
         let mut is_wanted = BTreeMap::new();
         if needs_values {
             // The first step on a key decides, because later ones see what it has read or written.

@@ -2,10 +2,8 @@
 //!
 //! Usually that takes one round. If a partition cannot compute its intents, the coordinator also locks the decision
 //! partition, reads the missing values, executes the steps and sends the intents.
-//!
-//! Invariant: below feature level 4, a transaction that waits for locks takes them in ascending partition order.
 
-use super::plan::{Participant, legacy_keys};
+use super::plan::Participant;
 use super::{Coordinator, CoordinatorOutput, Fetched, Operations, Round, Stage, applied, not_applied};
 use crate::gateway::{GatewayOp, OperationResult};
 use messages::api::Failure;
@@ -21,9 +19,6 @@ impl Coordinator {
         if let Err(failure) = self.plan() {
             return self.fail(failure);
         }
-        // The legacy `Decide` carries no keys, and the legacy `Commit` evaluates no steps. So only a commit
-        // within one partition whose writes are known does without locks.
-        self.call.locks_decider |= self.is_legacy && (self.participants.len() > 1 || self.results.is_none());
         if !self.participants.iter().any(|p| self.needs_locks(p)) {
             self.decide();
         } else if !self.call.overwritten.is_empty() {
@@ -55,29 +50,20 @@ impl Coordinator {
         self.request_locks();
     }
 
-    /// An undecided transaction whose locks have an age, and the partitions that may have them.
+    /// An undecided transaction, and the partitions that may have its locks.
     pub(in crate::txn) fn held_locks(&self) -> Option<(TxId, impl Iterator<Item = PartitionId>)> {
         let tx = self.tx?;
-        if self.is_legacy || self.phase().is_none() {
-            return None;
-        }
+        self.phase()?;
         Some((tx, self.participants.iter().filter(|p| p.may_hold_locks).map(|p| p.id)))
     }
 
     fn request_locks(&mut self) {
-        // Legacy locks have no age that could break a deadlock, so those that wait are taken one by one.
-        // Those that do not wait begin with a single partition after a conflict. Otherwise each contender
-        // would get some of the locks, and all would give up.
-        let is_first = self.participants.iter().all(|p| !p.may_hold_locks);
-        let takes_one =
-            self.is_legacy && (self.results.is_none() || is_first && self.call.request.conflicts > 0);
         let unlocked = self.participants.iter().enumerate().filter(|(_, p)| self.needs_locks(p));
         // Keys that were not read cannot conflict, so they stay free for others while large values are sent.
-        let is_large = |p: &Participant| !self.is_legacy && p.size_bytes() >= self.large_bytes_min;
+        let is_large = |p: &Participant| p.size_bytes() >= self.large_bytes_min;
         let has_large = unlocked.clone().any(|(_, p)| is_large(p));
         let mut requests: Operations = unlocked
             .filter(|(_, p)| !has_large || is_large(p) || p.keys.iter().any(|k| k.seen != ObservedState::Any))
-            .take(if takes_one { 1 } else { usize::MAX })
             .map(|(i, p)| (i, p.id, self.lock_request(p)))
             .collect();
         // A request may take its locks even if no answer arrives.
@@ -96,14 +82,6 @@ impl Coordinator {
 
     fn lock_request(&self, participant: &Participant) -> GatewayOp {
         let (tx, mut keys) = (self.tx.expect("locks are requested with an id"), participant.keys.clone());
-        if self.is_legacy {
-            let action = Action::Lock { tx, keys: legacy_keys(keys) };
-            return if self.results.is_none() {
-                GatewayOp::Execute(action)
-            } else {
-                GatewayOp::TryExecute(action)
-            };
-        }
         if participant.id == self.decider {
             // Its writes travel with the decision.
             keys.iter_mut().filter(|k| k.access != Access::Read).for_each(|k| k.access = Access::Reserve);
@@ -132,9 +110,6 @@ impl Coordinator {
                     self.log.trailer.read_points.insert(participant.id, evaluated.point);
                 }
                 self.record_answer(index, evaluated.point.version, &evaluated.reads);
-                continue;
-            } else if let Some(CommandResult::Done { version, .. }) = answer {
-                self.record_answer(index, *version, &[]);
                 continue;
             } else if matches!(result, OperationResult::Answered(AttemptResult::TxStatus(_))) {
                 continue;
@@ -196,7 +171,7 @@ impl Coordinator {
     /// Leaves each participant with the writes that its partition does not have yet, and sends them.
     fn write_intents(&mut self) -> Result<(), Failure> {
         // The decision partition gets its writes with the conclusion, and so needs no intents.
-        let concluding = (!self.is_legacy).then_some(self.decider);
+        let decider = self.decider;
         for Participant { id, keys, evaluation, .. } in &mut self.participants {
             let has_intent = |k: &KeyAccess| match k.access {
                 Access::Read | Access::Write(_) | Access::Rewrite(_) => true,
@@ -204,18 +179,15 @@ impl Coordinator {
                 Access::Reserve => false,
             };
             keys.retain_mut(|k| {
-                let is_missing = Some(*id) == concluding || !has_intent(k);
+                let is_missing = *id == decider || !has_intent(k);
                 // The key is locked, so its version needs no second comparison.
                 (k.seen, k.access, k.wants_value) = (ObservedState::Any, self.log.access(&k.key), false);
                 is_missing && k.access != Access::Read
             });
         }
         self.check_sizes()?;
-        let writers = self
-            .participants
-            .iter()
-            .enumerate()
-            .filter(|(_, p)| Some(p.id) != concluding && !p.keys.is_empty());
+        let writers =
+            self.participants.iter().enumerate().filter(|(_, p)| p.id != decider && !p.keys.is_empty());
         self.submit(Stage::WritingIntents, writers.map(|(i, p)| (i, p.id, self.lock_request(p))).collect());
         Ok(())
     }

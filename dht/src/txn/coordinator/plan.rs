@@ -2,8 +2,7 @@
 //!
 //! Invariants:
 //! 1. A key that may be written is locked exclusively from the start, so no lock is ever upgraded.
-//! 2. The request alone fixes the decision partition of a commit with an id. For the requests that earlier releases
-//!    accept, it is the partition that they choose.
+//! 2. The request alone fixes the decision partition of a commit with an id. Every release must choose the same one.
 
 use super::Coordinator;
 use crate::gateway::{SessionKey, limits};
@@ -167,10 +166,4 @@ fn access_of(change: &Change) -> Access {
     } else {
         Access::Update(change.clone())
     }
-}
-
-/// The keys as the commands below feature level 4 have them.
-pub(super) fn legacy_keys(keys: Vec<KeyAccess>) -> Vec<(Key, ObservedState, Intent)> {
-    let intent = |access| if let Access::Write(intent) = access { intent } else { Intent::Keep };
-    keys.into_iter().map(|k| (k.key, k.seen, intent(k.access))).collect()
 }

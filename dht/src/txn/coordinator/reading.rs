@@ -7,9 +7,6 @@ use messages::api::Failure;
 use messages::tx::TxLog;
 use store::ObservedState;
 
-/// Below feature level 4 locks are slow and exclusive, so a reader validates this often before it takes them.
-const LEGACY_VALIDATION_ROUNDS: u32 = 4;
-
 impl Coordinator {
     /// Whether this is a first call that only reads, and whose results must be consistent.
     pub(super) fn needs_consistent_reads(&self) -> bool {
@@ -62,7 +59,6 @@ impl Coordinator {
     }
 
     fn validate(&mut self) {
-        self.validation_rounds += 1;
         self.read(Stage::Validating, self.log.entries.keys().cloned().collect());
     }
 
@@ -86,10 +82,7 @@ impl Coordinator {
             // The results rest on the old reads, so newer ones cannot replace them. But an absent key is
             // compared by its partition's latest deletion, which may concern another key. Only locks can
             // tell whether that is a real conflict.
-            if are_still_absent && !self.is_legacy { self.lock() } else { self.on_changed(changed) }
-        } else if self.is_legacy && self.validation_rounds < LEGACY_VALIDATION_ROUNDS {
-            // This round has replaced the reads, and the next one may agree with it.
-            self.validate();
+            if are_still_absent { self.lock() } else { self.on_changed(changed) }
         } else {
             // Nobody has seen these reads, so they are dropped and made again under locks.
             self.log = TxLog { entries: Default::default(), ..core::mem::take(&mut self.log) };

@@ -122,8 +122,7 @@ impl Coordinator {
         let id = self.call.request.op.expect("a repetition has an id");
         let fence = |partition| {
             let read = self.read_point(partition);
-            let action = if self.is_legacy { Action::Resolve { op: id } } else { Action::Fence { id, read } };
-            (0, partition, GatewayOp::Execute(action))
+            (0, partition, GatewayOp::Execute(Action::Fence { id, read }))
         };
         self.submit(Stage::Resolving, self.possible_deciders().into_iter().map(fence).collect());
     }
