@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import functools
 import inspect
 import itertools
 import os
@@ -14,7 +15,8 @@ from typing import Any
 from unittest import mock
 
 import kvnode
-from kvnode import aio
+from kvnode import _attempt, aio
+from kvnode._nodes import CONNECTIONS_MAX
 from support import TIMEOUT_S, Case, Proxy, shared_ring, slow
 
 
@@ -204,6 +206,67 @@ class Tasks(AsyncCase):
         self.assertEqual(await asyncio.wait_for(kv.incr(self.name), TIMEOUT_S), 1)
         proxy.break_connections()
         await stuck
+
+    async def test_threads_with_a_loop_each_share_a_client(self) -> None:
+        async def view(calls: int) -> list[int]:
+            items = [self.keys.incr("n") for _ in range(calls)]
+            return await asyncio.gather(*(self.kv.incr(self.name) for _ in range(calls)), *items)
+
+        def serve() -> list[int]:
+            return [count for calls in (1, 2, CONNECTIONS_MAX + 6, 1, 6) for count in asyncio.run(view(calls))]
+
+        counts = await asyncio.wait_for(asyncio.gather(*(asyncio.to_thread(serve) for _ in range(4))), TIMEOUT_S)
+        self.assertEqual(sorted(itertools.chain(*counts)), sorted([*range(1, 321)] * 2))
+
+    async def test_a_retry_and_a_commit_wait_for_no_connection_behind_other_calls(self) -> None:
+        """The node seems to delay all calls of the other transactions, as it does during this one's turn."""
+        exchange, turn_has_ended, delayed = _attempt.Attempt.exchange, asyncio.Event(), []
+
+        async def delaying(attempt: Any, method: str, body: bytes, *options: Any) -> Any:
+            if asyncio.current_task() in waiting:
+                delayed.append(method)
+                await turn_has_ended.wait()
+            return await exchange(attempt, method, body, *options)
+
+        async def other(keys: Any, stage: str) -> None:
+            async def body(tx: aio.Transaction) -> None:
+                if stage == "read" or tx._conflicts:
+                    waiting.add(asyncio.current_task())
+                await tx.get(self.name + "/other")
+                tx.put(self.name + "/unread", 1)
+                if stage == "commit":
+                    waiting.add(asyncio.current_task())
+                elif stage == "retry" and not tx._conflicts:
+                    raise kvnode.ConflictError("KV-TX-001", "conflict", "cause", "fix")
+
+            await keys.transaction(body)
+
+        async def crowd(keys: Any, stage: str) -> None:
+            before = len(delayed)
+            others.extend(asyncio.create_task(other(keys, stage)) for _ in range(CONNECTIONS_MAX))
+            await eventually(lambda: len(delayed) == before + CONNECTIONS_MAX)
+
+        async def holder(tx: aio.Transaction, keys: Any, is_retry: bool) -> None:
+            count = await tx.get(self.name, 0)
+            if is_retry and not tx._conflicts:
+                await keys.incr(self.name)
+            else:
+                for stage in ("retry", "commit", "read") if is_retry else ("retry", "read"):
+                    await crowd(keys, stage)
+                if is_retry:
+                    await tx.get(self.name + "/second")
+            tx.put(self.name, count + 1)
+
+        kv = self.connect(self.ring.endpoints[0], route_to_leader=False)
+        for keys, is_retry in itertools.product((kv, kv.collection(self.name)), (False, True)):
+            waiting: set[Any] = set()
+            others: list[asyncio.Task[None]] = []
+            with mock.patch.object(_attempt.Attempt, "exchange", delaying):
+                await keys.transaction(functools.partial(holder, keys=keys, is_retry=is_retry))
+                for task in others:
+                    task.cancel()
+                await asyncio.wait(others)
+        self.assertEqual([await kv.get(self.name), await self.keys.get(self.name)], [3, 3])
 
     async def test_concurrent_reads_of_a_transaction_are_all_validated(self) -> None:
         names = [self.name + suffix for suffix in "abc"]

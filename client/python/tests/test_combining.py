@@ -303,27 +303,31 @@ class WithMockNode(AsyncCase):
         self.puts("xy")
         await self.expect(COMBINE, "xy")
 
-    async def test_an_older_node_gets_single_calls_for_a_while(self) -> None:
-        calls = self.puts("ab")
-        (await self.expect(COMBINE, "ab")).refuse("KV-REQ-004")
-        await self.serve_singly("ab")
-        self.assertEqual(await asyncio.gather(*calls), [1, 1])
-        await self.check_pause()
-
     async def test_a_node_without_memory_for_the_request_gets_single_calls(self) -> None:
         calls = self.puts("ab")
         (await self.expect(COMBINE, "ab")).refuse("KV-REQ-007")
         await self.serve_singly("ab")
         self.assertEqual(await asyncio.gather(*calls), [1, 1])
 
-    async def test_a_proxy_that_forbids_the_method_gets_single_calls_for_a_while(self) -> None:
+    async def test_a_proxy_that_forbids_or_lacks_the_method_gets_single_calls_for_a_while(self) -> None:
+        for status in (403, 404, 405):
+            await self.use(self.node.endpoint)
+            calls = self.puts("ab")
+            request = await self.expect(COMBINE, "ab")
+            request.line("an error page", status)
+            request.end()
+            await self.serve_singly("ab")
+            self.assertEqual(await asyncio.gather(*calls), [1, 1])
+            await self.check_pause()
+
+    async def test_a_proxy_that_has_lost_its_node_leaves_the_outcome_unknown(self) -> None:
         calls = self.puts("ab")
         request = await self.expect(COMBINE, "ab")
-        request.line("Forbidden", 403)
+        request.line("an error page", 502)
         request.end()
-        await self.serve_singly("ab")
-        self.assertEqual(await asyncio.gather(*calls), [1, 1])
-        await self.check_pause()
+        for call in calls:
+            with self.fails(kvnode.OutcomeUnknownError, "KV-CONN-002"):
+                await call
 
     async def test_declined_calls_are_sent_singly_and_half_a_request_starts_a_pause(self) -> None:
         with mock.patch.object(_combining, "DECLINED_PAUSE_S", 3600):

@@ -192,11 +192,9 @@ class WithoutCommit(Counters):
             self.methods.append(method)
             if method in (POINT, COMMIT):
                 raise kvnode.RejectedError("KV-REQ-004", "unknown path", method, "check the path")
-            if b"ends_with_keys" in body:
-                raise kvnode.RejectedError("KV-REQ-001", "malformed", "ends_with_keys: unknown field", "remove it")
             response = await send()
             if method == "transactions/execute":
-                response[0].pop("point_lifetime_milliseconds", None)
+                response[0]["point_lifetime_milliseconds"] = 0
             return response
 
         self.methods, patches = [], self.closing(contextlib.ExitStack())
@@ -215,7 +213,7 @@ class WithoutCommit(Counters):
             with self.fails(kvnode.ConflictError, "KV-CON-001"):
                 keys.commit([Operation.put(self.name + "/ttl", 0, if_absent=True)])
         self.items.put("ttl", 1, ttl=600)
-        self.assertEqual([self.methods.count(each) for each in (POINT, COMMIT, "collections/grant")], [2, 0, 3])
+        self.assertEqual([self.methods.count(each) for each in (POINT, COMMIT, "collections/grant")], [2, 0, 2])
 
     def test_a_lost_call_is_confirmed_for_plain_keys_and_unknown_in_a_collection(self):
         (_, plain, plain_count), (_, alone, alone_count), _ = self.kinds(self.kv)

@@ -17,7 +17,7 @@ from . import _health, _wire
 from ._credentials import tls_error
 from ._http import Connection
 from ._nodes import CONNECTIONS_MAX, Node, Nodes
-from ._runtime import Work
+from ._runtime import Lane, Work
 from ._socket import BYTES_PER_S_MIN, raise_if_interruption
 from ._wire import Message
 from .errors import AccessDeniedError, Error, OutcomeUnknownError, UnavailableError
@@ -50,6 +50,7 @@ class Plan(NamedTuple):
     # Whether a write's health check requires a ready node, and whether a connection that was just used gets one too.
     needs_ready: bool
     always_confirms: bool
+    lane: Lane
 
     def limit(self, limit_s: float, left_s: float) -> float:
         """Shortens the wait for a response to the time that the call has left, but not below one step."""
@@ -64,7 +65,8 @@ class Attempt:
         self.node = node
         self._may_leave = may_leave
         self._is_urgent = is_urgent
-        self._has_slot = self._has_connection = False
+        self._has_connection = False
+        self._give_back_slot: Callable[[], None] | None = None
 
     def __enter__(self) -> "Attempt":  # noqa: PYI034 - typing.Self needs Python 3.11
         self.node.attempts.add(self)
@@ -74,12 +76,12 @@ class Attempt:
         self.node.attempts.discard(self)
         if self._has_connection:
             self.connection.close()
-        if self._has_slot:
-            self.node.slots.give_back()
+        if self._give_back_slot is not None:
+            self._give_back_slot()
 
-    async def wait_for_slot(self, timeout_s: float) -> None:
-        self._has_slot = await self.node.slots.take(timeout_s)
-        if not self._has_slot:
+    async def wait_for_slot(self, lane: Lane, timeout_s: float) -> None:
+        self._give_back_slot = await self.node.slots.take(lane, timeout_s)
+        if self._give_back_slot is None:
             raise no_slot(self.node)
 
     async def prepare(self, plan: Plan) -> None:

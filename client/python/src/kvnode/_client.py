@@ -16,7 +16,7 @@ from ._pages import Pages
 from ._plain_transaction import PlainTransaction
 from ._snapshot import Snapshot
 from ._transport import Effect, Transport
-from ._wire import Message, Value, check_keep_ttl, check_ttl, new_call
+from ._wire import Message, Value, check_keep_ttl, check_ttl
 from .errors import NotFoundError
 
 T = TypeVar("T")
@@ -75,16 +75,14 @@ class Client(KeySpace):
     async def _write(self, kind: str, request: Message, keep_ttl: bool) -> Message:
         if not keep_ttl:
             return await self._transport.call(f"kv/{kind}", request, Effect.WRITE)
-        with new_call("writes that keep a TTL", "0.7"):
-            return await self._transport.call("kv/keep_ttl", {kind: request}, Effect.WRITE)
+        return await self._transport.call("kv/keep_ttl", {kind: request}, Effect.WRITE)
 
     async def ttl(self, key: str) -> float | None:
         return ttl_of(await self._transport.call("kv/describe", {"key": key}, Effect.READ))
 
     async def set_ttl(self, key: str, ttl: float | None, *, if_version: int | None = None) -> int:
         request = new_ttl(key, ttl, if_version)
-        with new_call("changing a TTL", "0.7"):
-            return int((await self._transport.call("kv/set_ttl", request, Effect.WRITE))["version"])
+        return int((await self._transport.call("kv/set_ttl", request, Effect.WRITE))["version"])
 
     async def delete(self, key: str, *, if_version: int | None = None) -> bool:
         return bool(
@@ -108,16 +106,13 @@ class Client(KeySpace):
             return (await self._write("add_on_number", request, keep_ttl)).get("value")
         check_ttl(ttl)
         request["ttl_milliseconds"] = math.ceil(ttl * 1000)
-        with new_call("counters with a TTL"):
-            return (await self._transport.call("kv/add_on_number_for", request, Effect.WRITE)).get("value")
+        return (await self._transport.call("kv/add_on_number_for", request, Effect.WRITE)).get("value")
 
     async def _update_list(self, key: str, change: Message, keep_ttl: bool) -> int:
         return int((await self._write("add_del_on_list", {"key": key, **change}, keep_ttl))["version"])
 
     def ls(self, prefix: str = "", *, reverse: bool = False) -> AsyncIterator[str]:
-        # Older nodes refuse the field.
-        request = {"prefix": prefix, "reverse": True} if reverse else {"prefix": prefix}
-        return Pages(self._transport, "kv/list_keys", request, listed_keys)
+        return Pages(self._transport, "kv/list_keys", {"prefix": prefix, "reverse": reverse}, listed_keys)
 
     def snapshot(self, *, ttl: float = 60) -> Opening[Snapshot]:
         """Like `kvnode.Client.snapshot`."""

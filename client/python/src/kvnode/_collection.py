@@ -20,7 +20,7 @@ from ._operation import check_condition, condition
 from ._pages import Page, Pages
 from ._transport import Effect, Transport
 from ._watch import Watch
-from ._wire import Message, Value, check_collection, check_ttl, new_call, selection
+from ._wire import Message, Value, check_collection, check_ttl, selection
 from .errors import ConflictError, NotAppliedError, NotFoundError, RejectedError
 
 T = TypeVar("T")
@@ -63,9 +63,6 @@ def _selected_revisions(revisions: int | Iterable[int], prefix: str) -> Message:
         bounds = [(revisions, revisions)]
     if not bounds:
         raise ValueError("undo needs at least one revision")
-    if len(bounds) == 1 and bounds[0][0] == bounds[0][1] and not prefix:
-        # Nodes before 0.8 refuse the other fields.
-        return {"revision": bounds[0][0]}
     return {"ranges": [{"first": first, "last": last} for first, last in bounds], "prefix": prefix}
 
 
@@ -129,16 +126,14 @@ class Collection(KeySpace):
 
     async def ttl(self, key: str) -> float | None:
         request = {"collection": self.name, "key": key}
-        with new_call("reading a TTL in a collection", "0.7"):
-            return ttl_of(await self._transport.call("collections/describe_item", request, Effect.READ))
+        return ttl_of(await self._transport.call("collections/describe_item", request, Effect.READ))
 
     async def set_ttl(self, key: str, ttl: float | None, *, if_version: int | None = None) -> int:
         if ttl is not None:
             check_ttl(ttl)
         expiry = {"none": True} if ttl is None else {"ttl_seconds": math.ceil(ttl)}
         request = {"collection": self.name, "key": key, **expiry, **condition(if_version)}
-        with new_call("changing a TTL", "0.7"):
-            return int((await self._transport.call("collections/set_item_ttl", request, Effect.WRITE))["version"])
+        return int((await self._transport.call("collections/set_item_ttl", request, Effect.WRITE))["version"])
 
     async def _put_for(self, put: Message, version: int | None, ttl: float) -> int:
         """Writes a key with a lease of its own."""
@@ -275,10 +270,8 @@ class Collection(KeySpace):
         partial: bool = False,
     ) -> Undo:
         """Like `kvnode.Collection.undo`."""
-        request = {"collection": self.name, "dry_run": dry_run, **_selected_revisions(revision, prefix)}
-        if skip_changed:
-            # Nodes before 0.6 refuse the field.
-            request["skip_changed"] = True
+        request = {"collection": self.name, "dry_run": dry_run, "skip_changed": skip_changed}
+        request.update(_selected_revisions(revision, prefix))
         if partial:
             # Nodes before 0.9 refuse the field.
             request["partial"] = True

@@ -21,6 +21,7 @@ from ._lease import LeaseOrId, grant_for_keys, lease_id, revoke_unused
 from ._log import OPERATIONS_PER_CALL_MAX
 from ._operation import Operation
 from ._points import Decider, Reservation
+from ._runtime import Lane
 from ._transaction import Buffered, Transaction
 from ._transport import Effect, Transport
 from ._wire import Message
@@ -52,6 +53,7 @@ class CollectionTransaction(Transaction):
         self._last_commit_bytes = last_commit_bytes
         self._reservation: Reservation | None = None
         self._revision = 0
+        self._lane = Lane.TURN if conflicts else Lane.ORDINARY
         # The keys with the same TTL share a new lease.
         self._granted: dict[float, int] = {}
         # The results that the client has computed, by the place of their operation.
@@ -106,7 +108,7 @@ class CollectionTransaction(Transaction):
         ranges = [{"span": {"key": key}, "revision": self._revision} for key in keys]
         if len(keys) == 1:
             request = {"collection": self._name, **ranges[0]}
-            pages = [await self._transport.call("collections/range", request, Effect.READ)]
+            pages = [await self._transport.call("collections/range", request, Effect.READ, None, self._lane)]
         else:
             pages = [result["range"] for result in await self._read_edit([{"range": each} for each in ranges])]
         self._revision = self._revision or int(pages[0]["revision"])
@@ -114,7 +116,7 @@ class CollectionTransaction(Transaction):
 
     async def _read_edit(self, operations: list[Message]) -> Sequence[Message]:
         request = {"collection": self._name, "then": operations}
-        return list((await self._transport.call("collections/edit", request, Effect.READ))["results"])
+        return list((await self._transport.call("collections/edit", request, Effect.READ, None, self._lane))["results"])
 
     async def _check_locks(self) -> None:
         """Ends a read-only attempt. A lock that was held before it and still is, was also held at its revision."""

@@ -6,7 +6,7 @@ Only calls with the same `Plan` share a request. Reads can therefore leave a sil
 Invariants:
 1. A call waits for no timer and for no other call's result.
 2. A call that was cancelled or has timed out is not sent afterwards.
-3. A sent call is sent again singly only if the node has declined it, or after a refusal in `PAUSE_S_BY_REFUSAL`.
+3. A sent call is sent again singly only if the node has declined it, or it or a proxy has refused the request.
 4. After the first response, a failure of the request gives each unanswered call an unknown outcome.
 5. A request's task ends with the last of its calls, except that it may then read the end of a complete response.
 """
@@ -20,7 +20,7 @@ from typing import TypeVar, cast
 
 from . import _wire
 from ._attempt import ENDPOINT_REJECTED, Attempt, Plan, no_response, no_slot, parse
-from ._nodes import Nodes
+from ._nodes import Node, Nodes
 from ._runtime import Work
 from ._socket import BYTES_PER_S_MIN
 from ._wire import Message
@@ -38,12 +38,12 @@ REQUEST_BYTES_MAX = (64 << 10) // 4
 CONTAINERS_MAX = 120
 # How long a node gets single calls after it has declined half of a request.
 DECLINED_PAUSE_S = 1.0
+# The same behind a proxy that passes only the methods that it knows. It answers others with 403 or with these.
+PROXY_PAUSE_S = 60.0
+NOT_ROUTED_STATUSES = ("404", "405")
 # The same after the refusals of a request that its calls might not meet on their own.
 PAUSE_S_BY_REFUSAL = {
-    # The node is older than release 0.8.
-    _wire.PATH_UNKNOWN: 60.0,
-    # A proxy may allow only the methods that it knows.
-    ENDPOINT_REJECTED: 60.0,
+    ENDPOINT_REJECTED: PROXY_PAUSE_S,
     # A node that is short of memory still takes small requests.
     _wire.NO_MEMORY_FOR_REQUEST: DECLINED_PAUSE_S,
 }
@@ -65,12 +65,14 @@ UNSIGNED_FIELDS = ("version", "ttl_milliseconds", "max_age_milliseconds")
 
 
 class Combiner:
-    """The combined calls of one client."""
+    """The combined calls of one client. Only those of the same event loop share a request."""
 
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes
         # The latest request for each plan, until its task has ended.
-        self._latest: dict[Plan, _Request] = {}
+        self._latest: dict[tuple[asyncio.AbstractEventLoop, Plan], _Request] = {}
+        # The number of calls in progress at each node that could be combined.
+        self._in_progress: dict[tuple[asyncio.AbstractEventLoop, Node], int] = {}
         self._requests: set[_Request] = set()
 
     @staticmethod
@@ -86,38 +88,49 @@ class Combiner:
         self, plan: Plan, text: bytes, deadline: float, limit_s: float, singly: Callable[[], Work[T]]
     ) -> T:
         """Makes one attempt of a call that `encode` has accepted. For such a call, `singly` returns an `Answer`."""
-        node = plan.node
-        node.combinable_calls += 1
+        loop, node = asyncio.get_running_loop(), plan.node
+        others = self._in_progress.get((loop, node), 0)
+        self._in_progress[loop, node] = others + 1
         try:
-            if node.combinable_calls > 1 and time.monotonic() >= node.single_calls_until:
-                request = self._latest.get(plan)
+            if others and time.monotonic() >= node.single_calls_until:
+                request = self._latest.get((loop, plan))
                 if request is None or not request.has_room_for(text):
-                    request = self._start(plan)
+                    request = self._start(loop, plan)
                 if (answer := await request.run(_Call(text, deadline, limit_s))) is not None:
                     return cast(T, answer)
             return await singly()
         finally:
-            node.combinable_calls -= 1
+            self._in_progress[loop, node] -= 1
+            if not self._in_progress[loop, node]:
+                del self._in_progress[loop, node]
 
-    def _start(self, plan: Plan) -> "_Request":
-        request = self._latest[plan] = _Request(self._nodes, plan)
+    def _start(self, loop: asyncio.AbstractEventLoop, plan: Plan) -> "_Request":
+        request = self._latest[loop, plan] = _Request(self._nodes, plan)
         self._requests.add(request)
 
         def forget(_: object) -> None:
             self._requests.remove(request)
-            if self._latest.get(plan) is request:
-                del self._latest[plan]
+            if self._latest.get((loop, plan)) is request:
+                del self._latest[loop, plan]
 
         request.task.add_done_callback(forget)
         return request
 
     async def close(self) -> None:
         """Ends the requests that no call waits for. Calls in progress go on, as single ones do."""
-        tasks = [request.task for request in self._requests if not request.calls]
+        loop = asyncio.get_running_loop()
+        tasks = [each.task for each in self._requests.copy() if not each.calls and each.task.get_loop() is loop]
         for task in tasks:
             task.cancel()
         if tasks:
             await asyncio.wait(tasks)
+
+
+def _pause_after(error: Error) -> float | None:
+    """Returns for how long a node gets single calls, if the error is a refusal of the request as a whole."""
+    if isinstance(error, NotAppliedError):
+        return PAUSE_S_BY_REFUSAL.get(error.code)
+    return PROXY_PAUSE_S if error.facts.get("status") in NOT_ROUTED_STATUSES else None
 
 
 def _has_right_types(request: Message) -> bool:
@@ -226,7 +239,7 @@ class _Request:
         plan = self._plan
         try:
             with Attempt(nodes, plan.node, plan.may_leave, plan.is_urgent) as attempt:
-                await attempt.wait_for_slot(math.inf)
+                await attempt.wait_for_slot(plan.lane, math.inf)
                 self._takes_calls = False
                 if len(self.calls) > 1:
                     # The steps before sending have their own timeouts.
@@ -238,8 +251,8 @@ class _Request:
         except Error as error:
             if self._has_response and isinstance(error, NotAppliedError):
                 self._end_all(self._broken(f"the response has ended with {error.code}: {error.cause}"))
-            elif isinstance(error, NotAppliedError) and error.code in PAUSE_S_BY_REFUSAL:
-                plan.node.single_calls_until = time.monotonic() + PAUSE_S_BY_REFUSAL[error.code]
+            elif (pause_s := _pause_after(error)) is not None:
+                plan.node.single_calls_until = time.monotonic() + pause_s
                 self._end_all(None)
             else:
                 self._end_all(error)

@@ -14,6 +14,7 @@ from ._cache import Stopwatch
 from ._draft import Draft, Results
 from ._log import new_commit_id, raise_failure
 from ._points import LARGE_COMMIT_BYTES, Decider, Reservation
+from ._runtime import Lane
 from ._transport import Effect, Transport
 from ._wire import Message
 from .errors import ConflictError, Error, OutcomeUnknownError, RejectedError, UnavailableError
@@ -84,11 +85,11 @@ async def _choose_point(transport: Transport, draft: Draft, decider: Decider) ->
 
 
 async def _send(transport: Transport, draft: Draft, request: Message, decider: Decider) -> Message:
-    key = decider.routing_key
+    key, lane = decider.routing_key, Lane.TURN if draft.conflicts else Lane.COMMIT
     if not draft.has_writes:
-        return await transport.call(METHOD, request, Effect.READ, key)
+        return await transport.call(METHOD, request, Effect.READ, key, lane)
     try:
-        return await transport.call(METHOD, request, Effect.COMMIT, key)
+        return await transport.call(METHOD, request, Effect.COMMIT, key, lane)
     except ConflictError as error:
         if error.code != _wire.TRANSACTION_CONFLICT:
             raise
@@ -99,7 +100,8 @@ async def _send(transport: Transport, draft: Draft, request: Message, decider: D
             raise
         timeout_s = max(draft.deadline - time.monotonic(), 2 * transport.timeout_s)
         try:
-            return (await transport.timed_call(METHOD, request, Effect.REPEATED_COMMIT, timeout_s, default_key=key))[0]
+            effect = Effect.REPEATED_COMMIT
+            return (await transport.timed_call(METHOD, request, effect, timeout_s, default_key=key, lane=lane))[0]
         except Error as error:
             if error.code == _wire.COMMIT_UNKNOWN:
                 raise
@@ -123,4 +125,5 @@ async def release(transport: Transport, reservation: Reservation) -> None:
     request = {"commit_id": new_commit_id(), "point": reservation.point}
     timeout_s = min(RELEASE_TIMEOUT_S, transport.timeout_s)
     with contextlib.suppress(Error):
-        await transport.timed_call(METHOD, request, Effect.READ, timeout_s, default_key=reservation.collection)
+        key = reservation.collection
+        await transport.timed_call(METHOD, request, Effect.READ, timeout_s, default_key=key, lane=Lane.TURN)

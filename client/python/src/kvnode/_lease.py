@@ -14,12 +14,11 @@ import time
 from dataclasses import dataclass
 from typing import Protocol
 
-from ._cache import REFUSAL_LIFETIME_S
 from ._runtime import Flag
 from ._single_use import SingleUse
 from ._transport import Effect, Transport, log
-from ._wire import SecondCollectionError, check_keep_ttl, check_ttl, is_unknown_field
-from .errors import Error, NotFoundError, RejectedError
+from ._wire import SecondCollectionError, check_keep_ttl, check_ttl
+from .errors import Error, NotFoundError
 
 # Most of the TTL is then left for a failover, and for the holder to stop its work.
 RENEWALS_PER_TTL = 5
@@ -90,14 +89,7 @@ async def grant(transport: Transport, collection: str, ttl: float, **flags: bool
 
 async def grant_for_keys(transport: Transport, collection: str, ttl: float) -> int:
     """Returns a lease that only gives keys a TTL, and ends when its last key leaves it."""
-    if not transport.refusals.get("ends_with_keys"):
-        try:
-            return (await grant(transport, collection, ttl, ends_with_keys=True))[0]
-        except RejectedError as error:
-            if not is_unknown_field(error):
-                raise
-            transport.refusals.put("ends_with_keys", True, REFUSAL_LIFETIME_S)
-    return (await grant(transport, collection, ttl))[0]
+    return (await grant(transport, collection, ttl, ends_with_keys=True))[0]
 
 
 async def revoke(transport: Transport, collection: str, lease: int, timeout_s: float = math.inf) -> None:

@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from . import _wire
 from ._cache import Stopwatch
 from ._operation import Operation
+from ._runtime import Lane
 from ._transport import Effect, Transport
 from ._wire import Message
-from .errors import RejectedError
 
 METHOD = "transactions/execute"
 OPERATIONS_PER_CALL_MAX = 1000
@@ -48,22 +48,15 @@ class Log:
         return {"log": self.encoded, "operations": listed, "conflicts": self._conflicts, **flags}
 
     async def call(self, request: Message, effect: Effect) -> Message:
-        try:
-            return await self._transport.call(METHOD, request, effect, self.first_key)
-        except RejectedError as error:
-            if _wire.is_unknown_field(error):
-                message = "the node does not support this use of patches or TTLs in a transaction"
-                cause = "it is older than this client"
-                raise RejectedError("KV-REQ-003", message, cause, "upgrade the ring") from error
-            raise
+        lane = Lane.ORDINARY if not self._conflicts else Lane.TURN if self.encoded else Lane.QUEUE
+        return await self._transport.call(METHOD, request, effect, self.first_key, lane)
 
     async def _execute(self, operations: Sequence[Operation], only_reads: bool = False) -> list[Message]:
         self._age = self._age or Stopwatch()
         response = await self.call(self.request(operations, only_reads=only_reads), Effect.READ)
         self.encoded = response["log"]
         self.is_snapshot |= only_reads
-        # Older nodes lack the field.
-        self._point_lifetime_s = min(self._point_lifetime_s, response.get("point_lifetime_milliseconds", 0) / 1000)
+        self._point_lifetime_s = min(self._point_lifetime_s, response["point_lifetime_milliseconds"] / 1000)
         for operation in operations:
             if self.first_key is None or (operation._is_write and not self.has_writes):
                 self.first_key, self.has_writes = operation._key, operation._is_write

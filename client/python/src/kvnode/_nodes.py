@@ -22,7 +22,7 @@ from ._socket import Link, Socket, is_name
 CLIENT_PORT = 8000
 # A node closes a connection after 600 s without a request. A write must not race with that.
 IDLE_MAX_S = 300
-# How many idle connections to a node are kept, and how many requests of tasks it gets at a time.
+# How many idle connections to a node are kept, and how many requests of tasks it gets at a time in each lane.
 CONNECTIONS_MAX = 64
 LOOKUP_INTERVAL_S = 10
 # A failure or a new connection starts a lookup if the last one is this old. The connection waits as long for it.
@@ -82,8 +82,7 @@ class Node:
         self.attempts: weakref.WeakSet[object] = weakref.WeakSet()
         self.link = Link()
         self.slots = runtime.slots(CONNECTIONS_MAX)
-        # The calls in progress that could be combined, and until when they are not.
-        self.combinable_calls = 0
+        # Until when its calls are not combined.
         self.single_calls_until = -math.inf
         # The state of its health checks.
         self.checked_at = self.check_due = self.silent_at = self.unready_at = -math.inf

@@ -7,6 +7,7 @@ from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
 
 from ._cache import REFUSAL_LIFETIME_S, Stopwatch
+from ._runtime import Lane
 from ._transport import Effect, Transport
 from ._wire import Message
 from .errors import Error
@@ -64,7 +65,7 @@ class Decider:
         if not is_large and (cached := self._transport.points.get(self._cache_key)) is not None:
             return cached
         age = Stopwatch()
-        if (point := await self._ask({"commit_bytes": commit_bytes} if is_large else {})) is None:
+        if (point := await self._ask({"commit_bytes": commit_bytes} if is_large else {}, Lane.COMMIT)) is None:
             return None
         if not is_large:
             self.remember(point, age)
@@ -80,14 +81,14 @@ class Decider:
             "reserved_keys": list(keys[:RESERVED_KEYS_MAX]),
             "commit_bytes": commit_bytes,
         }
-        if (point := await self._ask(request)) is None:
+        if (point := await self._ask(request, Lane.QUEUE)) is None:
             return None
         return Reservation(self._collection, point["point"], age, _lifetime_s(point), commit_bytes)
 
-    async def _ask(self, fields: Message) -> Message | None:
+    async def _ask(self, fields: Message, lane: Lane) -> Message | None:
         decider = {"collection": self._collection} if self._collection else {"key": self._key}
         try:
-            return await self._transport.call("transactions/point", {**decider, **fields}, Effect.READ)
+            return await self._transport.call("transactions/point", {**decider, **fields}, Effect.READ, None, lane)
         except Error as error:
             # A proxy that passes only the calls that it knows answers with its own 404.
             if error.code not in UNSUPPORTED and error.facts.get("status") != "404":

@@ -6,6 +6,7 @@ The logic of both is written once, as coroutines that wait only through a `Runti
 Invariant: the shared code has no async generator. An event loop would close those of a blocking client in its thread.
 """
 
+import enum
 import socket
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
@@ -27,13 +28,23 @@ class Condition(Protocol):
     async def wait_for(self, predicate: Callable[[], object], timeout_s: float | None = None) -> bool: ...
 
 
+class Lane(enum.Enum):
+    """Each lane has its own slots, so that no call waits for a connection behind one that is waiting for it."""
+
+    ORDINARY = enum.auto()
+    # The commits of first attempts. Their reads grow stale while they wait.
+    COMMIT = enum.auto()
+    # The first call of a transaction's retry, which the node answers when the retry has its turn at its keys.
+    QUEUE = enum.auto()
+    # The retry's further calls. The other lanes may be full of calls that wait for the end of its turn.
+    TURN = enum.auto()
+
+
 class Slots(Protocol):
     """Limits the calls that are in progress at one node, because each takes a connection."""
 
-    async def take(self, timeout_s: float) -> bool:
-        """Waits for a slot, in the order of arrival, and returns whether it got one."""
-
-    def give_back(self) -> None: ...
+    async def take(self, lane: Lane, timeout_s: float) -> Callable[[], None] | None:
+        """Waits for a slot, in the order of arrival. Returns a function that gives it back, or None without a slot."""
 
     def dismiss_waiters(self) -> None: ...
 

@@ -8,7 +8,7 @@ from ._keys import PAGE_KEYS, Entry, Matches, entry_of, listed_keys
 from ._pages import Pages
 from ._single_use import SingleUse
 from ._transport import Effect, Transport, log
-from ._wire import Message, check_ttl, key_list, new_call, selection
+from ._wire import Message, check_ttl, key_list, selection
 from .errors import Error
 
 
@@ -30,9 +30,8 @@ class Snapshot:
     @staticmethod
     async def _create(transport: Transport, ttl: float) -> "Snapshot":
         check_ttl(ttl)
-        with new_call("snapshots"):
-            # It counts as a read, because a surplus snapshot expires.
-            opened = await transport.call("snapshots/open", {"ttl_seconds": math.ceil(ttl)}, Effect.READ)
+        # It counts as a read, because a surplus snapshot expires.
+        opened = await transport.call("snapshots/open", {"ttl_seconds": math.ceil(ttl)}, Effect.READ)
         return Snapshot(transport, opened["snapshot"])
 
     def _request(self, **fields: object) -> Message:

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import functools
 import math
 import socket
 import time
@@ -9,7 +10,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from ._runtime import Work
+from ._runtime import Lane, Work
 
 T = TypeVar("T")
 
@@ -74,41 +75,67 @@ class _Condition:
         return True
 
 
-class _Slots:
-    def __init__(self, count: int) -> None:
-        self._free = count
-        self._waiters: OrderedDict[asyncio.Future[bool], None] = OrderedDict()
+class _Queue:
+    """The slots of one lane in one event loop."""
 
-    async def take(self, timeout_s: float) -> bool:
-        if self._free:
-            self._free -= 1
-            return True
-        waiter = asyncio.get_running_loop().create_future()
-        self._waiters[waiter] = None
-        try:
-            return await _wait(waiter, timeout_s)
-        except asyncio.CancelledError:
-            if waiter.done() and not waiter.cancelled() and waiter.result():
-                self.give_back()
-            raise
-        finally:
-            self._waiters.pop(waiter, None)
+    def __init__(self) -> None:
+        self.taken = 0
+        self.waiters: OrderedDict[asyncio.Future[bool], None] = OrderedDict()
 
-    def give_back(self) -> None:
-        while self._waiters:
-            waiter, _ = self._waiters.popitem(last=False)
-            if not waiter.done():
-                waiter.set_result(True)
-                return
-        self._free += 1
-
-    def dismiss_waiters(self) -> None:
-        for waiter in self._waiters:
+    def dismiss(self) -> None:
+        for waiter in self.waiters:
             _resolve(waiter, False)
 
 
+class _Slots:
+    """Each event loop has its own. A loop cannot wait for another one, which may have stopped."""
+
+    def __init__(self, count: int) -> None:
+        self._count = count
+        # Only those with a slot that is taken.
+        self._queues: dict[tuple[asyncio.AbstractEventLoop, Lane], _Queue] = {}
+
+    async def take(self, lane: Lane, timeout_s: float) -> Callable[[], None] | None:
+        loop = asyncio.get_running_loop()
+        queue = self._queues.get((loop, lane)) or self._queues.setdefault((loop, lane), _Queue())
+        give_back = functools.partial(self._give_back, loop, lane)
+        if queue.taken < self._count:
+            queue.taken += 1
+            return give_back
+        waiter = loop.create_future()
+        queue.waiters[waiter] = None
+        try:
+            return give_back if await _wait(waiter, timeout_s) else None
+        except asyncio.CancelledError:
+            if waiter.done() and not waiter.cancelled() and waiter.result():
+                give_back()
+            raise
+        finally:
+            queue.waiters.pop(waiter, None)
+
+    def _give_back(self, loop: asyncio.AbstractEventLoop, lane: Lane) -> None:
+        queue = self._queues[loop, lane]
+        while queue.waiters:
+            waiter, _ = queue.waiters.popitem(last=False)
+            if not waiter.done():
+                waiter.set_result(True)
+                return
+        queue.taken -= 1
+        if not queue.taken:
+            del self._queues[loop, lane]
+
+    def dismiss_waiters(self) -> None:
+        for (loop, _), queue in self._queues.copy().items():
+            _call_in(loop, queue.dismiss)
+
+
+def _of_running_loop(tasks: set[asyncio.Task[T]]) -> list[asyncio.Task[T]]:
+    """Other threads may change the set meanwhile."""
+    return [task for task in tasks.copy() if task.get_loop() is asyncio.get_running_loop()]
+
+
 class Tasks:
-    """Implements `Runtime` in the running event loop."""
+    """Implements `Runtime` in the running event loop. Several threads may each have one."""
 
     def __init__(self) -> None:
         self._spawned: set[asyncio.Task[None]] = set()
@@ -187,11 +214,13 @@ class Tasks:
     async def settle(self) -> None:
         # Two tasks that close the client must wait neither for themselves nor for each other.
         self._finishing -= {asyncio.current_task()}
-        if self._finishing:
-            await asyncio.wait(self._finishing)
+        if finishing := _of_running_loop(self._finishing):
+            await asyncio.wait(finishing)
 
     async def stop(self) -> None:
-        while self._spawned:
-            for task in self._spawned:
-                task.cancel()
-            await asyncio.wait(self._spawned)
+        while True:
+            for task in self._spawned.copy():
+                _call_in(task.get_loop(), task.cancel)
+            if not (spawned := _of_running_loop(self._spawned)):
+                return
+            await asyncio.wait(spawned)

@@ -22,7 +22,7 @@ from ._cache import Cache
 from ._discovery import Discovery
 from ._nodes import Node, Nodes
 from ._routes import routing_key
-from ._runtime import Work
+from ._runtime import Lane, Work
 from ._wire import Message
 from .errors import AccessDeniedError, Error, OutcomeUnknownError, UnavailableError
 
@@ -98,10 +98,12 @@ class Transport:
         if self._is_closing:
             raise RuntimeError("the client is closed")
 
-    async def call(self, method: str, request: Message, effect: Effect, default_key: str | None = None) -> Message:
+    async def call(
+        self, method: str, request: Message, effect: Effect, default_key: str | None = None, lane: Lane = Lane.ORDINARY
+    ) -> Message:
         """Returns the response to a call. If the request names no key, it goes to the leader of `default_key`."""
         key = (routing_key(request) or default_key) if self.nodes.members else None
-        return (await self._run(method, request, key, effect, self.timeout_s, None, False, Attempt.finish))[0]
+        return (await self._run(method, request, key, effect, self.timeout_s, None, False, lane, Attempt.finish))[0]
 
     async def timed_call(
         self,
@@ -112,6 +114,7 @@ class Transport:
         attempt_s: float | None = None,
         is_urgent: bool = False,
         default_key: str | None = None,
+        lane: Lane = Lane.ORDINARY,
     ) -> tuple[Message, float]:
         """Also returns when the successful attempt was sent.
 
@@ -119,11 +122,13 @@ class Transport:
         An urgent call leaves its first node sooner if that is silent.
         """
         key = (routing_key(request) or default_key) if self.nodes.members else None
-        return await self._run(method, request, key, effect, timeout_s, attempt_s, is_urgent, Attempt.finish)
+        return await self._run(method, request, key, effect, timeout_s, attempt_s, is_urgent, lane, Attempt.finish)
 
     async def stream(self, method: str, request: Message) -> Stream:
         """Opens a stream, and waits for its first message. It is not routed: a node's watchers share one poll."""
-        stream = await self._run(method, request, None, Effect.READ, self.timeout_s, None, True, Stream.open)
+        stream = await self._run(
+            method, request, None, Effect.READ, self.timeout_s, None, True, Lane.ORDINARY, Stream.open
+        )
         # A client that only watches must learn about new members too.
         stream.on_message = self._note_use
         return stream
@@ -141,6 +146,7 @@ class Transport:
         timeout_s: float,
         attempt_s: float | None,
         is_urgent: bool,
+        lane: Lane,
         receive: Callable[[Attempt], Work[T]],
     ) -> T:
         is_write = effect in (Effect.WRITE, Effect.COMMIT)
@@ -185,6 +191,7 @@ class Transport:
                     # A node that is not ready may still have a quorum for this key.
                     needs_ready=is_late or has_choice,
                     always_confirms=is_late,
+                    lane=lane,
                 )
                 singly = functools.partial(
                     self._attempt, plan, method, body, deadline if attempt_s is None else None, limit_s, receive
@@ -232,7 +239,7 @@ class Transport:
         """Sends a call on its own. One without a deadline does not wait for a slot."""
         with Attempt(self.nodes, plan.node, plan.may_leave, plan.is_urgent) as attempt:
             if deadline is not None:
-                await attempt.wait_for_slot(deadline - time.monotonic())
+                await attempt.wait_for_slot(plan.lane, deadline - time.monotonic())
                 limit_s = plan.limit(limit_s, deadline - time.monotonic())
             await attempt.prepare(plan)
             return await attempt.exchange(method, body, limit_s, receive)

@@ -6,10 +6,9 @@ Invariants:
 """
 
 import base64
-import contextlib
 import json
 import math
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from decimal import Decimal
 from typing import Any
 
@@ -26,7 +25,6 @@ BYTES, HEX = "$bytes", "$hex"
 NUMBER = "$serde_json::private::Number"
 
 NO_QUORUM = "KV-OP-001"
-PATH_UNKNOWN = "KV-REQ-004"
 NO_MEMORY_FOR_REQUEST = "KV-REQ-007"
 KEY_NOT_FOUND = "KV-KEY-001"
 TRANSACTION_CONFLICT = "KV-TX-001"
@@ -45,7 +43,7 @@ CLASSES: tuple[tuple[type[errors.NotAppliedError], tuple[str, ...]], ...] = (
 
 
 class SecondCollectionError(errors.RejectedError, ValueError):
-    """A call names two collections. Programs written for release 0.7 catch it as a ValueError."""
+    """A call names two collections. A program may catch it as a ValueError too."""
 
     @staticmethod
     def of(cause: str, fix: str) -> "SecondCollectionError":
@@ -151,11 +149,6 @@ def reads_have_changed() -> errors.ConflictError:
     return not_committed("other clients changed the keys that it read")
 
 
-def is_unknown_field(error: errors.Error) -> bool:
-    """Whether a node has refused a request because it is older than one of its fields."""
-    return "unknown field" in error.cause
-
-
 def error_of_operation(failure: Message, is_denial: bool = False) -> errors.Error:
     """Returns the exception for the error of one operation in a transaction, or for the denial of a commit."""
     facts = dict(failure["metadata"])
@@ -202,15 +195,3 @@ def check_ttl(ttl: float) -> None:
 def check_keep_ttl(keep_ttl: bool, *expiries: object) -> None:
     if keep_ttl and any(expiry is not None for expiry in expiries):
         raise ValueError("keep_ttl excludes a new ttl or lease")
-
-
-@contextlib.contextmanager
-def new_call(feature: str, release: str = "0.6") -> Iterator[None]:
-    """Explains that a node does not know a call that was added in a release."""
-    try:
-        yield
-    except errors.RejectedError as error:
-        if error.code != PATH_UNKNOWN:
-            raise
-        message = f"the node does not support {feature}"
-        raise errors.RejectedError("KV-REQ-003", message, f"it is older than {release}", "upgrade the ring") from error

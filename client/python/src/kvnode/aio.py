@@ -46,9 +46,10 @@ __all__ = [
 
 
 class Client(_client.Client):
-    """The asynchronous form of `kvnode.Client`, whose arguments it takes. The tasks of one event loop may share it.
+    """The asynchronous form of `kvnode.Client`, whose arguments it takes. Tasks may share it, also those of several loops.
 
-    It sends up to 64 requests to a node at a time. Further ones wait for their turn, which counts towards `timeout`.
+    A loop sends up to 64 requests to a node at a time. Further ones wait, which counts towards `timeout`. The commits
+    and the retries of transactions have places of their own.
     Leases and locks are renewed by a task, so they are lost if the program blocks the event loop for most of their TTL.
 
     Args:

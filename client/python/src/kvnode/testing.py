@@ -40,7 +40,7 @@ class DevNode:
         try:
             return str(json.loads(self._process.stdout.readline())["endpoint"])
         except (ValueError, LookupError, TypeError):
-            fix = "see its standard error, and check that it is kvnode 0.7 or later"
+            fix = "see its standard error, and check that it is kvnode"
             raise RuntimeError(f"'{program} dev' did not print its endpoint; {fix}") from None
         finally:
             timer.cancel()

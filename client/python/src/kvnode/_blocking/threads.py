@@ -14,7 +14,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from typing import TYPE_CHECKING, Concatenate, ParamSpec, Protocol, TypeVar, cast
 
-from .._runtime import Work
+from .._runtime import Lane, Work
 from .._single_use import Misuse
 from ..errors import Error
 
@@ -139,11 +139,8 @@ class _Mutex:
 class _Unlimited:
     """The number of the program's threads already limits its calls."""
 
-    async def take(self, timeout_s: float) -> bool:
-        return True
-
-    def give_back(self) -> None:
-        pass
+    async def take(self, lane: Lane, timeout_s: float) -> Callable[[], None]:
+        return lambda: None
 
     def dismiss_waiters(self) -> None:
         pass
