@@ -234,7 +234,7 @@ fn a_node_stays_ready_when_the_partition_of_its_probe_has_no_quorum() {
         |node: &Node, line: &str| node.http_get("/metrics").is_some_and(|page| page.body.contains(line));
     wait("the replicas are in place", || {
         nodes.iter().all(|n| {
-            metric(n, "kvnode_members{state=\"alive\"} 4") && metric(n, "kvnode_ring_view_disagreements 0")
+            metric(n, "kvnode_members{state=\"alive\"} 4") && metric(n, "kvnode_partitions_misplaced 0")
         })
     });
     let located = nodes[0].run_cli(&["locate", "kvnode/self-probe"]).1;

@@ -18,9 +18,7 @@ fn settled(nodes: &[Node]) -> Res<Vec<u64>> {
         let mut counts = Vec::new();
         for node in nodes {
             grpc::sees_members(&node.endpoint(), nodes.len())?;
-            ensure(metric(node, "kvnode_ring_view_disagreements")? == 0, || {
-                "replicas are moving".to_owned()
-            })?;
+            ensure(metric(node, "kvnode_partitions_misplaced")? == 0, || "replicas are moving".to_owned())?;
             counts.push(u64::from(grpc::status(&node.endpoint())?.pieces));
         }
         let is_stable = std::mem::replace(&mut before, counts.clone()) == counts;
@@ -41,7 +39,7 @@ fn metric(node: &Node, name: &str) -> Res<u64> {
 }
 
 fn snapshots_received(nodes: &[Node]) -> Res<u64> {
-    nodes.iter().map(|node| metric(node, "kvnode_replacements_total")).sum()
+    nodes.iter().map(|node| metric(node, "kvnode_snapshots_received_total")).sum()
 }
 
 /// Starts with eight nodes; one joins, three leave, and one joins.

@@ -79,11 +79,7 @@ fn shorten_bound(line: &str) -> String {
 impl Collector for Exposition {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
         for Metric { name, kind, help, alias_of, .. } in METRICS {
-            let sources = alias_of.iter().chain([name]);
-            let mut samples = sources.filter_map(|name| self.samples.get(name)).flatten().peekable();
-            if samples.peek().is_none() {
-                continue;
-            }
+            let Some(samples) = self.samples.get(alias_of.unwrap_or(name)) else { continue };
             let kind = match kind {
                 MetricKind::Counter => MetricType::Counter,
                 MetricKind::Gauge => MetricType::Gauge,
@@ -151,44 +147,17 @@ mod tests {
                 r#"kvnode_operation_duration_seconds_bucket{le="+Inf",operation="get"} 6"#,
                 "# TYPE kvnode_snapshots_sent_total counter",
                 "kvnode_snapshots_sent_total 18446744073709551615",
-                "# TYPE kvnode_handovers_total counter",
-                "kvnode_handovers_total 18446744073709551615",
             ]
         );
     }
 
     #[test]
-    fn a_deprecated_name_is_exported_with_the_value_of_its_successor() {
-        let renamed = [
-            ("kvnode_intervals", "kvnode_partitions"),
-            ("kvnode_intervals_under_replicated", "kvnode_partitions_under_replicated"),
-            ("kvnode_intervals_without_quorum", "kvnode_partitions_without_quorum"),
-            ("kvnode_pieces", "kvnode_replicas"),
-            ("kvnode_reigns", "kvnode_partitions_led"),
-            ("kvnode_lineage", "kvnode_recovery_epoch"),
-            ("kvnode_ring_view_disagreements", "kvnode_partitions_misplaced"),
-            ("kvnode_operations_open", "kvnode_operations_in_flight"),
-            ("kvnode_records_in_flight", "kvnode_log_entries"),
-            ("kvnode_handovers_running", "kvnode_snapshots_outgoing"),
-            ("kvnode_replacements_running", "kvnode_snapshots_incoming"),
-            ("kvnode_reign_changes_total", "kvnode_elections_won_total"),
-            ("kvnode_replacements_total", "kvnode_snapshots_received_total"),
-            ("kvnode_handovers_total", "kvnode_snapshots_sent_total"),
-            ("kvnode_handover_keys_total", "kvnode_snapshot_keys_sent_total"),
-        ];
-        assert_eq!(METRICS.iter().filter(|m| m.help.starts_with("Deprecated")).count(), renamed.len());
-        for ((old, new), value) in renamed.into_iter().zip(1..) {
-            let (alias, metric) = (find(old).unwrap(), find(new).unwrap());
-            assert_eq!((alias.kind, alias.labels), (metric.kind, metric.labels), "{old}");
-            let mut e = Exposition::default();
-            e.count(new, &vec!["active"; metric.labels.len()], value);
-            let page = e.render();
-            let labels = if metric.labels.is_empty() { "" } else { r#"{state="active"}"# };
-            assert_eq!(
-                page.lines().filter(|l| !l.starts_with('#')).collect::<Vec<_>>(),
-                [format!("{new}{labels} {value}"), format!("{old}{labels} {value}")]
-            );
-            assert!(page.contains(&format!("# HELP {old} Deprecated alias of {new}")), "{page}");
-        }
+    fn a_name_of_etcd_repeats_the_value_of_its_metric() {
+        let mut e = Exposition::default();
+        e.count("kvnode_memory_bytes", &[], 7);
+        assert_eq!(
+            e.render().lines().filter(|l| !l.starts_with('#')).collect::<Vec<_>>(),
+            ["kvnode_memory_bytes 7", "etcd_mvcc_db_total_size_in_bytes 7"]
+        );
     }
 }

@@ -33,7 +33,7 @@ pub struct Metric {
     pub labels: &'static [&'static str],
     /// The `# HELP` text.
     pub help: &'static str,
-    /// For a deprecated name, or one of etcd's: the metric whose samples it repeats.
+    /// For one of etcd's names: the metric whose samples it repeats.
     pub alias_of: Option<&'static str>,
 }
 
@@ -49,13 +49,6 @@ const fn metric(
 /// A gauge without labels, as most metrics are.
 const fn gauge(name: &'static str, help: &'static str) -> Metric {
     metric(Gauge, name, &[], help)
-}
-
-/// A name that an earlier release exported, for a metric that has another name now.
-macro_rules! alias {
-    ($kind:expr, $name:literal, $labels:expr, $of:literal) => {
-        Metric { alias_of: Some($of), ..metric($kind, $name, $labels, concat!("Deprecated alias of ", $of)) }
-    };
 }
 
 /// etcd's name for a metric, which etcd's standard alerts use.
@@ -438,24 +431,6 @@ pub const METRICS: &[Metric] = &[
     etcd_name!(Histogram, "etcd_disk_wal_fsync_duration_seconds", "kvnode_disk_sync_duration_seconds"),
     etcd_name!(Gauge, "etcd_mvcc_db_total_size_in_bytes", "kvnode_memory_bytes"),
     etcd_name!(Gauge, "etcd_server_quota_backend_bytes", "kvnode_memory_limit_bytes"),
-    alias!(Gauge, "kvnode_intervals", &[], "kvnode_partitions"),
-    alias!(Gauge, "kvnode_intervals_under_replicated", &[], "kvnode_partitions_under_replicated"),
-    alias!(Gauge, "kvnode_intervals_without_quorum", &[], "kvnode_partitions_without_quorum"),
-    Metric {
-        help: "Deprecated alias of kvnode_replicas; the state frozen is always 0",
-        ..alias!(Gauge, "kvnode_pieces", &["state"], "kvnode_replicas")
-    },
-    alias!(Gauge, "kvnode_reigns", &[], "kvnode_partitions_led"),
-    alias!(Gauge, "kvnode_lineage", &[], "kvnode_recovery_epoch"),
-    alias!(Gauge, "kvnode_ring_view_disagreements", &[], "kvnode_partitions_misplaced"),
-    alias!(Gauge, "kvnode_operations_open", &[], "kvnode_operations_in_flight"),
-    alias!(Gauge, "kvnode_records_in_flight", &[], "kvnode_log_entries"),
-    alias!(Gauge, "kvnode_handovers_running", &[], "kvnode_snapshots_outgoing"),
-    alias!(Gauge, "kvnode_replacements_running", &[], "kvnode_snapshots_incoming"),
-    alias!(Counter, "kvnode_reign_changes_total", &[], "kvnode_elections_won_total"),
-    alias!(Counter, "kvnode_replacements_total", &[], "kvnode_snapshots_received_total"),
-    alias!(Counter, "kvnode_handovers_total", &[], "kvnode_snapshots_sent_total"),
-    alias!(Counter, "kvnode_handover_keys_total", &[], "kvnode_snapshot_keys_sent_total"),
 ];
 
 #[cfg(test)]
@@ -472,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn the_alert_rules_and_the_grafana_dashboard_use_no_deprecated_name() {
+    fn the_alert_rules_and_the_grafana_dashboard_use_no_alias() {
         let texts = [
             include_str!("../../../../deploy/prometheus/alerts.yml"),
             include_str!("../../../../deploy/grafana/kvnode.json"),
