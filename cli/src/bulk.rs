@@ -1,9 +1,7 @@
 //! Lists, reads and writes keys in bulk, for `copy`, `export` and `import`.
 
 pub(crate) mod collections;
-pub(crate) mod held_lister;
 pub(crate) mod lister;
 pub(crate) mod listing;
-pub(crate) mod nodes;
 pub(crate) mod reader;
 pub(crate) mod writer;

@@ -48,13 +48,9 @@ pub(super) fn not_found(key: &str) -> Diagnostic {
         .with("key", name)
 }
 
-/// Like [`diagnose`], for a call that earlier releases do not have.
+/// Like [`diagnose`], for a call that the previous release does not have.
 pub(super) fn diagnose_new_call(e: Error) -> Diagnostic {
-    // Release 0.4 answers an update in a collection in this way.
-    let is_unknown = |d: &&Detail| {
-        d.status == tonic::Code::Unimplemented || d.cause.contains("EditOperation without a known kind")
-    };
-    match e.detail().filter(is_unknown) {
+    match e.detail().filter(|d| d.status == tonic::Code::Unimplemented) {
         Some(d) => Diagnostic::new(
             errors::NOT_IMPLEMENTED,
             "the node does not support this command",

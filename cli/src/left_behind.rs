@@ -2,12 +2,12 @@
 //!
 //! These notes change no exit code, because the keys are complete.
 
-use crate::client_error::diagnose_new_call;
+use crate::client_error::diagnose;
 use crate::output::Output;
 use backup::{Header, ring_records};
 use client::{Client, v1};
+use errors::count_text;
 use errors::text::shell_word;
-use errors::{Diagnostic, count_text};
 use serde_json::json;
 
 /// Adds notes to the output, and to its JSON as `left_behind`.
@@ -26,17 +26,9 @@ pub(crate) fn saved_indexes(header: Option<&Header>, source: &str, destination: 
         .collect()
 }
 
-/// A ring's indexes. A ring of an earlier release has none.
-pub(crate) async fn indexes(client: &Client) -> Result<Vec<v1::Index>, Diagnostic> {
-    match client.indexes().await.map_err(diagnose_new_call) {
-        Err(e) if [errors::NOT_IMPLEMENTED, errors::UPGRADE_UNFINISHED].contains(&e.code) => Ok(Vec::new()),
-        listed => listed,
-    }
-}
-
 /// Whether a ring stores users or roles. A ring that refuses to list them requires a login, and so counts as having some.
 pub(crate) async fn has_users(client: &Client) -> bool {
-    match client.list_users(v1::ListUsersRequest::default()).await.map_err(diagnose_new_call) {
+    match client.list_users(v1::ListUsersRequest::default()).await.map_err(diagnose) {
         Ok(page) if page.users.is_empty() => {
             client.list_roles(v1::ListRolesRequest::default()).await.is_ok_and(|page| !page.roles.is_empty())
         }
@@ -48,7 +40,7 @@ pub(crate) async fn has_users(client: &Client) -> bool {
 /// Defines indexes, and returns a note if some could not be defined.
 pub(crate) async fn add_indexes(client: &Client, indexes: &[v1::Index]) -> Option<String> {
     for (added, index) in indexes.iter().enumerate() {
-        if let Err(e) = client.add_index(index).await.map_err(diagnose_new_call) {
+        if let Err(e) = client.add_index(index).await.map_err(diagnose) {
             return indexes_note(&indexes[added..], &e.cause);
         }
     }

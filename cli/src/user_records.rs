@@ -1,6 +1,6 @@
 //! Reads the ring's users and roles, page by page.
 
-use crate::client_error::diagnose_new_call;
+use crate::client_error::diagnose;
 use client::Client;
 use errors::Diagnostic;
 use proto::v1;
@@ -11,7 +11,7 @@ pub(super) async fn users(client: &Client, name: &str) -> Result<Vec<v1::User>, 
     loop {
         let after = all.last().map(|user| user.name.clone()).unwrap_or_default();
         let request = v1::ListUsersRequest { name: name.to_owned(), after };
-        let page = client.list_users(request).await.map_err(diagnose_new_call)?;
+        let page = client.list_users(request).await.map_err(diagnose)?;
         all.extend(page.users);
         if !page.has_more {
             return Ok(all);
@@ -25,7 +25,7 @@ pub(super) async fn roles(client: &Client, name: &str) -> Result<Vec<v1::Role>, 
     loop {
         let after = all.last().map(|role| role.name.clone()).unwrap_or_default();
         let request = v1::ListRolesRequest { name: name.to_owned(), after };
-        let page = client.list_roles(request).await.map_err(diagnose_new_call)?;
+        let page = client.list_roles(request).await.map_err(diagnose)?;
         all.extend(page.roles);
         if !page.has_more {
             return Ok(all);

@@ -76,7 +76,7 @@ impl Operation {
         Operation::of(Op::Put(v1::PutRequest { key: key.to_owned(), value, condition }))
     }
 
-    /// As [`Client::put_for`]. It needs nodes of 0.6, and in a transaction feature level 4.
+    /// As [`Client::put_for`].
     pub fn put_for(key: &str, value: &Value, condition: Condition, ttl: Duration) -> Operation {
         let (value, condition) = (Some(value_to_wire(value)), condition_to_wire(condition));
         let put = Some(v1::PutRequest { key: key.to_owned(), value, condition });
@@ -88,7 +88,7 @@ impl Operation {
         Operation { lease: Some(lease.into()), ..Operation::put(key, value, condition) }
     }
 
-    /// As [`Client::patch_if`]. It needs nodes of 0.6, and in a transaction feature level 4.
+    /// As [`Client::patch_if`].
     pub fn patch(key: &str, patch: &Patch, condition: Condition) -> Operation {
         Operation::of(Op::Patch(patch_request(key, patch, condition)))
     }
@@ -98,8 +98,8 @@ impl Operation {
         Operation::of(Op::SetTtl(set_ttl_request(key, ttl, condition)))
     }
 
-    /// Makes this write leave the key's time of expiry as it is. A missing key is created without a TTL. For plain keys it needs
-    /// feature level 5. A get, a delete and a write that sets a TTL or a lease stay as they are.
+    /// Makes this write leave the key's time of expiry as it is. A missing key is created without a TTL.
+    /// A get, a delete and a write that sets a TTL or a lease stay as they are.
     pub fn keeping_ttl(self) -> Operation {
         if self.lease.is_some() { self } else { Operation { kind: self.kind.keeping_ttl(), ..self } }
     }
@@ -185,7 +185,7 @@ pub(crate) fn decode_results(
             "the number of results differs from the number of operations",
         ));
     }
-    Ok(results.into_iter().map(|r| decode_result(r.kind, endpoint).map_err(Error::of_operation)).collect())
+    Ok(results.into_iter().map(|r| decode_result(r.kind, endpoint)).collect())
 }
 
 pub(crate) fn decode_result(kind: Option<Done>, endpoint: &str) -> Result<Answer, Error> {

@@ -17,7 +17,7 @@ use tower_service::Service;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PinnedRing(Arc<AtomicU64>);
 
-/// Stands for a ring whose ID is not known. Its calls are refused by every node from 0.6 on, and by no older one.
+/// Stands for a ring whose ID is not known. Every node refuses its calls.
 pub(crate) const UNKNOWN_RING: RingId = RingId(u64::MAX);
 
 /// The ring of a node that has refused a call for naming another one.

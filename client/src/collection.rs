@@ -24,7 +24,6 @@ use crate::error::Error;
 use crate::find::{Filter, Find, FindPage};
 use crate::hedge::Retry;
 use crate::lease_ref::LeaseRef;
-use crate::plain_keys::check_order;
 use crate::pool::Node;
 use crate::route::Target;
 use crate::stale::{self, Stale};
@@ -210,7 +209,6 @@ impl Collection {
             None => self.run_as(Effect::Read, call).await?,
         };
         let answer = answer.into_inner();
-        check_order(request.reverse, answer.is_reversed, &node.address)?;
         let staleness = answer.stale;
         Ok(Stale::of(Page::of(answer, &node.address)?, staleness))
     }
@@ -287,7 +285,7 @@ impl Collection {
         self.grant_as(ttl, false).await
     }
 
-    /// Like [`Collection::grant`], for a lease that only gives keys a TTL. From feature level 6 on, it also ends when its last
+    /// Like [`Collection::grant`], for a lease that only gives keys a TTL. It also ends when its last
     /// key is deleted or moves to another lease.
     pub async fn grant_for_keys(&self, ttl: Duration) -> Result<i64, Error> {
         self.grant_as(ttl, true).await

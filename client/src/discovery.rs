@@ -29,7 +29,7 @@ const IDLE_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 const TIMED_CALLS: u32 = 8;
 const REFUSALS: [Code; 3] = [Code::PermissionDenied, Code::Unauthenticated, Code::Unimplemented];
 
-/// What one node knows about its ring. An older server names no leaders.
+/// What one node knows about its ring. The leaders are missing if their call has failed.
 type View = (Vec<v1::Member>, Option<v1::LeadersResponse>);
 
 /// Why a node has given no view.

@@ -169,23 +169,6 @@ impl Error {
         self
     }
 
-    /// Explains the refusal of a node that does not know the kind of an operation. It reports a missing value, which this client never sends.
-    pub(crate) fn of_operation(self) -> Error {
-        let Error::Rejected(detail) = &self else { return self };
-        if detail.cause != "a value without a known type" {
-            return self;
-        }
-        Error::Rejected(Box::new(Detail {
-            code: errors::NOT_IMPLEMENTED.code.into(),
-            message: "the node does not support patches and TTLs in a transaction or batch".into(),
-            cause: format!("{} is older than 0.6", detail.endpoint),
-            fix: "upgrade the ring".into(),
-            metadata: BTreeMap::new(),
-            status: Code::Unimplemented,
-            endpoint: detail.endpoint.clone(),
-        }))
-    }
-
     /// Whether this is a TLS failure.
     pub(crate) fn is_tls_failure(&self) -> bool {
         self.detail().and_then(|d| errors::lookup(&d.code)).is_some_and(errors::Code::is_tls)

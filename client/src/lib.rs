@@ -224,12 +224,6 @@ impl Builder {
         self
     }
 
-    /// The former name of [`Builder::route_to_leader`].
-    #[deprecated(since = "0.4.0", note = "renamed to `route_to_leader`")]
-    pub fn routes_to_home(self, is_routing: bool) -> Builder {
-        self.route_to_leader(is_routing)
-    }
-
     /// Sets the CA certificate (PEM) used to verify servers. Endpoints without a scheme then use TLS, like those
     /// with `https://`. The TLS files are reloaded for each connection.
     pub fn ca_file(mut self, ca: impl Into<PathBuf>) -> Builder {
@@ -255,12 +249,6 @@ impl Builder {
     pub fn danger_skip_host_verification(mut self, skips: bool) -> Builder {
         self.security.skips_host_verification = skips;
         self
-    }
-
-    /// The former name of [`Builder::danger_skip_host_verification`].
-    #[deprecated(since = "0.4.0", note = "renamed to `danger_skip_host_verification`")]
-    pub fn takes_any_name(self, skips: bool) -> Builder {
-        self.danger_skip_host_verification(skips)
     }
 
     /// Whether endpoints without a scheme fall back to plaintext if the server does not speak TLS. Use it while
@@ -468,23 +456,6 @@ impl Client {
                 Err(_) => None,
             };
             failed = Some((sending, status));
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    #[allow(deprecated, reason = "it tests the deprecated names")]
-    fn the_former_names_of_the_builder_set_the_same_options() {
-        for value in [false, true] {
-            let old = Client::builder(["node"]).routes_to_home(value).takes_any_name(!value);
-            let new = Client::builder(["node"]).route_to_leader(value).danger_skip_host_verification(!value);
-            for builder in [old, new] {
-                assert_eq!((builder.is_routing, builder.security.skips_host_verification), (value, !value));
-            }
         }
     }
 }

@@ -5,12 +5,10 @@ use crate::calls::kv;
 use crate::hedge::Retry;
 use crate::route::Target;
 use crate::stale::{self, Stale};
-use crate::{Client, Detail, Entry, Error, Value};
-use errors::Diagnostic;
+use crate::{Client, Error, Value};
 use proto::client_api::value_from_wire;
 use proto::v1;
 use std::time::Duration;
-use tonic::Code;
 
 /// A stale listing also goes to the next node after this time. It reads every partition, so it is slower than other reads.
 const LISTING_HEDGE_DELAY: Duration = Duration::from_millis(500);
@@ -22,7 +20,7 @@ pub enum Ttl {
     Never,
     /// It expires after this time. A stale read gives an upper bound.
     Remaining(Duration),
-    /// The ring has not reported it, as when a member runs a release before 0.4.
+    /// The ring has not reported it, as in a stale read of a collection.
     Unknown,
 }
 
@@ -48,12 +46,7 @@ impl Description {
     fn of(answer: v1::DescribeResponse, endpoint: &str) -> Result<Description, Error> {
         let value =
             value_from_wire(answer.value).map_err(|e| Error::malformed_response(endpoint, &e.to_string()))?;
-        let ttl = if answer.is_ttl_unknown { Ttl::Unknown } else { Ttl::of(answer.ttl_milliseconds) };
-        Ok(Description { value, version: answer.version, ttl })
-    }
-
-    fn without_ttl(Entry { value, version }: Entry) -> Description {
-        Description { value, version, ttl: Ttl::Unknown }
+        Ok(Description { value, version: answer.version, ttl: Ttl::of(answer.ttl_milliseconds) })
     }
 }
 
@@ -81,7 +74,7 @@ pub struct KeyPage {
     pub is_more: bool,
     /// In a stale read, the number of partitions without a reachable replica. Their keys are missing.
     pub partitions_missing: u32,
-    /// The numbers of those partitions, unless the node runs a release before 0.7.
+    /// The numbers of those partitions.
     pub(crate) missing_partitions: Vec<u32>,
     pub(crate) undecided_keys: Vec<String>,
 }
@@ -112,23 +105,6 @@ impl KeyPage {
     }
 }
 
-/// Fails if a node has ignored that a listing was to be reversed.
-pub(crate) fn check_order(
-    wants_reverse: bool,
-    is_reversed: Option<bool>,
-    endpoint: &str,
-) -> Result<(), Error> {
-    if !wants_reverse || is_reversed == Some(true) {
-        return Ok(());
-    }
-    let (message, cause) =
-        ("the node cannot list in reverse", format!("{endpoint} runs a release before 0.7"));
-    Err(Error::Rejected(Detail::of(
-        Diagnostic::new(errors::NOT_IMPLEMENTED, message, cause, "upgrade all nodes"),
-        endpoint,
-    )))
-}
-
 fn first_keys(prefix: &str, after: Option<&str>, limit: u32) -> v1::ListKeysRequest {
     v1::ListKeysRequest {
         prefix: prefix.to_owned(),
@@ -136,10 +112,6 @@ fn first_keys(prefix: &str, after: Option<&str>, limit: u32) -> v1::ListKeysRequ
         limit,
         ..Default::default()
     }
-}
-
-fn is_unimplemented(e: &Error) -> bool {
-    e.detail().is_some_and(|detail| detail.status == Code::Unimplemented)
 }
 
 impl Client {
@@ -150,7 +122,6 @@ impl Client {
         match self.run(Target::Leader(key), true, call).await {
             Ok((answer, node)) => Description::of(answer.into_inner(), &node.address).map(Some),
             Err(Error::NotFound(_)) => Ok(None),
-            Err(e) if is_unimplemented(&e) => Ok(self.get(key).await?.map(Description::without_ttl)),
             Err(e) => Err(e),
         }
     }
@@ -172,9 +143,6 @@ impl Client {
                 Ok(Stale::of(Some(Description::of(answer.into_inner(), &node.address)?), staleness))
             }
             Err(Error::NotFound(detail)) => Ok(Stale::missing(&detail)),
-            Err(e) if is_unimplemented(&e) => {
-                Ok(self.get_stale(key, age_max).await?.map(|entry| entry.map(Description::without_ttl)))
-            }
             Err(e) => Err(e),
         }
     }
@@ -201,14 +169,13 @@ impl Client {
 
     pub(crate) async fn list_page(&self, request: &v1::ListKeysRequest) -> Result<Stale<KeyPage>, Error> {
         let call = |c| async move { kv(c).list_keys(request.clone()).await };
-        let (answer, node) = match request.stale {
+        let (answer, _) = match request.stale {
             Some(_) => {
                 self.hedge(LISTING_HEDGE_DELAY, Retry::UntilResponse, Target::Near, Effect::Read, call)
                     .await?
             }
             None => self.run(Target::Near, true, call).await?,
         };
-        check_order(request.reverse, answer.get_ref().is_reversed, &node.address)?;
         let stale = answer.get_ref().stale;
         Ok(Stale::of(KeyPage::of(answer.into_inner()), stale))
     }

@@ -47,7 +47,7 @@ impl Client {
     }
 
     /// Makes `key` expire after `ttl` from now, or with `None` never, if `condition` holds. The value stays, and the key gets
-    /// a new version, which is returned. Fails with [`Error::NotFound`] if the key does not exist. It needs feature level 5.
+    /// a new version, which is returned. Fails with [`Error::NotFound`] if the key does not exist.
     pub async fn set_ttl(
         &self,
         key: &str,
@@ -82,7 +82,7 @@ impl Client {
     }
 
     /// Like [`Client::add_on_number`], for a counter that expires: a TTL that is running is kept, and a key without one
-    /// gets `ttl`. Adding zero to an existing key changes nothing. It needs feature level 4.
+    /// gets `ttl`. Adding zero to an existing key changes nothing.
     pub async fn add_on_number_for(
         &self,
         key: &str,

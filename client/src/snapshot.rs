@@ -40,8 +40,7 @@ pub struct Snapshot {
 }
 
 impl Client {
-    /// Opens a snapshot that lasts for a minute, and has every write that was acknowledged before this call. All nodes must run
-    /// release 0.6 or later.
+    /// Opens a snapshot that lasts for a minute, and has every write that was acknowledged before this call.
     pub async fn snapshot(&self) -> Result<Snapshot, Error> {
         self.open_snapshot(0).await
     }
@@ -53,16 +52,8 @@ impl Client {
 
     async fn open_snapshot(&self, ttl_seconds: u32) -> Result<Snapshot, Error> {
         let call = |c| async move { snapshots(c).open(v1::OpenSnapshotRequest { ttl_seconds }).await };
-        match self.run(Target::Near, true, call).await {
-            Ok((answer, _)) => Ok(Snapshot { client: self.clone(), id: answer.into_inner().snapshot }),
-            Err(Error::Rejected(mut detail)) if detail.status == tonic::Code::Unimplemented => {
-                detail.message = "the node has no snapshots".to_owned();
-                detail.cause = format!("{} runs a release before 0.6", detail.endpoint);
-                detail.fix = "upgrade all nodes".to_owned();
-                Err(Error::Rejected(detail))
-            }
-            Err(e) => Err(e),
-        }
+        let (answer, _) = self.run(Target::Near, true, call).await?;
+        Ok(Snapshot { client: self.clone(), id: answer.into_inner().snapshot })
     }
 }
 

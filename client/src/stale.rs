@@ -34,7 +34,7 @@ pub struct Stale<T> {
 }
 
 impl<T> Stale<T> {
-    /// A response without `stale` is from an earlier release, which has made a linearizable read.
+    /// A response without `stale` comes from a linearizable read.
     pub(crate) fn of(value: T, stale: Option<v1::Staleness>) -> Stale<T> {
         Stale { value, age: stale.map_or(Some(Duration::ZERO), v1::Staleness::age) }
     }

@@ -43,8 +43,7 @@ impl DevNode {
             BufReader::new(stdout).read_line(&mut line)?;
         }
         let endpoint = line.split_once(r#""endpoint":""#).and_then(|(_, rest)| rest.split('"').next());
-        let silent =
-            || io::Error::other(format!("'{name} dev' has printed no address; it needs release 0.7"));
+        let silent = || io::Error::other(format!("'{name} dev' has printed no address"));
         node.endpoint = endpoint.ok_or_else(silent)?.to_owned();
         Ok(node)
     }

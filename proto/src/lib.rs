@@ -9,7 +9,6 @@ pub mod error;
 pub mod framing;
 pub mod operations;
 pub mod peer;
-mod released_traits;
 pub mod scan;
 pub mod stale;
 pub mod tokens;

@@ -1,18 +1,13 @@
-//! Lists the plain keys of a ring, a bounded number at a time.
-//!
-//! The ring lists them itself, in byte order and wherever the replicas are. A ring with a member before release 0.4 cannot do
-//! that, and is listed by [`HeldLister`].
+//! Lists the plain keys of a ring in byte order, a bounded number at a time.
 //!
 //! Invariant: a key that exists during the whole listing is listed exactly once, or the listing fails.
 
-use super::held_lister::{HeldLister, HeldRange, Replicas};
 use super::listing::{Expiry, ListedKey, Listing};
-use super::nodes::Nodes;
-use crate::client_error::{diagnose, diagnose_new_call};
+use crate::client_error::diagnose;
+use crate::options::ClientOptions;
 use crate::outage;
-use client::{Client, Error};
+use client::Client;
 use errors::{Diagnostic, Exit};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -24,17 +19,7 @@ const RETRY_TIMEOUTS: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// The next keys of a listing.
-pub(crate) struct ListedRange {
-    pub(crate) keys: Vec<(String, ListedKey)>,
-    /// The nodes to ask for a key's TTL, if the ring is too old to report it with the value.
-    pub(crate) replicas: Option<Arc<Replicas>>,
-}
-
-impl From<HeldRange> for ListedRange {
-    fn from(range: HeldRange) -> ListedRange {
-        ListedRange { keys: range.keys, replicas: Some(range.replicas) }
-    }
-}
+pub(crate) type ListedRange = Vec<(String, ListedKey)>;
 
 /// Fails unless the user may read all keys with the prefix, because the ring would silently leave out the others.
 /// Permissions go by prefix, so a user who may read the prefix itself as a key may read them all.
@@ -49,26 +34,31 @@ pub(crate) async fn check_permission(client: &Client, prefix: &str) -> Result<()
 enum Position {
     Start,
     After(String),
-    Held(Box<HeldLister>),
     End,
 }
 
 pub(crate) struct Lister {
-    nodes: Nodes,
+    client: Client,
+    timeout: Duration,
     prefix: String,
     position: Position,
 }
 
 impl Lister {
-    pub(crate) fn new(nodes: Nodes, prefix: &str) -> Lister {
-        Lister { nodes, prefix: prefix.to_owned(), position: Position::Start }
+    pub(crate) fn new(client: &Client, target: &ClientOptions, prefix: &str) -> Lister {
+        Lister {
+            client: client.clone(),
+            timeout: target.timeout(),
+            prefix: prefix.to_owned(),
+            position: Position::Start,
+        }
     }
 
     /// The keys of all ranges.
     pub(crate) async fn all(mut self) -> Result<Listing, Diagnostic> {
         let mut listing = Listing::default();
         while let Some(range) = self.next_range().await? {
-            listing.extend(range.keys);
+            listing.keys.extend(range);
         }
         Ok(listing)
     }
@@ -77,14 +67,14 @@ impl Lister {
     pub(crate) async fn all_without_retries(mut self) -> Result<Listing, Diagnostic> {
         let mut listing = Listing::default();
         while let Some(range) = self.try_next_range().await? {
-            listing.extend(range.keys);
+            listing.keys.extend(range);
         }
         Ok(listing)
     }
 
     /// The next range, or `None` at the end.
     pub(crate) async fn next_range(&mut self) -> Result<Option<ListedRange>, Diagnostic> {
-        let (timeout, mut failing_since) = (self.nodes.target.timeout(), None);
+        let (timeout, mut failing_since) = (self.timeout, None);
         loop {
             let e = match self.try_next_range().await {
                 Ok(range) => return Ok(range),
@@ -93,7 +83,7 @@ impl Lister {
             let failing_for = failing_since.get_or_insert_with(Instant::now).elapsed();
             if e.code.exit == Exit::Auth
                 || failing_for >= timeout.saturating_mul(RETRY_TIMEOUTS)
-                || failing_for >= timeout && outage::warning(&self.nodes.client).await.is_some()
+                || failing_for >= timeout && outage::warning(&self.client).await.is_some()
             {
                 return Err(e);
             }
@@ -102,32 +92,15 @@ impl Lister {
     }
 
     async fn try_next_range(&mut self) -> Result<Option<ListedRange>, Diagnostic> {
-        match &mut self.position {
-            Position::Start => self.first_range().await,
-            Position::After(key) => {
-                let after = key.clone();
-                self.read_page(Some(&after)).await.map(Some).map_err(diagnose)
+        let after = match &self.position {
+            Position::Start => {
+                check_permission(&self.client, &self.prefix).await?;
+                None
             }
-            Position::Held(lister) => Ok(lister.next_range(&self.nodes, &self.prefix).await?.map(Into::into)),
-            Position::End => Ok(None),
-        }
-    }
-
-    async fn first_range(&mut self) -> Result<Option<ListedRange>, Diagnostic> {
-        check_permission(&self.nodes.client, &self.prefix).await?;
-        match self.read_page(None).await.map_err(diagnose_new_call) {
-            Err(e) if [errors::NOT_IMPLEMENTED, errors::UPGRADE_UNFINISHED].contains(&e.code) => {
-                let mut lister = Box::new(HeldLister::new());
-                let range = lister.next_range(&self.nodes, &self.prefix).await?;
-                self.position = Position::Held(lister);
-                Ok(range.map(Into::into))
-            }
-            range => range.map(Some),
-        }
-    }
-
-    async fn read_page(&mut self, after: Option<&str>) -> Result<ListedRange, Error> {
-        let page = self.nodes.client.list_keys(&self.prefix, after, PAGE_KEYS).await?;
+            Position::After(key) => Some(key.as_str()),
+            Position::End => return Ok(None),
+        };
+        let page = self.client.list_keys(&self.prefix, after, PAGE_KEYS).await.map_err(diagnose)?;
         self.position = match page.keys.last() {
             Some(last) if page.is_more => Position::After(last.key.clone()),
             Some(_) | None => Position::End,
@@ -135,6 +108,6 @@ impl Lister {
         let listed = |key: client::ListedKey| {
             (key.key, ListedKey { version: key.version, bytes: key.value_bytes, expiry: Expiry::of(key.ttl) })
         };
-        Ok(ListedRange { keys: page.keys.into_iter().map(listed).collect(), replicas: None })
+        Ok(Some(page.keys.into_iter().map(listed).collect()))
     }
 }

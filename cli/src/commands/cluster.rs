@@ -36,13 +36,13 @@ pub(crate) struct Ring {}
 
 fn member_rows(
     members: &[v1::Member],
-    held: Option<&BTreeMap<String, usize>>,
+    held: &BTreeMap<String, usize>,
     size: fn(u64) -> String,
 ) -> Vec<Vec<String>> {
     let or_dash = |text: String| if text.is_empty() { "-".to_owned() } else { text };
     let row = |m: &v1::Member| {
         let id = id_of(m.node.as_ref());
-        let partitions = held.map(|held| held.get(&id).copied().unwrap_or(0).to_string());
+        let partitions = held.get(&id).copied().unwrap_or(0).to_string();
         vec![
             if m.is_self { format!("{id} *") } else { id },
             address_of(m.node.as_ref()),
@@ -58,7 +58,7 @@ fn member_rows(
             zone_text(&m.zone),
             size(m.bytes_max),
             or_dash(status::problems(m).join(",")),
-            or_dash(partitions.unwrap_or_default()),
+            partitions,
         ]
     };
     let head = [
@@ -144,13 +144,13 @@ impl Members {
             let held = partitions_held(&client.ring().await.map_err(diagnose)?);
             let shown: Vec<v1::Member> =
                 members.iter().filter(|m| is_piped() || m.is_self || !has_left(m)).cloned().collect();
-            let shown = member_rows(&shown, held.as_ref(), size_cell);
+            let shown = member_rows(&shown, &held, size_cell);
             let mut plain = columns(&if is_piped() { shown } else { narrowed(shown) });
             // In a pipe, each line is a member.
             if links.len() > 1 && !is_piped() {
                 plain = format!("{plain}\n{}", columns(&links));
             }
-            (plain, member_rows(&members, held.as_ref(), exact))
+            (plain, member_rows(&members, &held, exact))
         };
         let mut output = Output::new(plain, status::members(&members), table);
         output.warnings.extend(outage::warning(&client).await);
@@ -163,7 +163,6 @@ impl Ring {
         let client = target.connect().await?;
         let ring = client.ring().await.map_err(diagnose)?;
         let row = |p: &v1::Piece| {
-            // Older nodes report only offsets.
             let bound = |partition: Option<u32>, offset: &str| {
                 partition.filter(|_| !is_piped()).map_or_else(|| offset.to_owned(), |n| n.to_string())
             };

@@ -1,6 +1,6 @@
 //! `collection list`, `collection quota` and `collection delete`.
 
-use crate::client_error::{diagnose, diagnose_new_call};
+use crate::client_error::diagnose;
 use crate::confirm::confirm;
 use crate::keys::show::key_line;
 use crate::options::ClientOptions;
@@ -86,11 +86,6 @@ impl Collection {
     }
 }
 
-/// A node of an earlier release reports only the size with history.
-fn data_bytes(c: &CollectionSummary) -> u64 {
-    if c.data_bytes == 0 && c.keys > 0 { c.bytes } else { c.data_bytes }
-}
-
 fn is_at_quota(c: &CollectionSummary) -> bool {
     c.quota_bytes.is_some_and(|quota| c.data_bytes >= quota)
 }
@@ -105,7 +100,7 @@ fn row(c: &CollectionSummary) -> Vec<String> {
         c.keys.to_string(),
         c.leases.to_string(),
         size_cell(c.bytes),
-        size_cell(data_bytes(c)),
+        size_cell(c.data_bytes),
         quota_text(c.quota_bytes) + if is_at_quota(c) { " (full)" } else { "" },
         c.operations_per_second.to_string(),
         if c.leader_address.is_empty() { "-".to_owned() } else { c.leader_address.clone() },
@@ -116,16 +111,14 @@ fn to_json(c: &CollectionSummary) -> Json {
     let leader = (!c.leader_id.is_empty()).then(|| json!({ "id": c.leader_id, "address": c.leader_address }));
     json!({
         "name": c.name, "keys": c.keys, "leases": c.leases, "revision": c.revision, "bytes": c.bytes,
-        "data_bytes": data_bytes(c), "quota_bytes": c.quota_bytes, "is_at_quota": is_at_quota(c),
+        "data_bytes": c.data_bytes, "quota_bytes": c.quota_bytes, "is_at_quota": is_at_quota(c),
         "operations_per_second": c.operations_per_second, "leader": leader,
     })
 }
 
 async fn list(client: &Client) -> Result<Output, Diagnostic> {
     let listed = client.list_collections().await.map_err(diagnose)?;
-    let mut all = listed.collections;
-    // A single node of a release before 0.4 does not sort them.
-    all.sort_by(|a, b| a.name.cmp(&b.name));
+    let all = listed.collections;
     let head = ["COLLECTION", "KEYS", "LEASES", "SIZE", "DATA", "QUOTA", "OPS/S", "LEADER"];
     let table = rows(&head, all.iter().map(row).collect());
     let json =
@@ -141,7 +134,7 @@ async fn set_quota(client: &Client, name: &str, quota_bytes: Option<u64>) -> Res
     if let (None, Err(missing @ Error::NotFound(_))) = (quota_bytes, &before) {
         return Err(diagnose(missing.clone()));
     }
-    client.set_quota(name, quota_bytes).await.map_err(diagnose_new_call)?;
+    client.set_quota(name, quota_bytes).await.map_err(diagnose)?;
     let shown = key_text(name);
     let plain = match quota_bytes {
         Some(bytes) => format!("collection \"{shown}\" has a quota of {}", size_phrase(bytes)),
@@ -169,7 +162,7 @@ async fn delete(
     is_confirmed: bool,
 ) -> Result<Output, Diagnostic> {
     let (shown, ring) = (key_text(name), ring_name(client, target).await);
-    let found = client.describe_collection(name).await.map_err(diagnose_new_call)?;
+    let found = client.describe_collection(name).await.map_err(diagnose)?;
     let quota = found.quota_bytes.map(|bytes| format!("its quota of {}", rounded_size_text(bytes)));
     let content = format!("{} and {}", count_text(found.keys, "key"), count_text(found.leases, "lease"));
     if !is_confirmed {
@@ -178,7 +171,7 @@ async fn delete(
             "This deletes the collection \"{shown}\" in {ring}, with its history, {content}.{quota}"
         ))?;
     }
-    let revision = client.delete_collection(name).await.map_err(diagnose_new_call)?;
+    let revision = client.delete_collection(name).await.map_err(diagnose)?;
     let plain = format!("deleted the collection \"{shown}\" in {ring}, with {content}");
     let table =
         rows(&["COLLECTION", "REVISION", "TARGET"], vec![vec![shown, revision.to_string(), ring.clone()]]);

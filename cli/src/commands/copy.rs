@@ -22,7 +22,7 @@ mod rings;
 
 use crate::bulk::lister::Lister;
 use crate::bulk::listing::{Expiry, Listing};
-use crate::bulk::nodes::Nodes;
+use crate::client_error::diagnose;
 use crate::confirm::{confirm, has_terminal};
 use crate::input::usage;
 use crate::left_behind;
@@ -70,9 +70,7 @@ const PASSES_MAX: usize = 10;
     kvnode copy --from 10.2.1.3,10.2.1.4 --to 10.3.1.3 --overwrite --delete -o json\n  \
     kvnode copy --from etcd://10.2.1.3:2379 --to 10.3.1.3 --follow")]
 pub(crate) struct Copy {
-    /// Client addresses of the source ring. Before release 0.4, its other nodes must be
-    /// reachable at the addresses that 'kvnode members' shows, or be listed here too.
-    /// For etcd, each address is etcd://HOST:PORT
+    /// Client addresses of the source ring. For etcd, each address is etcd://HOST:PORT
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', required = true, value_parser = source)]
     from: Vec<String>,
     /// Client addresses of the destination ring
@@ -207,7 +205,7 @@ fn plan_pass(ledger: &KeyLedger, listing: &Listing) -> Vec<KeyTask> {
         key: key.clone(),
         listed_version: 0,
         bytes: 0,
-        expiry: Expiry::Unknown,
+        expiry: Expiry::Never,
         handled_version: *known,
         destination_version: Some(*stored_version),
     });
@@ -254,15 +252,14 @@ impl Copy {
                 "pass a node of another ring with --to",
             ));
         }
-        let source = Nodes::new(&from, "--from", &self.from, &read);
         let (began, mut ledger, mut warnings) = (Instant::now(), KeyLedger::default(), Vec::new());
-        let expiring_keys = Arc::new(self.expiring_keys(&to, target).await);
+        let expiring_keys = Arc::new(expiring_keys(&to, target).await);
         let mut collections = CollectionCopier::new(from.clone(), to.clone(), self.overwrite);
         let copier =
             KeyCopier { from, to, overwrites: self.overwrite, expiring_at_destination: expiring_keys };
         let mut passes = 0;
         let (has_converged, listing) = loop {
-            let listing = Lister::new(source.clone(), "").all().await?;
+            let listing = Lister::new(&copier.from, &read, "").all().await?;
             let work = plan_pass(&ledger, &listing);
             passes += 1;
             let have_keys_converged = work.is_empty();
@@ -284,18 +281,10 @@ impl Copy {
             }
         };
         warnings.extend(quotas::copy(&copier.to, &collections.quotas, self.overwrite).await);
-        let unknown = listing.keys.values().filter(|held| held.expiry == Expiry::Unknown).count();
-        if unknown > 0 && collections.are_supported {
-            warnings.push(format!(
-                "the source's version does not report TTLs: any TTL among its {} outside collections was dropped, and \
-                 such a key never expires at the destination. To keep TTLs, upgrade the source's nodes and copy again",
-                count_text(unknown, "key")
-            ));
-        }
         if !collections.are_all_listed {
             warnings.push(
                 "the source's list of collections is incomplete, so some may be missing at the destination: a member does \
-                 not answer or has too many. Check 'kvnode status' there, upgrade its nodes and copy again"
+                 not answer or has too many. Check 'kvnode status' there, and copy again"
                     .to_owned(),
             );
         }
@@ -322,7 +311,7 @@ impl Copy {
         target: &ClientOptions,
         counts: &mut Counts,
     ) -> Result<Option<String>, Diagnostic> {
-        let destination = Lister::new(Nodes::new(&copier.to, "--to", &self.to, target), "").all().await?;
+        let destination = Lister::new(&copier.to, target, "").all().await?;
         let mut extra = ExtraKeys::find(copier, collections, source, destination).await?;
         let found = extra.count();
         if self.delete && extra.deletable() > 0 {
@@ -386,20 +375,19 @@ impl Copy {
         };
         Err(usage("the flags do not fit the source", cause, fix))
     }
+}
 
-    /// The destination's keys with a TTL, which an earlier run may have given them and the source has dropped since. Empty if
-    /// they cannot be listed: in a ring before release 0.4 that needs every node, and a copy needs to reach only one.
-    async fn expiring_keys(&self, to: &Client, target: &ClientOptions) -> BTreeSet<String> {
-        let lister = Lister::new(Nodes::new(to, "--to", &self.to, target), "");
-        let listing = lister.all_without_retries().await.unwrap_or_default();
-        let expiring = listing.keys.into_iter().filter(|(_, held)| matches!(held.expiry, Expiry::At(_)));
-        expiring.map(|(key, _)| key).collect()
-    }
+/// The destination's keys with a TTL, which an earlier run may have given them and the source has dropped since. Empty if they
+/// cannot be listed, which the final comparison reports.
+async fn expiring_keys(to: &Client, target: &ClientOptions) -> BTreeSet<String> {
+    let listing = Lister::new(to, target, "").all_without_retries().await.unwrap_or_default();
+    let expiring = listing.keys.into_iter().filter(|(_, held)| matches!(held.expiry, Expiry::At(_)));
+    expiring.map(|(key, _)| key).collect()
 }
 
 /// Returns notes about what was left. Users are never copied, because that would open the destination to the source's tokens.
 async fn copy_indexes(from: &Client, to: &Client) -> Vec<String> {
-    let indexes = match left_behind::indexes(from).await {
+    let indexes = match from.indexes().await.map_err(diagnose) {
         Ok(indexes) => left_behind::add_indexes(to, &indexes).await,
         Err(e) => Some(format!("left out any indexes, because the source does not list them: {}", e.cause)),
     };

@@ -5,7 +5,7 @@
 //! 2. Memory does not grow with the number of keys.
 //! 3. An export that fails never replaces an existing file.
 //! 4. Without `--overwrite`, neither an empty export nor another ring's replaces a file with keys.
-//! 5. Unless a flag or a warning says otherwise, all keys are those of one instant, or the export fails.
+//! 5. Unless a flag says otherwise, all keys are those of one instant, or the export fails.
 
 mod plain_keys;
 mod replaced;
@@ -14,7 +14,7 @@ mod sink;
 use crate::bulk::collections::list_patiently;
 use crate::bulk::lister::check_permission;
 use crate::bulk::reader::Reader;
-use crate::client_error::{diagnose, diagnose_new_call};
+use crate::client_error::diagnose;
 use crate::input::usage;
 use crate::keys::snapshot;
 use crate::left_behind;
@@ -39,8 +39,6 @@ use std::time::Duration;
 const LEASES_MAX: usize = 10_000;
 const COLLECTIONS_INCOMPLETE: &str = "the list of collections is incomplete, so some may be missing: a member does not \
     answer or has too many. Check 'kvnode status', or export them one by one with --collection";
-const NO_SNAPSHOTS: &str = "the export may have only a part of a transaction, because a node is too old for snapshots. \
-    Upgrade all nodes, or stop the clients and pass --no-snapshot";
 /// How often an export begins, if it keeps losing its instant.
 const ATTEMPTS_MAX: u32 = 3;
 /// Other formats that people may expect from a name.
@@ -81,9 +79,9 @@ pub(crate) struct Export {
     /// Only the keys of this collection
     #[arg(long, value_name = "NAME")]
     collection: Option<String>,
-    /// Fail, instead of warning, if a node before release 0.6 prevents a snapshot
-    #[arg(long, conflicts_with = "no_snapshot")]
-    snapshot: bool,
+    /// Read all keys at one instant, which is the default
+    #[arg(id = "snapshot", long = "snapshot", conflicts_with = "no_snapshot")]
+    _snapshot: bool,
     /// Read the keys one after another, which may split transactions. Such an
     /// export can take more than ten minutes, and outlasts the loss of a node
     #[arg(long)]
@@ -115,7 +113,7 @@ impl Export {
         let client = target.connect().await?;
         let ring = match client.ring_id().await.map_err(diagnose) {
             Ok(ring) => Some(ring).filter(|ring| !ring.is_empty()),
-            // An older node tells only users who may monitor it.
+            // A node of 0.8 tells only users who may monitor it.
             Err(e) if e.code == errors::PERMISSION_DENIED => None,
             Err(e) => return Err(e),
         };
@@ -207,20 +205,9 @@ impl Export {
             return self.write_all(client, target, !self.no_snapshot, sink).await;
         }
         check_permission(client, &self.prefix).await.map_err(partial::suggest)?;
-        let written = match client.snapshot_for(snapshot::TTL).await.map_err(diagnose_new_call) {
-            Ok(snapshot) => self.write_snapshot(client, opened.insert(snapshot), sink).await,
-            Err(e)
-                if !self.snapshot
-                    && [errors::NOT_IMPLEMENTED, errors::UPGRADE_UNFINISHED].contains(&e.code) =>
-            {
-                self.write_all(client, target, false, sink).await.map(|mut counts| {
-                    counts.warnings.push(NO_SNAPSHOTS.to_owned());
-                    counts
-                })
-            }
-            Err(e) => Err(e),
-        };
-        written.map_err(partial::suggest)
+        let snapshot =
+            client.snapshot_for(snapshot::TTL).await.map_err(diagnose).map_err(partial::suggest)?;
+        self.write_snapshot(client, opened.insert(snapshot), sink).await.map_err(partial::suggest)
     }
 
     /// Names what a whole ring or collection has beside its keys, as far as the user may see that.
@@ -228,7 +215,7 @@ impl Export {
         if !self.prefix.is_empty() {
             return None;
         }
-        let indexes = left_behind::indexes(client).await.unwrap_or_default();
+        let indexes = client.indexes().await.unwrap_or_default();
         let has_indexes =
             indexes.iter().any(|index| self.collection.as_ref().is_none_or(|name| *name == index.collection));
         let (collections, has_users) = match &self.collection {
@@ -291,11 +278,6 @@ impl Export {
                     sink.write(record)?;
                     counts.plain_keys += 1;
                 }
-            }
-            if keys.lacks_ttls {
-                counts
-                    .warnings
-                    .push("some nodes are too old to report TTLs, so plain keys may lack theirs".to_owned());
             }
             let listed = list_patiently(client).await.map_err(diagnose)?;
             if !listed.is_whole {

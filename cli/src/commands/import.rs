@@ -175,7 +175,7 @@ struct Checked {
 /// Names those of a backup's indexes that the ring is not known to have.
 async fn missing_indexes_note(client: &Client, mut saved: Vec<v1::Index>) -> Option<String> {
     if !saved.is_empty()
-        && let Ok(present) = left_behind::indexes(client).await
+        && let Ok(present) = client.indexes().await
     {
         saved.retain(|index| !present.contains(index));
     }

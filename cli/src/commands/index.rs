@@ -1,6 +1,6 @@
 //! `index add`, `index list` and `index remove`.
 
-use crate::client_error::diagnose_new_call;
+use crate::client_error::diagnose;
 use crate::keys::scope_text;
 use crate::keys::show::key_line;
 use crate::options::ClientOptions;
@@ -98,11 +98,11 @@ impl Index {
         let kv = target.connect().await?;
         match self.what {
             IndexCommand::Add(index) => {
-                let existed = kv.add_index(&index.to_wire()).await.map_err(diagnose_new_call)?;
+                let existed = kv.add_index(&index.to_wire()).await.map_err(diagnose)?;
                 Ok(index.output(if existed { "kept" } else { "added" }, existed))
             }
             IndexCommand::Remove(index) => {
-                match kv.remove_index(&index.to_wire()).await.map_err(diagnose_new_call)? {
+                match kv.remove_index(&index.to_wire()).await.map_err(diagnose)? {
                     true => Ok(index.output("removed", true)),
                     false => Err(Diagnostic::new(
                         errors::INDEX_NOT_FOUND,
@@ -113,7 +113,7 @@ impl Index {
                 }
             }
             IndexCommand::List { collection } => {
-                let mut all = kv.indexes().await.map_err(diagnose_new_call)?;
+                let mut all = kv.indexes().await.map_err(diagnose)?;
                 all.retain(|index| collection.as_ref().is_none_or(|name| *name == index.collection));
                 let plain: String = all.iter().map(|index| row(index).join("\t") + "\n").collect();
                 let json = json!({ "indexes": all.iter().map(to_json).collect::<Vec<_>>() });

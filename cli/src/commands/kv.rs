@@ -3,7 +3,7 @@
 mod prefix;
 mod undo_limits;
 
-use crate::client_error::{diagnose, diagnose_new_call};
+use crate::client_error::diagnose;
 use crate::input::usage;
 use crate::input::{self, decode_text, read_file};
 use crate::keys::selection::Selection;
@@ -278,7 +278,7 @@ impl Put {
         };
         let keys = target.connect().await?.keys(self.collection.as_deref());
         let version = match self.keep_ttl {
-            true => keys.put_keeping_ttl(&self.key, value, condition).await.map_err(diagnose_new_call)?,
+            true => keys.put_keeping_ttl(&self.key, value, condition).await.map_err(diagnose)?,
             false => keys.put(&self.key, value, condition, self.ttl).await.map_err(diagnose)?,
         };
         let mut output = written("written", &self.key, version);
@@ -348,7 +348,7 @@ impl Cas {
                 Err(e) => return Err(diagnose(e)),
             }
         }
-        Err(with_type_hint(diagnose_new_call(first.clone()), &first, Some(&old)))
+        Err(with_type_hint(diagnose(first.clone()), &first, Some(&old)))
     }
 }
 
@@ -366,7 +366,7 @@ impl Incr {
                 .map(|done| (done.version, done.value)),
             false => keys.add_on_number(&self.key, by, self.ttl).await,
         };
-        let (version, sum) = sum.map_err(|e| with_type_hint(diagnose_new_call(e.clone()), &e, None))?;
+        let (version, sum) = sum.map_err(|e| with_type_hint(diagnose(e.clone()), &e, None))?;
         let sum = sum.map(|s| json::to_json(&s.decode()));
         let shown = sum.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string);
         let json = json!({ "key": self.key, "version": version, "value": sum });

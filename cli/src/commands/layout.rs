@@ -1,6 +1,6 @@
 //! `replicas` and `placement`: change the ring's layout, and follow the moves.
 
-use crate::client_error::diagnose_new_call;
+use crate::client_error::diagnose;
 use crate::confirm::confirm;
 use crate::options::ClientOptions;
 use crate::output::{Output, print_stderr, rows, size_phrase};
@@ -83,7 +83,7 @@ impl Placement {
 
 async fn run(target: &ClientOptions, request: ChangeLayoutRequest, how: &How) -> Result<Output, Diagnostic> {
     let mut client = target.connect().await?;
-    let mut r = client.change_layout(request).await.map_err(diagnose_new_call)?;
+    let mut r = client.change_layout(request).await.map_err(diagnose)?;
     if request == ChangeLayoutRequest::default() {
         return Ok(output(&r, false));
     }
@@ -97,7 +97,7 @@ async fn run(target: &ClientOptions, request: ChangeLayoutRequest, how: &How) ->
     }
     // Executing the present layout cancels an earlier change whose outcome was unknown.
     let executed = client.change_layout(ChangeLayoutRequest { execute: true, ..request }).await;
-    match executed.map_err(diagnose_new_call) {
+    match executed.map_err(diagnose) {
         Ok(executed) => r = executed,
         // Following a change needs no permission to administer the ring.
         Err(error) if !is_change && error.code == errors::PERMISSION_DENIED => {}
@@ -175,7 +175,7 @@ async fn follow(client: &Client, wanted: &ChangeLayoutResponse) -> Result<Change
     let (mut least, mut moved_at, mut reported_at) = ((u32::MAX, u32::MAX), Instant::now(), Instant::now());
     loop {
         let r = client.change_layout(ChangeLayoutRequest::default()).await.map_err(|error| {
-            let mut error = diagnose_new_call(error);
+            let mut error = diagnose(error);
             error.fix = "the ring continues with the change: run this command again to follow it".to_owned();
             error
         })?;

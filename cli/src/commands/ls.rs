@@ -90,8 +90,6 @@ impl Ls {
 
 async fn list_collections(kv: &Client, is_reversed: bool) -> Result<Output, Diagnostic> {
     let (mut all, is_complete) = kv.collections().await.map_err(diagnose)?;
-    // A single node of a release before 0.4 does not sort them.
-    all.sort_by(|a, b| a.name.cmp(&b.name));
     if is_reversed {
         all.reverse();
     }

@@ -1,6 +1,6 @@
 //! `patch`: changes a part of a JSON document.
 
-use crate::client_error::{diagnose, diagnose_new_call};
+use crate::client_error::diagnose;
 use crate::confirm::{confirm, has_terminal};
 use crate::input::read_text;
 use crate::options::ClientOptions;
@@ -111,7 +111,7 @@ impl Patch {
                     .to_owned();
                 Err(Diagnostic { fix, ..diagnose(Error::WrongType(detail)) })
             }
-            Err(e) => Err(diagnose_new_call(e)),
+            Err(e) => Err(diagnose(e)),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! `remove`: retires a node that is down for good.
 
 use crate::addressed::Addressed;
-use crate::client_error::diagnose_new_call;
+use crate::client_error::diagnose;
 use crate::confirm::confirm;
 use crate::options::ClientOptions;
 use crate::output::{Output, rows};
@@ -57,14 +57,14 @@ async fn settled_status(client: &Client, wait: Duration) -> Option<StatusRespons
 impl Remove {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let mut node = Addressed::first(target).await?;
-        let mut r = node.client.remove_member(&self.node, self.yes).await.map_err(diagnose_new_call)?;
+        let mut r = node.client.remove_member(&self.node, self.yes).await.map_err(diagnose)?;
         if !r.executed && !r.already_gone {
             let (id, address) = (id_of(r.node.as_ref()), address_of(r.node.as_ref()));
             confirm(&format!(
                 "{id} at {address} must be off for good: once removed, it can never return with its data."
             ))?;
             node = node.again(target).await?;
-            r = node.client.remove_member(&id, true).await.map_err(diagnose_new_call)?;
+            r = node.client.remove_member(&id, true).await.map_err(diagnose)?;
         }
         let (id, address) = (id_of(r.node.as_ref()), address_of(r.node.as_ref()));
         let mut lines = vec![match r.executed {

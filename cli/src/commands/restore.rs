@@ -18,7 +18,7 @@ use crate::backups::source::BackupSource;
 use crate::backups::stored::BackupChoice;
 use crate::backups::ttls::TtlChoice;
 use crate::backups::{file, report};
-use crate::client_error::diagnose_new_call;
+use crate::client_error::diagnose;
 use crate::confirm::{confirm, has_terminal};
 use crate::input::usage;
 use crate::options::ClientOptions;
@@ -211,11 +211,6 @@ impl Restore {
     }
 }
 
-/// Whether the ring or the node cannot restore one collection yet. Nothing has changed then.
-fn needs_upgrade(report: &Diagnostic) -> bool {
-    [errors::UPGRADE_UNFINISHED, errors::NOT_IMPLEMENTED].contains(&report.code)
-}
-
 fn interrupted_rehearsal() -> Diagnostic {
     Diagnostic::new(
         errors::BACKUP_INTERRUPTED,
@@ -230,22 +225,9 @@ impl Job<'_> {
         self.check_users().await?;
         match collection {
             _ if self.flags.only_users => self.restore_only_users().await,
-            Some(name) => self.restore_from_backup(name).await,
+            Some(name) => self.restore_collection(name, self.flags.new_name.as_deref().unwrap_or(name)).await,
             None if self.summary.header.is_none() => self.restore_snapshot().await,
             None => self.restore_ring().await,
-        }
-    }
-
-    async fn restore_from_backup(&self, name: &str) -> Result<Output, Diagnostic> {
-        let new_name = self.flags.new_name.as_deref().unwrap_or(name);
-        let is_whole_file = self.summary.header.as_ref().is_some_and(|header| header.collection.is_some());
-        match self.restore_collection(name, new_name).await {
-            // An empty ring of an earlier release can load such a file like any other.
-            Err(refused) if needs_upgrade(&refused) && is_whole_file && new_name == name => self
-                .restore_ring()
-                .await
-                .map_err(|e| if e.code == errors::RING_NOT_EMPTY { refused } else { e }),
-            result => result,
         }
     }
 
@@ -259,9 +241,7 @@ impl Job<'_> {
             Ok(begun) => self.complete_ring(begun).await,
             // The ring serves, or the user may write only the collection.
             Err(refused) if [errors::RING_NOT_EMPTY, errors::PERMISSION_DENIED].contains(&refused.code) => {
-                self.restore_collection(name, name)
-                    .await
-                    .map_err(|e| if needs_upgrade(&e) { refused } else { e })
+                self.restore_collection(name, name).await
             }
             Err(refused) => Err(refused),
         }
@@ -324,8 +304,7 @@ impl RaiseRevision {
                 "This discards the history of the collection \"{name}\" in {ring}. Its revision cannot be lowered again."
             ))?;
         }
-        let revision =
-            client.raise_revision(&self.collection, self.above).await.map_err(diagnose_new_call)?;
+        let revision = client.raise_revision(&self.collection, self.above).await.map_err(diagnose)?;
         let plain = format!("collection \"{name}\" is at revision {revision}");
         let table = rows(&["COLLECTION", "REVISION"], vec![vec![name, revision.to_string()]]);
         let json = json!({ "collection": self.collection, "revision": revision });

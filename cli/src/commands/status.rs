@@ -85,8 +85,7 @@ fn plain(s: &v1::StatusResponse) -> String {
             used.map(|class| format!("; {} {}", class.name, size_phrase(class.bytes))).collect();
         format!("{} left for data{}", size_phrase(memory.data_bytes_free), used.concat())
     }));
-    // Older nodes do not report this.
-    lines.extend(Some(s.access.clone()).filter(|access| !access.is_empty()));
+    lines.push(s.access.clone());
     lines.extend(secret_lines(s));
     lines.extend(health::durability_summary(s).filter(|_| outage.is_none()));
     lines.extend(s.durability.as_ref().and_then(|d| d.disk.as_ref()).map(|disk| {

@@ -1,6 +1,6 @@
 //! `ttl`: shows, changes or removes the time that a key has left.
 
-use crate::client_error::{diagnose, diagnose_new_call};
+use crate::client_error::diagnose;
 use crate::keys::hint;
 use crate::keys::show::{time_text, ttl_text, with_ttl};
 use crate::options::ClientOptions;
@@ -43,7 +43,7 @@ impl Ttl {
             match keys.set_ttl(key, self.time, condition).await {
                 Ok(version) => Some(written("changed", key, version)),
                 Err(Error::NotFound(detail)) if detail.code == errors::KEY_NOT_FOUND.code => None,
-                Err(e) => return Err(diagnose_new_call(e)),
+                Err(e) => return Err(diagnose(e)),
             }
         } else {
             keys.describe(key).await.map_err(diagnose)?.map(|found| show(key, found.version, found.ttl))

@@ -1,6 +1,6 @@
 //! `undo`: puts back what revisions of a collection replaced.
 
-use crate::client_error::{diagnose, diagnose_new_call};
+use crate::client_error::diagnose;
 use crate::confirm::confirm;
 use crate::input::usage;
 use crate::keys::show::{key_line, value_json, value_line};
@@ -136,12 +136,7 @@ impl Undo {
     async fn send(&self, collection: &Collection, is_dry_run: bool) -> Result<UndoResponse, Diagnostic> {
         let options =
             UndoOptions::default().skip_changed(self.skip_changed).partial(self.partial).dry_run(is_dry_run);
-        collection.undo_ranges(&self.revisions, &self.prefix, options).await.map_err(|e| match e.detail() {
-            Some(detail) if detail.code == errors::NOT_IMPLEMENTED.code && self.single().is_none() => {
-                diagnose(e)
-            }
-            Some(_) | None => diagnose_new_call(e),
-        })
+        collection.undo_ranges(&self.revisions, &self.prefix, options).await.map_err(diagnose)
     }
 
     /// The revision, if all of exactly one is undone.

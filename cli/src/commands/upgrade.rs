@@ -1,6 +1,6 @@
 //! `upgrade status` and `upgrade finish`.
 
-use crate::client_error::{diagnose, diagnose_new_call};
+use crate::client_error::diagnose;
 use crate::confirm::{confirm, has_terminal};
 use crate::options::ClientOptions;
 use crate::outage;
@@ -55,7 +55,7 @@ fn obstacles(r: &FinishUpgradeResponse) -> String {
 /// Asks before the step that ends the option to roll back, if it is due.
 async fn confirm_finish(target: &ClientOptions) -> Result<(), Diagnostic> {
     let client = target.connect().await?;
-    let r = client.finish_upgrade(false).await.map_err(diagnose_new_call)?;
+    let r = client.finish_upgrade(false).await.map_err(diagnose)?;
     if r.feature_level >= r.feature_level_max || !obstacles(&r).is_empty() {
         return Ok(());
     }
@@ -87,7 +87,7 @@ impl Upgrade {
         let members = client.members().await.map_err(diagnose)?;
         let execute = self.what != UpgradeCommand::Status;
         let grants_before = if execute { all_grants(&client).await } else { None };
-        let r = client.finish_upgrade(execute).await.map_err(diagnose_new_call)?;
+        let r = client.finish_upgrade(execute).await.map_err(diagnose)?;
         let (level, level_max, obstacles) = (r.feature_level, r.feature_level_max, obstacles(&r));
         let is_finished = level >= level_max;
         if execute && !is_finished {

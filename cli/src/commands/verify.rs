@@ -2,7 +2,7 @@
 
 mod differences;
 
-use crate::client_error::diagnose_new_call;
+use crate::client_error::diagnose;
 use crate::confirm::confirm;
 use crate::options::ClientOptions;
 use crate::output::{Output, rows};
@@ -52,7 +52,7 @@ impl Verify {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let client = target.connect().await?;
         if self.differences {
-            return Ok(differences::output(&client.differences().await.map_err(diagnose_new_call)?));
+            return Ok(differences::output(&client.differences().await.map_err(diagnose)?));
         }
         let Some((node, partition)) = self.keep.zip(self.partition) else {
             return Ok(output(&verify(&client).await?));
@@ -62,7 +62,7 @@ impl Verify {
                 "Every replica of p{partition} that differs from that of {node} will be discarded."
             ))?;
         }
-        let kept = client.keep_replica(partition, &node).await.map_err(diagnose_new_call)?.node;
+        let kept = client.keep_replica(partition, &node).await.map_err(diagnose)?.node;
         Ok(choice_output(partition, kept.as_ref(), &verify(&client).await?))
     }
 }
@@ -71,7 +71,7 @@ impl Verify {
 async fn verify(client: &Client) -> Result<VerifyResponse, Diagnostic> {
     let (mut run, mut last_pending) = (0, Instant::now());
     loop {
-        let progress = client.verify(run).await.map_err(diagnose_new_call)?;
+        let progress = client.verify(run).await.map_err(diagnose)?;
         let have_all_answered = progress.unreported == 0 && progress.disks_unchecked.is_empty();
         if progress.pending > 0 || progress.disks_pending > 0 {
             last_pending = Instant::now();
@@ -121,10 +121,7 @@ fn disk_problems(r: &VerifyResponse) -> impl Iterator<Item = String> {
 
 fn disk_notes(r: &VerifyResponse) -> Vec<String> {
     let intact = format!("the data directory is intact at {}", count_text(r.disks_intact, "node"));
-    let old = count_text(r.disks_unsupported, "node");
-    let old = format!("the data directory was not checked at {old} with an older release");
-    let notes = [(r.disks_intact, intact), (r.disks_unsupported, old)];
-    notes.into_iter().filter(|(count, _)| *count > 0).map(|(_, note)| note).collect()
+    Vec::from_iter((r.disks_intact > 0).then_some(intact))
 }
 
 fn output(r: &VerifyResponse) -> Output {
@@ -151,8 +148,8 @@ fn output(r: &VerifyResponse) -> Output {
     }
     if incomplete > 0 {
         problems.push(format!(
-            "a replica could not be compared in {incomplete} of {total} partitions, because its node is down, behind or on an older \
-             release: check 'kvnode status', and run this again"
+            "a replica could not be compared in {incomplete} of {total} partitions, because its node is down or behind: \
+             check 'kvnode status', and run this again"
         ));
     }
     problems.extend(disk_problems(r));

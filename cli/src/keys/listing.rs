@@ -5,7 +5,7 @@
 use super::selection::Selection;
 use super::show::{item_json, key_line, lease_text, ttl_text, value_json, value_line, with_ttl};
 use super::{hint, scope_text, snapshot};
-use crate::client_error::diagnose_new_call;
+use crate::client_error::diagnose;
 use crate::output::{Format, Output, TableStream, print_now, print_stderr, size_cell};
 use crate::partial::Missing;
 use client::v1::FindPlan;
@@ -69,7 +69,7 @@ async fn print_pages(
 ) -> Result<Exit, Diagnostic> {
     let mut table = TableStream::new(head(selection));
     let (has_values, mut is_empty) = (selection.has_values, true);
-    while let Some(page) = pages.next().await.map_err(diagnose_new_call)? {
+    while let Some(page) = pages.next().await.map_err(diagnose)? {
         let mut text = String::new();
         match format {
             Format::Plain => text.extend(page.iter().map(|listed| line(listed, has_values))),

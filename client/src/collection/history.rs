@@ -4,7 +4,6 @@ use super::{Collection, Item};
 use crate::error::Error;
 use crate::find::documents;
 use crate::route::Target;
-use errors::Diagnostic;
 use proto::v1;
 use std::ops::RangeInclusive;
 
@@ -35,7 +34,7 @@ impl UndoOptions {
         UndoOptions { dry_run, ..self }
     }
 
-    /// Leaves the keys that have changed since as they are, and undoes the others. Nodes before 0.6 ignore it.
+    /// Leaves the keys that have changed since as they are, and undoes the others.
     #[must_use]
     pub fn skip_changed(self, skip_changed: bool) -> UndoOptions {
         UndoOptions { skip_changed, ..self }
@@ -98,20 +97,7 @@ impl Collection {
             ranges.iter().map(|range| v1::RevisionRange { first: *range.start(), last: *range.end() });
         let request =
             v1::UndoRequest { ranges: ranges.collect(), prefix: prefix.to_owned(), ..Default::default() };
-        self.send_undo(request, options).await.map_err(|e| match e.detail() {
-            // A node that knows ranges names the one that it has not found.
-            Some(d)
-                if d.is_any_of(&[errors::REVISION_NOT_FOUND]) && !d.metadata.contains_key("revisions") =>
-            {
-                Error::of_client(Diagnostic::new(
-                    errors::NOT_IMPLEMENTED,
-                    "the node cannot undo several revisions, or a part of one",
-                    format!("{} runs a release before 0.8", d.endpoint),
-                    "upgrade that node, or undo the revisions one by one, starting with the last",
-                ))
-            }
-            Some(_) | None => e,
-        })
+        self.send_undo(request, options).await
     }
 
     async fn send_undo(

@@ -102,7 +102,7 @@ pub struct Pages<'a> {
     pub age: Option<Duration>,
     /// In a stale or partial read of plain keys, the number of partitions that could not be read. Their keys are missing.
     pub partitions_missing: u32,
-    /// The numbers of those partitions. A node of a release before 0.7 does not name them.
+    /// The numbers of those partitions.
     pub missing_partitions: BTreeSet<u32>,
     /// In a partial read, the keys that are left out because a transaction has locked them, and its outcome could not be learned.
     pub undecided_keys: BTreeSet<String>,

@@ -108,7 +108,7 @@ impl Log {
             Target::of(self.first_key.get().map(String::as_str))
         };
         let sent = self.client.run_within(self.client.attempt_timeout(), target, effect, call).await;
-        let (response, node) = sent.map_err(Error::of_operation)?;
+        let (response, node) = sent?;
         Ok((response.into_inner(), node.address.clone()))
     }
 

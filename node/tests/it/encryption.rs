@@ -124,7 +124,7 @@ async fn tls_and_authentication_are_enabled_under_load_without_a_failed_call() {
     let ips = addresses::<3>();
     let folder = Folder::of_ring("switched", &ips);
     let shop = folder.user(&["add", "shop", "--write", "k"]);
-    folder.user(&["add", "alice", "--certificate", "alice", "--watch"]);
+    folder.user(&["add", "alice", "--certificate", "alice", "--monitor"]);
     folder.user(&["add", "anonymous", "--write", "", "--administer"]);
     let mut nodes: Vec<Node> = ips.map(|ip| folder.spawn(ip, ips[0], None, &[])).into();
     wait_members(&folder, &nodes[0], 3, "http://");

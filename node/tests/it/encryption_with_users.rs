@@ -38,7 +38,8 @@ impl Clients {
         let ips = addresses::<3>();
         let folder = Folder::of_ring(name, &ips);
         let root = folder.user(&["add", "root", "--write", "", "--administer"]);
-        let certified = ["add", "alice", "--certificate", "alice", "--read", "", "--write", "w/", "--watch"];
+        let certified =
+            ["add", "alice", "--certificate", "alice", "--read", "", "--write", "w/", "--monitor"];
         folder.user(&certified);
         folder.user(&["grant", "alice", "--collection", "w/locks", "--write", ""]);
         let ring =

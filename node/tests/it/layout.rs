@@ -14,7 +14,7 @@ fn a_change_of_the_layout_needs_permission_and_confirmation_and_moves_no_key() {
         let (_, user) = run(&["user", "--users", &users, "add", name, permission]);
         format!("--token={}", user["token"].as_str().unwrap())
     };
-    let (admin, viewer) = (token("admin", "--administer"), token("viewer", "--watch"));
+    let (admin, viewer) = (token("admin", "--administer"), token("viewer", "--monitor"));
     let node = launch::node_with(&["--users", &users]);
     let endpoint = format!("--endpoint={}", node.ip());
     let before = run(&["locate", "k", &endpoint, &viewer]).1;

@@ -53,7 +53,7 @@ fn remove_and_upgrade_finish_need_the_administer_permission() {
         let (_, user) = run(&["user", "--users", &users, "add", name, permission]);
         format!("--token={}", user["token"].as_str().unwrap())
     };
-    let (admin, viewer) = (token("admin", "--administer"), token("viewer", "--watch"));
+    let (admin, viewer) = (token("admin", "--administer"), token("viewer", "--monitor"));
     let node = launch::node_with(&["--users", &users]);
     let (ip, endpoint) = (node.ip().to_string(), format!("--endpoint={}", node.ip()));
 

@@ -257,7 +257,7 @@ fn the_users_file_is_reloaded_and_an_invalid_one_is_ignored() {
 #[test]
 fn statistics_name_only_the_keys_that_the_caller_may_read() {
     let ring = NodeWithUsers::start();
-    let watcher = ring.add_user(&["watcher", "--read", "public/", "--watch"]);
+    let watcher = ring.add_user(&["watcher", "--read", "public/", "--monitor"]);
     for keys in [["put public/1 v", "put public/2 v"], ["put public/1 v", "put hidden v"]] {
         assert_eq!(ring.client(&ring.root, &[&["txn"], &keys[..]].concat()).0, Some(0));
     }

@@ -29,7 +29,7 @@ fn a_verification_succeeds_only_if_it_reaches_every_replica() {
 fn a_verification_needs_the_administer_permission() {
     let folder = Folder::new("verify-users");
     let users = folder.path("users.toml").display().to_string();
-    let [admin, viewer] = [("admin", "--administer"), ("viewer", "--watch")].map(|(name, permission)| {
+    let [admin, viewer] = [("admin", "--administer"), ("viewer", "--monitor")].map(|(name, permission)| {
         let (_, user) = run(&["user", "--users", &users, "add", name, permission]);
         format!("--token={}", user["token"].as_str().unwrap())
     });

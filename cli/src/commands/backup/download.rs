@@ -1,7 +1,7 @@
 //! The bytes of a backup on their way from a node.
 
 use crate::backups::report;
-use crate::client_error::diagnose_new_call;
+use crate::client_error::diagnose;
 use crate::output::Format;
 use crate::partial;
 use client::Client;
@@ -18,7 +18,7 @@ pub(super) fn interrupted() -> Diagnostic {
 
 /// The error of a call that streams for as long as a backup takes.
 pub(super) fn diagnose_stream(error: client::Error) -> Diagnostic {
-    match diagnose_new_call(error) {
+    match diagnose(error) {
         lost if [errors::CONNECTION_LOST, errors::OUTCOME_UNKNOWN].contains(&lost.code) => {
             let fix = "start it again; pass several nodes with --endpoint";
             Diagnostic::new(errors::BACKUP_INTERRUPTED, "the backup was interrupted", lost.cause, fix)
@@ -49,9 +49,9 @@ impl Download {
         format: Format,
     ) -> Result<Download, Diagnostic> {
         let backup = match extent {
-            Extent::Ring => client.backup().await.map_err(|e| partial::suggest(diagnose_new_call(e))),
-            Extent::Available => client.backup_partial().await.map_err(diagnose_new_call),
-            Extent::Collection(name) => client.backup_collection(name).await.map_err(diagnose_new_call),
+            Extent::Ring => client.backup().await.map_err(|e| partial::suggest(diagnose(e))),
+            Extent::Available => client.backup_partial().await.map_err(diagnose),
+            Extent::Collection(name) => client.backup_collection(name).await.map_err(diagnose),
         }?;
         Ok(Download { backup, bar: report::bar("saving", 0, format) })
     }

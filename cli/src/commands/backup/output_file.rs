@@ -30,8 +30,6 @@ const LABEL_CHARS_MAX: usize = 64;
 /// The names of partial files. The backup that writes one holds a lock on it.
 const PARTIAL_PREFIX: &str = ".kvnode-backup-";
 const PARTIAL_SUFFIX: &str = ".partial";
-/// The prefix of releases up to 0.4, which take no lock.
-const UNLOCKED_PARTIAL_PREFIX: &str = ".kvnode-";
 /// Where a lock tells nothing, a partial file counts as abandoned after this long without a write.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
@@ -79,13 +77,13 @@ pub(super) fn is_backup_name(name: &str, collection: Option<&str>) -> bool {
         .any(|pattern| name.len() == pattern.len() && name.bytes().zip(pattern.bytes()).all(fits))
 }
 
-fn is_abandoned(partial: &Path, uses_lock: bool) -> io::Result<bool> {
+fn is_abandoned(partial: &Path) -> io::Result<bool> {
     let file = File::open(partial)?;
     let metadata = file.metadata()?;
     Ok(match file.try_lock() {
         Err(TryLockError::WouldBlock) => false,
         // An empty file may be about to be locked.
-        Ok(()) if uses_lock && metadata.len() > 0 => true,
+        Ok(()) if metadata.len() > 0 => true,
         Ok(()) | Err(TryLockError::Error(_)) => {
             metadata.modified()?.elapsed().is_ok_and(|age| age > ABANDONED_AFTER)
         }
@@ -143,12 +141,10 @@ impl OutputFile {
         let files = fs::read_dir(&self.directory).into_iter().flatten().flatten();
         let files = files.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
         let names = files.filter_map(|entry| entry.file_name().into_string().ok());
-        let partial =
-            names.filter(|name| name.starts_with(UNLOCKED_PARTIAL_PREFIX) && name.ends_with(PARTIAL_SUFFIX));
+        let partial = names.filter(|name| name.starts_with(PARTIAL_PREFIX) && name.ends_with(PARTIAL_SUFFIX));
         let remove = |name: &String| {
             let path = self.directory.join(name);
-            is_abandoned(&path, name.starts_with(PARTIAL_PREFIX)).unwrap_or(false)
-                && fs::remove_file(path).is_ok()
+            is_abandoned(&path).unwrap_or(false) && fs::remove_file(path).is_ok()
         };
         partial.filter(remove).collect()
     }
@@ -223,19 +219,19 @@ mod tests {
         let destination = OutputFile::new(folder.path(), None, false).unwrap();
         let mut running = destination.create().unwrap();
         running.write_all(b"x").unwrap();
-        for (name, age) in [
-            (".kvnode-backup-killed.partial", 0),
-            (".kvnode-old.partial", 2),
-            (".kvnode-recent.partial", 0),
-            ("other.partial", 2),
+        for (name, content, age) in [
+            (".kvnode-backup-killed.partial", "x", 0),
+            (".kvnode-backup-old.partial", "", 2),
+            (".kvnode-backup-recent.partial", "", 0),
+            ("other.partial", "x", 2),
         ] {
             let mut file = File::create(folder.path().join(name)).unwrap();
-            file.write_all(b"x").unwrap();
+            file.write_all(content.as_bytes()).unwrap();
             file.set_modified(file.metadata().unwrap().modified().unwrap() - age * ABANDONED_AFTER).unwrap();
         }
         let mut removed = destination.remove_abandoned();
         removed.sort();
-        assert_eq!(removed, [".kvnode-backup-killed.partial", ".kvnode-old.partial"]);
+        assert_eq!(removed, [".kvnode-backup-killed.partial", ".kvnode-backup-old.partial"]);
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 3);
     }
 }

@@ -4,7 +4,7 @@
 
 use super::download::{Download, Extent};
 use super::output_file::usage;
-use crate::client_error::diagnose_new_call;
+use crate::client_error::diagnose;
 use crate::options::ClientOptions;
 use crate::output::Format;
 use client::Client;
@@ -42,7 +42,7 @@ impl<'a> Source<'a> {
         if self.is_encrypted || self.wants_unencrypted {
             return Ok(download);
         }
-        let has_secret = match client.status().await.map_err(diagnose_new_call) {
+        let has_secret = match client.status().await.map_err(diagnose) {
             Ok(status) => !status.secrets.is_empty(),
             // Only a ring with a secret issues credentials that name its authority.
             Err(denied) if denied.code == errors::PERMISSION_DENIED => {

@@ -8,14 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The leading digits of a position that are shown.
 const POSITION_DIGITS: usize = 8;
 
-/// The number of partitions of which each node has a replica, by node id; `None` if the node is too old to say.
-pub(super) fn partitions_held(ring: &v1::RingResponse) -> Option<BTreeMap<String, usize>> {
+/// The number of partitions of which each node has a replica, by node id.
+pub(super) fn partitions_held(ring: &v1::RingResponse) -> BTreeMap<String, usize> {
     // In a small ring, a node fills several slots of a partition.
     let mut held: BTreeMap<String, BTreeSet<u32>> = BTreeMap::new();
     for p in copies(ring) {
-        held.entry(id_of(p.owner.as_ref())).or_default().extend(p.first_partition?..=p.last_partition?);
+        held.entry(id_of(p.owner.as_ref())).or_default().extend(p.first_partition()..=p.last_partition());
     }
-    Some(held.into_iter().map(|(id, partitions)| (id, partitions.len())).collect())
+    held.into_iter().map(|(id, partitions)| (id, partitions.len())).collect()
 }
 
 pub(super) fn state_text(m: &v1::Member) -> String {
@@ -31,7 +31,6 @@ pub(super) fn has_left(m: &v1::Member) -> bool {
 pub(super) fn share_rows(members: &[v1::Member], ring: &v1::RingResponse) -> Vec<Vec<String>> {
     let held = partitions_held(ring);
     let share = |id: &str| {
-        let Some(held) = &held else { return ["-".to_owned(), "-".to_owned()] };
         let (own, all) = (held.get(id).copied().unwrap_or(0), held.values().sum::<usize>().max(1));
         let permille = (1000 * own + all / 2) / all;
         [own.to_string(), format!("{}.{}%", permille / 10, permille % 10)]

@@ -11,8 +11,8 @@ use crate::bulk::collections::list_patiently;
 use crate::bulk::reader::{Item, Reader};
 use crate::bulk::writer::{Write, Writer};
 use crate::client_error::diagnose;
+use client::Client;
 use client::v1::{CollectionSummary, ListResponse};
-use client::{Client, Error};
 use errors::Diagnostic;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -124,8 +124,6 @@ pub(super) struct CollectionCopier {
     ledgers: BTreeMap<String, CollectionLedger>,
     /// The quotas in the source's last list of collections.
     pub(super) quotas: BTreeMap<String, u64>,
-    /// False for a source older than collections and TTLs.
-    pub(super) are_supported: bool,
     /// Whether the source's last list of collections was complete.
     pub(super) are_all_listed: bool,
 }
@@ -140,7 +138,6 @@ impl CollectionCopier {
             leases,
             ledgers: tallies,
             quotas: BTreeMap::new(),
-            are_supported: true,
             are_all_listed: true,
         }
     }
@@ -174,13 +171,7 @@ impl CollectionCopier {
         } else {
             self.from.list_collections().await
         };
-        let ListResponse { collections, is_whole } = match listed {
-            Err(Error::Rejected(d)) if d.status == tonic::Code::Unimplemented => {
-                self.are_supported = false;
-                return Ok(Vec::new());
-            }
-            listed => listed.map_err(diagnose)?,
-        };
+        let ListResponse { collections, is_whole } = listed.map_err(diagnose)?;
         self.are_all_listed = is_whole;
         Ok(collections)
     }

@@ -72,11 +72,11 @@ impl KeyCopier {
                 Some(entry) if entry.version == work.handled_version => {
                     outcomes.push((work, KeyOutcome::Unchanged))
                 }
+                // The key has been written again since the scan. The next pass finds it with its TTL.
+                Some(_) if work.listed_version == 0 => outcomes.push((work, KeyOutcome::Unchanged)),
                 Some(mut entry) => {
                     // A newer version than the listed one may have another TTL, so the next pass has to copy it again.
-                    if work.expiry != Expiry::Unknown {
-                        entry.version = entry.version.min(work.listed_version);
-                    }
+                    entry.version = entry.version.min(work.listed_version);
                     if let Expiry::At(_) = work.expiry {
                         // A batch cannot carry a TTL.
                         let outcome = self.copy_one(&work, &entry, false).await?;
@@ -120,8 +120,7 @@ impl KeyCopier {
         let source = entry.version;
         let mut last = None;
         let has_ttl = matches!(work.expiry, Expiry::At(_));
-        let sets_expiry =
-            has_ttl || work.expiry == Expiry::Never && self.expiring_at_destination.contains(&work.key);
+        let sets_expiry = has_ttl || self.expiring_at_destination.contains(&work.key);
         for _ in 0..TRIES_MAX {
             let present = self.to.get(&work.key).await.map_err(diagnose)?;
             let condition = match &present {

@@ -1,6 +1,6 @@
 //! Copies the quotas of collections. It does so after the keys, because a collection can hold more than its quota.
 
-use crate::client_error::diagnose_new_call;
+use crate::client_error::diagnose;
 use client::{Client, Error};
 use errors::{count_text, key_text};
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ async fn copy_one(to: &Client, name: &str, quota_bytes: u64, overwrites: bool) -
 pub(super) async fn copy(to: &Client, quotas: &BTreeMap<String, u64>, overwrites: bool) -> Vec<String> {
     let (mut warnings, mut kept) = (Vec::new(), Vec::new());
     for (done, (name, quota_bytes)) in quotas.iter().enumerate() {
-        match copy_one(to, name, *quota_bytes, overwrites).await.map_err(diagnose_new_call) {
+        match copy_one(to, name, *quota_bytes, overwrites).await.map_err(diagnose) {
             Ok(true) => {}
             Ok(false) => kept.push(name),
             Err(why) => {

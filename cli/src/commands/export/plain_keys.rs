@@ -7,17 +7,14 @@
 //! 1. Records are returned in the order of the listing.
 //! 2. At most two ranges of keys are held, and the values that are read ahead are bounded in count and in bytes.
 
-use crate::bulk::held_lister::Replicas;
 use crate::bulk::lister::{ListedRange, Lister};
 use crate::bulk::listing::{Expiry, ListedKey};
-use crate::bulk::nodes::Nodes;
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
 use crate::transfer::Record;
 use client::{Client, Entry, Error, Operation};
 use errors::Diagnostic;
 use std::collections::VecDeque;
-use std::sync::Arc;
 use tokio::task::{JoinError, JoinHandle};
 use tokio::time::Instant;
 
@@ -31,31 +28,20 @@ const READING_BYTES_MAX: u64 = 2 << 20;
 /// Returns the next range, and the lister for the one after it.
 type ListingTask = JoinHandle<(Lister, Result<Option<ListedRange>, Diagnostic>)>;
 
-type ListedKeys = VecDeque<(String, ListedKey)>;
-
-/// The result of one read.
-struct Values {
-    records: Vec<Record>,
-    lacks_ttls: bool,
-}
-
 pub(super) struct PlainKeys<'a> {
     client: &'a Client,
     /// None after the last range.
     listing: Option<ListingTask>,
     /// The keys of the current range whose read has not started.
-    unread: Option<(ListedKeys, Option<Arc<Replicas>>)>,
+    unread: VecDeque<(String, ListedKey)>,
     /// The reads in flight, each with the listed size of its values.
-    reads: VecDeque<(u64, JoinHandle<Result<Values, Error>>)>,
-    /// Whether a key was found only on nodes that do not report TTLs.
-    pub(super) lacks_ttls: bool,
+    reads: VecDeque<(u64, JoinHandle<Result<Vec<Record>, Error>>)>,
 }
 
 impl<'a> PlainKeys<'a> {
     pub(super) fn new(client: &'a Client, target: &ClientOptions, prefix: &str) -> PlainKeys<'a> {
-        let nodes = Nodes::new(client, "--endpoint", &target.endpoints(), target);
-        let listing = Some(list_next(Lister::new(nodes, prefix)));
-        PlainKeys { client, listing, unread: None, reads: VecDeque::new(), lacks_ttls: false }
+        let listing = Some(list_next(Lister::new(client, target, prefix)));
+        PlainKeys { client, listing, unread: VecDeque::new(), reads: VecDeque::new() }
     }
 
     /// The next keys with their values, or `None` at the end.
@@ -69,29 +55,29 @@ impl<'a> PlainKeys<'a> {
             // A listing can take long or fail, and must not hold back the values of earlier keys.
             let Some(listing) = self.listing.take_if(|_| self.reads.is_empty()) else { break };
             let (lister, range) = listing.await.map_err(task_failed)?;
-            self.unread = range?.map(|ListedRange { keys, replicas }| (keys.into(), replicas));
-            self.listing = self.unread.is_some().then(|| list_next(lister));
+            if let Some(keys) = range? {
+                self.unread = keys.into();
+                self.listing = Some(list_next(lister));
+            }
         }
         let Some((_, read)) = self.reads.pop_front() else { return Ok(None) };
-        let Values { records, lacks_ttls } = read.await.map_err(task_failed)?.map_err(diagnose)?;
-        self.lacks_ttls |= lacks_ttls;
-        Ok(Some(records))
+        read.await.map_err(task_failed)?.map(Some).map_err(diagnose)
     }
 
     /// Returns false if no listed key is left.
     fn start_read(&mut self) -> bool {
-        let Some((keys, replicas)) = self.unread.as_mut().filter(|(keys, _)| !keys.is_empty()) else {
+        if self.unread.is_empty() {
             return false;
-        };
+        }
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while batch.len() < BATCH_KEYS_MAX
             && bytes < BATCH_BYTES_MAX
-            && let Some((key, listed)) = keys.pop_front()
+            && let Some((key, listed)) = self.unread.pop_front()
         {
             bytes += listed.bytes;
             batch.push((key, listed));
         }
-        let read = read_values(self.client.clone(), replicas.clone(), batch);
+        let read = read_values(self.client.clone(), batch);
         self.reads.push_back((bytes, tokio::spawn(read)));
         true
     }
@@ -104,14 +90,10 @@ fn list_next(mut lister: Lister) -> ListingTask {
     })
 }
 
-async fn read_values(
-    client: Client,
-    replicas: Option<Arc<Replicas>>,
-    batch: Vec<(String, ListedKey)>,
-) -> Result<Values, Error> {
+async fn read_values(client: Client, batch: Vec<(String, ListedKey)>) -> Result<Vec<Record>, Error> {
     let gets: Vec<Operation> = batch.iter().map(|(key, _)| Operation::get(key)).collect();
     let answers = client.batch(&gets).await?;
-    let mut values = Values { records: Vec::with_capacity(batch.len()), lacks_ttls: false };
+    let mut records = Vec::with_capacity(batch.len());
     for ((key, listed), answer) in batch.into_iter().zip(answers) {
         let entry = match answer {
             Ok(a) => a.value.map(|value| Entry { value, version: a.version }),
@@ -123,17 +105,14 @@ async fn read_values(
         // A write since the listing may have changed the TTL.
         let (value, expiry) = if version <= listed.version {
             (value, listed.expiry)
-        } else if let Some(replicas) = &replicas {
-            (value, replicas.find(&key).await.unwrap_or(listed).expiry)
         } else {
             let Some(current) = client.describe(&key).await? else { continue };
             (current.value, Expiry::of(current.ttl))
         };
-        values.lacks_ttls |= expiry == Expiry::Unknown;
         let ttl = if let Expiry::At(at) = expiry { Some(at - Instant::now()) } else { None };
-        values.records.push(Record { collection: None, key: key.into_bytes(), value, ttl, flags: None });
+        records.push(Record { collection: None, key: key.into_bytes(), value, ttl, flags: None });
     }
-    Ok(values)
+    Ok(records)
 }
 
 fn task_failed(e: JoinError) -> Diagnostic {

@@ -13,7 +13,6 @@ use super::live_ttls::LiveTtlsBuilder;
 use super::prefixes::Prefixes;
 use crate::bulk::lister::Lister;
 use crate::bulk::listing::Expiry;
-use crate::bulk::nodes::Nodes;
 use crate::bulk::reader::{Item, Reader};
 use crate::bulk::writer::{Write, Writer};
 use crate::client_error::diagnose;
@@ -95,7 +94,7 @@ impl LiveKeys<'_> {
                 while page.is_empty()
                     && let Some(range) = lister.next_range().await?
                 {
-                    page.extend(range.keys.into_iter().map(|(name, listed)| LiveKey {
+                    page.extend(range.into_iter().map(|(name, listed)| LiveKey {
                         name: name.into_bytes(),
                         version: listed.version,
                         has_lease: false,
@@ -138,10 +137,7 @@ impl<'a> ExtraKeys<'a> {
         match self.collection {
             Some(name) if self.is_consul => LiveKeys::Consul(Reader::with_prefix(client, name, prefix)),
             Some(name) => LiveKeys::Collection(Reader::with_prefix(client, name, prefix)),
-            None => {
-                let nodes = Nodes::new(client, "--endpoint", &target.endpoints(), target);
-                LiveKeys::Plain(Box::new(Lister::new(nodes, prefix)), VecDeque::new())
-            }
+            None => LiveKeys::Plain(Box::new(Lister::new(client, target, prefix)), VecDeque::new()),
         }
     }
 

@@ -1,7 +1,7 @@
 //! `del --prefix`.
 
 use super::undo_limits;
-use crate::client_error::diagnose_new_call;
+use crate::client_error::diagnose;
 use crate::confirm::{confirm, has_terminal};
 use crate::keys::selection::Selection;
 use crate::keys::{hint, scope_text};
@@ -44,7 +44,7 @@ pub(super) async fn delete(
     let mut done = PrefixDeletion::default();
     if !asks || ask(&kv, target, selection, warning.as_deref()).await? {
         let result = kv.keys(collection).delete_prefix_with_revisions(prefix, &mut done).await;
-        result.map_err(|e| interrupted(diagnose_new_call(e), selection, &done))?;
+        result.map_err(|e| interrupted(diagnose(e), selection, &done))?;
     }
     let (deleted, revisions) = (done.keys, &done.revisions);
     let mut notes = vec![format!("deleted {}", scope_text(&count_text(deleted, "key"), collection, prefix))];
@@ -73,11 +73,11 @@ pub(super) async fn dry_run(
 ) -> Result<Output, Diagnostic> {
     let kv = target.connect().await?;
     let (mut pages, mut keys) = (Selection::of(collection, prefix).pages(&kv, None), 0);
-    while let Some(page) = pages.next().await.map_err(diagnose_new_call)? {
+    while let Some(page) = pages.next().await.map_err(diagnose)? {
         keys += page.len();
     }
     let obstacle = match collection {
-        Some(name) => undo_limits::obstacle(&kv, name, prefix).await.map_err(diagnose_new_call)?,
+        Some(name) => undo_limits::obstacle(&kv, name, prefix).await.map_err(diagnose)?,
         None => (keys > 0).then(|| NO_HISTORY.to_owned()),
     };
     let warnings = Vec::from_iter(obstacle.as_deref().map(cannot_be_undone));
@@ -97,7 +97,7 @@ async fn undo_note(kv: &Client, undo: &UndoCommand<'_>) -> Option<String> {
     let took = if is_single { String::new() } else { format!("this took the {revisions}; ") };
     let offer = format!("{took}to undo it: {}", undo.text());
     let preview = kv.collection(undo.collection).undo_ranges(&undo.ranges, undo.prefix, options).await;
-    match preview.map_err(diagnose_new_call) {
+    match preview.map_err(diagnose) {
         Ok(preview) => (preview.restored > 0).then_some(offer),
         Err(e) if e.code == errors::VERSION_DIFFERS => Some(format!("{offer} --skip-changed")),
         // The undo waits longer than this command.
@@ -118,7 +118,7 @@ async fn ask(
 ) -> Result<bool, Diagnostic> {
     let mut pages = Selection { limit: Some(COUNTED_MAX), ..selection }.pages(kv, None);
     let (mut count, mut first) = (0, None);
-    while let Some(page) = pages.next().await.map_err(diagnose_new_call)? {
+    while let Some(page) = pages.next().await.map_err(diagnose)? {
         count += page.len();
         first = first.or_else(|| page.first().map(|listed| key_text(listed.key())));
     }

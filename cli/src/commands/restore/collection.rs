@@ -10,7 +10,7 @@ use super::pace::Pace;
 use crate::backups::file;
 use crate::backups::retry::{Retry, is_transient};
 use crate::backups::signal::stop_signal;
-use crate::client_error::diagnose_new_call;
+use crate::client_error::diagnose;
 use crate::confirm::{confirm, has_terminal};
 use crate::output::Output;
 use crate::ring_name::ring_name;
@@ -97,7 +97,7 @@ impl Job<'_> {
         let found = match self.client.describe_collection(name).await {
             Ok(found) if found.keys + found.leases > 0 => found,
             Ok(_) | Err(Error::NotFound(_)) => return Ok(false),
-            Err(e) => return Err(diagnose_new_call(e)),
+            Err(e) => return Err(diagnose(e)),
         };
         confirm(&format!(
             "This replaces the collection \"{}\" in {}, which has {} and {}, with {} from {}.",
@@ -161,7 +161,7 @@ impl Job<'_> {
         let last = loop {
             let report = match self.client.finish_collection_restore(request.clone()).await {
                 Ok(revision) => return Ok(revision),
-                Err(e) => diagnose_new_call(e),
+                Err(e) => diagnose(e),
             };
             if report.code.outcome == Outcome::Unknown {
                 unknown = Some(report.cause.clone());

@@ -3,7 +3,7 @@
 use super::Job;
 use crate::backups::report;
 use crate::backups::retry::{Retry, is_transient};
-use crate::client_error::diagnose_new_call;
+use crate::client_error::diagnose;
 use crate::output::Format;
 use backup::{Block, FileError, Reader};
 use client::Client;
@@ -28,7 +28,7 @@ where
     loop {
         match step().await {
             Ok(done) => return Ok(done),
-            Err(e) => retry.after(diagnose_new_call(e)).await?,
+            Err(e) => retry.after(diagnose(e)).await?,
         }
     }
 }
@@ -95,7 +95,7 @@ where
     let shared = retry_lock.read().await;
     let Err(error) = attempt().await else { return Ok(()) };
     drop(shared);
-    let report = diagnose_new_call(error);
+    let report = diagnose(error);
     if !is_transient(&report) {
         return Err(report);
     }

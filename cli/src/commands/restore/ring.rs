@@ -9,7 +9,6 @@ use crate::backups::ttls::expired_note;
 use crate::output::Output;
 use client::{Client, v1};
 use errors::{Diagnostic, count_text};
-use messages::compat::{Capability, Level};
 use serde_json::json;
 use std::sync::Arc;
 
@@ -51,8 +50,6 @@ impl Job<'_> {
     }
 
     pub(super) async fn begin_ring(&self) -> Result<Begun, Diagnostic> {
-        self.check_quota_support().await?;
-        self.check_index_support().await?;
         let ((key_bytes_max, value_bytes_max), first_version) =
             (self.sizes_max(), self.version_above_source());
         let begin = v1::BeginRestoreRequest {
@@ -67,22 +64,6 @@ impl Job<'_> {
                 .map_err(with_alternatives)?,
             first_version,
         })
-    }
-
-    /// A ring without quotas would refuse the first one only after it was closed.
-    async fn check_quota_support(&self) -> Result<(), Diagnostic> {
-        if self.summary.counts.quotas > 0
-            && let Ok(upgrade) = self.client.finish_upgrade(false).await
-            && !Level::from_number(upgrade.feature_level).has(Capability::CollectionAdmin)
-        {
-            return Err(Diagnostic::new(
-                errors::UPGRADE_UNFINISHED,
-                "the ring cannot hold the backup's quotas yet; nothing was changed",
-                "it is at the feature level of an earlier release",
-                "upgrade all nodes and run 'kvnode upgrade finish --endpoint HOST:PORT'",
-            ));
-        }
-        Ok(())
     }
 
     /// A restore keeps the ring's number of copies, so it says if the source had more.

@@ -3,7 +3,7 @@
 use super::load::retried;
 use super::{Job, prefixes};
 use crate::backups::file;
-use crate::client_error::diagnose_new_call;
+use crate::client_error::diagnose;
 use crate::confirm::{confirm, has_terminal};
 use crate::input::usage;
 use crate::left_behind;
@@ -13,27 +13,12 @@ use crate::user_change::{report_converted, report_where_not_in_force};
 use auth::ring_users::{self, Record, RingUser};
 use backup::ring_records::{self, INDEX_PREFIX, SavedRecord};
 use errors::{Diagnostic, count_text};
-use messages::compat::{Capability, Level};
 use proto::v1;
 use serde_json::json;
 
 impl Job<'_> {
     fn wants_users(&self) -> bool {
         self.flags.with_users || self.flags.only_users
-    }
-
-    async fn check_feature_level(&self, what: &str) -> Result<(), Diagnostic> {
-        match self.client.finish_upgrade(false).await {
-            Ok(upgrade) if !Level::from_number(upgrade.feature_level).has(Capability::RingCollection) => {
-                Err(Diagnostic::new(
-                    errors::UPGRADE_UNFINISHED,
-                    format!("the ring cannot hold the backup's {what} yet; nothing was changed"),
-                    "it is at the feature level of an earlier release",
-                    "upgrade all nodes and run 'kvnode upgrade finish --endpoint HOST:PORT'",
-                ))
-            }
-            _ => Ok(()),
-        }
     }
 
     /// Fails before anything has changed if the users that were asked for cannot be restored.
@@ -47,22 +32,13 @@ impl Job<'_> {
             );
             return Err(usage("nothing was restored", cause, "omit --with-users and --only-users"));
         }
-        self.check_feature_level("users").await?;
         let request = v1::ListUsersRequest { name: ring_users::ROOT.to_owned(), ..Default::default() };
-        self.client.list_users(request).await.map(drop).map_err(diagnose_new_call).map_err(|mut report| {
+        self.client.list_users(request).await.map(drop).map_err(diagnose).map_err(|mut report| {
             if !self.flags.only_users {
                 report.fix += "; --without-users restores only the keys";
             }
             report
         })
-    }
-
-    pub(super) async fn check_index_support(&self) -> Result<(), Diagnostic> {
-        if self.summary.ring_records(INDEX_PREFIX) > 0 {
-            self.check_feature_level("indexes").await
-        } else {
-            Ok(())
-        }
     }
 
     fn saved_records(&self, prefix: &[u8]) -> Vec<SavedRecord> {

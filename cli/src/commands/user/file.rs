@@ -69,9 +69,8 @@ fn change(edit: &UserEdit, path: &Path) -> Result<Output, Diagnostic> {
     if !edit.is_add() && !file.users.contains_key(name) {
         return Err(unknown(&file, name));
     }
-    let had_collections = has_collections(&file);
     let mut user = file.users.remove(name).map(RingUser::from);
-    let mut output = edit.apply(&mut user)?;
+    let output = edit.apply(&mut user)?;
     if let Some(user) = user {
         if !user.roles.is_empty() || !user.expiries.is_empty() || user.entry.ranges().next().is_some() {
             return Err(only_in_ring());
@@ -86,16 +85,7 @@ fn change(edit: &UserEdit, path: &Path) -> Result<Output, Diagnostic> {
         file.users.insert(name.to_owned(), user.entry);
     }
     write(path, &file, &former)?;
-    if has_collections(&file) && !had_collections {
-        output.notes.push(
-            "the file now has permissions inside a collection, which nodes before 0.4 reject".to_owned(),
-        );
-    }
     Ok(output)
-}
-
-fn has_collections(file: &UsersFile) -> bool {
-    file.users.values().any(|entry| !entry.collections.is_empty() || entry.etcd_key_space.is_some())
 }
 
 fn unknown(file: &UsersFile, name: &str) -> Diagnostic {
@@ -148,15 +138,13 @@ mod tests {
     }
 
     #[test]
-    fn both_names_of_the_monitor_flag_write_the_released_file_format() {
-        for flag in ["--monitor", "--watch"] {
-            let folder = tempfile::tempdir().unwrap();
-            let path = folder.path().join("users.toml");
-            user(&path, &format!("add alice {flag}"));
-            let text = std::fs::read_to_string(&path).unwrap();
-            assert!(text.contains("\nwatch = true\n") && !text.contains("\nmonitor"), "{text}");
-            assert_eq!(user(&path, "list").json["users"][0]["watch"], true);
-        }
+    fn the_monitor_flag_writes_the_released_file_format() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("users.toml");
+        user(&path, "add alice --monitor");
+        let text = std::fs::read_to_string(&path).unwrap();
+        assert!(text.contains("\nwatch = true\n") && !text.contains("\nmonitor"), "{text}");
+        assert_eq!(user(&path, "list").json["users"][0]["watch"], true);
     }
 
     #[test]

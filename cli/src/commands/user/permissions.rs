@@ -47,9 +47,8 @@ pub(super) struct PermissionFlags {
     /// --collection, and does not work with a users file
     #[arg(long, value_name = "KEY", requires = "collection", conflicts_with = "exact")]
     until: Option<String>,
-    /// Viewing nodes, load, settings and the dashboard; --watch is its
-    /// deprecated name
-    #[arg(long, alias = "watch")]
+    /// Viewing nodes, load, settings and the dashboard
+    #[arg(long)]
     monitor: bool,
     /// Registering HTTP, TCP and gRPC health checks over Consul's API, which
     /// makes the nodes call any address

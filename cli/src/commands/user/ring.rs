@@ -2,7 +2,7 @@
 
 use super::edit::UserEdit;
 use super::{RoleCommand, UserCommand, done, list};
-use crate::client_error::diagnose_new_call;
+use crate::client_error::diagnose;
 use crate::confirm::{confirm, has_terminal};
 use crate::input::usage;
 use crate::options::ClientOptions;
@@ -14,7 +14,6 @@ use auth::ring_users::{RingUser, Role};
 use auth::users_file::UsersFile;
 use client::Client;
 use errors::{Diagnostic, Exit, count_text, key_text};
-use messages::compat::{Capability, Level};
 use prost::Message;
 use proto::v1;
 use serde_json::json;
@@ -101,7 +100,7 @@ impl Ring {
     }
 
     async fn send(&self, request: v1::ApplyUsersRequest) -> Result<v1::ApplyUsersResponse, Diagnostic> {
-        self.client.apply_users(request).await.map_err(diagnose_new_call).map_err(|report| match report.code.outcome {
+        self.client.apply_users(request).await.map_err(diagnose).map_err(|report| match report.code.outcome {
             errors::Outcome::NotDone => report,
             errors::Outcome::Unknown => {
                 let fix = "check with 'kvnode user list' before you retry; a token that was not printed must be issued again".to_owned();
@@ -110,29 +109,7 @@ impl Ring {
         })
     }
 
-    /// A node of release 0.5 would drop the permissions for single keys and ranges, and report success.
-    async fn check_range_support(&self, request: &v1::ApplyUsersRequest) -> Result<(), Diagnostic> {
-        let of_users = request.put_users.iter().flat_map(|user| &user.permissions);
-        let of_roles = request.put_roles.iter().flat_map(|role| &role.permissions);
-        if of_users.chain(of_roles).flat_map(|all| &all.collections).all(|keys| keys.ranges.is_empty()) {
-            return Ok(());
-        }
-        match self.client.finish_upgrade(false).await {
-            Ok(upgrade) if !Level::from_number(upgrade.feature_level).has(Capability::RangePermissions) => {
-                Err(Diagnostic::new(
-                    errors::UPGRADE_UNFINISHED,
-                    "the ring does not support --exact and --until yet; nothing was changed",
-                    "it is at the feature level of an earlier release",
-                    "upgrade all nodes and run 'kvnode upgrade finish --endpoint HOST:PORT'",
-                ))
-            }
-            // That call does not fail over, and a lost node must not prevent a revocation.
-            Ok(_) | Err(_) => Ok(()),
-        }
-    }
-
     async fn apply(&self, request: v1::ApplyUsersRequest, mut output: Output) -> Result<Output, Diagnostic> {
-        self.check_range_support(&request).await?;
         report_where_not_in_force(&self.send(request).await?, &mut output);
         Ok(output)
     }

@@ -14,7 +14,7 @@ fn backup_and_restore_use_tls_and_need_their_permissions() {
     let saver = folder.user(&["add", "saver", "--read", "", "--administer"]);
     let partial = folder.user(&["add", "partial", "--collection", "jobs", "--write", "", "--administer"]);
     folder.user(&["grant", "partial", "--write", "jobs"]);
-    let writer = folder.user(&["add", "writer", "--write", "", "--watch"]);
+    let writer = folder.user(&["add", "writer", "--write", "", "--monitor"]);
     let node = folder.spawn(ip, ip, Some("required"), &["--users", "users.toml"]);
     let run_as = |token: &str, args: &[&str]| {
         let target =

@@ -178,7 +178,7 @@ impl Connection {
 
     /// Only a ring has this call.
     pub(super) async fn raise_revision(&self, collection: &str, above: u64) -> Result<u64, Diagnostic> {
-        self.client.raise_revision(collection, above).await.map_err(crate::client_error::diagnose_new_call)
+        self.client.raise_revision(collection, above).await.map_err(crate::client_error::diagnose)
     }
 
     pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Diagnostic> {
