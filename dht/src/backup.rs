@@ -19,7 +19,6 @@ use messages::api::backup::{BackupError, BackupReply, BackupRequest};
 use messages::api::{Failure, Reply, RequestId};
 use messages::backup::{BackupOp, BackupOpResult};
 use messages::chain::ChainPosition;
-use messages::compat::Capability;
 use messages::message::{AttemptResult, Rejection};
 use rand_core::RngCore;
 use restore::RestorePhase;
@@ -73,7 +72,6 @@ impl Backups {
         request: BackupRequest,
     ) {
         let next = match request {
-            _ if !ctx.ring_has(Capability::Backups) => Next::Reply(Err(BackupError::UpgradeNotFinished)),
             BackupRequest::Begin => Cut::new(ctx, None).pin(ctx),
             BackupRequest::BeginPartial { skipped } => Cut::partial(ctx, skipped).pin(ctx),
             BackupRequest::BeginCollection { collection } => {
@@ -84,11 +82,6 @@ impl Backups {
             }
             BackupRequest::Administer { collection, step } => {
                 collection::begin(ctx, &collection, step).unwrap_or_else(|error| Next::Reply(Err(error)))
-            }
-            BackupRequest::BeginLink { .. } | BackupRequest::Probe { .. }
-                if !ctx.ring_has(Capability::Deltas) =>
-            {
-                Next::Reply(Err(BackupError::UpgradeNotFinished))
             }
             BackupRequest::BeginLink { since } => {
                 match since.map(|since| chain::decode(ctx, &since)).transpose() {

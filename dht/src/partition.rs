@@ -45,7 +45,6 @@ use health_room::HealthLimits;
 use index::Indexes;
 use lock_queue::LockQueue;
 use messages::backup::BackupOp;
-use messages::compat::Capability;
 use messages::link::Lane;
 use messages::link::size::{log_size_estimate, size_estimate};
 use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
@@ -403,7 +402,7 @@ impl Partition {
             }
             PartitionOp::FinishTx(tx, commits) => self.finish_tx(ctx, caller, tx, commits),
             PartitionOp::Execute(seq, action) => {
-                if ctx.ring_has(Capability::FirstRevisionKept) && self.may_compact_first_revision(&action) {
+                if self.may_compact_first_revision(&action) {
                     self.propose_internal(Command::KeepFirstRevision);
                 }
                 self.execute(ctx, caller, seq, action)
@@ -438,8 +437,7 @@ impl Partition {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(None)));
             return AttemptEffect::Nothing;
         };
-        if is_awaited && ctx.journal.is_some() && ctx.peer_has(caller.node.id, Capability::SyncAnnouncements)
-        {
+        if is_awaited && ctx.journal.is_some() {
             self.log.announce_to(caller.node.id, index);
         }
         self.has_unsent = true;
@@ -534,7 +532,7 @@ impl Partition {
                 if let (CommandResult::Locked(_), Command::Execute { seq, action }) = (&answer, command) {
                     self.execute(ctx, caller, *seq, action.clone());
                 } else if !learns_result_locally(&self.log, caller, index, command, &answer) {
-                    caller.respond_applied(ctx, command, &answer);
+                    caller.respond_applied(ctx, &answer);
                 }
             }
         }
@@ -625,7 +623,7 @@ fn learns_result_locally(
 ) -> bool {
     let Command::Execute { action, .. } = command else { return false };
     let may_learn = caller.attempt == 1 && !caller.is_traced;
-    // Gateways of peer protocol 2 take only these results from their replicas.
+    // Gateways take only these results from their replicas.
     let is_one_step = matches!(action, Action::Change { .. } | Action::Edit { .. } | Action::Commit { .. });
     let is_taken = is_one_step || action.accesses().is_some();
     may_learn && is_taken && is_final(answer) && log.is_learnt_by(caller.node.id, index)

@@ -20,7 +20,6 @@ use crate::replication::Replicas;
 use core::cmp::Reverse;
 use core::time::Duration;
 use messages::collections::Query;
-use messages::compat::Capability;
 use messages::message::AttemptResult;
 use messages::stale::{StaleAnswer, StaleData, StaleTarget, Staleness};
 use messages::{Failure, Message, Reply, RequestId};
@@ -82,9 +81,9 @@ pub(crate) struct Components<'a> {
     pub(crate) gateway: &'a mut Gateway,
 }
 
-/// Whether a node is a live peer that knows the messages of stale reads.
+/// Whether a node is a live peer .
 fn can_ask(ctx: &Context, id: NodeId) -> bool {
-    id != ctx.me.id && ctx.member(id).is_live() && ctx.peer_has(id, Capability::StaleReads)
+    id != ctx.me.id && ctx.member(id).is_live()
 }
 
 /// The nodes that should have a replica, with the one to ask first at the end.

@@ -15,7 +15,6 @@ use crate::context::Context;
 use crate::context::timing::Timing;
 use core::time::Duration;
 use messages::api::{Failure, Reply, RequestId};
-use messages::compat::Capability;
 use messages::cut::ClientSnapshotReply;
 use messages::find::Found;
 use messages::link::Lane;
@@ -100,9 +99,6 @@ struct PendingSweep {
 
 impl PendingSweep {
     fn ask(&mut self, ctx: &mut Context, node: NodeRef, part: u32, partitions: PartitionSet) {
-        if !ctx.peer_has(node.id, self.query.target.capability()) {
-            return;
-        }
         let mut query = self.query.clone();
         if let SweepTarget::Keys(keys) = &mut query.target {
             let whole = keys.len();
@@ -201,7 +197,7 @@ impl Sweeps {
             missing,
             draft: PageDraft::new(&query.target, query.budget, end),
             asked: BTreeMap::new(),
-            has_asked_all: query.snapshot.is_none() && !ctx.all_have(Capability::Sweeps),
+            has_asked_all: false,
             progress_at: ctx.now,
             query,
         };

@@ -62,7 +62,7 @@ fn samples() -> (String, TestLog) {
     }
 
     let mut text = line("begin-high", &begin) + &line("key-ages", &ages) + &line("leases", &leases);
-    log.records.begin_bounded_snapshot(1, 1000, true);
+    log.records.begin_bounded_snapshot(1, 1000);
     text += &line("chunk-0", &log.records.next_chunk(1, usize::MAX).unwrap());
     log.apply(&Command::ForgetCommits { up_to: u64::MAX });
     text += &line("chunk-1", &log.records.next_chunk(1, usize::MAX).unwrap());
@@ -88,7 +88,7 @@ fn admin_samples() -> String {
         let command = log.command(Action::Administer { collection: key("c"), step });
         text += &line(label, &(&command, log.apply(&command)));
     }
-    log.records.begin_bounded_snapshot(1, 1 << 20, true);
+    log.records.begin_bounded_snapshot(1, 1 << 20);
     text + &line("quota-and-staged", &log.records.next_chunk(1, usize::MAX).unwrap())
         + &line("expire-restore", &Command::ExpireRestore { collection: key("c"), restore: 8 })
         + &line("keep-first-revision", &Command::KeepFirstRevision)

@@ -17,13 +17,13 @@ mod admin;
 mod backup;
 mod commit;
 mod forgetting;
-mod legacy_commit;
 mod locks;
 mod once;
 mod overwrites;
 mod replaced;
 mod restore;
 mod settle;
+mod stored_commits;
 #[cfg(test)]
 mod tests;
 mod work;

@@ -8,8 +8,7 @@
 //! 1. After the last chunk, the receiver has the sender's state at that moment. Only a cached result that is too large
 //!    for a chunk arrives truncated.
 //! 2. Chunks are applied once and in order, so a late duplicate cannot restore old data.
-//! 3. A chunk exceeds its budget by at most one version of one key, and the limit on metadata. The exception is a
-//!    receiver that needs the metadata whole, if locks, TTLs or leases alone are above that limit.
+//! 3. A chunk exceeds its budget by at most one version of one key, and the limit on metadata.
 
 mod incoming;
 #[cfg(test)]
@@ -82,21 +81,20 @@ impl SnapshotChunk {
         self.metadata.as_ref().is_some_and(|metadata| metadata.is_last())
     }
 
-    /// Whether it has a part of the metadata, which needs peer protocol 4 and, in a WAL, feature level 2.
+    /// Whether it has a part of the metadata.
     pub fn has_metadata_part(&self) -> bool {
         self.metadata.as_ref().is_some_and(|metadata| matches!(metadata.0, Form::Part(_)))
     }
 }
 
 impl Records {
-    /// Starts a snapshot whose metadata is in one chunk, whatever its size. The caller chooses `id`.
+    /// Starts a snapshot without a limit on the metadata in a chunk. The caller chooses `id`.
     pub fn begin_snapshot(&mut self, id: u64) {
-        self.begin_bounded_snapshot(id, usize::MAX, false);
+        self.begin_bounded_snapshot(id, usize::MAX);
     }
 
-    /// Starts a snapshot with at most `metadata_bytes_max` of metadata in a chunk. Unless it `may_split` the metadata,
-    /// only cached results give way.
-    pub fn begin_bounded_snapshot(&mut self, id: u64, metadata_bytes_max: usize, may_split: bool) {
+    /// Starts a snapshot with at most `metadata_bytes_max` of metadata in a chunk.
+    pub fn begin_bounded_snapshot(&mut self, id: u64, metadata_bytes_max: usize) {
         self.end_snapshot(id);
         self.outgoing.push(OutgoingSnapshot {
             id,
@@ -104,7 +102,6 @@ impl Records {
             changed: BTreeMap::new(),
             next: 0,
             metadata_bytes_max,
-            may_split,
             parts: PartSender::default(),
             leases: None,
         });
@@ -178,16 +175,13 @@ impl Records {
 
     /// Announces a large collection, so that the receiver knows which of the versions that follow have events.
     fn announcement(&self, out: &mut OutgoingSnapshot, chunk: &SnapshotChunk) -> Option<Part> {
-        let name = &chunk.histories.last().filter(|_| out.may_split)?.collection;
+        let name = &chunk.histories.last()?.collection;
         let large = self.collections.all.get(name).filter(|c| c.item_count() > IMMEDIATE_KEYS_MAX)?;
         out.parts.announce(large.metadata(name, false))
     }
 
     fn next_leases_and_metadata(&self, out: &mut OutgoingSnapshot, budget: &mut ChunkBudget) -> Form {
-        if out.may_split
-            && out.parts.rounds == 0
-            && self.collections.leases_after(None).nth(IMMEDIATE_KEYS_MAX).is_some()
-        {
+        if out.parts.rounds == 0 && self.collections.leases_after(None).nth(IMMEDIATE_KEYS_MAX).is_some() {
             out.leases.get_or_insert_default();
         }
         let mut changes = Vec::new();
@@ -233,10 +227,7 @@ impl Records {
                 (self.whole_metadata(out.leases.is_none()), out.metadata_bytes_max, out.parts.rounds);
             let last_bytes_max = limit >> ROUNDS_TO_LIMIT.saturating_sub(rounds);
             whole.truncate_results(limit);
-            if !out.may_split && whole.size_bytes() > limit {
-                whole.truncate_results(SMALL_RESULT_BYTES);
-            }
-            let fits = rounds == 0 && (!out.may_split || whole.size_bytes() <= last_bytes_max);
+            let fits = rounds == 0 && whole.size_bytes() <= last_bytes_max;
             if fits && out.leases.is_none() && !whole.needs_parts() {
                 return Form::Whole(Box::new(whole));
             } else if rounds > ROUNDS_TO_LIMIT {

@@ -22,8 +22,6 @@ pub(crate) struct OutgoingSnapshot {
     pub(crate) next: u32,
     /// The size limit of the metadata in one chunk.
     pub(crate) metadata_bytes_max: usize,
-    /// Whether large metadata may travel in parts.
-    pub(crate) may_split: bool,
     pub(crate) parts: PartSender,
     /// Set if there are so many leases that they are sent like keys, instead of with the other metadata.
     pub(crate) leases: Option<LeaseProgress>,

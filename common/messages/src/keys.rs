@@ -2,7 +2,6 @@
 //!
 //! Source: `docs/design/reads.md`, "Listing plain keys".
 
-use crate::compat::Capability;
 use core::time::Duration;
 use paxos::Index;
 use ring::PartitionId;
@@ -54,14 +53,6 @@ impl KeyQuery {
             KeyQuery::Page { partition, after, .. } | KeyQuery::ReversePage { partition, after, .. } => {
                 Some((*partition, after.as_ref()))
             }
-        }
-    }
-
-    /// What the node that answers it must be able to do.
-    pub fn capability(&self) -> Capability {
-        match self {
-            KeyQuery::One(_) | KeyQuery::Page { .. } => Capability::KeyQueries,
-            KeyQuery::ReversePage { .. } => Capability::ReverseListings,
         }
     }
 

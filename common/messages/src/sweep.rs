@@ -2,7 +2,6 @@
 //!
 //! Source: `docs/design/reads.md`, "Listing plain keys".
 
-use crate::compat::Capability;
 use crate::cut::ClientSnapshotId;
 use crate::find::{FindPage, Found};
 use crate::partition_set::PartitionSet;
@@ -51,16 +50,6 @@ impl SweepTarget {
     /// Whether its keys are read in descending order. A page then has the keys from its end on, instead of those before it.
     pub fn is_reversed(&self) -> bool {
         matches!(self, SweepTarget::ReverseListing { .. })
-    }
-
-    /// What the nodes that read it must be able to do.
-    pub fn capability(&self) -> Capability {
-        match self {
-            Self::Listing { .. } | Self::Range { .. } | Self::Keys(_) | Self::Collections(_) => {
-                Capability::Sweeps
-            }
-            Self::ReverseListing { .. } => Capability::ReverseListings,
-        }
     }
 }
 

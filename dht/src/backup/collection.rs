@@ -12,9 +12,7 @@ use store::restore::RESTORED_VERSION_MAX;
 use store::{Action, CommandResult, Key};
 
 pub(super) fn begin(ctx: &Context, collection: &Key, step: AdminStep) -> Result<Next, BackupError> {
-    if !ctx.ring_has(Capability::CollectionAdmin) {
-        return Err(BackupError::UpgradeNotFinished);
-    } else if let Some(failure) = limits::check_edit(&ctx.config, collection, None) {
+    if let Some(failure) = limits::check_edit(&ctx.config, collection, None) {
         return Err(BackupError::Failed(failure));
     } else if matches!(step, AdminStep::BeginRestore { first_version } if first_version > RESTORED_VERSION_MAX)
     {

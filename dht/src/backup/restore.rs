@@ -9,7 +9,6 @@ use crate::context::Context;
 use crate::gateway::{GatewayOp, limits};
 use messages::api::backup::{BackupError, BackupReply};
 use messages::backup::{BackupOp, BackupOpResult};
-use messages::compat::Capability;
 use messages::message::AttemptResult;
 use paxos::Index;
 use rand_core::RngCore;
@@ -31,8 +30,6 @@ pub(super) enum RestorePhase {
 pub(super) fn begin(ctx: &Context, backup: u64, first_version: Index) -> Next {
     if first_version > RESTORED_VERSION_MAX {
         return Next::Reply(Err(BackupError::VersionTooHigh));
-    } else if first_version > FIRST_VERSION_MAX && !ctx.ring_has(Capability::HighVersions) {
-        return Next::Reply(Err(BackupError::UpgradeNotFinished));
     }
     run(RestorePhase::Inspect { backup, first_version }, on_all_leaders(ctx, &BackupOp::Inspect))
 }
@@ -58,8 +55,6 @@ pub(super) fn check_entries(ctx: &Context, entries: &[BackupEntry]) -> Result<()
             return Err(BackupError::Failed(failure));
         } else if entry.version() >= RESTORED_VERSION_MAX {
             return Err(BackupError::VersionTooHigh);
-        } else if matches!(entry, BackupEntry::Quota { .. }) && !ctx.ring_has(Capability::CollectionAdmin) {
-            return Err(BackupError::UpgradeNotFinished);
         }
     }
     Ok(())

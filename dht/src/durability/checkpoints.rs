@@ -11,7 +11,6 @@
 use crate::context::Context;
 use crate::context::journal::{Journal, Stream, StreamKind, snapshot_id};
 use crate::replication::Replicas;
-use messages::compat::Capability;
 use ring::PartitionId;
 
 /// What a chunk and its checkpoint cost apart from the data.
@@ -79,11 +78,10 @@ fn next_stream(
         slowest_to_replay(ctx, journal, replicas)?
     };
     let unique = ctx.next_id();
-    let may_split = ctx.ring_has(Capability::StoredMetadataParts);
     let journal = ctx.journal.as_mut()?;
     let stream = journal.open_stream(partition, StreamKind::Local, unique);
     if let Some(p) = replicas.get_mut(partition) {
-        p.records.begin_bounded_snapshot(snapshot_id(stream), ctx.config.metadata_bytes_max(), may_split);
+        p.records.begin_bounded_snapshot(snapshot_id(stream), ctx.config.metadata_bytes_max());
     }
     journal.rewrite = Some(stream);
     journal.rewrite

@@ -4,7 +4,6 @@
 //! 1. An expiry or a periodic checkpoint is proposed only after a leadership check that began when it was due. So a
 //!    leader without a quorum proposes none, and a renewal that arrived before the check is handled first.
 //! 2. One round of expiries is in the log at a time, because that check also waits for the entries before it.
-//! 3. Remaining times are logged only at feature level 2.
 //!
 //! Source: `docs/design/collections.md`, "Leases and TTLs".
 
@@ -13,7 +12,6 @@ use crate::config::Config;
 use crate::context::Context;
 use crate::context::timing::Timing;
 use core::time::Duration;
-use messages::compat::Capability;
 use messages::message::Rejection;
 use paxos::Index;
 use ring::Time;
@@ -431,7 +429,7 @@ impl Partition {
         }
         let Some(timers) = &mut expiry.timers else { return };
         let mut commands = timers.expiries(began, &self.records, round_bytes_max(config));
-        if timers.take_checkpoint_due(began, &self.records) && ctx.ring_has(Capability::LoggedTimes) {
+        if timers.take_checkpoint_due(began, &self.records) {
             commands.extend(timers.checkpoints(began, &self.records, true, round_bytes_max(config)));
         }
         for command in commands {
@@ -455,9 +453,7 @@ impl Partition {
                 return true;
             }
         }
-        let may_log = ctx.ring_has(Capability::LoggedTimes)
-            && !self.pending.holds.is_active()
-            && ctx.has_quorum(&self.log, Vote::Presumably);
+        let may_log = !self.pending.holds.is_active() && ctx.has_quorum(&self.log, Vote::Presumably);
         let Some(timers) = self.expiry.timers.as_mut().filter(|_| may_log) else { return true };
         let commands = timers.checkpoints(now, &self.records, false, round_bytes_max(&ctx.config));
         if commands.is_empty() || !commands.into_iter().all(|command| self.propose_internal(command)) {

@@ -288,7 +288,7 @@ impl Partition {
             }
             if must_wait {
                 self.pending.locks.waiting.push(request);
-            } else if let Some(rejection) = self.check_quota(ctx, &request.seq, &request.action) {
+            } else if let Some(rejection) = self.check_quota(&request.seq, &request.action) {
                 // The check at its arrival did not count the edits that were waiting too.
                 request.caller.respond(ctx, AttemptResult::Rejected(rejection));
             } else {

@@ -6,8 +6,6 @@
 //! 3. The writes to one collection have no effect on the admission to another.
 
 use super::Partition;
-use crate::context::Context;
-use messages::compat::Capability;
 use messages::message::Rejection;
 use paxos::EntryPayload;
 use std::collections::BTreeMap;
@@ -16,15 +14,15 @@ use store::collection::{
 };
 use store::{Action, CollectionEdit, Command, Key, SessionSeq};
 
-/// Since peer protocol 5, the gateways enforce this collection's quota: only they can tell growth from a change of health.
+/// The gateways enforce this collection's quota: only they can tell growth from a change of health.
 pub(crate) const SERVICE_REGISTRY: &[u8] = b"kvnode/registry";
 
 impl Partition {
     /// Why a quota keeps this write from being proposed now.
-    pub(crate) fn check_quota(&self, ctx: &Context, seq: &SessionSeq, action: &Action) -> Option<Rejection> {
+    pub(crate) fn check_quota(&self, seq: &SessionSeq, action: &Action) -> Option<Rejection> {
         let (name, edit) = action.edit()?;
         let collection = self.records.collections().get(name);
-        if name.as_bytes() == SERVICE_REGISTRY && ctx.all_have(Capability::RegistryQuotaAtGateway) {
+        if name.as_bytes() == SERVICE_REGISTRY {
             return None;
         } else if !self.log.is_serving() {
             // A new leader has yet to apply the last writes, and perhaps a new quota.

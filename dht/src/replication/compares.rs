@@ -9,7 +9,6 @@ use crate::context::Context;
 use crate::partition::{AttemptCaller, Partition};
 use core::time::Duration;
 use messages::collections::Query;
-use messages::compat::Capability;
 use messages::message::PartitionOp;
 use ring::{PartitionId, Time};
 use store::collection::Txn;
@@ -48,7 +47,7 @@ fn has_begun(op: &PartitionOp) -> bool {
 /// Whether the comparisons of an attempt take more than one slice, and its entry has room for their notes.
 #[inline]
 pub(super) fn is_long(ctx: &Context, p: &Partition, op: &mut PartitionOp) -> bool {
-    let Some((name, txn)) = txn_of(op).filter(|_| ctx.ring_has(Capability::CompareNotes)) else {
+    let Some((name, txn)) = txn_of(op) else {
         return false;
     };
     // A restore loads keys with their old revisions, which a note would count as checked. The partition refuses the attempt.

@@ -200,7 +200,7 @@ impl Replicas {
         let headroom = self.headroom_bytes(ctx);
         if ctx.is_sidelined(&p.log) {
             return Some(Rejection::Busy);
-        } else if let Some(rejection) = p.check_quota(ctx, seq, action) {
+        } else if let Some(rejection) = p.check_quota(seq, action) {
             return Some(rejection);
         }
         let is_full = |m: &ring::members::Member| m.info.is_full && !m.is_absent();

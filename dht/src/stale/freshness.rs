@@ -20,7 +20,6 @@ use crate::context::Context;
 use crate::context::timing::Timing;
 use crate::replication::Replicas;
 use messages::Message;
-use messages::compat::Capability;
 use messages::stale::VotesDigest;
 use paxos::Index;
 use ring::{NodeId, NodeRef, PartitionId, Time};
@@ -71,7 +70,7 @@ impl FreshnessChecks {
     }
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
-        if replicas.is_empty() || !ctx.config.peer_protocol_max.has(Capability::StaleReads) {
+        if replicas.is_empty() {
             (self.next, self.follow_up_at) = (None, None);
         } else if self.next.is_none_or(|at| at <= ctx.now) {
             self.begin_check(ctx, replicas);
@@ -163,10 +162,7 @@ pub(crate) fn on_check(
 ) {
     let shared = replicas.iter().filter(|p| p.log.members().contains(from.id));
     let votes_ends: Vec<_> = shared.map(|p| (p.id, p.log.votes_end())).collect();
-    // The reply may take another way than the check, through a relay of an older release.
-    let can_match =
-        ctx.members.relay_to(from.id).is_none_or(|via| ctx.peer_has(via.id, Capability::FreshnessDigests));
-    if can_match && expected.is_some_and(|digest| digest == VotesDigest::of(&votes_ends)) {
+    if expected.is_some_and(|digest| digest == VotesDigest::of(&votes_ends)) {
         ctx.send(from, Message::FreshnessMatch { check_id });
     } else {
         ctx.send(from, Message::FreshnessCheckReply { check_id, votes_ends });

@@ -23,10 +23,10 @@ fn raised_versions_and_kept_locks_keep_their_bytes_and_effects() {
     assert!(log.records.collections().get(&key("c")).lease(LeaseId(7)).unwrap().is_revived());
     log.records.continue_at(1 << 52, 3000);
     assert_eq!(log.records.version_at((1 << 52) + 1), 3001);
-    log.records.begin_bounded_snapshot(1, 1 << 20, true);
+    log.records.begin_bounded_snapshot(1, 1 << 20);
     text += &line("snapshot", &log.records.next_chunk(1, usize::MAX).unwrap());
     let mut founding = crate::Records::founding(4000);
-    founding.begin_bounded_snapshot(1, 1 << 20, true);
+    founding.begin_bounded_snapshot(1, 1 << 20);
     text += &line("founding", &founding.next_chunk(1, usize::MAX).unwrap());
     assert!(text == include_str!("clock-versions.txt"), "these differ from their golden bytes:\n{text}");
 }

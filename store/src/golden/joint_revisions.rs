@@ -24,7 +24,7 @@ fn a_joint_revision_keeps_its_bytes_and_its_mark_survives_a_snapshot() {
     assert_eq!(log.records.collections().get(&key("c")).joint_revisions(&revisions), joint);
 
     log.records.settle_fully();
-    log.records.begin_bounded_snapshot(1, 1 << 20, true);
+    log.records.begin_bounded_snapshot(1, 1 << 20);
     let chunk = log.records.next_chunk(1, usize::MAX).unwrap();
     text += &line("snapshot", &chunk);
     let mut copy = IncomingSnapshot::default().receive(chunk).expect("it is complete");

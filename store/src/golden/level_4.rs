@@ -34,7 +34,7 @@ fn the_commands_and_snapshots_of_level_4_keep_their_bytes() {
     log.execute(put("large", blob(1)));
     log.apply(&expire);
     log.apply(&Command::ForgetCommits { up_to: u64::MAX });
-    log.records.begin_bounded_snapshot(1, 1 << 20, true);
+    log.records.begin_bounded_snapshot(1, 1 << 20);
     let chunk = log.records.next_chunk(1, usize::MAX).unwrap();
     text += &line("snapshot", &chunk);
     text += &line("live-txn", &crate::CollectionEdit::LiveTxn(crate::collection::Txn::default()));

@@ -25,7 +25,7 @@ fn the_commands_and_snapshots_of_level_5_keep_their_bytes() {
         let command = log.command(action);
         text += &line(label, &(&command, log.apply(&command), log.records.expiring().get(&key("k"))));
     }
-    log.records.begin_bounded_snapshot(1, 1 << 20, true);
+    log.records.begin_bounded_snapshot(1, 1 << 20);
     text += &line("snapshot", &log.records.next_chunk(1, usize::MAX).unwrap());
     assert!(text == include_str!("level-5.txt"), "these differ from their golden bytes:\n{text}");
 }

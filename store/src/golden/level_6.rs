@@ -35,7 +35,7 @@ fn the_commands_and_snapshots_of_level_6_keep_their_bytes() {
         let command = log.command(action);
         text += &line(label, &(&command, log.apply(&command)));
     }
-    log.records.begin_bounded_snapshot(1, 1 << 20, true);
+    log.records.begin_bounded_snapshot(1, 1 << 20);
     let chunk = log.records.next_chunk(1, usize::MAX).unwrap();
     text += &line("snapshot", &chunk);
     text += &line("digest", &log.records.digest(None, usize::MAX).unwrap().hash);

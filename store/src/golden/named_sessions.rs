@@ -15,7 +15,7 @@ fn named_sessions_keep_their_bytes() {
     {
         text += &line(label, &(command, log.apply(command)));
     }
-    log.records.begin_bounded_snapshot(1, 1 << 20, true);
+    log.records.begin_bounded_snapshot(1, 1 << 20);
     text += &line("snapshot", &log.records.next_chunk(1, usize::MAX).unwrap());
     assert!(text == include_str!("named-sessions.txt"), "these differ from their golden bytes:\n{text}");
 }

@@ -133,7 +133,7 @@ mod named {
     }
 
     fn replace_with_snapshot(log: &mut TestLog) {
-        log.records.begin_bounded_snapshot(1, 1 << 20, true);
+        log.records.begin_bounded_snapshot(1, 1 << 20);
         let chunk = log.records.next_chunk(1, usize::MAX).unwrap();
         let copy = IncomingSnapshot::default().receive(chunk).expect("it is complete");
         assert_eq!(copy.digest(None, usize::MAX), log.records.digest(None, usize::MAX));

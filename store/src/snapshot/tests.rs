@@ -75,7 +75,7 @@ fn chunks_stay_bounded_however_much_there_is_of_any_kind_of_state() {
     for (kind, acks) in (0..8).flat_map(|kind| [(kind, true), (kind, false)]) {
         let mut log = TestLog { acks: acks && kind != 2, ..TestLog::new() };
         (0..500).for_each(|n| step(&mut log, kind, n));
-        log.records.begin_bounded_snapshot(1, METADATA_BYTES, true);
+        log.records.begin_bounded_snapshot(1, METADATA_BYTES);
         let mut incoming = IncomingSnapshot::default();
         let received = (0..1000).find_map(|_| transfer(&mut log.records, &mut incoming)).expect("it ends");
         assert_same(&received, &log.records);
@@ -83,36 +83,34 @@ fn chunks_stay_bounded_however_much_there_is_of_any_kind_of_state() {
 }
 
 #[test]
-fn parts_are_used_only_if_they_are_needed_and_allowed() {
-    let has_parts = |log: &mut TestLog, may_split| {
-        log.records.begin_bounded_snapshot(1, METADATA_BYTES, may_split);
+fn parts_are_used_only_if_they_are_needed() {
+    let has_parts = |log: &mut TestLog| {
+        log.records.begin_bounded_snapshot(1, METADATA_BYTES);
         core::iter::from_fn(|| log.records.next_chunk(1, CHUNK_BYTES)).any(|chunk| chunk.has_metadata_part())
     };
     let mut log = TestLog::new();
     (0..500).for_each(|n| step(&mut log, 7, n));
-    assert!(!has_parts(&mut log, true), "a long history is split in the released encoding");
+    assert!(!has_parts(&mut log), "a long history is split in the released encoding");
     (0..500).for_each(|n| step(&mut log, 4, n));
-    assert!(has_parts(&mut log, true) && !has_parts(&mut log, false));
+    assert!(has_parts(&mut log));
 }
 
 #[test]
 fn cached_results_give_way_if_they_do_not_fit() {
-    for may_split in [false, true] {
-        let mut log = TestLog::new();
-        for n in 0..50 {
-            log.execute(txn(vec![put_op(&format!("{n:02}"), blob(VALUE_BYTES))]));
-        }
-        log.acks = false;
-        log.execute(txn(vec![range_op(KeyRange::all())]));
-        let some = txn(vec![range_op(KeyRange::prefix(b"1"))]);
-        (0..10).for_each(|_| drop(log.execute(some.clone())));
-        log.records.begin_bounded_snapshot(1, METADATA_BYTES, may_split);
-        let mut incoming = IncomingSnapshot::default();
-        let received = (0..1000).find_map(|_| transfer(&mut log.records, &mut incoming)).expect("it ends");
-        let results = &received.sessions().get(SESSION).unwrap().results;
-        let truncated = results.iter().filter(|(_, result)| result.is_truncated(&some)).count();
-        assert_eq!((results.len(), truncated), (12, if may_split { 1 } else { 11 }));
+    let mut log = TestLog::new();
+    for n in 0..50 {
+        log.execute(txn(vec![put_op(&format!("{n:02}"), blob(VALUE_BYTES))]));
     }
+    log.acks = false;
+    log.execute(txn(vec![range_op(KeyRange::all())]));
+    let some = txn(vec![range_op(KeyRange::prefix(b"1"))]);
+    (0..10).for_each(|_| drop(log.execute(some.clone())));
+    log.records.begin_bounded_snapshot(1, METADATA_BYTES);
+    let mut incoming = IncomingSnapshot::default();
+    let received = (0..1000).find_map(|_| transfer(&mut log.records, &mut incoming)).expect("it ends");
+    let results = &received.sessions().get(SESSION).unwrap().results;
+    let truncated = results.iter().filter(|(_, result)| result.is_truncated(&some)).count();
+    assert_eq!((results.len(), truncated), (12, 1));
 }
 
 #[test]
@@ -121,7 +119,7 @@ fn a_snapshot_ends_although_large_results_keep_coming() {
     for n in 0..20 {
         log.execute(txn(vec![put_op(&format!("{n:02}"), blob(VALUE_BYTES))]));
     }
-    log.records.begin_bounded_snapshot(1, METADATA_BYTES, true);
+    log.records.begin_bounded_snapshot(1, METADATA_BYTES);
     let mut incoming = IncomingSnapshot::default();
     let send = |_| {
         for acks in [true, false, false] {
@@ -180,7 +178,7 @@ proptest! {
     ) {
         let mut log = TestLog::new();
         before.into_iter().for_each(|(kind, n)| step(&mut log, kind, n));
-        log.records.begin_bounded_snapshot(1, METADATA_BYTES, true);
+        log.records.begin_bounded_snapshot(1, METADATA_BYTES);
         let (mut incoming, mut during) = (IncomingSnapshot::default(), during.into_iter());
         let received = loop {
             during.by_ref().take(3).for_each(|(kind, n)| step(&mut log, kind, n));

@@ -5,7 +5,6 @@ use crate::context::Context;
 use crate::partition::Partition;
 use crate::rebalance::room::is_last_copy;
 use crate::replication::Replicas;
-use messages::compat::Capability;
 use messages::link::size::size_estimate;
 use messages::link::{Class, Lane};
 use messages::message::Message;
@@ -126,17 +125,9 @@ pub(super) struct OutgoingTransfer {
 }
 
 impl OutgoingTransfer {
-    pub(super) fn begin(
-        ctx: &mut Context,
-        p: &mut Partition,
-        to: NodeRef,
-        purpose: Purpose,
-    ) -> OutgoingTransfer {
+    pub(super) fn begin(ctx: &mut Context, p: &mut Partition, purpose: Purpose) -> OutgoingTransfer {
         let id = ctx.next_id();
-        // A durable receiver writes the chunks to its WAL, which the previous release may still have to read.
-        let may_split = ctx.peer_has(to.id, Capability::MetadataParts)
-            && (!to.id.is_durable() || ctx.ring_has(Capability::StoredMetadataParts));
-        p.records.begin_bounded_snapshot(id, ctx.config.metadata_bytes_max(), may_split);
+        p.records.begin_bounded_snapshot(id, ctx.config.metadata_bytes_max());
         OutgoingTransfer {
             id,
             partition: p.id,
@@ -204,7 +195,7 @@ impl OutgoingTransfer {
         }
         let partition = self.partition;
         // The notice precedes the first chunk whenever that is sent, because the two may have been lost together.
-        if self.is_last_copy && self.sent == 0 && ctx.peer_has(lane.to.id, Capability::SnapshotNotices) {
+        if self.is_last_copy && self.sent == 0 {
             lane.send(ctx, Message::LastCopy { partition });
         }
         let next = self
@@ -265,7 +256,7 @@ impl OutgoingTransfer {
         // The probe travelled behind the chunks. If its answer acknowledges nothing new, the first of them is lost.
         if probe.is_some_and(|(_, chunks_ahead)| chunks == self.acked && chunks < chunks_ahead) {
             if chunks == 0 && self.is_recovering && now.since(self.began) >= silence_max(ctx, lane.to.id) {
-                // An older receiver silently drops a snapshot that is too old for it, and only a newer one helps.
+                // The receiver answers probes, but takes no chunk, and its refusals are lost. Only a newer snapshot can help.
                 return Err(TransferFault::Interrupted);
             }
             (self.sent, self.is_recovering) = (chunks, true);

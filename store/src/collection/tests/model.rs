@@ -143,7 +143,7 @@ impl Run {
     /// Returns whether the snapshot is complete, and has replaced its sender.
     fn send_chunk(&mut self, bytes_max: usize) -> bool {
         let Some(chunk) = self.lazy.records.next_chunk(1, bytes_max) else {
-            self.lazy.records.begin_bounded_snapshot(1, 1 << 20, true);
+            self.lazy.records.begin_bounded_snapshot(1, 1 << 20);
             self.incoming = IncomingSnapshot::default();
             return false;
         };

@@ -112,7 +112,7 @@ proptest! {
         let (mut log, mut restore, mut incoming) = (TestLog::new(), 0, IncomingSnapshot::default());
         let (before, during) = steps.split_at(steps.len() / 2);
         before.iter().for_each(|step| apply(&mut log, &mut restore, *step));
-        log.records.begin_bounded_snapshot(1, 1 << 20, true);
+        log.records.begin_bounded_snapshot(1, 1 << 20);
         let mut steps = during.iter();
         let received = loop {
             if let Some(received) = incoming.receive(log.records.next_chunk(1, size).unwrap()) {

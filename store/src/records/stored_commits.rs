@@ -1,4 +1,7 @@
-//! The steps of a commit that coordinators use below feature level 4. Their effects are frozen.
+//! The commit steps that only stored logs still hold: `Commit`, `Lock` and `Decide`. No coordinator proposes them, but replicas
+//! stop at different entries, so translating them would make replicas diverge. Their effects are frozen.
+//!
+//! `Resolve` dates from the same protocol, and is still proposed.
 
 use super::Records;
 use crate::command::{CommandResult, SessionSeq};
