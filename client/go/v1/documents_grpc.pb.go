@@ -36,6 +36,17 @@ type DocumentsClient interface {
 	// with "with_values". After UNAVAILABLE, resume from the last position at any
 	// node.
 	WatchKeys(ctx context.Context, in *WatchKeysRequest, opts ...grpc.CallOption) (Documents_WatchKeysClient, error)
+	// Streams every change of the plain keys with a prefix, or of the collections
+	// whose names have it, exactly once. The changes of one plain key are in
+	// order, and so are those of one collection. Others have no common order.
+	//
+	// It needs a rule that keeps a history for the prefix, and feature level 7.
+	// Without them it returns FAILED_PRECONDITION. A node before release 0.9
+	// returns UNIMPLEMENTED. OUT_OF_RANGE means that changes were missed: drop the
+	// copy, and start again with "with_values". After UNAVAILABLE, or if the stream
+	// breaks, send the same request to any node, with the last position as the only
+	// one in "positions", and without "with_values".
+	WatchChanges(ctx context.Context, in *WatchChangesRequest, opts ...grpc.CallOption) (Documents_WatchChangesClient, error)
 	// Returns the retained versions of a key in a collection, newest first.
 	History(ctx context.Context, in *KeyHistoryRequest, opts ...grpc.CallOption) (*KeyHistoryResponse, error)
 	// Puts back what one revision of a collection replaced, in one new revision.
@@ -113,6 +124,38 @@ func (x *documentsWatchKeysClient) Recv() (*WatchKeysResponse, error) {
 	return m, nil
 }
 
+func (c *documentsClient) WatchChanges(ctx context.Context, in *WatchChangesRequest, opts ...grpc.CallOption) (Documents_WatchChangesClient, error) {
+	stream, err := c.cc.NewStream(ctx, &_Documents_serviceDesc.Streams[1], "/kvnode.v1.Documents/WatchChanges", opts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &documentsWatchChangesClient{stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+type Documents_WatchChangesClient interface {
+	Recv() (*WatchChangesResponse, error)
+	grpc.ClientStream
+}
+
+type documentsWatchChangesClient struct {
+	grpc.ClientStream
+}
+
+func (x *documentsWatchChangesClient) Recv() (*WatchChangesResponse, error) {
+	m := new(WatchChangesResponse)
+	if err := x.ClientStream.RecvMsg(m); err != nil {
+		return nil, err
+	}
+	return m, nil
+}
+
 func (c *documentsClient) History(ctx context.Context, in *KeyHistoryRequest, opts ...grpc.CallOption) (*KeyHistoryResponse, error) {
 	out := new(KeyHistoryResponse)
 	err := c.cc.Invoke(ctx, "/kvnode.v1.Documents/History", in, out, opts...)
@@ -181,6 +224,17 @@ type DocumentsServer interface {
 	// with "with_values". After UNAVAILABLE, resume from the last position at any
 	// node.
 	WatchKeys(*WatchKeysRequest, Documents_WatchKeysServer) error
+	// Streams every change of the plain keys with a prefix, or of the collections
+	// whose names have it, exactly once. The changes of one plain key are in
+	// order, and so are those of one collection. Others have no common order.
+	//
+	// It needs a rule that keeps a history for the prefix, and feature level 7.
+	// Without them it returns FAILED_PRECONDITION. A node before release 0.9
+	// returns UNIMPLEMENTED. OUT_OF_RANGE means that changes were missed: drop the
+	// copy, and start again with "with_values". After UNAVAILABLE, or if the stream
+	// breaks, send the same request to any node, with the last position as the only
+	// one in "positions", and without "with_values".
+	WatchChanges(*WatchChangesRequest, Documents_WatchChangesServer) error
 	// Returns the retained versions of a key in a collection, newest first.
 	History(context.Context, *KeyHistoryRequest) (*KeyHistoryResponse, error)
 	// Puts back what one revision of a collection replaced, in one new revision.
@@ -213,6 +267,9 @@ func (UnimplementedDocumentsServer) Page(context.Context, *PageRequest) (*PageRe
 }
 func (UnimplementedDocumentsServer) WatchKeys(*WatchKeysRequest, Documents_WatchKeysServer) error {
 	return status.Errorf(codes.Unimplemented, "method WatchKeys not implemented")
+}
+func (UnimplementedDocumentsServer) WatchChanges(*WatchChangesRequest, Documents_WatchChangesServer) error {
+	return status.Errorf(codes.Unimplemented, "method WatchChanges not implemented")
 }
 func (UnimplementedDocumentsServer) History(context.Context, *KeyHistoryRequest) (*KeyHistoryResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method History not implemented")
@@ -296,6 +353,27 @@ type documentsWatchKeysServer struct {
 }
 
 func (x *documentsWatchKeysServer) Send(m *WatchKeysResponse) error {
+	return x.ServerStream.SendMsg(m)
+}
+
+func _Documents_WatchChanges_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(WatchChangesRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(DocumentsServer).WatchChanges(m, &documentsWatchChangesServer{stream})
+}
+
+type Documents_WatchChangesServer interface {
+	Send(*WatchChangesResponse) error
+	grpc.ServerStream
+}
+
+type documentsWatchChangesServer struct {
+	grpc.ServerStream
+}
+
+func (x *documentsWatchChangesServer) Send(m *WatchChangesResponse) error {
 	return x.ServerStream.SendMsg(m)
 }
 
@@ -426,6 +504,11 @@ var _Documents_serviceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "WatchKeys",
 			Handler:       _Documents_WatchKeys_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "WatchChanges",
+			Handler:       _Documents_WatchChanges_Handler,
 			ServerStreams: true,
 		},
 	},

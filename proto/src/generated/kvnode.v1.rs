@@ -9820,6 +9820,223 @@ pub struct KeyEvent {
     #[prost(uint64, tag = "3")]
     pub version: u64,
 }
+/// Starts or resumes a watch of every change.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WatchChangesRequest {
+    /// Only plain keys with this prefix, or with "collections" only the collections
+    /// whose names have it.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// Whether to follow collections instead of plain keys, including those that
+    /// are created later.
+    #[prost(bool, tag = "2")]
+    pub collections: bool,
+    /// If set, a write of a value that does not match is reported as a DELETE with
+    /// the cause FILTER, and a listing omits such values.
+    #[prost(message, optional, tag = "3")]
+    pub filter: ::core::option::Option<Filter>,
+    /// The position to resume from. If there is none, the watch starts now. To
+    /// change the number of consumers, stop all of them, and give each new one the
+    /// positions of all former ones. Together, the positions must cover each
+    /// partition of the share exactly once.
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub positions: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Whether to send the current values first. Not allowed with a position.
+    #[prost(bool, tag = "5")]
+    pub with_values: bool,
+    /// With "shares", the part of the partitions to follow, from 1 to "shares".
+    #[prost(uint32, tag = "6")]
+    pub share: u32,
+    /// Into how many parts the partitions are divided. If both numbers are 0, the
+    /// watch follows all partitions.
+    #[prost(uint32, tag = "7")]
+    pub shares: u32,
+}
+/// Some changes, and the position after them. The first response is sent as soon
+/// as the watch has started. It has a whole position and no events. Responses
+/// without events follow every few seconds.
+///
+/// To keep the position, replace it with "position" unless that is empty, and
+/// then apply "position_patches". After each response, it covers exactly the
+/// events so far, also during a listing. Store it together with their effects,
+/// outside the watched prefix, and also after responses without events.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WatchChangesResponse {
+    /// The changes, in order.
+    #[prost(message, repeated, tag = "1")]
+    pub events: ::prost::alloc::vec::Vec<ChangeEvent>,
+    /// The whole position, which is an opaque token of a few kilobytes. Empty if
+    /// the response only patches the last one.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub position: ::prost::bytes::Bytes,
+    /// The bytes of the position that have changed since the last response.
+    #[prost(message, repeated, tag = "3")]
+    pub position_patches: ::prost::alloc::vec::Vec<PositionPatch>,
+    /// Whether more of the initial values follow. Changes of the keys that have
+    /// been listed arrive meanwhile.
+    #[prost(bool, tag = "4")]
+    pub is_listing: bool,
+    /// The number of the share's partitions that this node cannot reach at the
+    /// moment. Their changes follow when it can.
+    #[prost(uint32, tag = "5")]
+    pub partitions_unreachable: u32,
+    /// A lower bound for the age of the oldest change that the watch has yet to
+    /// pass; 0 if it has caught up.
+    #[prost(uint64, tag = "6")]
+    pub lag_milliseconds: u64,
+}
+/// Overwrites a part of a position. It never changes the position's length.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PositionPatch {
+    /// The first byte to overwrite.
+    #[prost(uint32, tag = "1")]
+    pub offset: u32,
+    /// The new bytes.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub data: ::prost::bytes::Bytes,
+}
+/// One change. "action" says what a copy has to do, and "cause" says why.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeEvent {
+    /// What a copy has to do.
+    #[prost(enumeration = "change_event::Action", tag = "1")]
+    pub action: i32,
+    /// Why the event is sent.
+    #[prost(enumeration = "change_event::Cause", tag = "2")]
+    pub cause: i32,
+    /// The collection; empty for a plain key.
+    #[prost(string, tag = "3")]
+    pub collection: ::prost::alloc::string::String,
+    /// The key; empty for CLEAR. Bytes that are not valid UTF-8 are returned as
+    /// U+FFFD.
+    #[prost(string, tag = "4")]
+    pub key: ::prost::alloc::string::String,
+    /// The value. Set only for PUT.
+    #[prost(message, optional, tag = "5")]
+    pub value: ::core::option::Option<Value>,
+    /// The version of a plain key after the change, or the collection's revision.
+    /// A listed key has the version or revision of its last write.
+    #[prost(uint64, tag = "6")]
+    pub version: u64,
+    /// The TTL that a change of a plain key has set or kept. A listing omits it.
+    #[prost(uint64, optional, tag = "7")]
+    pub ttl_milliseconds: ::core::option::Option<u64>,
+    /// Names the transaction that has written a plain key; empty if none has.
+    #[prost(string, tag = "16")]
+    pub transaction: ::prost::alloc::string::String,
+    /// Whether further events of the same revision follow in a later response. Only
+    /// a revision of more than 8192 events is split.
+    #[prost(bool, tag = "17")]
+    pub is_partial: bool,
+}
+/// Nested message and enum types in `ChangeEvent`.
+pub mod change_event {
+    /// What a copy has to do.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Action {
+        /// Store the value under the key.
+        Put = 0,
+        /// Remove the key.
+        Delete = 1,
+        /// Remove all keys of the collection. The keys that it has now follow, with
+        /// the cause LISTING.
+        Clear = 2,
+    }
+    impl Action {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Put => "PUT",
+                Self::Delete => "DELETE",
+                Self::Clear => "CLEAR",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "PUT" => Some(Self::Put),
+                "DELETE" => Some(Self::Delete),
+                "CLEAR" => Some(Self::Clear),
+                _ => None,
+            }
+        }
+    }
+    /// Why the event is sent.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Cause {
+        /// A client has written or deleted the key, or deleted the collection. The
+        /// keys of a lease that ends have this cause too.
+        Write = 0,
+        /// The TTL of a plain key has run out.
+        Expiry = 1,
+        /// Only the TTL of a plain key has changed.
+        Ttl = 2,
+        /// It is a current value, not a change.
+        Listing = 3,
+        /// The key was written, but its value does not match the filter.
+        Filter = 4,
+        /// The collection's history lacks some of its changes, because it was
+        /// compacted or deleted before they were delivered.
+        Gap = 5,
+        /// The collection was restored.
+        Restore = 6,
+    }
+    impl Cause {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Write => "WRITE",
+                Self::Expiry => "EXPIRY",
+                Self::Ttl => "TTL",
+                Self::Listing => "LISTING",
+                Self::Filter => "FILTER",
+                Self::Gap => "GAP",
+                Self::Restore => "RESTORE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "WRITE" => Some(Self::Write),
+                "EXPIRY" => Some(Self::Expiry),
+                "TTL" => Some(Self::Ttl),
+                "LISTING" => Some(Self::Listing),
+                "FILTER" => Some(Self::Filter),
+                "GAP" => Some(Self::Gap),
+                "RESTORE" => Some(Self::Restore),
+                _ => None,
+            }
+        }
+    }
+}
 /// Reads the history of a key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeyHistoryRequest {
@@ -10193,6 +10410,40 @@ pub mod documents_client {
                 .insert(GrpcMethod::new("kvnode.v1.Documents", "WatchKeys"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Streams every change of the plain keys with a prefix, or of the collections
+        /// whose names have it, exactly once. The changes of one plain key are in
+        /// order, and so are those of one collection. Others have no common order.
+        ///
+        /// It needs a rule that keeps a history for the prefix, and feature level 7.
+        /// Without them it returns FAILED_PRECONDITION. A node before release 0.9
+        /// returns UNIMPLEMENTED. OUT_OF_RANGE means that changes were missed: drop the
+        /// copy, and start again with "with_values". After UNAVAILABLE, or if the stream
+        /// breaks, send the same request to any node, with the last position as the only
+        /// one in "positions", and without "with_values".
+        pub async fn watch_changes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WatchChangesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::WatchChangesResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Documents/WatchChanges",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Documents", "WatchChanges"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         /// Returns the retained versions of a key in a collection, newest first.
         pub async fn history(
             &mut self,
@@ -10369,6 +10620,29 @@ pub mod documents_server {
             &self,
             request: tonic::Request<super::WatchKeysRequest>,
         ) -> std::result::Result<tonic::Response<Self::WatchKeysStream>, tonic::Status>;
+        /// Server streaming response type for the WatchChanges method.
+        type WatchChangesStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::WatchChangesResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Streams every change of the plain keys with a prefix, or of the collections
+        /// whose names have it, exactly once. The changes of one plain key are in
+        /// order, and so are those of one collection. Others have no common order.
+        ///
+        /// It needs a rule that keeps a history for the prefix, and feature level 7.
+        /// Without them it returns FAILED_PRECONDITION. A node before release 0.9
+        /// returns UNIMPLEMENTED. OUT_OF_RANGE means that changes were missed: drop the
+        /// copy, and start again with "with_values". After UNAVAILABLE, or if the stream
+        /// breaks, send the same request to any node, with the last position as the only
+        /// one in "positions", and without "with_values".
+        async fn watch_changes(
+            &self,
+            request: tonic::Request<super::WatchChangesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::WatchChangesStream>,
+            tonic::Status,
+        >;
         /// Returns the retained versions of a key in a collection, newest first.
         async fn history(
             &self,
@@ -10611,6 +10885,52 @@ pub mod documents_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = WatchKeysSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve_stream(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Documents/WatchChanges" => {
+                    #[allow(non_camel_case_types)]
+                    struct WatchChangesSvc<T: Documents>(pub Arc<T>);
+                    impl<
+                        T: Documents,
+                    > tonic::server::ServerStreamingService<super::WatchChangesRequest>
+                    for WatchChangesSvc<T> {
+                        type Response = super::WatchChangesResponse;
+                        type ResponseStream = T::WatchChangesStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::WatchChangesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Documents>::watch_changes(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WatchChangesSvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -99,6 +99,15 @@ impl Documents for GrpcApi {
         }))
     }
 
+    type WatchChangesStream = tokio_stream::Empty<Result<v1::WatchChangesResponse, Status>>;
+
+    async fn watch_changes(
+        &self,
+        _: Request<v1::WatchChangesRequest>,
+    ) -> RpcResult<Self::WatchChangesStream> {
+        Err(Status::unimplemented("WatchChanges"))
+    }
+
     async fn history(&self, r: Request<v1::KeyHistoryRequest>) -> RpcResult<v1::KeyHistoryResponse> {
         let r = r.into_inner();
         let (name, key) = (collection_key(&r.collection)?, Key::new(r.key.as_bytes()));
