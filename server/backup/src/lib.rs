@@ -33,21 +33,16 @@ pub use writer::{DeltaWriter, Writer};
 
 /// The newest format that this release writes and reads.
 pub const FORMAT: u32 = 4;
-/// The format that every release reads. It holds everything but quotas.
+/// The first format of full backups. It holds everything but quotas.
 pub const FIRST_FORMAT: u32 = 1;
-/// The first format that can hold quotas.
-const QUOTAS_FORMAT: u32 = 2;
+/// The format in which full backups are written.
+pub const FULL_FORMAT: u32 = 2;
 /// The format of partial backups, and of no others. Earlier releases would take them for whole ones, and refuse this number.
 pub const PARTIAL_FORMAT: u32 = 3;
 /// The format of deltas, and of no other files.
 pub const DELTA_FORMAT: u32 = 4;
 /// The most deltas in a chain.
 pub const DELTAS_MAX: u32 = 65_535;
-
-/// The newest format that every release reads to which a ring can be rolled back.
-pub fn format_for(ring_supports_quotas: bool) -> u32 {
-    if ring_supports_quotas { QUOTAS_FORMAT } else { FIRST_FORMAT }
-}
 
 /// The first bytes of a file. A transfer in text mode changes the first or the last.
 const MAGIC: [u8; 8] = *b"\x89KVBACK\n";

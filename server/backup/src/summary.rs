@@ -1,7 +1,7 @@
 //! Verifies a whole file, and says what it holds.
 
 use crate::reader::Trailer;
-use crate::{ChangeCounts, Counts, FileError, Header, QUOTAS_FORMAT, Reader, ring_records};
+use crate::{ChangeCounts, Counts, FULL_FORMAT, FileError, Header, Reader, ring_records};
 use std::collections::BTreeMap;
 use store::Key;
 use store::backup::BackupEntry;
@@ -126,7 +126,7 @@ fn summarize(mut reader: Reader<'_>, only: Option<&Key>) -> Result<Summary, File
                 }
             })?,
         }
-        if all.quotas > 0 && reader.format() < Some(QUOTAS_FORMAT) {
+        if all.quotas > 0 && reader.format() < Some(FULL_FORMAT) {
             return Err(block.damaged("an entry is of an unknown kind"));
         }
     }

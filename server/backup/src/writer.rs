@@ -4,8 +4,7 @@ use crate::block::{Block, BlockBuilder, CHANGES, ENTRIES, HEADER, TRAILER};
 use crate::change::Change;
 use crate::schema::Entry;
 use crate::{
-    ChangeCounts, Counts, DELTA_FORMAT, ExpiryTimes, FileError, Header, PARTIAL_FORMAT, QUOTAS_FORMAT,
-    preamble,
+    ChangeCounts, Counts, DELTA_FORMAT, ExpiryTimes, FULL_FORMAT, FileError, Header, PARTIAL_FORMAT, preamble,
 };
 use bytes::Bytes;
 use prost::Message;
@@ -22,7 +21,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Starts a file in a format up to that of [`crate::format_for`], or a partial backup in its own format.
+    /// Starts a file in a format up to that of [`crate::FULL_FORMAT`], or a partial backup in its own format.
     pub fn new(header: &Header, format: u32) -> Writer {
         assert!((1..=PARTIAL_FORMAT).contains(&format), "format {format} is not one of full backups");
         assert_eq!(header.is_partial(), format == PARTIAL_FORMAT, "only a partial backup has that format");
@@ -42,7 +41,7 @@ impl Writer {
         expiries: &ExpiryTimes,
     ) -> Result<(), FileError> {
         for entry in entries {
-            if matches!(entry, BackupEntry::Quota { .. }) && self.format < QUOTAS_FORMAT {
+            if matches!(entry, BackupEntry::Quota { .. }) && self.format < FULL_FORMAT {
                 return Err(FileError::QuotaUnsupported(self.format));
             }
             self.file.push(&Entry::expiring(entry, expiries))?;

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use backup::{Block, CONTENT_BYTES_MAX, Counts, ENTRIES_MAX, FileError, Header, Reader, Summary, Writer};
-use backup::{format_for, verify, verify_collection};
+use backup::{verify, verify_collection};
 use proptest::prelude::*;
 use sha2::{Digest, Sha256};
 use std::io::Read;
@@ -156,8 +156,7 @@ fn the_golden_file_of_format_2_is_read_and_written() {
 }
 
 #[test]
-fn a_ring_that_can_be_rolled_back_gets_format_1_which_has_no_quotas() {
-    assert_eq!([false, true].map(format_for), [1, 2]);
+fn format_1_has_no_quotas() {
     assert_eq!(check(FORMAT_1).unwrap().format, Some(1));
     let written = Writer::new(&header(), 1).write(&[quota(b"etcd", 1)]);
     assert!(matches!(written, Err(FileError::QuotaUnsupported(1))));
@@ -203,7 +202,6 @@ fn a_partial_backup_has_a_format_of_its_own() {
     assert_eq!(blocks(FORMAT_3).concat(), entries);
     let read = check(FORMAT_3).unwrap().header.unwrap();
     assert!(read == partial && read.missing().eq([0, 9, 1023]));
-    assert!([false, true].map(format_for).iter().all(|format| *format < 3));
     for (preamble, rest) in [(FORMAT_2, FORMAT_3), (FORMAT_3, FORMAT_2)] {
         let error = check(&[&preamble[..PREAMBLE_BYTES], &rest[PREAMBLE_BYTES..]].concat()).unwrap_err();
         assert!(error.to_string().contains("do not fit the format"), "{error}");

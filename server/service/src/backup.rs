@@ -49,7 +49,7 @@ fn backup_error_of(collection: &str, error: &BackupError) -> ApiError {
             errors::UPGRADE_UNFINISHED,
             "the ring does not support this yet; nothing was changed",
             "it is at the feature level of an earlier release, so that it can be rolled back".to_owned(),
-            "upgrade all nodes and run 'kvnode upgrade finish --endpoint HOST:PORT'; until then, use 'kvnode copy' or 'etcdctl snapshot save'",
+            "upgrade all nodes and run 'kvnode upgrade finish --endpoint HOST:PORT'",
         ),
         BackupError::NoConsistentCut => (
             errors::BACKUP_NO_CUT,

@@ -53,7 +53,7 @@ fn chosen_member(reports: &[KeptReport], partition: PartitionId, name: &str) -> 
     };
     let Some(dispute) = reports.iter().find(|kept| kept.is_disputed && kept.report.partition == partition)
     else {
-        let fix = "run 'kvnode verify' to see which partitions are disputed; a choice needs all nodes on release 0.7 or later";
+        let fix = "run 'kvnode verify' to see which partitions are disputed";
         return Err(refused(format!("this node has no report of a dispute in {partition}"), fix));
     };
     let members = dispute.report.groups.iter().flatten().map(|replica| replica.node);

@@ -16,9 +16,6 @@ pub use key_watch::{KeyState, KeyWatchBatch, KeyWatcher, WatchStart};
 pub(crate) use shared_reads::SharedReads;
 
 use crate::Api;
-use errors::Diagnostic;
-use messages::Failure;
-use proto::error::ApiError;
 use store::Key;
 
 impl Api {
@@ -26,12 +23,4 @@ impl Api {
     pub(crate) fn is_consul_collection(&self, collection: &Key) -> bool {
         collection.as_bytes() == self.info().settings.consul_collection.as_bytes()
     }
-}
-
-/// The error for a call that some member is too old for, if that is the failure.
-fn too_new(failure: &Failure) -> Option<ApiError> {
-    let (message, cause) =
-        ("the ring does not support this yet", "some of its members run a release before 0.5");
-    let report = || Diagnostic::new(errors::UPGRADE_UNFINISHED, message, cause, "upgrade all nodes").into();
-    (*failure == Failure::UpgradeNotFinished).then(report)
 }

@@ -34,12 +34,9 @@ use tracing::debug;
 const CONFIRMATIONS_MAX: usize = 3;
 /// The age at which the copy counts as stale. It is longer than an ordinary failover.
 pub const STALE_AFTER: Duration = Duration::from_secs(2);
-/// How long [`Follower::sync`] waits for a quorum and for the copy. It is longer than [`RECOVERY_GRACE`].
+/// How long [`Follower::sync`] waits for a quorum and for the copy.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long removals are held back after an outage. A leader of release 0.3 that had no quorum expires all leases when it has one
-/// again, and every service would be missing until its `kvnode register` has written it again.
-const RECOVERY_GRACE: Duration = Duration::from_secs(3);
-/// The least time between two grace periods, and between two attempts to complete a copy that did not fit.
+/// The least time between two attempts to complete a copy that did not fit.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(30);
 /// The most keys of a stale read that starts the copy. The collections admit fewer.
 const SEED_KEYS_MAX: u64 = 400_000;
@@ -50,8 +47,6 @@ const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 /// The form in which a collection is kept.
 pub(crate) trait Contents: Clone {
     const COLLECTION: &[u8];
-    /// Whether [`RECOVERY_GRACE`] applies.
-    const DELAYS_REMOVALS: bool;
     /// The time between two reads that confirm the copy.
     const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -69,8 +64,6 @@ pub(crate) trait Contents: Clone {
 struct Freshness {
     /// When the copy was last known to be current.
     confirmed_at: Option<Instant>,
-    /// When it was last confirmed after having been stale.
-    recovered_at: Option<Instant>,
     /// Whether the first copy came from a replica that did not know its age.
     is_seed_age_unknown: bool,
 }
@@ -179,12 +172,9 @@ impl<C: Contents> Follower<C> {
         let contents = self.wait_for(|contents| contents.revision() >= revision).await;
         let was_current = {
             let freshness = &mut *self.freshness.lock();
-            let was_current = freshness.confirmed_at.map(|at| at.elapsed() <= STALE_AFTER);
-            if was_current == Some(false) {
-                freshness.recovered_at = Some(Instant::now());
-            }
+            let was_current = freshness.confirmed_at.is_some_and(|at| at.elapsed() <= STALE_AFTER);
             freshness.confirmed_at = freshness.confirmed_at.max(Some(began));
-            was_current == Some(true)
+            was_current
         };
         if !was_current {
             self.contents.send_modify(|_| {});
@@ -214,7 +204,6 @@ impl<C: Contents> Follower<C> {
     }
 
     async fn replicate(&self) {
-        let mut last_grace = None;
         loop {
             match self.load().await {
                 Ok(contents) => {
@@ -222,7 +211,7 @@ impl<C: Contents> Follower<C> {
                     self.contents.send_replace(Some(Arc::new(contents)));
                     let mut changes = self.contents.subscribe();
                     tokio::select! {
-                        () = self.follow(revision, &mut last_grace) => {}
+                        () = self.follow(revision) => {}
                         _ = changes.wait_for(Option::is_none) => {}
                     }
                 }
@@ -251,8 +240,7 @@ impl<C: Contents> Follower<C> {
                         *current = Some(Arc::new(contents));
                         let confirmed_at = age.and_then(|age| began.checked_sub(age));
                         let is_seed_age_unknown = confirmed_at.is_none();
-                        *self.freshness.lock() =
-                            Freshness { confirmed_at, recovered_at: None, is_seed_age_unknown };
+                        *self.freshness.lock() = Freshness { confirmed_at, is_seed_age_unknown };
                     }
                     is_first
                 });
@@ -285,7 +273,7 @@ impl<C: Contents> Follower<C> {
     }
 
     /// Applies the changes after a revision. Returns when the collection must be loaded again.
-    async fn follow(&self, mut after: u64, last_grace: &mut Option<Instant>) {
+    async fn follow(&self, mut after: u64) {
         let loaded_at = Instant::now();
         loop {
             let batch = match self.collections.changes(&self.name, after, false).await {
@@ -296,16 +284,6 @@ impl<C: Contents> Follower<C> {
                     continue;
                 }
             };
-            let has_removals =
-                batch.revisions.iter().flat_map(|r| &r.events).any(|e| e.current.value.is_none());
-            if C::DELAYS_REMOVALS
-                && has_removals
-                && self.is_recovering()
-                && last_grace.is_none_or(|at| at.elapsed() > RELOAD_INTERVAL)
-            {
-                *last_grace = Some(Instant::now());
-                return sleep(RECOVERY_GRACE).await;
-            }
             if batch.up_to > after {
                 self.apply(&batch);
                 after = batch.up_to;
@@ -315,13 +293,6 @@ impl<C: Contents> Follower<C> {
                 return;
             }
         }
-    }
-
-    /// Whether an outage has just ended.
-    fn is_recovering(&self) -> bool {
-        let Freshness { confirmed_at, recovered_at, .. } = *self.freshness.lock();
-        confirmed_at.is_some_and(|at| at.elapsed() > STALE_AFTER)
-            || recovered_at.is_some_and(|at| at.elapsed() < RECOVERY_GRACE)
     }
 
     /// Changes a clone, so that lookups do not wait for a large batch.

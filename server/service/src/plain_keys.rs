@@ -86,25 +86,11 @@ pub(crate) fn page_keys(limit: usize) -> usize {
 
 /// The error for a listing that a partition has failed.
 pub(crate) fn listing_failure(f: &Failure, prefix: &str) -> ApiError {
-    let (code, message, cause, fix) = if let Failure::Unavailable { waited } = f {
-        let waited = errors::duration_text(*waited);
-        (
-            errors::NO_QUORUM,
-            "no quorum: the plain keys cannot be listed",
-            format!("a listing reads every partition, and too few replicas responded within {waited}"),
-            errors::UNAVAILABLE_FIX,
-        )
-    } else if *f == Failure::UpgradeNotFinished {
-        (
-            errors::UPGRADE_UNFINISHED,
-            "the ring cannot list plain keys yet",
-            "some of its members run a release before 0.4".to_owned(),
-            "upgrade all nodes; until then, 'kvnode export --prefix PREFIX' reads the keys",
-        )
-    } else {
-        return failure(f, prefix);
-    };
-    Diagnostic::new(code, message, cause, fix).into()
+    let Failure::Unavailable { waited } = f else { return failure(f, prefix) };
+    let waited = errors::duration_text(*waited);
+    let cause = format!("a listing reads every partition, and too few replicas responded within {waited}");
+    let message = "no quorum: the plain keys cannot be listed";
+    Diagnostic::new(errors::NO_QUORUM, message, cause, errors::UNAVAILABLE_FIX).into()
 }
 
 /// The error for a read of a snapshot that has ended.
@@ -135,11 +121,8 @@ impl Api {
         staleness: Option<Staleness>,
     ) -> Result<Stale<Option<PlainEntry>>, ApiError> {
         let query = KeyQuery::One(Key::new(key.as_bytes()));
-        let Stale { value: mut page, age } = match self.query_keys(query, staleness).await? {
-            Ok(read) => read,
-            Err(Failure::UpgradeNotFinished) => return self.read_value(key, staleness).await,
-            Err(f) => return Err(failure(&f, key)),
-        };
+        let Stale { value: mut page, age } =
+            self.query_keys(query, staleness).await?.map_err(|f| failure(&f, key))?;
         let value = match page.keys.pop() {
             Some(info) if info.is_locked && staleness.is_none() => self.read_locked(key, &info).await?,
             info => info.and_then(PlainEntry::of),
@@ -206,7 +189,7 @@ impl Api {
         Err(failure(&Failure::Unavailable { waited: began.elapsed() }, key))
     }
 
-    /// Reads a key in the way that every release understands, which does not give its TTL.
+    /// Reads a key without its TTL.
     pub(crate) async fn read_value(
         &self,
         key: &str,

@@ -3,9 +3,8 @@
 //! The node reads, writes and follows it with its own permissions. The caller has authorized the client.
 //!
 //! Invariants:
-//! 1. Nothing is written below feature level 3, where the collection reads as empty.
-//! 2. Its records, except the layout, count as data when two rings meet, so nothing may write to it unasked in an empty ring.
-//! 3. It is bounded, so that it fits into the header of a backup and can be written when memory is full.
+//! 1. Its records, except the layout, count as data when two rings meet, so nothing may write to it unasked in an empty ring.
+//! 2. It is bounded, so that it fits into the header of a backup and can be written when memory is full.
 
 use crate::collections::Collections;
 use crate::error::collection_error;
@@ -99,7 +98,6 @@ impl RingRecords {
 
 impl Contents for RingRecords {
     const COLLECTION: &[u8] = RING_COLLECTION;
-    const DELAYS_REMOVALS: bool = false;
     const CONFIRM_INTERVAL: Duration = Duration::from_millis(1500);
 
     fn new(revision: u64) -> RingRecords {

@@ -14,7 +14,7 @@ use messages::cut::{
     ClientSnapshotTerms, CutObstacle,
 };
 use messages::sweep::{SWEEP_KEYS_MAX, SweepPage, SweepQuery, SweepTarget};
-use messages::{Failure, Reply, Request};
+use messages::{Reply, Request};
 use proto::error::ApiError;
 use ring::to_u64;
 use store::Key;
@@ -60,10 +60,6 @@ fn postponed(obstacle: CutObstacle) -> ApiError {
 fn refusal(reply: &Reply) -> ApiError {
     if let Reply::ClientSnapshot(ClientSnapshotReply::Postponed(obstacle)) = reply {
         postponed(*obstacle)
-    } else if let Reply::Failed(Failure::UpgradeNotFinished) = reply {
-        let (message, cause) =
-            ("the ring has no snapshots yet", "some of its members run a release before 0.6");
-        Diagnostic::new(errors::UPGRADE_UNFINISHED, message, cause, "upgrade all nodes").into()
     } else if let Reply::Failed(f) = reply {
         failure(f, "")
     } else {

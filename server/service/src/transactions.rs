@@ -5,7 +5,6 @@
 use crate::Api;
 use crate::error::{closed, explain, failure};
 use messages::api::{TxRequest, TxResponse};
-use messages::compat::Capability;
 use messages::{Failure, Reply, Request};
 use proto::error::ApiError;
 use telemetry::traces::TraceParent;
@@ -32,7 +31,7 @@ impl Api {
         let reply = async { self.handle.submit_in(parent, request).await?.answer().await };
         match reply.await {
             Ok(Reply::Transacted(done)) => Ok(*done),
-            Ok(Reply::Failed(f @ Failure::CommitUnknown)) if is_one_call && self.keeps_fences().await => {
+            Ok(Reply::Failed(f @ Failure::CommitUnknown)) if is_one_call => {
                 Err(failure(&f, &key).diagnostic().clone().with("fenced", true).into())
             }
             // These hold for the first attempt too.
@@ -42,12 +41,5 @@ impl Api {
             Ok(reply) => Err(explain(&key, &reply)),
             Err(e) => Err(closed(e)),
         }
-    }
-
-    /// Whether no member, not even one that is down, would apply a fenced commit after a long stall. Those of 0.6 do.
-    async fn keeps_fences(&self) -> bool {
-        self.node_status()
-            .await
-            .is_ok_and(|status| status.durability.feature_level.has(Capability::TxQueries))
     }
 }

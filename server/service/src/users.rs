@@ -19,7 +19,6 @@ use auth::ring_users::{PREFIX, Record, RingUser, Role};
 use core::time::Duration;
 use errors::{Diagnostic, key_text};
 use messages::api::Phase;
-use messages::compat::Capability;
 use proto::error::ApiError;
 use proto::v1;
 use runtime::offload;
@@ -55,24 +54,19 @@ pub async fn follow(api: Api) {
 async fn follow_records(api: &Api) {
     let access = &api.info.access;
     access.forget_ring_users();
-    let (feature_level, ring) = loop {
+    let ring = loop {
         match api.node_status().await {
             // Without a copy, the node tells the users of the backup to retry, instead of refusing their tokens.
             Ok(status) if status.availability.awaits_restore => {
                 tokio::time::sleep(RESTORE_POLL_INTERVAL).await
             }
-            Ok(status) if status.phase == Phase::Member => {
-                break (status.durability.feature_level, status.ring);
-            }
+            Ok(status) if status.phase == Phase::Member => break status.ring,
             Ok(_) => tokio::time::sleep(JOIN_POLL_INTERVAL).await,
             Err(_) => return,
         }
     };
     // After a restart, the status shows an unfinished restore only once the replicas have applied their logs.
     let may_await_restore = ring.is_some_and(dht::is_marked_for_restore);
-    if !feature_level.has(Capability::RingCollection) {
-        access.update_ring_users([]);
-    }
     let confirm_open = async {
         while may_await_restore && !has_copy_of_open_ring(api).await {
             tokio::time::sleep(RESTORE_POLL_INTERVAL).await;

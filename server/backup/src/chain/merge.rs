@@ -4,7 +4,7 @@ use super::survivors::Survivors;
 use super::{BrokenLink, Point, broken, open, unlinked};
 use crate::reader::Trailer;
 use crate::{
-    Block, ChainEnd, ChangeCounts, Counts, ExpiryTimes, FileError, Header, QUOTAS_FORMAT, Reader, Writer,
+    Block, ChainEnd, ChangeCounts, Counts, ExpiryTimes, FULL_FORMAT, FileError, Header, Reader, Writer,
 };
 use bytes::{Buf, Bytes};
 use errors::Diagnostic;
@@ -59,7 +59,7 @@ impl Merge {
         let partitions = last.link.as_ref().and_then(|link| link.partitioning());
         let survivors = Survivors::new(partitions.expect("a link is validated when it is opened"));
         // Whether a quota survives is only known at the end.
-        let mut writer = Writer::new(&Header { ring_records, link: None, ..last.clone() }, QUOTAS_FORMAT);
+        let mut writer = Writer::new(&Header { ring_records, link: None, ..last.clone() }, FULL_FORMAT);
         let ready = writer.take().into();
         let pass = Pass { number: point.last, point, open: None, newer: last, survivors, writer };
         Ok(Merge { ready, pass: Ok(Some(pass)) })

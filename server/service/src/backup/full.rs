@@ -6,18 +6,13 @@ use super::{backup_result, mismatch};
 use crate::Api;
 use crate::error::closed;
 use auth::Caller;
-use backup::{FIRST_FORMAT, Header, PARTIAL_FORMAT, Writer};
-use bytes::Bytes;
+use backup::{FULL_FORMAT, Header, PARTIAL_FORMAT, Writer};
 use messages::Request;
 use messages::api::backup::{BackupReply, BackupRequest};
-use messages::compat::Capability;
 use proto::error::ApiError;
 use runtime::offload;
 use store::Key;
 use store::backup::BackupEntry;
-
-/// A list of the collections is incomplete while a member that counts as live does not reply.
-const LISTINGS_MAX: usize = 3;
 
 impl Api {
     /// Starts a backup, and returns once its instant is fixed.
@@ -66,7 +61,6 @@ impl Api {
         let send_all = async {
             let status = node.node_status().await?;
             let ring_records = match collection {
-                _ if !status.durability.feature_level.has(Capability::RingCollection) => Bytes::new(),
                 Some(name) => node.index_records_for_backup(name).await,
                 None => node.ring_records_for_backup(!missing.is_empty()).await?,
             };
@@ -81,31 +75,6 @@ impl Api {
         to.while_read(send_all).await
     }
 
-    async fn format_for(&self, header: &Header) -> Result<u32, ApiError> {
-        let level = self.node_status().await?.durability.feature_level;
-        let format = backup::format_for(level.has(Capability::CollectionAdmin));
-        Ok(if header.is_partial() {
-            PARTIAL_FORMAT
-        } else if header.collection.is_none() && format > FIRST_FORMAT && !self.may_have_quotas().await {
-            // The request does not say which formats the client reads, so it gets the oldest that holds the ring.
-            FIRST_FORMAT
-        } else {
-            format
-        })
-    }
-
-    /// The listing is not of the backup's instant. If it misses a quota, the writer fails with an error that clients retry.
-    async fn may_have_quotas(&self) -> bool {
-        for _ in 0..LISTINGS_MAX {
-            let Ok(listed) = self.collections.summaries().await else { break };
-            let has_quotas = listed.collections.iter().any(|collection| collection.quota_bytes.is_some());
-            if has_quotas || listed.is_complete {
-                return has_quotas;
-            }
-        }
-        true
-    }
-
     async fn send_file(
         &self,
         mut cut: PinnedCut,
@@ -113,7 +82,7 @@ impl Api {
         collection: Option<&Key>,
         to: &Sender,
     ) -> Result<(), ApiError> {
-        let format = self.on_behalf_of(Caller::default()).format_for(&header).await?;
+        let format = if header.is_partial() { PARTIAL_FORMAT } else { FULL_FORMAT };
         let (backup, bytes) = (cut.backup, header.ring_records.len());
         let mut writer =
             offload::convert_if_large(self.account(), bytes, move || Writer::new(&header, format)).await;

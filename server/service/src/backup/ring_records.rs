@@ -146,9 +146,6 @@ impl Api {
     }
 
     async fn store_last_backup(&self, now_s: u64) -> Result<(), ApiError> {
-        if !self.node_status().await?.durability.feature_level.has(Capability::RingCollection) {
-            return Ok(());
-        }
         if self.has_held_data(&*self.ring_collection.sync().await?).await? {
             self.ring_collection.write(&self.collections, vec![last_backup_write(now_s)]).await?;
         }
@@ -162,9 +159,7 @@ impl Api {
 
     /// The age of the last backup that the ring or this node knows of.
     pub(crate) async fn last_backup_age_s(&self, status: &NodeStatus) -> Option<u64> {
-        let can_load = status.phase == Phase::Member
-            && status.partitions_without_quorum == 0
-            && status.durability.feature_level.has(Capability::RingCollection);
+        let can_load = status.phase == Phase::Member && status.partitions_without_quorum == 0;
         if can_load && self.ring_collection.copy().is_none() {
             _ = timeout(LAST_BACKUP_TIMEOUT, self.ring_collection.sync()).await;
         }

@@ -33,7 +33,7 @@ use destination::pace::Supervision;
 use destination::save::{AttemptEnd, Occasion};
 use errors::Diagnostic;
 use messages::api::{NodeStatus, Phase};
-use messages::compat::{Capability, Level};
+use messages::compat::Level;
 use proto::error::ApiError;
 use proto::v1::SaveBackupResponse;
 use record::{ScheduleRecord, sentence};
@@ -84,11 +84,6 @@ async fn follow(api: &Api) {
     }
 }
 
-/// Whether the ring's feature level allows bases and deltas.
-fn has_chains(status: &NodeStatus) -> bool {
-    status.durability.feature_level.has(Capability::Deltas)
-}
-
 /// Whether no member can be of release 0.8, whose backups are continuous only on request, and which ignores a stopping node.
 fn is_upgraded(status: &NodeStatus) -> bool {
     status.durability.feature_level.includes(Level::L7)
@@ -96,7 +91,7 @@ fn is_upgraded(status: &NodeStatus) -> bool {
 
 /// Whether this node saves deltas. The default waits for the upgrade, so that the members agree meanwhile.
 fn saves_deltas(settings: &BackupSettings, status: &NodeStatus) -> bool {
-    settings.is_continuous && has_chains(status) && (!settings.is_default || is_upgraded(status))
+    settings.is_continuous && (!settings.is_default || is_upgraded(status))
 }
 
 struct Schedule<'a> {
@@ -147,8 +142,7 @@ impl Schedule<'_> {
         loop {
             let (status, ring, records) = self.next_poll().await;
             let is_requested = view.requests.is_any_waiting();
-            if !status.durability.feature_level.has(Capability::RingCollection)
-                || status.availability.awaits_restore
+            if status.availability.awaits_restore
                 || !(is_requested || self.api.has_held_data(&records).await.unwrap_or(false))
             {
                 continue;

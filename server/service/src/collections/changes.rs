@@ -29,11 +29,7 @@ impl Collections {
         after: u64,
         include_previous: bool,
     ) -> Result<WatchBatch, CollectionError> {
-        let mut result = self.query(collection, Query::Changes { after, include_previous }).await;
-        if include_previous && matches!(result, Err(CollectionError::Failure(Failure::Unavailable { .. }))) {
-            // A leader of an older version does not omit previous values, and drops a response that is too large.
-            result = self.query(collection, Query::Changes { after, include_previous: false }).await;
-        }
+        let result = self.query(collection, Query::Changes { after, include_previous }).await;
         let QueryData::Changes { mut revisions, up_to } = result?.data else {
             return Err(CollectionError::UnexpectedReply);
         };

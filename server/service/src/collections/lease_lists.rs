@@ -41,7 +41,7 @@ fn append(list: &mut QueryData, page: QueryData) -> bool {
     true
 }
 
-/// The whole list, unless items are missing. A node below protocol 7 sends it in place of the first page.
+/// The whole list, unless items are missing.
 fn complete(list: QueryData) -> Option<QueryData> {
     if let QueryData::LeasePage { total, leases, .. } = list {
         (to_u64(leases.len()) == total).then_some(QueryData::Leases(leases))

@@ -37,7 +37,6 @@ fn warn_too_large(collection: &str, bytes_max: usize) {
 
 impl Contents for ServiceTable {
     const COLLECTION: &[u8] = COLLECTION.as_bytes();
-    const DELAYS_REMOVALS: bool = true;
 
     fn new(revision: u64) -> ServiceTable {
         ServiceTable::new(revision, CATALOG_BYTES_MAX)
@@ -63,7 +62,6 @@ impl Contents for ServiceTable {
 
 impl Contents for Registry {
     const COLLECTION: &[u8] = REGISTRY.as_bytes();
-    const DELAYS_REMOVALS: bool = false;
 
     fn new(revision: u64) -> Registry {
         Registry::new(revision, REGISTRY_BYTES_MAX)

@@ -4,7 +4,7 @@
 //! 1. A page has every match from its start up to its `next` key. A partition that does not answer is an error.
 //! 2. The ring is asked only for keys that the caller may read, so neither `next` nor the plan reveals any other.
 
-use super::{DocumentFilter, too_new};
+use super::DocumentFilter;
 use crate::Api;
 use crate::collections::CollectionError;
 use crate::error::{closed, collection_error, unexpected};
@@ -164,10 +164,10 @@ impl Api {
         if let Reply::Found(page) = reply {
             page.map_err(|error| collection_error(&name(), error.into()))
         } else if let Reply::Failed(failure) = reply {
-            Err(too_new(&failure).unwrap_or_else(|| match find.collection {
+            Err(match find.collection {
                 Some(_) => collection_error(&name(), CollectionError::Failure(failure)),
                 None => listing_failure(&failure, &find.prefix),
-            }))
+            })
         } else {
             Err(unexpected(&reply))
         }

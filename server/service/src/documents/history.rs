@@ -1,6 +1,5 @@
 //! The retained versions of a key in a collection.
 
-use super::too_new;
 use crate::Api;
 use crate::collections::CollectionError;
 use crate::error::collection_error;
@@ -25,7 +24,6 @@ impl Api {
         match self.collections().query(collection, query).await {
             Ok(QueryResult { revision, data: QueryData::Versions(page) }) => Ok((page, revision)),
             Ok(_) => Err(collection_error(collection, CollectionError::UnexpectedReply)),
-            Err(CollectionError::Failure(failure)) if let Some(error) = too_new(&failure) => Err(error),
             Err(error) => Err(collection_error(collection, error)),
         }
     }

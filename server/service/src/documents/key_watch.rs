@@ -7,7 +7,7 @@
 //! 4. Every watch has asked the leaders before it first says how many partitions are unreachable.
 
 use super::shared_reads::{Change, SharedRead};
-use super::{DocumentFilter, Find, too_new};
+use super::{DocumentFilter, Find};
 use crate::Api;
 use crate::error::{closed, failure, unexpected};
 use crate::watcher_count::CountedWatcher;
@@ -178,7 +178,7 @@ impl Api {
                 "its position is older than what the replicas remember, or the ring was recreated, restored or salvaged",
             ))
         } else if let Reply::Failed(f) = reply {
-            Err(too_new(&f).unwrap_or_else(|| failure(&f, "")))
+            Err(failure(&f, ""))
         } else {
             Err(unexpected(&reply))
         }

@@ -18,7 +18,6 @@ use crate::convert::to_u32;
 use crate::error::unexpected;
 use auth::Caller;
 use core::time::Duration;
-use errors::Diagnostic;
 use futures_util::stream::{self, StreamExt};
 use messages::find::Found;
 use messages::keys::{KeyInfo, KeyPage, KeyQuery};
@@ -91,17 +90,6 @@ impl PlainListing<'_> {
             true => prefix < after,
             false => after < prefix || after.starts_with(prefix),
         })
-    }
-
-    fn failure(&self, f: &Failure) -> ApiError {
-        if *f != Failure::UpgradeNotFinished || !self.is_reversed {
-            return listing_failure(f, self.prefix);
-        }
-        let (message, cause) = (
-            "the ring cannot list plain keys in reverse yet",
-            "some of its members run a release before 0.7",
-        );
-        Diagnostic::new(errors::UPGRADE_UNFINISHED, message, cause, "upgrade all nodes").into()
     }
 }
 
@@ -206,11 +194,7 @@ impl Api {
             false => SweepTarget::Listing { prefix, after },
         };
         let swept =
-            self.sweep(SweepQuery { snapshot: None, target, budget: merge.budget() }, listing.prefix).await;
-        let swept = swept.map_err(|error| match error.diagnostic().code == errors::UPGRADE_UNFINISHED {
-            true => listing.failure(&Failure::UpgradeNotFinished),
-            false => error,
-        })?;
+            self.sweep(SweepQuery { snapshot: None, target, budget: merge.budget() }, listing.prefix).await?;
         // Without a filter and values, only a lock leaves a key unresolved.
         let keys =
             swept.page.found.into_iter().map(|Found { item, value_bytes, ttl, is_unresolved }| KeyInfo {
@@ -277,13 +261,13 @@ impl Api {
                     );
                 }
                 Some(Err(f)) if !may_miss || !matches!(f, Failure::Unavailable { .. }) => {
-                    return Err(listing.failure(&f));
+                    return Err(listing_failure(&f, listing.prefix));
                 }
                 Some(Err(_)) | None => missing.insert(partition),
             }
         }
         if missing.iter().count() >= partitions {
-            return Err(listing.failure(&Failure::Unavailable { waited: began.elapsed() }));
+            return Err(listing_failure(&Failure::Unavailable { waited: began.elapsed() }, listing.prefix));
         }
         let (keys, next) = merge.finish();
         Ok(Stale { value: KeyPage { keys, has_more: next.is_some() }, age })

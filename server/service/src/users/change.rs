@@ -14,7 +14,6 @@ use auth::ring_users::{ROOT, Record, RingUser, Role};
 use auth::users_file::is_hash;
 use errors::{Diagnostic, key_text};
 use messages::Failure;
-use messages::compat::Capability;
 use proto::error::ApiError;
 use proto::v1;
 use runtime::offload;
@@ -97,12 +96,6 @@ fn write<R: Record>(
 impl UserChanges {
     fn written_users(&self) -> impl Iterator<Item = (&String, &RingUser)> {
         self.users.iter().filter_map(|(name, user)| Some((name, user.as_ref()?)))
-    }
-
-    /// A node of release 0.5 would ignore a whole record with a range, and could not change a user with a colon in its name.
-    fn needs_range_permissions(&self) -> bool {
-        self.written_users().any(|(name, user)| name.contains(':') || user.entry.ranges().next().is_some())
-            || self.roles.values().flatten().any(|role| role.permissions.ranges().next().is_some())
     }
 
     fn take_removed_roles_from_users(&mut self, records: &UserRecords) {
@@ -196,11 +189,6 @@ impl Api {
         records: &UserRecords,
         changes: UserChanges,
     ) -> Result<bool, ApiError> {
-        if changes.needs_range_permissions()
-            && !self.node_status().await?.durability.feature_level.has(Capability::RangePermissions)
-        {
-            return Err(crate::error::failure(&Failure::UpgradeNotFinished, ""));
-        }
         let (read, bytes) =
             (records.clone(), records.0.bytes() + size_of::<RingUser>() * changes.users.len());
         let writes =

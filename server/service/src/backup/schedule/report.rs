@@ -2,6 +2,7 @@
 //!
 //! A node measures the age of a write that it has seen arrive. Only after its start does it rely on the writer's clock.
 
+use super::UNSAVED_MAX;
 use super::chain_record::{BASE_INTERVAL_MAX, FAILURES_PER_TURN};
 use super::chain_view::{ChainView, age};
 use super::claim::Claim;
@@ -9,7 +10,6 @@ use super::inventory::InventoryCache;
 use super::proof::Proof;
 use super::record::ScheduleRecord;
 use super::request::Requests;
-use super::{UNSAVED_MAX, has_chains};
 use crate::Api;
 use crate::availability::named;
 use crate::finding_kind::{Finding, FindingKind};
@@ -19,7 +19,6 @@ use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 use formats::health::age_text;
 use messages::api::{NodeStatus, Phase};
-use messages::compat::Capability;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use telemetry::metrics::Exposition;
@@ -247,27 +246,13 @@ impl Api {
                 named(nodes, |node| (*node).to_owned())?
             ))
         }));
-        if has_destination
-            && status.phase == Phase::Member
-            && !status.durability.feature_level.has(Capability::RingCollection)
-        {
-            texts.push(
-                "--backup-to takes no backups at the ring's feature level: see 'kvnode upgrade status'"
-                    .to_owned(),
-            );
-        }
         if self.is_backup_continuous() && status.phase == Phase::Member {
-            texts.extend(self.continuous_findings(status, &others));
+            texts.extend(self.continuous_findings(&others));
         }
         texts.into_iter().map(|text| FindingKind::Backup.with(text)).collect()
     }
 
-    fn continuous_findings(&self, status: &NodeStatus, others: &[(String, BackupFindings)]) -> Vec<String> {
-        if !has_chains(status) {
-            let text = "--backup-to saves no deltas at the ring's feature level, so only full backups are taken: see \
-                        'kvnode upgrade status'";
-            return vec![text.to_owned()];
-        }
+    fn continuous_findings(&self, others: &[(String, BackupFindings)]) -> Vec<String> {
         let own = Some(("this node", self.own_continuity()));
         let all =
             own.into_iter().chain(others.iter().map(|(node, other)| (node.as_str(), other.is_continuous)));

@@ -3,15 +3,12 @@
 //! Invariant: a request is answered by an attempt that began after it, so the backup has every write that was acknowledged before.
 
 use crate::Api;
-use crate::backup::backup_error;
 use crate::error::closed;
 use auth::{Caller, Permission};
 use core::time::Duration;
 use destination::save::Occasion;
 use errors::Diagnostic;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use messages::api::backup::BackupError;
-use messages::compat::Capability;
 use parking_lot::Mutex;
 use proto::error::ApiError;
 use proto::v1::{SaveBackupRequest, SaveBackupResponse};
@@ -91,11 +88,7 @@ impl Api {
         }
         // This fails outside a ring, and while the ring is closed for a restore.
         self.list_keys("", None, 1, None).await?;
-        if !self.node_status().await?.durability.feature_level.has(Capability::RingCollection) {
-            return Err(backup_error(&BackupError::UpgradeNotFinished));
-        } else if !self.has_held_data(&*self.ring_collection.sync().await?).await?
-            && !self.has_contents().await
-        {
+        if !self.has_held_data(&*self.ring_collection.sync().await?).await? && !self.has_contents().await {
             let fix = "write something first; if you expected data, check --endpoint";
             return Err(refused(errors::BACKUP_NOT_FOUND, "the ring has never held any data", fix));
         }

@@ -18,7 +18,6 @@ use core::time::Duration;
 use destination::save::Occasion;
 use jiff::Timestamp;
 use messages::api::{NodeStatus, Phase};
-use messages::compat::Capability;
 use proto::error::ApiError;
 use store::Key;
 use telemetry::moment::Moment;
@@ -66,7 +65,6 @@ impl Api {
         let view = &self.administration.backups;
         if let Ok(Ok(status)) = timeout(RELEASE_TIMEOUT, self.node_status()).await
             && status.phase == Phase::Member
-            && status.durability.feature_level.has(Capability::RingCollection)
             && !status.availability.awaits_restore
         {
             self.save_and_log(settings, &status).await;
