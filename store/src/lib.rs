@@ -21,6 +21,7 @@ pub mod first_version;
 pub mod garbage;
 #[cfg(test)]
 mod golden;
+pub mod history;
 pub mod key;
 mod packed_map;
 pub mod patch;

@@ -37,6 +37,7 @@ use crate::collection::Collection;
 use crate::collections::Collections;
 use crate::command::{Action, Command, CommandResult, SessionSeq};
 use crate::garbage::Garbage;
+use crate::history::History;
 use crate::key::Key;
 use crate::packed_map::PackedMap;
 use crate::record::{Index, Record, RecordRef};
@@ -86,6 +87,7 @@ pub struct Records {
     /// The last logged ages of those keys. Empty if there are no such keys.
     pub(crate) key_ages: Vec<KeyAge>,
     pub(crate) collections: Collections,
+    pub(crate) history: History,
     locks_bytes: usize,
     pub(crate) versioning: Versioning,
     pub(crate) placement_override: Vec<NodeId>,
@@ -220,6 +222,12 @@ impl Records {
     /// The collections of this partition.
     pub fn collections(&self) -> &Collections {
         &self.collections
+    }
+
+    /// The changes that rules keep.
+    #[inline]
+    pub fn history(&self) -> &History {
+        &self.history
     }
 
     /// Frees the values that a collection's latest revision replaced, if it is compacted up to there. No command can see them, so this

@@ -1,0 +1,243 @@
+//! The replicated history of a partition: the changes of plain keys, and the revisions of collections, that a rule selects.
+//!
+//! It is part of the partition's state, so it is in snapshots and digests. It is in no backup.
+//!
+//! Invariants:
+//! 1. A rule's queue has one event for each change that the entries after its floor have applied, in that order.
+//! 2. The events of one entry are kept or discarded together, and only by a log entry.
+//! 3. A floor never falls. A trim raises it only to the last event that it discards.
+//! 4. The rules are replaced only by those of a higher revision, and none covers another.
+//!
+//! Source: `docs/design/history.md`.
+
+mod event;
+mod queue;
+mod rule;
+
+pub use event::{Cause, Event, Floor, Loss};
+pub use queue::Queue;
+pub use rule::{RULES_MAX, Rule, Rules, Scope};
+
+use crate::garbage::Garbage;
+use crate::key::Key;
+use crate::record::Index;
+use queue::Events;
+use serde::{Deserialize, Serialize};
+
+/// Stepping over an event of another key counts as this much of a page.
+const SKIPPED_BYTES: usize = 4;
+
+/// A logged change of a partition's history. It changes no data.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HistoryStep {
+    /// Replaces the rules, unless the partition has those of the same or a later revision. A new rule starts after this entry.
+    SetRules(Rules),
+    /// Discards old events.
+    Trim(Trim),
+}
+
+impl HistoryStep {
+    pub(crate) fn size_bytes(&self) -> usize {
+        match self {
+            HistoryStep::SetRules(rules) => rules.all.iter().map(Rule::size_bytes).sum(),
+            HistoryStep::Trim(_) => 0,
+        }
+    }
+}
+
+/// Discards the oldest events of one queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trim {
+    /// See [`Queue::id`].
+    pub queue: u64,
+    /// The last entry whose events are discarded.
+    pub up_to: Index,
+    /// The reason, which a watcher that needed them gets to see.
+    pub loss: Loss,
+}
+
+/// Why the changes after an index cannot be read.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Unreadable {
+    /// No rule of this partition covers this prefix.
+    NoRule(Key),
+    /// The history that covers this prefix begins later.
+    Lost(Key, Floor),
+}
+
+/// The events of some consecutive entries.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EventPage {
+    /// The events, by index. Those of one key are in the order in which they were applied.
+    pub events: Vec<Event>,
+    /// The last entry that the page covers, if it was cut short. Otherwise it covers all applied entries.
+    pub cut_at: Option<Index>,
+}
+
+/// The histories of one partition.
+#[derive(Debug, Default)]
+pub struct History {
+    /// Ordered by [`Rule::name`].
+    pub(crate) queues: Vec<Queue>,
+    bytes: usize,
+    /// The revision of the rules, or 0 if none were ever logged.
+    pub(crate) revision: Index,
+    /// How many queues the partition has ever had.
+    pub(crate) started: u64,
+    /// No later entry has an event.
+    last_index: Index,
+}
+
+impl History {
+    /// The revision of its rules.
+    pub fn revision(&self) -> Index {
+        self.revision
+    }
+
+    /// One queue for each rule, ordered by [`Rule::name`].
+    #[inline]
+    pub fn queues(&self) -> &[Queue] {
+        &self.queues
+    }
+
+    /// The approximate memory of all events.
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// No later entry has an event in any queue. It is local to the replica.
+    #[inline]
+    pub fn last_index(&self) -> Index {
+        self.last_index
+    }
+
+    /// Whether it has exactly these rules, whatever their revision.
+    pub fn has_rules(&self, rules: &[Rule]) -> bool {
+        self.queues.iter().map(Queue::rule).eq(rules)
+    }
+
+    /// The queue whose rule covers this key, name or prefix.
+    #[inline]
+    pub fn queue(&self, scope: Scope, name: &Key) -> Option<&Queue> {
+        self.queues.get(self.place(scope, name)?)
+    }
+
+    #[inline]
+    pub(crate) fn place(&self, scope: Scope, name: &Key) -> Option<usize> {
+        // No rule covers another, so only the last one that is not after the name can cover it.
+        let place = self.queues.partition_point(|queue| queue.rule.name() <= (scope, name)).checked_sub(1)?;
+        self.queues.get(place)?.rule.covers(scope, name).then_some(place)
+    }
+
+    /// The events of the entries after `index` whose keys have one of the prefixes. Each prefix must be covered by a rule.
+    ///
+    /// The page ends with the entry that uses up `bytes_left`, from which its size and its work are subtracted. So it has
+    /// all events of an entry or none, and it is empty if nothing was left.
+    pub fn read(
+        &self,
+        scope: Scope,
+        prefixes: &[Key],
+        index: Index,
+        bytes_left: &mut usize,
+    ) -> Result<EventPage, Unreadable> {
+        let mut sources: Vec<(u64, _)> = Vec::new();
+        for prefix in prefixes {
+            let queue = self.queue(scope, prefix).ok_or_else(|| Unreadable::NoRule(prefix.clone()))?;
+            if sources.iter().all(|(id, _)| *id != queue.id) {
+                let events = queue.after(index).map_err(|floor| Unreadable::Lost(prefix.clone(), floor))?;
+                sources.push((queue.id, events.peekable()));
+            }
+        }
+        let (mut page, mut reached) = (EventPage::default(), index);
+        while let Some(next) = sources.iter_mut().filter_map(|(_, s)| s.peek().map(|e| e.index)).min() {
+            if *bytes_left == 0 {
+                page.cut_at = Some(reached);
+                break;
+            }
+            for (_, source) in &mut sources {
+                while let Some(event) = source.next_if(|event| event.index == next) {
+                    if prefixes.iter().any(|prefix| event.key.as_bytes().starts_with(prefix.as_bytes())) {
+                        *bytes_left = bytes_left.saturating_sub(event.size_bytes());
+                        page.events.push(event.clone());
+                    } else {
+                        *bytes_left = bytes_left.saturating_sub(SKIPPED_BYTES);
+                    }
+                }
+            }
+            reached = next;
+        }
+        Ok(page)
+    }
+
+    /// Appends an event to the queue at this [`History::place`].
+    pub(crate) fn record(&mut self, place: usize, event: Event, garbage: &mut Garbage) {
+        let Some(queue) = self.queues.get_mut(place) else { return };
+        (self.last_index, self.bytes) = (event.index, self.bytes - queue.bytes());
+        queue.push(event, garbage);
+        self.bytes += queue.bytes();
+    }
+
+    /// Applies the step of the entry at the log index `index`.
+    pub(crate) fn apply(&mut self, index: Index, step: &HistoryStep, garbage: &mut Garbage) {
+        match step {
+            HistoryStep::SetRules(rules) => self.set_rules(index, rules, garbage),
+            HistoryStep::Trim(trim) => {
+                if let Some(queue) = self.queues.iter_mut().find(|queue| queue.id == trim.queue) {
+                    queue.trim(trim.up_to, trim.loss, garbage);
+                }
+            }
+        }
+        self.recount();
+    }
+
+    fn set_rules(&mut self, index: Index, rules: &Rules, garbage: &mut Garbage) {
+        if rules.revision <= self.revision {
+            return;
+        }
+        self.revision = rules.revision;
+        let mut former = core::mem::replace(&mut self.queues, Vec::with_capacity(rules.all.len()));
+        for rule in &rules.all {
+            if !self.admits(rule) {
+                continue;
+            }
+            let queue = match former.iter().position(|queue| queue.rule.is_same(rule)) {
+                Some(place) => Queue { rule: rule.clone(), ..former.swap_remove(place) },
+                None => {
+                    self.started += 1;
+                    let floor = Floor { index, loss: Loss::RuleStart };
+                    Queue { id: self.started, rule: rule.clone(), floor, events: Events::default() }
+                }
+            };
+            self.queues.push(queue);
+        }
+        former.into_iter().for_each(|removed| removed.events.discard(garbage));
+    }
+
+    /// Whether this rule may follow the last one.
+    pub(crate) fn admits(&self, rule: &Rule) -> bool {
+        let follows =
+            |last: &Queue| last.rule.name() < rule.name() && !last.rule.covers(rule.scope, &rule.prefix);
+        self.queues.last().is_none_or(follows)
+    }
+
+    /// Discards all events, because the entry at the log index `index` has replaced the data without any.
+    pub(crate) fn restart(&mut self, index: Index, garbage: &mut Garbage) {
+        for queue in &mut self.queues {
+            queue.events.discard_before(queue.events.end(), garbage);
+            queue.floor = Floor { index, loss: Loss::Restore };
+        }
+        self.recount();
+    }
+
+    pub(crate) fn recount(&mut self) {
+        self.bytes = self.queues.iter().map(Queue::bytes).sum();
+        let newest = self.queues.iter().filter_map(|queue| queue.back_from(Index::MAX).next());
+        self.last_index = newest.map(|event| event.index).fold(self.last_index, Index::max);
+    }
+
+    /// Gives up the events, to be freed in slices.
+    pub(crate) fn discard(self, garbage: &mut Garbage) {
+        self.queues.into_iter().for_each(|queue| queue.events.discard(garbage));
+    }
+}

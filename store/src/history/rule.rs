@@ -1,0 +1,65 @@
+//! The rules that say which keys and collections have a history.
+
+use crate::key::Key;
+use crate::record::Index;
+use serde::{Deserialize, Serialize};
+
+/// The most rules of a ring. Each has a queue in every partition.
+pub const RULES_MAX: usize = 32;
+
+/// What the prefix of a rule selects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Scope {
+    /// Plain keys.
+    Keys,
+    /// Collections, by their names.
+    Collections,
+}
+
+/// Keeps the changes under a prefix.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rule {
+    /// What it selects.
+    pub scope: Scope,
+    /// The start of those keys or names.
+    pub prefix: Key,
+    /// The revision at which it was added. A rule that is removed and added again has another, and starts without events.
+    pub created: Index,
+    /// How long an event is kept, unless it has to make room.
+    pub retention_ms: u64,
+    /// The limit on its events at one node, in all partitions together.
+    pub bytes_max: u64,
+}
+
+impl Rule {
+    /// Whether it selects this key or name, and so all that start with it.
+    #[inline]
+    pub fn covers(&self, scope: Scope, name: &Key) -> bool {
+        self.scope == scope && name.as_bytes().starts_with(self.prefix.as_bytes())
+    }
+
+    /// Whether the other one is the same rule, perhaps with other limits.
+    pub fn is_same(&self, other: &Rule) -> bool {
+        self.name() == other.name() && self.created == other.created
+    }
+
+    /// What identifies it among the rules of one revision, and orders them.
+    #[inline]
+    pub fn name(&self) -> (Scope, &Key) {
+        (self.scope, &self.prefix)
+    }
+
+    /// An upper bound of its encoded size.
+    pub fn size_bytes(&self) -> usize {
+        40 + self.prefix.as_bytes().len()
+    }
+}
+
+/// All rules of a ring at one moment.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rules {
+    /// A revision of the ring's own collection at which these were the rules.
+    pub revision: Index,
+    /// The rules, ordered by [`Rule::name`]. None covers another.
+    pub all: Vec<Rule>,
+}
