@@ -10,6 +10,7 @@ import test_mixed_transactions
 import test_routing
 import test_security
 import test_snapshots
+import test_tenants
 import test_transactions
 from support import slow
 
@@ -82,4 +83,14 @@ class AsyncSnapshots(test_snapshots.Snapshots):
 
 @slow
 class AsyncCredential(test_credential.Credential):
+    is_async = True
+
+
+@slow
+class AsyncPages(test_tenants.Pages):
+    is_async = True
+
+
+@slow
+class AsyncTenants(test_tenants.Tenants):
     is_async = True

@@ -14,8 +14,9 @@ from ._blocking.transactions import CollectionTransaction, PlainTransaction, Tra
 from ._blocking.watches import Mirror, Watch
 from ._collection import Undo, UndoChange
 from ._feed import Event
-from ._keys import Entry, Index, Stale
+from ._keys import Index, Stale
 from ._lease import LeaseRef
+from ._listing import Entry, Page
 from ._operation import Operation
 from .errors import (
     AccessDeniedError,
@@ -57,6 +58,7 @@ __all__ = [
     "NotFoundError",
     "Operation",
     "OutcomeUnknownError",
+    "Page",
     "PlainTransaction",
     "RejectedError",
     "Snapshot",

@@ -8,7 +8,8 @@ from . import _prefix, _retry
 from ._collection import Collection
 from ._feed import Feed, PlainFeed
 from ._holding import Guards
-from ._keys import Entry, KeySpace, age_of, entry_of, listed_keys, ttl_of
+from ._keys import KeySpace, age_of
+from ._listing import Entry, entry_of, listed_keys, ttl_of
 from ._lock import Lock
 from ._opening import Opening
 from ._operation import condition, new_ttl, with_ttl
@@ -111,7 +112,7 @@ class Client(KeySpace):
     async def _update_list(self, key: str, change: Message, keep_ttl: bool) -> int:
         return int((await self._write("add_del_on_list", {"key": key, **change}, keep_ttl))["version"])
 
-    def ls(self, prefix: str = "", *, reverse: bool = False) -> AsyncIterator[str]:
+    def _all_keys(self, prefix: str, reverse: bool) -> AsyncIterator[str]:
         return Pages(self._transport, "kv/list_keys", {"prefix": prefix, "reverse": reverse}, listed_keys)
 
     def snapshot(self, *, ttl: float = 60) -> Opening[Snapshot]:

@@ -12,12 +12,13 @@ from ._edit import key_not_found, put_keeping_lease, read_without_value, value_d
 from ._feed import CollectionFeed, Event, Feed, event_of
 from ._holding import Guards
 from ._item import is_number
-from ._keys import PAGE_KEYS, Entry, KeySpace, age_of, entry_of, ttl_of
+from ._keys import KeySpace, age_of
 from ._lease import Lease, LeaseOrId, LeaseRef, check_expiry, grant_for_keys, lease_id, revoke, revoke_unused
+from ._listing import PAGE_KEYS, Entry, entry_of, found_keys, ttl_of
 from ._lock import Lock
 from ._opening import Opening
 from ._operation import check_condition, condition
-from ._pages import Page, Pages
+from ._pages import Pages, Parsed
 from ._transport import Effect, Transport
 from ._watch import Watch
 from ._wire import Message, Value, check_collection, check_ttl, selection
@@ -163,6 +164,22 @@ class Collection(KeySpace):
     async def _delete_span(self, span: Message) -> int:
         return int((await self._edit({"delete": {"span": span}}))[0]["count"])
 
+    async def move_prefix(self, old: str, new: str) -> int:
+        """Like `kvnode.Collection.move_prefix`."""
+        request = {"collection": self.name, "from": old, "to": new}
+        return int((await self._transport.call("collections/move_prefix", request, Effect.WRITE))["moved"])
+
+    async def set_key_quota(self, keys: int | None) -> None:
+        """Like `kvnode.Collection.set_key_quota`."""
+        await self._set_quota({"no_key_quota": True} if keys is None else {"quota_keys": keys})
+
+    async def set_byte_quota(self, size_bytes: int | None) -> None:
+        """Like `kvnode.Collection.set_byte_quota`."""
+        await self._set_quota({"none": True} if size_bytes is None else {"quota_bytes": size_bytes})
+
+    async def _set_quota(self, quota: Message) -> None:
+        await self._transport.call("collections/set_quota", {"collection": self.name, **quota}, Effect.IDEMPOTENT)
+
     async def cas(self, key: str, old: object, new: object, *, keep_ttl: bool = False) -> int:
         edit = {
             "collection": self.name,
@@ -216,13 +233,13 @@ class Collection(KeySpace):
     async def _update_list(self, key: str, change: Message, keep_ttl: bool) -> int:
         return int((await self._edit({"update": {"key": key, "list": change}}))[0]["changed"])
 
-    def ls(self, prefix: str = "", *, reverse: bool = False) -> AsyncIterator[str]:
+    def _all_keys(self, prefix: str, reverse: bool) -> AsyncIterator[str]:
         if reverse:
             backward = {"collection": self.name, "span": {"prefix": prefix}, "shows": "SHOWS_KEYS", "reverse": True}
             return Pages(self._transport, "collections/range", {**backward, "limit": PAGE_KEYS}, _RangeKeys().parse)
         # Range pages by the last key, which it cannot return exactly if an etcd client wrote one that is not UTF-8.
         request = {"collection": self.name, "prefix": prefix, "keys_only": True, "limit": PAGE_KEYS}
-        return Pages(self._transport, "documents/find", request, _found_keys)
+        return Pages(self._transport, "documents/find", request, found_keys)
 
     def _feed(self, prefix: str, selected: Message, with_values: bool, position: str | None) -> Feed:
         request = {"collection": self.name, "span": {"prefix": prefix}, **selected}
@@ -286,7 +303,7 @@ class _RangeKeys:
     def __init__(self) -> None:
         self._revision = 0
 
-    def parse(self, page: Message) -> Page[str]:
+    def parse(self, page: Message) -> Parsed[str]:
         self._revision = self._revision or int(page["revision"])
         keys = [item["key"] for item in page["items"]]
         if not page["is_more"]:
@@ -300,11 +317,6 @@ class _RangeKeys:
         return keys, {"after": keys[-1], "revision": self._revision}
 
 
-def _found_keys(page: Message) -> Page[str]:
-    keys = [document["key"] for document in page["documents"]]
-    return keys, {"page": page["next_page"]} if page["next_page"] else None
-
-
-def _versions(page: Message) -> Page[Event]:
+def _versions(page: Message) -> Parsed[Event]:
     events = [event_of(item, "changed") for item in page["versions"]]
     return events, {"before": events[-1].version} if page["is_more"] else None

@@ -7,46 +7,18 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from . import _retry
-from ._advice import warn
 from ._feed import Feed
 from ._holding import Guards
+from ._listing import PAGE_KEYS, Entry, Matches, Page, count_keys, find_entries, keys_after, read_page
 from ._mirror import Mirror
 from ._opening import Opening
 from ._operation import Operation, Patch, list_change, patch_field
-from ._pages import Page, Pages
 from ._transaction import Transaction
 from ._transport import Effect, Transport
 from ._watch import Watch
 from ._wire import Message, key_list, selection
 
 T = TypeVar("T")
-
-PAGE_KEYS = 1000
-
-
-@dataclass(frozen=True)
-class Entry:
-    """A key with its value.
-
-    Attributes:
-        version: Increases with each change. In a collection, it is the revision of the last change.
-        ttl: The seconds until a plain key expires, if it has a TTL.
-        lease: The ID of the lease that a collection's key is attached to, if any.
-    """
-
-    key: str
-    value: Any
-    version: int
-    ttl: float | None = None
-    lease: int | None = None
-
-
-def entry_of(key: str, found: Message, version_field: str = "version") -> Entry:
-    return Entry(key, found.get("value"), int(found[version_field]), ttl_of(found), int(found.get("lease", 0)) or None)
-
-
-def ttl_of(found: Message) -> float | None:
-    return int(found["ttl_milliseconds"]) / 1000 if "ttl_milliseconds" in found else None
 
 
 @dataclass(frozen=True)
@@ -78,35 +50,6 @@ class Index:
 
     field: str
     prefix: str = ""
-
-
-class Matches(Pages[Entry]):
-    """The asynchronous form of `kvnode.Matches`."""
-
-    def __init__(
-        self, transport: Transport, request: Message, limit: int | None, method: str = "documents/find"
-    ) -> None:
-        if limit is not None and limit < 0:
-            raise ValueError("limit must not be negative")
-        self.revision = 0
-        self.indexes: set[str] = set()
-        self.keys_read = 0
-        self._is_first_page = True
-        self._left = math.inf if limit is None else limit
-        first = {**request, "limit": min(self._left, PAGE_KEYS)} if self._left else None
-        super().__init__(transport, method, first, self._entries)
-
-    def _entries(self, page: Message) -> Page[Entry]:
-        if self._is_first_page:
-            self._is_first_page = False
-            warn(page.get("warnings", ()))
-        entries = [entry_of(document["key"], document) for document in page["documents"]]
-        self._left -= len(entries)
-        self.revision = int(page["revision"])
-        self.indexes.update(page["plan"]["indexes"])
-        self.keys_read += int(page["plan"]["keys_read"])
-        is_more = page["next_page"] and self._left > 0
-        return entries, {"page": page["next_page"], "limit": min(self._left, PAGE_KEYS)} if is_more else None
 
 
 class KeySpace(abc.ABC):
@@ -190,9 +133,18 @@ class KeySpace(abc.ABC):
     @abc.abstractmethod
     async def _update_list(self, key: str, change: Message, keep_ttl: bool) -> int: ...
 
-    @abc.abstractmethod
-    def ls(self, prefix: str = "", *, reverse: bool = False) -> AsyncIterator[str]:
+    def ls(self, prefix: str = "", *, reverse: bool = False, after: str = "") -> AsyncIterator[str]:
         """Like `kvnode.KeySpace.ls`."""
+        if after:
+            return keys_after(self._transport, {**self._select(prefix), "reverse": reverse}, after)
+        return self._all_keys(prefix, reverse)
+
+    @abc.abstractmethod
+    def _all_keys(self, prefix: str, reverse: bool) -> AsyncIterator[str]:
+        """Uses only calls that a node of release 0.8 has."""
+
+    def _select(self, prefix: str, where: str | None = None, params: Mapping[str, object] | None = None) -> Message:
+        return {"collection": self._collection, "prefix": prefix, **selection(where, params)}
 
     def find(
         self,
@@ -201,10 +153,33 @@ class KeySpace(abc.ABC):
         params: Mapping[str, object] | None = None,
         *,
         limit: int | None = None,
+        after: str = "",
     ) -> Matches:
         """Like `kvnode.KeySpace.find`."""
-        request = {"collection": self._collection, "prefix": prefix, **selection(where, params)}
-        return Matches(self._transport, request, limit)
+        return find_entries(self._transport, "documents/find", self._select(prefix, where, params), limit, after)
+
+    async def page(
+        self,
+        prefix: str = "",
+        where: str | None = None,
+        params: Mapping[str, object] | None = None,
+        *,
+        limit: int = PAGE_KEYS,
+        token: str | None = None,
+        after: str = "",
+        delimiter: str = "",
+        keys_only: bool = False,
+        reverse: bool = False,
+    ) -> Page:
+        """Like `kvnode.KeySpace.page`."""
+        request = {**self._select(prefix, where, params), "after": after, "delimiter": delimiter, "reverse": reverse}
+        return await read_page(self._transport, request, limit, token, keys_only)
+
+    async def count(
+        self, prefix: str = "", where: str | None = None, params: Mapping[str, object] | None = None
+    ) -> int:
+        """Like `kvnode.KeySpace.count`."""
+        return await count_keys(self._transport, self._select(prefix, where, params))
 
     def watch(
         self,
@@ -266,8 +241,3 @@ class KeySpace(abc.ABC):
         """Returns the indexes of these keys."""
         indexes = (await self._transport.call("documents/list_indexes", {}, Effect.READ))["indexes"]
         return [Index(index["field"], index["prefix"]) for index in indexes if index["collection"] == self._collection]
-
-
-def listed_keys(page: Message) -> Page[str]:
-    keys = [listed["key"] for listed in page["keys"]]
-    return keys, {"after": keys[-1]} if page["is_more"] else None

@@ -9,14 +9,14 @@ from ._wire import Message
 
 T = TypeVar("T")
 # The items of a response, and the fields that the request for the next page changes, if there is one.
-Page = tuple[Iterable[T], Message | None]
+Parsed = tuple[Iterable[T], Message | None]
 
 
 class Pages(AsyncIterator[T]):
     """Fetches a page when it needs one. After an error or a cancellation, iterating again continues it."""
 
     def __init__(
-        self, transport: Transport, method: str, request: Message | None, parse: Callable[[Message], Page[T]]
+        self, transport: Transport, method: str, request: Message | None, parse: Callable[[Message], Parsed[T]]
     ) -> None:
         self._transport = transport
         self._method = method

@@ -4,7 +4,7 @@ import math
 from collections.abc import AsyncIterator, Iterable, Mapping
 from typing import Any
 
-from ._keys import PAGE_KEYS, Entry, Matches, entry_of, listed_keys
+from ._listing import PAGE_KEYS, Entry, Matches, Page, count_keys, entry_of, find_entries, listed_keys, read_page
 from ._pages import Pages
 from ._single_use import SingleUse
 from ._transport import Effect, Transport, log
@@ -63,9 +63,10 @@ class Snapshot:
         found = await self._entries(keys)
         return [found[key].value if key in found else default for key in keys]
 
-    def ls(self, prefix: str = "") -> AsyncIterator[str]:
+    def ls(self, prefix: str = "", *, after: str = "") -> AsyncIterator[str]:
         """Like `KeySpace.ls`. Iterate before the snapshot is closed."""
-        return Pages(self._transport, "snapshots/list_keys", self._request(prefix=prefix), listed_keys)
+        request = self._request(prefix=prefix, after=after) if after else self._request(prefix=prefix)
+        return Pages(self._transport, "snapshots/list_keys", request, listed_keys)
 
     def find(
         self,
@@ -74,10 +75,33 @@ class Snapshot:
         params: Mapping[str, object] | None = None,
         *,
         limit: int | None = None,
+        after: str = "",
     ) -> Matches:
         """Like `KeySpace.find`. Iterate before the snapshot is closed."""
         request = self._request(prefix=prefix, **selection(where, params))
-        return Matches(self._transport, request, limit, "snapshots/find")
+        return find_entries(self._transport, "snapshots/find", request, limit, after)
+
+    async def page(
+        self,
+        prefix: str = "",
+        where: str | None = None,
+        params: Mapping[str, object] | None = None,
+        *,
+        limit: int = PAGE_KEYS,
+        token: str | None = None,
+        after: str = "",
+        delimiter: str = "",
+        keys_only: bool = False,
+    ) -> Page:
+        """Like `KeySpace.page`."""
+        request = self._request(prefix=prefix, after=after, delimiter=delimiter, **selection(where, params))
+        return await read_page(self._transport, request, limit, token, keys_only)
+
+    async def count(
+        self, prefix: str = "", where: str | None = None, params: Mapping[str, object] | None = None
+    ) -> int:
+        """Like `KeySpace.count`."""
+        return await count_keys(self._transport, self._request(prefix=prefix, **selection(where, params)))
 
     async def close(self) -> None:
         """Frees the ring's memory for it. If that fails, it is left to expire. It does nothing in a forked child."""

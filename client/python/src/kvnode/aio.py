@@ -15,8 +15,9 @@ from ._collection import Collection
 from ._collection_transaction import CollectionTransaction
 from ._combining import Combiner
 from ._credentials import Credentials, FilePath
-from ._keys import KeySpace, Matches
+from ._keys import KeySpace
 from ._lease import Lease
+from ._listing import Matches
 from ._lock import Lock
 from ._mirror import Mirror
 from ._nodes import Nodes

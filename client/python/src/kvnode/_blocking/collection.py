@@ -51,6 +51,28 @@ class Collection(KeySpace):
         """Deletes all keys with a prefix, and returns their number. Fewer than 200,000 take one revision."""
         return run(self._inner.delete_prefix(prefix))
 
+    def move_prefix(self, old: str, new: str) -> int:
+        """Gives all keys with the prefix `old` the prefix `new`, in one revision, and returns their number.
+
+        They keep their values and leases. If no key has the old prefix it returns 0, so you can repeat it.
+
+        Raises:
+            ConflictError: A key has the new prefix already.
+            RejectedError: One prefix begins with the other, a key is a lock's, or the keys exceed the size of an edit.
+        """
+        return run(self._inner.move_prefix(old, new))
+
+    def set_key_quota(self, keys: int | None) -> None:
+        """Limits the number of keys, or with None removes that limit. It needs the administer permission.
+
+        A write that would exceed it changes nothing, and raises `UnavailableError` with KV-COL-008.
+        """
+        run(self._inner.set_key_quota(keys))
+
+    def set_byte_quota(self, size_bytes: int | None) -> None:
+        """Like `set_key_quota`, for the size of the keys and leases. The write that crosses it is still applied."""
+        run(self._inner.set_byte_quota(size_bytes))
+
     def watch_from(
         self, revision: int, prefix: str = "", where: str | None = None, params: Mapping[str, object] | None = None
     ) -> Watch:
@@ -113,4 +135,6 @@ class Collection(KeySpace):
             ConflictError: Some of its keys have changed since.
             HistoryGoneError: The earlier values are compacted.
         """
-        return run(self._inner.undo(revision, prefix=prefix, dry_run=dry_run, skip_changed=skip_changed, partial=partial))
+        return run(
+            self._inner.undo(revision, prefix=prefix, dry_run=dry_run, skip_changed=skip_changed, partial=partial)
+        )

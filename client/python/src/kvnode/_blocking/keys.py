@@ -3,8 +3,9 @@
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, TypeVar
 
-from .. import _keys
-from .._keys import Entry, Index, Stale
+from .. import _keys, _listing
+from .._keys import Index, Stale
+from .._listing import PAGE_KEYS, Entry, Page
 from .._operation import Operation, Patch
 from .locks import Guards, inner_guards
 from .threads import iterate, run, run_next
@@ -23,7 +24,7 @@ class Matches(Iterator[Entry]):
         keys_read: How many keys the replicas have read so far.
     """
 
-    def __init__(self, inner: _keys.Matches) -> None:
+    def __init__(self, inner: _listing.Matches) -> None:
         self._inner = inner
         self._copy_attributes()
 
@@ -155,9 +156,12 @@ class KeySpace:
         """
         return run(self._inner.update_list(key, add=add, remove=remove, keep_ttl=keep_ttl))
 
-    def ls(self, prefix: str = "", *, reverse: bool = False) -> Iterator[str]:
-        """Returns the keys with a prefix, in the order of their UTF-8 bytes or in reverse. It pages as `find` does."""
-        return iterate(self._inner.ls(prefix, reverse=reverse))
+    def ls(self, prefix: str = "", *, reverse: bool = False, after: str = "") -> Iterator[str]:
+        """Returns the keys with a prefix, in the order of their UTF-8 bytes or in reverse. It pages as `find` does.
+
+        It starts behind the key `after`, which need not exist.
+        """
+        return iterate(self._inner.ls(prefix, reverse=reverse, after=after))
 
     def find(
         self,
@@ -166,15 +170,62 @@ class KeySpace:
         params: Mapping[str, object] | None = None,
         *,
         limit: int | None = None,
+        after: str = "",
     ) -> Matches:
         """Returns the entries with a prefix whose documents match an expression, in the order of their keys.
 
         Pass all text from users in `params`: `find("user/", "city == $city and age >= 30", {"city": city})`.
         Text needs double quotes. Any other word than `true`, `false` and `null`, such as `True`, is an error.
         A collection is read at one revision. Over plain keys, a key that matches throughout is returned, but the
-        result is no snapshot.
+        result is no snapshot. It starts behind the key `after`, which need not exist.
         """
-        return Matches(self._inner.find(prefix, where, params, limit=limit))
+        return Matches(self._inner.find(prefix, where, params, limit=limit, after=after))
+
+    def page(
+        self,
+        prefix: str = "",
+        where: str | None = None,
+        params: Mapping[str, object] | None = None,
+        *,
+        limit: int = PAGE_KEYS,
+        token: str | None = None,
+        after: str = "",
+        delimiter: str = "",
+        keys_only: bool = False,
+        reverse: bool = False,
+    ) -> Page:
+        """Returns one page of what `find` would return, in one call. A late page costs no more than the first.
+
+        A page can have fewer entries than `limit` although more follow, so go on until its `next_token` is None.
+
+        Args:
+            limit: The most entries and folders that it has together, up to 10,000.
+            token: The `next_token` of the previous page, from any client. Pass the other arguments again too.
+            after: The first page starts behind this key or folder, which need not exist.
+            delimiter: A key that has it after the prefix is left out. Its folder is returned instead, once.
+            keys_only: Whether to leave out the values.
+            reverse: Whether to list in descending order. It excludes `where`.
+
+        Raises:
+            HistoryGoneError: The collection no longer has the revision of the first page. Go on with `after`.
+        """
+        return run(
+            self._inner.page(
+                prefix,
+                where,
+                params,
+                limit=limit,
+                token=token,
+                after=after,
+                delimiter=delimiter,
+                keys_only=keys_only,
+                reverse=reverse,
+            )
+        )
+
+    def count(self, prefix: str = "", where: str | None = None, params: Mapping[str, object] | None = None) -> int:
+        """Returns how many entries `find` would return, without transferring them."""
+        return run(self._inner.count(prefix, where, params))
 
     def watch(
         self,

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from .. import _snapshot
-from .._keys import Entry
+from .._listing import PAGE_KEYS, Entry, Page
 from .keys import Matches
 from .threads import iterate, run
 
@@ -30,9 +30,9 @@ class Snapshot:
         """Returns the values of any number of keys in their order, with `default` for those that did not exist."""
         return run(self._inner.get_many(keys, default))
 
-    def ls(self, prefix: str = "") -> Iterator[str]:
+    def ls(self, prefix: str = "", *, after: str = "") -> Iterator[str]:
         """Like `KeySpace.ls`. Iterate before the snapshot is closed."""
-        return iterate(self._inner.ls(prefix))
+        return iterate(self._inner.ls(prefix, after=after))
 
     def find(
         self,
@@ -41,9 +41,33 @@ class Snapshot:
         params: Mapping[str, object] | None = None,
         *,
         limit: int | None = None,
+        after: str = "",
     ) -> Matches:
         """Like `KeySpace.find`. Iterate before the snapshot is closed."""
-        return Matches(self._inner.find(prefix, where, params, limit=limit))
+        return Matches(self._inner.find(prefix, where, params, limit=limit, after=after))
+
+    def page(
+        self,
+        prefix: str = "",
+        where: str | None = None,
+        params: Mapping[str, object] | None = None,
+        *,
+        limit: int = PAGE_KEYS,
+        token: str | None = None,
+        after: str = "",
+        delimiter: str = "",
+        keys_only: bool = False,
+    ) -> Page:
+        """Like `KeySpace.page`."""
+        return run(
+            self._inner.page(
+                prefix, where, params, limit=limit, token=token, after=after, delimiter=delimiter, keys_only=keys_only
+            )
+        )
+
+    def count(self, prefix: str = "", where: str | None = None, params: Mapping[str, object] | None = None) -> int:
+        """Like `KeySpace.count`."""
+        return run(self._inner.count(prefix, where, params))
 
     def close(self) -> None:
         """Frees the ring's memory for it. If that fails, it is left to expire. It does nothing in a forked child."""

@@ -1,0 +1,113 @@
+"""Pages, folders and counts, and what a collection offers as a tenant: quotas, moves and ranges in transactions."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import kvnode
+from kvnode import Operation
+from support import Case
+
+NAMES = ["a", "b/1", "b/2", "b/x/1", "c", "d/1", "e"]
+
+
+class Pages(Case):
+    def setUp(self):
+        self.kv, self.p = self.client(), self.name + "/"
+        self.spaces = [self.kv, self.kv.collection(self.name)]
+        for keys in self.spaces:
+            keys.commit(Operation.put(self.p + name, {"n": number}) for number, name in enumerate(NAMES))
+
+    def short(self, keys):
+        return [key.removeprefix(self.p) for key in keys]
+
+    def pages(self, keys, *selection, **options):
+        """Returns the keys and then the folders of each page."""
+        pages, token = [], None
+        while token is not None or not pages:
+            page = keys.page(self.p, *selection, token=token, **options)
+            pages.append(self.short([*(entry.key for entry in page.entries), *page.folders]))
+            token = page.next_token
+        return [page for page in pages if page]
+
+    def test_pages_follow_their_tokens_and_start_after_any_key(self):
+        for keys in self.spaces:
+            self.assertEqual(self.pages(keys, limit=3), [NAMES[:3], NAMES[3:6], NAMES[6:]])
+            self.assertEqual(self.pages(keys, limit=2, after=self.p + "bz"), [["c", "d/1"], ["e"]])
+            self.assertEqual(self.pages(keys, limit=3, after=self.p + "c", reverse=True), [NAMES[3:0:-1], ["a"]])
+            self.assertEqual(self.pages(keys, "n >= $n", {"n": 4}, limit=2), [["c", "d/1"], ["e"]])
+            values = [keys.page(self.p, limit=1, keys_only=each).entries[0].value for each in (False, True)]
+            self.assertEqual(values, [{"n": 0}, None])
+            self.assertRaises(ValueError, keys.page, limit=0)
+            self.assertRaises(kvnode.RejectedError, keys.page, self.p, token="no token")
+
+    def test_a_delimiter_returns_each_folder_once(self):
+        for keys in self.spaces:
+            self.assertEqual(self.pages(keys, delimiter="/"), [["a", "c", "e", "b/", "d/"]])
+            self.assertEqual(self.pages(keys, delimiter="/", limit=1), [["a"], ["b/"], ["c"], ["d/"], ["e"]])
+            self.assertEqual(self.pages(keys, delimiter="/", after=self.p + "b/"), [["c", "e", "d/"]])
+
+    def test_listings_and_finds_start_after_a_key(self):
+        for keys in self.spaces:
+            self.assertEqual(self.short(keys.ls(self.p, after=self.p + "b/2")), NAMES[3:])
+            self.assertEqual(self.short(keys.ls(self.p, after=self.p + "b/2", reverse=True)), ["b/1", "a"])
+            found = keys.find(self.p, "n != 4", after=self.p + "b/2", limit=2)
+            self.assertEqual(self.short(entry.key for entry in found), ["b/x/1", "d/1"])
+
+    def test_a_count_takes_a_prefix_and_an_expression(self):
+        for keys in self.spaces:
+            counts = [keys.count(self.p), keys.count(self.p + "b/"), keys.count(self.p, "n > $n", {"n": 4})]
+            self.assertEqual([*counts, keys.count(self.p + "none")], [7, 3, 2, 0])
+
+    def test_the_pages_of_a_collection_have_one_revision(self):
+        items = self.spaces[1]
+        first = items.page(limit=6)
+        items.put(self.p + "f", 1)
+        last = self.client().collection(self.name).page(token=first.next_token)
+        self.assertEqual((len(last.entries), last.revision, last.next_token), (1, first.revision, None))
+
+    def test_a_snapshot_has_pages_and_counts(self):
+        with self.kv.snapshot() as snapshot:
+            self.kv.delete_prefix(self.p)
+            self.assertEqual(self.pages(snapshot, delimiter="/", limit=3), [["a", "c", "b/"], ["e", "d/"]])
+            self.assertEqual(self.short(snapshot.ls(self.p, after=self.p + "c")), NAMES[5:])
+            self.assertEqual([entry.value for entry in snapshot.find(self.p, after=self.p + "d/1")], [{"n": 6}])
+            self.assertEqual((snapshot.count(self.p), self.kv.count(self.p)), (7, 0))
+
+
+class Tenants(Case):
+    def setUp(self):
+        self.kv = self.client(timeout=30)
+        self.keys, self.other = self.kv.collection(self.name), self.client(timeout=30).collection(self.name)
+
+    def test_concurrent_puts_never_pass_a_quota_in_keys(self):
+        def create(number):
+            try:
+                return self.keys.put(f"key/{number}", 1)
+            except kvnode.UnavailableError as error:
+                return error.code
+
+        self.keys.set_key_quota(5)
+        with ThreadPoolExecutor(8) as pool:
+            self.assertEqual(list(pool.map(create, range(16))).count("KV-COL-008"), 11)
+        with self.fails(kvnode.UnavailableError, "KV-COL-008"):
+            self.kv.transaction(lambda tx: (tx.put(self.name, 1), tx.collection(self.name).put("more", 1, ttl=600)))
+        self.keys.commit([Operation.put("other", 1), Operation.delete(next(self.keys.ls()))])
+        self.assertEqual((self.keys.count(), self.kv.get(self.name)), (5, None))
+        self.keys.set_key_quota(None)
+        self.keys.put("more", 1)
+
+    def test_a_quota_in_bytes_is_set_and_removed(self):
+        self.keys.set_byte_quota(1000)
+        self.keys.put("large", "x" * 2000)
+        with self.fails(kvnode.UnavailableError, "KV-COL-008"):
+            self.keys.put("more", 1)
+        self.keys.set_byte_quota(None)
+        self.keys.put("more", 1)
+
+    def test_a_move_keeps_values_and_ttls_and_overwrites_nothing(self):
+        self.keys.commit([Operation.put("old/a", 1), Operation.put("old/b", 2, ttl=600), Operation.put("used/a", 3)])
+        with self.fails(kvnode.ConflictError, "KV-CON-001"):
+            self.keys.move_prefix("old/", "used/")
+        self.assertRaises(kvnode.RejectedError, self.keys.move_prefix, "old/", "old/inner/")
+        self.assertEqual([self.keys.move_prefix("old/", "new/") for _ in range(2)], [2, 0])
+        self.assertEqual({each.key: each.value for each in self.keys.find()}, {"new/a": 1, "new/b": 2, "used/a": 3})
+        self.assertGreater(self.keys.ttl("new/b"), 500)
