@@ -38,6 +38,17 @@ pub(crate) fn page_token(page: &[u8]) -> Result<Option<PageToken>, ApiError> {
     (!page.is_empty()).then(|| PageToken::decode(page).ok_or_else(damaged)).transpose()
 }
 
+/// The token of the page that starts at `next`, which is empty if there is none.
+pub(crate) fn next_page(next: Option<Key>, revision: u64) -> Vec<u8> {
+    next.map(|from| PageToken { revision, from }.encode()).unwrap_or_default()
+}
+
+pub(crate) fn plan_to_wire(
+    SweepPlan { keys_read, indexed_reads, scans, indexes }: SweepPlan,
+) -> v1::FindPlan {
+    v1::FindPlan { indexes, keys_read, indexed_reads, scans }
+}
+
 pub(crate) fn count(limit: u32) -> usize {
     usize::try_from(limit).unwrap_or(usize::MAX)
 }
@@ -73,6 +84,10 @@ fn batch_to_wire(batch: KeyWatchBatch) -> v1::WatchKeysResponse {
 impl Documents for GrpcApi {
     async fn find(&self, r: Request<v1::FindRequest>) -> RpcResult<v1::FindResponse> {
         self.find_page(r.into_inner(), None).await
+    }
+
+    async fn page(&self, r: Request<v1::PageRequest>) -> RpcResult<v1::PageResponse> {
+        Ok(Response::new(self.fill_page(r.into_inner()).await?))
     }
 
     type WatchKeysStream = tokio_stream::Empty<Result<v1::WatchKeysResponse, Status>>;
@@ -143,19 +158,19 @@ impl Documents for GrpcApi {
 }
 
 impl GrpcApi {
-    pub(crate) async fn find_page(
+    pub(crate) fn find_from_wire(
         &self,
         r: v1::FindRequest,
         snapshot: Option<ClientSnapshotId>,
-    ) -> RpcResult<v1::FindResponse> {
+    ) -> Result<Find, ApiError> {
         let collection = (!r.collection.is_empty()).then(|| Key::new(r.collection.as_bytes()));
         if collection.is_none() && r.revision > 0 {
             let (message, cause) =
                 ("plain keys cannot be read at a revision", "only a collection keeps a history");
-            return Err(malformed(message, cause, "name a collection, or omit the revision").into());
+            return Err(malformed(message, cause, "name a collection, or omit the revision"));
         }
         let page = page_token(&r.page)?;
-        let find = Find {
+        Ok(Find {
             filter: r.filter.map(|filter| self.compile_filter(collection.as_ref(), filter)).transpose()?,
             collection,
             snapshot,
@@ -164,16 +179,22 @@ impl GrpcApi {
             include_values: !r.keys_only,
             revision: page.as_ref().map_or(r.revision, |page| page.revision),
             from: page.map(|page| page.from),
-        };
+        })
+    }
+
+    pub(crate) async fn find_page(
+        &self,
+        r: v1::FindRequest,
+        snapshot: Option<ClientSnapshotId>,
+    ) -> RpcResult<v1::FindResponse> {
+        let find = self.find_from_wire(r, snapshot)?;
         let FindResult { found, next, revision, plan, .. } = self.0.find(&find).await?;
         self.hold_items(found.iter().map(|found| &found.item)).await?;
-        let next_page = next.map(|from| PageToken { revision, from }.encode());
-        let SweepPlan { keys_read, indexed_reads, scans, indexes } = plan;
         Ok(Response::new(v1::FindResponse {
             documents: found.iter().map(document_to_wire).collect(),
-            next_page: next_page.unwrap_or_default().into(),
+            next_page: next_page(next, revision).into(),
             revision,
-            plan: Some(v1::FindPlan { indexes, keys_read, indexed_reads, scans }),
+            plan: Some(plan_to_wire(plan)),
             warnings: Vec::new(),
         }))
     }

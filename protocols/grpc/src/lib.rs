@@ -19,6 +19,7 @@ mod json;
 mod kv;
 mod limits;
 mod locks;
+mod pages;
 mod plain_keys;
 mod snapshots;
 mod transaction_fields;

@@ -19,7 +19,7 @@ fn id_to_wire(id: ClientSnapshotId) -> String {
     format!("{:016x}{:016x}", id.cut, id.reader)
 }
 
-fn id_from_wire(text: &str) -> Result<ClientSnapshotId, ApiError> {
+pub(crate) fn id_from_wire(text: &str) -> Result<ClientSnapshotId, ApiError> {
     let number = |digits| u64::from_str_radix(digits, 16).ok();
     let halves = text.split_at_checked(16).filter(|_| text.len() == 32);
     halves

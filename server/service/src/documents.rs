@@ -7,12 +7,14 @@ mod find;
 mod history;
 mod indexes;
 mod key_watch;
+mod page;
 mod shared_reads;
 mod undo;
 
 pub use document_filter::DocumentFilter;
 pub use find::{Find, FindResult};
 pub use key_watch::{KeyState, KeyWatchBatch, KeyWatcher, WatchStart};
+pub use page::{Page, PageQuery};
 pub(crate) use shared_reads::SharedReads;
 
 use crate::Api;

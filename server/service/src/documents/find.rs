@@ -26,7 +26,7 @@ use store::collection::{KeyRange, PageBudget, RangeEnd, RangeQuery};
 use tokio::time::Instant;
 
 /// A page ends after this time, even if it is empty, so that a long scan stays within its client's deadline.
-const PAGE_TIME_MAX: Duration = Duration::from_secs(1);
+pub(super) const PAGE_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// What a client looks for.
 #[derive(Clone, Debug, Default)]
@@ -66,7 +66,7 @@ pub struct FindResult {
 
 impl Find {
     /// What a match counts towards the size of a page.
-    fn size_bytes(&self, found: &Found) -> usize {
+    pub(super) fn size_bytes(&self, found: &Found) -> usize {
         let value_bytes =
             if self.include_values { usize::try_from(found.value_bytes).unwrap_or(0) } else { 0 };
         size_of::<Found>() + found.item.key.as_bytes().len() + value_bytes
@@ -174,7 +174,7 @@ impl Api {
     }
 
     /// Adds the keys that do match to the result. If they outgrow the page, returns the first key that was left out.
-    async fn resolve_all(
+    pub(super) async fn resolve_all(
         &self,
         find: &Find,
         mut found: Vec<Found>,
