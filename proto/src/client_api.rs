@@ -36,6 +36,11 @@ pub enum WireError {
     /// More than one field of an operation is set.
     #[error("an Operation with more than one kind")]
     SeveralKinds,
+    /// An operation in a collection is outside a transaction on one, or inside another such operation.
+    #[error(
+        "an Operation of the kind 'item' outside the operations of Execute or Commit with a 'collection'"
+    )]
+    MisplacedItem,
     /// A range inside an edit is reversed.
     #[error("a range with 'reverse' inside an edit")]
     ReverseInEdit,

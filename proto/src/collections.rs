@@ -18,6 +18,12 @@ use store::collection::{
 use store::patch::Patch;
 use store::{Change, Condition, Key, LeaseId};
 
+impl From<Operation> for v1::EditOperation {
+    fn from(kind: Operation) -> v1::EditOperation {
+        v1::EditOperation { kind: Some(kind), put_for: None }
+    }
+}
+
 fn key(text: &str) -> Key {
     Key::new(text.as_bytes())
 }
@@ -222,7 +228,10 @@ mod tests {
     fn a_deletion_or_a_condition_names_its_keys() {
         let delete = |span| {
             let kind = Some(Operation::Delete(v1::DeleteItems { span, shows_before: false }));
-            edit_from_wire(v1::EditRequest { then: vec![v1::EditOperation { kind }], ..Default::default() })
+            edit_from_wire(v1::EditRequest {
+                then: vec![v1::EditOperation { kind, put_for: None }],
+                ..Default::default()
+            })
         };
         for span in [None, Some(v1::Span::default())] {
             assert_eq!(delete(span.clone()), Err(WireError::NoSpan));

@@ -75,7 +75,7 @@ impl From<Write> for OperationKind {
 impl From<Kind> for v1::Operation {
     #[inline]
     fn from(kind: Kind) -> v1::Operation {
-        v1::Operation { kind: Some(kind), patch: None, put_for: None, set_ttl: None, keep_ttl: None }
+        v1::Operation { kind: Some(kind), ..Default::default() }
     }
 }
 
@@ -104,6 +104,9 @@ impl TryFrom<v1::Operation> for OperationKind {
 
     #[inline]
     fn try_from(wire: v1::Operation) -> Result<OperationKind, WireError> {
+        if wire.item.is_some() {
+            return Err(WireError::MisplacedItem);
+        }
         match (wire.kind, wire.patch, wire.put_for, wire.set_ttl, wire.keep_ttl) {
             (Some(kind), None, None, None, None) => Ok(match kind {
                 Kind::Get(r) => OperationKind::Get(r),

@@ -284,7 +284,7 @@ mod tests {
         let execute = v1::ExecuteRequest { operations, ..Default::default() };
         assert_eq!(scan("/kvnode.v1.Transactions/Execute", &execute).operations, 7);
         let inner = v1::EditRequest { conditions: vec![v1::Compare::default(); 3], ..Default::default() };
-        let nested = v1::EditOperation { kind: Some(v1::edit_operation::Kind::Edit(inner)) };
+        let nested = v1::EditOperation::from(v1::edit_operation::Kind::Edit(inner));
         let edit =
             v1::EditRequest { then: vec![nested.clone()], otherwise: vec![nested], ..Default::default() };
         assert_eq!(scan("/kvnode.v1.Collections/Edit", &edit).operations, 8);

@@ -37,6 +37,12 @@ type TransactionsClient interface {
 	//
 	// If a channel's retry policy repeats a commit that writes and has no commit_id,
 	// the node does not run it, and reports an unknown outcome.
+	//
+	// A call with "collection" has only operations of the kind "item", and neither
+	// "log" nor "commit_id". Without "commit", it evaluates them at one revision,
+	// and returns "item_log" for later calls and for Commit. It is ABORTED if that
+	// revision is no longer kept. With "commit", it has one operation, and applies
+	// that at once, as Collections.Edit would.
 	Execute(ctx context.Context, in *ExecuteRequest, opts ...grpc.CallOption) (*ExecuteResponse, error)
 	// Commits a transaction of plain keys and one collection at most once, however
 	// often and however late the request arrives. It needs feature level 6.
@@ -48,9 +54,8 @@ type TransactionsClient interface {
 	// outcome stays unknown, because the ring was restored or salvaged, or has
 	// forgotten the commits since the request's point.
 	Commit(ctx context.Context, in *CommitRequest, opts ...grpc.CallOption) (*CommitResponse, error)
-	// Returns a point for Commit. It writes nothing. FAILED_PRECONDITION with
-	// KV-BAK-013 below feature level 6, and UNIMPLEMENTED from an older node or
-	// for the service registry. Commit with Execute or Collections.Edit then.
+	// Returns a point for Commit. It writes nothing. With "reserved_keys" and
+	// "place", it may be ABORTED: see ExecuteRequest.place.
 	Point(ctx context.Context, in *PointRequest, opts ...grpc.CallOption) (*CommitPoint, error)
 }
 
@@ -113,6 +118,12 @@ type TransactionsServer interface {
 	//
 	// If a channel's retry policy repeats a commit that writes and has no commit_id,
 	// the node does not run it, and reports an unknown outcome.
+	//
+	// A call with "collection" has only operations of the kind "item", and neither
+	// "log" nor "commit_id". Without "commit", it evaluates them at one revision,
+	// and returns "item_log" for later calls and for Commit. It is ABORTED if that
+	// revision is no longer kept. With "commit", it has one operation, and applies
+	// that at once, as Collections.Edit would.
 	Execute(context.Context, *ExecuteRequest) (*ExecuteResponse, error)
 	// Commits a transaction of plain keys and one collection at most once, however
 	// often and however late the request arrives. It needs feature level 6.
@@ -124,9 +135,8 @@ type TransactionsServer interface {
 	// outcome stays unknown, because the ring was restored or salvaged, or has
 	// forgotten the commits since the request's point.
 	Commit(context.Context, *CommitRequest) (*CommitResponse, error)
-	// Returns a point for Commit. It writes nothing. FAILED_PRECONDITION with
-	// KV-BAK-013 below feature level 6, and UNIMPLEMENTED from an older node or
-	// for the service registry. Commit with Execute or Collections.Edit then.
+	// Returns a point for Commit. It writes nothing. With "reserved_keys" and
+	// "place", it may be ABORTED: see ExecuteRequest.place.
 	Point(context.Context, *PointRequest) (*CommitPoint, error)
 	mustEmbedUnimplementedTransactionsServer()
 }

@@ -62,7 +62,7 @@ impl Edit {
     }
 
     pub(super) fn and(mut self, kind: Kind) -> Edit {
-        self.0.then.push(v1::EditOperation { kind: Some(kind) });
+        self.0.then.push(kind.into());
         self
     }
 
@@ -74,11 +74,8 @@ impl Edit {
 
     /// Sets the edit that is applied instead if a condition does not hold.
     pub fn otherwise(mut self, other: Edit) -> Edit {
-        self.0.otherwise = if other.0.conditions.is_empty() {
-            other.0.then
-        } else {
-            vec![v1::EditOperation { kind: Some(Kind::Edit(other.0)) }]
-        };
+        self.0.otherwise =
+            if other.0.conditions.is_empty() { other.0.then } else { vec![Kind::Edit(other.0).into()] };
         self
     }
 

@@ -5690,6 +5690,10 @@ pub struct Operation {
     /// As Kv.KeepTtl. Its result is that of the write inside it.
     #[prost(message, optional, boxed, tag = "10")]
     pub keep_ttl: ::core::option::Option<::prost::alloc::boxed::Box<KeepTtlRequest>>,
+    /// An operation in the collection of a call of Transactions.Execute or Commit.
+    /// A node before release 0.9 refuses the whole call, and applies nothing.
+    #[prost(message, optional, boxed, tag = "11")]
+    pub item: ::core::option::Option<::prost::alloc::boxed::Box<ItemOperation>>,
     /// The operation.
     #[prost(oneof = "operation::Kind", tags = "1, 2, 3, 4, 5, 6")]
     pub kind: ::core::option::Option<operation::Kind>,
@@ -5718,6 +5722,27 @@ pub mod operation {
         #[prost(message, tag = "6")]
         AddDelOnList(super::AddDelOnListRequest),
     }
+}
+/// An operation on a key of a collection. Set either "operation" or "log".
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ItemOperation {
+    /// What to do with the key. Results and errors are those of a plain key, and a
+    /// version is the revision that last modified the key. A TTL is rounded up to
+    /// whole seconds, and gives the key a new lease that ends with its last key.
+    #[prost(message, optional, boxed, tag = "1")]
+    pub operation: ::core::option::Option<::prost::alloc::boxed::Box<Operation>>,
+    /// For a put: the lease to attach the key to; 0 for none.
+    #[prost(int64, tag = "2")]
+    pub lease: i64,
+    /// Entries of ExecuteResponse.item_log, which stand for the earlier operations
+    /// of the transaction. A call may have one such operation, before all others in
+    /// the collection. It has no result, and does not count towards their limit.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub log: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// With "log", in Commit: ignores the writes and the failures in it. The commit
+    /// then tells whether what the transaction has read still holds.
+    #[prost(bool, tag = "4")]
+    pub only_reads: bool,
 }
 /// Writes a key with a TTL, in a batch or transaction.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7548,6 +7573,10 @@ pub mod compare {
 /// One operation of an edit. At most one operation may write a given key.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EditOperation {
+    /// Instead of "kind": a put with a TTL. A node before release 0.9 refuses the
+    /// whole edit.
+    #[prost(message, optional, tag = "6")]
+    pub put_for: ::core::option::Option<PutItemFor>,
     /// The operation.
     #[prost(oneof = "edit_operation::Kind", tags = "1, 2, 3, 4, 5")]
     pub kind: ::core::option::Option<edit_operation::Kind>,
@@ -7573,6 +7602,17 @@ pub mod edit_operation {
         #[prost(message, tag = "5")]
         Update(super::UpdateItem),
     }
+}
+/// Writes a key with a TTL. The node grants a lease that ends with its last key,
+/// unless the put is not applied. The puts of one edit with equal TTLs share it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PutItemFor {
+    /// The write. It must have neither "lease" nor "keeps_lease".
+    #[prost(message, optional, tag = "1")]
+    pub put: ::core::option::Option<PutItem>,
+    /// The key is deleted after this time. It must be above zero.
+    #[prost(uint32, tag = "2")]
+    pub ttl_seconds: u32,
 }
 /// Computes a key's new value as Kv.Patch, Kv.AddOnNumber and Kv.AddDelOnList do.
 /// If that fails, the whole edit changes nothing, and returns their error. The key
@@ -12067,6 +12107,19 @@ pub struct ExecuteRequest {
     /// writes ignores the hint.
     #[prost(bool, tag = "7")]
     pub only_reads: bool,
+    /// The collection of the operations, if they are of the kind "item".
+    #[prost(string, tag = "8")]
+    pub collection: ::prost::alloc::string::String,
+    /// With "collection": the "revision" of the transaction's earlier responses, or
+    /// 0 if there is none.
+    #[prost(uint64, tag = "9")]
+    pub revision: u64,
+    /// A retry waits for its turn at a key for as long as the queue advances. After
+    /// a few seconds the call is ABORTED, with the metadata "place". Retry the
+    /// transaction, and send that number with the calls of Execute and Point in its
+    /// next attempt. It then keeps its place in the queue. Otherwise 0.
+    #[prost(uint64, tag = "10")]
+    pub place: u64,
 }
 /// The state after the step.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -12092,6 +12145,27 @@ pub struct ExecuteResponse {
     /// call of the transaction was sent. 0 below feature level 6.
     #[prost(uint32, tag = "5")]
     pub point_lifetime_milliseconds: u32,
+    /// With "collection": the revision that the transaction reads, or 0 if it has
+    /// not read yet. With "commit", that after the operation.
+    #[prost(uint64, tag = "6")]
+    pub revision: u64,
+    /// With "collection": what the transaction has now read and written, for each
+    /// key of this call's operations.
+    #[prost(message, repeated, tag = "7")]
+    pub item_log: ::prost::alloc::vec::Vec<ItemLogEntry>,
+}
+/// A part of a transaction's log in its collection. A client keeps the latest entry
+/// of each key. A call of Execute needs only the entries of its own keys, so its
+/// size does not grow with the transaction. Commit needs all entries.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ItemLogEntry {
+    /// The key, whose earlier entry this one replaces. An entry without a key
+    /// replaces none, and only Commit needs it.
+    #[prost(string, optional, tag = "1")]
+    pub key: ::core::option::Option<::prost::alloc::string::String>,
+    /// Opaque. Send it in ItemOperation.log.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub entry: ::prost::bytes::Bytes,
 }
 /// Asks for the point of a commit.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -12109,6 +12183,10 @@ pub struct PointRequest {
     /// ends the reservation. Keys that the user may not write are not reserved.
     #[prost(string, repeated, tag = "5")]
     pub reserved_keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// With "reserved_keys": as ExecuteRequest.place. If it is unset, the response
+    /// comes after a few seconds even if the transaction has not had its turn.
+    #[prost(uint64, optional, tag = "6")]
+    pub place: ::core::option::Option<u64>,
     /// What is to decide the commit. One of these is required.
     #[prost(oneof = "point_request::Decider", tags = "1, 2")]
     pub decider: ::core::option::Option<point_request::Decider>,
@@ -12153,10 +12231,13 @@ pub struct CommitRequest {
     /// The log of the transaction's calls of Execute, if it has made any.
     #[prost(bytes = "bytes", tag = "3")]
     pub log: ::prost::bytes::Bytes,
-    /// Further operations on plain keys, as in Execute. At most 1000.
+    /// Further operations, as in Execute: at most 1000 on plain keys, and 1000 of the
+    /// kind "item". Those include the item log, and exclude "reads" and "edit". A
+    /// commit may write at most 1000 keys of the collection.
     #[prost(message, repeated, tag = "4")]
     pub operations: ::prost::alloc::vec::Vec<Operation>,
-    /// The collection of "reads", "edit" and "holding".
+    /// The collection of the operations of the kind "item", and of "reads", "edit"
+    /// and "holding".
     #[prost(string, tag = "5")]
     pub collection: ::prost::alloc::string::String,
     /// The keys of the collection that the transaction has read. If one has changed,
@@ -12225,7 +12306,9 @@ pub struct CommitResponse {
     #[prost(message, optional, tag = "2")]
     pub denial: ::core::option::Option<OperationError>,
     /// One for each operation, as in ExecuteResponse. They are missing if another
-    /// sending has committed, and after any denial but that of a failed operation.
+    /// sending has committed, and after any denial but that of a failed operation on
+    /// plain keys alone. The denial is the error of the operation that has failed,
+    /// or KV-TX-004 if that was in an earlier call.
     #[prost(message, repeated, tag = "3")]
     pub results: ::prost::alloc::vec::Vec<OperationResult>,
     /// The result of the edit, if it has committed or a condition did not hold. It
@@ -12346,6 +12429,12 @@ pub mod transactions_client {
         ///
         /// If a channel's retry policy repeats a commit that writes and has no commit_id,
         /// the node does not run it, and reports an unknown outcome.
+        ///
+        /// A call with "collection" has only operations of the kind "item", and neither
+        /// "log" nor "commit_id". Without "commit", it evaluates them at one revision,
+        /// and returns "item_log" for later calls and for Commit. It is ABORTED if that
+        /// revision is no longer kept. With "commit", it has one operation, and applies
+        /// that at once, as Collections.Edit would.
         pub async fn execute(
             &mut self,
             request: impl tonic::IntoRequest<super::ExecuteRequest>,
@@ -12400,9 +12489,8 @@ pub mod transactions_client {
                 .insert(GrpcMethod::new("kvnode.v1.Transactions", "Commit"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Returns a point for Commit. It writes nothing. FAILED_PRECONDITION with
-        /// KV-BAK-013 below feature level 6, and UNIMPLEMENTED from an older node or
-        /// for the service registry. Commit with Execute or Collections.Edit then.
+        /// Returns a point for Commit. It writes nothing. With "reserved_keys" and
+        /// "place", it may be ABORTED: see ExecuteRequest.place.
         pub async fn point(
             &mut self,
             request: impl tonic::IntoRequest<super::PointRequest>,
@@ -12460,6 +12548,12 @@ pub mod transactions_server {
         ///
         /// If a channel's retry policy repeats a commit that writes and has no commit_id,
         /// the node does not run it, and reports an unknown outcome.
+        ///
+        /// A call with "collection" has only operations of the kind "item", and neither
+        /// "log" nor "commit_id". Without "commit", it evaluates them at one revision,
+        /// and returns "item_log" for later calls and for Commit. It is ABORTED if that
+        /// revision is no longer kept. With "commit", it has one operation, and applies
+        /// that at once, as Collections.Edit would.
         async fn execute(
             &self,
             request: tonic::Request<super::ExecuteRequest>,
@@ -12477,9 +12571,8 @@ pub mod transactions_server {
             &self,
             request: tonic::Request<super::CommitRequest>,
         ) -> std::result::Result<tonic::Response<super::CommitResponse>, tonic::Status>;
-        /// Returns a point for Commit. It writes nothing. FAILED_PRECONDITION with
-        /// KV-BAK-013 below feature level 6, and UNIMPLEMENTED from an older node or
-        /// for the service registry. Commit with Execute or Collections.Edit then.
+        /// Returns a point for Commit. It writes nothing. With "reserved_keys" and
+        /// "place", it may be ABORTED: see ExecuteRequest.place.
         async fn point(
             &self,
             request: tonic::Request<super::PointRequest>,

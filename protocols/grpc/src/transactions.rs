@@ -97,7 +97,15 @@ pub(crate) fn response(done: TxResponse, finishes: Vec<Finisher>) -> Result<Exec
     finishes.into_iter().zip(done.results).for_each(|(finish, reply)| batch.add_reply(finish, reply));
     let log = transaction_log::encode(&done.log).into();
     let point_lifetime_milliseconds = commits::lifetime_ms(done.point_lifetime);
-    Ok(ExecuteResponse { log, results: batch.results, committed, failed_key, point_lifetime_milliseconds })
+    let results = batch.results;
+    Ok(ExecuteResponse {
+        log,
+        results,
+        committed,
+        failed_key,
+        point_lifetime_milliseconds,
+        ..Default::default()
+    })
 }
 
 impl GrpcApi {

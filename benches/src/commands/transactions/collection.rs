@@ -8,7 +8,7 @@ use proto::v1::{self, CommitRequest, EditRequest, edit_operation, edit_result, v
 use tonic::Status;
 
 fn operation(kind: edit_operation::Kind) -> v1::EditOperation {
-    v1::EditOperation { kind: Some(kind) }
+    kind.into()
 }
 
 fn span(key: String) -> Option<v1::Span> {
@@ -78,7 +78,7 @@ impl Teller {
                 decider: decider.clone(),
                 conflicts,
                 reserved_keys: keys.clone(),
-                commit_bytes: 0,
+                ..Default::default()
             };
             commit.point = points::fetch(&self.channel, reserving).await?.point;
         }
