@@ -149,6 +149,7 @@ impl ProposalKey {
             | Command::ExpireRestore { .. }
             | Command::KeepFirstRevision
             | Command::RaiseVersions { .. }
+            | Command::History(_)
             | Command::OverridePlacement { .. } => None,
         }
     }

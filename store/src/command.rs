@@ -11,6 +11,7 @@ mod touches;
 use crate::admin::AdminStep;
 use crate::change::{Change, ChangeRefusal};
 use crate::collection::{CollectionEdit, EditResult, LeaseId, StoreError, TxnResult};
+use crate::history::HistoryStep;
 use crate::key::Key;
 use crate::record::Index;
 use crate::restore::{RestoreId, RestoreStep};
@@ -147,6 +148,8 @@ pub enum Command {
         /// All later versions and revisions are at least this.
         first: Index,
     },
+    /// Changes the rules of the history, or trims it. Needs feature level 7.
+    History(HistoryStep),
 }
 
 /// An operation that runs in a client session.
@@ -421,6 +424,7 @@ impl Command {
                 Command::ExpireLease { collection, .. }
                 | Command::Compact { collection, .. }
                 | Command::ExpireRestore { collection, .. } => collection.as_bytes().len(),
+                Command::History(step) => step.size_bytes(),
                 Command::OverridePlacement { members } => 10 * members.len(),
                 Command::CheckpointKeyAges { ages } => KeyAge::BYTES * ages.len(),
                 Command::CheckpointLeases { collection, leases } => {

@@ -55,7 +55,7 @@ type Written = Result<(), SliceEnd>;
 type Section<T> = fn(&T, &DigestCursor, &mut DigestWriter) -> Written;
 
 /// The position in this list is [`DigestCursor::section`].
-const SECTIONS: [Section<Records>; 14] = [
+const SECTIONS: [Section<Records>; 16] = [
     partition,
     sessions,
     locks,
@@ -70,6 +70,8 @@ const SECTIONS: [Section<Records>; 14] = [
     |records, from, to| collections(records, from, to, Collection::digest_leases),
     |records, from, to| collections(records, from, to, Collection::digest_versions),
     |records, from, to| records.tx_state.as_ref().map_or(Ok(()), |state| commits(&state.once_ids, from, to)),
+    |records, from, to| records.history.digest_rules(from, to),
+    |records, from, to| records.history.digest_events(from, to),
 ];
 
 /// What the items of each section are, as reports name them.
@@ -88,6 +90,8 @@ const KINDS: [&str; SECTIONS.len()] = [
     "lease",
     "collection_key",
     "commit",
+    "history_rule",
+    "history_event",
 ];
 
 impl DigestCursor {

@@ -10,9 +10,11 @@
 //!
 //! Source: `docs/design/history.md`.
 
+mod digest;
 mod event;
 mod queue;
 mod rule;
+pub(crate) mod snapshot;
 
 pub use event::{Cause, Event, Floor, Loss};
 pub use queue::Queue;

@@ -17,6 +17,7 @@ mod admin;
 mod backup;
 mod commit;
 mod forgetting;
+mod history;
 mod locks;
 mod once;
 mod overwrites;
@@ -37,7 +38,7 @@ use crate::collection::Collection;
 use crate::collections::Collections;
 use crate::command::{Action, Command, CommandResult, SessionSeq};
 use crate::garbage::Garbage;
-use crate::history::History;
+use crate::history::{Cause, History};
 use crate::key::Key;
 use crate::packed_map::PackedMap;
 use crate::record::{Index, Record, RecordRef};
@@ -157,6 +158,7 @@ impl Records {
             self.expiring.len(),
             self.commits.len(),
             self.collections.is_empty(),
+            self.history.queues().len(),
             self.change_log.latest(),
         ));
     }
@@ -248,7 +250,7 @@ impl Records {
         self.has_no_open_transactions() && self.commit_ids_len() == 0
     }
 
-    /// Approximate memory use of keys, TTLs, locks, collections, cached results, decisions and commit IDs.
+    /// Approximate memory use of keys, TTLs, locks, collections, events, cached results, decisions and commit IDs.
     #[inline]
     pub fn bytes(&self) -> usize {
         let for_retries =
@@ -256,6 +258,7 @@ impl Records {
         self.records.live_bytes()
             + self.locks_bytes
             + self.collections.bytes()
+            + self.history.bytes()
             + TTL_BYTES * self.expiring.len()
             + for_retries.saturating_sub(IDLE_BYTES)
     }
@@ -424,6 +427,10 @@ impl Records {
                 let version = self.raise_version(index, FIRST_VERSION_MAX.min(*first));
                 CommandResult::Done { version, value: None }
             }
+            Command::History(step) => {
+                self.history.apply(self.applied, step, &mut self.garbage);
+                CommandResult::Done { version: index, value: None }
+            }
             Command::OverridePlacement { members } => {
                 self.placement_override.clone_from(members);
                 CommandResult::Done { version: index, value: None }
@@ -468,14 +475,14 @@ impl Records {
                 }
                 let limit = usize::try_from(*value_bytes_max).unwrap_or(usize::MAX);
                 if let Some(value) = change.blind_write(limit) {
-                    self.write(index, key, Some(value.clone()));
+                    self.with_event(key, Cause::Write, |r| r.write(index, key, Some(value.clone())));
                     return CommandResult::Done { version: index, value: None };
                 }
                 let record = self.record(key).map_or_else(Record::default, RecordRef::to_record);
                 match change.apply(&record, limit) {
                     ChangeOutcome::Write(new) => {
                         let value = new.as_ref().filter(|_| change.returns_value()).cloned();
-                        self.write_changed(index, key, new, change);
+                        self.with_event(key, Cause::of(change), |r| r.write_changed(index, key, new, change));
                         CommandResult::Done { version: index, value }
                     }
                     ChangeOutcome::Unchanged => {

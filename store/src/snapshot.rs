@@ -17,6 +17,7 @@ mod tests;
 pub use incoming::IncomingSnapshot;
 
 use crate::collection::{Collection, IMMEDIATE_KEYS_MAX, KeyHistoryChunk, Lease, LeaseId};
+use crate::history::snapshot::SentEvents;
 use crate::key::Key;
 use crate::record::{Index, Record, RecordRef};
 use crate::records::Records;
@@ -104,6 +105,7 @@ impl Records {
             metadata_bytes_max,
             parts: PartSender::default(),
             leases: None,
+            events: SentEvents::default(),
         });
     }
 
@@ -169,7 +171,7 @@ impl Records {
         });
         let mut sizes =
             plain.map(|(key, record)| record_wire_bytes(key, record.value)).chain(changed).chain(histories);
-        let bytes = sizes.by_ref().take(keys_max).sum();
+        let bytes = sizes.by_ref().take(keys_max).sum::<usize>() + self.history.unsent_bytes(&out.events);
         sizes.next().is_none().then_some(bytes)
     }
 
@@ -185,7 +187,12 @@ impl Records {
             out.leases.get_or_insert_default();
         }
         let mut changes = Vec::new();
-        if out.leases.as_mut().is_some_and(|progress| !self.add_leases(progress, &mut changes, budget)) {
+        let has_all_events = self.history.send_events(&mut out.events, &mut budget.0, |queue, run| {
+            changes.push((ItemName::Events(queue), Some(Item::Events(Box::new(run)))));
+        });
+        if !has_all_events
+            || out.leases.as_mut().is_some_and(|progress| !self.add_leases(progress, &mut changes, budget))
+        {
             return Form::Part(Part { changes, is_last: false });
         }
         let mut form = self.next_metadata(out, budget.0);
@@ -327,6 +334,7 @@ impl Records {
             key_ages: self.key_ages.clone(),
             tx_state: self.tx_state.clone(),
             spent_names: self.sessions.spent_names.clone(),
+            history: self.history.outline(),
         }
     }
 }

@@ -10,6 +10,7 @@
 
 use crate::collection::{CollectionMetadata, LeaseId};
 use crate::command::CommandResult;
+use crate::history::snapshot::{EventRun, Outline};
 use crate::key::Key;
 use crate::record::Index;
 use crate::restore::Versioning;
@@ -71,6 +72,8 @@ pub(crate) struct Whole {
     pub(crate) tx_state: Option<Box<TxState>>,
     #[serde(skip)]
     pub(crate) spent_names: Option<Box<SpentNames>>,
+    #[serde(skip)]
+    pub(crate) history: Option<Box<Outline>>,
 }
 
 /// Changes to the receiver's table.
@@ -104,6 +107,9 @@ pub(crate) enum ItemName {
     ExpiredKey(Key),
     SpentNames,
     OnceCommit(CommitId),
+    History,
+    /// Events of the queue with this ID. They are in no table.
+    Events(u64),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -125,6 +131,8 @@ pub(crate) enum Item {
     ExpiredKey,
     SpentNames(Box<SpentNames>),
     LeaseForKeys { granted: Index, ttl_s: u64, remaining_ms: Option<u64> },
+    History(Box<Outline>),
+    Events(Box<EventRun>),
 }
 
 impl Item {
@@ -163,6 +171,8 @@ pub(crate) fn change_bytes((name, item): &ItemChange) -> usize {
         | ItemName::OnceCommit(_)
         | ItemName::Transactions
         | ItemName::SpentNames
+        | ItemName::History
+        | ItemName::Events(_)
         | ItemName::Holder(_)
         | ItemName::KeyAge(_) => 0,
     };
@@ -172,6 +182,8 @@ pub(crate) fn change_bytes((name, item): &ItemChange) -> usize {
         Item::Lock(lock) => lock.intent.size_bytes(),
         Item::Decision(decision) => decision_bytes(decision),
         Item::SpentNames(spent) => spent.size_bytes(),
+        Item::History(outline) => outline.size_bytes(),
+        Item::Events(run) => run.size_bytes(),
         Item::Session { .. }
         | Item::Commit { .. }
         | Item::Ttl { .. }
@@ -206,6 +218,7 @@ impl Whole {
         !self.key_ages.is_empty()
             || self.tx_state.is_some()
             || self.spent_names.is_some()
+            || self.history.is_some()
             || self.collections.iter().any(|c| {
                 !c.remaining_ms.is_empty() || !c.ending_with_keys.is_empty() || c.quota_bytes.is_some()
             })
@@ -228,6 +241,7 @@ impl Whole {
             all.extend(results.into_iter().map(|(seq, r)| (ItemName::Result(index, seq), Item::Result(r))));
         }
         all.extend(self.spent_names.map(|spent| (ItemName::SpentNames, Item::SpentNames(spent))));
+        all.extend(self.history.map(|outline| (ItemName::History, Item::History(outline))));
         all.extend(self.locks.into_iter().map(|(key, lock)| (ItemName::Lock(key), Item::Lock(lock))));
         for ((session, seq), decision) in self.decisions {
             all.push((ItemName::Decision(session, seq), Item::Decision(decision)));
@@ -299,6 +313,7 @@ impl Whole {
                     whole.sessions.get_mut(i)?.1.results.push((seq, result));
                 }
                 (ItemName::SpentNames, Item::SpentNames(spent)) => whole.spent_names = Some(spent),
+                (ItemName::History, Item::History(outline)) => whole.history = Some(outline),
                 (ItemName::Lock(key), Item::Lock(lock)) => whole.locks.push((key, lock)),
                 (ItemName::Decision(session, seq), Item::Decision(d)) => {
                     whole.decisions.push(((session, seq), d))

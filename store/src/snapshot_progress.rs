@@ -2,6 +2,7 @@
 
 use crate::collection::{Collection, IMMEDIATE_KEYS_MAX, LeaseId};
 use crate::garbage::Garbage;
+use crate::history::snapshot::SentEvents;
 use crate::key::Key;
 use crate::record::Index;
 use crate::snapshot_metadata::PartSender;
@@ -25,6 +26,7 @@ pub(crate) struct OutgoingSnapshot {
     pub(crate) parts: PartSender,
     /// Set if there are so many leases that they are sent like keys, instead of with the other metadata.
     pub(crate) leases: Option<LeaseProgress>,
+    pub(crate) events: SentEvents,
 }
 
 /// How far the leases of a snapshot have been sent.

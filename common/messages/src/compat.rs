@@ -158,6 +158,8 @@ pub enum Capability {
     BackupExpiry,
     /// A collection marks the revisions whose commits also wrote plain keys.
     JointRevisions,
+    /// Rules give plain keys and the names of collections a replicated history.
+    History,
 }
 
 /// What a capability depends on.
@@ -228,6 +230,7 @@ impl Capability {
             | Self::ScalarisCommitPoints
             | Self::PeerTokens
             | Self::PlainPrefixes
+            | Self::History
             | Self::JointRevisions => Need::Level(Level::L7),
         }
     }

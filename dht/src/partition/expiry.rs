@@ -194,6 +194,7 @@ impl Partition {
             | Command::ExpireRestore { .. }
             | Command::KeepFirstRevision
             | Command::RaiseVersions { .. }
+            | Command::History(_)
             | Command::Expire { .. } => Vec::new(),
         }
     }
@@ -230,6 +231,7 @@ impl Partition {
             | Command::ExpireRestore { .. }
             | Command::KeepFirstRevision
             | Command::RaiseVersions { .. }
+            | Command::History(_)
             | Command::Expire { .. } => {}
         }
     }

@@ -20,6 +20,7 @@ use crate::backup::BackupEntry;
 use crate::collection::Collection;
 use crate::collections::staged_name;
 use crate::command::CommandResult;
+use crate::history::Cause;
 use crate::key::Key;
 use crate::record::Index;
 use crate::restore::RESTORED_VERSION_MAX;
@@ -32,8 +33,12 @@ impl Records {
                 self.log_replacement(name);
             }
             AdminStep::Delete => {
+                let is_event = self.collections.get(name).has_anything_to_lose();
                 if !self.replace_collection(name, None) {
                     return CommandResult::Aborted;
+                }
+                if is_event {
+                    self.record_collection(name, version, Cause::CollectionDeleted);
                 }
                 self.collections.record_drop(version);
             }
@@ -100,6 +105,7 @@ impl Records {
         } else {
             self.replace_collection(name, Some(restored));
         }
+        self.record_collection(name, revision, Cause::CollectionRestored);
         CommandResult::Done { version: revision, value: None }
     }
 

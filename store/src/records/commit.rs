@@ -10,6 +10,7 @@ mod tests;
 use super::Records;
 use crate::change::{Change, ChangeOutcome, TtlEffect};
 use crate::command::{Action, CommandResult};
+use crate::history::Cause;
 use crate::key::Key;
 use crate::record::{Index, Record, RecordRef};
 use crate::recovery::recovery_id;
@@ -134,7 +135,7 @@ impl Records {
             }
         }
         for (k, intent) in accesses.keys.iter().zip(intents) {
-            self.install(index, index, &k.key, intent);
+            self.install(index, index, &k.key, intent, Cause::Transaction(tx));
         }
     }
 

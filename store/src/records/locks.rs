@@ -8,6 +8,7 @@
 use super::Records;
 use super::commit::PerKey;
 use crate::command::{Action, CommandResult};
+use crate::history::Cause;
 use crate::key::Key;
 use crate::record::Index;
 use crate::transaction::access::LockMode;
@@ -103,7 +104,7 @@ impl Records {
     /// Deletes a key whose TTL has expired. A locked key stays, because a transaction has validated it.
     pub(super) fn expire(&mut self, index: Index, key: &Key) {
         if !self.is_locked(key) {
-            self.write(index, key, None);
+            self.with_event(key, Cause::Expiry, |records| records.write(index, key, None));
         } else if let Some(tx_state) = &mut self.tx_state {
             tx_state.expired.insert(key.clone());
         }
@@ -115,8 +116,10 @@ impl Records {
         for (key, lock) in exclusive {
             self.release_bytes(exclusive_bytes(&key, &lock));
             let intent = if commits { self.unless_expired(&key, lock.intent) } else { Intent::Keep };
+            let is_expiry = intent == Intent::Delete && self.has_expired(&key);
             self.on_unlocked(index, &key, intent == Intent::Keep);
-            self.install(index, lock.version, &key, &intent);
+            let cause = if is_expiry { Cause::Expiry } else { Cause::Transaction(Some(*tx)) };
+            self.install(index, lock.version, &key, &intent, cause);
         }
         let holder = self.tx_state.as_mut().and_then(|tx_state| tx_state.holders.remove(tx));
         for key in holder.into_iter().flat_map(|holder| holder.shared) {
@@ -131,17 +134,30 @@ impl Records {
 
     /// A write that keeps a TTL is a deletion if that TTL has run out under the lock.
     pub(super) fn unless_expired(&self, key: &Key, intent: Intent) -> Intent {
-        let has_expired = || self.tx_state.as_ref().is_some_and(|tx_state| tx_state.expired.contains(key));
-        if matches!(intent, Intent::PutKeepingTtl(_)) && has_expired() { Intent::Delete } else { intent }
+        if matches!(intent, Intent::PutKeepingTtl(_)) && self.has_expired(key) {
+            Intent::Delete
+        } else {
+            intent
+        }
+    }
+
+    fn has_expired(&self, key: &Key) -> bool {
+        self.tx_state.as_ref().is_some_and(|tx_state| tx_state.expired.contains(key))
     }
 
     fn on_unlocked(&mut self, index: Index, key: &Key, is_unchanged: bool) {
         if self.tx_state.as_mut().is_some_and(|tx_state| tx_state.expired.remove(key)) && is_unchanged {
-            self.write(index, key, None);
+            self.with_event(key, Cause::Expiry, |records| records.write(index, key, None));
         }
     }
 
-    pub(super) fn install(&mut self, index: Index, version: Index, key: &Key, intent: &Intent) {
+    pub(super) fn install(&mut self, index: Index, version: Index, key: &Key, intent: &Intent, cause: Cause) {
+        if *intent != Intent::Keep {
+            self.with_event(key, cause, |records| records.write_intent(index, version, key, intent));
+        }
+    }
+
+    fn write_intent(&mut self, index: Index, version: Index, key: &Key, intent: &Intent) {
         match intent {
             Intent::Keep => {}
             Intent::Delete => self.write(index, key, None),

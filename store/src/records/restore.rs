@@ -17,6 +17,7 @@ use crate::backup::BackupEntry;
 use crate::change_log::ChangeLog;
 use crate::collection::LeaseId;
 use crate::command::CommandResult;
+use crate::history::Cause;
 use crate::key::Key;
 use crate::record::Index;
 use crate::restore::{FIRST_VERSION_MAX, RESTORED_VERSION_MAX, RestoreId, RestoreState, RestoreStep};
@@ -80,6 +81,7 @@ impl Records {
     pub(crate) fn raise_revision(&mut self, version: Index, name: &Key, above: Index) -> CommandResult {
         let version = self.raise_version(version, above.saturating_add(1).min(FIRST_VERSION_MAX));
         self.change_collection(name, |c, _| c.restart_at(version));
+        self.record_collection(name, version, Cause::CollectionRestored);
         self.log_replacement(name);
         CommandResult::Done { version, value: None }
     }
@@ -113,6 +115,10 @@ impl Records {
             | RestoreStep::Cancel => {
                 return CommandResult::Aborted;
             }
+        }
+        // A `Finish` that is repeated late must not discard the events of the open partition.
+        if is_own || self.is_restoring() {
+            self.history.restart(self.applied, &mut self.garbage);
         }
         // Watchers list the keys again.
         self.change_log = ChangeLog::starting_at(self.applied);

@@ -10,6 +10,7 @@ use crate::change_log::ChangeLog;
 use crate::collection::{Collection, Lease, LeaseId, Observer, VersionRef};
 use crate::collections::{Collections, is_of_clients};
 use crate::garbage::Garbage;
+use crate::history::Cause;
 use crate::key::Key;
 use crate::record::Index;
 use crate::snapshot_progress::{OutgoingSnapshot, SnapshotCursor};
@@ -95,8 +96,21 @@ impl Records {
         name: &Key,
         change: impl FnOnce(&mut Collection, &mut dyn Observer) -> T,
     ) -> T {
+        let version = self.version_at(self.applied);
         let (collections, mut dependents) = self.with_dependents(name);
-        let (done, dropped) = collections.change(name, &mut dependents, change);
+        let ((done, has_events), dropped) =
+            collections.change(name, &mut dependents, |collection, observer| {
+                let before = collection.revision();
+                let done = change(collection, observer);
+                // A collection that is raised to this revision is compacted there, and has no events.
+                (
+                    done,
+                    before < version && collection.revision() == version && collection.compacted() < version,
+                )
+            });
+        if has_events {
+            self.record_collection(name, version, Cause::CollectionChanged);
+        }
         if let Some(dropped) = dropped {
             self.on_dropped(name, dropped);
         }
@@ -144,6 +158,7 @@ impl Records {
         garbage.append(self.garbage);
         garbage.add(self.expiring.into_iter());
         self.records.discard(garbage);
+        self.history.discard(garbage);
         self.collections.all.into_values().for_each(|collection| collection.discard(garbage));
         self.pins.into_iter().for_each(|pin| pin.discard(garbage));
         self.outgoing.into_iter().for_each(|snapshot| snapshot.discard(garbage));

@@ -5,6 +5,7 @@
 
 use super::Records;
 use crate::command::{CommandResult, SessionSeq};
+use crate::history::Cause;
 use crate::key::Key;
 use crate::record::Index;
 use crate::transaction::{CommitId, Decision, Intent, Lock, ObservedState, TxId};
@@ -30,7 +31,7 @@ impl Records {
             return conflict;
         }
         for (key, _, intent) in keys {
-            self.install(index, index, key, intent);
+            self.install(index, index, key, intent, Cause::Transaction(None));
         }
         if let Some(op) = op {
             self.commits.record(index, op, true);

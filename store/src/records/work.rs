@@ -46,6 +46,7 @@ impl Records {
             | Command::OverridePlacement { .. }
             | Command::KeepFirstRevision
             | Command::RaiseVersions { .. }
+            | Command::History(_)
             | Command::CheckpointKeyAges { .. }
             | Command::CheckpointLeases { .. } => 0,
         };

@@ -3,6 +3,7 @@
 use super::SnapshotChunk;
 use crate::collection::{IncomingCollection, KeyHistoryChunk, Lease};
 use crate::garbage::Garbage;
+use crate::history::snapshot::IncomingHistory;
 use crate::key::Key;
 use crate::records::Records;
 use crate::sessions::ClientSessions;
@@ -14,7 +15,8 @@ use std::collections::BTreeMap;
 pub struct IncomingSnapshot {
     records: Records,
     collections: BTreeMap<Key, IncomingCollection>,
-    /// The parts of the metadata so far, without the leases.
+    history: IncomingHistory,
+    /// The parts of the metadata so far, without the leases and the events.
     table: Table,
     next: u32,
 }
@@ -49,7 +51,14 @@ impl IncomingSnapshot {
         };
         let mut records = core::mem::take(&mut self.records);
         match metadata {
-            Some(metadata) => records.install_metadata(metadata, core::mem::take(&mut self.collections)),
+            Some(mut metadata) => {
+                match core::mem::take(&mut self.history).finish(metadata.history.take(), &mut records.garbage)
+                {
+                    Some(history) => records.history = history,
+                    None => records.violate("the events of a snapshot do not fit their rules"),
+                }
+                records.install_metadata(metadata, core::mem::take(&mut self.collections));
+            }
             None => records.violate("the parts of a snapshot's metadata do not fit together"),
         }
         records.recount_bytes();
@@ -75,6 +84,7 @@ impl IncomingSnapshot {
             (ItemName::Lease(name, id), None) => {
                 self.collections.entry(name).or_default().install_lease(id, None)
             }
+            (ItemName::Events(queue), Some(Item::Events(run))) => self.history.install(queue, *run),
             (name, Some(item)) => _ = self.table.insert(name, item),
             (name, None) => _ = self.table.remove(&name),
         }
@@ -83,6 +93,7 @@ impl IncomingSnapshot {
     /// Gives up what has arrived, to be freed in slices.
     pub fn discard(self, garbage: &mut Garbage) {
         self.records.discard(garbage);
+        self.history.discard(garbage);
         self.collections.into_values().for_each(|collection| collection.discard(garbage));
     }
 }

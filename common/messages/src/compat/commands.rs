@@ -28,6 +28,7 @@ impl LevelMin for Command {
         match self {
             Self::Execute { action, .. } => action.level_min(),
             Self::RaiseVersions { .. } => Capability::ClockVersions.level(),
+            Self::History(_) => Capability::History.level(),
             _ => Level::OLDEST,
         }
     }

@@ -1,0 +1,79 @@
+//! The items of a history that replicas compare. A partition without rules has none.
+//!
+//! The names of items must ascend, and events are not ordered by key. So numbers name the items, and a key is hashed into their fields.
+
+use super::{Cause, History, Loss, Scope};
+use crate::digest_writer::{DigestCursor, DigestWriter, SliceEnd};
+use crate::key::Key;
+
+fn key_field(key: &Key) -> u64 {
+    crc32fast::hash(key.as_bytes()).into()
+}
+
+fn cause_fields(cause: Cause) -> [u64; 4] {
+    match cause {
+        Cause::Write => [0; 4],
+        Cause::TtlChange => [1, 0, 0, 0],
+        Cause::Expiry => [2, 0, 0, 0],
+        Cause::Transaction(None) => [3, 0, 0, 0],
+        Cause::Transaction(Some(tx)) => [4, tx.partition.0.into(), tx.session, tx.seq],
+        Cause::CollectionChanged => [5, 0, 0, 0],
+        Cause::CollectionDeleted => [6, 0, 0, 0],
+        Cause::CollectionRestored => [7, 0, 0, 0],
+    }
+}
+
+fn loss_field(loss: Loss) -> u64 {
+    match loss {
+        Loss::RuleStart => 0,
+        Loss::Age => 1,
+        Loss::Bytes => 2,
+        Loss::Memory => 3,
+        Loss::Restore => 4,
+    }
+}
+
+impl History {
+    /// Writes the revision of the rules, and then each rule with the bounds of its queue.
+    pub(crate) fn digest_rules(&self, from: &DigestCursor, to: &mut DigestWriter) -> Result<(), SliceEnd> {
+        if self.revision > 0 && from.id[0] == 0 {
+            to.item(b"", [0; 3], &[self.revision, self.started], b"")?;
+        }
+        for (place, queue) in (1..).zip(&self.queues).filter(|(place, _)| *place >= from.id[0]) {
+            let (rule, floor) = (&queue.rule, queue.floor);
+            let of_rule =
+                [u64::from(rule.scope == Scope::Keys), rule.created, rule.retention_ms, rule.bytes_max];
+            let of_queue = [floor.index, loss_field(floor.loss), queue.id, queue.events.first()];
+            to.item(
+                b"",
+                [place, 0, 0],
+                &[&of_rule[..], &of_queue, &[key_field(&rule.prefix)]].concat(),
+                b"",
+            )?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn digest_events(&self, from: &DigestCursor, to: &mut DigestWriter) -> Result<(), SliceEnd> {
+        for (place, queue) in (1..).zip(&self.queues).filter(|(place, _)| *place >= from.id[0]) {
+            let first = queue.events.first().max(if place == from.id[0] { from.id[1] } else { 0 });
+            for (number, event) in (first..queue.events.end()).zip(queue.events.iter_from(first)) {
+                let [cause, partition, session, seq] = cause_fields(event.cause);
+                let ttl_ms = event.ttl_ms.unwrap_or(u64::MAX);
+                let fields = [
+                    event.version,
+                    event.index,
+                    key_field(&event.key),
+                    ttl_ms,
+                    cause,
+                    partition,
+                    session,
+                    seq,
+                ];
+                let value = event.value.as_ref().map_or(&[][..], |value| value.as_bytes());
+                to.item(b"", [place, number, 0], &fields, value)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,95 @@
+//! Records the events of a partition's history while entries are applied.
+//!
+//! Invariants:
+//! 1. Every change that a client or a timer makes to a plain key passes through [`Records::with_event`].
+//! 2. A restore of the partition records nothing, and restarts every queue.
+//! 3. An event depends only on the state that all replicas share. So that of a collection has no keys, because replicas store
+//!    the tombstones of a large deletion at different times.
+
+#[cfg(test)]
+mod tests;
+
+use super::Records;
+use crate::change::Change;
+use crate::collection::Collection;
+use crate::collections::is_of_clients;
+use crate::command::Action;
+use crate::history::{Cause, Event, Scope};
+use crate::key::Key;
+use crate::record::Index;
+
+impl Cause {
+    pub(super) fn of(change: &Change) -> Cause {
+        if matches!(change, Change::SetTtl { .. }) { Cause::TtlChange } else { Cause::Write }
+    }
+}
+
+impl Collection {
+    /// Whether its deletion is an event. Replicas drop an emptied collection at different times, so its mere existence cannot decide that.
+    pub(super) fn has_anything_to_lose(&self) -> bool {
+        !self.is_empty()
+            || self.lease_count() > 0
+            || self.quota_bytes().is_some()
+            || self.revision() > self.compacted()
+    }
+}
+
+impl Records {
+    /// The part of [`Records::bytes`] that compactions and trims can free.
+    #[inline]
+    pub fn history_bytes(&self) -> usize {
+        self.collections.history_bytes() + self.history.bytes()
+    }
+
+    /// About how much the events of an action exceed its own size: a small change of a large value records the whole value.
+    #[inline]
+    pub fn recorded_bytes(&self, action: &Action) -> usize {
+        if self.history.queues().is_empty() {
+            return 0;
+        }
+        let Action::Change { key, change, .. } = action else { return 0 };
+        if change.blind_write(usize::MAX).is_some() || self.history.place(Scope::Keys, key).is_none() {
+            return 0;
+        }
+        self.record(key).and_then(|record| record.value).map_or(0, |value| value.as_bytes().len())
+    }
+
+    /// Runs `write`, which writes or deletes this key and sets its TTL, and records the result if the key has a history.
+    #[inline]
+    pub(super) fn with_event(&mut self, key: &Key, cause: Cause, write: impl FnOnce(&mut Records)) {
+        let place =
+            if self.history.queues().is_empty() { None } else { self.history.place(Scope::Keys, key) };
+        let existed = place.is_some() && self.record(key).is_some();
+        write(self);
+        if let Some(place) = place {
+            self.record_key(place, key, cause, existed);
+        }
+    }
+
+    fn record_key(&mut self, place: usize, key: &Key, cause: Cause, existed: bool) {
+        let record = self.record(key);
+        if record.is_none() && !existed || self.is_restoring() {
+            return;
+        }
+        let event = Event {
+            index: self.applied,
+            key: key.clone(),
+            version: record.map_or(self.version_at(self.applied), |record| record.version),
+            value: record.and_then(|record| record.to_value()),
+            ttl_ms: self.full_ttl_ms(key),
+            cause,
+        };
+        self.history.record(place, event, &mut self.garbage);
+    }
+
+    /// Records that the current entry has given a collection this revision.
+    #[inline]
+    pub(super) fn record_collection(&mut self, name: &Key, revision: Index, cause: Cause) {
+        let Some(place) = self.history.place(Scope::Collections, name) else { return };
+        if is_of_clients(name) && !self.is_restoring() {
+            let (index, key) = (self.applied, name.clone());
+            let event = Event { index, key, version: revision, value: None, ttl_ms: None, cause };
+            self.history.record(place, event, &mut self.garbage);
+        }
+    }
+}
