@@ -31,6 +31,7 @@ mod etcd_suites;
 mod expansion;
 mod far_hosts;
 mod file_systems;
+mod following;
 mod gate;
 mod helm;
 mod kube_apiserver;
@@ -236,6 +237,7 @@ const CASES: &[Case] = &[
     case("placement::large_collections_fill_unequal_nodes", placement::large_collections, Need::Nothing),
     case("scaling::a_memory_only_ring_goes_from_3_to_20_to_3", scaling::memory_only, Need::Faults),
     case("scaling::a_durable_ring_goes_from_3_to_20_to_3", scaling::durable, Need::Faults),
+    case("following::the_example_keeps_its_index_exact", following::index_stays_exact, Need::Previous),
     case("scheduler::the_example_records_each_result_once_through_faults", scheduler::faults, Need::Go),
     case("memory::values_that_do_not_fit_are_refused_in_time", memory::small_containers, Need::Nothing),
     case("memory::it_returns_to_the_system_after_a_mass_deletion", memory::mass_deletion, Need::Nothing),

@@ -11,7 +11,8 @@ from ._blocking.keys import KeySpace, Matches
 from ._blocking.locks import Lease, Lock
 from ._blocking.snapshot import Snapshot
 from ._blocking.transactions import CollectionTransaction, PlainTransaction, Transaction
-from ._blocking.watches import Mirror, Watch
+from ._blocking.watches import ChangeWatch, Mirror, Watch
+from ._changes import Change, Changes
 from ._collection import Undo, UndoChange
 from ._feed import Event
 from ._keys import Index, Stale
@@ -37,6 +38,9 @@ __version__ = "0.9.0"
 
 __all__ = [
     "AccessDeniedError",
+    "Change",
+    "ChangeWatch",
+    "Changes",
     "Client",
     "Collection",
     "CollectionTransaction",

@@ -1,10 +1,11 @@
 """The client, and its plain keys."""
 
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
 from . import _prefix, _retry
+from ._changes import ChangeFeed, share_of, start_of
 from ._collection import Collection
 from ._feed import Feed, PlainFeed
 from ._holding import Guards
@@ -17,7 +18,8 @@ from ._pages import Pages
 from ._plain_transaction import PlainTransaction
 from ._snapshot import Snapshot
 from ._transport import Effect, Transport
-from ._wire import Message, Value, check_keep_ttl, check_ttl
+from ._watch import ChangeWatch
+from ._wire import Message, Value, check_keep_ttl, check_ttl, selection
 from .errors import NotFoundError
 
 T = TypeVar("T")
@@ -121,6 +123,22 @@ class Client(KeySpace):
 
     def _feed(self, prefix: str, selected: Message, with_values: bool, position: str | None) -> Feed:
         return PlainFeed(self._transport, {"prefix": prefix, **selected}, with_values, position)
+
+    def watch_changes(
+        self,
+        prefix: str = "",
+        where: str | None = None,
+        params: Mapping[str, object] | None = None,
+        *,
+        collections: bool = False,
+        with_values: bool = False,
+        position: str | Sequence[str] | None = None,
+        share: tuple[int, int] | None = None,
+    ) -> Opening[ChangeWatch]:
+        """Like `kvnode.Client.watch_changes`."""
+        request = {"prefix": prefix, "collections": collections, **selection(where, params), **share_of(share)}
+        feed = ChangeFeed(self._transport, request, start_of(with_values, position))
+        return Opening("watch_changes", ChangeWatch._open(feed))
 
     async def transaction(
         self, body: Callable[[PlainTransaction], Awaitable[T]], *, timeout: float = 30, holding: Guards = None

@@ -47,7 +47,8 @@ def event_of(item: Message, version_field: str) -> Event:
 class Batch:
     """Some events, or news about the connection."""
 
-    events: Sequence[Event] = ()
+    # Each is an `Event`, or in a watch of every change, the `Changes` of one response.
+    events: Sequence[Any] = ()
     # From where a new feed continues after these events. The first one ends the listing.
     position: str | None = None
     is_current: bool = False
@@ -65,6 +66,8 @@ class Feed(abc.ABC):
         self.closed = Flag(transport.runtime)
         self.warnings: list[str] = []
         self._stream: Stream | None = None
+        # When the stream's node last had a quorum for all partitions.
+        self._reached_at = 0.0
 
     @abc.abstractmethod
     async def _open(self) -> Stream:
@@ -81,7 +84,7 @@ class Feed(abc.ABC):
             stream, began = None, time.monotonic()
             try:
                 self._stream = stream = await self._open()
-                self.warnings = stream.first.get("warnings", [])
+                self.warnings, self._reached_at = stream.first.get("warnings", []), time.monotonic()
                 if not self.closed.is_set():
                     await self._read(stream, deliver)
                 return
@@ -102,6 +105,14 @@ class Feed(abc.ABC):
             await deliver(Batch(failure=failure))
             pause_s = PAUSE_MIN_S if time.monotonic() - began > PAUSE_MAX_S else min(2 * pause_s, PAUSE_MAX_S)
             await self.closed.wait(jittered(pause_s))
+
+    def _check_reach(self, stream: Stream, unreachable: int) -> None:
+        """Leaves a node that has been unable to reach some partitions for too long."""
+        if not unreachable:
+            self._reached_at = time.monotonic()
+        elif time.monotonic() - self._reached_at > UNREACHABLE_MAX_S:
+            cause = f"{stream.node.target} cannot reach {unreachable} partitions"
+            raise UnavailableError(NO_QUORUM, "the watch has no quorum", cause, UNAVAILABLE_FIX)
 
     def close(self) -> None:
         self.closed.set()
@@ -127,7 +138,7 @@ class PlainFeed(Feed):
 
     async def _read(self, stream: Stream, deliver: Deliver) -> None:
         unconfirmed = set(self._listed)
-        message, reached_at = stream.first, time.monotonic()
+        message = stream.first
         while not self.closed.is_set():
             events = [event_of(event, "version") for event in message["events"]]
             if self._position is None:
@@ -138,12 +149,8 @@ class PlainFeed(Feed):
                     self._listed.clear()
             self._position = message["position"] or self._position
             unreachable = message["partitions_unreachable"]
-            if not unreachable:
-                reached_at = time.monotonic()
             await deliver(Batch(events, self._position, is_current=not unreachable and not message["is_listing"]))
-            if unreachable and time.monotonic() - reached_at > UNREACHABLE_MAX_S:
-                cause = f"{stream.node.target} cannot reach {unreachable} partitions"
-                raise UnavailableError(NO_QUORUM, "the watch has no quorum", cause, UNAVAILABLE_FIX)
+            self._check_reach(stream, unreachable)
             message = await stream.read()
 
 

@@ -4,10 +4,15 @@ import time
 import weakref
 from collections import deque
 from collections.abc import AsyncIterator, Callable
+from typing import Any, TypeVar
 
 from ._advice import warn
+from ._changes import Changes
 from ._feed import Batch, Event, Feed
 from ._single_use import Owner, SingleUse
+
+T = TypeVar("T")
+W = TypeVar("W", bound="_Iterator[Any]")
 
 # Beyond these, events wait at the node.
 BATCHES_AHEAD_MAX = 2
@@ -75,8 +80,8 @@ class _Reader:
                 self._changed.notify_all()
 
 
-class Watch(AsyncIterator[Event]):
-    """The asynchronous form of `kvnode.Watch`."""
+class _Iterator(AsyncIterator[T]):
+    """Returns the events of a feed."""
 
     def __init__(self, feed: Feed) -> None:
         self._reader = _Reader(feed)
@@ -86,9 +91,9 @@ class Watch(AsyncIterator[Event]):
         self._position: str | None = None
         self._start(Batch())
 
-    @staticmethod
-    async def _open(feed: Feed) -> "Watch":
-        watch = Watch(feed)
+    @classmethod
+    async def _open(cls: type[W], feed: Feed) -> W:  # noqa: PYI019 - typing.Self needs Python 3.11
+        watch = cls(feed)
         try:
             watch._reader.start()
             watch._start(await watch._reader.take(None) or Batch())
@@ -99,7 +104,8 @@ class Watch(AsyncIterator[Event]):
         return watch
 
     def _start(self, batch: Batch) -> None:
-        self._events, self._position_after = deque(batch.events), batch.position
+        self._events: deque[T] = deque(batch.events)
+        self._position_after = batch.position
         self._advance()
 
     def _advance(self) -> None:
@@ -107,16 +113,11 @@ class Watch(AsyncIterator[Event]):
             self._position = self._position_after or self._position
 
     @property
-    def position(self) -> str | None:
-        """Like `kvnode.Watch.position`."""
-        return self._position
-
-    @property
     def is_current(self) -> bool:
         """Whether changes are arriving. It is false during the listing, and once an outage has been noticed."""
         return self._reader.is_current and self._reader.owner.is_this_process
 
-    async def poll(self, timeout: float | None = None) -> Event | None:
+    async def poll(self, timeout: float | None = None) -> T | None:
         """Returns the next event, or None after `timeout` seconds or if the watch is closed."""
         self._reader.owner.check()
         deadline = None if timeout is None else time.monotonic() + timeout
@@ -131,7 +132,7 @@ class Watch(AsyncIterator[Event]):
         self._advance()
         return event
 
-    async def __anext__(self) -> Event:
+    async def __anext__(self) -> T:
         event = await self.poll()
         if event is None:
             raise StopAsyncIteration
@@ -141,9 +142,22 @@ class Watch(AsyncIterator[Event]):
         """Ends the watch. Any task may call it."""
         self._reader.close()
 
-    async def __aenter__(self) -> "Watch":  # noqa: PYI034 - typing.Self needs Python 3.11
+    async def __aenter__(self: W) -> W:  # noqa: PYI019 - typing.Self needs Python 3.11
         self._use.enter()
         return self
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
+
+
+class Watch(_Iterator[Event]):
+    """The asynchronous form of `kvnode.Watch`."""
+
+    @property
+    def position(self) -> str | None:
+        """Like `kvnode.Watch.position`."""
+        return self._position
+
+
+class ChangeWatch(_Iterator[Changes]):
+    """The asynchronous form of `kvnode.ChangeWatch`."""

@@ -27,9 +27,10 @@ from ._snapshot import Snapshot
 from ._tasks import Tasks
 from ._transaction import Transaction
 from ._transport import Transport
-from ._watch import Watch
+from ._watch import ChangeWatch, Watch
 
 __all__ = [
+    "ChangeWatch",
     "Client",
     "Collection",
     "CollectionTransaction",

@@ -1,6 +1,6 @@
 """The client, and its plain keys."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TypeVar
 
 from .. import _client
@@ -13,6 +13,7 @@ from .locks import Guards, Lock, inner_guards
 from .snapshot import Snapshot
 from .threads import Threads, run, run_opening
 from .transactions import PlainTransaction, call_body
+from .watches import ChangeWatch
 
 T = TypeVar("T")
 
@@ -67,6 +68,35 @@ class Client(KeySpace):
         It lasts for `ttl`, which is at most 600.
         """
         return run_opening(Snapshot, self._inner.snapshot(ttl=ttl))
+
+    def watch_changes(
+        self,
+        prefix: str = "",
+        where: str | None = None,
+        params: Mapping[str, object] | None = None,
+        *,
+        collections: bool = False,
+        with_values: bool = False,
+        position: str | Sequence[str] | None = None,
+        share: tuple[int, int] | None = None,
+    ) -> ChangeWatch:
+        """Returns every change of the plain keys with a prefix exactly once, in batches. It needs `keep_history`.
+
+        The changes of one key are in order, and so are those of one collection. Others have no common order.
+        The watch raises `HistoryGoneError` if the history no longer has its next change. It never skips one.
+
+        Args:
+            where: A write of a value that does not match is reported as a deletion.
+            collections: Whether to follow all collections whose names have the prefix instead, also future ones.
+            with_values: Whether to put the current values first. Without it or a position, the watch starts now.
+            position: The `position` of a batch, after which it continues. To change the number of shares, stop all
+                consumers, and give each new one the list of all their positions.
+            share: (2, 8) follows only the second of eight parts of the keys or collections.
+        """
+        opening = self._inner.watch_changes(
+            prefix, where, params, collections=collections, with_values=with_values, position=position, share=share
+        )
+        return ChangeWatch(run(opening))
 
     def transaction(self, body: Callable[[PlainTransaction], T], *, timeout: float = 30, holding: Guards = None) -> T:
         """Like `KeySpace.transaction`. With `tx.collection(name)`, it also reads and writes one collection.

@@ -1,20 +1,52 @@
 """Watches and mirrors."""
 
 from collections.abc import Callable, Iterator
+from typing import Any, TypeVar
 
 from .. import _mirror, _watch
+from .._changes import Changes
 from .._feed import Event
 from .threads import call_back, run, run_next
 
+T = TypeVar("T")
+W = TypeVar("W", bound="_Iterator[Any]")
 
-class Watch(Iterator[Event]):
+
+class _Iterator(Iterator[T]):
+    def __init__(self, inner: _watch._Iterator[T]) -> None:
+        self._inner = inner
+
+    @property
+    def is_current(self) -> bool:
+        """Whether changes are arriving. It is false during the listing, and once an outage has been noticed."""
+        return self._inner.is_current
+
+    def poll(self, timeout: float | None = None) -> T | None:
+        """Returns the next event or batch, or None after `timeout` seconds or if the watch is closed."""
+        return run(self._inner.poll(timeout))
+
+    def __next__(self) -> T:
+        return run_next(self._inner)
+
+    def close(self) -> None:
+        """Ends the watch. Any thread may call it."""
+        run(self._inner.close())
+
+    def __enter__(self: W) -> W:  # noqa: PYI019 - typing.Self needs Python 3.11
+        run(self._inner.__aenter__())
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class Watch(_Iterator[Event]):
     """An iterator over changes, which resumes at another node and outlasts outages; see `KeySpace.watch`.
 
     It raises `HistoryGoneError` if changes were missed, and ends when it is closed. One thread at a time may read it.
     """
 
-    def __init__(self, inner: _watch.Watch) -> None:
-        self._inner = inner
+    _inner: _watch.Watch
 
     @property
     def position(self) -> str | None:
@@ -24,28 +56,12 @@ class Watch(Iterator[Event]):
         """
         return self._inner.position
 
-    @property
-    def is_current(self) -> bool:
-        """Whether changes are arriving. It is false during the listing, and once an outage has been noticed."""
-        return self._inner.is_current
 
-    def poll(self, timeout: float | None = None) -> Event | None:
-        """Returns the next event, or None after `timeout` seconds or if the watch is closed."""
-        return run(self._inner.poll(timeout))
+class ChangeWatch(_Iterator[Changes]):
+    """An iterator over batches of changes, which resumes at another node and outlasts outages.
 
-    def __next__(self) -> Event:
-        return run_next(self._inner)
-
-    def close(self) -> None:
-        """Ends the watch. Any thread may call it."""
-        run(self._inner.close())
-
-    def __enter__(self) -> "Watch":  # noqa: PYI034 - typing.Self needs Python 3.11
-        run(self._inner.__aenter__())
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
+    It ends when it is closed. One thread at a time may read it. See `Client.watch_changes`.
+    """
 
 
 class Mirror(_mirror.MirrorView):

@@ -1,0 +1,142 @@
+"""The feed of a watch that delivers every change, of plain keys or of many collections.
+
+Invariant: each position covers exactly the events up to its batch, and a new stream starts from the last one. So the
+client neither drops nor repeats an event.
+"""
+
+import base64
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, Literal
+
+from ._attempt import Stream
+from ._feed import Batch, Deliver, Feed
+from ._listing import ttl_of
+from ._transport import Transport
+from ._wire import Message
+from .errors import RejectedError
+
+
+@dataclass(frozen=True)
+class Change:
+    """One change; see `Client.watch_changes`.
+
+    Attributes:
+        action: What a copy has to do. "clear" removes all keys of the collection, whose current ones then follow.
+        cause: Why. "ttl" means that only the TTL has changed, and "filter" that the new value does not match.
+            "gap" means that the collection was compacted or deleted before its changes were delivered.
+        collection: The key's collection; empty for a plain key.
+        key: Empty for "clear".
+        value: The new value of a "put".
+        version: The version of a plain key after the change, or the collection's revision.
+        ttl: The TTL that the change has set or kept on a plain key.
+        transaction: Names the transaction that has written a plain key; empty if none has.
+        is_partial: Whether a later batch has further changes of the same revision.
+    """
+
+    action: Literal["put", "delete", "clear"]
+    cause: Literal["write", "expiry", "ttl", "listing", "filter", "gap", "restore"]
+    collection: str
+    key: str
+    value: Any
+    version: int
+    ttl: float | None = None
+    transaction: str = ""
+    is_partial: bool = False
+
+
+@dataclass(frozen=True)
+class Changes:
+    """A batch of changes. An empty one arrives at the start, and then every few seconds.
+
+    Attributes:
+        position: From where a new watch continues exactly after these events. Store it together with their effects,
+            outside the watched prefix. Store that of an empty batch too.
+        is_listing: Whether more of the initial values follow.
+        lag: The oldest change that is still to come is at least so many seconds old; 0 if the watch has caught up.
+        partitions_unreachable: How many partitions have no quorum for now. Their changes follow later.
+    """
+
+    events: list[Change]
+    position: str
+    is_listing: bool = False
+    lag: float = 0
+    partitions_unreachable: int = 0
+
+
+def _change_of(event: Message) -> Change:
+    return Change(
+        event["action"].lower(),
+        event["cause"].lower(),
+        event["collection"],
+        event["key"],
+        event.get("value"),
+        int(event["version"]),
+        ttl_of(event),
+        event["transaction"],
+        event["is_partial"],
+    )
+
+
+def start_of(with_values: bool, position: str | Sequence[str] | None) -> Message:
+    """Returns the fields that say where a watch starts."""
+    if position is None:
+        return {"with_values": with_values}
+    if with_values:
+        raise ValueError("pass either with_values or position")
+    positions = [position] if isinstance(position, str) else list(position)
+    # A node would take no position for a start at the present, and skip changes.
+    if not positions or not all(positions):
+        raise ValueError("a position is empty")
+    return {"positions": positions}
+
+
+def share_of(share: tuple[int, int] | None) -> Message:
+    if share is None:
+        return {}
+    if len(share) != 2 or not 1 <= share[0] <= share[1]:
+        raise ValueError("a share is a pair such as (2, 8), for the second of eight parts")
+    return {"share": share[0], "shares": share[1]}
+
+
+class ChangeFeed(Feed):
+    """It keeps the whole position, of which most responses have only the bytes that changed."""
+
+    def __init__(self, transport: Transport, request: Message, start: Message) -> None:
+        super().__init__(transport)
+        self._request = request
+        self._start = start
+        self._position = bytearray()
+
+    async def _open(self) -> Stream:
+        return await self.transport.stream("documents/watch_changes", {**self._request, **self._start})
+
+    async def _read(self, stream: Stream, deliver: Deliver) -> None:
+        message = stream.first
+        while not self.closed.is_set():
+            changes = Changes(
+                [_change_of(event) for event in message["events"]],
+                self._advance(message),
+                message["is_listing"],
+                int(message["lag_milliseconds"]) / 1000,
+                message["partitions_unreachable"],
+            )
+            self._start = {"positions": [changes.position]}
+            await deliver(Batch([changes], is_current=not changes.partitions_unreachable and not changes.is_listing))
+            self._check_reach(stream, changes.partitions_unreachable)
+            message = await stream.read()
+
+    def _advance(self, message: Message) -> str:
+        """Returns the position after a response."""
+        if message["position"]:
+            self._position = bytearray(base64.b64decode(message["position"]))
+        for patch in message["position_patches"]:
+            start, data = patch["offset"], base64.b64decode(patch["data"])
+            if start + len(data) > len(self._position):
+                cause, fix = (
+                    "it changes bytes outside the position",
+                    "check any proxy, and resume from the last position",
+                )
+                raise RejectedError("KV-CONN-002", "the response is not from a kvnode", cause, fix)
+            self._position[start : start + len(data)] = data
+        return base64.b64encode(self._position).decode()
