@@ -8,6 +8,7 @@ mod collection;
 mod cut;
 mod restore;
 mod sources;
+mod standby;
 mod stream;
 
 use crate::context::Context;
@@ -23,6 +24,7 @@ use messages::message::{AttemptResult, Rejection};
 use rand_core::RngCore;
 use restore::RestorePhase;
 use ring::{NodeRef, PartitionId};
+use standby::StandbyPhase;
 use std::collections::BTreeMap;
 use stream::Streams;
 
@@ -37,6 +39,7 @@ enum Phase {
     Pages(u64),
     Probe(ChainPosition),
     Restore(RestorePhase),
+    Standby(StandbyPhase),
     Collection { if_aborted: BackupError },
 }
 
@@ -103,6 +106,9 @@ impl Backups {
             }
             BackupRequest::Load { restore, entries } => restore::load(ctx, restore, entries),
             BackupRequest::FinishRestore { restore } => restore::finish(ctx, restore),
+            BackupRequest::Standby(request) => {
+                standby::begin(ctx, request).unwrap_or_else(|error| Next::Reply(Err(error)))
+            }
             BackupRequest::RaiseRevision { collection, above } => {
                 restore::raise_revision(ctx, collection, above)
             }
@@ -156,6 +162,7 @@ impl Backups {
             Phase::Pages(backup) => Next::Reply(self.streams.on_pages(ctx, gateway, backup, results)),
             Phase::Probe(since) => Next::Reply(chain::end_probe(ctx, &since, results)),
             Phase::Restore(phase) => phase.end(ctx, results),
+            Phase::Standby(phase) => phase.end(ctx, results).unwrap_or_else(|error| Next::Reply(Err(error))),
             Phase::Collection { if_aborted } => Next::Reply(collection::end(&if_aborted, results)),
         };
         self.proceed(ctx, gateway, id, next);

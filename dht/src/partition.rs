@@ -385,6 +385,9 @@ impl Partition {
                 BackupOp::Confirm(id) => self.confirm_pin(ctx, caller, id),
                 BackupOp::Inspect => self.handle_read(ctx, caller, ReadTarget::RestoreState),
                 BackupOp::Progress => self.handle_read(ctx, caller, ReadTarget::Progress),
+                BackupOp::StandbyPage(after) => {
+                    self.handle_read(ctx, caller, ReadTarget::StandbyPage(Box::new(after)))
+                }
                 // These need no leader, and `Replicas` has answered them.
                 BackupOp::Page { .. }
                 | BackupOp::Changes(_)

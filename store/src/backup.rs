@@ -59,7 +59,31 @@ pub enum BackupPosition {
     Quota(Key),
 }
 
+impl BackupPosition {
+    /// The key that determines the entry's partition.
+    pub fn routing_key(&self) -> &Key {
+        match self {
+            BackupPosition::Key(name)
+            | BackupPosition::Lease(name, _)
+            | BackupPosition::Item(name, _)
+            | BackupPosition::Quota(name) => name,
+        }
+    }
+}
+
 impl BackupEntry {
+    /// Its name.
+    pub fn position(&self) -> BackupPosition {
+        match self {
+            BackupEntry::Lease { collection, lease, .. } => BackupPosition::Lease(collection.clone(), *lease),
+            BackupEntry::Key { key, .. } => BackupPosition::Key(key.clone()),
+            BackupEntry::Item { collection, item } => {
+                BackupPosition::Item(collection.clone(), item.key.clone())
+            }
+            BackupEntry::Quota { collection, .. } => BackupPosition::Quota(collection.clone()),
+        }
+    }
+
     /// The key that determines the entry's partition.
     pub fn routing_key(&self) -> &Key {
         match self {

@@ -30,6 +30,7 @@ mod reclaim;
 mod revision_log;
 mod scan;
 mod snapshot;
+mod standby;
 #[cfg(test)]
 mod tests;
 mod txn;

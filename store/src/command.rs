@@ -505,7 +505,7 @@ impl Action {
             Action::Commit { keys, .. } | Action::Lock { keys, .. } => {
                 keys.iter().all(|(_, _, i)| matches!(i, Intent::Keep | Intent::Delete))
             }
-            Action::Restore { step, .. } => !matches!(step, RestoreStep::Load(_)),
+            Action::Restore { step, .. } => !step.adds_data(),
             Action::Administer { step, .. } => {
                 !matches!(step, AdminStep::BeginRestore { .. } | AdminStep::Load { .. })
             }

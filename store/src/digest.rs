@@ -17,7 +17,6 @@ use crate::collection::Collection;
 use crate::digest_writer::{DigestCursor, DigestWriter, ItemState, SliceEnd};
 use crate::key::Key;
 use crate::records::Records;
-use crate::restore::RestoreState;
 use crate::transaction::commit_ids::CommitIds;
 use crate::transaction::{CommitId, CommitSessionId, Decision, Intent, TxId};
 use core::ops::Bound;
@@ -155,11 +154,7 @@ fn partition(records: &Records, _: &DigestCursor, to: &mut DigestWriter) -> Writ
     let horizon = records.tx_state.as_ref().map(|tx_state| tx_state.horizon).unwrap_or_default();
     let mut fields = vec![records.removed, records.versioning.version_offset, records.clock_us()];
     fields.extend([horizon.ids, horizon.repeated_ids, horizon.last_repetition]);
-    fields.extend(match records.versioning.restore {
-        RestoreState::None => [0; 3],
-        RestoreState::Loading(id) => [1, id.backup, id.run],
-        RestoreState::Finished(id) => [2, id.backup, id.run],
-    });
+    fields.extend(records.versioning.restore.fields());
     fields.push(to_u64(records.placement_override.len()));
     fields.extend(records.placement_override.iter().map(|node| node.0));
     fields.extend(records.key_ages.iter().flat_map(|age| [age.up_to, age.age_ms]));

@@ -9,6 +9,7 @@ mod level_4;
 mod level_5;
 mod level_6;
 mod named_sessions;
+mod standby;
 
 use crate::admin::AdminStep;
 use crate::backup::BackupEntry;

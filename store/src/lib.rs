@@ -34,6 +34,7 @@ pub mod sessions;
 pub mod snapshot;
 mod snapshot_metadata;
 mod snapshot_progress;
+pub mod standby;
 #[cfg(test)]
 mod testing;
 pub mod transaction;

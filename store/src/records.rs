@@ -24,6 +24,7 @@ mod overwrites;
 mod replaced;
 mod restore;
 mod settle;
+mod standby;
 mod stored_commits;
 #[cfg(test)]
 mod tests;

@@ -2,6 +2,7 @@
 
 use crate::backup::BackupEntry;
 use crate::record::Index;
+use crate::standby::{StagePhase, StandbyState, StandbyStep};
 use serde::{Deserialize, Serialize};
 
 /// The highest version to which a partition can be raised. It leaves space below etcd's limit of 2^63.
@@ -29,6 +30,33 @@ pub enum RestoreState {
     Loading(RestoreId),
     /// It is complete.
     Finished(RestoreId),
+    /// The partition belongs to a standby, and clients are refused. Needs feature level 7.
+    Standby(StandbyState),
+}
+
+impl RestoreState {
+    /// Whether clients are refused.
+    #[inline]
+    pub fn is_closed(&self) -> bool {
+        matches!(self, RestoreState::Loading(_) | RestoreState::Standby(_))
+    }
+
+    /// Its kind and its content as numbers, for hashes.
+    pub fn fields(&self) -> Vec<u64> {
+        match *self {
+            RestoreState::None => vec![0; 3],
+            RestoreState::Loading(id) => vec![1, id.backup, id.run],
+            RestoreState::Finished(id) => vec![2, id.backup, id.run],
+            RestoreState::Standby(StandbyState { point, stage, phase, recovery_id }) => {
+                let phase = match phase {
+                    StagePhase::Loading => 0,
+                    StagePhase::Staging => 1,
+                    StagePhase::Committed => 2,
+                };
+                vec![3, point, stage, phase, recovery_id]
+            }
+        }
+    }
 }
 
 /// A step of a restore. Its result is `Done`, or `Aborted` if the partition's state does not allow it.
@@ -50,15 +78,29 @@ pub enum RestoreStep {
         /// All later versions and revisions are at least this.
         first_version: Index,
     },
+    /// A step of a standby, whose partitions refuse all other steps. Needs feature level 7.
+    Standby(StandbyStep),
 }
 
 impl RestoreStep {
     pub(crate) fn size_bytes(&self) -> usize {
         if let RestoreStep::Load(entries) = self {
             entries.iter().map(BackupEntry::size_bytes).sum()
+        } else if let RestoreStep::Standby(step) = self {
+            step.size_bytes()
         } else {
             0
         }
+    }
+
+    /// Whether it takes more memory.
+    pub(crate) fn adds_data(&self) -> bool {
+        matches!(self, RestoreStep::Load(_) | RestoreStep::Standby(StandbyStep::Stage(_)))
+    }
+
+    /// Whether it may replace keys without reporting each of them.
+    pub fn discards_keys(&self) -> bool {
+        if let RestoreStep::Standby(step) = self { matches!(step, StandbyStep::Reset { .. }) } else { true }
     }
 }
 

@@ -365,6 +365,10 @@ catalogue! {
     BACKUP_DELTA = "KV-BAK-015", InvalidArgument, 400, Storage, NotDone;
     /// A link of a chain of backups is missing, or belongs to another chain.
     BACKUP_CHAIN_BROKEN = "KV-BAK-016", InvalidArgument, 400, Storage, NotDone;
+    /// The ring is a standby, which only `kvnode promote` opens.
+    RING_IS_STANDBY = "KV-BAK-017", FailedPrecondition, 409, Condition, NotDone;
+    /// The ring is not a standby, or does not hold a whole point of its source.
+    NOT_PROMOTABLE = "KV-BAK-018", FailedPrecondition, 409, Condition, NotDone;
     /// The bucket or directory of the backups cannot be used.
     DESTINATION_UNUSABLE = "KV-BAK-020", Internal, 500, Storage, NotDone;
     /// The backup is encrypted, and its key was not given.

@@ -6,6 +6,7 @@ pub mod backup;
 pub mod layout;
 mod links;
 mod readiness;
+pub mod standby;
 mod status;
 mod stop;
 mod transaction;

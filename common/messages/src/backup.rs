@@ -40,6 +40,8 @@ pub enum BackupOp {
     Progress,
     /// At the node that has the pins: reads a page of a delta. Needs protocol 8.
     Changes(ChangesRequest),
+    /// At the leader: reads a page of a standby's entries after a position, linearizably. Needs feature level 7.
+    StandbyPage(Option<BackupPosition>),
 }
 
 impl BackupOp {
@@ -63,7 +65,7 @@ pub enum BackupOpResult {
         /// Its last restore.
         restore: RestoreState,
     },
-    /// To `Page`.
+    /// To `Page` and `StandbyPage`.
     Page(BackupPage),
     /// To `KeepAlive` and `Release`.
     Done,

@@ -13,7 +13,6 @@ use store::backup::PinId;
 use store::chain::{DeltaCursor, PartitionMark, PartitionProgress};
 use store::delta::BackupChange;
 use store::recovery::recovery_id;
-use store::restore::RestoreState;
 
 /// The first byte of a position.
 pub const POSITION_FORMAT: u8 = 1;
@@ -48,12 +47,7 @@ impl ChainPosition {
     pub fn of(ring: RingId, partitions: &[PartitionProgress], repairs: BTreeSet<u64>) -> ChainPosition {
         let mut hasher = Sha256::new();
         for progress in partitions {
-            let (tag, backup, run) = match progress.restore {
-                RestoreState::None => (0, 0, 0),
-                RestoreState::Loading(id) => (1, id.backup, id.run),
-                RestoreState::Finished(id) => (2, id.backup, id.run),
-            };
-            [tag, backup, run].into_iter().for_each(|number: u64| hasher.update(number.to_le_bytes()));
+            progress.restore.fields().into_iter().for_each(|number| hasher.update(number.to_le_bytes()));
         }
         let restores = hasher.finalize().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
         ChainPosition { ring, restores, repairs, marks: partitions.iter().map(|p| p.mark).collect() }
@@ -190,7 +184,7 @@ impl ChangesPage {
 mod tests {
     use super::*;
     use store::recovery::RECOVERY_EPOCH_SHIFT;
-    use store::restore::RestoreId;
+    use store::restore::{RestoreId, RestoreState};
 
     const GOLDEN: &str = "0184868808f6b3e9eaaffd8acfd401010603d00f0000c7018080808080808080800107f8f1ffffffffff0ff5ffffffffffffff7f00";
 

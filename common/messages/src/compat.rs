@@ -160,6 +160,8 @@ pub enum Capability {
     JointRevisions,
     /// Rules give plain keys and the names of collections a replicated history.
     History,
+    /// A ring can be a standby, which follows the backups of another one.
+    Standby,
 }
 
 /// What a capability depends on.
@@ -230,6 +232,7 @@ impl Capability {
             | Self::ScalarisCommitPoints
             | Self::PeerTokens
             | Self::PlainPrefixes
+            | Self::Standby
             | Self::History
             | Self::JointRevisions => Need::Level(Level::L7),
         }

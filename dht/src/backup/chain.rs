@@ -16,7 +16,6 @@ use messages::chain::{ChainCut, ChainPosition, DeltaSource};
 use ring::{NodeRef, PartitionId};
 use std::collections::{BTreeMap, BTreeSet};
 use store::chain::PartitionProgress;
-use store::restore::RestoreState;
 
 /// Decodes a position of this ring.
 pub(super) fn decode(ctx: &Context, position: &CutPosition) -> Result<ChainPosition, BackupError> {
@@ -33,7 +32,7 @@ fn next_position(
 ) -> Result<ChainPosition, BackupError> {
     let is_complete = partitions.keys().copied().eq(ctx.partitions.all());
     let ring = ctx.ring.filter(|_| is_complete).ok_or(BackupError::Lost)?;
-    if partitions.values().any(|progress| matches!(progress.restore, RestoreState::Loading(_))) {
+    if partitions.values().any(|progress| progress.restore.is_closed()) {
         return Err(BackupError::Restoring);
     }
     let position = ChainPosition::of(ring, &Vec::from_iter(partitions.values().copied()), repairs);

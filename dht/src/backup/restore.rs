@@ -138,6 +138,7 @@ fn on_inspected(
             RestoreState::None => {}
             RestoreState::Loading(id) => loading.push((partition, id)),
             RestoreState::Finished(id) => finished.push(id),
+            RestoreState::Standby(_) => return Err(BackupError::Standby),
         }
     }
     match loading.iter().map(|(_, id)| *id).find(|id| finished.contains(id)) {
@@ -177,7 +178,7 @@ fn run(phase: RestorePhase, operations: Operations) -> Next {
     Next::Run(Phase::Restore(phase), operations)
 }
 
-fn execute(id: RestoreId, step: RestoreStep) -> GatewayOp {
+pub(super) fn execute(id: RestoreId, step: RestoreStep) -> GatewayOp {
     GatewayOp::Execute(Action::Restore { id, step })
 }
 

@@ -59,7 +59,7 @@ impl RestoreWait {
     pub(crate) fn observe(&mut self, restore: RestoreState, is_in_use: impl FnOnce() -> bool) {
         if *self != RestoreWait::Open {
             match restore {
-                RestoreState::Loading(_) => *self = RestoreWait::Closed,
+                RestoreState::Loading(_) | RestoreState::Standby(_) => *self = RestoreWait::Closed,
                 RestoreState::None if !is_in_use() => {}
                 RestoreState::None | RestoreState::Finished(_) => *self = RestoreWait::Open,
             }
@@ -76,6 +76,7 @@ pub(crate) fn refusal(request: &Request, has_data: bool) -> Option<Reply> {
                 BackupRequest::BeginRestore { .. }
                     | BackupRequest::Load { .. }
                     | BackupRequest::FinishRestore { .. }
+                    | BackupRequest::Standby(_)
             );
             let error = BackupError::Failed(Failure::AwaitingRestore);
             return (!is_restore).then(|| Reply::Backup(Box::new(Err(error))));

@@ -10,7 +10,7 @@ use core::time::Duration;
 use messages::backup::BackupOpResult;
 use messages::message::{AttemptResult, Rejection};
 use ring::Time;
-use store::backup::PinId;
+use store::backup::{BackupPosition, PinId};
 use store::{Command, CutView};
 
 /// The longest hold that a leader grants.
@@ -112,6 +112,11 @@ impl Partition {
                 None => _ = self.propose_internal(command),
             }
         }
+    }
+
+    pub(super) fn standby_page(&mut self, ctx: &Context, after: Option<&BackupPosition>) -> BackupOpResult {
+        let page = self.records.standby_page(self.log.chosen(), after, ctx.config.snapshot_chunk_bytes_max);
+        page.map_or(BackupOpResult::Lost, BackupOpResult::Page)
     }
 
     pub(super) fn pin(&mut self, ctx: &Context, id: PinId) -> BackupOpResult {

@@ -273,7 +273,7 @@ impl Indexes {
     fn drop_replaced(&mut self, records: &Records, command: &Command) {
         let action = if let Command::Execute { action, .. } = command { Some(action) } else { None };
         let is_replaced = |index: &mut FieldIndex| {
-            action.is_some_and(Action::restores_partition)
+            matches!(action, Some(Action::Restore { step, .. }) if step.discards_keys())
                 || index.definition.collection.as_ref().is_some_and(|name| {
                     index.bytes > 0 && records.collections().revision_if_missing(name).is_some()
                         || action.is_some_and(|action| replaces(action, name))

@@ -17,7 +17,7 @@ use paxos::Index;
 use ring::Time;
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
-use store::backup::PinId;
+use store::backup::{BackupPosition, PinId};
 use store::{CommitId, Key, TxId, TxStatus};
 
 /// A read that waits for a leadership check, or for entries to be applied.
@@ -63,6 +63,7 @@ pub(super) enum ReadTarget {
     Confirm(Index),
     RestoreState,
     Progress,
+    StandbyPage(Box<Option<BackupPosition>>),
     /// The expiries that were due at this running time.
     Expiry(Time),
 }
@@ -185,6 +186,10 @@ impl Partition {
             ReadTarget::RestoreState => {
                 let (is_in_use, restore) = (self.records.is_in_use(), self.records.restore_state());
                 return caller.respond(ctx, backup(BackupOpResult::Inspected { is_in_use, restore }));
+            }
+            ReadTarget::StandbyPage(after) => {
+                let result = self.standby_page(ctx, Option::as_ref(&after));
+                return caller.respond(ctx, backup(result));
             }
             ReadTarget::Progress => {
                 let (progress, repair) = (self.records.progress(self.log.chosen()), ctx.last_repair);

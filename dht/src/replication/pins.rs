@@ -35,7 +35,7 @@ impl Replicas {
                 self.expect_pins(ctx, id.backup);
                 return false;
             }
-            BackupOp::Confirm(_) | BackupOp::Inspect => return false,
+            BackupOp::Confirm(_) | BackupOp::Inspect | BackupOp::StandbyPage(_) => return false,
             BackupOp::Progress => {
                 ctx.memory.is_watched = true;
                 return false;

@@ -514,7 +514,7 @@ impl Caller {
             | BackupRequest::Next { .. }
             | BackupRequest::End { .. } => (Permission::Read(&[]), "backup", false),
             BackupRequest::BeginRestore { .. } => (Permission::Write(&[]), "restore", true),
-            BackupRequest::Load { .. } | BackupRequest::FinishRestore { .. } => {
+            BackupRequest::Load { .. } | BackupRequest::FinishRestore { .. } | BackupRequest::Standby(_) => {
                 (Permission::Write(&[]), "restore", false)
             }
             BackupRequest::RaiseRevision { collection, .. } => {

@@ -76,6 +76,12 @@ fn backup_error_of(collection: &str, error: &BackupError) -> ApiError {
             "a restore is in progress or was interrupted".to_owned(),
             "wait for 'kvnode restore' to end, or run it again",
         ),
+        BackupError::Standby => (
+            errors::RING_IS_STANDBY,
+            "the ring is a standby; nothing was changed",
+            "it follows the backups of another ring".to_owned(),
+            "open it with 'kvnode promote', or use another ring",
+        ),
         BackupError::NotEmpty => (
             errors::RING_NOT_EMPTY,
             "the ring is not empty; nothing was changed",

@@ -34,9 +34,9 @@ impl Records {
         self.versioning.restore
     }
 
-    /// Whether a restore is in progress, so that no client may see or change the partition.
+    /// Whether a restore is in progress or the ring is a standby, so that no client may see or change the partition.
     pub fn is_restoring(&self) -> bool {
-        matches!(self.versioning.restore, RestoreState::Loading(_))
+        self.versioning.restore.is_closed()
     }
 
     /// Whether a restore keeps this collection from being read or changed.
@@ -88,9 +88,19 @@ impl Records {
 
     pub(crate) fn restore(&mut self, mut version: Index, id: RestoreId, step: &RestoreStep) -> CommandResult {
         let is_own = self.versioning.restore == RestoreState::Loading(id);
+        let was_open = !self.is_restoring();
         match step {
+            RestoreStep::Standby(step) => {
+                let result = self.step_standby(version, id.run, step);
+                let CommandResult::Done { version: raised, .. } = result else { return result };
+                // A repetition after the promotion must not end the watches of clients.
+                if was_open && !self.is_restoring() {
+                    return result;
+                }
+                version = raised;
+            }
             RestoreStep::Begin { first_version } | RestoreStep::BeginHigh { first_version }
-                if !self.is_in_use() =>
+                if !self.is_in_use() && self.standby_state().is_none() =>
             {
                 let is_high = matches!(step, RestoreStep::BeginHigh { .. });
                 let version_max = if is_high { RESTORED_VERSION_MAX } else { FIRST_VERSION_MAX };
@@ -117,7 +127,7 @@ impl Records {
             }
         }
         // A `Finish` that is repeated late must not discard the events of the open partition.
-        if is_own || self.is_restoring() {
+        if !was_open || self.is_restoring() {
             self.history.restart(self.applied, &mut self.garbage);
         }
         // Watchers list the keys again.
@@ -125,18 +135,23 @@ impl Records {
         CommandResult::Done { version, value: None }
     }
 
-    fn clear(&mut self, version: Index) {
+    pub(super) fn clear(&mut self, version: Index) {
         self.pins.drain(..).for_each(|pin| pin.discard(&mut self.garbage));
         for key in self.iter().map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             self.write(version, &key, None);
         }
+        self.forget_past(version);
+        for (name, collection) in self.collections.clear(version) {
+            self.retire(&name, collection);
+        }
+    }
+
+    /// Makes every earlier read of an absent key, and every earlier commit ID, count as outdated.
+    pub(super) fn forget_past(&mut self, version: Index) {
         self.removed = version;
         if let Some(tx_state) = &mut self.tx_state {
             // The backup may have the writes of commits whose IDs it lacks.
             tx_state.horizon.ids = version;
-        }
-        for (name, collection) in self.collections.clear(version) {
-            self.retire(&name, collection);
         }
     }
 

@@ -72,6 +72,9 @@ impl Records {
             Action::Administer { collection, .. } => {
                 self.removal_work_bytes(collection) + self.removal_work_bytes(&staged_name(collection))
             }
+            Action::Restore { step: RestoreStep::Standby(step), .. } => {
+                REMOVAL_BYTES * self.standby_work_keys(step)
+            }
             // The keys are discarded, or a leader starts their timers.
             Action::Restore { .. } => REMOVAL_BYTES * self.len(),
             Action::Commit { .. }

@@ -1,6 +1,7 @@
 //! Backup and restore: the requests to the coordinating node, and its replies.
 
 use super::Failure;
+use super::standby::{StandbyReply, StandbyRequest};
 use crate::partition_set::PartitionSet;
 use paxos::Index;
 use std::collections::BTreeMap;
@@ -89,6 +90,8 @@ pub enum BackupRequest {
         /// The position of that cut.
         since: CutPosition,
     },
+    /// A step of a standby. The reply is [`BackupReply::Standby`].
+    Standby(StandbyRequest),
 }
 
 /// The result of a [`BackupRequest`].
@@ -153,6 +156,8 @@ pub enum BackupReply {
         /// Whether an interrupted restore of this backup has loaded everything, so that only `FinishRestore` is left.
         is_loaded: bool,
     },
+    /// The result of a standby's step.
+    Standby(StandbyReply),
     /// The collection's new revision.
     Revision(Index),
     /// The step has succeeded.
@@ -170,6 +175,8 @@ pub enum BackupError {
     Lost,
     /// No backup can be taken, because a restore is in progress or was interrupted.
     Restoring,
+    /// The ring is a standby, which only a promotion opens.
+    Standby,
     /// The ring has keys or leases.
     NotEmpty,
     /// Another restore has taken over.

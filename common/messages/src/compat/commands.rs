@@ -8,6 +8,7 @@
 use super::{Capability, Level};
 use store::admin::AdminStep;
 use store::collection::{Op, Txn};
+use store::restore::RestoreStep;
 use store::transaction::access::{Access, KeyAccess};
 use store::{Action, Change, CollectionEdit, Command};
 
@@ -45,6 +46,7 @@ impl LevelMin for Action {
                 let of_edit = self.edit().map_or(Level::OLDEST, |(_, edit)| edit.level_min());
                 conclusion.accesses.keys.level_min().and(of_edit)
             }
+            Self::Restore { step: RestoreStep::Standby(_), .. } => Capability::Standby.level(),
             Self::Administer { step: AdminStep::FinishKeepingLocks { .. }, .. } => {
                 Capability::RestoresKeepLocks.level()
             }

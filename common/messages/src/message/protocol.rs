@@ -7,10 +7,11 @@
 #![allow(clippy::wildcard_enum_match_arm, reason = "the other variants are those of the previous release")]
 
 use super::{AttemptResult, Message, PartitionOp};
-use crate::backup::BackupOpResult;
+use crate::backup::{BackupOp, BackupOpResult};
 use crate::collections::{Query, QueryData, QueryResult};
 use crate::compat::{Capability, LevelMin, Protocol};
 use paxos::{Entry, EntryPayload, PaxosBody};
+use store::restore::RestoreState;
 use store::{ChangeRefusal, Command, CommandResult, StoreError};
 
 impl Protocol {
@@ -88,6 +89,7 @@ impl Wire for PartitionOp {
         match self {
             Self::Query(_, query) => query.needs(),
             Self::Execute(_, action) => action.level_min().protocol_min(),
+            Self::Backup(op) if matches!(**op, BackupOp::StandbyPage(_)) => Capability::Standby.protocol(),
             _ => Protocol::OLDEST,
         }
     }
@@ -161,6 +163,7 @@ impl Wire for BackupOpResult {
     fn needs(&self) -> Protocol {
         match self {
             Self::ExpiringPage(..) | Self::ExpiringChanges(..) => Capability::BackupExpiry.protocol(),
+            Self::Inspected { restore: RestoreState::Standby(_), .. } => Capability::Standby.protocol(),
             _ => Protocol::OLDEST,
         }
     }

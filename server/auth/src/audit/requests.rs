@@ -235,7 +235,9 @@ fn backup_entry(step: &BackupRequest) -> Option<Entry<'_>> {
         BackupRequest::Begin | BackupRequest::BeginPartial { .. } => ("backup", None),
         BackupRequest::BeginCollection { collection } => ("backup", Some(collection)),
         // Only the node's own schedule sends these.
-        BackupRequest::BeginLink { .. } | BackupRequest::Probe { .. } => return None,
+        BackupRequest::BeginLink { .. } | BackupRequest::Probe { .. } | BackupRequest::Standby(_) => {
+            return None;
+        }
         BackupRequest::BeginRestore { .. } => ("restore", None),
         BackupRequest::FinishRestore { .. } => ("restore finish", None),
         BackupRequest::RaiseRevision { collection, .. } => ("raise-revision", Some(collection)),

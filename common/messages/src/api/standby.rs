@@ -1,0 +1,41 @@
+//! A standby: the requests to the node that coordinates a step, and its replies. All need feature level 7.
+
+use ring::{PartitionId, Partitions};
+use store::backup::{BackupPage, BackupPosition};
+use store::restore::RestoreState;
+use store::standby::StandbyStep;
+
+/// A request of the node that follows the source, or that promotes the standby.
+#[derive(Clone, Debug, PartialEq)]
+pub enum StandbyRequest {
+    /// Reads the state of every partition. The reply is [`StandbyReply::States`].
+    Inspect,
+    /// Takes a step in every partition, or for `Stage` in those of the changes. `Apply` is repeated until nothing is left. The reply is
+    /// [`StandbyReply::Done`] or [`StandbyReply::Refused`].
+    Step {
+        /// The stage.
+        stage: u64,
+        /// The step.
+        step: StandbyStep,
+    },
+    /// Reads a page of each of these partitions, after a position. The reply is [`StandbyReply::Pages`].
+    Read(Vec<(PartitionId, Option<BackupPosition>)>),
+}
+
+/// The result of a [`StandbyRequest`].
+#[derive(Clone, Debug, PartialEq)]
+pub enum StandbyReply {
+    /// The state of every partition.
+    States {
+        /// How this ring assigns keys to partitions.
+        partitions: Partitions,
+        /// The states, in no particular order.
+        states: Vec<RestoreState>,
+    },
+    /// The pages, in no particular order.
+    Pages(Vec<(PartitionId, BackupPage)>),
+    /// Every partition has taken the step.
+    Done,
+    /// The state of these partitions does not allow the step. All others have taken it.
+    Refused(Vec<PartitionId>),
+}

@@ -1,0 +1,131 @@
+//! The steps of a standby. As in a restore, all state is in the partitions' logs, so any node can coordinate any step.
+//!
+//! Source: `docs/design/standby.md`.
+
+use super::restore::{check_entries, execute};
+use super::{Next, Operations, Phase, Results, answer, backup_answer, on_all_leaders};
+use crate::context::Context;
+use crate::gateway::GatewayOp;
+use messages::api::backup::{BackupError, BackupReply};
+use messages::api::standby::{StandbyReply, StandbyRequest};
+use messages::backup::{BackupOp, BackupOpResult};
+use messages::compat::Capability;
+use messages::message::AttemptResult;
+use ring::PartitionId;
+use std::collections::BTreeMap;
+use store::CommandResult;
+use store::restore::{RestoreStep, stage_id};
+use store::standby::{StagedChange, StandbyStep};
+
+#[derive(Debug)]
+pub(super) enum StandbyPhase {
+    Inspect,
+    Read,
+    /// `refused` are the partitions that have refused it in earlier rounds.
+    Step {
+        stage: u64,
+        refused: Vec<PartitionId>,
+    },
+}
+
+pub(super) fn begin(ctx: &Context, request: StandbyRequest) -> Result<Next, BackupError> {
+    if !ctx.ring_has(Capability::Standby) {
+        return Err(BackupError::UpgradeNotFinished);
+    }
+    let (phase, operations) = match request {
+        StandbyRequest::Inspect => (StandbyPhase::Inspect, on_all_leaders(ctx, &BackupOp::Inspect)),
+        StandbyRequest::Read(pages) => {
+            let known = pages.into_iter().filter(|(id, _)| ctx.partitions.contains(*id));
+            let read = |after| GatewayOp::Backup(None, Box::new(BackupOp::StandbyPage(after)));
+            (StandbyPhase::Read, known.map(|(id, after)| (id, read(after))).collect())
+        }
+        StandbyRequest::Step { stage, step } => {
+            let operations = if let StandbyStep::Stage(changes) = step {
+                stage_changes(ctx, stage, changes)?
+            } else {
+                ctx.partitions.all().map(|id| (id, operation(stage, step.clone()))).collect()
+            };
+            (StandbyPhase::Step { stage, refused: Vec::new() }, operations)
+        }
+    };
+    Ok(Next::Run(Phase::Standby(phase), operations))
+}
+
+fn operation(stage: u64, step: StandbyStep) -> GatewayOp {
+    execute(stage_id(stage), RestoreStep::Standby(step))
+}
+
+/// Sends changes to their partitions, in batches of limited size.
+fn stage_changes(ctx: &Context, stage: u64, changes: Vec<StagedChange>) -> Result<Operations, BackupError> {
+    let mut open: BTreeMap<PartitionId, (Vec<StagedChange>, usize)> = BTreeMap::new();
+    let mut batches = Vec::new();
+    for change in changes {
+        let id = match &change {
+            StagedChange::Put(entry) => {
+                check_entries(ctx, core::slice::from_ref(entry))?;
+                ctx.partition(entry.routing_key())
+            }
+            // No backup has such an entry, so there is nothing to delete.
+            StagedChange::Delete(position)
+                if position.routing_key().is_ring_collection() || position.routing_key().is_reserved() =>
+            {
+                continue;
+            }
+            StagedChange::Delete(position) => ctx.partition(position.routing_key()),
+        };
+        let (batch, bytes) = open.entry(id).or_default();
+        if !batch.is_empty() && *bytes + change.size_bytes() > ctx.config.batch_bytes_max {
+            batches.push((id, core::mem::take(batch)));
+            *bytes = 0;
+        }
+        *bytes += change.size_bytes();
+        batch.push(change);
+    }
+    batches.extend(open.into_iter().map(|(id, (batch, _))| (id, batch)));
+    Ok(batches.into_iter().map(|(id, batch)| (id, operation(stage, StandbyStep::Stage(batch)))).collect())
+}
+
+impl StandbyPhase {
+    pub(super) fn end(self, ctx: &mut Context, results: Results) -> Result<Next, BackupError> {
+        let reply = match self {
+            StandbyPhase::Inspect => {
+                let mut states = Vec::new();
+                for (_, result) in results {
+                    let BackupOpResult::Inspected { restore, .. } = backup_answer(result)? else {
+                        return Err(BackupError::Lost);
+                    };
+                    states.push(restore);
+                }
+                StandbyReply::States { partitions: ctx.partitions, states }
+            }
+            StandbyPhase::Read => {
+                let mut pages = Vec::new();
+                for (id, result) in results {
+                    let BackupOpResult::Page(page) = backup_answer(result)? else {
+                        return Err(BackupError::Superseded);
+                    };
+                    pages.push((id, page));
+                }
+                StandbyReply::Pages(pages)
+            }
+            StandbyPhase::Step { stage, mut refused } => {
+                let mut unfinished = Vec::new();
+                for (id, result) in results {
+                    let answer = answer(result)?;
+                    if matches!(answer, AttemptResult::Applied(CommandResult::Done { .. })) {
+                        ctx.members.set_has_data(true);
+                    } else if matches!(answer, AttemptResult::Applied(CommandResult::Committed)) {
+                        unfinished.push((id, operation(stage, StandbyStep::Apply)));
+                    } else {
+                        refused.push(id);
+                    }
+                }
+                if !unfinished.is_empty() {
+                    return Ok(Next::Run(Phase::Standby(StandbyPhase::Step { stage, refused }), unfinished));
+                }
+                if refused.is_empty() { StandbyReply::Done } else { StandbyReply::Refused(refused) }
+            }
+        };
+        Ok(Next::Reply(Ok(BackupReply::Standby(reply))))
+    }
+}

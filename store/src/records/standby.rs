@@ -1,0 +1,282 @@
+//! A standby's partition: it is closed to clients, and moves from one saved point of its source to the next.
+//!
+//! The changes of a stage wait in a collection under a reserved name, so snapshots, digests and the memory limit cover them.
+//!
+//! Invariants:
+//! 1. From a stage's `Begin` until its first `Apply`, the data is exactly the point that the state names.
+//! 2. A step of an earlier stage changes nothing, however late it arrives.
+//! 3. A stage that a forced recovery has interrupted is never applied.
+//! 4. After the promotion, no revision, lock token or lease of the source passes a check that it might have failed there.
+//!
+//! Source: `docs/design/standby.md`.
+
+#[cfg(test)]
+mod tests;
+
+use super::{Records, Replaced};
+use crate::backup::{BackupEntry, BackupPage, BackupPosition, PinId};
+use crate::collection::{Collection, CollectionItem, LeaseId};
+use crate::collections::staged_name;
+use crate::command::CommandResult;
+use crate::key::{Key, RING_COLLECTION};
+use crate::record::Index;
+use crate::recovery::recovery_id;
+use crate::restore::{RESTORED_VERSION_MAX, RestoreState};
+use crate::standby::{StagePhase, StagedChange, StandbyState, StandbyStep, stage_id};
+use crate::value::Value;
+
+/// One `Apply` ends after so many changes or bytes. Both limits are part of its effect. Unit tests get beyond the first with few keys.
+const SLICE_CHANGES_MAX: usize = if cfg!(test) { 4 } else { 1024 };
+const SLICE_BYTES_MAX: usize = 1 << 20;
+
+/// No restore of a collection can have this name, because the ring's own collection is never restored.
+fn stage_name() -> Key {
+    staged_name(&Key::new(RING_COLLECTION))
+}
+
+/// A change as a key of the stage's collection. Leases sort last, so that their keys have left them before they are deleted.
+fn staged_item(change: &StagedChange) -> Option<CollectionItem> {
+    let position = change.position();
+    let rank = u8::from(matches!(position, BackupPosition::Lease(..)));
+    Some(CollectionItem {
+        key: Key::new(&postcard::to_extend(&position, vec![rank]).ok()?),
+        value: Some(Value::bytes(&postcard::to_allocvec(change).ok()?)),
+        create_revision: 1,
+        mod_revision: 1,
+        version: 1,
+        lease: LeaseId::NONE,
+    })
+}
+
+impl Records {
+    /// Its state, if it is a partition of a standby.
+    pub fn standby_state(&self) -> Option<StandbyState> {
+        if let RestoreState::Standby(state) = self.versioning.restore { Some(state) } else { None }
+    }
+
+    /// About `bytes_max` of a standby's entries after a position. `index` is that of the last log entry.
+    pub fn standby_page(
+        &mut self,
+        index: Index,
+        after: Option<&BackupPosition>,
+        bytes_max: usize,
+    ) -> Option<BackupPage> {
+        self.standby_state()?;
+        // No backup can pin a closed partition, so any ID is free.
+        let id = PinId { backup: 0, round: 0 };
+        self.pin(id, index)?;
+        let page = self.pinned_page((id, index), after, &[], bytes_max);
+        self.unpin(id.backup);
+        page
+    }
+
+    /// About how many keys a step visits.
+    pub(super) fn standby_work_keys(&self, step: &StandbyStep) -> usize {
+        match step {
+            StandbyStep::Reset { .. } => self.len(),
+            StandbyStep::Begin { .. } | StandbyStep::Stage(_) => 0,
+            StandbyStep::Apply => 4 * self.collections.get(&stage_name()).len().min(SLICE_CHANGES_MAX),
+            StandbyStep::Promote { .. } => self.expiring.len() + self.collections.lease_count(),
+        }
+    }
+
+    pub(super) fn step_standby(&mut self, version: Index, stage: u64, step: &StandbyStep) -> CommandResult {
+        let done = |version| CommandResult::Done { version, value: None };
+        let state = match (self.versioning.restore, step) {
+            (RestoreState::Standby(state), _) => state,
+            (RestoreState::None, StandbyStep::Reset { first_version }) if !self.is_in_use() => {
+                return done(self.begin_stage(version, (0, stage), *first_version));
+            }
+            (RestoreState::Finished(id), StandbyStep::Apply | StandbyStep::Promote { .. })
+                if id == stage_id(stage) =>
+            {
+                return done(version);
+            }
+            (RestoreState::None | RestoreState::Loading(_) | RestoreState::Finished(_), _) => {
+                return CommandResult::Aborted;
+            }
+        };
+        let is_current = stage == state.stage && state.recovery_id == recovery_id(self.applied);
+        let is_idle = state.phase != StagePhase::Committed || state.point == state.stage;
+        match step {
+            StandbyStep::Reset { .. } | StandbyStep::Begin { .. } if is_current => done(version),
+            StandbyStep::Reset { first_version } if stage > state.stage => {
+                done(self.begin_stage(version, (0, stage), *first_version))
+            }
+            StandbyStep::Begin { point, first_version }
+                if stage > state.stage && *point == state.point && *point > 0 && is_idle =>
+            {
+                done(self.begin_stage(version, (*point, stage), *first_version))
+            }
+            StandbyStep::Stage(changes) if is_current && state.phase == StagePhase::Loading => {
+                changes.iter().for_each(|change| self.apply_change(version, change));
+                done(version)
+            }
+            StandbyStep::Stage(changes) if is_current && state.phase == StagePhase::Staging => {
+                changes.iter().for_each(|change| self.stage_change(version, change));
+                done(version)
+            }
+            StandbyStep::Apply if stage == state.point => done(version),
+            // Once it has begun to apply a stage, the log has had all its changes.
+            StandbyStep::Apply if is_current || stage == state.stage && !is_idle => {
+                let is_complete = self.apply_slice(version);
+                let point = if is_complete { stage } else { state.point };
+                self.versioning.restore =
+                    RestoreState::Standby(StandbyState { point, phase: StagePhase::Committed, ..state });
+                if is_complete { done(version) } else { CommandResult::Committed }
+            }
+            StandbyStep::Promote { first_version, now_ms }
+                if stage == state.point && stage > 0 && is_idle =>
+            {
+                let version = self.promote(version, *first_version, *now_ms);
+                self.versioning.restore = RestoreState::Finished(stage_id(stage));
+                done(version)
+            }
+            StandbyStep::Reset { .. }
+            | StandbyStep::Begin { .. }
+            | StandbyStep::Stage(_)
+            | StandbyStep::Apply
+            | StandbyStep::Promote { .. } => CommandResult::Aborted,
+        }
+    }
+
+    /// Returns the entry's new version.
+    fn begin_stage(&mut self, version: Index, (point, stage): (u64, u64), first_version: Index) -> Index {
+        let version = self.raise_version(version, RESTORED_VERSION_MAX.min(first_version));
+        let phase = if point == 0 {
+            self.clear(version);
+            StagePhase::Loading
+        } else {
+            self.discard_stage();
+            StagePhase::Staging
+        };
+        let recovery_id = recovery_id(self.applied);
+        self.versioning.restore = RestoreState::Standby(StandbyState { point, stage, phase, recovery_id });
+        version
+    }
+
+    fn discard_stage(&mut self) {
+        let name = stage_name();
+        if let Some(staged) = self.collections.replace(&name, None) {
+            self.retire(&name, staged);
+        }
+    }
+
+    fn stage_change(&mut self, version: Index, change: &StagedChange) {
+        let Some(item) = staged_item(change) else { return self.violate("a change has no encoding") };
+        let name = stage_name();
+        self.rewrite(version, &name, |staged| staged.load_item(&item));
+        self.resend_history(&name, &item.key);
+    }
+
+    /// Returns whether no change is left.
+    fn apply_slice(&mut self, version: Index) -> bool {
+        let (name, mut bytes) = (stage_name(), 0);
+        for _ in 0..SLICE_CHANGES_MAX {
+            let Some(key) = self.collections.get(&name).history_keys(None).next().cloned() else { break };
+            let value = self.rewrite(version, &name, |staged| staged.unload_item(&key)?.value);
+            self.resend_history(&name, &key);
+            let encoded = value.as_ref().and_then(Value::as_binary).unwrap_or_default();
+            match postcard::from_bytes::<StagedChange>(encoded) {
+                Ok(change) => self.apply_change(version, &change),
+                Err(_) => self.violate("a staged change cannot be decoded"),
+            }
+            bytes += encoded.len();
+            if bytes >= SLICE_BYTES_MAX {
+                break;
+            }
+        }
+        let is_complete = self.collections.get(&name).is_empty();
+        if is_complete {
+            self.discard_stage();
+        }
+        is_complete
+    }
+
+    /// Changes a collection without events. Its revision moves to this entry, and so stays above those of the loaded keys.
+    fn rewrite<T>(&mut self, version: Index, name: &Key, change: impl FnOnce(&mut Collection) -> T) -> T {
+        self.change_collection(name, |collection, _| {
+            collection.restart_at(version);
+            change(collection)
+        })
+    }
+
+    fn apply_change(&mut self, version: Index, change: &StagedChange) {
+        match change {
+            StagedChange::Put(BackupEntry::Item { collection, item }) => {
+                self.replace_item(version, collection, &item.key, Some(item));
+            }
+            StagedChange::Put(BackupEntry::Lease { collection, lease, ttl_s }) => {
+                self.rewrite(version, collection, |c| {
+                    c.load_lease(*lease, *ttl_s);
+                    c.mark_revived(*lease);
+                });
+                self.resend_lease(collection, *lease);
+            }
+            StagedChange::Put(entry @ BackupEntry::Key { key, .. }) => self.load(key, entry),
+            StagedChange::Put(quota) => {
+                self.load(quota.routing_key(), quota);
+                self.rewrite(version, quota.routing_key(), |_| ());
+            }
+            StagedChange::Delete(BackupPosition::Key(key)) => self.write(version, key, None),
+            StagedChange::Delete(BackupPosition::Item(name, key)) => {
+                self.replace_item(version, name, key, None)
+            }
+            StagedChange::Delete(BackupPosition::Lease(name, lease)) => {
+                self.rewrite(version, name, |c| c.unload_lease(*lease));
+                self.resend_lease(name, *lease);
+            }
+            StagedChange::Delete(BackupPosition::Quota(name)) => {
+                self.rewrite(version, name, |c| c.quota_bytes = None);
+            }
+        }
+    }
+
+    fn replace_item(&mut self, version: Index, name: &Key, key: &Key, item: Option<&CollectionItem>) {
+        let former = self.rewrite(version, name, |collection| {
+            let former = collection.unload_item(key);
+            if let Some(item) = item {
+                collection.load_item(item);
+                collection.mark_revived(item.lease);
+            }
+            former
+        });
+        self.resend_history(name, key);
+        if let Some(item) = item {
+            self.resend_lease(name, item.lease);
+        }
+        if let Some(replaced) = &mut self.replaced {
+            let previous = former.and_then(|former| former.value);
+            replaced.push(Replaced { collection: Some(name.clone()), key: key.clone(), previous });
+        }
+    }
+
+    /// Returns the entry's new version.
+    fn promote(&mut self, version: Index, first_version: Index, now_ms: u64) -> Index {
+        self.discard_stage();
+        let first = self.raise_version(version, RESTORED_VERSION_MAX.min(first_version));
+        let locks: Vec<_> =
+            self.collections.of_clients().map(|(name, c)| (name.clone(), c.lock_items())).collect();
+        let tokens = locks.iter().map(|(_, items)| ring::to_u64(items.len())).max().unwrap_or(0);
+        let version = self.raise_version(first, first.saturating_add(tokens));
+        for (name, items) in locks {
+            self.rewrite(version, &name, |_| ());
+            // A lock stays taken until its lease ends, but with a new token, because the source may have passed it on.
+            for (token, item) in (first..).zip(items) {
+                let item = CollectionItem { create_revision: token, mod_revision: token, ..item };
+                self.replace_item(version, &name, &item.key, Some(&item));
+            }
+        }
+        let mut expired = Vec::new();
+        for (key, (_, time_ms)) in &mut self.expiring {
+            *time_ms = time_ms.saturating_sub(now_ms);
+            if *time_ms == 0 {
+                expired.push(key.clone());
+            }
+        }
+        expired.iter().for_each(|key| self.write(version, key, None));
+        self.collections.record_drop(version);
+        self.forget_past(version);
+        version
+    }
+}
