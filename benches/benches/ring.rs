@@ -1,13 +1,28 @@
 //! Placement: a key's partition, a partition's target members, and the position of a joining node.
 
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
-use ring::{HashRing, NodeId, NodeRef, PartitionId, Partitions, Space, choose_position, compute_placement};
+use ring::layout::Copies;
+use ring::{
+    HashRing, NodeId, NodeRef, PartitionId, Partitions, Position, Space, choose_balanced_position,
+    compute_placement,
+};
 use std::hint::black_box;
 
 fn partitions() -> Partitions {
     Space::new(3)
         .and_then(|s| Partitions::new(s, Partitions::COUNT_DEFAULT))
         .expect("the defaults of a ring are allowed")
+}
+
+fn choose_position(hash_ring: &HashRing, partitions: &Partitions, new: NodeId, jitter: u64) -> Position {
+    choose_balanced_position(
+        hash_ring,
+        partitions,
+        Copies::founding(partitions.space()),
+        |_| None,
+        new,
+        jitter,
+    )
 }
 
 fn hash_ring_of(partitions: &Partitions, n: u64) -> HashRing {

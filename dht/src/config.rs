@@ -27,8 +27,6 @@ pub struct Config {
     pub replication_factor: u8,
     /// The number of partitions of a ring that this node bootstraps.
     pub partitions: u32,
-    /// At feature level 0, a memory-only ring with more members than this derives its placement from Chord lookups.
-    pub table_members_max: usize,
     /// The length of Chord's successor list, at least twice the replication factor.
     pub successors: usize,
     /// Whether the gateway caches partition leaders. If not, every operation has to find the leader itself.
@@ -155,7 +153,7 @@ pub struct Config {
     pub comparison_pause: Duration,
     /// The release, as reported to peers.
     pub version: String,
-    /// The newest peer protocol that this node speaks. The simulator lowers it to imitate an older release.
+    /// The newest peer protocol that this node speaks. The simulator lowers it to imitate the previous release.
     pub peer_protocol_max: Protocol,
 }
 
@@ -233,7 +231,6 @@ impl Default for Config {
         Config {
             replication_factor: 3,
             partitions: 1024,
-            table_members_max: 256,
             successors: 14,
             #[cfg(feature = "test-hooks")]
             caches_leaders: true,

@@ -113,7 +113,7 @@ impl Context {
         rng: ChaCha8Rng,
         now: Time,
     ) -> Context {
-        let founding_layout = Layout::founding(partitions.space(), PlacementRule::Scattered);
+        let founding_layout = Layout::founding(partitions.space(), PlacementRule::Successors);
         Context {
             me,
             config,

@@ -42,7 +42,6 @@ use crate::replication::Replicas;
 use core::cmp::Reverse;
 use core::time::Duration;
 use messages::api::OverrideReason;
-use messages::compat::Capability;
 use messages::counters::RoundKind;
 use messages::message::Message;
 use ring::members::{Member, MemberState, Vote};
@@ -221,7 +220,7 @@ impl Rebalancer {
             let unplaced: Vec<PartitionId> = partitions.iter().copied().filter(lacks_room).collect();
             ctx.send(to, Message::LeaderHint { partitions });
             // The target gets no snapshot that it could refuse. Without this notice, it would wait for one and stay unready.
-            if !unplaced.is_empty() && ctx.peer_has(to.id, Capability::SnapshotNotices) {
+            if !unplaced.is_empty() {
                 ctx.send(to, Message::NoRoom { partitions: unplaced });
             }
         }
@@ -500,9 +499,7 @@ fn is_complete(ctx: &Context, present: &[NodeRef], targets: &[NodeRef]) -> bool 
 
 /// Whether a target may have accepted the partition from a fuller member.
 fn may_be_shed_to(ctx: &Context, p: &Partition, targets: &[NodeRef], to: NodeId) -> bool {
-    p.records.placement_override().contains(&to)
-        && is_complete(ctx, &p.log.members().nodes, targets)
-        && ctx.peer_has(to, Capability::SheddingIntoReserve)
+    p.records.placement_override().contains(&to) && is_complete(ctx, &p.log.members().nodes, targets)
 }
 
 /// Whether a move is no repair, so that a delay costs the partition no replica. A leader that is about to stop has no time.

@@ -88,7 +88,7 @@ fn can_ask(ctx: &Context, id: NodeId) -> bool {
 
 /// The nodes that should have a replica, with the one to ask first at the end.
 fn candidates(node: &Components<'_>, partition: PartitionId) -> Vec<NodeRef> {
-    let mut all = node.ctx.table_placement(partition);
+    let mut all = node.ctx.target_members(partition);
     // Among members that are about equally near, start with the preferred leader, as other operations do.
     let first = partition.index() % all.len().max(1);
     all.rotate_left(first);
@@ -171,7 +171,7 @@ impl PendingRead {
         self.awaited.retain(|n| can_ask(ctx, n.id));
         if self.awaited.is_empty() && self.stage == Stage::Replicas && !self.is_behind {
             self.stage = Stage::Others;
-            let asked = ctx.table_placement(self.partition);
+            let asked = ctx.target_members(self.partition);
             let members = ctx.members.iter().map(|m| m.info.node).filter(|n| can_ask(ctx, n.id));
             let others: Vec<NodeRef> =
                 members.filter(|n| !asked.contains(n)).take(OTHER_MEMBERS_MAX).collect();

@@ -28,8 +28,7 @@ use alarms::Alarms;
 use disk::DiskChecks;
 use leader::Comparisons;
 use member::SliceRequests;
-use messages::api::{Failure, Phase, Reply, RequestId};
-use messages::compat::Capability;
+use messages::api::{Phase, Reply, RequestId};
 use messages::verify::VerifyMessage;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use survey::VerifySurveys;
@@ -46,7 +45,6 @@ pub(crate) struct Verifier {
 
 fn is_active(ctx: &Context) -> bool {
     matches!(ctx.phase, Phase::Member | Phase::Leaving)
-        && ctx.config.peer_protocol_max.has(Capability::Comparisons)
 }
 
 impl Verifier {
@@ -57,9 +55,6 @@ impl Verifier {
 
     /// Passes an operator's choice to the partition's leader, whichever node that is.
     pub(crate) fn on_choice(ctx: &mut Context, id: RequestId, partition: PartitionId, node: NodeId) {
-        if !ctx.all_have(Capability::Witnesses) {
-            return ctx.reply(id, Reply::Failed(Failure::UpgradeNotFinished));
-        }
         Alarms::announce(ctx, &VerifyMessage::Keep { partition, node });
         ctx.reply(id, Reply::Ok);
     }
@@ -81,11 +76,10 @@ impl Verifier {
             VerifyMessage::List { round, bytes_max, slice } => {
                 self.requests.on_list(ctx, replicas, from, round, bytes_max, slice);
             }
-            VerifyMessage::Hashes { round, hashes } => {
-                self.comparisons.on_hashes(ctx, from.id, round, hashes, None)
-            }
+            // No supported release sends these.
+            VerifyMessage::Hashes { .. } | VerifyMessage::Diverged(_) => {}
             VerifyMessage::WitnessedHashes { round, hashes, dependent } => {
-                self.comparisons.on_hashes(ctx, from.id, round, hashes, Some(&dependent))
+                self.comparisons.on_hashes(ctx, from.id, round, hashes, &dependent)
             }
             VerifyMessage::Listed { round, listing } => {
                 self.comparisons.on_listed(ctx, from.id, round, listing)
@@ -98,15 +92,12 @@ impl Verifier {
                     self.comparisons.on_choice(ctx, replicas, partition, node);
                 }
             }
-            VerifyMessage::Diverged(divergence) => {
-                self.alarms.on_divergence(ctx, replicas, from.id, divergence)
-            }
             VerifyMessage::Disputed(partitions) => {
                 self.alarms.on_disputes(ctx, replicas, from.id, &partitions)
             }
             VerifyMessage::Survey { survey, run } => {
                 let since = self.surveys.start_of(ctx.now, run);
-                if ctx.journal.is_some() && ctx.peer_has(from.id, Capability::DiskChecks) {
+                if ctx.journal.is_some() {
                     let state = self.disk.demand(ctx, since);
                     ctx.send(from, VerifyMessage::DiskProgress { survey, state }.into());
                 }

@@ -22,7 +22,7 @@ pub use ident::{NodeId, NodeKind, NodeRef, RingId};
 pub use partition::{PartitionId, Partitions};
 pub use partition_map::PartitionMap;
 pub use placement::{
-    HashRing, Placement, choose_balanced_position, choose_position, compute_placement, pick_preferred_leader,
+    HashRing, Placement, choose_balanced_position, compute_placement, pick_preferred_leader,
 };
 pub use profile::{Load, Profile, Zone};
 pub use space::{Extent, Offset, Position, Slot, Space};

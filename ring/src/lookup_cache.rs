@@ -1,6 +1,6 @@
 //! A cache of Chord lookup results, by which a gateway finds a partition when its member table is stale.
 
-use crate::{NodeId, NodeRef, PartitionId, Slot, Time};
+use crate::{NodeRef, PartitionId, Time};
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,11 +9,11 @@ const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// An older result may name nodes that have gone since.
 const RECENT: Duration = Duration::from_secs(5);
 
-/// The successors of a partition's own position, or at feature level 0 of its position in each slot.
-#[derive(Debug, Default)]
+/// The successors of a partition's own position.
+#[derive(Debug)]
 struct CachedPlacement {
     updated_at: Time,
-    slots: BTreeMap<Slot, Vec<NodeRef>>,
+    successors: Vec<NodeRef>,
 }
 
 /// The cached results of Chord lookups, by partition.
@@ -25,26 +25,10 @@ pub struct LookupCache {
 }
 
 impl LookupCache {
-    /// A partition's target members among the nodes for which `stays` holds. `None` if a slot is unknown.
-    pub fn target_members(
-        &self,
-        id: PartitionId,
-        slots: usize,
-        stays: impl Fn(NodeId) -> bool,
-    ) -> Option<Vec<NodeRef>> {
-        let placement = self.placements.get(&id).filter(|p| p.slots.len() == slots)?;
-        let mut out: Vec<NodeRef> = Vec::with_capacity(slots);
-        for nodes in placement.slots.values() {
-            let free = nodes.iter().find(|n| stays(n.id) && !out.contains(n)).copied();
-            out.extend(free);
-        }
-        Some(out)
-    }
-
     /// The nodes that a recent lookup of a partition has found, clockwise.
     pub fn successors(&self, id: PartitionId, now: Time) -> &[NodeRef] {
         let recent = self.placements.get(&id).filter(|p| now.since(p.updated_at) < RECENT);
-        recent.and_then(|p| p.slots.get(&0)).map_or(&[], Vec::as_slice)
+        recent.map_or(&[], |p| p.successors.as_slice())
     }
 
     /// Queues a lookup for a partition, unless its cached result is recent.
@@ -61,12 +45,8 @@ impl LookupCache {
         if self.pending.is_empty() { None } else { self.pending.pop_first() }
     }
 
-    /// Records the successors of a partition's position in `slot`. Returns whether they changed.
-    pub fn record(&mut self, now: Time, id: PartitionId, slot: Slot, nodes: Vec<NodeRef>) -> bool {
-        let placement = self.placements.entry(id).or_default();
-        placement.updated_at = now;
-        let has_changed = placement.slots.get(&slot) != Some(&nodes);
-        placement.slots.insert(slot, nodes);
-        has_changed
+    /// Records the successors of a partition's position.
+    pub fn record(&mut self, now: Time, id: PartitionId, successors: Vec<NodeRef>) {
+        self.placements.insert(id, CachedPlacement { updated_at: now, successors });
     }
 }

@@ -1,6 +1,6 @@
 //! The partitions of the key space: P equal ranges of offsets, fixed when the ring is created.
 //!
-//! A key hashes to an offset, and the offset falls into one partition. At feature level 0, a partition has one replica in
+//! A key hashes to an offset, and the offset falls into one partition. In the scattered layout, a partition has one replica in
 //! each slot of the ring (symmetric replication).
 //!
 //! Invariants:

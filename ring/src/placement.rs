@@ -1,7 +1,7 @@
 //! Replica placement. [`Placement`] has the rules that know zones and memory limits. This file has the hash ring, and
-//! the rule of feature level 0.
+//! the order of the members in a ring with at most R nodes, which chooses the preferred leaders.
 //!
-//! At level 0, replica i of a partition belongs on the first live node clockwise from the partition's position in slot i
+//! In that order, replica i of a partition belongs on the first live node clockwise from the partition's position in slot i
 //! that holds no other replica of the partition. A node's load is therefore the arc from its predecessor to
 //! itself, and a partition's replicas are all on different nodes. This *target placement* is a hint that each
 //! node computes from the members it knows. A partition's log is the authority on its actual members.
@@ -18,7 +18,7 @@ mod domains;
 mod positions;
 mod targets;
 
-pub use positions::{choose_balanced_position, choose_position};
+pub use positions::choose_balanced_position;
 pub use targets::Placement;
 
 use crate::ident::{NodeId, NodeRef};
@@ -168,70 +168,19 @@ mod tests {
             .expect("a valid count")
     }
 
-    fn join(hash_ring: &mut HashRing, partitions: &Partitions, id: u64, jitter: u64) {
-        let position = choose_position(hash_ring, partitions, NodeId(id), jitter);
-        hash_ring.insert(position, node(id));
-    }
-
-    /// The highest replica count and leader count of any node, in thousandths of the mean.
-    fn imbalance(hash_ring: &HashRing, partitions: &Partitions) -> (u64, u64) {
-        let mut held: BTreeMap<NodeId, (u64, u64)> = BTreeMap::new();
-        for partition in partitions.all() {
-            let targets = compute_placement(partitions, partition, hash_ring);
-            for node in &targets {
-                held.entry(node.id).or_default().0 += 1;
-            }
-            held.entry(pick_preferred_leader(partition, &targets).expect("a leader").id).or_default().1 += 1;
-        }
-        let n = u64::try_from(hash_ring.len()).expect("small");
-        let ratio = |field: fn(&(u64, u64)) -> u64| {
-            held.values().map(field).max().unwrap_or(0) * n * 1000 / held.values().map(field).sum::<u64>()
-        };
-        (ratio(|h| h.0), ratio(|h| h.1))
-    }
-
-    /// `cargo test --workspace --test ring_units placement -- --nocapture` prints the replica and leader imbalance.
+    /// Releases that disagreed on this order would pass leadership back and forth.
     #[test]
-    #[ignore = "slow, but in the gate"]
-    fn load_stays_even_while_nodes_come_and_go() {
-        let p = partitions(3);
-        let mut worst: BTreeMap<usize, [u64; 4]> = BTreeMap::new();
-        for seed in 0..8 {
-            let mut hash_ring = HashRing::new();
-            let mut id = seed << 32;
-            let mut add_node = |hash_ring: &mut HashRing| {
-                id += 1;
-                join(hash_ring, &p, id, id);
-            };
-            for _ in 0..20 {
-                add_node(&mut hash_ring);
-                let (held, led) = imbalance(&hash_ring, &p);
-                let w = worst.entry(hash_ring.len()).or_default();
-                (w[0], w[1]) = (w[0].max(held), w[1].max(led));
-            }
-            // Twice, all but three nodes leave in random order and as many join.
-            for round in 0..68 {
-                if round / 17 % 2 == 0 {
-                    let nth =
-                        usize::try_from(mix(seed ^ round << 8) >> 32).expect("64 bits") % hash_ring.len();
-                    let gone = hash_ring.iter().nth(nth).expect("it is there").1.id;
-                    hash_ring.remove(gone);
-                } else {
-                    add_node(&mut hash_ring);
-                }
-                let (held, led) = imbalance(&hash_ring, &p);
-                let w = worst.entry(hash_ring.len()).or_default();
-                (w[2], w[3]) = (w[2].max(held), w[3].max(led));
-            }
-        }
-        println!(
-            "| nodes | held, after joins | led | held, after some left | led |  (largest / mean, in thousandths)"
-        );
-        for (n, [held, led, held_later, led_later]) in worst {
-            println!("| {n} | {held} | {led} | {held_later} | {led_later} |");
-            assert!(held < 1700 && led < 1700, "{n} nodes: {held} {led}");
-            assert!(held_later < 4000 && led_later < 4000, "{n} nodes: {held_later} {led_later}");
-        }
+    fn three_nodes_keep_their_order_in_each_partition() {
+        let p = Partitions::new(Space::new(3).expect("a valid factor"), 16).expect("a valid count");
+        let hash_ring: HashRing =
+            [(5 << 122, node(3)), (14 << 122, node(1)), (51 << 122, node(2))].into_iter().collect();
+        let order =
+            |id| compute_placement(&p, id, &hash_ring).iter().map(|n| n.id.0.to_string()).collect::<String>();
+        let orders: Vec<String> = p.all().map(order).collect();
+        assert_eq!(orders.join(" "), "321 321 321 321 123 123 123 123 123 123 123 231 231 231 231 231");
+        let leader =
+            |id| pick_preferred_leader(id, &compute_placement(&p, id, &hash_ring)).expect("a leader").id.0;
+        assert_eq!(p.all().take(3).map(leader).collect::<Vec<_>>(), [3, 2, 1]);
     }
 
     #[test]
@@ -239,7 +188,9 @@ mod tests {
         let p = partitions(3);
         let mut hash_ring = HashRing::new();
         for id in 1..50 {
-            let places = [0, 1000].map(|more| choose_position(&hash_ring, &p, NodeId(id + more), 7));
+            let copies = crate::layout::Copies::founding(p.space());
+            let places = [0, 1000]
+                .map(|more| choose_balanced_position(&hash_ring, &p, copies, |_| None, NodeId(id + more), 7));
             assert_ne!(places[0], places[1]);
             hash_ring.insert(places[0], node(id));
         }

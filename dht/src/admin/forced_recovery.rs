@@ -102,7 +102,7 @@ impl ForcedRecovery {
             if is_dry_run {
                 continue;
             }
-            let to = best.map(|(n, _)| *n).or_else(|| ctx.table_placement(id).first().copied());
+            let to = best.map(|(n, _)| *n).or_else(|| ctx.target_members(id).first().copied());
             let Some(to) = to else {
                 report.failed += 1;
                 continue;

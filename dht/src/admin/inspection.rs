@@ -46,7 +46,7 @@ impl Inspections {
         let (partition, _, _) = ctx.partitions.locate(key.as_bytes());
         let members = match replicas.get(partition) {
             Some(p) => p.log.members().nodes.iter().map(|n| ctx.resolve(*n)).collect(),
-            None => ctx.table_placement(partition),
+            None => ctx.target_members(partition),
         };
         let own = local_key_state(ctx, replicas, key);
         let mut seen: Vec<InspectedReplica> = Vec::new();

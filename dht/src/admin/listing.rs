@@ -90,7 +90,7 @@ impl Listings {
         listed.is_complete &= has_quorums;
         let me = ctx.me.id;
         let mut others: Vec<NodeRef> = ctx.members.in_ring().map(|m| m.node).filter(|n| n.id != me).collect();
-        listed.is_complete &= others.len() <= MEMBERS_MAX && ctx.uses_member_table();
+        listed.is_complete &= others.len() <= MEMBERS_MAX;
         others.truncate(MEMBERS_MAX);
         let (awaited, rates) = (others.iter().map(|n| n.id).collect(), rates.into_iter().collect());
         let deadline = ctx.now + ctx.timeout(Timing::AdminReply);

@@ -160,7 +160,7 @@ fn may_be_outvoted(ctx: &Context, replicas: &Replicas, ignores_replaced: bool) -
         && 2 * unreachable >= ctx.copies();
     ctx.partitions.all().any(|id| match replicas.get(id) {
         Some(p) => is_half_unreachable(ctx, &p.log.members().nodes),
-        None => is_minority || is_half_unreachable(ctx, &ctx.table_placement(id)),
+        None => is_minority || is_half_unreachable(ctx, &ctx.target_members(id)),
     })
 }
 

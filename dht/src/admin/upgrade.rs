@@ -8,7 +8,7 @@ use crate::context::timing::Timing;
 use crate::membership::greetings;
 use core::time::Duration;
 use messages::api::{Failure, Phase, Reply, RequestId, UpgradeReport};
-use messages::compat::{Capability, Level};
+use messages::compat::Level;
 use ring::{NodeRef, Time};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
@@ -53,7 +53,7 @@ impl Upgrade {
         let (old, silent) = if is_due { obstacles(ctx) } else { Default::default() };
         if is_due && old.is_empty() && silent.is_empty() && !u.is_dry_run && ctx.phase == Phase::Member {
             u.deadline = ctx.now + ctx.timeout(Timing::AdminRound);
-            let could_choose_rule = ctx.ring_has(Capability::Layouts);
+            let could_choose_rule = ctx.peers.feature_level.includes(Level::L5);
             greetings::raise_feature_level(ctx, ctx.config.feature_level_max());
             // While every node holds every partition, the new rule moves nothing. A rule that an operator may have chosen stays.
             if !could_choose_rule && ctx.hash_ring().len() <= ctx.copies() {
@@ -78,14 +78,10 @@ impl Upgrade {
 /// The members that do not support the newest level, and those that have not said so. No partition needs a
 /// replaced member, which stops if it returns with a release that lacks the level.
 fn obstacles(ctx: &Context) -> (Vec<NodeRef>, Vec<NodeRef>) {
-    let is_legacy = |n: &NodeRef| {
-        ctx.peers.is_legacy(n.id)
-            || ctx
-                .peers
-                .report(n.id)
-                .is_some_and(|r| !r.feature_level_max.includes(ctx.config.feature_level_max()))
+    let is_old = |n: &NodeRef| {
+        ctx.peers.report(n.id).is_some_and(|r| !r.feature_level_max.includes(ctx.config.feature_level_max()))
     };
     let is_silent = |n: &NodeRef| !ctx.peers.is_up_to_date(n.id) || ctx.peers.report(n.id).is_none();
     let members = ctx.members.iter().filter(|m| m.is_in_ring() || m.is_missed()).map(|m| m.info.node);
-    members.filter(|n| is_legacy(n) || is_silent(n)).partition(is_legacy)
+    members.filter(|n| is_old(n) || is_silent(n)).partition(is_old)
 }

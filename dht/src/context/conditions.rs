@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! 1. Who is outranked depends only on the reports, so nodes agree on it as soon as their member tables do.
-//! 2. No member is outranked while one has an older protocol, because that one would hand leadership back.
+//! 2. No member is outranked while the report of one is missing, because that one might hand leadership back.
 
 use super::Context;
 use messages::api::{Degradation, Event};

@@ -1,7 +1,7 @@
 //! The ring's layout, as this node knows it.
 //!
 //! A change is decided in the ring's own collection (`admin::layout_record`), and spreads by gossip: each member publishes the
-//! layout that it follows, and adopts any higher one in the member table. That includes the undecided changes of release 0.7.
+//! layout that it follows, and adopts any higher one in the member table.
 //!
 //! Invariants:
 //! 1. Within one ring, a node's layout only rises, and a durable node syncs it before it has any effect.
@@ -10,7 +10,6 @@
 use super::Context;
 use core::ops::RangeInclusive;
 use messages::api::Event;
-use messages::compat::Capability;
 use ring::layout::{Layout, PlacementRule};
 use ring::members::MemberInfo;
 
@@ -30,11 +29,9 @@ impl Context {
         member.layout.unwrap_or(self.founding_layout)
     }
 
-    /// The layout of a ring that is created at this node's feature level.
+    /// The layout of a ring that this node creates.
     pub(crate) fn default_layout(&self) -> Layout {
-        let is_new = self.ring_has(Capability::Layouts);
-        let rule = if is_new { PlacementRule::Successors } else { PlacementRule::Scattered };
-        Layout::founding(self.partitions.space(), rule)
+        Layout::founding(self.partitions.space(), PlacementRule::Successors)
     }
 
     /// Takes the layouts of a ring that this node enters.
@@ -46,7 +43,7 @@ impl Context {
     /// Follows a layout from now on, if it is higher than the present one.
     fn raise_layout(&mut self, layout: Layout) {
         let before = self.layout();
-        if layout > before && self.ring_has(Capability::Layouts) {
+        if layout > before {
             self.enter_layout(self.founding_layout, layout);
             self.barrier();
             if !layout.has_settings_of(before) {

@@ -1,7 +1,7 @@
 //! What this node knows about other members from their greetings, and what it has to tell them.
 //! `membership::greetings` has the protocol.
 
-use messages::compat::{Capability, Level, Protocol};
+use messages::compat::{Level, Protocol};
 use messages::greeting::{BootMark, Willingness};
 use ring::{NodeId, NodeRef, Time};
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,16 +77,6 @@ impl Peers {
         self.older.get(&id).copied().unwrap_or(Protocol::NEWEST)
     }
 
-    /// Whether any node has negotiated a protocol other than the newest.
-    pub(crate) fn knows_older_node(&self) -> bool {
-        !self.older.is_empty()
-    }
-
-    /// Whether a node speaks only peer protocol 2.
-    pub(crate) fn is_legacy(&self, id: NodeId) -> bool {
-        !self.protocol(id).has(Capability::Greetings)
-    }
-
     /// Records the result of a handshake. A durable node keeps its id when it is upgraded or rolled back.
     pub(crate) fn set_protocol(&mut self, id: NodeId, protocol: Protocol) {
         if protocol == Protocol::NEWEST {
@@ -104,8 +94,8 @@ impl Peers {
         self.states.get(&id)?.verified_at
     }
 
-    /// Whether a member has this node's latest revision, or cannot receive it.
+    /// Whether a member has this node's latest revision.
     pub(crate) fn is_up_to_date(&self, id: NodeId) -> bool {
-        self.is_legacy(id) || self.states.get(&id).is_some_and(|p| p.acked == (self.revision, p.token))
+        self.states.get(&id).is_some_and(|p| p.acked == (self.revision, p.token))
     }
 }

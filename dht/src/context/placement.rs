@@ -3,10 +3,10 @@
 use super::Context;
 use super::overrides::Overrides;
 use core::ops::RangeInclusive;
-use messages::compat::{Capability, Level};
+use messages::compat::Level;
 use ring::layout::Layout;
 use ring::lookup_cache::LookupCache;
-use ring::members::{Life, MemberInfo, MemberState};
+use ring::members::{Life, MemberInfo};
 use ring::profile::Overlap;
 use ring::{HashRing, NodeId, NodeKind, NodeRef, PartitionId, Partitions, Placement, Time};
 use std::collections::BTreeMap;
@@ -83,25 +83,17 @@ impl Context {
         if id == self.me.id { Some(self.members.me()) } else { self.members.get(id).map(|m| &m.info) }
     }
 
-    /// Sets the feature level. From level 1 on this node publishes its profile, so a profile in the member table
-    /// proves that its node no longer follows the placement rule of level 0.
+    /// Sets the feature level, and publishes this node's profile at that level.
     pub(crate) fn set_feature_level(&mut self, level: Level) {
         self.peers.feature_level = level;
-        let profile = level
-            .has(Capability::BalancedPlacement)
-            .then(|| Arc::new(self.config.profile(self.me.id, level)));
-        self.members.update_me(self.now, |m| m.profile = profile);
+        let profile = Arc::new(self.config.profile(self.me.id, level));
+        self.members.update_me(self.now, |m| m.profile = Some(profile));
     }
 
-    /// Whether the placement follows the rule of feature level 1.
-    pub(crate) fn is_balanced(&self) -> bool {
-        self.members.me().profile.is_some()
-    }
-
-    /// Whether some holder would move partitions back. It follows another layout or, if it has no profile, perhaps the
-    /// rule of level 0.
+    /// Whether some holder would move partitions back. It follows another layout, or has yet to learn that the ring's level
+    /// was raised and to publish its profile.
     pub(crate) fn is_placement_provisional(&self) -> bool {
-        let lacks_profile = self.is_balanced() && !self.placement.computed.has_all_profiles();
+        let lacks_profile = !self.placement.computed.has_all_profiles();
         self.placement.disagreement.is_some() || lacks_profile && self.hash_ring().len() > self.copies()
     }
 
@@ -110,51 +102,19 @@ impl Context {
         self.placement.disagreement.as_ref().is_some_and(|copies| copies.contains(&members))
     }
 
-    /// Whether the ring is so large that the member table may lag behind Chord. A durable ring never counts as such,
-    /// because Chord knows nothing about absent members.
-    fn is_large(&self) -> bool {
-        !self.placement.has_durable && self.hash_ring().len() > self.config.table_members_max
-    }
-
-    /// Whether the placement is computed from the member table. In a large ring at level 0, Chord provides it.
-    pub(crate) fn uses_member_table(&self) -> bool {
-        self.is_balanced() || !self.is_large()
-    }
-
-    /// A partition's placement according to the member table and any override. Good enough for display at any ring
-    /// size.
-    pub(crate) fn table_placement(&self, partition: PartitionId) -> Vec<NodeRef> {
+    /// A partition's target members in slot order, according to the member table and any override.
+    pub(crate) fn target_members(&self, partition: PartitionId) -> Vec<NodeRef> {
         self.placement.computed.overridden(partition, self.placement.overrides.members(partition))
     }
 
     /// The presumed members of a partition of which this node has no replica. There are none if the placement names
     /// only this node, as it does when all others are dead.
     pub(crate) fn remote_members(&self, partition: PartitionId) -> Vec<NodeRef> {
-        let mut members = self.table_placement(partition);
+        let mut members = self.target_members(partition);
         if members.iter().all(|n| n.id == self.me.id) && self.members.dead_infos().next().is_some() {
             members.clear();
         }
         members
-    }
-
-    /// A partition's target members in slot order. Empty if they still have to be looked up through Chord.
-    pub(crate) fn target_members(&self, partition: PartitionId) -> Vec<NodeRef> {
-        if self.uses_member_table() {
-            return self.table_placement(partition);
-        }
-        match self.looked_up(partition) {
-            // A lookup can miss a new node or return a leaving one. That must not reduce the replica count.
-            Some(stay) if stay.len() < self.copies().min(self.hash_ring().len()) => {
-                self.table_placement(partition)
-            }
-            found => found.unwrap_or_default(),
-        }
-    }
-
-    /// The nodes that Chord has found at a partition's positions.
-    fn looked_up(&self, partition: PartitionId) -> Option<Vec<NodeRef>> {
-        let stays = |id| self.member_info(id).is_none_or(|m| m.state == MemberState::Alive);
-        self.placement.lookup_cache.target_members(partition, self.copies(), stays)
     }
 
     /// The live nodes that a gateway asks for a partition's leader: its target members. If none is live, or if `is_in_doubt`,
@@ -162,11 +122,8 @@ impl Context {
     pub(crate) fn nodes_to_ask(&mut self, partition: PartitionId, is_in_doubt: bool) -> Vec<NodeRef> {
         let mut nodes = self.target_members(partition);
         nodes.retain(|n| self.member(n.id).has_joined());
-        let needs_lookup = is_in_doubt || nodes.is_empty();
-        if needs_lookup || !self.uses_member_table() {
+        if is_in_doubt || nodes.is_empty() {
             self.placement.lookup_cache.request_lookup(partition, self.now);
-        }
-        if needs_lookup && self.uses_member_table() {
             // The member table may lack a node that Chord knows.
             let is_usable =
                 |n: &&NodeRef| self.member(n.id).has_joined() || self.member(n.id).life == Life::Unknown;
@@ -198,11 +155,7 @@ impl Context {
         let is_outdated = self.refresh_reboots() || self.placement.computed.layout() != layout;
         if let Some(holders) = holders.or_else(|| is_outdated.then(|| self.hash_ring().clone())) {
             let profile = |(_, n): (_, NodeRef)| Some((n.id, Arc::clone(self.present_profile(n.id)?)));
-            let profiles = if self.is_balanced() {
-                holders.iter().filter_map(profile).collect()
-            } else {
-                BTreeMap::new()
-            };
+            let profiles = holders.iter().filter_map(profile).collect();
             if !self.placement.computed.is_of(self.partitions, layout, &holders, &profiles) {
                 (self.placement.computed, has_changed) =
                     (Placement::new(self.partitions, layout, holders, profiles), true);

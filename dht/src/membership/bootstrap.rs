@@ -23,7 +23,7 @@ use crate::partition::Partition;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::Phase;
-use messages::compat::{Capability, Level};
+use messages::compat::Capability;
 use messages::message::{JoinGrant, Message, RingInfo};
 use rand_core::RngCore;
 use ring::members::{MemberInfo, MemberState};
@@ -147,14 +147,11 @@ impl Bootstrap {
         let position_of = |id: NodeId| hash_ring.position(id).unwrap_or_default();
         let now = ctx.now;
         ctx.members.update_me(now, |m| (m.position, m.state) = (position_of(m.node.id), MemberState::Alive));
-        let is_balanced = ctx.is_balanced();
         let new = |o: MemberInfo| MemberInfo {
             position: position_of(o.node.id),
             incarnation: 1,
             state: MemberState::Alive,
             replicas: 0,
-            // Profiles are published only from feature level 1 on.
-            profile: if is_balanced { o.profile } else { None },
             layout: None,
             ..o
         };
@@ -249,7 +246,6 @@ impl Bootstrap {
         let grant = JoinGrant { info, position, members, founders };
         let profiles = self.founder_profiles.clone();
         let message = match ctx.peers.feature_level {
-            Level::L0 => Message::JoinAccepted(grant),
             level if level.has(Capability::ClockVersions) => Message::JoinAcceptedWithVersion(
                 Box::new(grant),
                 level,
@@ -257,10 +253,7 @@ impl Bootstrap {
                 ctx.founding_layout,
                 ctx.first_version,
             ),
-            level if level.has(Capability::Layouts) => {
-                Message::JoinAcceptedWithLayout(Box::new(grant), level, profiles, ctx.founding_layout)
-            }
-            level => Message::JoinAcceptedAtLevel(Box::new(grant), level, profiles),
+            level => Message::JoinAcceptedWithLayout(Box::new(grant), level, profiles, ctx.founding_layout),
         };
         ctx.send(to, message);
     }

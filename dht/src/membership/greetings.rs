@@ -23,7 +23,7 @@ use crate::context::peers::PeerReport;
 use crate::context::timing::Timing;
 use crate::replication::Replicas;
 use core::time::Duration;
-use messages::compat::{Capability, Level};
+use messages::compat::Level;
 use messages::greeting::{Greeting, Willingness};
 use messages::{Event, Message};
 use ring::members::Gossip;
@@ -52,7 +52,7 @@ impl Greetings {
     pub(crate) fn schedule(&mut self, ctx: &Context, delay: Duration) {
         let is_needed =
             ctx.placement.has_durable() || ctx.peers.revision > 1 || ctx.hash_ring().len() <= ROUND_MAX;
-        if is_needed && ctx.config.peer_protocol_max.has(Capability::Greetings) {
+        if is_needed {
             self.next_round = Some(ctx.now + delay);
         }
     }
@@ -127,9 +127,8 @@ pub(crate) fn is_displaced(ctx: &Context, node: NodeRef) -> bool {
     node.id.is_durable() && ctx.members.get(node.id).is_some_and(|m| m.info.node.addr != node.addr)
 }
 
-fn willingness(ctx: &Context, receiver: NodeId) -> Willingness {
-    // An older protocol has no other way to say that the disk is full.
-    if ctx.peers.is_stopping || ctx.disk.is_full() && !ctx.peer_has(receiver, Capability::HealthReports) {
+fn willingness(ctx: &Context) -> Willingness {
+    if ctx.peers.is_stopping {
         Willingness::Stopping
     } else if ctx.peers.has_slow_disk {
         Willingness::SlowDisk
@@ -154,7 +153,7 @@ fn greet(ctx: &mut Context, to: NodeRef) {
         feature_level: ctx.peers.feature_level,
         feature_level_max: ctx.config.feature_level_max(),
         mark: ctx.boots.current(),
-        willingness: willingness(ctx, to.id),
+        willingness: willingness(ctx),
         retired: ctx.peers.retired.iter().copied().collect(),
         revision: ctx.peers.revision,
     };

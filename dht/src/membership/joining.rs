@@ -20,7 +20,7 @@
 //! 2. A serving node abandons its ring only in the step in which it joins the other, so it is always in one.
 //! 3. A node that has asked to join another ring admits no node meanwhile, so two nodes cannot swap rings.
 //! 4. Client operations never keep a node from being admitted, and its admission does not end them.
-//! 5. A ring at feature level 0 admits no durable node, and no ring admits a node that lacks its level.
+//! 5. No ring admits a node that lacks its level.
 
 mod admission;
 mod other_rings;

@@ -2,7 +2,7 @@
 
 use crate::context::Context;
 use ring::members::MemberInfo;
-use ring::{HashRing, NodeId, NodeRef, Position, choose_balanced_position, choose_position};
+use ring::{HashRing, NodeId, NodeRef, Position, choose_balanced_position};
 
 /// The position of `new` among `holders`. `joining` has the entries of the nodes that the member table lacks.
 pub(super) fn choose(
@@ -12,9 +12,6 @@ pub(super) fn choose(
     new: NodeRef,
     jitter: u64,
 ) -> Position {
-    if !ctx.is_balanced() {
-        return choose_position(holders, &ctx.partitions, new.id, jitter);
-    }
     // A restarted memory-only node takes the place of its former process, so no other node's replicas move.
     let is_former = |n: &NodeRef| n.addr == new.addr && !n.id.is_durable();
     if let Some((position, _)) = holders.iter().find(|(_, n)| is_former(n)) {

@@ -11,7 +11,6 @@
 //! Source: Alfatafta et al. 2020, Toward a generic fault tolerance technique for partial network partitioning.
 
 use crate::context::Context;
-use messages::compat::Capability;
 use messages::{Effect, Message};
 use ring::NodeRef;
 
@@ -23,8 +22,7 @@ pub(crate) fn is_relayable(message: &Message) -> bool {
 pub(crate) fn route(ctx: &Context, effect: Effect) -> Effect {
     let Effect::Send { to, message, .. } = &effect else { return effect };
     let Some(via) = ctx.members.relay_to(to.id) else { return effect };
-    let can_relay = |id| ctx.peer_has(id, Capability::Relays);
-    if !is_relayable(message) || !can_relay(to.id) || !can_relay(via.id) {
+    if !is_relayable(message) {
         return effect;
     }
     let Effect::Send { to, message, .. } = effect else { return effect };

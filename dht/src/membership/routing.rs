@@ -1,8 +1,7 @@
 //! Drives Chord, which finds the nodes at a partition's position, and whose neighbours are the relays for a broken link.
 //!
 //! A node usually knows all members, and needs no lookups. A gateway looks up a partition whose target members are down
-//! or do not serve it. In a large ring at feature level 0, lookups are also the source of the
-//! placement: a node makes them periodically for the partitions that it has or should have.
+//! or do not serve it.
 //!
 //! Invariants:
 //! 1. A lookup result is only a proposal. A partition's actual membership is recorded in its log.
@@ -11,7 +10,6 @@
 
 use crate::context::Context;
 use crate::context::timing::Timing;
-use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::{ChordNeighbours, Phase, Reply, RequestId};
 use messages::message::Message;
@@ -19,11 +17,9 @@ use rand_core::RngCore;
 use ring::chord::{Chord, ChordConfig, ChordMessage, ChordOutput, Peer};
 use ring::lookup_cache::LookupCache;
 use ring::members::{Member, MemberInfo};
-use ring::{NodeId, NodeRef, PartitionId, Position, RingId, Slot, Time};
+use ring::{NodeId, NodeRef, PartitionId, Position, RingId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How often the placement of the local partitions is looked up.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// How often Chord is introduced to a random member, which repairs a ring that has split.
 const INTRODUCE_INTERVAL: Duration = Duration::from_secs(20);
 /// The number of unanswered queries after which Chord gives up on a neighbour.
@@ -34,8 +30,8 @@ const HOSTS_MAX: usize = 8;
 /// What a pending lookup is for.
 #[derive(Clone, Copy, Debug)]
 enum Purpose {
-    /// Its result is cached for this partition and slot.
-    Cache(PartitionId, Slot),
+    /// Its result is cached for this partition.
+    Cache(PartitionId),
     /// An operator wants to see its path.
     Report(RequestId),
 }
@@ -69,7 +65,7 @@ impl Routing {
             }
         }
         while let Some(id) = ctx.placement.lookups_mut().poll_pending() {
-            self.look_up(ctx, [id].into());
+            self.start_lookup(ctx, ctx.partitions.chord_position(id), Purpose::Cache(id));
         }
     }
 
@@ -113,7 +109,10 @@ impl Routing {
                 ChordOutput::Send(to, message) => ctx.send(to, Message::Chord(message)),
                 ChordOutput::Found { lookup, successors, mut path, .. } => match self.lookups.remove(&lookup)
                 {
-                    Some(Purpose::Cache(id, slot)) => record_lookup(ctx, id, slot, &successors),
+                    Some(Purpose::Cache(id)) => {
+                        let nodes = successors.iter().map(|peer| peer.node).collect();
+                        ctx.placement.lookups_mut().record(ctx.now, id, nodes);
+                    }
                     Some(Purpose::Report(request)) => {
                         path.extend(successors.first().map(|peer| peer.node));
                         path.dedup();
@@ -146,7 +145,7 @@ impl Routing {
         self.drive(ctx, |chord, now| chord.introduce(now, peer));
     }
 
-    pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &Replicas) {
+    pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
         let now = ctx.now;
         let Some(chord) = &self.chord else { return };
         if !chord.is_member() && now.since(self.began) >= ctx.timeout(Timing::ChordJoin) {
@@ -159,40 +158,11 @@ impl Routing {
         if self.next_refresh > now {
             return;
         }
-        self.next_refresh =
-            now + ctx.jitter(if ctx.uses_member_table() { INTRODUCE_INTERVAL } else { REFRESH_INTERVAL });
+        self.next_refresh = now + ctx.jitter(INTRODUCE_INTERVAL);
         let nth = usize::try_from(ctx.rng.next_u32()).unwrap_or(0) % ctx.members.in_ring().count().max(1);
         let member = ctx.members.in_ring().nth(nth).cloned();
         if let Some(info) = member {
             self.introduce(ctx, &info);
-        }
-        if !ctx.uses_member_table() {
-            let here = self.owned_partitions(ctx).chain(replicas.iter().map(|p| p.id)).collect();
-            self.look_up(ctx, here);
-        }
-    }
-
-    /// The partitions that have a position between this node's predecessor and this node.
-    fn owned_partitions<'a>(&self, ctx: &'a Context) -> impl Iterator<Item = PartitionId> + use<'a> {
-        let chord = self.chord.as_ref();
-        let (me, before) = (chord.map_or(0, |c| c.me().position), chord.and_then(Chord::predecessor));
-        let is_here = move |position: Position| {
-            before.is_some_and(|p| me.wrapping_sub(position) < me.wrapping_sub(p.position))
-        };
-        let p = &ctx.partitions;
-        p.all().filter(move |id| p.space().slots().any(|slot| is_here(p.position(*id, slot))))
-    }
-
-    fn look_up(&mut self, ctx: &mut Context, ids: BTreeSet<PartitionId>) {
-        for id in ids {
-            if ctx.uses_member_table() {
-                // Any node that knows the partition will do. Only a placement by lookups needs every slot.
-                self.start_lookup(ctx, ctx.partitions.chord_position(id), Purpose::Cache(id, 0));
-                continue;
-            }
-            for slot in ctx.partitions.space().slots() {
-                self.start_lookup(ctx, ctx.partitions.position(id, slot), Purpose::Cache(id, slot));
-            }
         }
     }
 
@@ -249,13 +219,4 @@ fn fail(ctx: &mut Context, purpose: Purpose) {
 
 fn peer(info: &MemberInfo) -> Peer {
     Peer { node: info.node, position: info.position }
-}
-
-/// Caches the successors of a partition's position in one slot.
-fn record_lookup(ctx: &mut Context, id: PartitionId, slot: Slot, successors: &[Peer]) {
-    let nodes = successors.iter().map(|p| p.node).collect();
-    let has_changed = ctx.placement.lookups_mut().record(ctx.now, id, slot, nodes);
-    if has_changed && !ctx.uses_member_table() {
-        ctx.recheck_placement();
-    }
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! 1. The target placement stands in for a partition's members only if nothing else is known, and is then marked as presumed.
-//! 2. The absence of a claim means something only while all members have a protocol with claims.
+//! 2. The absence of a claim means something only while this node has the claims of all members. They are not stored.
 
 use super::DhtNode;
 use crate::context::Context;
@@ -43,7 +43,7 @@ impl ClaimHistory {
         }
         let do_all_claim = do_all_claim(ctx);
         for (last, members) in self.last.iter_mut().zip(claimed_members(ctx)) {
-            // An unclaimed partition may have a leader of an older release, which changes its members without notice.
+            // An unclaimed partition may have a leader whose claims have not arrived, and which changes its members without notice.
             if members.is_some() || !do_all_claim {
                 *last = (members, ctx.running_time);
             }
@@ -100,7 +100,7 @@ pub(super) fn live_claims(ctx: &Context) -> impl Iterator<Item = (NodeRef, &Clai
     ctx.live_members().filter_map(|m| Some((m.node, claims_of(m)?)))
 }
 
-/// Whether every member claims the partitions that it leads.
+/// Whether this node has the claims of every member. After a restart it has only those that gossip has brought since.
 pub(super) fn do_all_claim(ctx: &Context) -> bool {
     ctx.members.in_ring().all(|m| claims_of(m).is_some())
 }

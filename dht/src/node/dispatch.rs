@@ -21,12 +21,11 @@ use crate::sweep::scan;
 use core::time::Duration;
 use messages::api::{Event, Failure, Phase, Reply};
 use messages::collections::{QueryData, QueryResult};
-use messages::compat::Capability;
 use messages::greeting::Greeting;
 use messages::message::{AttemptResult, JoinGrant, Message, PartitionOp, Rejection};
 use messages::sweep::SweepReply;
 use ring::members::{GONE_AFTER, Member, MemberEvent, MembersOutput};
-use ring::{Load, NodeId, NodeRef};
+use ring::{NodeId, NodeRef};
 use store::{CommandResult, EditResult};
 
 /// The most queued items handled in one call. A single node runs whole transactions through these queues,
@@ -228,9 +227,8 @@ impl DhtNode {
                 let local = Box::new(self.local_collections());
                 self.ctx.send(from, Message::LocalCollections { listing, local });
             }
-            Message::ListCollectionsReply { listing, collections } => {
-                self.listings.on_reply(ctx, from.id, listing, collections.into_local(from))
-            }
+            // No supported release sends this.
+            Message::ListCollectionsReply { .. } => {}
             Message::LocalCollections { listing, local } => {
                 self.listings.on_reply(ctx, from.id, listing, *local)
             }
@@ -542,14 +540,12 @@ impl DhtNode {
         // Report a full node only after two checks in a row, since in-flight data can fill it briefly.
         let is_full_now = self.replicas.is_full(ctx);
         let is_full = core::mem::replace(&mut self.was_full, is_full_now) && is_full_now;
-        // A member of an older protocol does not learn that this node is impaired.
-        let is_full = is_full || ctx.disk.is_full() && !ctx.all_have(Capability::HealthReports);
         let (late_ms, packet_bytes) =
             (self.monitor.scheduling_delay_ms(ctx.now), self.monitor.packet_bytes_max(ctx));
         let (room, disputed) = (&mut self.snapshots.room, self.verifier.alarms.disputed());
         self.balancer.maintain(ctx, &mut self.replicas, &mut self.rebalancer, room, &disputed);
-        let load = if ctx.is_balanced() { self.balancer.load(ctx, &self.replicas) } else { Load::default() };
-        let load = self.snapshots.room.reported(ctx, load, self.replicas.overhead_bytes());
+        let load = self.balancer.load(ctx, &self.replicas);
+        let load = self.snapshots.room.reported(load, self.replicas.overhead_bytes());
         let Figures { keys, bytes, load } = self.monitor.figures(ctx, Figures { keys, bytes, load });
         ctx.members.set_relay_candidates(self.routing.neighbours());
         ctx.end_restart_delays();

@@ -8,7 +8,7 @@ use crate::durability::WalWriter;
 use crate::durability::replay::{Replay, RestoreError};
 use crate::membership::greetings;
 use messages::api::Phase;
-use messages::compat::Capability;
+use messages::compat::Level;
 use messages::storage::{NodeRecord, RingRecord, WalSpace, WriteBatch};
 use messages::verify::Provenance;
 use rand_core::RngCore;
@@ -135,9 +135,6 @@ impl DhtNode {
         }
         // The other leaders go on using this node's reserve until they know.
         self.next_load_report = ctx.now;
-        if !ctx.all_have(Capability::HealthReports) {
-            ctx.peers.revision += 1;
-        }
     }
 
     /// Reports that the WAL's files were deleted or replaced. No further sync completes, so the node votes no more.
@@ -209,7 +206,8 @@ impl DhtNode {
             peer_marks: ctx.peers.states.iter().filter_map(|(id, p)| Some((*id, p.mark?))).collect(),
             removed_at: self.replicas.removals(),
             independent: self.replicas.independent(),
-            layouts: ctx.ring_has(Capability::Layouts).then(|| (ctx.founding_layout, ctx.layout())),
+            // A held node leaves its record readable for the release that wrote it.
+            layouts: ctx.peers.feature_level.includes(Level::L5).then(|| (ctx.founding_layout, ctx.layout())),
             first_version: ctx.first_version,
         });
         NodeRecord {

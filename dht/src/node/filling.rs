@@ -12,7 +12,6 @@ use super::configurations::{Configuration, do_all_claim, live_claims};
 use super::{DhtNode, health};
 use crate::context::Context;
 use crate::rebalance::room::FillStage;
-use messages::compat::Capability;
 use ring::members::MemberCondition;
 use ring::{NodeKind, PartitionId};
 use std::collections::BTreeSet;
@@ -32,9 +31,7 @@ pub(super) struct MissingReplicas {
 
 /// Whether a node has started without the replicas that an earlier process may have held.
 fn has_started_empty(ctx: &Context) -> bool {
-    ctx.config.peer_protocol_max.has(Capability::LeadershipReports)
-        && ctx.me.id.kind() != NodeKind::Gateway
-        && ctx.boots.current().boot == 0
+    ctx.me.id.kind() != NodeKind::Gateway && ctx.boots.current().boot == 0
 }
 
 fn is_short(ctx: &Context, c: &Configuration, is_up: fn(MemberCondition) -> bool) -> bool {
@@ -54,7 +51,7 @@ impl DhtNode {
     fn missing_targets(&self) -> BTreeSet<PartitionId> {
         let ctx = &self.ctx;
         let is_missing = |id: &PartitionId| !self.is_member_of(*id);
-        if ctx.uses_member_table() && ctx.placement.overrides().iter().next().is_none() {
+        if ctx.placement.overrides().iter().next().is_none() {
             return ctx
                 .placement
                 .computed()
@@ -70,7 +67,7 @@ impl DhtNode {
     /// The partitions that keep a filling node unready, and whether one of them is known to be under-replicated.
     fn endangered(&self, targets: &BTreeSet<PartitionId>) -> (BTreeSet<PartitionId>, bool) {
         let ctx = &self.ctx;
-        // Leaders of older releases report only how many of their partitions lack a member, and up to a second late.
+        // Of a leader whose claims are missing, this node knows only how many of its partitions lack a member.
         let is_any_short = ctx.hash_ring().len() <= ctx.copies()
             || health::reports(ctx).any(|(_, report)| report.partitions_short > 0);
         let is_quiet = |id| !ctx.member(id).is_responsive();

@@ -14,7 +14,6 @@ use crate::context::Context;
 use crate::gateway::{GatewayOp, Waiter};
 use messages::api::layout::{Forecast, LayoutChange, LayoutRefusal, LayoutReport};
 use messages::api::{Failure, Phase, Reply, RequestId};
-use messages::compat::Capability;
 use ring::layout::Layout;
 use ring::members::{Disk, MemberInfo};
 use ring::{Load, NodeId, Placement, to_u64};
@@ -124,11 +123,6 @@ impl DhtNode {
         let is_change = after_change(ctx.layout(), change) != ctx.layout();
         let reply = if ctx.phase != Phase::Member {
             Reply::Failed(Failure::NotReady { phase: ctx.phase })
-        } else if !ctx.ring_has(Capability::Layouts) && is_change {
-            Reply::Failed(Failure::UpgradeNotFinished)
-        } else if !ctx.ring_has(Capability::Layouts) {
-            // The layout cannot change at this level, so there is no record to read.
-            Reply::Layout(self.plan_layout(change))
         } else if is_change && !self.has_all_quorums(&self.configurations()) {
             // Those partitions could not follow, and the others would be moved in the middle of an outage.
             self.refuse_without_quorum(change)

@@ -28,7 +28,7 @@ fn keep_first_page(held: &mut Vec<HeldRecord<'_>>) -> bool {
 impl DhtNode {
     /// A partition's members, arranged by the slots of the target placement. Those beyond the slots come last.
     fn members_by_slot(&self, id: PartitionId) -> Vec<NodeRef> {
-        let targets = self.ctx.table_placement(id);
+        let targets = self.ctx.target_members(id);
         let members = match self.replicas.get(id) {
             Some(p) => p.log.members().nodes.iter().map(|n| self.ctx.resolve(*n)).collect(),
             None => self.claim_history.members_in_outage(&self.ctx, id).unwrap_or_else(|| targets.clone()),

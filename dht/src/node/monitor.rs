@@ -13,7 +13,6 @@ use crate::context::timing::{NEGLIGIBLE, Timing};
 use crate::partition::Partition;
 use core::time::Duration;
 use messages::api::{Event, Phase};
-use messages::compat::Capability;
 use paxos::Index;
 use ring::backoff::Backoff;
 use ring::hold_down::{HoldDown, ONSET};
@@ -246,8 +245,7 @@ impl DhtNode {
         };
         self.report_links(&health.relayed);
         self.react_to_stopped_replicas();
-        (health != Health::default() && self.ctx.config.peer_protocol_max.has(Capability::HealthReports))
-            .then(|| Arc::new(health))
+        (health != Health::default()).then(|| Arc::new(health))
     }
 
     /// The replicas that have been waiting for longer than any operation does.

@@ -97,7 +97,7 @@ impl DhtNode {
             }
         });
         let mut s = of_partitions.reduce(FaultTolerance::and).unwrap_or_default();
-        // A leader of an older release claims nothing, but reports the partitions that have not reached their target placement.
+        // A leader whose claims are missing still reports the partitions that have not reached their target placement.
         let mut short = 0;
         for (_, report) in health::reports(ctx).filter(|(_, h)| !do_all_claim && h.partitions_short > 0) {
             short += usize::try_from(report.partitions_short).unwrap_or(usize::MAX);
@@ -255,7 +255,6 @@ impl DhtNode {
             heard_ago: Duration::ZERO,
             round_trip: None,
             version,
-            is_old: false,
             is_absent: false,
         };
         let others = self.ctx.members.iter().map(|m| MemberView {
@@ -265,7 +264,6 @@ impl DhtNode {
             heard_ago: self.ctx.now.since(m.last_contact),
             round_trip: m.round_trip,
             version: self.ctx.peers.report(m.info.node.id).map(|r| r.version.clone()),
-            is_old: self.ctx.peers.is_legacy(m.info.node.id),
             is_absent: m.is_missed(),
         });
         let mut all: Vec<MemberView> = std::iter::once(me).chain(others).collect();

@@ -153,7 +153,7 @@ impl DhtNode {
             Timer::Greetings => self.greetings.handle_timeout(ctx),
             Timer::Disk => self.monitor.check_disk(ctx),
             Timer::Wal => self.wal.handle_timeout(ctx),
-            Timer::Routing => self.routing.handle_timeout(ctx, replicas),
+            Timer::Routing => self.routing.handle_timeout(ctx),
             Timer::Replicas => replicas.handle_timeout(ctx),
             Timer::Finds => self.finds.handle_timeout(ctx, replicas),
             Timer::Cuts => self.cuts.handle_timeout(ctx, replicas),

@@ -22,8 +22,8 @@ pub(super) const CALL_OFF_AFTER: Duration = Duration::from_secs(5);
 pub(super) fn substitute(ctx: &Context, p: &Partition, transfers: &SnapshotSender, targets: &mut [NodeRef]) {
     let placement = ctx.placement.computed();
     let staying = p.log.members().nodes.iter().filter(|n| placement.holder(n.id).is_some());
-    // At level 0, nodes report no loads. A complete partition loses nothing by waiting, and saves a second move.
-    if !ctx.is_balanced() || staying.count() >= targets.len() {
+    //  A complete partition loses nothing by waiting, and saves a second move.
+    if staying.count() >= targets.len() {
         return;
     }
     let has_replica = |n: &NodeRef| {

@@ -15,7 +15,6 @@ use super::is_in;
 use crate::context::Context;
 use crate::context::timing::Timing;
 use crate::partition::Partition;
-use messages::compat::Capability;
 use paxos::Index;
 use ring::members::Vote;
 use ring::{NodeId, NodeRef, PartitionId, Time};
@@ -50,11 +49,8 @@ impl DisputedHandovers {
             !ctx.process.is_dead(n.id)
                 && (ctx.placement.computed().holder(n.id).is_some() || is_in(targets, n))
         };
-        let can_lead = |n: &NodeRef| {
-            ctx.member(n.id).votes(Vote::Now) && ctx.peer_has(n.id, Capability::DisputedHandovers)
-        };
         let (leaving, down): (Vec<NodeRef>, Vec<NodeRef>) =
-            present.iter().filter(|n| !stays(n)).partition(|n| can_lead(n));
+            present.iter().filter(|n| !stays(n)).partition(|n| ctx.member(n.id).votes(Vote::Now));
         if !down.is_empty() {
             return DisputedStep::Change(replaced(ctx, p, targets, &down));
         }

@@ -76,7 +76,7 @@ impl LoadBalancer {
             data_bytes_max: to_u64(ctx.data_bytes_max()),
             leader_load: self
                 .busy(ctx, replicas)
-                .map(|(_, rate)| leader_load(ctx, rate))
+                .map(|(_, rate)| leader_load(rate))
                 .fold(0, u32::saturating_add),
         }
     }
@@ -101,9 +101,6 @@ impl LoadBalancer {
         disputed: &[PartitionId],
     ) {
         room.expire_promises(ctx, replicas);
-        if !ctx.is_balanced() {
-            return;
-        }
         self.measure(ctx, replicas);
         for p in replicas.iter().filter(|p| p.log.is_serving()) {
             let has_changed = overrides::refresh(ctx, p);
@@ -164,8 +161,8 @@ impl LoadBalancer {
                 .iter()
                 .filter(|n| ctx.member(n.id).rank() == LeaderRank::Fit)
                 .filter_map(|n| ctx.members.get(n.id))
-                .filter(|m| evens_leaders(ctx, own.leader_load, m.info.load.leader_load, rate));
-            let moved = leader_load(ctx, rate);
+                .filter(|m| evens_leaders(own.leader_load, m.info.load.leader_load, rate));
+            let moved = leader_load(rate);
             offers.extend(others.map(|m| {
                 let after = m.info.load.leader_load.saturating_add(moved);
                 (after.max(own.leader_load.saturating_sub(moved)), after, rate, p.id, m.info.node)
@@ -244,8 +241,6 @@ impl LoadBalancer {
                     ctx.placement.overrides_mut().on_announced(ctx.now, announced);
                 }
             }
-            // The sender has learnt of the finished upgrade before this node, and will repeat its offer.
-            _ if !ctx.is_balanced() => {}
             BalanceMessage::OfferReplica { partition, leader, bytes, used_per_mille } => {
                 let (offer, own) =
                     (Offer { from: from.id, partition, leader, bytes }, self.load(ctx, replicas));
@@ -273,7 +268,7 @@ impl LoadBalancer {
                 }
             }
             BalanceMessage::OfferLeadership { partition, rate, leader_load } => {
-                let is_better = evens_leaders(ctx, leader_load, self.load(ctx, replicas).leader_load, rate);
+                let is_better = evens_leaders(leader_load, self.load(ctx, replicas).leader_load, rate);
                 if is_better && self.next_leadership_move <= ctx.now && replicas.get(partition).is_some() {
                     self.next_leadership_move = ctx.now + LEADERSHIP_PAUSE;
                     // A follower has measured no rate. Without the sender's, it would look idle and accept more.

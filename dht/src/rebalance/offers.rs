@@ -16,5 +16,5 @@ pub(super) fn send(ctx: &mut Context, to: NodeRef, message: BalanceMessage) {
 
 /// Whether this node may make or accept an offer now.
 pub(super) fn may_move(ctx: &Context) -> bool {
-    ctx.phase == Phase::Member && ctx.is_balanced() && !ctx.is_placement_provisional()
+    ctx.phase == Phase::Member && !ctx.is_placement_provisional()
 }

@@ -96,7 +96,7 @@ pub(super) fn without_moves(
         let stays = unused.min_by_key(|n| (overlap_with(n), reported_load(ctx, n.id).per_mille_with(0)))?;
         next[slot] = ctx.placement.computed().holder(stays.id)?;
     }
-    (ctx.is_balanced() && is_allowed(ctx, id, targets, &next)).then_some(next)
+    is_allowed(ctx, id, targets, &next).then_some(next)
 }
 
 /// Proposes the result of [`without_moves`]. All nodes then know that these moves will not happen, so none waits for them.

@@ -5,13 +5,12 @@
 //!    and for those that it has promised to take from a fuller node.
 //! 2. Sender and receiver apply the same rule to the same load. A node opens its reserve by reporting a higher limit, which
 //!    senders of all releases follow.
-//! 3. During that, and until an upgrade is finished, data counts as in release 0.5. So what fitted then returns to a restarted node.
+//! 3. While the reserve is open, the overhead of the data does not count. So all that a node has held returns to it after a restart.
 
 use crate::context::Context;
 use crate::partition::Partition;
 use crate::replication::Replicas;
 use core::time::Duration;
-use messages::compat::Capability;
 use ring::members::MemberState;
 use ring::{Load, NodeId, NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
@@ -90,17 +89,14 @@ impl Room {
     }
 
     /// This node's load as [`has_room`] is to see it, here and at the senders.
-    pub(crate) fn reported(&self, ctx: &Context, mut load: Load, overhead_bytes: usize) -> Load {
-        // Release 0.5 did not count the overhead, and what fitted then has to fit again (invariant 3).
-        if self.is_reserve_open || !ctx.ring_has(Capability::OverheadInLoad) {
-            load.data_bytes = load.data_bytes.saturating_sub(ring::to_u64(overhead_bytes));
-        }
+    pub(crate) fn reported(&self, load: Load, overhead_bytes: usize) -> Load {
         if !self.is_reserve_open {
             return load;
         }
+        let data_bytes = load.data_bytes.saturating_sub(ring::to_u64(overhead_bytes));
         let limit = u128::from(load.data_bytes_max) * u128::from(RESTORING_ROOM_PER_MILLE)
             / u128::from(REPLICA_ROOM_PER_MILLE);
-        Load { data_bytes_max: limit.try_into().unwrap_or(u64::MAX), ..load }
+        Load { data_bytes, data_bytes_max: limit.try_into().unwrap_or(u64::MAX), ..load }
     }
 }
 

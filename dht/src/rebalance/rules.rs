@@ -7,7 +7,6 @@ use crate::config::Config;
 use crate::context::Context;
 use crate::partition::Partition;
 use crate::rebalance::room::{MARGIN_PER_MILLE_MIN, REPLICA_ROOM_PER_MILLE};
-use messages::compat::Capability;
 use ring::Load;
 
 /// The receiver of a replica stays at or below this share of the sender's data.
@@ -20,20 +19,10 @@ const COUNTED_RATE_DIVISOR: u64 = 5;
 /// Whether a node has room for `bytes` from a node that uses `sender_per_mille` of its memory. It has to stay below that
 /// share by a margin, which is 5 points by default.
 ///
-/// A nearly full ring has too little free memory for such differences. If the receiver may use its reserve, the margin is
-/// therefore at most a third of what the sender has free, down to one point.
-pub(super) fn has_capacity(
-    config: &Config,
-    load: Load,
-    bytes: u64,
-    sender_per_mille: u64,
-    may_use_reserve: bool,
-) -> bool {
+/// A nearly full ring has too little free memory for such differences. The receiver may therefore use its reserve,
+/// and the margin is at most a third of what the sender has free, down to one point.
+pub(super) fn has_capacity(config: &Config, load: Load, bytes: u64, sender_per_mille: u64) -> bool {
     let (after, margin) = (load.per_mille_with(bytes), config.shed_above_per_mille.div_ceil(12));
-    if !may_use_reserve {
-        // A snapshot is somewhat larger than its live data. Right at the limit, it would be accepted and refused again and again.
-        return after <= REPLICA_ROOM_PER_MILLE - MARGIN_PER_MILLE_MIN && after + margin <= sender_per_mille;
-    }
     // Overhead and last copies can take a sender beyond its limit, which must not happen to a receiver.
     let sender_per_mille = sender_per_mille.min(1000);
     let narrow_margin = ((1000 - sender_per_mille) / 3).max(MARGIN_PER_MILLE_MIN);
@@ -50,37 +39,30 @@ pub(super) fn share_with(load: Load, more_bytes: u64) -> u128 {
 /// Whether a partition's collections, times `factor`, are large enough to be placed by size.
 pub(super) fn is_placed_by_size(ctx: &Context, p: &Partition, factor: usize) -> bool {
     let data_bytes = p.records.collections().iter().map(|(_, c)| c.data_bytes()).sum::<usize>();
-    ctx.ring_has(Capability::BalanceBySize)
-        && data_bytes.saturating_mul(factor) >= ctx.config.spread_bytes_min
+    data_bytes.saturating_mul(factor) >= ctx.config.spread_bytes_min
 }
 
 /// Whether moving `bytes` evens out the data of two nodes, of which the receiver does not become short of memory.
 pub(super) fn evens_data(ctx: &Context, sender: Load, receiver: Load, bytes: u64) -> bool {
-    ctx.ring_has(Capability::BalanceBySize)
-        && share_with(receiver, bytes) * 100 <= share_with(sender, 0) * REPLICA_RECEIVER_PERCENT_MAX
+    share_with(receiver, bytes) * 100 <= share_with(sender, 0) * REPLICA_RECEIVER_PERCENT_MAX
         && receiver.per_mille_with(bytes) <= ctx.config.shed_above_per_mille.min(REPLICA_ROOM_PER_MILLE)
 }
 
 /// The rate from which a partition counts towards its leader's load.
 pub(super) fn busy_rate(ctx: &Context) -> u64 {
-    let divisor = if ctx.ring_has(Capability::BalanceBySize) { COUNTED_RATE_DIVISOR } else { 1 };
-    ctx.config.busy_operations_per_second.div_ceil(divisor)
+    ctx.config.busy_operations_per_second.div_ceil(COUNTED_RATE_DIVISOR)
 }
 
 /// What a busy partition adds to [`Load::leader_load`].
-pub(super) fn leader_load(ctx: &Context, rate: u64) -> u32 {
-    if ctx.ring_has(Capability::BalanceBySize) { u32::try_from(rate).unwrap_or(u32::MAX) } else { 1 }
+pub(super) fn leader_load(rate: u64) -> u32 {
+    u32::try_from(rate).unwrap_or(u32::MAX)
 }
 
 /// Whether moving the leadership of a partition with this rate evens out the leader loads of two nodes.
-pub(super) fn evens_leaders(ctx: &Context, sender: u32, receiver: u32, rate: u64) -> bool {
-    let (sender, after) = (u128::from(sender), u128::from(receiver) + u128::from(leader_load(ctx, rate)));
-    // Rates fluctuate, so they need a margin. At feature level 1 the loads are counts, which do not.
-    if ctx.ring_has(Capability::BalanceBySize) {
-        after * 100 <= sender * LEADER_RECEIVER_PERCENT_MAX
-    } else {
-        after < sender
-    }
+pub(super) fn evens_leaders(sender: u32, receiver: u32, rate: u64) -> bool {
+    let (sender, after) = (u128::from(sender), u128::from(receiver) + u128::from(leader_load(rate)));
+    // Rates fluctuate, so they need a margin.
+    after * 100 <= sender * LEADER_RECEIVER_PERCENT_MAX
 }
 
 #[cfg(test)]
@@ -89,36 +71,27 @@ mod tests {
 
     #[test]
     fn a_receiver_stays_below_its_sender_by_a_margin_that_narrows_in_a_nearly_full_ring() {
-        // In thousandths: the sender's share, and the highest one of a receiver without its reserve and with it.
+        // In thousandths: the sender's share, and the highest one of a receiver.
         let table = [
-            (610, 560, 560),
-            (850, 800, 800),
-            (880, 830, 840),
-            (910, 840, 880),
-            (970, 840, 960),
-            (1000, 840, 990),
-            (1200, 840, 990),
-            (u64::MAX, 840, 990),
+            (610, 560),
+            (850, 800),
+            (880, 840),
+            (910, 880),
+            (970, 960),
+            (1000, 990),
+            (1200, 990),
+            (u64::MAX, 990),
         ];
         let empty = Load { data_bytes: 0, data_bytes_max: 1000, leader_load: 0 };
-        for (sender, without_reserve, with_reserve) in table {
-            let highest = |may_use_reserve| {
-                (0..2000)
-                    .rfind(|bytes| has_capacity(&Config::default(), empty, *bytes, sender, may_use_reserve))
-            };
-            assert_eq!(
-                (highest(false), highest(true)),
-                (Some(without_reserve), Some(with_reserve)),
-                "{sender}"
-            );
+        for (sender, expected) in table {
+            let highest = (0..2000).rfind(|bytes| has_capacity(&Config::default(), empty, *bytes, sender));
+            assert_eq!(highest, Some(expected), "{sender}");
         }
     }
 
     #[test]
     fn a_node_that_has_reported_no_load_gets_no_offer() {
-        for may_use_reserve in [false, true] {
-            assert!(!has_capacity(&Config::default(), Load::default(), 1, 1000, may_use_reserve));
-        }
+        assert!(!has_capacity(&Config::default(), Load::default(), 1, 1000));
     }
 
     #[test]

@@ -25,14 +25,13 @@
 //! Source: `docs/design/placement.md`, "Balance".
 
 use super::offers::{ROUND, may_move, send};
-use super::room::{REPLICA_ROOM_PER_MILLE, Room};
+use super::room::Room;
 use super::rules::{evens_data, has_capacity, is_placed_by_size, share_with};
 use super::{is_in, overrides};
 use crate::context::Context;
 use crate::partition::Partition;
 use crate::replication::Replicas;
 use messages::balance::BalanceMessage;
-use messages::compat::Capability;
 use ring::members::MemberInfo;
 use ring::{Load, NodeId, NodeRef, PartitionId, Time, to_u64};
 
@@ -70,10 +69,9 @@ impl Shedding {
         let own = Load { data_bytes: load.data_bytes.saturating_sub(shed_bytes(ctx, replicas)), ..load };
         let used_per_mille = own.per_mille_with(0);
         let is_short = used_per_mille > ctx.config.shed_above_per_mille;
-        let can_take = |m: &MemberInfo, leader: NodeId, bytes| {
+        let can_take = |m: &MemberInfo, bytes| {
             if is_short {
-                let may_use_reserve = may_use_reserve(ctx, m.node.id, leader);
-                has_capacity(&ctx.config, m.load, bytes, used_per_mille, may_use_reserve)
+                has_capacity(&ctx.config, m.load, bytes, used_per_mille)
             } else {
                 evens_data(ctx, own, m.load, bytes)
             }
@@ -88,7 +86,7 @@ impl Shedding {
         let is_receiver = |m: &&MemberInfo| {
             let id = m.node.id;
             let is_holder = id != ctx.me.id && ctx.placement.computed().holder(id).is_some();
-            is_holder && ctx.member(id).takes_replicas() && !m.is_full && can_take(m, ctx.me.id, 0)
+            is_holder && ctx.member(id).takes_replicas() && !m.is_full && can_take(m, 0)
         };
         // This node would keep a replica that a backup has pinned, so moving it would only fill the receiver.
         let unpinned = replicas.iter().filter(|p| !p.records.has_backup_pins());
@@ -114,7 +112,7 @@ impl Shedding {
             };
             let bytes = to_u64(p.counted.live_bytes());
             let own_after = share_with(Load { data_bytes: own.data_bytes.saturating_sub(bytes), ..own }, 0);
-            for to in receivers.iter().filter(|m| can_take(m, leader.id, bytes)) {
+            for to in receivers.iter().filter(|m| can_take(m, bytes)) {
                 let next: Vec<NodeRef> =
                     present.iter().map(|n| if *n == ctx.me { to.node } else { *n }).collect();
                 if overrides::is_allowed(ctx, p.id, &present, &next) {
@@ -165,13 +163,11 @@ pub(super) fn on_offer(
     offer: Offer,
     (sender_per_mille, own): (u64, Load),
 ) {
-    let may_use_reserve = may_use_reserve(ctx, ctx.me.id, offer.leader.id);
     let own = room.with_promised(replicas, own);
-    if has_capacity(&ctx.config, own, offer.bytes, sender_per_mille, may_use_reserve)
-        && may_accept(ctx, replicas, room, offer)
+    if has_capacity(&ctx.config, own, offer.bytes, sender_per_mille) && may_accept(ctx, replicas, room, offer)
     {
         // Writes may arrive before the snapshot does. The move is worthwhile until this node is as full as the sender.
-        let per_mille_max = if may_use_reserve { sender_per_mille.min(1000) } else { REPLICA_ROOM_PER_MILLE };
+        let per_mille_max = sender_per_mille.min(1000);
         room.promise(ctx.now, offer.partition, offer.bytes, per_mille_max);
         accept(ctx, offer);
     }
@@ -187,12 +183,6 @@ fn may_accept(ctx: &Context, replicas: &Replicas, room: &Room, offer: Offer) -> 
 fn accept(ctx: &mut Context, offer: Offer) {
     let Offer { from, partition, leader, .. } = offer;
     send(ctx, leader, BalanceMessage::MoveReplica { partition, from });
-}
-
-/// Whether a shed replica may take its receiver above the usual limit. An older leader would log that move, and then never
-/// send the snapshot.
-fn may_use_reserve(ctx: &Context, receiver: NodeId, leader: NodeId) -> bool {
-    [receiver, leader].into_iter().all(|id| ctx.peer_has(id, Capability::SheddingIntoReserve))
 }
 
 fn is_target(ctx: &Context, id: PartitionId) -> bool {

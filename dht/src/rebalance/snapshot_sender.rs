@@ -17,7 +17,6 @@ use crate::context::timing::Timing;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::TransferStatus;
-use messages::compat::Capability;
 use messages::link::Class;
 use messages::message::Message;
 use paxos::Index;
@@ -39,24 +38,17 @@ const WINDOW_FACTOR_MAX: usize = 8;
 const BACKOFF_DOUBLINGS_MAX: u32 = 7;
 /// The remaining time is estimated once this much has arrived.
 const ESTIMATED_FROM_BYTES: u64 = 128 << 10;
-/// Where both sides abort explicitly, a transfer outlasts an outage of this many times `snapshot_timeout`.
+/// Both sides abort explicitly, so a transfer outlasts an outage of this many times `snapshot_timeout`.
 const OUTAGE_TIMEOUTS: u32 = 15;
 
 /// How long the other side of a transfer may be silent.
 pub(super) fn silence_max(ctx: &Context, id: NodeId) -> Duration {
-    let timeouts = if aborts_explicitly(ctx, id) { OUTAGE_TIMEOUTS } else { 1 };
-    ctx.config.snapshot_timeout * (timeouts - 1) + ctx.timeout(Timing::SnapshotChunk(id))
-}
-
-pub(super) fn aborts_explicitly(ctx: &Context, id: NodeId) -> bool {
-    ctx.peer_has(id, Capability::FlowControl)
+    ctx.config.snapshot_timeout * (OUTAGE_TIMEOUTS - 1) + ctx.timeout(Timing::SnapshotChunk(id))
 }
 
 /// Whether a transfer with a suspected node has come too far to start again.
 pub(super) fn outlasts_suspicion(ctx: &Context, id: NodeId, began: Time) -> bool {
-    aborts_explicitly(ctx, id)
-        && !ctx.member(id).is_gone()
-        && ctx.now.since(began) > ctx.config.snapshot_timeout
+    !ctx.member(id).is_gone() && ctx.now.since(began) > ctx.config.snapshot_timeout
 }
 
 /// A snapshot that waits for its turn. It is dropped unless it is asked for again.
@@ -145,7 +137,7 @@ impl Destination {
                 && (purpose == Purpose::CatchUp || p.log.is_leader() && !p.log.members().contains(to.id))
             {
                 self.last_started = PartitionId(id.0 + 1);
-                self.running.insert(id, OutgoingTransfer::begin(ctx, p, to, purpose));
+                self.running.insert(id, OutgoingTransfer::begin(ctx, p, purpose));
                 return self.turns.push_back(id);
             }
         }
@@ -177,7 +169,7 @@ impl Destination {
     fn fail(&mut self, ctx: &mut Context, replicas: &mut Replicas, id: PartitionId, fault: TransferFault) {
         let Some(transfer) = self.running.get(&id).map(|t| t.id) else { return };
         // A receiver that has refused the transfer has dropped it already.
-        if fault != TransferFault::Refused && aborts_explicitly(ctx, self.lane.to.id) {
+        if fault != TransferFault::Refused {
             self.lane.send(ctx, Message::SnapshotAbort { partition: id, transfer });
         }
         self.remove(replicas, id);

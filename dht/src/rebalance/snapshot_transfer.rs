@@ -18,17 +18,13 @@ use crate::context::disk::space;
 use crate::context::journal::{Stream, StreamKind, WalPosition};
 use crate::context::timing::Timing;
 use crate::rebalance::room::{Room, has_room};
-use crate::rebalance::snapshot_sender::{
-    CHECK_INTERVAL, PROBE_NUMBER, aborts_explicitly, outlasts_suspicion, silence_max,
-};
+use crate::rebalance::snapshot_sender::{CHECK_INTERVAL, PROBE_NUMBER, outlasts_suspicion, silence_max};
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::Phase;
-use messages::compat::Capability;
 use messages::link::Lane;
 use messages::message::Message;
 use paxos::{Index, LogSnapshot};
-use ring::members::MemberState;
 use ring::{Load, NodeId, NodeRef, PartitionId, Time, to_u64};
 use std::collections::BTreeMap;
 use store::garbage::Garbage;
@@ -130,8 +126,7 @@ impl SnapshotTransfers {
                 last_chunk: ctx.now,
                 is_required: self.requested.contains_key(&id)
                     || replicas.damaged.contains_key(&id)
-                    || is_member(ctx, replicas, id)
-                    || is_leaving_without_notice(ctx, from),
+                    || is_member(ctx, replicas, id),
             };
             self.drop_transfer(id);
             self.incoming.insert(id, fresh);
@@ -236,7 +231,7 @@ impl SnapshotTransfers {
         }
         let load =
             Load { data_bytes: to_u64(used_bytes), data_bytes_max: to_u64(limit_bytes), leader_load: 0 };
-        let fits = has_room(self.room.reported(ctx, load, replicas.overhead_bytes()), bytes)
+        let fits = has_room(self.room.reported(load, replicas.overhead_bytes()), bytes)
             || self.room.has_promised_room(id, load, bytes);
         if fits && !ctx.disk.is_full() {
             return true;
@@ -335,21 +330,13 @@ impl SnapshotTransfers {
     }
 }
 
-/// Whether a sender is leaving, and too old to say which of its snapshots are last copies.
-fn is_leaving_without_notice(ctx: &Context, from: NodeRef) -> bool {
-    !ctx.peer_has(from.id, Capability::SnapshotNotices)
-        && ctx.member_info(from.id).is_some_and(|m| m.state == MemberState::Leaving)
-}
-
 fn is_member(ctx: &Context, replicas: &Replicas, id: PartitionId) -> bool {
     replicas.get(id).is_some_and(|p| p.log.is_member(&ctx.process))
 }
 
-/// Tells the sender to stop. One of an older protocol times out instead.
+/// Tells the sender to stop.
 fn refuse(ctx: &mut Context, sender: NodeRef, (partition, transfer): (PartitionId, u64)) {
-    if aborts_explicitly(ctx, sender.id) {
-        ctx.send(sender, Message::SnapshotAbort { partition, transfer });
-    }
+    ctx.send(sender, Message::SnapshotAbort { partition, transfer });
 }
 
 fn send_ack(ctx: &mut Context, to: NodeRef, ack: Message) {

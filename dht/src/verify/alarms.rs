@@ -7,7 +7,6 @@ use crate::replication::Replicas;
 use core::time::Duration;
 use messages::Message;
 use messages::api::Event;
-use messages::compat::Capability;
 use messages::partition_set::PartitionSet;
 use messages::verify::{DifferenceReport, Divergence, KeptReport, Verdict, VerifyMessage};
 use rand_core::RngCore;
@@ -45,47 +44,12 @@ fn comparing_nodes(ctx: &Context) -> Vec<NodeRef> {
 }
 
 impl Alarms {
-    /// Sends a message to all nodes that understand it, including this one, and returns them.
+    /// Sends a message to all live nodes, including this one, and returns them.
     pub(super) fn announce(ctx: &mut Context, message: &VerifyMessage) -> Vec<NodeRef> {
         let message = Message::from(message.clone());
-        let mut nodes = comparing_nodes(ctx);
-        nodes.retain(|node| {
-            ctx.config.peer_protocol_max.common(ctx.peers.protocol(node.id)).carries(&message)
-        });
+        let nodes = comparing_nodes(ctx);
         nodes.iter().for_each(|node| ctx.send(*node, message.clone()));
         nodes
-    }
-
-    /// Sends a verdict to all nodes, in the form that each understands.
-    pub(super) fn announce_verdict(ctx: &mut Context, verdict: &Verdict) {
-        for node in comparing_nodes(ctx) {
-            let message = match ctx.peer_has(node.id, Capability::Witnesses) {
-                true => VerifyMessage::Verdict(verdict.clone()),
-                false => VerifyMessage::Diverged(verdict.divergence.clone()),
-            };
-            ctx.send(node, message.into());
-        }
-    }
-
-    /// Handles the verdict of a leader of release 0.6, whose majority may consist of a damaged replica and its copy.
-    /// Only the members of that release obey it. For the others, the partition is disputed.
-    pub(super) fn on_divergence(
-        &mut self,
-        ctx: &mut Context,
-        replicas: &mut Replicas,
-        leader: NodeId,
-        mut divergence: Divergence,
-    ) {
-        let (id, named) = (divergence.partition, divergence.minority.len());
-        divergence.minority.retain(|node| !ctx.peer_has(node.id, Capability::Witnesses));
-        if divergence.minority.len() < named && ctx.partitions.contains(id) {
-            // That leader repeats its verdict only with its next cycle.
-            self.add_dispute(ctx, id, leader, DISPUTE_TTL + 2 * ctx.config.comparison_interval);
-        }
-        if !divergence.minority.is_empty() {
-            let blamed = divergence.minority.clone();
-            self.on_verdict(ctx, replicas, leader, Verdict { divergence, blamed, is_chosen: false });
-        }
     }
 
     pub(super) fn on_verdict(
@@ -186,14 +150,14 @@ impl Alarms {
     /// Records the result of a comparison that this node has led.
     pub(super) fn set_disputed(&mut self, ctx: &mut Context, id: PartitionId, is_disputed: bool) {
         if is_disputed {
-            self.add_dispute(ctx, id, ctx.me.id, DISPUTE_TTL);
+            self.add_dispute(ctx, id, ctx.me.id);
         } else {
             self.disputes.remove(&id);
         }
     }
 
-    fn add_dispute(&mut self, ctx: &mut Context, id: PartitionId, leader: NodeId, ttl: Duration) {
-        if self.disputes.insert(id, (leader, ctx.now + ttl)).is_none() {
+    fn add_dispute(&mut self, ctx: &mut Context, id: PartitionId, leader: NodeId) {
+        if self.disputes.insert(id, (leader, ctx.now + DISPUTE_TTL)).is_none() {
             ctx.emit(Event::PartitionDisputed(id));
         }
     }

@@ -8,7 +8,6 @@ use super::witnesses::Group;
 use crate::context::Context;
 use crate::partition::Partition;
 use core::cmp::Reverse;
-use messages::compat::Capability;
 use messages::verify::Provenance;
 use paxos::Index;
 use ring::{NodeId, NodeRef, Time};
@@ -22,7 +21,7 @@ const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Whether a node can be asked for hashes now.
 pub(super) fn can_compare(ctx: &Context, node: NodeId) -> bool {
-    ctx.member(node).is_live() && ctx.peer_has(node, Capability::Comparisons)
+    ctx.member(node).is_live()
 }
 
 #[derive(Debug)]
@@ -124,13 +123,10 @@ impl Comparison {
         groups
     }
 
-    /// Starts to look for the items that differ, if some do and each group has a member that can list them.
+    /// Starts to look for the items that differ, if some do.
     pub(super) fn begin_examination(&mut self, ctx: &Context) {
-        let lister = |group: &Group| {
-            let able =
-                group.iter().map(|(node, _)| *node).filter(|n| ctx.peer_has(n.id, Capability::Witnesses));
-            able.max_by_key(|node| node.id == ctx.me.id)
-        };
+        let lister =
+            |group: &Group| group.iter().map(|(node, _)| *node).max_by_key(|node| node.id == ctx.me.id);
         match self.groups().iter().map(lister).collect::<Option<Vec<_>>>() {
             Some(listers) if listers.len() > 1 => self.examination.listers = listers,
             Some(_) | None => self.examination.give_up(),

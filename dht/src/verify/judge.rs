@@ -9,7 +9,6 @@ use super::witnesses::{Group, contains, is_first_proven, origins_of_damage};
 use crate::context::Context;
 use crate::partition::Partition;
 use core::time::Duration;
-use messages::compat::Capability;
 use messages::verify::{
     ComparedReplica, ComparisonState, DifferenceReport, Divergence, Provenance, Verdict, VerifyMessage,
 };
@@ -62,7 +61,7 @@ impl Judge {
         let is_proven = is_first_proven(&groups, members.nodes.len(), members.quorum());
         let verdict = if is_proven {
             self.choices.remove(&p.id);
-            self.confirm(ctx, p.id, round, &groups[0]);
+            self.confirm(p.id, round, &groups[0]);
             majority_verdict(p.id, round, &groups)
         } else {
             self.chosen_verdict(ctx, p, round, &groups)
@@ -76,7 +75,7 @@ impl Judge {
             alarms.set_disputed(ctx, p.id, remaining.count() > 1);
         }
         if let Some(verdict) = &verdict {
-            Alarms::announce_verdict(ctx, verdict);
+            Alarms::announce(ctx, &VerifyMessage::Verdict(verdict.clone()));
         }
         if self.choices.contains_key(&p.id) {
             ComparisonState::Pending
@@ -96,9 +95,9 @@ impl Judge {
     }
 
     /// Makes the copies in a group that is right count as witnesses from now on. A sole replica has not been compared.
-    fn confirm(&mut self, ctx: &Context, id: PartitionId, round: u64, group: &Group) {
+    fn confirm(&mut self, id: PartitionId, round: u64, group: &Group) {
         for (node, provenance) in group.iter().filter(|_| group.len() > 1) {
-            if *provenance != Provenance::Independent && ctx.peer_has(node.id, Capability::Witnesses) {
+            if *provenance != Provenance::Independent {
                 self.confirmations.entry(*node).or_default().push((id, round));
             }
         }

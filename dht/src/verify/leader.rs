@@ -13,7 +13,6 @@ use crate::context::timing::Timing;
 use crate::partition::Partition;
 use crate::replication::Replicas;
 use core::time::Duration;
-use messages::compat::Capability;
 use messages::verify::{ComparisonState, Provenance, StateSlice, VerifyMessage};
 use paxos::Index;
 use ring::{NodeId, NodeRef, PartitionId, Time};
@@ -95,22 +94,17 @@ impl Comparisons {
         }
     }
 
-    /// Handles a member's hashes. A member of release 0.6 does not say which of its replicas are `dependent`.
+    /// Handles a member's hashes.
     pub(super) fn on_hashes(
         &mut self,
         ctx: &Context,
         from: NodeId,
         id: u64,
         hashes: Vec<Option<u32>>,
-        dependent: Option<&[(PartitionId, Provenance)]>,
+        dependent: &[(PartitionId, Provenance)],
     ) {
-        let provenance = |id| match dependent {
-            Some(listed) => {
-                listed.iter().find(|own| own.0 == id).map_or(Provenance::Independent, |own| own.1)
-            }
-            None if ctx.config.peer_protocol_max.has(Capability::Witnesses) => Provenance::Unknown,
-            None => Provenance::Independent,
-        };
+        let provenance =
+            |id| dependent.iter().find(|own| own.0 == id).map_or(Provenance::Independent, |own| own.1);
         if let Some((round, asked)) = self.on_answer(ctx, from, id) {
             let answered = asked.into_iter().zip(hashes);
             round

@@ -5,7 +5,6 @@ use crate::context::Context;
 use crate::context::timing::Timing;
 use crate::replication::Replicas;
 use core::time::Duration;
-use messages::compat::Capability;
 use messages::verify::{Provenance, StateSlice, VerifyMessage};
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
@@ -47,24 +46,16 @@ impl SliceRequest {
             let listing = p.and_then(|p| p.hashing.take_listing(self.leader.id));
             VerifyMessage::Listed { round: self.round, listing }
         } else {
-            self.hashes(ctx, replicas)
+            self.hashes(replicas)
         };
         ctx.send(self.leader, answer.into());
         true
     }
 
-    fn hashes(&self, ctx: &Context, replicas: &Replicas) -> VerifyMessage {
-        let (round, counts_witnesses) = (self.round, ctx.peer_has(self.leader.id, Capability::Witnesses));
-        // A leader of release 0.6 would take a copy for a second witness, and discard the replica that contradicts both.
-        let hides_copies = !counts_witnesses && ctx.config.peer_protocol_max.has(Capability::Witnesses);
-        let asked = self.partitions.iter().map(|id| replicas.get(*id));
-        let shown =
-            asked.map(|p| p.filter(|p| !(hides_copies && matches!(p.provenance, Provenance::CopyOf(_)))));
-        let hashes = shown.clone().map(|p| Some(p?.hashing.digest(self.leader.id, round)?.hash)).collect();
-        if !counts_witnesses {
-            return VerifyMessage::Hashes { round, hashes };
-        }
-        let dependent = shown.flatten().filter(|p| p.provenance != Provenance::Independent);
+    fn hashes(&self, replicas: &Replicas) -> VerifyMessage {
+        let (round, asked) = (self.round, self.partitions.iter().map(|id| replicas.get(*id)));
+        let hashes = asked.clone().map(|p| Some(p?.hashing.digest(self.leader.id, round)?.hash)).collect();
+        let dependent = asked.flatten().filter(|p| p.provenance != Provenance::Independent);
         VerifyMessage::WitnessedHashes {
             round,
             hashes,

@@ -4,7 +4,6 @@ use super::alarms::Alarms;
 use crate::context::Context;
 use crate::context::timing::Timing;
 use messages::api::{Failure, Reply, RequestId};
-use messages::compat::Capability;
 use messages::verify::{ComparisonState, DiskCheck, VerifyMessage, VerifyReport};
 use rand_core::RngCore;
 use ring::{NodeId, NodeRef, PartitionId, Time};
@@ -49,10 +48,7 @@ impl VerifySurveys {
         let awaited = Alarms::announce(ctx, &VerifyMessage::Survey { survey, run });
         let (run_began, due) = (self.start_of(ctx.now, run), ctx.now + ctx.timeout(Timing::AdminReply));
         let states = ctx.partitions.all().map(|_| None).collect();
-        let unanswered = |node: NodeRef| match ctx.peer_has(node.id, Capability::DiskChecks) {
-            true => (node, DiskCheck::Unchecked),
-            false => (node, DiskCheck::Unsupported),
-        };
+        let unanswered = |node: NodeRef| (node, DiskCheck::Unchecked);
         let disks =
             ctx.members.in_ring().map(|m| m.node).filter(|n| n.id.is_durable()).map(unanswered).collect();
         self.open.insert(survey, VerifySurvey { id, run, run_began, due, awaited, states, disks });

@@ -19,19 +19,7 @@ use std::collections::BTreeSet;
 /// An arc's neighbourhood has up to this many arcs on each side.
 const NEIGHBOURHOOD_ARCS: usize = 16;
 
-/// The position at feature level 0, where a node's load is its own arc: it splits one of the longest.
-pub fn choose_position(hash_ring: &HashRing, partitions: &Partitions, new: NodeId, jitter: u64) -> Position {
-    let arcs = arcs(partitions.space(), hash_ring);
-    let lengths: Vec<u128> = arcs.iter().map(|(_, length)| *length).collect();
-    let random = mix(new.0 ^ mix(jitter));
-    // Slightly unequal halves keep the longest arc below 1.45 times the mean for every number of nodes.
-    // With equal halves it would grow to twice the mean just before each power of two.
-    let n = u128::try_from(hash_ring.len()).unwrap_or(u128::MAX >> 8);
-    let arc = one_of_highest(&lengths, 16, random).map(|i| (arcs[i], lengths[i] / (4 * n + 3) * (2 * n + 1)));
-    position_in(arc, hash_ring, partitions.space(), random)
-}
-
-/// The position from feature level 1. It halves the arc that, with its neighbourhood, is longest, because bounded loads spread
+/// The position of a joining node. It halves the arc that, with its neighbourhood, is longest, because bounded loads spread
 /// an arc's partitions over the following nodes.
 ///
 /// While every partition has a replica in each zone, only the nodes of the new one's zone count: they share their load with it.
@@ -56,14 +44,14 @@ pub fn choose_balanced_position<'a>(
     };
     let weights: Vec<u128> = (0..arcs.len()).map(with_neighbourhood).collect();
     let random = mix(new.0 ^ mix(jitter));
-    let arc = one_of_highest(&weights, 64, random).map(|i| (arcs[i], arcs[i].1 / 2));
+    let arc = one_of_highest(&weights, random).map(|i| (arcs[i], arcs[i].1 / 2));
     position_in(arc, hash_ring, partitions.space(), random)
 }
 
-/// The index of a weight that lacks at most one part in `parts` of the highest.
-fn one_of_highest(weights: &[u128], parts: u128, random: u64) -> Option<usize> {
+/// The index of a weight that lacks at most one part in 64 of the highest.
+fn one_of_highest(weights: &[u128], random: u64) -> Option<usize> {
     let highest = *weights.iter().max()?;
-    let best: Vec<usize> = (0..weights.len()).filter(|i| weights[*i] >= highest - highest / parts).collect();
+    let best: Vec<usize> = (0..weights.len()).filter(|i| weights[*i] >= highest - highest / 64).collect();
     Some(best[usize::try_from(random >> 32).unwrap_or(0) % best.len()])
 }
 

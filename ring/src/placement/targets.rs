@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! 1. It depends only on the layout, the current nodes, their positions and their profiles, so nodes with the same member table agree on it.
-//! 2. Without profiles, which nodes publish from feature level 1, it is that of [`compute_placement`].
+//! 2. For nodes that all hold every partition, and while no profile is known, it is that of [`compute_placement`].
 //! 3. An override never makes a partition's members share more failure domains than the computed ones do.
 
 use super::assignment::assign;

@@ -132,7 +132,7 @@ fn member(m: &MemberView, own: &NodeStatus) -> v1::Member {
         is_self: m.info.node == own.node,
         kind: i32::from(kind(m.info.node.id)),
         version: m.version.clone().unwrap_or_default(),
-        is_old: m.is_old,
+        is_old: false,
         is_absent: m.is_absent,
         zone: m.info.profile.as_ref().and_then(|p| p.zone.as_ref()).map(Zone::to_string).unwrap_or_default(),
         bytes_max: m.info.profile.as_ref().map_or(0, |p| p.memory_bytes_max),

@@ -7,10 +7,14 @@
 use crate::Res;
 use dht::{Config, DhtNode};
 use http_server::ClientServer;
+use messages::compat::Level;
 use messages::message::{JoinGrant, RingInfo};
 use messages::{Message, Request, RequestId};
+use ring::layout::{Layout, PlacementRule};
 use ring::members::{MemberInfo, MemberState};
-use ring::{HashRing, NodeId, NodeRef, Partitions, RingId, Space, choose_position, compute_placement};
+use ring::{
+    HashRing, NodeId, NodeRef, Partitions, RingId, Space, choose_balanced_position, compute_placement,
+};
 use runtime::event_loop::{self, Clock, LoopSetup};
 use runtime::handle::NodeHandle;
 use runtime::peer::{PeerOptions, Peers};
@@ -44,10 +48,14 @@ fn join_response(new_node: NodeId) -> Res<(NodeRef, Message)> {
     let partitions = Space::new(REPLICATION_FACTOR)
         .and_then(|s| Partitions::new(s, Partitions::COUNT_DEFAULT))
         .ok_or("the large ring's parameters are invalid")?;
+    let layout = Layout::founding(partitions.space(), PlacementRule::Scattered);
+    let choose_position = |hash_ring: &HashRing, new, jitter| {
+        choose_balanced_position(hash_ring, &partitions, layout.copies, |_| None, new, jitter)
+    };
     let mut hash_ring = HashRing::new();
     for member in 1..MEMBERS {
         let node = NodeRef { id: NodeId(1000 + u64::from(member)), addr: unused_addr(member, 14195) };
-        let position = choose_position(&hash_ring, &partitions, node.id, u64::from(member));
+        let position = choose_position(&hash_ring, node.id, u64::from(member));
         hash_ring.insert(position, node);
     }
     let mut replicas: BTreeMap<NodeId, u32> = BTreeMap::new();
@@ -92,9 +100,10 @@ fn join_response(new_node: NodeId) -> Res<(NodeRef, Message)> {
         partitions: partitions.count(),
         has_data: true,
     };
-    let position = choose_position(&hash_ring, &partitions, new_node, 0);
+    let position = choose_position(&hash_ring, new_node, 0);
     let members = hash_ring.iter().map(member).collect();
-    Ok((from, Message::JoinAccepted(JoinGrant { info, position, members, founders: Vec::new() })))
+    let grant = Box::new(JoinGrant { info, position, members, founders: Vec::new() });
+    Ok((from, Message::JoinAcceptedWithLayout(grant, Level::OLDEST, Vec::new(), layout)))
 }
 
 /// Runs the last node of a ring of a thousand until the process exits. Returns its client address.

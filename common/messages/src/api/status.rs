@@ -276,8 +276,6 @@ pub struct MemberView {
     pub round_trip: Option<Duration>,
     /// Its release, if it has reported one.
     pub version: Option<String>,
-    /// Whether it speaks only peer protocol 2, and so reports no release.
-    pub is_old: bool,
     /// Whether it is a durable member that is down, and has not been replaced.
     pub is_absent: bool,
 }

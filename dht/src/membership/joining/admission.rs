@@ -6,7 +6,6 @@ use crate::membership::positions;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::{Event, Phase};
-use messages::compat::Capability;
 use messages::message::{JoinGrant, JoinRefusal, Message};
 use rand_core::RngCore;
 use ring::NodeRef;
@@ -26,8 +25,6 @@ impl Joining {
         let from = info.node;
         if ctx.peers.retired.contains(&from.id) {
             return ctx.send(from, Message::JoinDenied(JoinRefusal::IdTaken));
-        } else if ctx.ring.is_some() && !ctx.ring_has(Capability::DurableNodes) && from.id.is_durable() {
-            return ctx.send(from, Message::JoinDenied(JoinRefusal::UpgradeNotFinished));
         } else if !ctx.peers.protocol(from.id).level_max().includes(ctx.peers.feature_level) {
             return self.refuse_old_node(ctx, from);
         }
@@ -71,10 +68,6 @@ impl Joining {
                     positions::choose(ctx, ctx.hash_ring(), core::slice::from_ref(&info), from, jitter);
                 (info.position, info.incarnation, info.state, info.replicas) =
                     (position, 1, MemberState::Alive, 0);
-                if !ctx.is_balanced() {
-                    // Profiles are published only from feature level 1 on.
-                    info.profile = None;
-                }
                 info.layout = ctx.members.me().layout;
                 ctx.members.merge(ctx.now, vec![info]);
                 position
@@ -93,8 +86,8 @@ impl Joining {
             ctx.emit(Event::OldNodeRefused(node));
         }
         let answer = match self.bootstrap.ring_info(ctx) {
-            // From protocol 3 on, a node checks the level in a grant first, and exits with the reason.
-            Some(info) if is_member && !ctx.peers.is_legacy(node.id) => {
+            // A node checks the level in a grant first, and exits with the reason.
+            Some(info) if is_member => {
                 let grant = JoinGrant { info, position: 0, members: Vec::new(), founders: Vec::new() };
                 Message::JoinAcceptedAtLevel(Box::new(grant), ctx.peers.feature_level, Vec::new())
             }

@@ -11,7 +11,6 @@ use crate::partition::Partition;
 use crate::rebalance::room::is_short_of_room;
 use crate::replication::Replicas;
 use messages::api::{StopReason, StopReport};
-use messages::compat::Capability;
 use paxos::EntryPayload;
 use ring::members::{GONE_AFTER, Member, MemberState, Vote};
 use ring::{NodeId, NodeKind, NodeRef, Time};
@@ -86,7 +85,7 @@ impl Outlook {
         self.staying_voters.contains(&id)
             && (!ctx.me.id.is_durable() || ctx.peers.is_up_to_date(id))
             // The survey covers only the partitions of which this node is a member.
-            && (!p.log.is_member(&ctx.process) || survey.has_replica(ctx, id, p.id))
+            && (!p.log.is_member(&ctx.process) || survey.has_replica( id, p.id))
     }
 
     /// Whether each partition that needs this node has a member that stays, and could shrink to that, but cannot grow
@@ -199,9 +198,7 @@ fn is_written_off(ctx: &Context, m: &Member, signal_at: Time) -> bool {
 /// Whether a member has said that it leaves or stops. That still holds after it has fallen silent.
 fn has_announced_stop(ctx: &Context, m: &Member) -> bool {
     let id = m.info.node.id;
-    // Below protocol 7, a faulty disk is reported like a stop. Such a member has stopped only if it is gone.
-    let is_certain = ctx.peer_has(id, Capability::SlowDiskGreetings) || !m.is_in_ring();
-    m.info.state == MemberState::Leaving || m.was_leaving || ctx.is_stopping(id) && is_certain
+    m.info.state == MemberState::Leaving || m.was_leaving || ctx.is_stopping(id)
 }
 
 /// Whether the members that `counts` accepts are no quorum, now or after a pending reconfiguration.

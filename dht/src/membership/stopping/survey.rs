@@ -8,7 +8,6 @@ use crate::context::Context;
 use crate::context::timing::Timing;
 use crate::replication::Replicas;
 use messages::Message;
-use messages::compat::Capability;
 use paxos::Index;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,8 +36,7 @@ impl Survey {
         let members: BTreeSet<NodeRef> =
             replicas.iter().flat_map(|p| &p.log.members().nodes).copied().collect();
         for to in members {
-            if to.id != ctx.me.id && ctx.member(to.id).stays() && ctx.peer_has(to.id, Capability::StaleReads)
-            {
+            if to.id != ctx.me.id && ctx.member(to.id).stays() {
                 ctx.send(to, Message::FreshnessCheck { check_id: self.check_id });
             }
         }
@@ -50,9 +48,8 @@ impl Survey {
         }
     }
 
-    /// Whether a member has a replica of a partition. One of protocol 2 cannot be asked, and is assumed to.
-    pub(super) fn has_replica(&self, ctx: &Context, member: NodeId, partition: PartitionId) -> bool {
+    /// Whether a member has a replica of a partition.
+    pub(super) fn has_replica(&self, member: NodeId, partition: PartitionId) -> bool {
         self.shared.get(&member).is_some_and(|partitions| partitions.contains(&partition))
-            || !ctx.peer_has(member, Capability::StaleReads)
     }
 }
