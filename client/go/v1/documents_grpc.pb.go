@@ -64,6 +64,22 @@ type DocumentsClient interface {
 	RemoveIndex(ctx context.Context, in *RemoveIndexRequest, opts ...grpc.CallOption) (*RemoveIndexResponse, error)
 	// Lists the indexes. It needs the administer permission.
 	ListIndexes(ctx context.Context, in *ListIndexesRequest, opts ...grpc.CallOption) (*ListIndexesResponse, error)
+	// Adds a rule that keeps the changes of plain keys or collections for
+	// WatchChanges, or changes the limits of one. It returns when every partition
+	// has the rule, and can be repeated. Returns FAILED_PRECONDITION if the prefix
+	// lies inside that of another rule, or the other way round. It needs the
+	// administer permission, and feature level 7.
+	SetHistoryRule(ctx context.Context, in *SetHistoryRuleRequest, opts ...grpc.CallOption) (*SetHistoryRuleResponse, error)
+	// Removes a rule with its events, which ends the watches that need it. It
+	// needs the administer permission.
+	RemoveHistoryRule(ctx context.Context, in *RemoveHistoryRuleRequest, opts ...grpc.CallOption) (*RemoveHistoryRuleResponse, error)
+	// Lists the rules, with the sizes and ages of their histories. It needs the
+	// administer permission.
+	ListHistoryRules(ctx context.Context, in *ListHistoryRulesRequest, opts ...grpc.CallOption) (*ListHistoryRulesResponse, error)
+	// Returns the retained changes of a plain key, newest first. Returns
+	// FAILED_PRECONDITION if no rule covers the key. A node before release 0.9
+	// returns UNIMPLEMENTED, as for the three calls above.
+	PlainHistory(ctx context.Context, in *PlainHistoryRequest, opts ...grpc.CallOption) (*PlainHistoryResponse, error)
 }
 
 type documentsClient struct {
@@ -201,6 +217,42 @@ func (c *documentsClient) ListIndexes(ctx context.Context, in *ListIndexesReques
 	return out, nil
 }
 
+func (c *documentsClient) SetHistoryRule(ctx context.Context, in *SetHistoryRuleRequest, opts ...grpc.CallOption) (*SetHistoryRuleResponse, error) {
+	out := new(SetHistoryRuleResponse)
+	err := c.cc.Invoke(ctx, "/kvnode.v1.Documents/SetHistoryRule", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *documentsClient) RemoveHistoryRule(ctx context.Context, in *RemoveHistoryRuleRequest, opts ...grpc.CallOption) (*RemoveHistoryRuleResponse, error) {
+	out := new(RemoveHistoryRuleResponse)
+	err := c.cc.Invoke(ctx, "/kvnode.v1.Documents/RemoveHistoryRule", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *documentsClient) ListHistoryRules(ctx context.Context, in *ListHistoryRulesRequest, opts ...grpc.CallOption) (*ListHistoryRulesResponse, error) {
+	out := new(ListHistoryRulesResponse)
+	err := c.cc.Invoke(ctx, "/kvnode.v1.Documents/ListHistoryRules", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *documentsClient) PlainHistory(ctx context.Context, in *PlainHistoryRequest, opts ...grpc.CallOption) (*PlainHistoryResponse, error) {
+	out := new(PlainHistoryResponse)
+	err := c.cc.Invoke(ctx, "/kvnode.v1.Documents/PlainHistory", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // DocumentsServer is the server API for Documents service.
 // All implementations must embed UnimplementedDocumentsServer
 // for forward compatibility
@@ -252,6 +304,22 @@ type DocumentsServer interface {
 	RemoveIndex(context.Context, *RemoveIndexRequest) (*RemoveIndexResponse, error)
 	// Lists the indexes. It needs the administer permission.
 	ListIndexes(context.Context, *ListIndexesRequest) (*ListIndexesResponse, error)
+	// Adds a rule that keeps the changes of plain keys or collections for
+	// WatchChanges, or changes the limits of one. It returns when every partition
+	// has the rule, and can be repeated. Returns FAILED_PRECONDITION if the prefix
+	// lies inside that of another rule, or the other way round. It needs the
+	// administer permission, and feature level 7.
+	SetHistoryRule(context.Context, *SetHistoryRuleRequest) (*SetHistoryRuleResponse, error)
+	// Removes a rule with its events, which ends the watches that need it. It
+	// needs the administer permission.
+	RemoveHistoryRule(context.Context, *RemoveHistoryRuleRequest) (*RemoveHistoryRuleResponse, error)
+	// Lists the rules, with the sizes and ages of their histories. It needs the
+	// administer permission.
+	ListHistoryRules(context.Context, *ListHistoryRulesRequest) (*ListHistoryRulesResponse, error)
+	// Returns the retained changes of a plain key, newest first. Returns
+	// FAILED_PRECONDITION if no rule covers the key. A node before release 0.9
+	// returns UNIMPLEMENTED, as for the three calls above.
+	PlainHistory(context.Context, *PlainHistoryRequest) (*PlainHistoryResponse, error)
 	mustEmbedUnimplementedDocumentsServer()
 }
 
@@ -285,6 +353,18 @@ func (UnimplementedDocumentsServer) RemoveIndex(context.Context, *RemoveIndexReq
 }
 func (UnimplementedDocumentsServer) ListIndexes(context.Context, *ListIndexesRequest) (*ListIndexesResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method ListIndexes not implemented")
+}
+func (UnimplementedDocumentsServer) SetHistoryRule(context.Context, *SetHistoryRuleRequest) (*SetHistoryRuleResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method SetHistoryRule not implemented")
+}
+func (UnimplementedDocumentsServer) RemoveHistoryRule(context.Context, *RemoveHistoryRuleRequest) (*RemoveHistoryRuleResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method RemoveHistoryRule not implemented")
+}
+func (UnimplementedDocumentsServer) ListHistoryRules(context.Context, *ListHistoryRulesRequest) (*ListHistoryRulesResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method ListHistoryRules not implemented")
+}
+func (UnimplementedDocumentsServer) PlainHistory(context.Context, *PlainHistoryRequest) (*PlainHistoryResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method PlainHistory not implemented")
 }
 func (UnimplementedDocumentsServer) mustEmbedUnimplementedDocumentsServer() {}
 
@@ -467,6 +547,78 @@ func _Documents_ListIndexes_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Documents_SetHistoryRule_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetHistoryRuleRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DocumentsServer).SetHistoryRule(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/kvnode.v1.Documents/SetHistoryRule",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DocumentsServer).SetHistoryRule(ctx, req.(*SetHistoryRuleRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Documents_RemoveHistoryRule_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RemoveHistoryRuleRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DocumentsServer).RemoveHistoryRule(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/kvnode.v1.Documents/RemoveHistoryRule",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DocumentsServer).RemoveHistoryRule(ctx, req.(*RemoveHistoryRuleRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Documents_ListHistoryRules_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListHistoryRulesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DocumentsServer).ListHistoryRules(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/kvnode.v1.Documents/ListHistoryRules",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DocumentsServer).ListHistoryRules(ctx, req.(*ListHistoryRulesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Documents_PlainHistory_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PlainHistoryRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DocumentsServer).PlainHistory(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/kvnode.v1.Documents/PlainHistory",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DocumentsServer).PlainHistory(ctx, req.(*PlainHistoryRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 var _Documents_serviceDesc = grpc.ServiceDesc{
 	ServiceName: "kvnode.v1.Documents",
 	HandlerType: (*DocumentsServer)(nil),
@@ -498,6 +650,22 @@ var _Documents_serviceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListIndexes",
 			Handler:    _Documents_ListIndexes_Handler,
+		},
+		{
+			MethodName: "SetHistoryRule",
+			Handler:    _Documents_SetHistoryRule_Handler,
+		},
+		{
+			MethodName: "RemoveHistoryRule",
+			Handler:    _Documents_RemoveHistoryRule_Handler,
+		},
+		{
+			MethodName: "ListHistoryRules",
+			Handler:    _Documents_ListHistoryRules_Handler,
+		},
+		{
+			MethodName: "PlainHistory",
+			Handler:    _Documents_PlainHistory_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

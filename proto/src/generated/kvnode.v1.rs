@@ -10289,6 +10289,193 @@ pub struct ListIndexesResponse {
     #[prost(message, repeated, tag = "1")]
     pub indexes: ::prost::alloc::vec::Vec<Index>,
 }
+/// Keeps the changes under a prefix. Old ones are discarded at either limit, and
+/// earlier if a node is short of memory.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HistoryRule {
+    /// The start of the plain keys, or of the collections' names. It may be empty.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// Whether the rule selects collections. It then keeps only their names and
+    /// revisions, and their own histories have the keys and values.
+    #[prost(bool, tag = "2")]
+    pub collections: bool,
+    /// How long a change is kept, at least 1000. In a request, 0 leaves an existing
+    /// rule's time as it is, and gives a new one an hour.
+    #[prost(uint64, tag = "3")]
+    pub retention_milliseconds: u64,
+    /// The limit on the rule's changes at one node, at least 64 KiB. In a request,
+    /// 0 leaves an existing rule's limit as it is, and gives a new one 256 MiB.
+    #[prost(uint64, tag = "4")]
+    pub max_bytes: u64,
+}
+/// The request for SetHistoryRule.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetHistoryRuleRequest {
+    /// The rule.
+    #[prost(message, optional, tag = "1")]
+    pub rule: ::core::option::Option<HistoryRule>,
+}
+/// Every later change under the rule's prefix is kept.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetHistoryRuleResponse {
+    /// The rule, with the limits that now apply.
+    #[prost(message, optional, tag = "1")]
+    pub rule: ::core::option::Option<HistoryRule>,
+    /// Whether it existed before, and so has kept its changes.
+    #[prost(bool, tag = "2")]
+    pub existed: bool,
+}
+/// The request for RemoveHistoryRule.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveHistoryRuleRequest {
+    /// The rule's prefix.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// Whether it is a rule for collections.
+    #[prost(bool, tag = "2")]
+    pub collections: bool,
+}
+/// The rule does not exist.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveHistoryRuleResponse {
+    /// Whether it did before.
+    #[prost(bool, tag = "1")]
+    pub existed: bool,
+}
+/// The request for ListHistoryRules.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListHistoryRulesRequest {}
+/// The ring's rules.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListHistoryRulesResponse {
+    /// Those for plain keys come first, and each kind is ordered by prefix.
+    #[prost(message, repeated, tag = "1")]
+    pub histories: ::prost::alloc::vec::Vec<KeptHistory>,
+    /// The number of partitions that did not answer, and are missing from the sums.
+    #[prost(uint32, tag = "2")]
+    pub partitions_unreachable: u32,
+}
+/// What a rule keeps at the moment.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeptHistory {
+    /// The rule.
+    #[prost(message, optional, tag = "1")]
+    pub rule: ::core::option::Option<HistoryRule>,
+    /// The number of changes.
+    #[prost(uint64, tag = "2")]
+    pub events: u64,
+    /// Their memory, for one replica of each partition.
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+    /// A lower bound for the age of the oldest change; 0 if there is none.
+    #[prost(uint64, tag = "4")]
+    pub oldest_age_milliseconds: u64,
+    /// The number of partitions that last discarded changes because of "max_bytes".
+    #[prost(uint32, tag = "5")]
+    pub partitions_cut_by_bytes: u32,
+    /// The number of those that last did so because a node was short of memory.
+    #[prost(uint32, tag = "6")]
+    pub partitions_cut_by_memory: u32,
+    /// The number of partitions that do not have the rule yet.
+    #[prost(uint32, tag = "7")]
+    pub partitions_pending: u32,
+}
+/// Reads the history of a plain key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlainHistoryRequest {
+    /// The key.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// Only changes before this version; 0 means all. To paginate, pass the
+    /// "version" of the last change of the previous page.
+    #[prost(uint64, tag = "2")]
+    pub before: u64,
+    /// The maximum number of changes, at most 10,000; 0 means 1000. Two changes
+    /// with the same version stay together, so a page can have one more.
+    #[prost(uint32, tag = "3")]
+    pub limit: u32,
+}
+/// One page of a plain key's history.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PlainHistoryResponse {
+    /// The changes, newest first. Their causes are WRITE, EXPIRY and TTL.
+    #[prost(message, repeated, tag = "1")]
+    pub changes: ::prost::alloc::vec::Vec<PlainChange>,
+    /// Whether older changes follow.
+    #[prost(bool, tag = "2")]
+    pub is_more: bool,
+    /// The rule that covers the key.
+    #[prost(message, optional, tag = "3")]
+    pub rule: ::core::option::Option<HistoryRule>,
+    /// Why the history of the key's partition begins where it does.
+    #[prost(enumeration = "plain_history_response::Start", tag = "4")]
+    pub start: i32,
+}
+/// Nested message and enum types in `PlainHistoryResponse`.
+pub mod plain_history_response {
+    /// Why a history does not reach further back.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Start {
+        /// The rule was added then.
+        Rule = 0,
+        /// Earlier changes were older than the rule's retention.
+        Age = 1,
+        /// Earlier changes exceeded the rule's limit in bytes.
+        Bytes = 2,
+        /// A node was short of memory.
+        Memory = 3,
+        /// The ring was restored then.
+        Restore = 4,
+    }
+    impl Start {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Rule => "RULE",
+                Self::Age => "AGE",
+                Self::Bytes => "BYTES",
+                Self::Memory => "MEMORY",
+                Self::Restore => "RESTORE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "RULE" => Some(Self::Rule),
+                "AGE" => Some(Self::Age),
+                "BYTES" => Some(Self::Bytes),
+                "MEMORY" => Some(Self::Memory),
+                "RESTORE" => Some(Self::Restore),
+                _ => None,
+            }
+        }
+    }
+}
+/// A retained change of a plain key.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PlainChange {
+    /// The change, as WatchChanges reports it.
+    #[prost(message, optional, tag = "1")]
+    pub event: ::core::option::Option<ChangeEvent>,
+    /// A lower bound for its age.
+    #[prost(uint64, tag = "2")]
+    pub age_milliseconds: u64,
+}
 /// Generated client implementations.
 pub mod documents_client {
     #![allow(
@@ -10610,6 +10797,114 @@ pub mod documents_client {
                 .insert(GrpcMethod::new("kvnode.v1.Documents", "ListIndexes"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// Adds a rule that keeps the changes of plain keys or collections for
+        /// WatchChanges, or changes the limits of one. It returns when every partition
+        /// has the rule, and can be repeated. Returns FAILED_PRECONDITION if the prefix
+        /// lies inside that of another rule, or the other way round. It needs the
+        /// administer permission, and feature level 7.
+        pub async fn set_history_rule(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetHistoryRuleRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetHistoryRuleResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Documents/SetHistoryRule",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Documents", "SetHistoryRule"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Removes a rule with its events, which ends the watches that need it. It
+        /// needs the administer permission.
+        pub async fn remove_history_rule(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveHistoryRuleRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveHistoryRuleResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Documents/RemoveHistoryRule",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Documents", "RemoveHistoryRule"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Lists the rules, with the sizes and ages of their histories. It needs the
+        /// administer permission.
+        pub async fn list_history_rules(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListHistoryRulesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListHistoryRulesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Documents/ListHistoryRules",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Documents", "ListHistoryRules"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Returns the retained changes of a plain key, newest first. Returns
+        /// FAILED_PRECONDITION if no rule covers the key. A node before release 0.9
+        /// returns UNIMPLEMENTED, as for the three calls above.
+        pub async fn plain_history(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PlainHistoryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlainHistoryResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Documents/PlainHistory",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Documents", "PlainHistory"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -10725,6 +11020,46 @@ pub mod documents_server {
             request: tonic::Request<super::ListIndexesRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListIndexesResponse>,
+            tonic::Status,
+        >;
+        /// Adds a rule that keeps the changes of plain keys or collections for
+        /// WatchChanges, or changes the limits of one. It returns when every partition
+        /// has the rule, and can be repeated. Returns FAILED_PRECONDITION if the prefix
+        /// lies inside that of another rule, or the other way round. It needs the
+        /// administer permission, and feature level 7.
+        async fn set_history_rule(
+            &self,
+            request: tonic::Request<super::SetHistoryRuleRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetHistoryRuleResponse>,
+            tonic::Status,
+        >;
+        /// Removes a rule with its events, which ends the watches that need it. It
+        /// needs the administer permission.
+        async fn remove_history_rule(
+            &self,
+            request: tonic::Request<super::RemoveHistoryRuleRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveHistoryRuleResponse>,
+            tonic::Status,
+        >;
+        /// Lists the rules, with the sizes and ages of their histories. It needs the
+        /// administer permission.
+        async fn list_history_rules(
+            &self,
+            request: tonic::Request<super::ListHistoryRulesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListHistoryRulesResponse>,
+            tonic::Status,
+        >;
+        /// Returns the retained changes of a plain key, newest first. Returns
+        /// FAILED_PRECONDITION if no rule covers the key. A node before release 0.9
+        /// returns UNIMPLEMENTED, as for the three calls above.
+        async fn plain_history(
+            &self,
+            request: tonic::Request<super::PlainHistoryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlainHistoryResponse>,
             tonic::Status,
         >;
     }
@@ -11194,6 +11529,186 @@ pub mod documents_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListIndexesSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Documents/SetHistoryRule" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetHistoryRuleSvc<T: Documents>(pub Arc<T>);
+                    impl<
+                        T: Documents,
+                    > tonic::server::UnaryService<super::SetHistoryRuleRequest>
+                    for SetHistoryRuleSvc<T> {
+                        type Response = super::SetHistoryRuleResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetHistoryRuleRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Documents>::set_history_rule(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetHistoryRuleSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Documents/RemoveHistoryRule" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveHistoryRuleSvc<T: Documents>(pub Arc<T>);
+                    impl<
+                        T: Documents,
+                    > tonic::server::UnaryService<super::RemoveHistoryRuleRequest>
+                    for RemoveHistoryRuleSvc<T> {
+                        type Response = super::RemoveHistoryRuleResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveHistoryRuleRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Documents>::remove_history_rule(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveHistoryRuleSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Documents/ListHistoryRules" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListHistoryRulesSvc<T: Documents>(pub Arc<T>);
+                    impl<
+                        T: Documents,
+                    > tonic::server::UnaryService<super::ListHistoryRulesRequest>
+                    for ListHistoryRulesSvc<T> {
+                        type Response = super::ListHistoryRulesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListHistoryRulesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Documents>::list_history_rules(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListHistoryRulesSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Documents/PlainHistory" => {
+                    #[allow(non_camel_case_types)]
+                    struct PlainHistorySvc<T: Documents>(pub Arc<T>);
+                    impl<
+                        T: Documents,
+                    > tonic::server::UnaryService<super::PlainHistoryRequest>
+                    for PlainHistorySvc<T> {
+                        type Response = super::PlainHistoryResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PlainHistoryRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Documents>::plain_history(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PlainHistorySvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

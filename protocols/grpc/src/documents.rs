@@ -155,6 +155,34 @@ impl Documents for GrpcApi {
     async fn list_indexes(&self, _: Request<v1::ListIndexesRequest>) -> RpcResult<v1::ListIndexesResponse> {
         Ok(Response::new(v1::ListIndexesResponse { indexes: self.0.list_indexes().await? }))
     }
+
+    async fn set_history_rule(
+        &self,
+        _: Request<v1::SetHistoryRuleRequest>,
+    ) -> RpcResult<v1::SetHistoryRuleResponse> {
+        Err(Status::unimplemented("SetHistoryRule"))
+    }
+
+    async fn remove_history_rule(
+        &self,
+        _: Request<v1::RemoveHistoryRuleRequest>,
+    ) -> RpcResult<v1::RemoveHistoryRuleResponse> {
+        Err(Status::unimplemented("RemoveHistoryRule"))
+    }
+
+    async fn list_history_rules(
+        &self,
+        _: Request<v1::ListHistoryRulesRequest>,
+    ) -> RpcResult<v1::ListHistoryRulesResponse> {
+        Err(Status::unimplemented("ListHistoryRules"))
+    }
+
+    async fn plain_history(
+        &self,
+        _: Request<v1::PlainHistoryRequest>,
+    ) -> RpcResult<v1::PlainHistoryResponse> {
+        Err(Status::unimplemented("PlainHistory"))
+    }
 }
 
 impl GrpcApi {
