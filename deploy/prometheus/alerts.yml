@@ -127,9 +127,8 @@ groups:
         annotations:
           summary: 'p99 latency is above 0.5 s'
           description: 'Compare kvnode_peer_round_trip_seconds and kvnode_operations_waiting across the nodes.'
-      # The second half covers nodes before 0.5.
       - alert: KvnodeMemoryNearlyFull
-        expr: 'kvnode_memory_data_free_bytes < 0.15 * kvnode_memory_data_limit_bytes or kvnode_memory_bytes > 0.85 * kvnode_memory_limit_bytes'
+        expr: 'kvnode_memory_data_free_bytes < 0.15 * kvnode_memory_data_limit_bytes'
         for: 5m
         keep_firing_for: 10m
         labels: {severity: warning}

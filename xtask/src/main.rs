@@ -25,9 +25,8 @@ const USAGE: &str = "Usage: cargo xtask TASK [ARGUMENTS]
                      gate     the main system tests, against the debug build
   sim [ARGS]       run a simulator campaign; see cargo xtask sim --help
   chaos [ARGS]     run a fault injection campaign on real processes; see cargo xtask chaos --help
-  mixed-versions [COMMIT]
-                   upgrade rings of the last release, or of a commit that tests/releases lists, and roll them back; inject faults
-                   into mixed rings; and follow the upgrade steps of the Compose, three-host and Debian deployments
+  mixed-versions   upgrade rings of the last release, and roll them back; inject faults into mixed rings; and follow the upgrade
+                   steps of the Compose, three-host and Debian deployments
   lasting-faults [PART]...
                    run kube-apiserver through each lasting fault, on kvnode and on etcd, and print one table. A PART selects
                    a store (kvnode, etcd), a size (3, 5) or a fault (paused, inbound, outbound, link, stalled-disk,
@@ -36,8 +35,6 @@ const USAGE: &str = "Usage: cargo xtask TASK [ARGUMENTS]
 dist, image and packages use profile-guided optimisation, which needs llvm-profdata. With --no-pgo they build without it.
 The system tests, chaos, mixed-versions and lasting-faults build a static release binary, unless WIRE_TEST_BINARY names one.";
 
-/// The exit code of a chaos run that is not possible.
-const CHAOS_SKIPPED: u8 = 77;
 const NO_PGO: &str = "--no-pgo";
 
 fn main() -> ExitCode {
@@ -55,8 +52,7 @@ fn main() -> ExitCode {
         ["test", suite, filters @ ..] => test(suite, filters),
         ["sim", args @ ..] => run(&mut release_run("kvnode-sim", args)),
         ["chaos", args @ ..] => run(&mut release_run("kvnode-chaos", args)),
-        ["mixed-versions"] => mixed_versions(None),
-        ["mixed-versions", commit] if !commit.starts_with('-') => mixed_versions(Some(commit)),
+        ["mixed-versions"] => mixed_versions(),
         ["lasting-faults", parts @ ..] if !parts.iter().any(|part| part.starts_with('-')) => {
             lasting_faults(parts)
         }
@@ -145,7 +141,7 @@ fn test(suite: &str, filters: &[&str]) -> Result {
 
 /// `scope` is a value of `WIRE_TEST_SCOPE`.
 fn system_tests(scope: &str, binary: &Path, filters: &[&str]) -> Result {
-    if build_previous("dev", None).is_err() {
+    if build_previous("dev").is_err() {
         eprintln!("warning: the last release did not build, so the tests that need it are skipped");
     }
     run(cargo_test("--workspace --test e2e --test short --")
@@ -160,8 +156,8 @@ fn cargo_test(args: &str) -> Command {
     command
 }
 
-fn mixed_versions(commit: Option<&str>) -> Result {
-    build_previous("release", commit)?;
+fn mixed_versions() -> Result {
+    build_previous("release")?;
     let binary = binary_under_test(build_release)?;
     // This also builds the chaos program. Its release build would compile the whole server once more.
     run(&mut cargo_test("--workspace --no-run --test short"))?;
@@ -169,18 +165,12 @@ fn mixed_versions(commit: Option<&str>) -> Result {
         for args in [["--fault", "upgrade", "--rounds", "3"], ["--fault", "all", "--versions", "mixed"]] {
             let mut chaos = command(target_dir().join("debug/kvnode-chaos"));
             chaos.args(args).env("WIRE_TEST_BINARY", &binary);
-            match run(chaos.args(["--storage", storage]).envs(previous_release(commit))) {
-                // The machine has made the other runs, so the release has no durable nodes.
-                Err(Error::Exit(CHAOS_SKIPPED)) if storage == "durable" => {}
-                result => result?,
-            }
+            run(chaos.args(["--storage", storage]))?;
         }
     }
-    ["previous_release", "release_0_3", "compatibility::", "life_cycle::", "upgrade_paths::"]
+    ["previous_release", "compatibility::", "life_cycle::", "upgrade_paths::"]
         .into_iter()
-        .try_for_each(|filter| {
-            run(e2e(filter)?.env("WIRE_TEST_UPGRADE_PATHS", "1").envs(previous_release(commit)))
-        })
+        .try_for_each(|filter| run(e2e(filter)?.env("WIRE_TEST_UPGRADE_PATHS", "1")))
 }
 
 fn lasting_faults(parts: &[&str]) -> Result {
@@ -197,16 +187,11 @@ fn e2e(filter: &str) -> Result<Command> {
     Ok(command)
 }
 
-/// The variable that makes the tests upgrade from this commit instead of the last release.
-fn previous_release(commit: Option<&str>) -> Option<(&str, &str)> {
-    commit.map(|commit| ("WIRE_TEST_PREVIOUS_RELEASE", commit))
-}
-
-fn build_previous(profile: &str, commit: Option<&str>) -> Result {
+fn build_previous(profile: &str) -> Result {
     if std::env::var_os("WIRE_TEST_PREVIOUS_BINARY").is_some() {
         return Ok(());
     }
-    run(script("tests/build-previous").arg(profile).envs(previous_release(commit)))
+    run(script("tests/build-previous").arg(profile))
 }
 
 /// A command that runs a release build of `package`.

@@ -1,6 +1,6 @@
 //! How the placement and the cost of a node change with the size of a memory-only ring.
 //!
-//! It uses only calls and metrics that release 0.6 has. Idle bytes are those of the loopback interface, so nothing else may use it.
+//! Idle bytes are those of the loopback interface, so nothing else may use it.
 
 use benches::closed_loop::{BenchWorkload, LoadShape};
 use benches::metrics::{self, QUIET};

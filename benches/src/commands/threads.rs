@@ -65,7 +65,7 @@ pub(crate) struct Settings {
     /// The IO threads of each node in the ring that has them
     #[arg(long, default_value_t = 4, value_parser = value_parser!(u8).range(1..))]
     io_threads: u8,
-    /// Another kvnode binary, of 0.4 or later, which is measured in the same ways
+    /// Another kvnode binary, which is measured in the same ways
     #[arg(long)]
     baseline: Option<PathBuf>,
     /// Only the workloads whose names contain this

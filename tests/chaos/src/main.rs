@@ -26,7 +26,7 @@ mod workload;
 use campaign::Campaign;
 use clap::Parser;
 use fleet::Release;
-use harness::{Res, binary, release};
+use harness::{Res, binary};
 use options::{ChaosFault, Options};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -73,13 +73,6 @@ fn run(options: Options) -> Res<ExitCode> {
     if let Some(why) = sandbox::missing(options.fault.image_bytes().is_some()) {
         println!("skipped: {why}");
         return Ok(ExitCode::from(sandbox::SKIPPED));
-    }
-    if options.is_durable && (options.is_mixed || options.fault == ChaosFault::Upgrade) {
-        let previous = release::Release::previous()?;
-        if !previous.has_data_dirs() {
-            println!("skipped: commit {} cannot share a ring with durable nodes", previous.commit);
-            return Ok(ExitCode::from(sandbox::SKIPPED));
-        }
     }
     if options.is_check {
         return Ok(ExitCode::SUCCESS);

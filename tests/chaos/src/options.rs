@@ -28,8 +28,7 @@ or, also durable:
   full-disk        all disks fill up, and are freed again; needs loop devices
 
 KVNODE_CHAOS_DIR names the directory for logs and diagnostics (target/chaos), and WIRE_TEST_BINARY a prebuilt
-kvnode. The previous release is the last one, or the commit in WIRE_TEST_PREVIOUS_RELEASE. tests/build-previous builds it,
-or WIRE_TEST_PREVIOUS_BINARY names its binary.
+kvnode. tests/build-previous builds the previous release, or WIRE_TEST_PREVIOUS_BINARY names its binary.
 Exit code 77: this machine cannot create the namespaces or disk images that a run needs.";
 
 /// The fault or campaign to run.

@@ -63,22 +63,6 @@ pub fn debug_kvnode() -> Res<&'static Path> {
     BUILT.get_or_init(build_debug).as_deref().map_err(Clone::clone)
 }
 
-/// The commit whose rings `kvnode copy` reads, beside those of the present version.
-const OLDER: &str = "2134ed3";
-
-/// The program as it was at `OLDER`: the one that `WIRE_TEST_OLDER_BINARY` names, or what `tests/build-previous` has built.
-pub fn older_kvnode() -> Res<PathBuf> {
-    let default_path = target_dir().join("previous").join(OLDER).join("kvnode");
-    let program = std::env::var_os("WIRE_TEST_OLDER_BINARY").map_or(default_path, PathBuf::from);
-    if program.is_file() {
-        return Ok(program);
-    }
-    Err(format!(
-        "{} is missing: WIRE_TEST_PREVIOUS_RELEASE={OLDER} tests/build-previous builds it",
-        program.display()
-    ))
-}
-
 fn build_debug() -> Res<PathBuf> {
     let program = target_dir().join("debug").join("kvnode");
     if given().as_ref() == Some(&program) {

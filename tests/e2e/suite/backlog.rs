@@ -3,11 +3,10 @@
 use client::Value;
 use harness::direct::Direct;
 use harness::poll::{ensure, until};
-use harness::release::previous_program;
 use harness::ring::faults::Fault;
-use harness::{Res, Ring, binary};
+use harness::{Res, Ring};
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
@@ -17,10 +16,6 @@ const PAUSE: Duration = Duration::from_secs(6);
 const LARGE_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 const SMALL_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 const SERVES_WITHIN: Duration = Duration::from_secs(20);
-/// The new leader must fetch, store and send a backlog of up to 200 MiB first, at the speed of the machine's disk.
-const UNBLOCKED_WITHIN: Duration = Duration::from_secs(120);
-/// A ring that takes no write for this long is blocked.
-const BLOCKED_AFTER: Duration = Duration::from_secs(8);
 
 /// A ring, and the roles of its nodes in the partition of the etcd key space.
 struct Setup {
@@ -83,11 +78,6 @@ impl Setup {
             ensure(found.as_deref() == Some(b"kept"), || format!("the first key is {found:?}"))
         })
     }
-
-    fn restart(&mut self, index: usize) -> Res<()> {
-        self.ring.stop(index)?;
-        self.ring.spawn(index)
-    }
 }
 
 fn durable_ring() -> Res<Ring> {
@@ -124,23 +114,4 @@ pub(crate) fn concurrent_writes() -> Res<()> {
         ensure(bytes == Some(BYTES), || format!("{key} was acknowledged, and has {bytes:?} bytes"))?;
     }
     setup.ring.wait_healthy()
-}
-
-/// Release 0.3 never recovers from that backlog. Its nodes are upgraded one by one, and then serve again.
-pub(crate) fn upgraded() -> Res<()> {
-    let mut ring = durable_ring()?;
-    ring.use_program(&previous_program()?);
-    let mut setup = Setup::start(ring)?;
-    let running = setup.build_backlog()?;
-    let is_blocked = setup.serves(&running[..1], BLOCKED_AFTER).is_err();
-    ensure(is_blocked, || "the old ring is not blocked, so the upgrade would prove nothing".to_owned())?;
-
-    setup.ring.use_program(binary::kvnode()?);
-    running.iter().try_for_each(|&index| setup.restart(index))?;
-    let upgraded_at = Instant::now();
-    setup.serves(&running, UNBLOCKED_WITHIN).map_err(|e| format!("after the upgrade: {e}"))?;
-    println!("the ring serves {:?} after the upgrade", upgraded_at.elapsed());
-    setup.ring.start_missing()?;
-    setup.ring.finish_upgrade()?;
-    setup.serves(&[0, 1, 2], SERVES_WITHIN)
 }

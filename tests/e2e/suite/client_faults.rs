@@ -93,7 +93,7 @@ pub(crate) fn moved() -> Res<()> {
     })
 }
 
-/// Nodes of release 0.7 cannot combine calls. They are killed and paused, and then upgraded one by one.
+/// Nodes of the previous release are killed and paused, and then upgraded one by one.
 pub(crate) fn older_nodes() -> Res<()> {
     let mut site = Site::start_from(previous_program()?)?;
     let mut clients = Client::all(&site, |_| site.endpoints())?;

@@ -8,7 +8,7 @@ use compare::{Outcome, Precision};
 use harness::address::loopback;
 use harness::binary::{empty_scratch, kvnode, workspace};
 use harness::poll::ensure;
-use harness::release::{Release, previous_program};
+use harness::release::previous_program;
 use harness::{Res, Ring};
 use std::os::unix::fs::symlink;
 use std::path::Path;
@@ -26,29 +26,21 @@ const PAIRS: [&str; 4] = [
 struct Step<'a> {
     code: i32,
     precision: Precision,
-    /// Whether the previous release departed from its predecessor here, and so is no reference.
-    was_broken: bool,
     command: &'a str,
 }
 
-/// The steps that `previous` has.
-fn parse(script: &str, previous: Release) -> Res<Vec<Step<'_>>> {
+fn parse(script: &str) -> Res<Vec<Step<'_>>> {
     let mut steps = Vec::new();
     for line in script.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let invalid = || format!("{SCRIPT} has an invalid line: {line}");
         let (head, command) = line.split_once(" $ ").ok_or_else(invalid)?;
         let words: Vec<&str> = head.split_whitespace().collect();
-        let (code, precision, tags) = match words.as_slice() {
-            [code, "=", tags @ ..] => (code, Precision::Exact, tags),
-            [code, "~", tags @ ..] => (code, Precision::Shape, tags),
+        let (code, precision) = match words.as_slice() {
+            [code, "="] => (code, Precision::Exact),
+            [code, "~"] => (code, Precision::Shape),
             _ => return Err(invalid()),
         };
-        ensure(tags.iter().all(|tag| *tag == "broken-in-0.4" || tag.starts_with("since-")), invalid)?;
-        let since = tags.iter().find_map(|tag| tag.strip_prefix("since-")).map(Release::named).transpose()?;
-        if since.is_none_or(|release| previous.feature_level >= release.feature_level) {
-            let was_broken = previous.version == "0.4" && tags.contains(&"broken-in-0.4");
-            steps.push(Step { code: code.parse().map_err(|_| invalid())?, precision, was_broken, command });
-        }
+        steps.push(Step { code: code.parse().map_err(|_| invalid())?, precision, command });
     }
     Ok(steps)
 }
@@ -83,20 +75,18 @@ fn run(steps: &[Step<'_>], pair: u8, client: &Path, server: &Path) -> Res<Vec<Ou
 
 /// Checks a step's outcomes, which are in the order of [`PAIRS`].
 fn check(step: &Step<'_>, outcomes: &[&Outcome]) -> Res<()> {
-    let first = if step.was_broken { 2 } else { 0 };
-    for (pair, outcome) in PAIRS.iter().zip(outcomes).skip(first) {
+    for (pair, outcome) in PAIRS.iter().zip(outcomes) {
         ensure(outcome.code == Some(step.code), || {
             format!("{pair}: no exit with {}: {outcome:?}", step.code)
         })?;
-        outcome.keeps(outcomes[first], step.precision).map_err(|why| format!("{pair}: {why}"))?;
+        outcome.keeps(outcomes[0], step.precision).map_err(|why| format!("{pair}: {why}"))?;
     }
-    let is_tag_needless = step.was_broken && outcomes[3].keeps(outcomes[0], step.precision).is_ok();
-    ensure(!is_tag_needless, || "it is tagged as broken, but both releases agree".to_owned())
+    Ok(())
 }
 
 pub(crate) fn script() -> Res<()> {
     let script = std::fs::read_to_string(workspace().join(SCRIPT)).map_err(|e| format!("{SCRIPT}: {e}"))?;
-    let steps = &parse(&script, Release::previous()?)?;
+    let steps = &parse(&script)?;
     let (old, new) = (&*previous_program()?, kvnode()?);
     let runs: Vec<Vec<Outcome>> = thread::scope(|scope| {
         let pairs = [(0, old, old), (1, old, new), (2, new, old), (3, new, new)];

@@ -1,11 +1,10 @@
 //! `kvnode copy`: keys and typed values from one ring into another while both serve.
 
-use harness::binary::{kvnode, older_kvnode};
 use harness::grpc::{Grpc, by_grpc};
 use harness::load::{Client, Load, WriteOutcome};
 use harness::poll::{ensure, until};
 use harness::process::Node;
-use harness::release::{Release, previous_program};
+use harness::release::previous_program;
 use harness::{Res, Ring, cli};
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use proto::etcd::etcdserverpb::lease_client::LeaseClient;
@@ -14,7 +13,6 @@ use proto::etcd::mvccpb::KeyValue;
 use proto::v1::HeldRequest;
 use proto::v1::cluster_client::ClusterClient;
 use serde_json::Value;
-use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
 use tonic::Status;
@@ -62,9 +60,9 @@ fn typed_values_are_there(to: &Node) -> Res<()> {
     Ok(())
 }
 
-fn copies(program: &Path) -> Res<()> {
-    let (source, target) =
-        (Ring::processes(3).program(program).start_nodes()?, Ring::processes_from(12, 1).start_nodes()?);
+/// From a ring of the present version.
+pub(crate) fn same_version() -> Res<()> {
+    let (source, target) = (Ring::processes(3).start_nodes()?, Ring::processes_from(12, 1).start_nodes()?);
     let (from, to) = (&source[1], &target[0]);
     let (mut at_source, mut at_target) = (Grpc::new(&from.endpoint())?, Grpc::new(&to.endpoint())?);
     for (kind, value) in TYPED {
@@ -99,16 +97,6 @@ fn copies(program: &Path) -> Res<()> {
     written.verify(&by_grpc(), &[to.endpoint()])?;
     let last = copy(from, to, &[])?;
     ensure(last["copied"] == 0 && last["differing"] == 0, || format!("the last run found more: {last}"))
-}
-
-/// From a ring of the present version.
-pub(crate) fn same_version() -> Res<()> {
-    copies(kvnode()?)
-}
-
-/// From a ring of an older version, which has another peer protocol.
-pub(crate) fn older_version() -> Res<()> {
-    copies(&older_kvnode()?)
 }
 
 /// Makes gRPC calls to a node.
@@ -231,7 +219,7 @@ pub(crate) fn everything() -> Res<()> {
     })
 }
 
-/// From an earlier release. Release 0.2 has TTLs but cannot report them, which causes a warning.
+/// From the previous release.
 pub(crate) fn last_release() -> Res<()> {
     let (source, target) = (
         Ring::processes(1).program(&previous_program()?).start_nodes()?,
@@ -240,11 +228,6 @@ pub(crate) fn last_release() -> Res<()> {
     let (from, to) = (&source[0], &target[0]);
     populate(from)?;
     let out = cli::run(&["copy", "--from", &from.endpoint(), "--to", &to.endpoint()])?;
-    let is_expected = if Release::previous()?.version == "0.2" {
-        out.code == Some(8) && out.stderr.contains("does not report TTLs")
-    } else {
-        out.code == Some(0)
-    };
-    ensure(is_expected, || format!("{out:?}"))?;
+    ensure(out.code == Some(0), || format!("{out:?}"))?;
     check_collections(from, to)
 }

@@ -17,7 +17,7 @@ const KEYS: u64 = 50;
 const SETTLES_WITHIN: Duration = Duration::from_secs(20);
 
 /// Gives the service's next process a data directory.
-pub(crate) const DURABLE: &str = "echo KVNODE_DATA_DIR=/var/lib/kvnode >/etc/default/kvnode;";
+const DURABLE: &str = "echo KVNODE_DATA_DIR=/var/lib/kvnode >/etc/default/kvnode;";
 /// Makes a new installation memory-only.
 const MEMORY_ONLY: &str = "rm /etc/default/kvnode; systemctl restart kvnode";
 
@@ -287,17 +287,8 @@ pub(crate) fn from_last_release() -> Res<()> {
             install(machine, &old)?;
         }
         shell(&plain, "kvnode put config hello --collection etcd")?;
-        if Release::previous()?.has_data_dirs() {
-            upgrade_and_roll_back(&plain, &upgrade, &format!("dpkg --install {old}"))?;
-            shell(&secured, &format!("{MEMORY_ONLY}; {SECURE} kvnode-restart"))?;
-        } else {
-            upgrade_and_add_disk(&plain, &upgrade)?;
-            // That release's service reads only world-readable files.
-            shell(
-                &secured,
-                &format!("{SECURE} chmod 644 node-key.pem users.toml; systemctl restart kvnode"),
-            )?;
-        }
+        upgrade_and_roll_back(&plain, &upgrade, &format!("dpkg --install {old}"))?;
+        shell(&secured, &format!("{MEMORY_ONLY}; {SECURE} kvnode-restart"))?;
         restarts_with_data(&plain, "systemctl restart kvnode", READ)?;
         status_has(&plain, &format!("\"feature_level\":{FEATURE_LEVEL}"))?;
 
@@ -318,16 +309,6 @@ fn upgrade_and_roll_back(machine: &Machine, upgrade: &str, roll_back: &str) -> R
         status_has(machine, &format!("\"feature_level\":{}", Release::previous()?.feature_level))?;
     }
     shell(machine, "kvnode upgrade finish").map(drop)
-}
-
-/// Release 0.2 says `keys 0` for a node with only etcd data. The node becomes durable only on request, and only after
-/// `upgrade finish`.
-fn upgrade_and_add_disk(machine: &Machine, upgrade: &str) -> Res<()> {
-    shell(machine, "kvnode status -o table | grep '^keys  *0$'")?;
-    restarts_with_data(machine, upgrade, READ)?;
-    status_has(machine, "\"kind\":\"memory\"")?;
-    is_refused(machine, &format!("{DURABLE} kvnode-restart"), "kvnode upgrade finish")?;
-    restarts_with_data(machine, "kvnode upgrade finish; kvnode-restart", READ)
 }
 
 /// A lone memory-only node is switched to mutual TLS and users, and keeps its data through every script.

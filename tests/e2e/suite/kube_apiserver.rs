@@ -13,7 +13,7 @@ pub(crate) mod workload;
 
 use harness::daemon::output;
 use harness::poll::{ensure, until};
-use harness::release::{Release, previous_program};
+use harness::release::previous_program;
 use harness::ring::faults::Fault;
 use harness::{Res, Ring, binary, network};
 use serde_json::{Value, json};
@@ -112,36 +112,17 @@ pub(crate) fn graceful() -> Res<()> {
 /// Every object is kept, and an API watch continues without a gap.
 pub(crate) fn upgrade_and_outage() -> Res<()> {
     let mut ring = secured_ring()?;
-    let is_durable = Release::previous()?.has_data_dirs();
-    if is_durable {
-        ring.use_data_dirs();
-    }
+    ring.use_data_dirs();
     ring.use_program(&previous_program()?);
     ring.start_missing()?;
     let server = ApiServer::start(&ring)?;
     let history = &mut History::default();
-    if is_durable {
-        let (old, new) = (previous_program()?, binary::kvnode()?);
-        for (name, program) in [("upgrade", new), ("rollback", &old), ("second-upgrade", new)] {
-            ring.use_program(program);
-            unnoticed(&server, history, name, |_| ring.rolling_restart())?;
-        }
-    } else {
-        ring.use_program(binary::kvnode()?);
-        // Between leaving and exiting, a node of release 0.2 refuses calls with "no leader", and clientv3 does not
-        // retry a write on that error. No other call may fail.
-        let failures = survived(&server, history, "upgrade", || ring.rolling_restart())?;
-        let is_refused = |failure: &String| failure.contains("etcdserver: no leader");
-        ensure(failures.iter().all(is_refused), || format!("calls failed in the upgrade: {failures:?}"))?;
+    let (old, new) = (previous_program()?, binary::kvnode()?);
+    for (name, program) in [("upgrade", new), ("rollback", &old), ("second-upgrade", new)] {
+        ring.use_program(program);
+        unnoticed(&server, history, name, |_| ring.rolling_restart())?;
     }
-    unnoticed(&server, history, "finish", |_| {
-        ring.finish_upgrade()?;
-        if is_durable {
-            return Ok(());
-        }
-        ring.use_data_dirs();
-        ring.rolling_restart()
-    })?;
+    unnoticed(&server, history, "finish", |_| ring.finish_upgrade())?;
 
     survived(&server, history, "outage", || {
         ring.kill_all()?;

@@ -2,7 +2,7 @@
 
 use harness::load::{Load, LoadReport};
 use harness::poll::{ensure, until};
-use harness::release::{Release, previous_program};
+use harness::release::previous_program;
 use harness::ring::faults::Fault;
 use harness::{Res, Ring, binary, cli, grpc};
 use serde_json::Value;
@@ -60,7 +60,7 @@ fn check_previous_lists(endpoint: &str, spare: &str) -> Res<()> {
     ensure(counts == [KEYS; 3], || format!("ls, export and copy have found {counts:?} keys"))
 }
 
-/// Checks that a client which hashes with the factor in `Leaders`, as those of 0.6 do, finds each key's leader.
+/// Checks that a client which hashes with the factor in `Leaders` finds each key's leader.
 fn check_routes(ring: &Ring) -> Res<()> {
     let (_, body) = harness::http::post(ring.node(0)?.client_addr(), "/kvnode/v1/cluster/leaders", "{}")?;
     let leaders: Value = serde_json::from_str(&body).map_err(|e| format!("{e}: {body}"))?;
@@ -122,10 +122,7 @@ pub(crate) fn switch_after_an_upgrade() -> Res<()> {
     let nodes = Ring::processes(9).program(&previous_program()?).timeout(TIMEOUT);
     let mut ring = nodes.start_durable(&binary::empty_scratch("data")?)?;
     fill(&ring, 1000)?;
-    let has_layouts = Release::previous()?.has_layouts();
-    if has_layouts {
-        run_previous(&["placement", "scattered", "--yes", "--endpoint", &ring.endpoint(0)])?;
-    }
+    run_previous(&["placement", "scattered", "--yes", "--endpoint", &ring.endpoint(0)])?;
     let load = start_load("switch", &ring);
     ring.use_program(binary::kvnode()?);
     for index in 0..ring.size() {
@@ -135,10 +132,6 @@ pub(crate) fn switch_after_an_upgrade() -> Res<()> {
         ring.start_node(index)?;
     }
     load.use_endpoints(&ring.endpoints());
-    if !has_layouts {
-        let early = cli::run(&["placement", "successors", "--yes", "--endpoint", &ring.endpoint(0)])?;
-        ensure(early.stderr.contains("upgrade finish"), || format!("{early:?}"))?;
-    }
     ring.finish_upgrade()?;
     let (status, before) = (ring.query(0, &["status"])?, sharing_pairs(&ring)?);
     ensure(

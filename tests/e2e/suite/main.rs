@@ -70,7 +70,7 @@ mod users_file;
 mod watches;
 
 use harness::python::{BROWSER, GRPC, MANIFESTS, interpreter};
-use harness::{binary, docker, machines, network, release};
+use harness::{docker, machines, network, release};
 use runner::{Case, case, concurrent};
 use std::process::ExitCode;
 
@@ -95,8 +95,6 @@ enum Need {
     FileSystems,
     /// A network with faults.
     Faults,
-    /// The same, and the program of exactly this release.
-    FaultsAndRelease(&'static str),
     /// A container engine.
     Engine,
     /// A container engine with Docker Compose.
@@ -125,8 +123,8 @@ enum Need {
     Python,
     /// Go with its gRPC library, and Python.
     Go,
-    /// Go, and the program of the release with this version.
-    GoAndRelease(&'static str),
+    /// Go, and the program of the last release.
+    GoAndPrevious,
     /// A private network, Node.js, and gRPC for Python and Java.
     Stubs,
     /// Python with the schemas of Kubernetes.
@@ -161,18 +159,14 @@ enum Need {
     KubeApiserverAndEtcd,
     /// A request for the full comparison, and what its faults and both stores need.
     AllLastingFaults,
-    /// A network with faults, `dig`, `curl`, and the program of a previous release that has data directories.
+    /// A network with faults, `dig`, `curl`, and the program of the last release.
     LifeCycle,
     /// A network with faults, Patroni and PostgreSQL.
     Patroni,
     /// The same, with `curl`.
     PatroniAndCurl,
-    /// The binary of an older version.
-    Older,
     /// The program of the last release.
     Previous,
-    /// The same, from 0.3 on.
-    DurablePrevious,
     /// That program, a request for the long upgrade cases, and something else.
     UpgradePath(&'static Need),
 }
@@ -190,7 +184,6 @@ impl Need {
                 | Need::Stubs
                 | Need::FileSystems
                 | Need::Faults
-                | Need::FaultsAndRelease(_)
                 | Need::Dns(_)
                 | Need::Consul(_)
                 | Need::Erlang
@@ -226,12 +219,8 @@ const CASES: &[Case] = &[
     case("processes::a_graceful_leave_fails_no_call", processes::leave_one, Need::Nothing),
     case("processes::a_ready_node_holds_its_replicas", processes::ready_with_data, Need::Nothing),
     concurrent("processes::the_first_node_rejoins_after_a_crash", processes::first_rejoins, Need::Nothing),
-    case("layout::five_copies_survive_two_kills", layout::five_copies, Need::DurablePrevious),
-    case(
-        "layout::an_upgraded_ring_switches_under_load",
-        layout::switch_after_an_upgrade,
-        Need::DurablePrevious,
-    ),
+    case("layout::five_copies_survive_two_kills", layout::five_copies, Need::Previous),
+    case("layout::an_upgraded_ring_switches_under_load", layout::switch_after_an_upgrade, Need::Previous),
     case("layout::a_full_ring_is_refused", layout::too_full, Need::Nothing),
     case("placement::joins_and_leaves_keep_the_ring_balanced", placement::joins_and_leaves, Need::Nothing),
     case("placement::large_collections_fill_unequal_nodes", placement::large_collections, Need::Nothing),
@@ -353,9 +342,9 @@ const CASES: &[Case] = &[
         Need::Go,
     ),
     concurrent(
-        "client_faults::combined_calls_work_with_older_nodes_and_through_their_upgrade",
+        "client_faults::clients_work_with_the_previous_release_and_through_its_upgrade",
         client_faults::older_nodes,
-        Need::GoAndRelease("0.7"),
+        Need::GoAndPrevious,
     ),
     concurrent("client_faults::clients_carry_on_after_a_restore", client_faults::restore, Need::Go),
     concurrent(
@@ -540,7 +529,6 @@ const CASES: &[Case] = &[
     ),
     concurrent("copy_from_etcd::the_source_has_tls_and_users", copy_from_etcd::secured, Need::EtcdAndEtcdctl),
     concurrent("copy_command::all_keys_go_into_another_ring", copy_command::same_version, Need::Nothing),
-    concurrent("copy_command::an_older_ring_can_be_the_source", copy_command::older_version, Need::Older),
     concurrent(
         "copy_command::collections_leases_and_ttls_are_copied",
         copy_command::everything,
@@ -551,7 +539,7 @@ const CASES: &[Case] = &[
         copy_command::last_release,
         Need::Previous,
     ),
-    concurrent("compatibility::scripts_keep_working", compatibility::script, Need::DurablePrevious),
+    concurrent("compatibility::scripts_keep_working", compatibility::script, Need::Previous),
     concurrent(
         "status_counts::collections_and_leases_are_counted",
         status_counts::collections_and_leases,
@@ -639,11 +627,6 @@ const CASES: &[Case] = &[
     ),
     case("backlog::large_writes_behind_a_paused_node_block_nothing", backlog::behind_a_pause, Need::Faults),
     case("backlog::concurrent_large_writes_block_nothing", backlog::concurrent_writes, Need::Faults),
-    case(
-        "backlog::a_ring_that_release_0_3_has_blocked_serves_after_the_upgrade",
-        backlog::upgraded,
-        Need::FaultsAndRelease("0.3"),
-    ),
     case("overload::expensive_patches_delay_no_other_key", overload::patches, Need::Nothing),
     case("overload::a_node_with_too_many_clients_is_not_suspected", overload::clients, Need::Nothing),
     case("overload::replacing_a_node_exceeds_no_memory_limit", overload::replacement, Need::Faults),
@@ -735,7 +718,6 @@ fn unmet(need: Need) -> Option<String> {
         }
         Need::FileSystems => file_systems::missing(),
         Need::Faults => network::missing(),
-        Need::FaultsAndRelease(version) => network::missing().or_else(|| release::missing(version)),
         Need::Engine => docker::missing(),
         Need::Compose => docker::compose_missing(),
         Need::Engines => machines::engine_missing(),
@@ -750,7 +732,7 @@ fn unmet(need: Need) -> Option<String> {
         Need::SystemdAndPrevious => machines::systemd_missing().or_else(|| release::previous_program().err()),
         Need::Python => interpreter(GRPC).err(),
         Need::Go => languages::go_missing(),
-        Need::GoAndRelease(version) => languages::go_missing().or_else(|| release::missing(version)),
+        Need::GoAndPrevious => languages::go_missing().or_else(|| unmet(Need::Previous)),
         Need::Stubs => stubs::missing(),
         Need::Manifests => interpreter(MANIFESTS).err(),
         Need::Kustomize => etcd::missing("kubectl", "--help").or_else(|| unmet(Need::Manifests)),
@@ -774,12 +756,10 @@ fn unmet(need: Need) -> Option<String> {
             kube_apiserver::missing().or_else(|| release::previous_program().err())
         }
         Need::AllLastingFaults => lasting_faults::missing().or_else(|| unmet(Need::KubeApiserverAndEtcd)),
-        Need::LifeCycle => unmet(Need::Consul(&[])).or_else(release::durable_missing),
+        Need::LifeCycle => unmet(Need::Consul(&[])).or_else(|| unmet(Need::Previous)),
         Need::Patroni => patroni::instance::missing(),
         Need::PatroniAndCurl => patroni::instance::missing().or_else(|| unmet(Need::Consul(&[]))),
-        Need::Older => binary::older_kvnode().err(),
         Need::Previous => release::previous_program().err(),
-        Need::DurablePrevious => release::durable_missing(),
         Need::UpgradePath(need) => upgrade_paths::missing().or_else(|| unmet(*need)),
     }
 }

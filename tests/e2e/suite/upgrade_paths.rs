@@ -1,9 +1,9 @@
-//! From the deployments of the previous release to a durable ring of this one, by the steps of the READMEs under `deploy/`.
+//! From the deployments of the previous release to those of this one, by the steps of the READMEs under `deploy/`.
 //!
 //! These cases take minutes, so they run only under `cargo xtask mixed-versions`.
 
 use crate::deployment::{Target, extract_previous};
-use crate::multi_host::{Site, docker_on, file};
+use crate::multi_host::{Site, docker_on};
 use crate::{containers, debian};
 use harness::cli::by_command_line;
 use harness::docker::{Composed, Image, arguments_to_build};
@@ -28,18 +28,15 @@ pub(crate) fn missing() -> Option<String> {
     previous_program().err()
 }
 
-/// The steps of one deployment. Each of the first two returns when all three nodes have been restarted.
+/// The steps of one deployment. The upgrade returns when all three nodes have been restarted.
 struct Steps<'a> {
     upgrade: &'a dyn Fn() -> Res<()>,
-    /// Only after a release without data directories.
-    add_disks: &'a dyn Fn() -> Res<()>,
     restart_all_at_once: &'a dyn Fn() -> Res<()>,
 }
 
 /// Takes a running ring of the previous release through the steps, beside a client that must see no error.
 fn follow(endpoints: &[String], steps: &Steps) -> Res<()> {
     let previous = Release::previous()?;
-    let kind = if previous.has_data_dirs() { "durable" } else { "memory" };
     let nodes: Vec<Target> = endpoints.iter().map(|endpoint| Target::at(endpoint)).collect();
     nodes.iter().try_for_each(|node| node.wait_fully_replicated().map(drop))?;
     nodes[0].succeeds(&["put", "greeting", "hello"])?;
@@ -48,14 +45,12 @@ fn follow(endpoints: &[String], steps: &Steps) -> Res<()> {
     for node in &nodes {
         let status = node.wait_fully_replicated()?;
         let durability = &status["durability"];
-        ensure(durability["kind"] == kind && durability["feature_level"] == previous.feature_level, || {
-            format!("the new release alone must change neither: {status}")
-        })?;
+        ensure(
+            durability["kind"] == "durable" && durability["feature_level"] == previous.feature_level,
+            || format!("the new release alone must change neither: {status}"),
+        )?;
     }
     nodes[0].succeeds(&["upgrade", "finish"])?;
-    if !previous.has_data_dirs() {
-        (steps.add_disks)()?;
-    }
     nodes.iter().try_for_each(Target::wait_durable_with_greeting)?;
     let mut report = load.finish()?;
     println!("{} writes during the upgrade", report.writes());
@@ -80,17 +75,15 @@ pub(crate) fn compose() -> Res<()> {
         .map_err(|e| format!("cannot copy {FILE}: {e}"))?;
     let endpoints = containers::COMPOSED.map(str::to_owned);
     let image = [("KVNODE_IMAGE", new.name())];
-    let memory_only = [image[0], ("DATA_DIR", "")];
-    let recreate_each = |variables: &[(&str, &str)]| {
+    let recreate_each = || {
         for (service, endpoint) in ["node1", "node2", "node3"].into_iter().zip(&endpoints) {
-            ring.run_with(&["up", "--detach", "--no-build", service], variables)?;
+            ring.run_with(&["up", "--detach", "--no-build", service], &image)?;
             Target::at(endpoint).wait_fully_replicated()?;
         }
         Ok(())
     };
     let steps = Steps {
-        upgrade: &|| recreate_each(if Release::previous()?.has_data_dirs() { &image } else { &memory_only }),
-        add_disks: &|| recreate_each(&image),
+        upgrade: &recreate_each,
         restart_all_at_once: &|| {
             ring.run(&["down"])?;
             ring.run_with(&["up", "--detach", "--no-build"], &image)
@@ -110,7 +103,6 @@ pub(crate) fn package() -> Res<()> {
         }
         let steps = Steps {
             upgrade: &|| on_all(&format!("dpkg --install {new}")),
-            add_disks: &|| on_all(&format!("{} kvnode-restart", debian::DURABLE)),
             restart_all_at_once: &|| {
                 on_all("systemctl stop kvnode").and_then(|()| on_all("systemctl start kvnode"))
             },
@@ -144,11 +136,11 @@ pub(crate) fn three_hosts() -> Res<()> {
     let build = arguments_to_build("kvnode")?;
     site.machines.iter().try_for_each(|machine| docker_on(machine, &build))?;
     let (endpoints, site) = (site.endpoints(), RefCell::new(site));
-    let recreate_each = |variables: &[&str]| {
+    let recreate_each = || {
         let site = site.borrow();
         for machine in &site.machines {
             machine.run(&["sh", "-c", "docker stop kvnode && docker rm kvnode"])?;
-            site.host_with(machine, variables, &["node"])?;
+            site.host_with(machine, &[], &["node"])?;
             until("the node is ready", SWARM_WITHIN, || {
                 machine.run(&["docker", "exec", "kvnode", "/kvnode", "healthcheck"])
             })?;
@@ -156,8 +148,7 @@ pub(crate) fn three_hosts() -> Res<()> {
         Ok(())
     };
     let steps = Steps {
-        upgrade: &|| recreate_each(if Release::previous()?.has_data_dirs() { &[] } else { &["DATA_DIR="] }),
-        add_disks: &|| recreate_each(&[]),
+        upgrade: &recreate_each,
         restart_all_at_once: &|| {
             let mut site = site.borrow_mut();
             site.power_cycle()?;
@@ -180,15 +171,6 @@ pub(crate) fn stack() -> Res<()> {
     };
     let steps = Steps {
         upgrade: &|| update(&["--no-resolve-image", "--image", "kvnode:next"]),
-        add_disks: &|| {
-            site.borrow().deploy(&[&file("stack.yml")], &["IMAGE=kvnode:next"])?;
-            endpoints.iter().try_for_each(|endpoint| {
-                until("the node is durable", SWARM_WITHIN, || {
-                    let status = Target::at(endpoint).status()?;
-                    ensure(status["durability"]["kind"] == "durable", || format!("its status is {status}"))
-                })
-            })
-        },
         restart_all_at_once: &|| site.borrow_mut().power_cycle().and_then(|()| wait_ready(&endpoints)),
     };
     follow(&endpoints, &steps)

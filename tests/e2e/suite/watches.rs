@@ -61,7 +61,7 @@ fn put(node: &Node, token: &str) -> Res<()> {
     })
 }
 
-/// The node is of an earlier release. Those of 0.2 do not name their ring in a watch, and show their status only to some users.
+/// The node is of the previous release, which shows its status only to some users.
 pub(crate) fn previous_release_recreated() -> Res<()> {
     let users = scratch("watches")?.join("users.toml");
     let _ = std::fs::remove_file(&users);

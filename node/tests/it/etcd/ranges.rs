@@ -3,17 +3,12 @@
 use super::prefixes::{assert_denied, put};
 use super::{Watch, channel, kv, with_metadata};
 use crate::common::folder::Folder;
-use crate::common::launch::{self, wait};
-use crate::common::report_skip;
 use crate::common::rooted::ROOT_TOKEN;
-use harness::address::address;
 use harness::process::Node;
-use harness::release;
 use proto::etcd::etcdserverpb::auth_client::AuthClient;
 use proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use proto::etcd::{authpb, etcdserverpb as pb};
-use std::process::Command;
-use tonic::{Code, Status};
+use tonic::Status;
 
 const ROOT: [(&str, &str); 1] = [("token", ROOT_TOKEN)];
 
@@ -67,32 +62,4 @@ async fn a_key_or_a_range_allows_no_other_key_also_through_a_lease() {
     folder.root(node, "user revoke app --collection etcd --read x --until ''").ok();
     assert_denied(kv.range(range("y", "\0")).await);
     assert_eq!(kv.range(range("c", "e")).await.unwrap().into_inner().count, 2);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow"]
-async fn ranges_and_colons_wait_until_no_node_of_release_0_5_can_read_them() {
-    if let Some(reason) = release::missing("0.5") {
-        return report_skip(&reason);
-    }
-    let (folder, ips) = (Folder::new("etcd-ranges-upgrade"), [address()]);
-    let nodes = || folder.durable_nodes(&ips).env(&[("KVNODE_ROOT_TOKEN", ROOT_TOKEN)]);
-    let directory = folder.path("");
-    let previous = nodes().command(move || {
-        let mut command = Command::new(release::previous_program().unwrap());
-        command.env_clear().current_dir(&directory);
-        command
-    });
-    let old = launch::ready(previous.spawn_node(0).unwrap());
-    folder.root(&old, "user role set r").ok();
-    folder.root(&old, "user add app --collection etcd --read a --exact").fails(4, "KV-BAK-013");
-    drop(old);
-
-    let node = &launch::ready(nodes().spawn_node(0).unwrap());
-    folder.root(node, "user add a:b").fails(4, "KV-BAK-013");
-    assert_eq!(grant(node, "r", "a", "").await.unwrap_err().code(), Code::FailedPrecondition);
-    grant(node, "r", "a", "b").await.expect("it is a prefix");
-    wait("the upgrade is finished", || folder.root(node, "upgrade finish").code == Some(0));
-    grant(node, "r", "a", "").await.unwrap();
-    folder.root(node, "user add a:b").ok();
 }

@@ -92,9 +92,6 @@ fn a_ring_with_a_users_file_upgrades_and_imports_it_without_a_failed_call() {
             results
         });
         roll(&mut nodes, &file);
-        if previous.is_some() && !harness::release::Release::previous().unwrap().has_ring_users() {
-            folder.run_as(&root, &nodes[0], "user import users.toml").fails(4, "KV-BAK-013");
-        }
         wait("the upgrade is finished", || folder.run_as(&root, &nodes[0], "upgrade finish").code == Some(0));
         assert_eq!(folder.run_as(&root, &nodes[1], "user import users.toml").ok(), "imported 2 users");
         roll(&mut nodes, &[file, token].concat());

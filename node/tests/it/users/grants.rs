@@ -44,7 +44,7 @@ fn grant_revoke_and_set_change_single_permissions_and_say_which() {
         fs::read_to_string(&path).unwrap()
     };
     let first = user("add shop --read prices/ --write carts/", 0, "kvnode_");
-    user("grant shop --collection etcd --write /shop/", 0, "nodes before 0.4 reject");
+    user("grant shop --collection etcd --write /shop/", 0, "");
     user("grant shop --read carts/1 --write /shop/", 0, "for etcd's keys, add --collection etcd");
     let granted = user("grant shop --read carts/1", 0, "already had");
     for (line, cause) in [

@@ -6,7 +6,7 @@ use crate::common::report_skip;
 use crate::common::rooted::ROOT_TOKEN;
 use harness::address::address;
 use harness::process::Node;
-use harness::release::{self, Release};
+use harness::release;
 use std::process::Command;
 
 fn may_write(folder: &Folder, node: &Node, token: &str, collection: &str) -> bool {
@@ -18,10 +18,8 @@ fn may_write(folder: &Folder, node: &Node, token: &str, collection: &str) -> boo
 #[test]
 #[ignore = "slow"]
 fn an_upgrade_and_a_restore_grant_the_collections_that_a_prefix_has_covered() {
-    if let Some(reason) = release::durable_missing() {
+    if let Err(reason) = release::previous_program() {
         return report_skip(&reason);
-    } else if !Release::previous().unwrap().has_ring_users() {
-        return report_skip("the previous release has no users in the ring");
     }
     let (folder, ips) = (Folder::new("prefixes-upgrade"), [address()]);
     let local = folder.user(&["add", "local", "--write", "job"]);

@@ -7,7 +7,7 @@ use client::{Client, Data, Value};
 use harness::address::loopback;
 use harness::poll::ensure;
 use harness::process::{Node, READY_WITHIN};
-use harness::release::{Release, previous_program};
+use harness::release::previous_program;
 use harness::s3::S3;
 use harness::{Res, Ring, cli};
 use std::collections::BTreeSet;
@@ -132,7 +132,7 @@ pub(crate) fn disaster() -> Res<()> {
     ensure(distinct.len() >= POINTS / 4, || format!("the points have only the savings {distinct:?}"))
 }
 
-/// The previous release restores the chain. One before 0.8 ignores the deltas, and restores the full backup that they follow.
+/// The previous release restores the chain.
 pub(crate) fn previous_release() -> Res<()> {
     let s3 = S3::start(loopback(9))?;
     let (env, source) = (s3.env(), Ring::processes(1).flags(&FLAGS).env(&s3.env()).start_nodes()?);
@@ -150,6 +150,5 @@ pub(crate) fn previous_release() -> Res<()> {
         restore.args(["restore", DESTINATION, "--endpoint", &target.endpoint()]).envs(env),
     )?;
     cli::get(&target.endpoint(), "in the base")?;
-    let in_delta = cli::get(&target.endpoint(), "in a delta");
-    ensure(in_delta.is_ok() == Release::previous()?.has_deltas(), || format!("the delta's key: {in_delta:?}"))
+    cli::get(&target.endpoint(), "in a delta").map(drop)
 }

@@ -118,8 +118,7 @@ func parts(tx *kvnode.Tx, space string) []*kvnode.Tx {
 	if space != "Mixed" {
 		return []*kvnode.Tx{tx}
 	}
-	// The driver must also compile with the package of release 0.7, which lacks this method.
-	return []*kvnode.Tx{tx, any(tx).(interface{ Collection(string) *kvnode.Tx }).Collection(collection)}
+	return []*kvnode.Tx{tx, tx.Collection(collection)}
 }
 
 func raiseCounters(parts []*kvnode.Tx, key string, wait time.Duration) error {

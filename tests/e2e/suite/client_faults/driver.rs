@@ -56,7 +56,7 @@ impl Language {
     pub(super) const ALL: [Language; 4] = [Language::Rust, Language::Go, Language::Python, Language::Asyncio];
     pub(super) const WITH_COMMAND_LINE: [Language; 5] =
         [Language::Rust, Language::Go, Language::Python, Language::Asyncio, Language::CommandLine];
-    pub(super) const OF_RELEASE_0_7: [Language; 2] = [Language::OldGo, Language::OldPython];
+    pub(super) const OF_PREVIOUS_RELEASE: [Language; 2] = [Language::OldGo, Language::OldPython];
     pub(super) const WRONG: [Language; 2] = [Language::NewId, Language::NewPoint];
 
     /// The driver's program. Those of Rust and of the command line are threads.
@@ -84,9 +84,9 @@ impl Language {
     }
 }
 
-/// Extracts the libraries of release 0.7.
+/// Extracts the libraries of the previous release.
 fn old_clients() -> Res<PathBuf> {
-    let (folder, commit) = (scratch("release-0.7")?, Release::named("0.7")?.commit);
+    let (folder, commit) = (scratch("previous-clients")?, Release::previous()?.commit);
     let extract = format!("git archive {commit} client/go client/python | tar -x -C \"$0\"");
     output(Command::new("sh").args(["-c", &extract]).arg(&folder).current_dir(workspace())).map(|_| folder)
 }

@@ -55,7 +55,7 @@ pub(crate) fn run() -> Res<()> {
     let site = Site::start(&[])?;
     let current =
         Language::ALL.map(|language| [Space::Plain, Space::Collection, Space::Mixed].map(|s| (language, s)));
-    let previous = Language::OF_RELEASE_0_7.map(|language| (language, Space::Plain));
+    let previous = Language::OF_PREVIOUS_RELEASE.map(|language| (language, Space::Plain));
     let mut slow = Vec::new();
     for (language, space) in current.into_iter().flatten().chain(previous) {
         let mut client = Client::new(Driver::start(language, &site.endpoints(), None)?);

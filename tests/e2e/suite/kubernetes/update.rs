@@ -65,12 +65,7 @@ fn set_image(image: &str) -> Res<()> {
     kubectl(&["set", "image", "statefulset/kvnode", &format!("kvnode={image}")]).map(drop)
 }
 
-/// Applies the manifest over one without an update strategy, as that of 0.3 was.
 fn install() -> Res<()> {
-    let manifest = std::fs::read_to_string(deployed("kvnode.yaml")).map_err(|e| e.to_string())?;
-    let earlier: Vec<&str> = manifest.lines().filter(|line| !line.contains("updateStrategy:")).collect();
-    std::fs::write("/run/earlier.yaml", earlier.join("\n")).map_err(|e| e.to_string())?;
-    kubectl(&["apply", "--filename", "/run/earlier.yaml"])?;
     kubectl(&["apply", "--filename", &deployed("kvnode.yaml")])?;
     wait_for_pods(PODS)
 }
