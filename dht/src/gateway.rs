@@ -364,6 +364,10 @@ impl Gateway {
         let Some(o) = self.get(op_id) else { return };
         let partition = o.partition;
         match result {
+            AttemptResult::Rejected(Rejection::Locked) if o.operation.reserves() => {
+                self.sessions.set_leader(partition, Some(from));
+                self.on_queued(ctx, op_id);
+            }
             AttemptResult::Rejected(rejection) => {
                 let Some(i) = o.unanswered.iter().position(|a| *a == attempt) else { return };
                 o.unanswered.swap_remove(i);
@@ -438,6 +442,18 @@ impl Gateway {
                 self.complete(ctx, op_id, OperationResult::Answered(result));
             }
         }
+    }
+
+    /// Handles the notice that a read waits for its turn. It ends after half of its time, well before its client gives up.
+    fn on_queued(&mut self, ctx: &mut Context, op_id: u64) {
+        let Some(o) = self.get(op_id) else { return };
+        let until = o.began + o.timeout / 2;
+        if ctx.now >= until {
+            return self.complete(ctx, op_id, OperationResult::Rejected(Rejection::Locked));
+        }
+        // The leader still answers this attempt when the turn comes. Only a further one shows that it is alive.
+        o.wake_at = until;
+        self.wakeups.insert((until, op_id));
     }
 
     /// Handles an attempt that has changed nothing, because its session was not open.

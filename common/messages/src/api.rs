@@ -368,6 +368,11 @@ pub enum Failure {
     KeyNotInLog,
     /// Not applied: a commit has no point, or one of another partition than its collection's.
     PointUnfit,
+    /// Not applied: a retried transaction is still waiting for its turn at a key.
+    Queued {
+        /// With this as its age, the next attempt keeps its place.
+        place: u64,
+    },
     /// Not applied: the transaction has too many keys.
     TooManyKeys {
         /// The number of keys in the transaction.

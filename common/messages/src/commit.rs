@@ -47,12 +47,21 @@ pub struct PointRequest {
     pub conflicts: u32,
     /// The keys of the collection to reserve.
     pub reserved_keys: Vec<Key>,
+    /// The [`Turn::started_us`] of the last attempt, whose place in the queues this one takes.
+    pub place: Option<u64>,
 }
 
 impl PointRequest {
     /// A request that reserves nothing, for a small commit.
     pub fn new(decider: Key, is_collection: bool) -> PointRequest {
-        PointRequest { decider, is_collection, commit_bytes: 0, conflicts: 0, reserved_keys: Vec::new() }
+        PointRequest {
+            decider,
+            is_collection,
+            commit_bytes: 0,
+            conflicts: 0,
+            reserved_keys: Vec::new(),
+            place: None,
+        }
     }
 }
 

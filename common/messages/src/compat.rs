@@ -162,6 +162,10 @@ pub enum Capability {
     History,
     /// A ring can be a standby, which follows the backups of another one.
     Standby,
+    /// A gateway learns that a read is waiting for its turn, which may therefore take long.
+    LongQueues,
+    /// A collection's transaction grants the leases for its TTLs.
+    LeasesInTxns,
 }
 
 /// What a capability depends on.
@@ -201,7 +205,7 @@ impl Capability {
             | Self::SlowDiskGreetings
             | Self::LeasePages => Need::Protocol(Protocol::V7),
             Self::SheddingIntoReserve | Self::DisputedHandovers => Need::Protocol(Protocol::V8),
-            Self::BackupExpiry => Need::Protocol(Protocol::V9),
+            Self::BackupExpiry | Self::LongQueues => Need::Protocol(Protocol::V9),
 
             Self::DurableNodes | Self::BalancedPlacement | Self::Patches | Self::Backups => {
                 Need::Level(Level::L1)
@@ -232,6 +236,7 @@ impl Capability {
             | Self::ScalarisCommitPoints
             | Self::PeerTokens
             | Self::PlainPrefixes
+            | Self::LeasesInTxns
             | Self::Standby
             | Self::History
             | Self::JointRevisions => Need::Level(Level::L7),

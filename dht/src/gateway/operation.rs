@@ -100,6 +100,12 @@ impl GatewayOp {
         }
     }
 
+    /// Whether it is a read that waits for its transaction's turn.
+    pub(super) fn reserves(&self) -> bool {
+        matches!(self, GatewayOp::TxRead { turn: Some(_), .. })
+            || matches!(self, GatewayOp::Point(read) if read.reservation.is_some())
+    }
+
     /// Whether it decides a commit whose client may send it again to another node, and that relies on timers for that.
     pub(super) fn is_commit_with_id(&self) -> bool {
         self.action().is_some_and(|action| match action {

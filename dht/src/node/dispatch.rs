@@ -340,7 +340,8 @@ impl DhtNode {
             }
             Waiter::ReadOnlyEdit(id) => ctx.reply(id, edit_reply(result)),
             Waiter::Point(id, partition, started_us) => {
-                ctx.reply(id, crate::txn::points::reply(ctx, partition, started_us, &result));
+                let reply = crate::txn::points::reply(ctx, &self.gateway, partition, started_us, &result);
+                ctx.reply(id, reply);
             }
             Waiter::Layout(id) => self.on_layout_record(id, edit_reply(result)),
             Waiter::Coordinator(job, op_index) => {

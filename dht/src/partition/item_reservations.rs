@@ -5,10 +5,10 @@
 //! Only transactions on keys wait for them. Revocations and expiries of leases never do, nor do releases of locks.
 
 use super::points::ItemTurn;
+use super::quota::current_item;
 use super::{AttemptCaller, AttemptEffect, Partition, ReadTarget};
 use crate::context::Context;
 use messages::commit::{ItemReservation, PointRead};
-use std::collections::BTreeSet;
 use store::collection::{KeyRange, Op, RangeEnd, Txn};
 use store::key::RESERVED;
 use store::{Action, Key};
@@ -83,37 +83,17 @@ impl Partition {
         let prefix = Prefix::of(ctx, &collection);
         let mut names: Vec<Key> = keys.iter().map(|key| prefix.name(key)).collect();
         names.sort_unstable();
-        names.retain(|name| self.pending.reservations.add(ctx, name, &turn));
+        names.retain(|name| self.pending.reservations.add(ctx, caller, name, &turn));
         let turn = ItemTurn { names, started_us: turn.started_us, extra_retention };
         self.handle_read(ctx, caller, ReadTarget::ReservedItems(Box::new(turn)))
     }
 
-    /// Answers a confirmed read of a point when its transaction has its turn, or if it waits for an `unwritten` key.
-    pub(super) fn answer_point_in_turn(
-        &mut self,
-        ctx: &mut Context,
-        caller: AttemptCaller,
-        turn: Box<ItemTurn>,
-        unwritten: &BTreeSet<Key>,
-    ) {
-        if self.awaits_item_turn(&turn)
-            && !turn.names.iter().any(|name| unwritten.contains(name))
-            && self.pending.reservations.has_room_to_wait(turn.names.len())
-        {
-            return self.pending.reservations.wait_for_items(caller, turn);
-        }
-        turn.names.iter().for_each(|name| self.pending.reservations.begin_turn(ctx, name, turn.started_us));
-        // The client reads the keys afterwards, and that read waits for the writes which are undecided now.
-        self.answer_point(ctx, caller, turn.extra_retention);
-    }
-
-    fn awaits_item_turn(&self, turn: &ItemTurn) -> bool {
-        let (reservations, ItemTurn { names, started_us, .. }) = (&self.pending.reservations, turn);
-        let is_reserved = |span: &KeyRange| {
-            names.get(names.partition_point(|name| *name < span.from)).is_some_and(|name| span.contains(name))
-        };
-        names.first().is_some_and(|name| reservations.is_waiting(name, *started_us))
-            && (names.iter().any(|name| reservations.has_older(name, *started_us))
-                || self.pending.locks.older_item_writes(*started_us).any(is_reserved))
+    /// Whether an action is a commit that has read keys of its collection which have changed since.
+    pub(super) fn has_outdated_reads(&self, action: &Action) -> bool {
+        let Action::ConcludeOnce(conclusion) = action else { return false };
+        let Some(part) = &conclusion.collection else { return false };
+        let collection = self.records.collections().get(&part.name);
+        let revision_of = |key| current_item(&collection, key).map_or(0, |item| item.mod_revision);
+        part.reads.iter().any(|(key, read)| revision_of(key) != *read)
     }
 }

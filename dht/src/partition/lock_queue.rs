@@ -229,8 +229,13 @@ impl Partition {
                 || is_reserved(key, mode)
         });
         let is_item_reserved = |names| self.pending.reservations.has_older_in(names, request.seniority.0);
-        (awaits_key || !request.is_overdue(ctx) && request.written_items.iter().any(is_item_reserved))
-            && (self.is_unapplied(request.seq) || self.is_opening(request.seq))
+        // A commit with outdated reads is denied, so it spoils no turn. Its retry should join the queue at once.
+        let awaits_item = || {
+            !request.is_overdue(ctx)
+                && request.written_items.iter().any(is_item_reserved)
+                && !self.has_outdated_reads(&request.action)
+        };
+        (awaits_key || awaits_item()) && (self.is_unapplied(request.seq) || self.is_opening(request.seq))
     }
 
     fn grant(&mut self, ctx: &mut Context, request: LockRequest) -> AttemptEffect {
@@ -267,7 +272,7 @@ impl Partition {
     /// Serves the requests and the reservations whose keys have become free, the oldest first.
     pub(super) fn grant_locks(&mut self, ctx: &mut Context) {
         self.propose_unblocked(ctx);
-        self.begin_turns(ctx, &BTreeSet::new());
+        self.begin_turns(ctx);
     }
 
     fn propose_unblocked(&mut self, ctx: &mut Context) {

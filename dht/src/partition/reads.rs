@@ -5,6 +5,7 @@
 
 use super::blocked::KeyRead;
 use super::points::ItemTurn;
+use super::reservations::TurnRead;
 use super::{AttemptCaller, AttemptEffect, Partition};
 use crate::context::Context;
 use core::time::Duration;
@@ -16,7 +17,6 @@ use messages::message::{AttemptResult, Rejection};
 use paxos::Index;
 use ring::Time;
 use smallvec::SmallVec;
-use std::collections::BTreeSet;
 use store::backup::{BackupPosition, PinId};
 use store::{CommitId, Key, TxId, TxStatus};
 
@@ -221,11 +221,9 @@ impl Partition {
                 return caller.respond(ctx, AttemptResult::Keys(page));
             }
             ReadTarget::Find(query) => return self.begin_find(ctx, caller, *query),
-            ReadTarget::ReservedKey(read) => return self.read_in_turn(ctx, caller, read),
+            ReadTarget::ReservedKey(read) => return self.read_in_turn(ctx, caller, TurnRead::Key(read)),
             ReadTarget::Point(extra_retention) => return self.answer_point(ctx, caller, extra_retention),
-            ReadTarget::ReservedItems(turn) => {
-                return self.answer_point_in_turn(ctx, caller, turn, &BTreeSet::new());
-            }
+            ReadTarget::ReservedItems(turn) => return self.read_in_turn(ctx, caller, TurnRead::Items(turn)),
             ReadTarget::Key(read) => read,
         };
         self.read_key(ctx, caller, read);

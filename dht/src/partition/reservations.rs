@@ -4,9 +4,10 @@
 //!
 //! Invariants:
 //! 1. A reservation delays only younger reservations and younger writes of its key, as wound-wait requires.
-//! 2. It delays each of them for at most `lock_age_max`, and lasts at most that long once its read is answered.
-//! 3. After a turn that has not written the key, all waiting reads are answered together. Readers of a common key, and
-//!    clients that have vanished, therefore form no queue.
+//! 2. It delays a write for at most `lock_age_max`, and lasts at most that long once its read is answered.
+//! 3. A read waits for its turn until its gateway gives up. Answering a whole crowd at once would make all but one conflict.
+//! 4. After a turn that has not written the key, more transactions have their turns together. Readers of a common key, and
+//!    clients that have vanished, therefore delay the others only briefly.
 //!
 //! Source: `docs/design/transactions.md`, "Reservations".
 
@@ -15,7 +16,8 @@ use super::points::ItemTurn;
 use super::{AttemptCaller, AttemptEffect, Partition, ReadTarget};
 use crate::context::Context;
 use core::time::Duration;
-use messages::message::PartitionOp;
+use messages::compat::Capability;
+use messages::message::{AttemptResult, PartitionOp, Rejection};
 use messages::tx::{ReservingRead, Turn, TurnEnd};
 use paxos::EntryPayload;
 use ring::Time;
@@ -24,12 +26,14 @@ use store::collection::KeyRange;
 use store::transaction::access::LockMode;
 use store::{Command, Key};
 
-/// The most reservations in a partition, and the most reads that wait for their turns. The end of a turn visits them all.
-const RESERVATIONS_MAX: usize = 1024;
-/// The same for the keys of collections, of which one transaction can have 10,000 in a partition.
-const ITEM_RESERVATIONS_MAX: usize = 16 << 10;
+/// The most reservations in a partition, and the most keys whose reads wait. One transaction can have 10,000 keys there.
+const RESERVATIONS_MAX: usize = 16 << 10;
 /// The memory of a reservation and its waiting read, without the key.
 const RESERVATION_BYTES: usize = 256;
+/// A turn that has only read its key is followed by this many, so a queue of readers drains exponentially.
+const TURNS_AFTER_READER: usize = 4;
+/// A turn that has expired is followed by this many. More would overload clients that are merely slow, and let more turns expire.
+const TURNS_AFTER_EXPIRY: usize = 32;
 
 #[derive(Debug)]
 struct Reservation {
@@ -40,17 +44,47 @@ struct Reservation {
     has_turn: bool,
 }
 
+/// The reservations of one key.
+#[derive(Debug)]
+struct Queue {
+    /// By the start of the transaction.
+    all: BTreeMap<u64, Reservation>,
+    /// How many of the oldest may have their turns together.
+    turns_max: usize,
+}
+
+/// A read that has passed its leadership check, and is answered when its transaction has its turn.
+#[derive(Debug)]
+pub(super) enum TurnRead {
+    Key(KeyRead),
+    Items(Box<ItemTurn>),
+}
+
+impl TurnRead {
+    /// The names of its reservations.
+    fn names(&self) -> &[Key] {
+        match self {
+            TurnRead::Key(read) => core::slice::from_ref(&read.key),
+            TurnRead::Items(turn) => &turn.names,
+        }
+    }
+
+    fn started_us(&self) -> u64 {
+        match self {
+            TurnRead::Key(read) => read.started_us.unwrap_or_default(),
+            TurnRead::Items(turn) => turn.started_us,
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Reservations {
-    /// By key, and then by the start of the transaction.
-    all: BTreeMap<(Key, u64), Reservation>,
-    /// How many of them are of keys of collections.
-    items: usize,
-    /// The reads that have passed their leadership checks.
-    waiting: Vec<(AttemptCaller, KeyRead)>,
-    /// The same for the keys of collections, and the number of their keys.
-    waiting_for_items: Vec<(AttemptCaller, Box<ItemTurn>)>,
-    awaited_items: usize,
+    queues: BTreeMap<Key, Queue>,
+    len: usize,
+    /// By the start of the transaction.
+    waiting: BTreeMap<u64, Vec<(AttemptCaller, TurnRead)>>,
+    /// The number of keys in `waiting`.
+    awaited_keys: usize,
     pub(super) bytes: usize,
 }
 
@@ -58,76 +92,109 @@ fn size_bytes(key: &Key) -> usize {
     RESERVATION_BYTES + key.as_bytes().len()
 }
 
+impl Queue {
+    fn has_older(&self, started_us: u64) -> bool {
+        self.all.first_key_value().is_some_and(|(oldest_us, _)| *oldest_us < started_us)
+    }
+}
+
 impl Reservations {
     pub(super) fn is_empty(&self) -> bool {
-        self.all.is_empty()
+        self.len == 0
     }
 
     /// Whether a transaction that started before this time has reserved the key.
     pub(super) fn has_older(&self, key: &Key, started_us: u64) -> bool {
-        !self.is_empty() && self.all.range((key.clone(), 0)..(key.clone(), started_us)).next().is_some()
+        self.queues.get(key).is_some_and(|queue| queue.has_older(started_us))
     }
 
     /// The same for any key of a range.
     pub(super) fn has_older_in(&self, span: &KeyRange, started_us: u64) -> bool {
-        let following = self.all.range((span.from.clone(), 0)..).map(|(name, _)| name);
-        following.take_while(|(key, _)| span.contains(key)).any(|(_, other_us)| *other_us < started_us)
+        let following = self.queues.range(span.from.clone()..);
+        following.take_while(|(key, _)| span.contains(key)).any(|(_, queue)| queue.has_older(started_us))
     }
 
     pub(super) fn into_callers(self) -> impl Iterator<Item = AttemptCaller> {
-        let of_items = self.waiting_for_items.into_iter().map(|(caller, _)| caller);
-        self.waiting.into_iter().map(|(caller, _)| caller).chain(of_items)
+        self.waiting.into_values().flatten().map(|(caller, _)| caller)
     }
 
     /// Whether this transaction has reserved the key, and has not had its turn yet.
-    pub(super) fn is_waiting(&self, key: &Key, started_us: u64) -> bool {
-        self.all.get(&(key.clone(), started_us)).is_some_and(|own| !own.has_turn)
+    fn is_waiting(&self, key: &Key, started_us: u64) -> bool {
+        self.queues.get(key).and_then(|queue| queue.all.get(&started_us)).is_some_and(|own| !own.has_turn)
     }
 
-    /// Reserves a key, unless there are too many reservations of its kind. Returns whether the transaction has reserved it.
-    pub(super) fn add(&mut self, ctx: &Context, key: &Key, turn: &Turn) -> bool {
-        let (name, wait_max) = ((key.clone(), turn.started_us), ctx.config.lock_age_max);
-        let is_item = key.is_reserved();
-        if is_item && self.items >= ITEM_RESERVATIONS_MAX
-            || !is_item && self.all.len() - self.items >= RESERVATIONS_MAX
-        {
-            return self.all.contains_key(&name);
+    /// Whether older transactions take all turns at the key.
+    fn is_behind(&self, key: &Key, started_us: u64) -> bool {
+        self.queues
+            .get(key)
+            .is_some_and(|queue| queue.all.range(..started_us).nth(queue.turns_max - 1).is_some())
+    }
+
+    /// Reserves a key, unless there are too many reservations. Returns whether the transaction has reserved it.
+    pub(super) fn add(&mut self, ctx: &Context, caller: AttemptCaller, key: &Key, turn: &Turn) -> bool {
+        if self.queues.get(key).is_some_and(|queue| queue.all.contains_key(&turn.started_us)) {
+            return true;
+        } else if self.len >= RESERVATIONS_MAX {
+            return false;
         }
-        self.all.entry(name).or_insert_with(|| {
-            self.bytes += size_bytes(key);
-            self.items += usize::from(is_item);
-            let duration = Duration::from_millis(turn.duration_ms).min(wait_max);
-            Reservation { duration, until: ctx.now + wait_max, has_turn: false }
-        });
+        let config = &ctx.config;
+        // A gateway of release 0.8 would report a long wait as a missing quorum.
+        let wait_max = if waits_long(ctx, caller) { config.operation_deadline } else { config.lock_age_max };
+        let duration = Duration::from_millis(turn.duration_ms).min(config.lock_age_max);
+        let queue = self.queues.entry(key.clone()).or_insert(Queue { all: BTreeMap::new(), turns_max: 1 });
+        queue
+            .all
+            .insert(turn.started_us, Reservation { duration, until: ctx.now + wait_max, has_turn: false });
+        self.len += 1;
+        self.bytes += size_bytes(key);
         true
     }
 
-    pub(super) fn begin_turn(&mut self, ctx: &Context, key: &Key, started_us: u64) {
-        if let Some(own) = self.all.get_mut(&(key.clone(), started_us)).filter(|own| !own.has_turn) {
+    fn begin_turn(&mut self, ctx: &Context, key: &Key, started_us: u64) {
+        let own = self.queues.get_mut(key).and_then(|queue| queue.all.get_mut(&started_us));
+        if let Some(own) = own.filter(|own| !own.has_turn) {
             (own.has_turn, own.until) = (true, ctx.now + own.duration);
         }
     }
 
-    /// Whether a further read of this many keys of a collection may wait for its turn.
-    pub(super) fn has_room_to_wait(&self, items: usize) -> bool {
-        self.waiting_for_items.len() < RESERVATIONS_MAX && self.awaited_items + items <= ITEM_RESERVATIONS_MAX
+    /// The transactions without a turn that no older reservation keeps from one of their keys.
+    fn next_in_line(&self) -> impl Iterator<Item = u64> {
+        let heads = self.queues.values().flat_map(|queue| queue.all.iter().take(queue.turns_max));
+        heads.filter(|(_, reservation)| !reservation.has_turn).map(|(started_us, _)| *started_us)
     }
 
-    pub(super) fn wait_for_items(&mut self, caller: AttemptCaller, turn: Box<ItemTurn>) {
-        self.awaited_items += turn.names.len();
-        self.waiting_for_items.push((caller, turn));
+    fn take_waiting(&mut self, started_us: u64) -> Vec<(AttemptCaller, TurnRead)> {
+        let reads = self.waiting.remove(&started_us).unwrap_or_default();
+        self.awaited_keys -= reads.iter().map(|(_, read)| read.names().len()).sum::<usize>();
+        reads
     }
 
-    /// Removes reservations, and returns the keys of those that had their turns.
-    fn remove(&mut self, has_ended: impl Fn(u64, &Reservation) -> bool) -> BTreeSet<Key> {
-        let mut keys = BTreeSet::new();
-        for ((key, _), ended) in self.all.extract_if(.., |(_, started_us), r| has_ended(*started_us, r)) {
-            self.bytes -= size_bytes(&key);
-            self.items -= usize::from(key.is_reserved());
-            keys.extend(ended.has_turn.then_some(key));
+    /// Drops the waiting read that an earlier attempt of the caller's operation has left.
+    fn drop_earlier_attempt(&mut self, caller: AttemptCaller, started_us: u64) {
+        let Some(reads) = self.waiting.get_mut(&started_us) else { return };
+        let is_same =
+            |other: &AttemptCaller| other.node.id == caller.node.id && other.operation == caller.operation;
+        if let Some(position) = reads.iter().position(|(other, _)| is_same(other)) {
+            self.awaited_keys -= reads.swap_remove(position).1.names().len();
         }
-        keys
     }
+
+    /// Changes each queue with `remove`, which may only take reservations away.
+    fn remove_from_queues(&mut self, mut remove: impl FnMut(&mut Queue)) {
+        let (len, bytes) = (&mut self.len, &mut self.bytes);
+        self.queues.retain(|key, queue| {
+            let before = queue.all.len();
+            remove(queue);
+            let removed = before - queue.all.len();
+            *len -= removed;
+            *bytes -= removed * size_bytes(key);
+            !queue.all.is_empty()
+        });
+    }
+}
+
+fn waits_long(ctx: &Context, caller: AttemptCaller) -> bool {
+    caller.node.id == ctx.me.id || ctx.peer_has(caller.node.id, Capability::LongQueues)
 }
 
 /// About the memory of the reservations that an operation asks for, beyond that of one key.
@@ -149,35 +216,59 @@ impl Partition {
         read: ReservingRead,
     ) -> AttemptEffect {
         let ReservingRead { key, value_bytes_max, turn } = read;
-        if self.pending.reservations.add(ctx, &key, &turn) {
+        if self.pending.reservations.add(ctx, caller, &key, &turn) {
             self.pending.locks.raise_clock(turn.clock_us);
         }
         let read = KeyRead { key, wants_point: true, value_bytes_max, started_us: Some(turn.started_us) };
         self.handle_read(ctx, caller, ReadTarget::ReservedKey(read))
     }
 
-    /// Answers a confirmed read when its transaction has its turn.
-    pub(super) fn read_in_turn(&mut self, ctx: &mut Context, caller: AttemptCaller, read: KeyRead) {
-        if self.awaits_turn(&read) && self.pending.reservations.waiting.len() < RESERVATIONS_MAX {
-            self.pending.reservations.waiting.push((caller, read));
-        } else {
-            self.begin_turn(ctx, caller, read);
+    /// Answers a read that has just passed its leadership check, now or when its transaction has its turn.
+    pub(super) fn read_in_turn(&mut self, ctx: &mut Context, caller: AttemptCaller, read: TurnRead) {
+        if caller.attempt > 1 {
+            self.pending.reservations.drop_earlier_attempt(caller, read.started_us());
+            if waits_long(ctx, caller) && self.awaits_turn(&read) {
+                // The gateway has repeated the read for lack of an answer. This tells it that the read is queued.
+                caller.respond(ctx, AttemptResult::Rejected(Rejection::Locked));
+            }
+        }
+        self.wait_for_turn(ctx, caller, read);
+    }
+
+    fn wait_for_turn(&mut self, ctx: &mut Context, caller: AttemptCaller, read: TurnRead) {
+        let (awaits_turn, reservations) = (self.awaits_turn(&read), &mut self.pending.reservations);
+        let (started_us, keys) = (read.started_us(), read.names().len());
+        if awaits_turn && reservations.awaited_keys + keys <= RESERVATIONS_MAX {
+            reservations.awaited_keys += keys;
+            return reservations.waiting.entry(started_us).or_default().push((caller, read));
+        }
+        read.names().iter().for_each(|name| reservations.begin_turn(ctx, name, started_us));
+        match read {
+            TurnRead::Key(read) => self.read_after_writes(ctx, caller, read),
+            // The client reads the keys afterwards, and that read waits for the writes which are undecided now.
+            TurnRead::Items(turn) => self.answer_point(ctx, caller, turn.extra_retention),
         }
     }
 
-    fn awaits_turn(&self, read: &KeyRead) -> bool {
-        let (reservations, key) = (&self.pending.reservations, &read.key);
-        read.started_us.is_some_and(|started_us| {
-            reservations.is_waiting(key, started_us)
-                && (reservations.has_older(key, started_us)
-                    || self.pending.locks.has_older_write(key, started_us))
-        })
+    fn awaits_turn(&self, read: &TurnRead) -> bool {
+        let (reservations, locks) = (&self.pending.reservations, &self.pending.locks);
+        let (names, started_us) = (read.names(), read.started_us());
+        if !names.first().is_some_and(|name| reservations.is_waiting(name, started_us)) {
+            return false;
+        } else if names.iter().any(|name| reservations.is_behind(name, started_us)) {
+            return true;
+        }
+        let is_reserved = |span: &KeyRange| {
+            names.get(names.partition_point(|name| *name < span.from)).is_some_and(|name| span.contains(name))
+        };
+        match read {
+            TurnRead::Key(read) => locks.has_older_write(&read.key, started_us),
+            TurnRead::Items(_) => locks.older_item_writes(started_us).any(is_reserved),
+        }
     }
 
-    fn begin_turn(&mut self, ctx: &mut Context, caller: AttemptCaller, read: KeyRead) {
-        if let Some(started_us) = read.started_us {
-            self.pending.reservations.begin_turn(ctx, &read.key, started_us);
-        }
+    /// Reads a key once the undecided writes of it are applied.
+    fn read_after_writes(&mut self, ctx: &mut Context, caller: AttemptCaller, read: KeyRead) {
         let writes = self.log.undecided().filter(|(_, entry)| {
             matches!(&entry.command, EntryPayload::Apply(Command::Execute { action, .. })
                 if action.locks().any(|lock| lock == (&read.key, LockMode::Exclusive)))
@@ -188,37 +279,51 @@ impl Partition {
         }
     }
 
-    /// Answers the reads whose turns have come, and all that wait for one of the `unwritten` keys.
-    pub(super) fn begin_turns(&mut self, ctx: &mut Context, unwritten: &BTreeSet<Key>) {
-        for (caller, read) in core::mem::take(&mut self.pending.reservations.waiting) {
-            if unwritten.contains(&read.key) {
-                self.begin_turn(ctx, caller, read);
-            } else {
-                self.read_in_turn(ctx, caller, read);
-            }
-        }
-        self.pending.reservations.awaited_items = 0;
-        for (caller, turn) in core::mem::take(&mut self.pending.reservations.waiting_for_items) {
-            self.answer_point_in_turn(ctx, caller, turn, unwritten);
+    /// Answers the reads whose turns have come.
+    pub(super) fn begin_turns(&mut self, ctx: &mut Context) {
+        if !self.pending.reservations.waiting.is_empty() {
+            let next = self.pending.reservations.next_in_line().collect();
+            self.review_waiting(ctx, next);
         }
     }
 
-    /// Ends the reservations of a transaction that has its outcome.
-    pub(crate) fn end_turn(&mut self, ctx: &mut Context, started_us: u64, end: TurnEnd) {
-        let keys = self.pending.reservations.remove(|at, _| at == started_us);
-        self.grant_locks(ctx);
-        if end == TurnEnd::Reader {
-            self.begin_turns(ctx, &keys);
+    /// Answers the reads of these transactions, unless they still have to wait.
+    fn review_waiting(&mut self, ctx: &mut Context, transactions: BTreeSet<u64>) {
+        for started_us in transactions {
+            for (caller, read) in self.pending.reservations.take_waiting(started_us) {
+                self.wait_for_turn(ctx, caller, read);
+            }
         }
+    }
+
+    /// Ends the reservations of a transaction that has its outcome, or that no longer waits.
+    pub(crate) fn end_turn(&mut self, ctx: &mut Context, started_us: u64, end: TurnEnd) {
+        self.pending.reservations.remove_from_queues(|queue| {
+            if queue.all.remove(&started_us).is_some_and(|own| own.has_turn) {
+                queue.turns_max = match end {
+                    TurnEnd::Writer => 1,
+                    TurnEnd::Reader => queue.turns_max.saturating_add(TURNS_AFTER_READER - 1),
+                };
+            }
+        });
+        self.review_waiting(ctx, [started_us].into());
+        self.grant_locks(ctx);
     }
 
     /// Ends the reservations and the waits that have taken too long.
     pub(crate) fn expire_reservations(&mut self, ctx: &mut Context) {
-        let (now, count) = (ctx.now, self.pending.reservations.all.len());
-        let keys = self.pending.reservations.remove(|_, reservation| reservation.until <= now);
-        if self.pending.reservations.all.len() < count || self.pending.locks.has_overdue_request(ctx) {
+        let (now, mut expired) = (ctx.now, BTreeSet::new());
+        self.pending.reservations.remove_from_queues(|queue| {
+            for (started_us, ended) in queue.all.extract_if(.., |_, reservation| reservation.until <= now) {
+                expired.insert(started_us);
+                if ended.has_turn {
+                    queue.turns_max = queue.turns_max.max(TURNS_AFTER_EXPIRY);
+                }
+            }
+        });
+        if !expired.is_empty() || self.pending.locks.has_overdue_request(ctx) {
+            self.review_waiting(ctx, expired);
             self.grant_locks(ctx);
-            self.begin_turns(ctx, &keys);
         }
     }
 }

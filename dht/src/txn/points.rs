@@ -4,11 +4,12 @@
 
 use super::reservations;
 use crate::context::Context;
-use crate::gateway::{GatewayOp, OperationResult, limits};
+use crate::gateway::{Gateway, GatewayOp, OperationResult, limits};
 use core::time::Duration;
 use messages::api::{Failure, Reply};
 use messages::commit::{CommitPoint, ItemReservation, PointRead, PointRequest};
-use messages::message::AttemptResult;
+use messages::message::{AttemptResult, Rejection};
+use messages::tx::TurnEnd;
 use ring::PartitionId;
 
 /// Clients use a point for new commits during this fraction of the retention of ids. The rest is for their repetitions.
@@ -32,11 +33,12 @@ pub(crate) fn check(ctx: &Context, request: &PointRequest) -> Option<Failure> {
 
 /// The operation that reads the point, and the age of its reservation if it makes one.
 pub(crate) fn operation(ctx: &mut Context, request: PointRequest) -> (GatewayOp, Option<u64>) {
-    let PointRequest { decider, is_collection, commit_bytes, conflicts, reserved_keys } = request;
+    let PointRequest { decider, is_collection, commit_bytes, conflicts, reserved_keys, place } = request;
     let mut reservation = None;
     if is_collection && conflicts > 0 && !reserved_keys.is_empty() {
         let clock_us = ctx.tx_clock.next_us(ctx.now);
-        let turn = reservations::new_turn(ctx, reserved_keys.len(), conflicts, clock_us);
+        let mut turn = reservations::new_turn(ctx, reserved_keys.len(), conflicts, clock_us);
+        turn.started_us = place.unwrap_or(turn.started_us);
         reservation = Some(ItemReservation { collection: decider, keys: reserved_keys, turn });
     }
     let started_us = reservation.as_ref().map(|reservation| reservation.turn.started_us);
@@ -46,11 +48,19 @@ pub(crate) fn operation(ctx: &mut Context, request: PointRequest) -> (GatewayOp,
 
 /// The reply to the client.
 pub(crate) fn reply(
-    ctx: &Context,
+    ctx: &mut Context,
+    gateway: &Gateway,
     partition: PartitionId,
     started_us: Option<u64>,
     result: &OperationResult,
 ) -> Reply {
+    if let Some(place) = started_us
+        && *result == OperationResult::Rejected(Rejection::Locked)
+    {
+        // The client may not return, so its reservations must not hold up the queue meanwhile.
+        reservations::end_turn(ctx, gateway, place, [(partition, TurnEnd::Reader)].into());
+        return Reply::Failed(Failure::Queued { place });
+    }
     match (result, ctx.ring) {
         (&OperationResult::Answered(AttemptResult::Point(position)), Some(ring)) => Reply::Point {
             point: Box::new(CommitPoint { ring, partition, position, started_us }),

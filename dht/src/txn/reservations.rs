@@ -61,7 +61,12 @@ pub(super) fn release(ctx: &mut Context, gateway: &Gateway, request: &TxRequest,
     end_turn(ctx, gateway, started_us, ends);
 }
 
-fn end_turn(ctx: &mut Context, gateway: &Gateway, started_us: u64, ends: BTreeMap<PartitionId, TurnEnd>) {
+pub(super) fn end_turn(
+    ctx: &mut Context,
+    gateway: &Gateway,
+    started_us: u64,
+    ends: BTreeMap<PartitionId, TurnEnd>,
+) {
     let mut by_leader: BTreeMap<NodeRef, Vec<(PartitionId, TurnEnd)>> = BTreeMap::new();
     for (id, end) in ends {
         if let Some(leader) = gateway.cached_leader(id).or_else(|| ctx.claimant(id)) {

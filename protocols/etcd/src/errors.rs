@@ -94,7 +94,7 @@ fn failure_status(failure: &Failure) -> Status {
         | Failure::TooStale { .. }
         | Failure::Unknown { .. }
         | Failure::CommitUnknown => Status::unavailable(TIMED_OUT),
-        Failure::Busy => Status::resource_exhausted(BUSY),
+        Failure::Busy | Failure::Queued { .. } => Status::resource_exhausted(BUSY),
         Failure::Full | Failure::QuotaExceeded => Status::resource_exhausted(FULL),
         Failure::KeyTwice => Status::invalid_argument(DUPLICATE_KEY),
         Failure::KeyTooLong { .. } | Failure::ValueTooLong { .. } => Status::invalid_argument(TOO_LARGE),

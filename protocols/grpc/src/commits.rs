@@ -81,6 +81,7 @@ pub(crate) fn point_request(r: v1::PointRequest) -> Result<PointRequest, ApiErro
         commit_bytes: r.commit_bytes,
         conflicts: r.conflicts,
         reserved_keys,
+        place: r.place.filter(|place| *place != 0),
     })
 }
 

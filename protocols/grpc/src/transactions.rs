@@ -40,7 +40,10 @@ impl GrpcApi {
         r: ExecuteRequest,
     ) -> Result<(TxRequest, Vec<Finisher>), ApiError> {
         check_operations(EXECUTE, r.operations.len(), self.info().batch_operations_max)?;
-        let log = decode_log(account, &r.log, r.repeated_commit)?;
+        let mut log = decode_log(account, &r.log, r.repeated_commit)?;
+        if r.place != 0 {
+            log.trailer.started_us.get_or_insert(r.place);
+        }
         let is_empty = log.entries.is_empty() && r.operations.is_empty();
         let op = if is_empty { None } else { commit_id(&r.commit_id)? };
         let (mut steps, mut finishes) = (Vec::new(), Vec::new());
@@ -154,7 +157,16 @@ impl Transactions for GrpcApi {
             return Err(ApiError::from(over_limit.diagnostic()).into());
         }
         let parent = self.parent(&r);
-        let (point, lifetime) = self.commit_point(parent, commits::point_request(r.into_inner())?).await?;
+        let knows_places = r.get_ref().place.is_some();
+        let mut request = commits::point_request(r.into_inner())?;
+        let mut read = self.commit_point(parent, request.clone()).await;
+        if !knows_places && read.as_ref().is_err_and(|e| e.diagnostic().code == errors::TRANSACTION_CONFLICT)
+        {
+            // A client of release 0.8 expects no conflict here, so it goes on without a turn.
+            request.reserved_keys.clear();
+            read = self.commit_point(parent, request).await;
+        }
+        let (point, lifetime) = read?;
         Ok(Response::new(commits::point_to_wire(&point, lifetime)))
     }
 }

@@ -140,6 +140,13 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
             "it has neither a point nor a log that can stand for one, or its point is not that of its collection",
             "call Transactions.Point with the commit's collection, or else with a key that it writes, and send that point",
         ),
+        Failure::Queued { place } => Diagnostic::new(
+            errors::TRANSACTION_CONFLICT,
+            "the transaction was not committed",
+            "it is still waiting behind other transactions that write the same key",
+            "retry it from the start with the metadata 'place' in the field 'place', or spread the writes over more keys",
+        )
+        .with("place", place),
         Failure::CommitUnknown => Diagnostic::new(
             errors::COMMIT_UNKNOWN,
             "the outcome of the commit is unknown; it was applied at most once",

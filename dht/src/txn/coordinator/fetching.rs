@@ -15,7 +15,7 @@ use super::{Coordinator, CoordinatorOutput, Stage, not_applied};
 use crate::gateway::{GatewayOp, OperationResult};
 use crate::txn::quota::{CALL_VALUE_BYTES, READS_IN_FLIGHT_MAX, STEP_VALUE_BYTES};
 use messages::api::Failure;
-use messages::message::AttemptResult;
+use messages::message::{AttemptResult, Rejection};
 use messages::tx::KeyState;
 use std::collections::{BTreeMap, VecDeque};
 use store::Key;
@@ -119,6 +119,11 @@ impl Coordinator {
             self.log.trailer.read_points.insert(partition, point);
         }
         fetch.in_flight -= 1;
+        if let Some(turn) = self.call.turn
+            && result == OperationResult::Rejected(Rejection::Locked)
+        {
+            fetch.fail(Failure::Queued { place: turn.started_us });
+        }
         fetch.record(index, result);
         self.continue_fetch();
     }

@@ -121,7 +121,7 @@ fn failure_reason(f: &Failure) -> &'static str {
         | Failure::Stalled
         | Failure::UpgradeNotFinished => "not_ready",
         Failure::Unavailable { .. } | Failure::TooStale { .. } => "unavailable",
-        Failure::Busy => "busy",
+        Failure::Busy | Failure::Queued { .. } => "busy",
         Failure::Full => "full",
         Failure::QuotaExceeded => "quota",
         Failure::KeyTooLong { .. }

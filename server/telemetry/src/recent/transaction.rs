@@ -87,6 +87,9 @@ fn outcome_of(r: &TxReport) -> (TransactionEnd, String) {
             | Failure::UpgradeNotFinished => not_done("the node is not ready"),
             Failure::Unavailable { .. } | Failure::TooStale { .. } => not_done("no quorum responded"),
             Failure::Busy => not_done("a queue is full"),
+            Failure::Queued { .. } => {
+                (TransactionEnd::Conflict, "it was still waiting for its turn".to_owned())
+            }
             Failure::Full => not_done("memory or disk is full"),
             Failure::QuotaExceeded => not_done("the collection has reached its quota"),
             Failure::KeyReserved
