@@ -201,11 +201,7 @@ impl Config {
     }
 
     pub(crate) fn message_limits(&self) -> MessageLimits {
-        MessageLimits {
-            batch_bytes: self.batch_bytes_max,
-            window_bytes: self.undecided_bytes_max,
-            whole_promise_bytes: self.message_bytes_max,
-        }
+        MessageLimits { batch_bytes: self.batch_bytes_max, window_bytes: self.undecided_bytes_max }
     }
 
     pub(crate) fn zone_preference(&self) -> ZonePreference {

@@ -36,8 +36,6 @@ pub struct ProcessState {
     /// This process.
     pub me: NodeRef,
     dead: BTreeSet<NodeId>,
-    /// The nodes whose protocol has no promises in parts.
-    needs_whole_promises: BTreeSet<NodeId>,
     link_room: BTreeMap<NodeId, LinkRoom>,
     promise_counts: BTreeMap<NodeId, u64>,
     /// The value at which counters start in this boot.
@@ -58,7 +56,6 @@ impl ProcessState {
         ProcessState {
             me,
             dead: BTreeSet::new(),
-            needs_whole_promises: BTreeSet::new(),
             link_room: BTreeMap::new(),
             promise_counts: BTreeMap::new(),
             counter_base: boot << BOOT_SHIFT,
@@ -81,19 +78,6 @@ impl ProcessState {
     /// The nodes that are proved dead.
     pub fn dead(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.dead.iter().copied()
-    }
-
-    /// Records whether `node` understands [`crate::PaxosBody::PartialPromise`], which is the default.
-    pub fn set_takes_partial_promises(&mut self, node: NodeId, takes: bool) {
-        if takes {
-            self.needs_whole_promises.remove(&node);
-        } else {
-            self.needs_whole_promises.insert(node);
-        }
-    }
-
-    pub(crate) fn takes_partial_promises(&self, node: NodeId) -> bool {
-        !self.needs_whole_promises.contains(&node)
     }
 
     /// Limits what leaders send to `node`, or lifts the limit. See [`crate::Outbox::deferred`].

@@ -70,14 +70,11 @@ pub struct MessageLimits {
     pub batch_bytes: usize,
     /// A leader sends nothing more to a follower while the entries that await its vote cost this much.
     pub window_bytes: usize,
-    /// The size of a promise to a candidate that cannot take it in parts.
-    pub whole_promise_bytes: usize,
 }
 
 impl MessageLimits {
     /// No bounds.
-    pub const NONE: MessageLimits =
-        MessageLimits { batch_bytes: usize::MAX, window_bytes: usize::MAX, whole_promise_bytes: usize::MAX };
+    pub const NONE: MessageLimits = MessageLimits { batch_bytes: usize::MAX, window_bytes: usize::MAX };
 }
 
 /// A change in a replica's state that the caller must handle.

@@ -76,7 +76,7 @@ impl<C: Payload> Replica<C> {
             self.promise(process, ballot);
             self.step_down(ElectionDelay::Random, out);
         }
-        self.send_promise(process, from, ballot, chosen, batch_bytes, out);
+        self.send_promise(from, ballot, chosen, batch_bytes, out);
     }
 
     /// Gives up leading or campaigning, because no quorum is in reach.

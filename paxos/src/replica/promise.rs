@@ -54,7 +54,6 @@ impl<C: Payload> Replica<C> {
     /// Sends the entries after the candidate's `chosen`, or as many of them as fit into `batch_bytes`.
     pub(super) fn send_promise(
         &mut self,
-        process: &ProcessState,
         to: NodeRef,
         ballot: Ballot,
         chosen: Index,
@@ -64,17 +63,10 @@ impl<C: Payload> Replica<C> {
         let (after, chosen) = (chosen.max(self.log.truncated()), self.chosen);
         let first = after.saturating_add(1);
         let report = |a: &AcceptedEntry<C>| (a.ballot, Arc::clone(&a.entry));
-        let mut entries: Vec<_> = self.log.batch_from(first, batch_bytes).map(report).collect();
+        let entries: Vec<_> = self.log.batch_from(first, batch_bytes).map(report).collect();
         if entries.len() < self.log.iter_from(first).len() {
-            if process.takes_partial_promises(to.id) {
-                out.events.push(ReplicaEvent::ElectionProgress(size_bytes(&entries)));
-                return self.send(to, PaxosBody::PartialPromise { ballot, chosen, after, entries }, out);
-            }
-            entries = self.log.iter_from(first).map(report).collect();
-            if size_bytes(&entries) > out.limits.whole_promise_bytes {
-                // That candidate can never win with this promise. This replica has the entries, so it campaigns.
-                return self.step_down(ElectionDelay::None, out);
-            }
+            out.events.push(ReplicaEvent::ElectionProgress(size_bytes(&entries)));
+            return self.send(to, PaxosBody::PartialPromise { ballot, chosen, after, entries }, out);
         }
         if size_bytes(&entries) > out.limits.batch_bytes / 2 {
             out.events.push(ReplicaEvent::ElectionProgress(size_bytes(&entries)));

@@ -1,14 +1,14 @@
 //! Scripted schedules with more entries than fit into a message.
 
 use crate::support::scripted::{A, B, C, ScriptedGroup, node};
-use paxos::{ElectionDelay, MessageLimits, PaxosBody, ReplicaEvent};
+use paxos::{MessageLimits, PaxosBody, ReplicaEvent};
 
 const BACKLOG: &str = "abcdefghijklmnopqrstuvwxyz";
 
 /// Three replicas with leader A. A message takes two entries, and a window six.
 fn group() -> ScriptedGroup {
     let mut s = ScriptedGroup::new(3, 3);
-    s.limits = MessageLimits { batch_bytes: 70, window_bytes: 190, whole_promise_bytes: 300 };
+    s.limits = MessageLimits { batch_bytes: 70, window_bytes: 190 };
     s.elect(A);
     s
 }
@@ -110,17 +110,6 @@ fn a_promise_without_its_last_part_elects_no_leader() {
     assert!(s.replicas[C].is_candidate() && !s.applied[C].is_empty());
     s.tick(C);
     assert!(s.replicas[C].is_serving());
-    assert_eq!(s.applied[C], BACKLOG);
-}
-
-#[test]
-fn an_acceptor_campaigns_if_its_promise_is_too_large_for_an_older_candidate() {
-    let mut s = group_with_lagging_member();
-    s.processes[B].set_takes_partial_promises(node(C).id, false);
-    s.elect(C);
-    assert!(s.replicas[C].is_candidate());
-    assert_eq!(s.events.last(), Some(&(B, ReplicaEvent::Leaderless(ElectionDelay::None))));
-    s.elect(B);
     assert_eq!(s.applied[C], BACKLOG);
 }
 

@@ -11,8 +11,7 @@ use ring::{NodeId, NodeRef};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-const TINY_LIMITS: MessageLimits =
-    MessageLimits { batch_bytes: 80, window_bytes: 400, whole_promise_bytes: 0 };
+const TINY_LIMITS: MessageLimits = MessageLimits { batch_bytes: 80, window_bytes: 400 };
 
 /// A partition's replica and the state that its caller keeps for it.
 #[derive(Default)]
