@@ -17,7 +17,7 @@ mod address;
 mod handshake;
 mod identity;
 
-pub use handshake::{HandshakeRejection, Hello, PROTOCOL_MAX, PROTOCOL_MIN, Welcome, offered_protocols};
+pub use handshake::{HandshakeRejection, Hello, PROTOCOL_MAX, PROTOCOL_MIN, Welcome};
 pub use identity::Identity;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};

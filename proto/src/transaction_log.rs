@@ -6,7 +6,7 @@
 //! Invariants:
 //! 1. Any client input decodes to a log or an error. Reserved keys are an error.
 //! 2. Values that were only read are included if they are small. Larger ones are read again when needed.
-//! 3. The trailer follows the released encoding, because earlier releases ignore further bytes but reject another version.
+//! 3. The trailer follows the entries, and may be absent. A release ignores further bytes, but rejects another version.
 
 use crate::peer::PeerWireError;
 use messages::tx::{TxLog, TxLogTrailer};

@@ -5,24 +5,14 @@
 
 use super::{PeerWireError, address, wire};
 use bytes::Bytes;
-use messages::compat::{Capability, Protocol};
+use messages::compat::Protocol;
 use prost::Message as _;
-use ring::{NodeId, NodeKind, NodeRef, RingId};
+use ring::{NodeId, NodeRef, RingId};
 
 /// The oldest protocol version that this program supports.
 pub const PROTOCOL_MIN: u32 = Protocol::OLDEST.number();
 /// The newest protocol version that this program supports.
 pub const PROTOCOL_MAX: u32 = Protocol::NEWEST.number();
-/// The first protocol version whose nodes know that a node can return with its id, or hold no replicas.
-const PROTOCOL_DURABLE: u32 = Capability::DurableNodes.protocol().number();
-
-/// The oldest and newest protocol version that the node `me` offers.
-pub fn offered_protocols(me: NodeId) -> (u32, u32) {
-    match me.kind() {
-        NodeKind::Memory => (PROTOCOL_MIN, PROTOCOL_MAX),
-        NodeKind::Durable | NodeKind::Gateway => (PROTOCOL_DURABLE, PROTOCOL_MAX),
-    }
-}
 
 /// The handshake request of the connecting side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,7 +97,7 @@ impl Hello {
 
     /// The response of the node `me`, which is a member of `ring`.
     pub fn respond(&self, me: NodeRef, ring: Option<RingId>) -> Welcome {
-        let ours = offered_protocols(me.id);
+        let ours = (PROTOCOL_MIN, PROTOCOL_MAX);
         let answer = match common_version(ours, self.protocol) {
             None => Err(HandshakeRejection::Version),
             Some(_) if self.expected != NodeId::ANY && self.expected != me.id => {
@@ -177,7 +167,7 @@ mod tests {
         let h = hello(2, (1, 3));
         assert_eq!(Hello::decode(h.encode().into()), Ok(h));
         for answer in [
-            Ok(2),
+            Ok(PROTOCOL_MIN),
             Err(HandshakeRejection::Version),
             Err(HandshakeRejection::WrongNode),
             Err(HandshakeRejection::Busy),
@@ -188,20 +178,10 @@ mod tests {
     }
 
     #[test]
-    fn durable_nodes_and_gateways_refuse_protocol_2() {
-        for kind in [NodeKind::Durable, NodeKind::Gateway] {
-            let me = node(NodeId::new(kind, 7).0);
-            assert_eq!(hello(0, (2, 2)).respond(me, None).result, Err(HandshakeRejection::Version));
-            assert_eq!(hello(0, (2, 3)).respond(me, None).result, Ok(3));
-        }
-    }
-
-    #[test]
     fn another_version_or_another_node_is_refused() {
         assert_eq!(hello(2, (1, 9)).respond(node(2), None).result, Ok(PROTOCOL_MAX));
-        assert_eq!(hello(2, (2, 4)).respond(node(2), None).result, Ok(4));
-        assert_eq!(hello(0, (2, 2)).respond(node(2), None).result, Ok(2));
-        assert_eq!(hello(2, (1, 1)).respond(node(2), None).result, Err(HandshakeRejection::Version));
-        assert_eq!(hello(3, (2, 2)).respond(node(2), None).result, Err(HandshakeRejection::WrongNode));
+        assert_eq!(hello(0, (2, 8)).respond(node(2), None).result, Ok(8));
+        assert_eq!(hello(2, (2, 7)).respond(node(2), None).result, Err(HandshakeRejection::Version));
+        assert_eq!(hello(3, (2, 8)).respond(node(2), None).result, Err(HandshakeRejection::WrongNode));
     }
 }

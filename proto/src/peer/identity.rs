@@ -5,7 +5,7 @@ use bytes::Bytes;
 use messages::compat::Level;
 use prost::Message as _;
 
-/// What a process says about itself beyond its node id. An older release says nothing, which is the default.
+/// What a process says about itself beyond its node id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
     /// The name of the ring that it is meant for, if it was given one.
@@ -76,7 +76,7 @@ mod tests {
         let loading = Identity { loaded_bytes: 5, ..Identity::default() };
         assert_eq!(loading.append_to(Vec::new()), b"\x90\x01\x05");
         let (challenge, proofs) = (Bytes::from("c"), vec![Bytes::from("p")]);
-        let feature_level = Some(Level::L0);
+        let feature_level = Some(Level::from_number(0));
         let secured =
             Identity { challenge, proofs, requires_token: true, feature_level, ..Identity::default() };
         assert_eq!(secured.append_to(Vec::new()), b"\x9a\x01\x01c\xa2\x01\x01p\xa8\x01\x01\xb0\x01\x00");

@@ -10,7 +10,7 @@ use crate::{listener, task};
 use core::time::Duration;
 use messages::api::AddressReport;
 use messages::compat::Capability;
-use proto::peer::{HandshakeRejection, Hello, Identity, Welcome, offered_protocols};
+use proto::peer::{HandshakeRejection, Hello, Identity, PROTOCOL_MAX, PROTOCOL_MIN, Welcome};
 use ring::NodeRef;
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
@@ -88,7 +88,7 @@ async fn serve_connection(
         biased;
         () = task::poll_when_woken(distrusted) => Err(io::Error::other("its secret was retired")),
         () = token::until_refused(peers, unproved) => Err(io::Error::other("it has proved no token")),
-        ended = read_frames(stream, sender, protocol, peers, on_input) => ended,
+        ended = read_frames(stream, sender, peers, on_input) => ended,
     }
 }
 
@@ -154,12 +154,7 @@ async fn accept_tls(
 }
 
 fn refusal(peers: &Peers, why: HandshakeRejection) -> Welcome {
-    Welcome {
-        protocol: offered_protocols(peers.me.id),
-        ring: peers.ring(),
-        sender: peers.me,
-        result: Err(why),
-    }
+    Welcome { protocol: (PROTOCOL_MIN, PROTOCOL_MAX), ring: peers.ring(), sender: peers.me, result: Err(why) }
 }
 
 /// Reads the peer's first message. `None` if it is something else, which is then logged and answered.

@@ -1,19 +1,17 @@
 //! The checksums of frames. TCP's own has only 16 bits, and a proxy computes it again over whatever its memory holds.
 //!
-//! From peer protocol 6 on, each frame of a connection without TLS ends with the CRC-32 of its other bytes after the length,
+//! Each frame of a connection without TLS ends with the CRC-32 of its other bytes after the length,
 //! in little endian. A frame is checked after it is reassembled and decompressed.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use messages::compat::{Capability, Protocol};
 use proto::peer::PeerWireError;
 use tls::MaybeTlsStream;
 
 pub(super) const CHECKSUM_BYTES: usize = 4;
 
 /// Whether the frames of a connection have checksums. TLS detects damage by itself.
-pub(super) fn is_used(stream: &MaybeTlsStream, protocol: u32) -> bool {
+pub(super) fn is_used(stream: &MaybeTlsStream) -> bool {
     matches!(stream, MaybeTlsStream::Plain(_))
-        && Protocol::from_number(protocol).has(Capability::FrameChecksums)
 }
 
 /// Appends the checksum of the bytes from `start` on.

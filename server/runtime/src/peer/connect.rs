@@ -13,7 +13,7 @@ use super::token::Terms;
 use super::{PeerError, PeerOptions, Peers};
 use core::time::Duration;
 use messages::api::AddressReport;
-use proto::peer::{Hello, offered_protocols};
+use proto::peer::{Hello, PROTOCOL_MAX, PROTOCOL_MIN};
 use ring::{NodeId, NodeRef};
 use socket2::SockRef;
 use std::io;
@@ -28,7 +28,7 @@ use tracing::debug;
 
 /// Connections use no jumbo frames, because an idle one sends a full-size packet every second.
 const MTU_MAX: u16 = 1500;
-/// The largest probe, which comes from a node that does use jumbo frames, such as one of release 0.5.
+/// The largest probe, which comes from a node that does use jumbo frames.
 const PACKET_BYTES_MAX: usize = 9000;
 /// MTUs to try if full-size packets are lost: those of common tunnels, and smaller ones.
 const MTU_CANDIDATES: [u16; 10] = [1500, 1450, 1420, 1380, 1280, 1000, 900, 700, 576, 400];
@@ -184,7 +184,7 @@ async fn connect_tls(
 
 fn hello(peers: &Peers, expected: NodeId, packet_bytes: usize) -> Hello {
     Hello {
-        protocol: offered_protocols(peers.me.id),
+        protocol: (PROTOCOL_MIN, PROTOCOL_MAX),
         ring: peers.ring(),
         sender: peers.me,
         expected,

@@ -1,7 +1,6 @@
 //! Why there is no connection to a peer, and how to fix that.
 
 use config::sources::PUBLIC_FIX;
-use messages::compat::{Capability, Protocol};
 use proto::peer::{PROTOCOL_MIN, PeerWireError};
 use ring::NodeId;
 use std::net::{IpAddr, SocketAddr};
@@ -219,11 +218,6 @@ impl PeerError {
             PeerError::Public { .. } | PeerError::RefusedAsPublic { .. } => PUBLIC_FIX,
             PeerError::Version { theirs, .. } if theirs.1 < PROTOCOL_MIN => {
                 "that node's release is too old for this one: upgrade its ring in steps, as docs/guide/older-releases.md describes"
-            }
-            PeerError::Version { theirs, ours, .. }
-                if theirs.1 < ours.0 && !Protocol::from_number(theirs.1).has(Capability::DurableNodes) =>
-            {
-                "upgrade every node to this release without --data-dir, and run 'kvnode upgrade finish --endpoint HOST:PORT' before using --data-dir"
             }
             PeerError::Malformed { .. } | PeerError::Version { .. } => "run the same version on every node",
             PeerError::Packets { .. } => PACKETS_FIX,

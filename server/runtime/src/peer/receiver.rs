@@ -48,14 +48,13 @@ struct Receiver<'a> {
 pub(super) async fn read_frames(
     mut stream: MaybeTlsStream,
     sender: NodeRef,
-    protocol: u32,
     peers: &Peers,
     on_input: &PeerInputHandler,
 ) -> io::Result<()> {
     let (channels, batch, mut buffer) = <(_, _, BytesMut)>::default();
     let mut receiver = Receiver {
         sender,
-        has_checksums: checksum::is_used(&stream, protocol),
+        has_checksums: checksum::is_used(&stream),
         peers,
         on_input,
         permit: None,

@@ -16,7 +16,7 @@ use crate::budget::Grant;
 use crate::offload;
 use bytes::{Buf, Bytes};
 use core::time::Duration;
-use messages::compat::{Capability, Protocol};
+use messages::compat::Protocol;
 use messages::link::queue::{MessageBatch, QueueLimits, SendQueue};
 use messages::link::size::size_estimate;
 use messages::link::{Class, LinkReport, PerClass};
@@ -49,7 +49,6 @@ pub(super) struct EncodeJob {
     class: Class,
     batch: MessageBatch<Attachment>,
     peer: NodeRef,
-    has_fragments: bool,
     has_checksums: bool,
     compresses: bool,
 }
@@ -58,8 +57,7 @@ pub(super) struct EncodeJob {
 #[derive(Debug)]
 pub(super) struct EncodedFrame {
     class: Class,
-    /// `None` for a peer that takes no fragments.
-    header: Option<FragmentHeader>,
+    header: FragmentHeader,
     bytes: Bytes,
     _permit: Option<FramePermit>,
 }
@@ -81,12 +79,9 @@ impl EncodeJob {
         let (class, mut frames) = (self.class, FrameBuffer::new(self.batch.size_bytes, self.has_checksums));
         self.batch.messages.iter().for_each(|(message, a)| frames.put(message, a.trace, peers, self.peer));
         let frame = frames.into_first_frame();
-        if !self.has_fragments {
-            return EncodedFrame { class, header: None, bytes: frame, _permit };
-        }
         let (header, bytes) =
             FragmentHeader::pack(class, self.batch.lane, frame.slice(HEAD_BYTES..), self.compresses);
-        EncodedFrame { class, header: Some(header), bytes, _permit }
+        EncodedFrame { class, header, bytes, _permit }
     }
 }
 
@@ -106,8 +101,6 @@ pub(super) struct Sender {
     pub(super) writer: Writer,
     queue: SendQueue<Attachment>,
     classes: PerClass<ClassState>,
-    /// The class whose frame nothing may interrupt, because the peer takes no fragments.
-    exclusive: Option<Class>,
     /// For the link's task, which returns each result to [`Sender::on_encoded`].
     pub(super) jobs: Vec<EncodeJob>,
     frames: FrameBuffer,
@@ -125,7 +118,7 @@ pub(super) struct Sender {
 
 impl Sender {
     pub(super) fn new(connection: PeerConnection, limits: QueueLimits) -> Sender {
-        let has_checksums = checksum::is_used(&connection.stream, connection.protocol);
+        let has_checksums = checksum::is_used(&connection.stream);
         let (writer, now) = (Writer::new(connection.stream), Instant::now());
         writer.limit_unsent(UnsentLimit::INITIAL.bytes());
         Sender {
@@ -134,7 +127,6 @@ impl Sender {
             writer,
             queue: SendQueue::new(limits),
             classes: PerClass::default(),
-            exclusive: None,
             jobs: Vec::new(),
             frames: FrameBuffer::new(0, has_checksums),
             unsent_limit: UnsentLimit::INITIAL,
@@ -244,10 +236,7 @@ impl Sender {
     }
 
     fn next_class(&self) -> Option<Class> {
-        self.queue.next_class(|class| {
-            self.exclusive.is_none_or(|only| only == class)
-                && !matches!(self.classes[class.index()], ClassState::Encoding)
-        })
+        self.queue.next_class(|class| !matches!(self.classes[class.index()], ClassState::Encoding))
     }
 
     /// Moves about one fragment from the queue into the write buffer.
@@ -264,10 +253,7 @@ impl Sender {
             };
             let part = frame.bytes.split_to(fragment_bytes.min(frame.bytes.len()));
             let (buffer, left_bytes) = (self.frames.finish(), frame.bytes.len());
-            match frame.header {
-                Some(header) => header.put(buffer, part.len()),
-                None => self.exclusive = (left_bytes > 0).then_some(class),
-            }
+            frame.header.put(buffer, part.len());
             buffer.extend_from_slice(&part);
             if left_bytes == 0 {
                 self.classes[class.index()] = ClassState::Idle;
@@ -279,8 +265,7 @@ impl Sender {
     fn begin_batch(&mut self, now: Instant, class: Class, peers: &Peers) {
         let batch =
             self.queue.begin(self.time(now), class).expect("an idle class has a turn only if it has a batch");
-        let has_fragments = self.protocol.has(Capability::FlowControl);
-        let compresses = has_fragments && class == Class::Snapshot && now - self.full_at < COMPRESSES_FOR;
+        let compresses = class == Class::Snapshot && now - self.full_at < COMPRESSES_FOR;
         if class <= Class::Small || batch.size_bytes <= self.unsent_limit.bytes() / 2 && !compresses {
             let before = self.frames.len();
             batch
@@ -290,7 +275,7 @@ impl Sender {
             return self.queue.advance(self.time(now), class, self.frames.len() - before, 0);
         }
         let has_checksums = self.frames.has_checksums;
-        let job = EncodeJob { class, batch, peer: self.peer, has_fragments, has_checksums, compresses };
+        let job = EncodeJob { class, batch, peer: self.peer, has_checksums, compresses };
         // A thread switch for each ordinary chunk would leave a fast link idle. Compression would stall the core.
         if compresses || job.is_large() {
             self.classes[class.index()] = ClassState::Encoding;
