@@ -121,7 +121,7 @@ impl Record for Role {
 }
 
 fn check_ranges(entry: &UserEntry) -> Result<(), String> {
-    if entry.ranges().any(|range| range.span().is_empty()) {
+    if entry.has_empty_range() {
         return Err("one of its ranges does not end after its first key".to_owned());
     }
     Ok(())

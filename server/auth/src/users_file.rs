@@ -50,19 +50,18 @@ pub struct UserEntry {
     pub read: Vec<String>,
     /// Those that the user may read and write.
     pub write: Vec<String>,
-    /// Whether the user may view nodes, load and settings. Earlier releases refuse a file with any other key for it.
-    #[serde(rename = "watch")]
+    /// Whether the user may view nodes, load and settings. It is written as `watch`, because nodes of 0.8 may share the file.
+    #[serde(rename = "watch", alias = "monitor")]
     pub monitor: bool,
     /// Whether the user may stop nodes and administer the ring. Implies `monitor` and `checks`.
     pub administer: bool,
-    /// Whether the user may register checks that the nodes run. Releases before 0.4 refuse a file that has this key.
+    /// Whether the user may register checks that the nodes run.
     #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub checks: bool,
-    /// The collection that the user's etcd requests are served from. It grants nothing. Releases before 0.4 refuse a file that has
-    /// this key.
+    /// The collection that the user's etcd requests are served from. It grants nothing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub etcd_key_space: Option<String>,
-    /// Permissions inside single collections, by their exact names. Releases before 0.4 refuse a file that has this key.
+    /// Permissions inside single collections, by their exact names.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub collections: BTreeMap<String, KeyPrefixes>,
 }
@@ -87,8 +86,13 @@ impl UserEntry {
     }
 
     /// Its permissions for single keys and ranges, in all collections.
-    pub fn ranges(&self) -> impl Iterator<Item = &RangePermission> {
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = &RangePermission> {
         self.collections.values().flat_map(|keys| &keys.ranges)
+    }
+
+    /// Whether one of its ranges does not end after its first key.
+    pub(crate) fn has_empty_range(&self) -> bool {
+        self.ranges().any(|range| range.span().is_empty())
     }
 
     pub(crate) fn prefixes_in(&self, collection: &Key) -> Option<&KeyPrefixes> {
@@ -181,13 +185,8 @@ impl UsersFile {
     fn check(&self) -> Result<(), String> {
         let mut known = BTreeMap::new();
         for (name, entry) in &self.users {
-            // Nodes of earlier releases may share the file, and would reject all of it.
-            if name.contains(':') {
-                return Err(format!(
-                    "the name \"{name}\" has a colon, which only users of the ring can have"
-                ));
-            } else if entry.ranges().next().is_some() {
-                return Err(format!("the user {name} has ranges, which only users of the ring can have"));
+            if entry.has_empty_range() {
+                return Err(format!("a range of user {name} does not end after its first key"));
             }
             if !is_user_name(name) {
                 return Err(format!("\"{name}\" is not a valid user name"));
@@ -248,10 +247,9 @@ mod tests {
         for (text, cause) in [
             ("[users.a]\nraed = [\"x\"]\n".to_owned(), "line 2: unknown field"),
             ("[users.a]\ntokens = [\"secret\"]\n".to_owned(), "not a token hash"),
-            ("[users.'a:b']\n".to_owned(), "only users of the ring"),
             (
-                "[users.a.collections.c]\nranges = [{key = 'k', write = true}]".to_owned(),
-                "only users of the ring",
+                "[users.a.collections.c]\nranges = [{key = 'k', until = 'a', write = true}]".to_owned(),
+                "does not end after",
             ),
             ("[users.a]\nread = [\"\"]\n".to_owned(), "neither a token nor"),
             (format!("[users.anonymous]\ntokens = [\"{hash}\"]\n"), "must not have"),
@@ -262,6 +260,20 @@ mod tests {
             let report = UsersFile::parse(text.as_bytes(), "f").expect_err(&text);
             assert!(report.cause.contains(cause), "{report}");
         }
+    }
+
+    #[test]
+    fn a_file_may_have_ranges_colons_and_either_name_of_monitor() {
+        let ranges = "ranges = [{key = 'k', write = true}, {key = 'm', until = 'p', write = false}]";
+        let text = format!(
+            "[users.'a:b']\ncertificates = ['a']\nmonitor = true\n[users.'a:b'.collections.c]\n{ranges}"
+        );
+        let file = UsersFile::parse(text.as_bytes(), "f").unwrap();
+        let user = &file.users["a:b"];
+        assert!(user.monitor && user.collections["c"].ranges.len() == 2, "{user:?}");
+        let written = file.text().unwrap();
+        assert!(written.contains("watch = true"), "{written}");
+        assert_eq!(UsersFile::parse(written.as_bytes(), "f").unwrap(), file);
     }
 
     #[test]

@@ -49,11 +49,7 @@ pub(super) fn run(what: UserCommand, path: &Path, is_from_variable: bool) -> Res
 
 fn only_in_ring() -> Diagnostic {
     let fix = "manage the ring's users instead: omit --users, and unset KVNODE_USERS";
-    usage(
-        "nothing was changed",
-        "a users file has neither roles nor expiring tokens, and its permissions are prefixes",
-        fix,
-    )
+    usage("nothing was changed", "a users file has neither roles nor expiring tokens", fix)
 }
 
 fn change(edit: &UserEdit, path: &Path) -> Result<Output, Diagnostic> {
@@ -72,7 +68,7 @@ fn change(edit: &UserEdit, path: &Path) -> Result<Output, Diagnostic> {
     let mut user = file.users.remove(name).map(RingUser::from);
     let output = edit.apply(&mut user)?;
     if let Some(user) = user {
-        if !user.roles.is_empty() || !user.expiries.is_empty() || user.entry.ranges().next().is_some() {
+        if !user.roles.is_empty() || !user.expiries.is_empty() {
             return Err(only_in_ring());
         } else if name != ANONYMOUS && user.credentials().next().is_none() {
             let cause = "a user of a users file needs a token or a certificate";

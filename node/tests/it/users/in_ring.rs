@@ -71,7 +71,6 @@ fn only_who_has_every_permission_manages_users_and_a_wrong_user_is_refused() {
         ("user add a", "already exists"),
         ("user add b --certificate shared", "already belongs to the user \"a\""),
         ("user add b --collection c --read z --until a", "does not end after its first key"),
-        ("user --users u.toml add b --collection c --read k --exact", "its permissions are prefixes"),
         ("user add nodes", "is not empty or \"nodes\""),
         ("user add ''", "is not empty"),
         ("user grant b --monitor", "there is no user b"),
