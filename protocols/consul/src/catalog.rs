@@ -150,7 +150,7 @@ fn has_node_meta(machine: &Machine, params: &Params) -> bool {
 }
 
 fn servers(selection: &Selection, view: &View) -> Vec<Arc<Instance>> {
-    if selection.has_servers { view.registry.runners_as(SERVERS) } else { Vec::new() }
+    if selection.has_servers() { view.registry.runners_as(SERVERS) } else { Vec::new() }
 }
 
 /// The instances that the path and the filters select.

@@ -81,8 +81,6 @@ pub(crate) enum SessionRoute {
 pub(crate) struct Selection {
     pub(crate) scope: Scope,
     pub(crate) form: Form,
-    /// Whether it has the nodes of the ring as the service [`SERVERS`].
-    pub(crate) has_servers: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -183,7 +181,7 @@ impl Endpoint {
         if segments.last() == Some(&"") {
             return unnamed();
         }
-        Ok(Endpoint::Catalog(Selection { scope, form, has_servers: false }))
+        Ok(Endpoint::Catalog(Selection { scope, form }))
     }
 
     /// Its methods, as the value of `Allow`.
@@ -257,11 +255,10 @@ fn parse_agent_route(route: &str) -> Option<Endpoint> {
 }
 
 impl Selection {
-    /// Only the callers of an agent see the servers, because those of release 0.4 expect no such service.
-    pub(crate) fn for_caller(self, has_agent: bool) -> Selection {
-        let is_asked = self.form == Form::ServiceTags
-            || self.service().is_some_and(|name| name.eq_ignore_ascii_case(SERVERS));
-        Selection { has_servers: has_agent && is_asked, ..self }
+    /// Whether it has the nodes of the ring as the service [`SERVERS`].
+    pub(crate) fn has_servers(&self) -> bool {
+        self.form == Form::ServiceTags
+            || self.service().is_some_and(|name| name.eq_ignore_ascii_case(SERVERS))
     }
 
     /// As in Consul, the name of a node may be given in any case.
@@ -286,7 +283,7 @@ impl Selection {
             (_, Form::ServiceTags | Form::Nodes) => view.listed_at(),
             _ => view.changed_at(self.service()),
         };
-        if self.has_servers {
+        if self.has_servers() {
             at.registry = at.registry.max(view.registry.runners_changed_at);
         }
         at
@@ -303,11 +300,7 @@ mod tests {
 
     #[test]
     fn names_in_paths_are_percent_decoded() {
-        let selection = Selection {
-            scope: Scope::Node("fd00::7".parse().unwrap()),
-            form: Form::Checks,
-            has_servers: false,
-        };
+        let selection = Selection { scope: Scope::Node("fd00::7".parse().unwrap()), form: Form::Checks };
         assert_eq!(Endpoint::parse("/v1/health/node/fd00%3A%3A7"), Ok(Endpoint::Catalog(selection)));
     }
 

@@ -15,7 +15,6 @@ use crate::registrar::change::RegistryChange;
 use crate::registrar::plan::{Plan, collection};
 use crate::registrar::{commit, host};
 use crate::response::{self, Error};
-use crate::upgrade::Upgrade;
 use auth::{Caller, Permission, Scope};
 use errors::Diagnostic;
 use formats::discovery::host::{
@@ -41,7 +40,6 @@ const WITHHELD: &str =
 
 pub(crate) async fn answer(
     api: &Api,
-    upgrade: &Upgrade,
     caller: &Caller,
     agent: &Agent,
     params: &Params,
@@ -50,7 +48,6 @@ pub(crate) async fn answer(
     host::authorize(caller)?;
     let heartbeat = decode(&body::read_json(body, BODY_BYTES_MAX).await?)?;
     let sender = Sender { agent, caller, heartbeat, ring: api.info().ring() };
-    upgrade.require(api).await?;
     let unchanged = HeartbeatReply { version: sender.heartbeat.version, ..HeartbeatReply::default() };
     if sender.heartbeat.is_leaving {
         let leave = |process| RegistryChange::RemoveOwnHost(sender.node().address, process);
@@ -205,15 +202,13 @@ impl Sender<'_> {
             (&id.local, revision(registry, id), self.is_local(&probe.record)).hash(&mut hasher);
         }
         self.is_out_of_service(registry).hash(&mut hasher);
-        if self.heartbeat.wants_records {
-            self.history(registry).hash(&mut hasher);
-            for (id, service) in registry.services.of_node(&self.agent.name) {
-                (&id.local, service.mod_revision).hash(&mut hasher);
-            }
-            // The output of a TTL check may change with each update, so it does not count.
-            for check in self.registered_checks(registry) {
-                (&check.id, check.stored.create_revision, check.status().name()).hash(&mut hasher);
-            }
+        self.history(registry).hash(&mut hasher);
+        for (id, service) in registry.services.of_node(&self.agent.name) {
+            (&id.local, service.mod_revision).hash(&mut hasher);
+        }
+        // The output of a TTL check may change with each update, so it does not count.
+        for check in self.registered_checks(registry) {
+            (&check.id, check.stored.create_revision, check.status().name()).hash(&mut hasher);
         }
         hasher.finish().max(1)
     }
@@ -232,7 +227,7 @@ impl Sender<'_> {
         let sizes = services().map(|(_, service)| service.size_bytes);
         let bytes: usize =
             sizes.chain(self.registered_checks(registry).map(|check| check.stored.size_bytes)).sum();
-        if !self.heartbeat.wants_records || bytes > RECORDS_BYTES_MAX {
+        if bytes > RECORDS_BYTES_MAX {
             return None;
         }
         let current = |check: Check| {

@@ -46,7 +46,7 @@ pub(crate) async fn get(
         let entries: Vec<_> = entries.iter().map(|(key, entry)| EntryJson::new(key, entry, true)).collect();
         if entries.is_empty() { response::not_found() } else { response::json(&entries, params)? }
     };
-    let index = if let Some(index) = same_index { index } else { reader.index_of(&span).await? };
+    let index = if let Some(index) = same_index { index } else { reader.index_of(&span).await };
     response::add_query_headers(&mut response, index, reader.age(), params.consistency);
     Ok(response)
 }

@@ -33,13 +33,11 @@ mod registration;
 mod response;
 mod session;
 mod txn;
-mod upgrade;
 
 use auth::Caller;
 use endpoint::{Endpoint, Selection};
 use errors::Diagnostic;
 use floor::Floor;
-use formats::discovery::host::AGENT_SECRET_HEADER;
 use formats::discovery::records::REGISTRY;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
@@ -62,13 +60,11 @@ use std::io;
 use std::sync::Arc;
 use store::Key;
 use tonic::body::Body;
-use upgrade::Upgrade;
 
 struct ConsulProtocol(Arc<Shared>);
 
 /// What a node keeps between requests.
 struct Shared {
-    upgrade: Upgrade,
     indexes: RangeIndexes,
     catalog_floor: Floor<2>,
 }
@@ -79,11 +75,8 @@ pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
     if !setup.api.info().settings.is_rehearsal {
         task::spawn(crate::registrar::runner::run(setup.api.clone()));
     }
-    let shared = Shared {
-        upgrade: Upgrade::default(),
-        indexes: RangeIndexes::new(&setup.api),
-        catalog_floor: Floor::new(&setup.api, "catalog"),
-    };
+    let shared =
+        Shared { indexes: RangeIndexes::new(&setup.api), catalog_floor: Floor::new(&setup.api, "catalog") };
     Ok(Box::new(ConsulProtocol(Arc::new(shared))))
 }
 
@@ -109,7 +102,7 @@ impl Protocol for ConsulProtocol {
 
 async fn answer(
     api: &Api,
-    shared @ Shared { upgrade, indexes, .. }: &Shared,
+    shared @ Shared { indexes, .. }: &Shared,
     head: &Parts,
     body: &mut ClientBody,
 ) -> Result<Response<Body>, Error> {
@@ -157,16 +150,11 @@ async fn answer(
         params.near = Some(own_agent()?.name);
     }
     match endpoint {
-        Endpoint::Catalog(selection) => {
-            let selection = selection.for_caller(head.headers.contains_key(AGENT_SECRET_HEADER));
-            answer_from_catalog(api, shared, &caller, selection, &params).await
-        }
+        Endpoint::Catalog(selection) => answer_from_catalog(api, shared, &caller, selection, &params).await,
         Endpoint::Datacenters => response::json(&[datacenter], &params),
         Endpoint::AgentSelf => response::json(&agent::describe(api, &own_agent()?.name).await?, &params),
         Endpoint::Members => agent::members(api, &caller, &params).await,
-        Endpoint::HostHeartbeat => {
-            heartbeat::answer(api, upgrade, &caller, &own_agent()?, &params, body).await
-        }
+        Endpoint::HostHeartbeat => heartbeat::answer(api, &caller, &own_agent()?, &params, body).await,
         Endpoint::Permissions => response::json(&caller.service_permissions(), &params),
         Endpoint::RaftConfiguration => {
             let servers = agent::servers(api).await?;
@@ -188,9 +176,7 @@ async fn answer(
             Method::DELETE => kv::delete(&keyspace, &key, &params).await,
             _ => kv::get(&keyspace, &key, &params).await,
         },
-        Endpoint::Session(route) => {
-            session::answer(&keyspace, &route, upgrade, &own_agent()?, &params, body).await
-        }
+        Endpoint::Session(route) => session::answer(&keyspace, &route, &own_agent()?, &params, body).await,
         Endpoint::Txn => txn::run(&keyspace, &params, body).await,
     }
 }
@@ -204,8 +190,7 @@ async fn answer_from_catalog(
 ) -> Result<Response<Body>, Error> {
     selection.authorize(caller)?;
     let filter = ListFilter::compile(catalog::schema_of(selection.form), params).await?;
-    let (view, index) =
-        read::read(api, &shared.upgrade, &shared.catalog_floor, caller, &selection, params).await?;
+    let (view, index) = read::read(api, &shared.catalog_floor, caller, &selection, params).await?;
     let selection = &selection.with_registered_spelling(&view);
     selection.service().map_or(Ok(()), |name| authorize_spelling(caller, &view, name))?;
     read::await_turn(api, catalog::size_bytes(selection, &view)).await?;

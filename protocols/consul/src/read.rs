@@ -7,7 +7,6 @@ use crate::endpoint::Selection;
 use crate::floor::Floor;
 use crate::params::{Consistency, Params, RECHECK_INTERVAL};
 use crate::response::Error;
-use crate::upgrade::Upgrade;
 use auth::Caller;
 use core::pin::pin;
 use core::time::Duration;
@@ -25,7 +24,6 @@ const UNCERTAIN_PAUSE: Duration = Duration::from_millis(100);
 /// The services for a request and the value of `X-Consul-Index`, after waiting for a change if the request asks for that.
 pub(crate) async fn read(
     api: &Api,
-    upgrade: &Upgrade,
     floor: &Floor<2>,
     caller: &Caller,
     selection: &Selection,
@@ -48,8 +46,8 @@ pub(crate) async fn read(
     {
         view = current;
     }
-    let (changed_at, is_upgraded) = (selection.changed_at(&view), upgrade.is_finished(api).await?);
-    let before = indexing(is_upgraded, floor, selection, &view, Duration::ZERO).await;
+    let changed_at = selection.changed_at(&view);
+    let before = indexing(floor, selection, &view, Duration::ZERO).await;
     if !before.blocks(params.index) {
         if before.is_uncertain(params.index) {
             sleep(UNCERTAIN_PAUSE.min(params.wait)).await;
@@ -64,21 +62,15 @@ pub(crate) async fn read(
         // A client would take a missing instance for one that has gone.
         return Err(Error::catalog_too_large());
     }
-    let after = indexing(is_upgraded, floor, selection, &view, consistency.index_patience(view.age)).await;
+    let after = indexing(floor, selection, &view, consistency.index_patience(view.age)).await;
     Ok((view, after.answer(params.index)))
 }
 
 /// The indexes of a result. If the floor has to be raised for them, this waits up to `patience`.
-async fn indexing(
-    is_upgraded: bool,
-    floor: &Floor<2>,
-    selection: &Selection,
-    view: &View,
-    patience: Duration,
-) -> Indexing {
+async fn indexing(floor: &Floor<2>, selection: &Selection, view: &View, patience: Duration) -> Indexing {
     let [known_after, now] = [view.known_after(), view.revisions()].map(|at| [at.entries, at.registry]);
-    let [entries, registry] = if is_upgraded { floor.agree(known_after, now, patience).await } else { now };
-    Indexing::new(is_upgraded, view.revisions(), selection.changed_at(view), Revisions { entries, registry })
+    let [entries, registry] = floor.agree(known_after, now, patience).await;
+    Indexing::new(view.revisions(), selection.changed_at(view), Revisions { entries, registry })
 }
 
 async fn wait_for_change(

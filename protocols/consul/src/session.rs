@@ -9,7 +9,6 @@ use crate::identity::Agent;
 use crate::keyspace::Keyspace;
 use crate::params::{Params, parse_duration};
 use crate::response::{self, Error};
-use crate::upgrade::Upgrade;
 use auth::Scope;
 use consul_keys::layout::{self, Behavior, Session, SessionRecord};
 use core::ops::RangeInclusive;
@@ -67,7 +66,6 @@ fn render(session: &Session) -> SessionJson<'_> {
 pub(crate) async fn answer(
     keyspace: &Keyspace<'_>,
     route: &SessionRoute,
-    upgrade: &Upgrade,
     agent: &Agent,
     params: &Params,
     body: &mut ClientBody,
@@ -76,7 +74,7 @@ pub(crate) async fn answer(
         SessionRoute::Create => {
             keyspace.authorize_write(Scope::Any)?;
             let (record, ttl) = decode(&body::read_json(body, BODY_BYTES_MAX).await?, &agent.name)?;
-            let id = ties::create(keyspace, upgrade, agent, record, ttl).await?;
+            let id = ties::create(keyspace, agent, record, ttl).await?;
             response::json(&json!({ "ID": id }), params)
         }
         SessionRoute::Renew(id) => {
@@ -112,7 +110,7 @@ async fn list(
     }
     sessions.retain(|session| node.is_none_or(|node| session.record.node.eq_ignore_ascii_case(node)));
     let mut response = response::json(&sessions.iter().map(render).collect::<Vec<_>>(), params)?;
-    let index = if let Some(index) = same_index { index } else { reader.index_of(&span).await? };
+    let index = if let Some(index) = same_index { index } else { reader.index_of(&span).await };
     response::add_query_headers(&mut response, index, reader.age(), params.consistency);
     Ok(response)
 }

@@ -65,7 +65,7 @@ function row(m, status) {
   return {
     key: m.node,
     cells: [{ text: name, mark: notes, title: m.node, make }, state, ...usage,
-      { text: m.isMissing ? "" : count(m.keys), cls: "num minor" }, { text: m.is_old ? "old" : m.version ?? "", cls: "soft minor" }],
+      { text: m.isMissing ? "" : count(m.keys), cls: "num minor" }, { text: m.version ?? "", cls: "soft minor" }],
   };
 }
 

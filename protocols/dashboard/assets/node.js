@@ -96,9 +96,9 @@ export function node() {
     ["Last sync", ({ status: { durability: { disk } } }) => (disk ? micros(disk.last_sync_microseconds) : "–")],
   ]);
   const work = facts([
-    ["Voting replicas", (x) => x.inside.pieces.active], ["Replicas awaiting a snapshot", (x) => x.inside.pieces.incomplete],
-    ["Former replicas still retained", (x) => x.inside.pieces.stopped],
-    ["Partitions led", (x) => x.inside.reigns], ["Operations in flight", (x) => x.inside.operations_open],
+    ["Voting replicas", (x) => x.inside.replicas.voting], ["Replicas awaiting a snapshot", (x) => x.inside.replicas.receiving],
+    ["Former replicas still retained", (x) => x.inside.replicas.former],
+    ["Partitions led", (x) => x.inside.partitions_led], ["Operations in flight", (x) => x.inside.operations_open],
     ["Operations queued as leader", (x) => x.inside.operations_waiting],
     ["Log entries", (x) => x.inside.records_in_flight], ["Messages queued for peers", (x) => x.inside.messages_waiting],
     ["Outgoing snapshots", (x) => x.inside.handovers_running], ["Incoming snapshots", (x) => x.inside.replacements_running],

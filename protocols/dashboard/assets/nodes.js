@@ -27,7 +27,7 @@ export function nodeTable(choose, pin) {
     const notes = [m.zone && `zone ${m.zone}`, m.is_self && "this node"].filter(Boolean).join(", "), name = brief(m.overlay_address);
     return {
       text: name, mark: notes, make: () => h("span", {}, name, " ", h("span", { class: "soft small notes" }, notes)),
-      title: `${m.overlay_address}, ${m.kind}, version ${m.is_old ? "old" : m.version || "unknown"}`,
+      title: `${m.overlay_address}, ${m.kind}, version ${m.version || "unknown"}`,
       dot: m.colour,
     };
   };

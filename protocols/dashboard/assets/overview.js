@@ -15,7 +15,7 @@ const TILES = [
   ["Latency p99", (x) => [micros(x.rates.p99), ""]],
   ["Aborts, conflicts", (x) => [rate(x.rates.refused), " /s"]],
   ["Failures", (x) => [rate(x.rates.failed), " /s"]],
-  ["Under-replicated", (x) => [count(x.inside.intervals_under_replicated), ` of ${count(x.inside.intervals)}`]],
+  ["Under-replicated", (x) => [count(x.inside.partitions_under_replicated), ` of ${count(x.inside.partitions)}`]],
   ["Data, all copies", (x) => stored(x.members)],
 ];
 

@@ -82,7 +82,6 @@ export function transactions(params) {
   const hot = table("Hot keys", [["Key"], ["Collection"], ["Operations /s", "num"], ["Conflicts /min", "num"], ["Gateways"]]);
   const empty = h("p", { class: "empty" }, "No transaction has ended yet.");
   const cold = h("p", { class: "empty" }, "No keys are in use.");
-  const partial = h("p", { class: "said note", hidden: true });
   let shown = [], watchers = { plain: 0, collections: 0 };
 
   function update() {
@@ -106,8 +105,6 @@ export function transactions(params) {
     const answer = await ask("transactions");
     if (!view.show(answer)) return;
     ({ transactions: shown, watchers } = answer);
-    partial.hidden = !answer.nodes_without_collections;
-    text(partial, `Collections and watchers are missing for ${plural(answer.nodes_without_collections, "node")} of an earlier release.`);
     update();
     cold.hidden = answer.hot_keys.length > 0;
     patchRows(hot.body, answer.hot_keys.map((k) => ({
@@ -123,7 +120,7 @@ export function transactions(params) {
   refresh();
   const timer = setInterval(refresh, 1000);
   const legend = h("div", { class: "legend" }, PHASES.map((p, i) => h("span", {}, h("i", { class: PHASE_COLOURS[i] }), p.replace("_", " "))));
-  const view = panel(partial, h("div", { class: "tiles" }, tiles.map((t) => t.element)),
+  const view = panel(h("div", { class: "tiles" }, tiles.map((t) => t.element)),
     h("section", { class: "card" }, h("h2", {}, "Recent transactions"), legend, scroll(list, "Transactions", " tall"), empty),
     h("section", { class: "card" }, h("h2", {}, "Hot keys"), h("p", { class: "soft small" },
       "The keys with the most operations or conflicts in about the last minute (estimated)."), scroll(hot, "Hot keys", " tall"), cold));

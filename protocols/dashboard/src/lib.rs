@@ -364,9 +364,9 @@ fn internals_json(i: &NodeStats, under_replicated: u32, messages_waiting: usize)
     let rounds: serde_json::Map<String, Json> =
         i.rounds.iter().map(|(kind, n)| (kind.name().to_owned(), json!(n))).collect();
     json!({
-        "pieces": { "active": members, "incomplete": receiving, "frozen": 0, "stopped": former },
-        "intervals": i.partitions, "intervals_under_replicated": under_replicated,
-        "reigns": i.partitions_led, "rounds": rounds, "operations_open": i.operations_open,
+        "replicas": { "voting": members, "receiving": receiving, "former": former },
+        "partitions": i.partitions, "partitions_under_replicated": under_replicated,
+        "partitions_led": i.partitions_led, "rounds": rounds, "operations_open": i.operations_open,
         "operations_waiting": i.operations_waiting, "records_in_flight": i.log_entries,
         "messages_waiting": messages_waiting, "handovers_running": i.snapshots_outgoing,
         "replacements_running": i.snapshots_incoming, "view_disagreements": i.partitions_misplaced,

@@ -64,7 +64,7 @@ impl Etcd {
         }
     }
 
-    /// The key space's size, quota and leader. There is none without a leader, or while the ring has a node of an older release.
+    /// The key space's size, quota and leader. There is none without a leader.
     pub(super) async fn summary(&self) -> Option<CollectionSummary> {
         // Health checks need no login, so this is read on the node's own behalf.
         let collections = Collections::new(self.node.clone());

@@ -241,7 +241,7 @@ impl Collections {
             .await
     }
 
-    /// The same for a lease that only gives keys a TTL. From feature level 6 on, it ends with its last key.
+    /// The same for a lease that only gives keys a TTL. It ends with its last key.
     pub async fn grant_for_keys(
         &self,
         collection: &Key,

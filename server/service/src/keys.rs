@@ -7,8 +7,7 @@
 use crate::Api;
 use crate::collections::CollectionError;
 use crate::error::{closed, collection_error};
-use crate::plain_keys::{Ttl, milliseconds};
-use errors::{Diagnostic, Outcome};
+use errors::Outcome;
 use messages::{Reply, Request};
 use proto::error::ApiError;
 use store::collection::condition::{expected_revision, refusal};
@@ -50,9 +49,14 @@ impl Keys<'_> {
         expiry: Expiry,
     ) -> Result<Reply, ApiError> {
         let Some(name) = self.collection else {
-            let change = match self.ttl_ms_after_write(key, condition, expiry).await? {
-                Some(ttl_ms) => Change::PutFor { value, condition, ttl_ms },
-                None => Change::Put { value, condition },
+            let change = match (expiry, condition) {
+                (Expiry::AfterSeconds(seconds), _) => {
+                    Change::PutFor { value, condition, ttl_ms: u64::from(seconds) * 1000 }
+                }
+                (Expiry::Keep, Condition::Version(_)) => Change::Put { value, condition }.keeping_ttl(),
+                (Expiry::Never, _) | (Expiry::Keep, Condition::Always | Condition::Absent) => {
+                    Change::Put { value, condition }
+                }
             };
             return self.change(key, change).await;
         };
@@ -148,30 +152,5 @@ impl Keys<'_> {
         };
         let (version, value) = found.items.pop().map_or((0, None), |item| (item.mod_revision, item.value));
         Ok(Reply::Refused { refusal: refusal(condition, version), version, value })
-    }
-
-    /// The TTL that the write of a plain key is to set. One that is kept is read first; the write's condition ensures that it is still the key's.
-    async fn ttl_ms_after_write(
-        self,
-        key: &Key,
-        condition: Condition,
-        expiry: Expiry,
-    ) -> Result<Option<u64>, ApiError> {
-        let version = match (expiry, condition) {
-            (Expiry::AfterSeconds(seconds), _) => return Ok(Some(u64::from(seconds) * 1000)),
-            (Expiry::Never, _) | (Expiry::Keep, Condition::Always | Condition::Absent) => return Ok(None),
-            (Expiry::Keep, Condition::Version(version)) => version,
-        };
-        let found = self.api.read_key(&String::from_utf8_lossy(key.as_bytes()), None).await?;
-        match found.value.filter(|entry| entry.version == version).map(|entry| entry.ttl) {
-            None | Some(Ttl::Never) => Ok(None),
-            Some(Ttl::Remaining(ttl)) => Ok(Some(milliseconds(ttl).max(1))),
-            Some(Ttl::Unknown) => Err(ApiError::from(Diagnostic::new(
-                errors::UPGRADE_UNFINISHED,
-                "the key's TTL cannot be kept; nothing was applied",
-                "a member runs a release that does not report TTLs",
-                "choose a TTL or none, or upgrade all nodes first",
-            ))),
-        }
     }
 }

@@ -3,7 +3,6 @@
 //! Invariants:
 //! 1. The numbers of retained local and remote transactions are bounded, whatever clients do.
 //! 2. A reader gets no name of a key or collection, and no transaction with one, for which its `may_see` is false.
-//! 3. The fields that release 0.7 reads name nothing of a collection, because it takes every name in them for a plain key.
 
 mod names;
 mod transaction;
@@ -160,7 +159,6 @@ impl RecentActivity {
         json!({
             "transactions": transactions, "hot_keys": hottest(&reports, may_see),
             "watchers": { "plain": sum(|w| w.plain), "collections": sum(|w| w.collections) },
-            "nodes_without_collections": reports.len() - watchers.len(),
         })
     }
 }
@@ -314,18 +312,6 @@ mod tests {
             );
             assert_eq!(t["reason"], "its keys were changed or locked by others");
         }
-    }
-
-    #[test]
-    fn the_fields_that_release_0_7_reads_name_nothing_of_a_collection() {
-        let ActivityReport { mut transactions, hot_keys, .. } =
-            whole_report(&with_conflicts(&[("secret", "secret")]));
-        assert!(transactions[0].collection.take().is_some());
-        let old = ActivityReport { transactions, hot_keys, ..ActivityReport::default() };
-        assert!(!format!("{old:?}").contains("secret"), "{old:?}");
-        let recent = RecentActivity::default();
-        recent.add(&node("b"), old);
-        assert_eq!(recent.json(&node("a"), Watchers::default(), &|_| true)["nodes_without_collections"], 1);
     }
 
     #[test]

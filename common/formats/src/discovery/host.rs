@@ -42,7 +42,7 @@ pub struct Heartbeat {
     /// Whether this last heartbeat removes the host with its instances.
     #[serde(default)]
     pub is_leaving: bool,
-    /// Whether the agent keeps a copy of its host's records. One of release 0.5 does not.
+    /// Always set. A node of 0.8 sends the host's records only then.
     #[serde(default)]
     pub wants_records: bool,
     /// Whether the node writes to the registry before it reads the records. A salvage shows in [`RegistryHistory`] only after a write.
@@ -73,7 +73,7 @@ pub struct HeartbeatReply {
     /// Whether a check of the host itself is critical, such as maintenance mode. It is valid only with `checks`.
     #[serde(default)]
     pub is_out_of_service: bool,
-    /// They come with `checks`, unless they are too large or the node runs release 0.5.
+    /// They come with `checks`, unless they are too large .
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub records: Option<HostRecords>,
 }

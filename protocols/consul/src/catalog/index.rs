@@ -1,7 +1,6 @@
 //! `X-Consul-Index` of the catalog: one number for the revisions of its two collections.
 //!
-//! It is a weighted sum. While both revisions are small, an index names one pair of them. Before the ring is upgraded, nodes can reach
-//! it through different changes, and only what all those pairs include counts as seen.
+//! It is a weighted sum. While both revisions are small, an index names one pair of them.
 //!
 //! Large revisions, as after a restore or a salvage, do not fit into one number. A result then has only one valid index at a time:
 //! that of its last change, or of the floor. Neither of those revisions ever falls, so an equal sum shows that both are the same.
@@ -16,8 +15,6 @@ use service::discovery::Revisions;
 const REGISTRY_WEIGHT: u64 = 1 << 24;
 /// The registry's later revisions count once, so that the indexes of a restored ring are still exact in a double.
 const WEIGHTED_REVISIONS_MAX: u64 = 1 << 27;
-/// The index that release 0.5 gives every result after a restore. It says nothing about what a client has seen.
-const SATURATED: u64 = u64::MAX;
 
 /// The indexes of one result.
 #[derive(Clone, Copy, Debug)]
@@ -29,14 +26,8 @@ pub(crate) struct Indexing {
 }
 
 impl Indexing {
-    /// Until the ring `is_upgraded`, clients also take their indexes to nodes of release 0.4, which add the revisions.
-    pub(crate) fn new(
-        is_upgraded: bool,
-        now: Revisions,
-        changed_at: Revisions,
-        floor: Revisions,
-    ) -> Indexing {
-        Indexing { weight: if is_upgraded { REGISTRY_WEIGHT } else { 1 }, now, changed_at, floor }
+    pub(crate) fn new(now: Revisions, changed_at: Revisions, floor: Revisions) -> Indexing {
+        Indexing { weight: REGISTRY_WEIGHT, now, changed_at, floor }
     }
 
     /// Revisions start at 1, so with an unused registry this is the revision of `services`.
@@ -47,7 +38,7 @@ impl Indexing {
     }
 
     fn has_large_revisions(self) -> bool {
-        self.weight > 1 && (self.now.entries > self.weight || self.now.registry > WEIGHTED_REVISIONS_MAX)
+        self.now.entries > self.weight || self.now.registry > WEIGHTED_REVISIONS_MAX
     }
 
     /// Revisions since which the result has not changed. They are the same at all nodes with this floor.
@@ -75,7 +66,8 @@ impl Indexing {
         })
     }
 
-    /// Whether no release can have issued this index yet. It may be from an earlier ring.
+    /// Whether no release can have issued this index yet. It may be from an earlier ring. Before its level was raised to 3,
+    /// a ring gave the plain sum, and clients may still have that.
     fn is_in_future(self, index: u64) -> bool {
         index > self.of(self.now)
             || index < self.weight && index > Indexing { weight: 1, ..self }.of(self.now)
@@ -83,12 +75,12 @@ impl Indexing {
 
     /// Whether a query with this index waits for the next change.
     pub(crate) fn blocks(self, index: u64) -> bool {
-        index != SATURATED && (self.includes_last_change(index) || self.is_in_future(index))
+        self.includes_last_change(index) || self.is_in_future(index)
     }
 
     /// Whether a query that does not block may have seen the last change nevertheless.
     pub(crate) fn is_uncertain(self, index: u64) -> bool {
-        (self.now.entries > self.weight || self.has_large_revisions()) && index >= self.of(self.changed_at)
+        self.has_large_revisions() && index >= self.of(self.changed_at)
     }
 
     /// The index for a client that has sent `index`. Unless that is still valid, it is the same at all nodes with this floor.
@@ -97,7 +89,7 @@ impl Indexing {
         let is_new = last_change > index || index > self.of(self.now);
         if self.includes_last_change(index) {
             index
-        } else if self.has_large_revisions() || is_new && self.weight > 1 {
+        } else if self.has_large_revisions() || is_new {
             last_change
         } else {
             self.of(self.now)
@@ -122,9 +114,9 @@ mod tests {
 
     #[test]
     fn a_query_blocks_exactly_if_every_state_with_its_index_includes_the_last_change() {
-        for indexing in [1, 5, REGISTRY_WEIGHT].into_iter().flat_map(all) {
+        for indexing in [5, REGISTRY_WEIGHT].into_iter().flat_map(all) {
             let Indexing { now, changed_at, .. } = indexing;
-            assert!(!indexing.blocks(0) && indexing.blocks(1 << 63) && !indexing.blocks(SATURATED));
+            assert!(!indexing.blocks(0) && indexing.blocks(1 << 63));
             for index in up_to(now).map(|state| indexing.of(state)) {
                 let is_certain = up_to(now).filter(|state| indexing.of(*state) == index).all(|state| {
                     state.entries >= changed_at.entries && state.registry >= changed_at.registry
@@ -149,7 +141,7 @@ mod tests {
     ];
 
     fn first_answer(at: Revisions) -> u64 {
-        Indexing::new(true, at, at, at).answer(0)
+        Indexing::new(at, at, at).answer(0)
     }
 
     #[test]
@@ -159,9 +151,9 @@ mod tests {
                 |at: Revisions| Revisions { entries: at.entries + entries, registry: at.registry + registry };
             let floor = raise(Revisions { entries: 1, registry: 1 });
             for Indexing { now, changed_at, .. } in all(REGISTRY_WEIGHT) {
-                let indexing = Indexing::new(true, raise(now), raise(changed_at), floor);
+                let indexing = Indexing::new(raise(now), raise(changed_at), floor);
                 let current = indexing.answer(0);
-                assert!(!indexing.blocks(SATURATED) && indexing.answer(SATURATED) == current);
+                assert_eq!(indexing.answer(u64::MAX), current);
                 for seen in up_to(changed_at) {
                     let (index, is_current) = (first_answer(raise(seen)), seen == changed_at);
                     assert_eq!(indexing.blocks(index), is_current, "{indexing:?} {seen:?}");

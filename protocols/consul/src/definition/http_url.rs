@@ -1,6 +1,6 @@
 //! Rewrites the URL of an HTTP check, as Go's client accepts it, into a strict URL and a header.
 //!
-//! This happens at registration. So nodes and agents of earlier releases can run the check, and a password is as private as a header.
+//! This happens at registration. So a password is as private as a header.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -9,8 +9,6 @@
 use super::key_changes::{Change, KeyChanges};
 use crate::floor::{Floor, as_node};
 use crate::params::Consistency;
-use crate::response::Error;
-use crate::upgrade::Upgrade;
 use core::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use ring::RingId;
@@ -25,7 +23,6 @@ const BATCHES_MAX: usize = 2;
 pub(crate) struct RangeIndexes {
     node: Api,
     collection: Key,
-    upgrade: Upgrade,
     floor: Floor<1>,
     /// The ring that the changes are from.
     ring: Mutex<Option<RingId>>,
@@ -47,7 +44,6 @@ impl RangeIndexes {
         RangeIndexes {
             node: as_node(api),
             collection: Key::new(name.as_bytes()),
-            upgrade: Upgrade::default(),
             floor: Floor::new(api, &format!("keys/{name}")),
             ring: Mutex::default(),
             changes: Mutex::default(),
@@ -55,11 +51,7 @@ impl RangeIndexes {
         }
     }
 
-    pub(super) async fn index_of(&self, span: &KeyRange, read: ReadAt) -> Result<u64, Error> {
-        // Nodes of release 0.4 answer with the latest revision.
-        if !self.upgrade.is_finished(&self.node).await? {
-            return Ok(read.revision);
-        }
+    pub(super) async fn index_of(&self, span: &KeyRange, read: ReadAt) -> u64 {
         let (known_after, changed_at) = {
             let changes = self.changes_up_to(read).await;
             (changes.known_after, changes.of(span).min(read.revision))
@@ -69,7 +61,7 @@ impl RangeIndexes {
         }
         let patience = read.consistency.index_patience(read.age);
         let [floor] = self.floor.agree([known_after], [read.revision], patience).await;
-        Ok(changed_at.max(floor))
+        changed_at.max(floor)
     }
 
     pub(super) async fn change_since(&self, span: &KeyRange, index: u64, read: ReadAt) -> Change {

@@ -73,7 +73,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The index of a range that it has read.
-    pub(crate) async fn index_of(&self, span: &KeyRange) -> Result<u64, Error> {
+    pub(crate) async fn index_of(&self, span: &KeyRange) -> u64 {
         Box::pin(self.keyspace.indexes.index_of(span, self.read_at())).await
     }
 

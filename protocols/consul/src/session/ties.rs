@@ -9,7 +9,6 @@
 use crate::identity::Agent;
 use crate::keyspace::Keyspace;
 use crate::response::Error;
-use crate::upgrade::Upgrade;
 use auth::Caller;
 use consul_keys::layout::{self, SessionRecord, Ties};
 use core::time::Duration;
@@ -34,7 +33,6 @@ fn named_checks(record: &SessionRecord) -> impl Iterator<Item = &String> {
 /// Creates a session that is tied to the checks which it names, and returns its ID.
 pub(super) async fn create(
     keyspace: &Keyspace<'_>,
-    upgrade: &Upgrade,
     agent: &Agent,
     mut record: SessionRecord,
     ttl: Option<Duration>,
@@ -53,7 +51,6 @@ pub(super) async fn create(
     if record.ties.is_none() {
         return keyspace.create_session(record, ttl).await;
     }
-    upgrade.require(keyspace.api).await?;
     let id = keyspace.create_session(record.clone(), ttl).await?;
     let error = match catalog.sync_registry().await.map(|registry| failed_check(&registry, &record)) {
         Ok(None) => return Ok(id),

@@ -197,19 +197,14 @@ impl<'a> Executor<'a> {
         read_result(key, reply)
     }
 
-    /// Writes the result of an edit. A ring below feature level 5 cannot keep the TTL.
+    /// Writes the result of an edit.
     async fn put_keeping_ttl(
         &self,
         key: &str,
         value: Value,
         condition: Condition,
     ) -> Result<WriteResult, ApiError> {
-        let put = Change::Put { value, condition };
-        let result = self.change(key, put.clone().keeping_ttl()).await?;
-        if matches!(result, WriteResult::Failed(Failure::UpgradeNotFinished)) {
-            return self.change(key, put).await;
-        }
-        Ok(result)
+        self.change(key, Change::Put { value, condition }.keeping_ttl()).await
     }
 
     /// Submits one write, without retries.

@@ -3,7 +3,7 @@
 use super::{backup_error_of, decode_block, mismatch};
 use crate::Api;
 use crate::collections::CollectionError;
-use crate::error::{closed, collection_error, failure, unexpected};
+use crate::error::{collection_error, failure, unexpected};
 use auth::Caller;
 use consul_keys::layout::Kind;
 use errors::{Diagnostic, key_text};
@@ -83,20 +83,6 @@ impl Api {
                 };
                 let exists = found.keys + found.leases + found.bytes > 0 || found.quota_bytes.is_some();
                 Ok(exists.then_some(*found))
-            }
-            // The query has passed the permission check, but an older member cannot answer it.
-            Err(CollectionError::Failure(Failure::UpgradeNotFinished)) => {
-                let listed =
-                    self.handle.on_behalf_of(Caller::default()).request(Request::ListCollections).await;
-                let Reply::Collections(listed) = listed.map_err(closed)? else {
-                    return Err(failed(CollectionError::UnexpectedReply));
-                };
-                match listed.collections.into_iter().find(|c| c.name == *collection) {
-                    None if !listed.is_complete => {
-                        Err(failed(CollectionError::Failure(Failure::UpgradeNotFinished)))
-                    }
-                    found => Ok(found),
-                }
             }
             Err(error) => Err(failed(error)),
         }

@@ -13,7 +13,6 @@ use formats::discovery::records::REGISTRY;
 use formats::discovery::registry::{REPORTS_BYTES_MAX, Registry};
 use formats::discovery::table::record_bytes;
 use formats::discovery::usage::Usage;
-use messages::Failure;
 use messages::collections::{Query, QueryData};
 use runtime::handle::HandleError;
 use std::sync::Arc;
@@ -94,8 +93,6 @@ impl Room {
                 summary.quota_bytes.unwrap_or(u64::MAX).saturating_sub(summary.data_bytes),
                 EMPTY_LEASE_BYTES.saturating_mul(summary.leases.saturating_sub(summary.keys)),
             ],
-            // A ring without summaries has no quotas either.
-            Err(CollectionError::Failure(Failure::UpgradeNotFinished)) => [u64::MAX, 0],
             Ok(_) => return Err(CollectionError::UnexpectedReply),
             Err(error) => return Err(error),
         };

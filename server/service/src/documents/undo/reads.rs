@@ -92,10 +92,7 @@ pub(super) async fn observe_changes(
 ) -> Result<(), CollectionError> {
     let now = node.revision(name).await?;
     if after < now && plan.pending().len() <= LOOKUPS_MAX {
-        match look_up(node, name, after, plan).await {
-            Err(CollectionError::Failure(Failure::UpgradeNotFinished)) => {}
-            result => return result,
-        }
+        return look_up(node, name, after, plan).await;
     }
     while after < now {
         let batch = node.changes(name, after, false).await?;
