@@ -123,7 +123,12 @@ class Cancellation(AsyncCase):
 
     async def test_a_put_with_a_ttl_leaves_no_unused_lease(self) -> None:
         names = map(str, itertools.count())
-        await self.cancel_everywhere(lambda: self.keys.put(f"expiring/{next(names)}", 1, ttl=600))
+
+        async def work() -> None:
+            await self.keys.put(f"expiring/{next(names)}", 1, ttl=600)
+            await self.keys.commit([kvnode.Operation.put(f"expiring/{next(names)}", 1, ttl=600)])
+
+        await self.cancel_everywhere(work)
 
     async def test_watches_and_mirrors_end(self) -> None:
         async def work() -> None:
@@ -230,13 +235,13 @@ class Tasks(AsyncCase):
 
         async def other(keys: Any, stage: str) -> None:
             async def body(tx: aio.Transaction) -> None:
-                if stage == "read" or tx._conflicts:
+                if stage == "read" or tx._turn.conflicts:
                     waiting.add(asyncio.current_task())
                 await tx.get(self.name + "/other")
                 tx.put(self.name + "/unread", 1)
                 if stage == "commit":
                     waiting.add(asyncio.current_task())
-                elif stage == "retry" and not tx._conflicts:
+                elif stage == "retry" and not tx._turn.conflicts:
                     raise kvnode.ConflictError("KV-TX-001", "conflict", "cause", "fix")
 
             await keys.transaction(body)
@@ -248,7 +253,7 @@ class Tasks(AsyncCase):
 
         async def holder(tx: aio.Transaction, keys: Any, is_retry: bool) -> None:
             count = await tx.get(self.name, 0)
-            if is_retry and not tx._conflicts:
+            if is_retry and not tx._turn.conflicts:
                 await keys.incr(self.name)
             else:
                 for stage in ("retry", "commit", "read") if is_retry else ("retry", "read"):

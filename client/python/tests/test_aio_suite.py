@@ -1,5 +1,6 @@
 """Runs the tests of the blocking client with `kvnode.aio`."""
 
+import test_cases
 import test_collection_transactions
 import test_commits
 import test_credential
@@ -72,7 +73,7 @@ class AsyncShortRetention(test_commits.ShortRetention):
 
 
 @slow
-class AsyncWithoutCommit(test_commits.WithoutCommit):
+class AsyncCases(test_cases.Cases):
     is_async = True
 
 

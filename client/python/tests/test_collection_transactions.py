@@ -10,6 +10,7 @@ from kvnode import Operation
 from support import Case, shared_ring, slow
 
 COMMIT, POINT = "transactions/commit", "transactions/point"
+MALFORMED = "KV-VAL-002"
 VALUES = [None, True, 0, 1, 1.0, 2.5, "a", b"a", [], [1, 1.0, True], {}, {"a": 1}, {"a": {"b": [1, 2]}, "c/~": None}]
 POINTERS = ["", "/a", "/a/b", "/a/b/0", "/a/b/-", "/a/b/2", "/a/b/01", "/c~1~0", "/0", "/1", "/-", "/x/y", "a", "/~"]
 
@@ -49,7 +50,7 @@ class CollectionTransactions(Case):
         with self.calls(self.kv) as sent:
             self.assertEqual(self.keys.get_many(["none", *keys[:999]], "missing"), ["missing"] + [1] * 999)
             self.assertEqual(self.keys.get_many([]), [])
-        self.assertEqual([method for method, _ in sent], ["collections/edit"])
+        self.assertEqual([method for method, _ in sent], ["transactions/execute"])
         self.assertEqual(self.keys.get_many(keys), [1] * 1001)
 
     @slow
@@ -98,7 +99,9 @@ class CollectionTransactions(Case):
         ]
         self.assertEqual((point["reserved_keys"], point["conflicts"], len(reads)), (["first", *keys], 1, 2))
         self.assertNotEqual(commit["commit_id"], denied["commit_id"])
-        self.assertEqual((commit["conflicts"], len(commit["reads"]), self.keys.get("sum")), (1, 1501, 5))
+        self.assertEqual(
+            (commit["conflicts"], len(commit["operations"][0]["item"]["log"]), self.keys.get("sum")), (1, 1501, 5)
+        )
 
     def test_a_retry_that_commits_nothing_releases_its_keys(self):
         for fails in (False, True):
@@ -173,7 +176,7 @@ class CollectionTransactions(Case):
         self.assertEqual(sorted(results), [[n, n + 1] for n in range(1, 24, 2)])
 
     def test_operations_on_one_key_have_the_effect_of_separate_commits(self):
-        """The client combines them, so a node is the reference."""
+        """A commit writes each key only once, so the node combines them."""
 
         def outcome(commit):
             self.keys.commit([start])
@@ -195,8 +198,11 @@ class CollectionTransactions(Case):
             operations = [random_operation(rng, "key") for _ in range(rng.choice([1, 1, 2]))]
             operations += [Operation.get("key"), Operation.put("key", 7, keep_ttl=True)][: rng.choice([1, 2, 2])]
             expected = outcome(lambda each=operations: canonical([self.keys.commit([one])[0] for one in each]))
+            # A malformed patch is refused with its request, before an earlier operation can fail.
+            if MALFORMED in [outcome(lambda one=one: self.keys.commit([one])) for one in operations[1:2]]:
+                expected = MALFORMED
             found = outcome(lambda each=operations: canonical(self.keys.commit(each)))
-            self.assertEqual(found, expected, (number, [each._for_plain_key() for each in (start, *operations)]))
+            self.assertEqual(found, expected, (number, [each._encode() for each in (start, *operations)]))
             outcomes.add(expected[:10])
         self.assertLessEqual(
             {"KV-CON-001", "KV-CON-003", "KV-CON-005", "KV-CON-006", "KV-VAL-002", "KV-VAL-003"}, outcomes
@@ -222,6 +228,17 @@ class CollectionTransactions(Case):
             self.keys.transaction(lambda tx: (tx.patch("once", failing), tx.put("once", 0)))
         self.assertEqual(self.keys.get_many(["once", "twice", "new", "unread"]), [*expected, {"tags": [1, 1]}])
         self.assertEqual({entry.lease for entry in self.keys.find()}, {lease.id})
+
+    def test_a_function_makes_more_operations_than_one_commit_takes(self):
+        def body(tx):
+            tx.put("first", tx.get("first", 0) + 1)
+            for number in range(600):
+                tx.put(f"key/{number}", {"a": 1})
+                tx.patch(f"key/{number}", {"b": number})
+
+        self.keys.transaction(body)
+        self.assertEqual(self.keys.get_many(["first", "key/599"]), [1, {"a": 1, "b": 599}])
+        self.assertEqual(self.keys.commit([Operation.incr("n")] * 1001), list(range(1, 1002)))
 
     def test_a_patch_that_doubles_a_document_again_and_again_is_refused(self):
         self.keys.put("key", {"a": "x" * 100})

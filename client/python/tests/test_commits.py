@@ -1,4 +1,4 @@
-"""A commit is applied at most once: its point, its repetitions, and the way back to the calls of older rings."""
+"""A commit is applied at most once: its point and its repetitions."""
 
 import contextlib
 import os
@@ -9,6 +9,8 @@ from unittest import mock
 
 import kvnode
 from kvnode import Operation, _attempt, _cache
+from kvnode._blocking.threads import run
+from kvnode._transport import Effect
 from support import Case, Proxy, shared_ring
 
 COMMIT, POINT = "transactions/commit", "transactions/point"
@@ -128,6 +130,29 @@ class Commits(Counters):
                 items.commit([Operation.incr("n")])
             self.assertEqual(items.commit([Operation.incr("n")]), [1])
 
+    def test_a_retry_that_ends_in_the_queue_keeps_its_place_and_its_keys(self):
+        async def delay(method, body, send):
+            request = kvnode._wire.loads(body)
+            if method != COMMIT and request.get("conflicts"):
+                waits.append(request)
+                if len(waits) == 1:
+                    raise kvnode.ConflictError("KV-TX-001", "conflict", "cause", "fix", {"place": "7"})
+            return await send()
+
+        def body(tx):
+            count = sum(tx.get(key, 0) for key in names)
+            if not tx._inner._turn.conflicts:
+                keys.incr(names[1])
+            tx.put(names[0], count)
+
+        kv, names = self.client(), [self.name + "/a", self.name + "/b"]
+        for keys in (kv, kv.collection(self.name)):
+            waits = []
+            with self.sendings(delay):
+                keys.transaction(body)
+            self.assertEqual(waits[1], {**waits[0], "conflicts": 2, "place": 7})
+            self.assertEqual((len(waits), keys.get(names[0])), (2, 1))
+
     def test_the_cache_is_bounded_and_its_entries_expire(self):
         cache = _cache.Cache()
         for key in range(3 * _cache.ENTRIES_MAX):
@@ -184,60 +209,11 @@ class ShortRetention(Counters):
         self.assertEqual((items.get("n"), body.call_count), (1, 1))
 
 
-class WithoutCommit(Counters):
-    """The nodes seem to be of release 0.7, which has neither `Point` nor the fields that came with it."""
-
-    def setUp(self):
-        async def as_older_node(method, body, send):
-            self.methods.append(method)
-            if method in (POINT, COMMIT):
-                raise kvnode.RejectedError("KV-REQ-004", "unknown path", method, "check the path")
-            response = await send()
-            if method == "transactions/execute":
-                response[0]["point_lifetime_milliseconds"] = 0
-            return response
-
-        self.methods, patches = [], self.closing(contextlib.ExitStack())
-        patches.enter_context(self.sendings(as_older_node))
-        self.proxy = self.closing(Proxy(shared_ring().endpoints[0]))
-        self.kv = self.client(self.proxy.endpoint)
-        self.items = self.kv.collection(self.name)
-
-    def test_plain_keys_and_a_collection_commit_and_ask_for_a_point_only_once(self):
-        for keys, count, counted in self.kinds(self.kv)[:2]:
-            keys.transaction(count)
-            with ThreadPoolExecutor(3) as pool:
-                list(pool.map(keys.transaction, [count] * 6))
-            keys.transaction(lambda tx: (tx.put(self.name + "/ttl", 1, ttl=600), tx.delete(self.name + "/none")))
-            self.assertEqual((counted(), keys.commit([Operation.incr(self.name + "/ttl")])), ({7}, [2]))
-            with self.fails(kvnode.ConflictError, "KV-CON-001"):
-                keys.commit([Operation.put(self.name + "/ttl", 0, if_absent=True)])
-        self.items.put("ttl", 1, ttl=600)
-        self.assertEqual([self.methods.count(each) for each in (POINT, COMMIT, "collections/grant")], [2, 0, 2])
-
-    def test_a_lost_call_is_confirmed_for_plain_keys_and_unknown_in_a_collection(self):
-        (_, plain, plain_count), (_, alone, alone_count), _ = self.kinds(self.kv)
-        self.proxy.lose_response_to = b"commit_id"
-        self.kv.transaction(plain)
-        self.proxy.lose_request = b"commit_id"
-        self.assertEqual(self.kv.commit([Operation.incr(self.name)]), [2])
-        self.proxy.lose_response_to = b'"put"'
-        self.assertRaises(kvnode.OutcomeUnknownError, self.items.transaction, alone)
-        self.assertEqual((plain_count(), alone_count(), self.proxy.losses), ({2}, {1}, 3))
-
-    def test_locks_still_guard_a_collection(self):
-        locks = [self.items.lock(name, ttl=600) for name in ("first", "second")]
-        self.items.transaction(lambda tx: increment(tx, "n"), holding=locks)
-        self.items.delete(locks[1].key)
-        with self.fails(kvnode.ConflictError, "KV-CON-002") as caught:
-            self.items.transaction(lambda tx: increment(tx, "n"), holding=locks)
-        self.assertEqual((self.items.get("n"), caught.exception.facts["key"]), (1, locks[1].key))
-
-    def test_what_needs_the_new_call_says_so_and_asks_every_time(self):
-        (_, plain, plain_count), (_, alone, alone_count), (_, mixed, mixed_count) = self.kinds(self.kv)
-        lock = self.items.lock("leader", ttl=600)
-        for keys, body, holding in ((self.kv, mixed, None), (self.kv, plain, lock), (self.items, alone, lock.lease)):
+class OlderNode(Counters):
+    def test_a_call_that_the_node_does_not_know_says_what_to_upgrade(self):
+        transport = self.client()._inner._transport
+        for method, request in (("kv/future", {}), ("kv/put", {"key": self.name, "value": 1, "future": 1})):
             with self.fails(kvnode.RejectedError, "KV-BAK-013") as caught:
-                keys.transaction(body, holding=holding)
-            self.assertIn("kvnode upgrade finish", caught.exception.fix)
-        self.assertEqual((plain_count() | alone_count() | mixed_count(), self.methods.count(POINT)), ({None}, 3))
+                run(transport.call(method, request, Effect.WRITE))
+            self.assertIn("upgrade all nodes", caught.exception.fix)
+        self.assertIsNone(self.client().get(self.name))

@@ -7,8 +7,6 @@ from typing import Generic, TypeVar
 T = TypeVar("T")
 
 ENTRIES_MAX = 4096
-# For how long a client does without a feature that its ring has refused.
-REFUSAL_LIFETIME_S = 10.0
 
 
 class Stopwatch:

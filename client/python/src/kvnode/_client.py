@@ -1,6 +1,5 @@
 """The client, and its plain keys."""
 
-import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
@@ -13,13 +12,13 @@ from ._keys import KeySpace, age_of
 from ._listing import Entry, entry_of, listed_keys, ttl_of
 from ._lock import Lock
 from ._opening import Opening
-from ._operation import condition, new_ttl, with_ttl
+from ._operation import Operation
 from ._pages import Pages
 from ._plain_transaction import PlainTransaction
 from ._snapshot import Snapshot
 from ._transport import Effect, Transport
 from ._watch import ChangeWatch
-from ._wire import Message, Value, check_keep_ttl, check_ttl, selection
+from ._wire import Message, selection
 from .errors import NotFoundError
 
 T = TypeVar("T")
@@ -59,60 +58,20 @@ class Client(KeySpace):
             return None, age_of(missing.facts if "stale" in missing.facts else None)
         return entry_of(key, found), age_of(found.get("stale"))
 
-    async def put(
-        self,
-        key: str,
-        value: object,
-        *,
-        ttl: float | None = None,
-        if_version: int | None = None,
-        if_absent: bool = False,
-        keep_ttl: bool = False,
-    ) -> int:
-        check_keep_ttl(keep_ttl, ttl)
-        request = {"key": key, "value": Value(value), **condition(if_version, if_absent)}
-        if ttl is None:
-            return int((await self._write("put", request, keep_ttl))["version"])
-        return int((await self._transport.call("collections/put_for", with_ttl(request, ttl), Effect.WRITE))["version"])
+    async def _write(self, operation: Operation) -> Message:
+        ((kind, request),) = operation._encode().items()
+        service = "collections" if kind == "put_for" else "kv"
+        return await self._transport.call(f"{service}/{kind}", request, Effect.WRITE)
 
-    async def _write(self, kind: str, request: Message, keep_ttl: bool) -> Message:
-        if not keep_ttl:
-            return await self._transport.call(f"kv/{kind}", request, Effect.WRITE)
-        return await self._transport.call("kv/keep_ttl", {kind: request}, Effect.WRITE)
+    async def _write_expiring(self, addition: Operation, ttl_ms: int) -> Message:
+        request = {**addition._fields, "ttl_milliseconds": ttl_ms}
+        return await self._transport.call("kv/add_on_number_for", request, Effect.WRITE)
 
     async def ttl(self, key: str) -> float | None:
         return ttl_of(await self._transport.call("kv/describe", {"key": key}, Effect.READ))
 
-    async def set_ttl(self, key: str, ttl: float | None, *, if_version: int | None = None) -> int:
-        request = new_ttl(key, ttl, if_version)
-        return int((await self._transport.call("kv/set_ttl", request, Effect.WRITE))["version"])
-
-    async def delete(self, key: str, *, if_version: int | None = None) -> bool:
-        return bool(
-            (await self._transport.call("kv/delete", {"key": key, **condition(if_version)}, Effect.WRITE))["existed"]
-        )
-
     async def delete_prefix(self, prefix: str) -> int:
         return await _prefix.delete_all(self._transport, self.ls(prefix))
-
-    async def cas(self, key: str, old: object, new: object, *, keep_ttl: bool = False) -> int:
-        request = {"key": key, "old": Value(old), "new": Value(new)}
-        return int((await self._write("test_and_set", request, keep_ttl))["version"])
-
-    async def _patch(self, key: str, patch: Message, if_version: int | None, keep_ttl: bool) -> int:
-        request = {"key": key, **patch, **condition(if_version)}
-        return int((await self._write("patch", request, keep_ttl))["version"])
-
-    async def incr(self, key: str, by: float = 1, *, ttl: float | None = None, keep_ttl: bool = False) -> Any:
-        request: Message = {"key": key, "by": Value(by)}
-        if ttl is None:
-            return (await self._write("add_on_number", request, keep_ttl)).get("value")
-        check_ttl(ttl)
-        request["ttl_milliseconds"] = math.ceil(ttl * 1000)
-        return (await self._transport.call("kv/add_on_number_for", request, Effect.WRITE)).get("value")
-
-    async def _update_list(self, key: str, change: Message, keep_ttl: bool) -> int:
-        return int((await self._write("add_del_on_list", {"key": key, **change}, keep_ttl))["version"])
 
     def _all_keys(self, prefix: str, reverse: bool) -> AsyncIterator[str]:
         return Pages(self._transport, "kv/list_keys", {"prefix": prefix, "reverse": reverse}, listed_keys)

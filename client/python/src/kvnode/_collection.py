@@ -1,28 +1,24 @@
 """The keys of a collection."""
 
-import math
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, Literal, TypeVar
+from typing import Literal, TypeVar
 
 from . import _prefix, _retry
 from ._collection_transaction import CollectionTransaction
-from ._edit import key_not_found, put_keeping_lease, read_without_value, value_differs, version_differs, version_in
 from ._feed import CollectionFeed, Event, Feed, event_of
 from ._holding import Guards
-from ._item import is_number
 from ._keys import KeySpace, age_of
-from ._lease import Lease, LeaseOrId, LeaseRef, check_expiry, grant_for_keys, lease_id, revoke, revoke_unused
-from ._listing import PAGE_KEYS, Entry, entry_of, found_keys, ttl_of
+from ._lease import Lease, LeaseOrId, LeaseRef, lease_id
+from ._listing import PAGE_KEYS, Entry, entry_of, found_keys, ttl_of, up_to_exact_key
 from ._lock import Lock
+from ._log import METHOD as EXECUTE
 from ._opening import Opening
-from ._operation import check_condition, condition
+from ._operation import Operation
 from ._pages import Pages, Parsed
 from ._transport import Effect, Transport
 from ._watch import Watch
-from ._wire import Message, Value, check_collection, check_ttl, selection
-from .errors import ConflictError, NotAppliedError, NotFoundError, RejectedError
+from ._wire import Message, check_collection, error_of_operation, selection
 
 T = TypeVar("T")
 
@@ -90,17 +86,23 @@ class Collection(KeySpace):
         page = await self._transport.call("collections/range", request, Effect.READ)
         return entry_of(key, page["items"][0], "changed") if page["items"] else None, age_of(page.get("stale"))
 
-    async def _edit(self, operation: Message, key: str = "", version: int | None = None) -> tuple[Message, int]:
-        """Runs an operation if the key has that version, or is absent for 0. Returns its result and revision."""
-        edit: Message = {"collection": self.name, "then": [operation]}
-        if version is not None:
-            edit["conditions"] = [{"span": {"key": key}, "changed": version}]
-            edit["otherwise"] = [read_without_value(key)]
-        response = await self._transport.call("collections/edit", edit, Effect.WRITE)
-        (result,) = response["results"][0].values()
-        if response["succeeded"]:
-            return result, int(response["revision"])
-        raise version_differs(key, version or 0, version_in(result))
+    async def _write(self, operation: Operation) -> Message:
+        return await self._apply(operation._encode(self.name))
+
+    async def _write_expiring(self, addition: Operation, ttl_ms: int) -> Message:
+        return await self._apply({"item": {**addition._encode(self.name)["item"], "ttl_if_none_milliseconds": ttl_ms}})
+
+    async def _apply(self, operation: Message) -> Message:
+        request = {"collection": self.name, "operations": [operation], "commit": True}
+        (result,) = (await self._transport.call(EXECUTE, request, Effect.WRITE))["results"]
+        if "error" in result:
+            raise error_of_operation(result["error"])
+        return dict(*result.values())
+
+    async def _edit(self, operation: Message) -> Message:
+        """Unlike `_apply`, this takes a span, and works at a node of release 0.8."""
+        edit = {"collection": self.name, "then": [operation]}
+        return await self._transport.call("collections/edit", edit, Effect.WRITE)
 
     async def put(
         self,
@@ -114,55 +116,28 @@ class Collection(KeySpace):
         lease: LeaseOrId | None = None,
     ) -> int:
         """Like `KeySpace.put`. The key is deleted when `lease` ends. A `ttl` is rounded up to whole seconds."""
-        check_condition(if_version, if_absent)
-        put: Message = {"key": key, "value": Value(value)}
-        check_expiry(ttl, lease, keep_ttl)
-        if lease is not None:
-            put["lease"] = lease_id(self.name, lease)
-        version = 0 if if_absent else if_version
-        if ttl is None:
-            operation = put_keeping_lease(key, put["value"]) if keep_ttl else {"put": put}
-            return (await self._edit(operation, key, version))[1]
-        return await self._put_for(put, version, ttl)
+        put = Operation.put(
+            key, value, ttl=ttl, if_version=if_version, if_absent=if_absent, keep_ttl=keep_ttl, lease=lease
+        )
+        if ttl is not None or if_version is not None or if_absent or keep_ttl:
+            return await self._version_after(put)
+        return int((await self._edit({"put": {**put._fields, "lease": lease_id(self.name, lease)}}))["revision"])
 
     async def ttl(self, key: str) -> float | None:
         request = {"collection": self.name, "key": key}
         return ttl_of(await self._transport.call("collections/describe_item", request, Effect.READ))
 
-    async def set_ttl(self, key: str, ttl: float | None, *, if_version: int | None = None) -> int:
-        if ttl is not None:
-            check_ttl(ttl)
-        expiry = {"none": True} if ttl is None else {"ttl_seconds": math.ceil(ttl)}
-        request = {"collection": self.name, "key": key, **expiry, **condition(if_version)}
-        return int((await self._transport.call("collections/set_item_ttl", request, Effect.WRITE))["version"])
-
-    async def _put_for(self, put: Message, version: int | None, ttl: float) -> int:
-        """Writes a key with a lease of its own."""
-        transport = self._transport
-        lease = await transport.runtime.acquire(
-            grant_for_keys(transport, self.name, ttl), lambda granted: revoke(transport, self.name, granted)
-        )
-
-        async def write() -> int:
-            try:
-                return (await self._edit({"put": {**put, "lease": lease}}, put["key"], version))[1]
-            except NotAppliedError:
-                await revoke_unused(transport, self.name, lease)
-                raise
-
-        # A cancelled write must end by itself, because revoking its lease could delete the key.
-        return await transport.runtime.finish(write())
-
     async def delete(self, key: str, *, if_version: int | None = None) -> bool:
-        check_condition(if_version, False)
-        return int((await self._edit({"delete": {"span": {"key": key}}}, key, if_version))[0]["count"]) > 0
+        if if_version is None:
+            return await self._delete_span({"key": key}) > 0
+        return await super().delete(key, if_version=if_version)
 
     async def delete_prefix(self, prefix: str) -> int:
         """Like `kvnode.Collection.delete_prefix`."""
         return await _prefix.delete_items(prefix, self._delete_span, self.ls)
 
     async def _delete_span(self, span: Message) -> int:
-        return int((await self._edit({"delete": {"span": span}}))[0]["count"])
+        return int((await self._edit({"delete": {"span": span}}))["results"][0]["delete"]["count"])
 
     async def move_prefix(self, old: str, new: str) -> int:
         """Like `kvnode.Collection.move_prefix`."""
@@ -179,59 +154,6 @@ class Collection(KeySpace):
 
     async def _set_quota(self, quota: Message) -> None:
         await self._transport.call("collections/set_quota", {"collection": self.name, **quota}, Effect.IDEMPOTENT)
-
-    async def cas(self, key: str, old: object, new: object, *, keep_ttl: bool = False) -> int:
-        edit = {
-            "collection": self.name,
-            "conditions": [{"span": {"key": key}, "value": Value(old)}],
-            "then": [{"put": {"key": key, "value": Value(new), "keeps_lease": True}}],
-            "otherwise": [read_without_value(key)],
-        }
-        response = await self._transport.call("collections/edit", edit, Effect.WRITE)
-        if response["succeeded"]:
-            return int(response["revision"])
-        version = version_in(response["results"][0]["range"])
-        raise key_not_found(key) if version is None else value_differs(key, version)
-
-    async def _patch(self, key: str, patch: Message, if_version: int | None, keep_ttl: bool) -> int:
-        check_condition(if_version, False)
-        return int((await self._edit({"update": {"key": key, **patch}}, key, if_version))[0]["changed"])
-
-    async def incr(self, key: str, by: float = 1, *, ttl: float | None = None, keep_ttl: bool = False) -> Any:
-        add = {"update": {"key": key, "add": Value(by)}}
-        if ttl is None:
-            return (await self._edit(add))[0]["sum"]
-        check_ttl(ttl)
-        deadline = time.monotonic() + self._transport.timeout_s
-        while True:
-            try:
-                return await self._incr_for(key, by, add, ttl)
-            except (ConflictError, NotFoundError):
-                # Another client has started the counter, or the new lease has ended before the write arrived.
-                if time.monotonic() >= deadline:
-                    raise
-
-    async def _incr_for(self, key: str, by: float, add: Message, ttl: float) -> Any:
-        """An update cannot attach a lease, so a counter without one is read, and replaced if it has not changed."""
-        edit = {
-            "collection": self.name,
-            "conditions": [{"span": {"key": key}, "relation": "NOT_EQUAL", "lease": 0}],
-            "then": [add],
-            "otherwise": [{"range": {"span": {"key": key}}}],
-        }
-        response = await self._transport.call("collections/edit", edit, Effect.WRITE)
-        (result,) = response["results"][0].values()
-        if response["succeeded"]:
-            return result["sum"]
-        old = entry_of(key, result["items"][0], "changed") if result["items"] else Entry(key, 0, 0)
-        if not (is_number(old.value) and is_number(by)) or (by == 0 and old.version):
-            # The node reports the error, or changes nothing.
-            return (await self._edit(add, key, old.version))[0]["sum"]
-        await self._put_for({"key": key, "value": Value(old.value + by)}, old.version, ttl)
-        return old.value + by
-
-    async def _update_list(self, key: str, change: Message, keep_ttl: bool) -> int:
-        return int((await self._edit({"update": {"key": key, "list": change}}))[0]["changed"])
 
     def _all_keys(self, prefix: str, reverse: bool) -> AsyncIterator[str]:
         if reverse:
@@ -308,12 +230,7 @@ class _RangeKeys:
         keys = [item["key"] for item in page["items"]]
         if not page["is_more"]:
             return keys, None
-        # The next page cannot start after a key that is not UTF-8, because a node returns that with replacements.
-        while keys and "\ufffd" in keys[-1]:
-            keys.pop()
-        if not keys:
-            cause, fix = "a whole page has only keys that are not UTF-8", "list them without reverse"
-            raise RejectedError("KV-REQ-001", "the listing cannot continue", cause, fix)
+        keys = up_to_exact_key(keys, "list them without reverse")
         return keys, {"after": keys[-1], "revision": self._revision}
 
 

@@ -6,39 +6,64 @@ Invariants:
 3. A commit that writes raises a conflict, after which its function runs again, only if a response has denied it.
 """
 
+import base64
 import contextlib
+import os
 import time
+from dataclasses import dataclass, field
 
-from . import _legacy_commit, _wire
+from . import _wire
 from ._cache import Stopwatch
-from ._draft import Draft, Results
-from ._log import new_commit_id, raise_failure
+from ._holding import Holding
+from ._log import PlainLog, Turn
 from ._points import LARGE_COMMIT_BYTES, Decider, Reservation
 from ._runtime import Lane
 from ._transport import Effect, Transport
 from ._wire import Message
-from .errors import ConflictError, Error, OutcomeUnknownError, RejectedError, UnavailableError
+from .errors import ConflictError, Error, OutcomeUnknownError, UnavailableError
 
 METHOD = "transactions/commit"
 # A reservation also expires by itself, so releasing it must not delay the caller for long.
 RELEASE_TIMEOUT_S = 2.0
 
 
-async def commit(transport: Transport, draft: Draft) -> Results:
-    """Returns if the commit was applied. A `NotAppliedError` means that it never will be."""
-    request = _request(draft)
-    draft.size_bytes = len(_wire.dumps(request))
-    decider = Decider(transport, draft.collection, draft.first_written_key or "")
-    if (point := await _choose_point(transport, draft, decider)) is None:
-        if _needs_commit_call(draft):
-            message = "the ring cannot commit plain keys together with a collection or a lock, or hold a lease"
-            cause = f"it is below feature level 6, or {draft.collection!r} is the service registry"
-            raise RejectedError("KV-BAK-013", message, cause, "upgrade all nodes and run 'kvnode upgrade finish'")
-        return await _legacy_commit.commit(transport, draft)
+@dataclass
+class Draft:
+    """What one attempt commits. It has no ID and no point yet.
 
-    age = Stopwatch()
+    Attributes:
+        holding: The locks and leases that must be held.
+        log: The log of the plain keys, or None if the attempt has used none.
+        operations: Further operations on plain keys, then the collection's log, and further operations there.
+        first_written_key: The first plain key that it writes.
+        collection: The collection of `holding` and of the operations. It is empty if the attempt has used none.
+        reservation: The keys that the attempt has reserved. The commit releases them.
+        size_bytes: The size of the request, once it has been built.
+    """
+
+    turn: Turn
+    holding: Holding
+    log: PlainLog | None = None
+    operations: list[Message] = field(default_factory=list)
+    has_writes: bool = False
+    first_written_key: str = ""
+    collection: str = ""
+    reservation: Reservation | None = None
+    size_bytes: int = 0
+
+
+async def commit(transport: Transport, draft: Draft) -> list[Message]:
+    """Returns the results, which a lost response leaves empty. A `NotAppliedError` means that it will never apply."""
+    request: Message = {"conflicts": draft.turn.conflicts, "operations": draft.operations}
+    if draft.log is not None:
+        request["log"] = draft.log.encoded
+    if draft.collection:
+        request.update(collection=draft.collection, holding=draft.holding.guards())
+    draft.size_bytes = len(_wire.dumps(request))
+    decider = Decider(transport, draft.collection, draft.first_written_key)
+    point, age = await _choose_point(transport, draft, decider), Stopwatch()
     try:
-        response = await _send(transport, draft, {**request, "commit_id": new_commit_id(), "point": point}, decider)
+        response = await _send(transport, draft, {**request, "commit_id": _new_commit_id(), "point": point}, decider)
     except OutcomeUnknownError as error:
         if error.code == _wire.COMMIT_UNKNOWN:
             # The ring may have been restored, and would then refuse the other points too.
@@ -49,29 +74,18 @@ async def commit(transport: Transport, draft: Draft) -> Results:
     # If the log has stood for the point, the next one belongs to an unknown partition.
     if point and "next_point" in response:
         decider.remember(response["next_point"], age)
-    return _verdict(draft, response)
+    if not response["committed"]:
+        raise _wire.error_of_operation(response["denial"], is_denial=True)
+    results: list[Message] = response["results"]
+    return results
 
 
-def _request(draft: Draft) -> Message:
-    request: Message = {"conflicts": draft.conflicts}
-    if draft.log is not None:
-        request["log"] = draft.log.encoded
-        request["operations"] = [operation._for_plain_key() for operation in draft.operations]
-    if draft.collection:
-        request["collection"] = draft.collection
-        request["reads"] = [{"key": key, "changed": changed} for key, changed in draft.reads.items()]
-        request["holding"] = draft.holding.guards()
-    if (edit := draft.edit) is not None:
-        request["edit"] = {"conditions": edit.conditions, "then": edit.then, "otherwise": edit.otherwise}
-    return request
+def _new_commit_id() -> str:
+    return base64.b64encode(os.urandom(16)).decode()
 
 
-def _needs_commit_call(draft: Draft) -> bool:
-    return bool(draft.collection) and (draft.log is not None or bool(draft.holding.leases))
-
-
-async def _choose_point(transport: Transport, draft: Draft, decider: Decider) -> str | None:
-    """Returns an empty point if the log stands for it, and None if the ring lacks `Commit`."""
+async def _choose_point(transport: Transport, draft: Draft, decider: Decider) -> str:
+    """Returns an empty point if the log stands for it."""
     if draft.reservation is not None:
         if draft.reservation.serves(draft.size_bytes):
             return draft.reservation.point
@@ -79,13 +93,11 @@ async def _choose_point(transport: Transport, draft: Draft, decider: Decider) ->
     is_small = draft.size_bytes < LARGE_COMMIT_BYTES
     if is_small and not draft.collection and draft.log is not None and draft.log.stands_for_point:
         return ""
-    if decider.lacks_commit and not _needs_commit_call(draft):
-        return None
-    return await decider.point(draft.size_bytes)
+    return await decider.point(draft.size_bytes, draft.turn)
 
 
 async def _send(transport: Transport, draft: Draft, request: Message, decider: Decider) -> Message:
-    key, lane = decider.routing_key, Lane.TURN if draft.conflicts else Lane.COMMIT
+    key, lane = decider.routing_key, draft.turn.lane(Lane.COMMIT)
     if not draft.has_writes:
         return await transport.call(METHOD, request, Effect.READ, key, lane)
     try:
@@ -98,7 +110,7 @@ async def _send(transport: Transport, draft: Draft, request: Message, decider: D
     except OutcomeUnknownError as unknown:
         if unknown.code == _wire.COMMIT_UNKNOWN:
             raise
-        timeout_s = max(draft.deadline - time.monotonic(), 2 * transport.timeout_s)
+        timeout_s = max(draft.turn.deadline - time.monotonic(), 2 * transport.timeout_s)
         try:
             effect = Effect.REPEATED_COMMIT
             return (await transport.timed_call(METHOD, request, effect, timeout_s, default_key=key, lane=lane))[0]
@@ -108,21 +120,9 @@ async def _send(transport: Transport, draft: Draft, request: Message, decider: D
             raise unknown from error
 
 
-def _verdict(draft: Draft, response: Message) -> Results:
-    results = Results(response["results"], response["edit"]["results"] if "edit" in response else ())
-    if response["committed"]:
-        return results
-    denial = _wire.error_of_operation(response["denial"], is_denial=True)
-    if denial.code != _wire.TRANSACTION_CONFLICT:
-        raise_failure(draft.operations, results.plain)
-        if draft.edit is not None and (failure := draft.edit.failure(results.edit)) is not None:
-            raise failure
-    raise denial
-
-
 async def release(transport: Transport, reservation: Reservation) -> None:
     """Ends a reservation with an empty commit, which logs nothing."""
-    request = {"commit_id": new_commit_id(), "point": reservation.point}
+    request = {"commit_id": _new_commit_id(), "point": reservation.point}
     timeout_s = min(RELEASE_TIMEOUT_S, transport.timeout_s)
     with contextlib.suppress(Error):
         key = reservation.collection

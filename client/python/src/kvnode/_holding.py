@@ -2,11 +2,9 @@
 
 from collections.abc import Sequence
 
-from ._edit import read_without_value
 from ._lease import Lease, LeaseRef, lease_id
 from ._lock import Lock
 from ._wire import Message, SecondCollectionError
-from .errors import ConflictError
 
 Guard = Lock | Lease | LeaseRef | int
 Guards = Guard | Sequence[Guard] | None
@@ -50,16 +48,6 @@ class Holding:
         """Returns the field `holding` of a commit."""
         locks: list[Message] = [{"lock": {"key": key, "token": token}} for key, token in self.locks]
         return [*locks, *({"lease": lease} for lease in self.leases)]
-
-    def lock_reads(self) -> list[Message]:
-        """Returns the operations of an edit whose results `check_locks` takes."""
-        return [read_without_value(key) for key, _ in self.locks]
-
-    def check_locks(self, results: Sequence[Message]) -> None:
-        for (key, token), result in zip(self.locks, results, strict=True):
-            if [int(item["created"]) for item in result["range"]["items"]] != [token]:
-                message, cause = "the transaction was not committed", f"the lock with the key {key!r} is no longer held"
-                raise ConflictError("KV-CON-002", message, cause, "acquire the lock again", {"key": key})
 
     def second_collection(self, first: str, second: str) -> SecondCollectionError:
         """Returns the error for a function that asks for another collection than that of its transaction."""

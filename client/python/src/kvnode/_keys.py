@@ -12,7 +12,7 @@ from ._holding import Guards
 from ._listing import PAGE_KEYS, Entry, Matches, Page, count_keys, find_entries, keys_after, read_page
 from ._mirror import Mirror
 from ._opening import Opening
-from ._operation import Operation, Patch, list_change, patch_field
+from ._operation import Operation, Patch, milliseconds
 from ._transaction import Transaction
 from ._transport import Effect, Transport
 from ._watch import Watch
@@ -81,6 +81,12 @@ class KeySpace(abc.ABC):
     async def _read_stale(self, key: str, limit: Message) -> tuple[Entry | None, float | None]: ...
 
     @abc.abstractmethod
+    async def _write(self, operation: Operation) -> Message:
+        """Applies one operation, and returns the fields of its result."""
+
+    async def _version_after(self, operation: Operation) -> int:
+        return int((await self._write(operation))["version"])
+
     async def put(
         self,
         key: str,
@@ -92,46 +98,48 @@ class KeySpace(abc.ABC):
         keep_ttl: bool = False,
     ) -> int:
         """Like `kvnode.KeySpace.put`."""
+        put = Operation.put(key, value, ttl=ttl, if_version=if_version, if_absent=if_absent, keep_ttl=keep_ttl)
+        return await self._version_after(put)
 
     @abc.abstractmethod
     async def ttl(self, key: str) -> float | None:
         """Like `kvnode.KeySpace.ttl`."""
 
-    @abc.abstractmethod
     async def set_ttl(self, key: str, ttl: float | None, *, if_version: int | None = None) -> int:
         """Like `kvnode.KeySpace.set_ttl`."""
+        return await self._version_after(Operation.set_ttl(key, ttl, if_version=if_version))
 
-    @abc.abstractmethod
     async def delete(self, key: str, *, if_version: int | None = None) -> bool:
         """Deletes a key, and returns whether it existed."""
+        return bool((await self._write(Operation.delete(key, if_version=if_version)))["existed"])
 
     @abc.abstractmethod
     async def delete_prefix(self, prefix: str) -> int:
         """Like `kvnode.KeySpace.delete_prefix`."""
 
-    @abc.abstractmethod
     async def cas(self, key: str, old: object, new: object, *, keep_ttl: bool = False) -> int:
         """Like `kvnode.KeySpace.cas`."""
+        return await self._version_after(Operation.cas(key, old, new, keep_ttl=keep_ttl))
 
     async def patch(self, key: str, patch: Patch, *, if_version: int | None = None, keep_ttl: bool = False) -> int:
         """Like `kvnode.KeySpace.patch`."""
-        return await self._patch(key, patch_field(patch), if_version, keep_ttl)
+        return await self._version_after(Operation.patch(key, patch, if_version=if_version, keep_ttl=keep_ttl))
 
-    @abc.abstractmethod
-    async def _patch(self, key: str, patch: Message, if_version: int | None, keep_ttl: bool) -> int: ...
-
-    @abc.abstractmethod
     async def incr(self, key: str, by: float = 1, *, ttl: float | None = None, keep_ttl: bool = False) -> Any:
         """Like `kvnode.KeySpace.incr`."""
+        if ttl is None:
+            return (await self._write(Operation.incr(key, by, keep_ttl=keep_ttl))).get("value")
+        return (await self._write_expiring(Operation.incr(key, by), milliseconds(ttl))).get("value")
+
+    @abc.abstractmethod
+    async def _write_expiring(self, addition: Operation, ttl_ms: int) -> Message:
+        """Like `_write`, and gives the key this TTL unless it has one."""
 
     async def update_list(
         self, key: str, *, add: Iterable[object] = (), remove: Iterable[object] = (), keep_ttl: bool = False
     ) -> int:
         """Like `kvnode.KeySpace.update_list`."""
-        return await self._update_list(key, list_change(add, remove), keep_ttl)
-
-    @abc.abstractmethod
-    async def _update_list(self, key: str, change: Message, keep_ttl: bool) -> int: ...
+        return await self._version_after(Operation.update_list(key, add=add, remove=remove, keep_ttl=keep_ttl))
 
     def ls(self, prefix: str = "", *, reverse: bool = False, after: str = "") -> AsyncIterator[str]:
         """Like `kvnode.KeySpace.ls`."""

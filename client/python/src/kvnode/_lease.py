@@ -17,7 +17,7 @@ from typing import Protocol
 from ._runtime import Flag
 from ._single_use import SingleUse
 from ._transport import Effect, Transport, log
-from ._wire import SecondCollectionError, check_keep_ttl, check_ttl
+from ._wire import SecondCollectionError, check_ttl
 from .errors import Error, NotFoundError
 
 # Most of the TTL is then left for a failover, and for the holder to stop its work.
@@ -25,8 +25,6 @@ RENEWALS_PER_TTL = 5
 # A renewal moves on to the next node after a tenth of the TTL, or after this if that is shorter.
 ATTEMPT_MAX_S = 2.0
 PAUSE_S = 0.1
-# The lease of a refused write also expires by itself, so revoking it must not delay the error for long.
-UNUSED_LEASE_TIMEOUT_S = 2.0
 
 
 @dataclass(frozen=True)
@@ -67,42 +65,15 @@ def lease_id(collection: str, lease: LeaseOrId | None) -> int:
     return lease.id
 
 
-def check_expiry(ttl: float | None, lease: LeaseOrId | None, keep_ttl: bool) -> None:
-    """Checks the arguments of a put."""
-    check_keep_ttl(keep_ttl, ttl, lease)
-    if ttl is not None:
-        check_ttl(ttl)
-        if lease is not None:
-            raise ValueError("pass either a ttl or a lease")
-
-
-async def grant(transport: Transport, collection: str, ttl: float, **flags: bool) -> tuple[int, int, float]:
+async def grant(transport: Transport, collection: str, ttl: float) -> tuple[int, int, float]:
     """Returns the ID and the TTL of a new lease, and when it was requested."""
     check_ttl(ttl)
-    request = {"collection": collection, "ttl_seconds": math.ceil(ttl), **flags}
+    request = {"collection": collection, "ttl_seconds": math.ceil(ttl)}
     # It counts as a read, because a surplus lease has no keys and expires.
     granted, sent_at = await transport.timed_call(
         "collections/grant", request, Effect.READ, transport.timeout_s, is_urgent=True
     )
     return int(granted["lease"]), math.ceil(ttl), sent_at
-
-
-async def grant_for_keys(transport: Transport, collection: str, ttl: float) -> int:
-    """Returns a lease that only gives keys a TTL, and ends when its last key leaves it."""
-    return (await grant(transport, collection, ttl, ends_with_keys=True))[0]
-
-
-async def revoke(transport: Transport, collection: str, lease: int, timeout_s: float = math.inf) -> None:
-    request = {"collection": collection, "lease": lease}
-    with contextlib.suppress(NotFoundError):
-        await transport.timed_call(
-            "collections/revoke", request, Effect.IDEMPOTENT, min(timeout_s, transport.timeout_s)
-        )
-
-
-async def revoke_unused(transport: Transport, collection: str, lease: int) -> None:
-    with contextlib.suppress(Error):
-        await revoke(transport, collection, lease, UNUSED_LEASE_TIMEOUT_S)
 
 
 class Lease:
@@ -184,7 +155,8 @@ class Lease:
         if self._use.is_this_process:
             self._ended.set()
         if not self._is_revoked:
-            await revoke(self._transport, self.collection, self.id)
+            with contextlib.suppress(NotFoundError):
+                await self._transport.call("collections/revoke", self._request, Effect.IDEMPOTENT)
             self._is_revoked = True
 
     async def close(self) -> None:

@@ -1,9 +1,10 @@
-"""The calls of `Transactions.Execute`, and the transaction log that they carry."""
+"""The calls of `Transactions.Execute`, and the logs that they carry. A node evaluates every operation."""
 
-import base64
+import abc
 import math
-import os
-from collections.abc import Sequence
+import time
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 
 from . import _wire
 from ._cache import Stopwatch
@@ -18,57 +19,47 @@ OPERATIONS_PER_CALL_MAX = 1000
 VALUE_OMITTED = "KV-REQ-002"
 
 
-class Log:
-    """What the ring has read and prepared for one attempt of a transaction.
+@dataclass(frozen=True)
+class Turn:
+    """Where an attempt stands among those that compete for its keys.
 
     Attributes:
-        keys: The keys that it has read.
-        first_key: The key of its first write, or else of its first read. A call without operations goes to its leader.
-        is_snapshot: Whether it has read one state, which a commit without writes does not compare with the current one.
+        deadline: When the transaction's time is up, on the monotonic clock.
+        conflicts: How often the transaction has been retried. The reads of a retry reserve their keys.
+        place: Its place in the queue for those keys, if the last attempt has ended while it was waiting there.
     """
 
-    def __init__(self, transport: Transport, conflicts: int) -> None:
-        self.encoded = ""
-        self.keys: set[str] = set()
-        self.first_key: str | None = None
-        self.has_writes = self.is_snapshot = False
+    deadline: float
+    conflicts: int = 0
+    place: int = 0
+
+    def lane(self, of_first_attempt: Lane = Lane.ORDINARY) -> Lane:
+        return Lane.TURN if self.conflicts else of_first_attempt
+
+    async def wait(self, transport: Transport, method: str, request: Message, key: str | None = None) -> Message:
+        """Makes a call that reserves keys. It may wait for a connection for as long as the transaction has time."""
+        timeout_s = max(self.deadline - time.monotonic(), transport.timeout_s)
+        return (await transport.timed_call(method, request, Effect.READ, timeout_s, default_key=key, lane=Lane.QUEUE))[
+            0
+        ]
+
+
+class Log(abc.ABC):
+    """What the ring has read and prepared for one attempt of a transaction. The client cannot look into it."""
+
+    def __init__(self, transport: Transport, turn: Turn) -> None:
         self._transport = transport
-        self._conflicts = conflicts
-        # The time since its first call.
-        self._age: Stopwatch | None = None
-        self._point_lifetime_s = math.inf
+        self._turn = turn
 
-    @property
-    def stands_for_point(self) -> bool:
-        """Whether a commit with this log needs no point of its own."""
-        return bool(self.encoded) and self._age is not None and self._age.elapsed_s < self._point_lifetime_s
+    @abc.abstractmethod
+    async def _execute(self, operations: Sequence[Operation]) -> list[Message]: ...
 
-    def request(self, operations: Sequence[Operation], **flags: object) -> Message:
-        listed = [operation._for_plain_key() for operation in operations]
-        return {"log": self.encoded, "operations": listed, "conflicts": self._conflicts, **flags}
-
-    async def call(self, request: Message, effect: Effect) -> Message:
-        lane = Lane.ORDINARY if not self._conflicts else Lane.TURN if self.encoded else Lane.QUEUE
-        return await self._transport.call(METHOD, request, effect, self.first_key, lane)
-
-    async def _execute(self, operations: Sequence[Operation], only_reads: bool = False) -> list[Message]:
-        self._age = self._age or Stopwatch()
-        response = await self.call(self.request(operations, only_reads=only_reads), Effect.READ)
-        self.encoded = response["log"]
-        self.is_snapshot |= only_reads
-        self._point_lifetime_s = min(self._point_lifetime_s, response["point_lifetime_milliseconds"] / 1000)
-        for operation in operations:
-            if self.first_key is None or (operation._is_write and not self.has_writes):
-                self.first_key, self.has_writes = operation._key, operation._is_write
-        results: list[Message] = response["results"]
-        return results
-
-    async def read(self, keys: Sequence[str], together: bool = False) -> dict[str, Message | None]:
-        """Returns each key's value and version, or None. With `together`, a log's first call reads one state."""
+    async def read(self, keys: Sequence[str]) -> dict[str, Message | None]:
+        """Returns each key's value and version, or None."""
         found: dict[str, Message | None] = {}
         while keys:
             some = keys[:OPERATIONS_PER_CALL_MAX]
-            results = await self._execute([Operation.get(key) for key in some], together)
+            results = await self._execute([Operation.get(key) for key in some])
             for index, (key, result) in enumerate(zip(some, results, strict=True)):
                 code = error_code(result)
                 if code in (None, _wire.KEY_NOT_FOUND):
@@ -76,7 +67,6 @@ class Log:
                 elif code != VALUE_OMITTED or index == 0:
                     raise _wire.error_of_operation(result["error"])
             keys = [key for key in keys if key not in found]
-        self.keys.update(found)
         return found
 
     async def prepare(self, operations: Sequence[Operation]) -> list[Message]:
@@ -88,13 +78,88 @@ class Log:
             raise_failure(some, results[start:])
         return results
 
+
+class PlainLog(Log):
+    """The log of the plain keys, all of which travels with each call.
+
+    Attributes:
+        first_key: The key of its first write, or else of its first read. A call without operations goes to its leader.
+        is_snapshot: Whether it has read one state, which a commit without writes does not compare with the current one.
+    """
+
+    def __init__(self, transport: Transport, turn: Turn) -> None:
+        super().__init__(transport, turn)
+        self.encoded = ""
+        self.first_key: str | None = None
+        self._only_reads = False
+        self.has_writes = self.is_snapshot = False
+        # The time since its first call.
+        self._age: Stopwatch | None = None
+        self._point_lifetime_s = math.inf
+
+    @property
+    def stands_for_point(self) -> bool:
+        """Whether a commit with this log needs no point of its own."""
+        return bool(self.encoded) and self._age is not None and self._age.elapsed_s < self._point_lifetime_s
+
+    async def _call(self, operations: Sequence[Operation], **flags: bool) -> Message:
+        turn, listed = self._turn, [operation._encode() for operation in operations]
+        request = {"log": self.encoded, "operations": listed, "conflicts": turn.conflicts, **flags}
+        if turn.place:
+            # A node of release 0.8 gives no place, and refuses the field.
+            request["place"] = turn.place
+        if turn.conflicts and not self.encoded:
+            return await turn.wait(self._transport, METHOD, request)
+        return await self._transport.call(METHOD, request, Effect.READ, self.first_key, turn.lane())
+
+    async def _execute(self, operations: Sequence[Operation]) -> list[Message]:
+        self._age = self._age or Stopwatch()
+        response = await self._call(operations, only_reads=self._only_reads)
+        self.encoded = response["log"]
+        self.is_snapshot |= self._only_reads
+        self._point_lifetime_s = min(self._point_lifetime_s, response["point_lifetime_milliseconds"] / 1000)
+        for operation in operations:
+            if self.first_key is None or (operation._is_write and not self.has_writes):
+                self.first_key, self.has_writes = operation._key, operation._is_write
+        results: list[Message] = response["results"]
+        return results
+
+    async def read_together(self, keys: Sequence[str]) -> dict[str, Message | None]:
+        """Like `read`, but the log's first call reads one state."""
+        self._only_reads = True
+        try:
+            return await self.read(keys)
+        finally:
+            self._only_reads = False
+
     async def validate(self) -> None:
         """Raises `ConflictError` unless all reads have held at one instant. The log must have no writes."""
-        await self.call(self.request([], commit=True), Effect.READ)
+        await self._call([], commit=True)
 
 
-def new_commit_id() -> str:
-    return base64.b64encode(os.urandom(16)).decode()
+class ItemLog(Log):
+    """The log of a collection. A call carries only the entries of its own keys, and reads at the first one's revision."""
+
+    def __init__(self, transport: Transport, turn: Turn, collection: str) -> None:
+        super().__init__(transport, turn)
+        self.collection = collection
+        self.revision = 0
+        self.entries: dict[str, str] = {}
+
+    def operation(self, keys: Iterable[str], **flags: bool) -> list[Message]:
+        """Returns the operation that stands for what has been done with these keys, if there is anything."""
+        entries = [self.entries[key] for key in dict.fromkeys(keys) if key in self.entries]
+        return [{"item": {"log": entries, **flags}}] if entries else []
+
+    async def _execute(self, operations: Sequence[Operation]) -> list[Message]:
+        listed = self.operation(operation._key for operation in operations)
+        listed += (operation._encode(self.collection) for operation in operations)
+        request = {"collection": self.collection, "revision": self.revision, "operations": listed}
+        response = await self._transport.call(METHOD, request, Effect.READ, None, self._turn.lane())
+        self.revision = int(response["revision"])
+        self.entries.update((each["key"], each["entry"]) for each in response["item_log"])
+        results: list[Message] = response["results"]
+        return results
 
 
 def error_code(result: Message) -> str | None:

@@ -1,9 +1,9 @@
-"""The operations of a transaction, and the fields that they share with single writes."""
+"""The operations on keys, which are the same for single writes and transactions, and for both kinds of keys."""
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
 
-from ._lease import LeaseOrId, check_expiry
+from ._lease import LeaseOrId, lease_id
 from ._wire import Message, Value, check_ttl
 
 Patch = Mapping[str, object] | Sequence[Mapping[str, object]]
@@ -22,7 +22,10 @@ class Operation:
         lease: LeaseOrId | None = None,
         keep_ttl: bool = False,
     ) -> None:
-        check_expiry(ttl, lease, keep_ttl)
+        if ttl is not None:
+            check_ttl(ttl)
+        if (ttl is not None) + (lease is not None) + keep_ttl > 1:
+            raise ValueError("pass only one of ttl, lease and keep_ttl")
         self._kind = kind
         self._key = key
         self._fields = fields
@@ -47,18 +50,19 @@ class Operation:
         lease: LeaseOrId | None = None,
     ) -> "Operation":
         """Writes a key. Only a key of a collection can have a `lease`."""
-        fields = {"key": key, "value": Value(value), **condition(if_version, if_absent)}
+        fields = {"key": key, "value": Value(value), **_condition(if_version, if_absent)}
         return Operation("put", key, fields, ttl=ttl, lease=lease, keep_ttl=keep_ttl)
 
     @staticmethod
     def set_ttl(key: str, ttl: float | None, *, if_version: int | None = None) -> "Operation":
         """Changes when a key expires, or makes it permanent."""
-        return Operation("set_ttl", key, new_ttl(key, ttl, if_version), ttl=ttl)
+        expiry = {"none": True} if ttl is None else {"ttl_milliseconds": milliseconds(ttl)}
+        return Operation("set_ttl", key, {"key": key, **expiry, **_condition(if_version)})
 
     @staticmethod
     def delete(key: str, *, if_version: int | None = None) -> "Operation":
         """Deletes a key."""
-        return Operation("delete", key, {"key": key, **condition(if_version)})
+        return Operation("delete", key, {"key": key, **_condition(if_version)})
 
     @staticmethod
     def cas(key: str, old: object, new: object, *, keep_ttl: bool = False) -> "Operation":
@@ -68,7 +72,7 @@ class Operation:
     @staticmethod
     def patch(key: str, patch: Patch, *, if_version: int | None = None, keep_ttl: bool = False) -> "Operation":
         """Changes a part of a document."""
-        return Operation("patch", key, {"key": key, **patch_field(patch), **condition(if_version)}, keep_ttl=keep_ttl)
+        return Operation("patch", key, {"key": key, **_patch_field(patch), **_condition(if_version)}, keep_ttl=keep_ttl)
 
     @staticmethod
     def incr(key: str, by: float = 1, *, keep_ttl: bool = False) -> "Operation":
@@ -80,23 +84,29 @@ class Operation:
         key: str, *, add: Iterable[object] = (), remove: Iterable[object] = (), keep_ttl: bool = False
     ) -> "Operation":
         """Prepends `add` to a list, and removes the first occurrence of each of `remove`."""
-        return Operation("add_del_on_list", key, {"key": key, **list_change(add, remove)}, keep_ttl=keep_ttl)
+        return Operation("add_del_on_list", key, {"key": key, **_list_change(add, remove)}, keep_ttl=keep_ttl)
 
     @property
     def _is_write(self) -> bool:
         return self._kind != "get"
 
     @property
-    def _version(self) -> int | None:
-        """The version that its condition requires. 0 stands for a key that does not exist."""
-        required = self._fields.get("condition")
-        return None if required is None else int(required.get("version", 0))
+    def _overwrites(self) -> bool:
+        return self._kind in ("put", "delete")
 
-    def _for_plain_key(self) -> Message:
+    def _encode(self, collection: str = "") -> Message:
+        """Returns it as an operation on a key of this collection, or with an empty name, on a plain key."""
+        if collection:
+            return {"item": {"operation": self._without_lease(), "lease": lease_id(collection, self._lease)}}
+        if self._lease is not None:
+            raise ValueError("a plain key cannot have a lease; pass a ttl, or put the key in the lease's collection")
+        return self._without_lease()
+
+    def _without_lease(self) -> Message:
         if self._keeps_ttl:
             return {"keep_ttl": {self._kind: self._fields}}
         if self._kind == "put" and self._ttl is not None:
-            return {"put_for": with_ttl(self._fields, self._ttl)}
+            return {"put_for": {"put": self._fields, "ttl_milliseconds": milliseconds(self._ttl)}}
         return {self._kind: self._fields}
 
 
@@ -107,42 +117,29 @@ def operation_list(operations: Iterable[Operation]) -> list[Operation]:
     return listed
 
 
-def new_ttl(key: str, ttl: float | None, if_version: int | None) -> Message:
-    """Returns the request that changes a plain key's TTL."""
-    if ttl is None:
-        return {"key": key, "none": True, **condition(if_version)}
+def milliseconds(ttl: float) -> int:
     check_ttl(ttl)
-    return {"key": key, "ttl_milliseconds": math.ceil(ttl * 1000), **condition(if_version)}
+    return math.ceil(ttl * 1000)
 
 
-def check_condition(if_version: int | None, if_absent: bool) -> None:
-    if if_version is not None and if_absent:
-        raise ValueError("pass either if_version or if_absent")
-    if if_version is not None and if_version < 1:
-        raise ValueError("a version is at least 1; use if_absent=True for a key that must not exist")
-
-
-def condition(if_version: int | None, if_absent: bool = False) -> Message:
+def _condition(if_version: int | None, if_absent: bool = False) -> Message:
     """Returns the field `condition` of a write."""
-    check_condition(if_version, if_absent)
+    if if_version is None:
+        return {"condition": {"absent": True}} if if_absent else {}
     if if_absent:
-        return {"condition": {"absent": True}}
-    return {} if if_version is None else {"condition": {"version": if_version}}
+        raise ValueError("pass either if_version or if_absent")
+    if if_version < 1:
+        raise ValueError("a version is at least 1; use if_absent=True for a key that must not exist")
+    return {"condition": {"version": if_version}}
 
 
-def with_ttl(put: Message, ttl: float) -> Message:
-    """Returns the request for a put that expires."""
-    check_ttl(ttl)
-    return {"put": put, "ttl_milliseconds": math.ceil(ttl * 1000)}
-
-
-def patch_field(patch: Patch) -> Message:
+def _patch_field(patch: Patch) -> Message:
     if not isinstance(patch, (Mapping, list, tuple)):
         raise TypeError(f"a patch is a dict or a list of operations, not {type(patch).__name__}")
     return {"merge_patch" if isinstance(patch, Mapping) else "json_patch": Value(patch)}
 
 
-def list_change(add: Iterable[object], remove: Iterable[object]) -> Message:
+def _list_change(add: Iterable[object], remove: Iterable[object]) -> Message:
     if any(isinstance(elements, (str, bytes, Mapping)) for elements in (add, remove)):
         raise TypeError("add and remove take a list of elements, such as [element]")
     return {"add": list(map(Value, add)), "remove": list(map(Value, remove))}

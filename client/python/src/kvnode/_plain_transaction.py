@@ -8,8 +8,8 @@ from contextlib import suppress
 from typing import Any
 
 from ._collection_transaction import CollectionTransaction
-from ._draft import Draft, Results
-from ._log import OPERATIONS_PER_CALL_MAX, VALUE_OMITTED, Log, error_code
+from ._commit import Draft
+from ._log import OPERATIONS_PER_CALL_MAX, PlainLog, Turn
 from ._operation import Operation
 from ._transaction import Transaction
 from ._transport import Transport
@@ -26,21 +26,19 @@ class PlainTransaction(Transaction):
     def __init__(
         self,
         transport: Transport,
-        conflicts: int,
+        turn: Turn,
         collection: CollectionTransaction,
         expected: Sequence[str] = (),
         reads_together: bool = False,
     ) -> None:
-        super().__init__(transport, conflicts)
+        super().__init__(transport, turn)
         self._collection = collection
-        self._log = Log(transport, conflicts)
+        self._log = PlainLog(transport, turn)
         # The keys of the previous attempt, which are fetched as soon as one of them is needed.
         self._expected = dict.fromkeys(expected)
         self._reads_together = reads_together
         # The keys that were read without the log.
         self._unlogged: list[str] = []
-        # The results of the operations that went into the log before the commit.
-        self._prepared: Sequence[Message] = ()
         # Whether all that was read so far is known to have held at one instant.
         self._is_consistent = True
         # Whether the log has reserved keys and has no writes yet, so that validating it releases them.
@@ -60,9 +58,9 @@ class PlainTransaction(Transaction):
         self._check_unchanged({key: before.get("get")})
         return after["get"]["value"]
 
-    def _new_log(self) -> Log:
+    def _new_log(self) -> PlainLog:
         """A log that reserves no keys, because no commit would release them."""
-        return Log(self._transport, 0)
+        return PlainLog(self._transport, Turn(self._turn.deadline))
 
     async def _read(self, keys: list[str]) -> dict[str, Message | None]:
         if any(key in self._expected for key in keys):
@@ -70,8 +68,8 @@ class PlainTransaction(Transaction):
         is_first = not self._log.encoded
         together = is_first and self._reads_together and len(keys) <= OPERATIONS_PER_CALL_MAX
         if len(self._log.encoded) <= CARRIED_LOG_BYTES_MAX:
-            found = await self._log.read(keys, together)
-            self._must_release |= self._conflicts > 0 and not together
+            found = await self._log.read_together(keys) if together else await self._log.read(keys)
+            self._must_release |= self._turn.conflicts > 0 and not together
         else:
             found = await self._new_log().read(keys)
             self._unlogged += keys
@@ -97,8 +95,8 @@ class PlainTransaction(Transaction):
         """Raises `ConflictError` unless the reads of a failed attempt have held at one instant."""
         await self._release()
         if not self._is_consistent:
-            log = Log(self._transport, self._conflicts)
-            self._check_unchanged(await log.read(list(self._used), together=True))
+            log = PlainLog(self._transport, self._turn)
+            self._check_unchanged(await log.read_together(list(self._used)))
             if len(self._used) > OPERATIONS_PER_CALL_MAX:
                 await log.validate()
 
@@ -114,7 +112,7 @@ class PlainTransaction(Transaction):
     async def _add_reads(self, draft: Draft, is_mixed: bool) -> None:
         # The log of a failed attempt may have writes. And a collection's reads must hold together with current ones.
         if self._log.has_writes or (is_mixed and self._log.is_snapshot):
-            self._log, self._unlogged = Log(self._transport, self._conflicts), list(self._used)
+            self._log, self._unlogged = PlainLog(self._transport, self._turn), list(self._used)
         await self._complete_log()
         self._must_release = False
         draft.log = self._log
@@ -122,20 +120,11 @@ class PlainTransaction(Transaction):
     async def _add_writes(self, draft: Draft) -> None:
         operations = self._all_operations()
         # A patch may fail because the function has seen inconsistent reads, which a denial would not show.
-        has_patch = not self._listed and any(operation._kind == "patch" for operation in operations)
+        has_patch = not self._listed and not all(operation._overwrites for operation in operations)
         if has_patch or len(operations) > OPERATIONS_PER_CALL_MAX:
             self._is_consistent &= all(operation._key in self._reads for operation in operations)
             self._prepared = await self._log.prepare(operations)
         else:
-            draft.operations, draft.is_whole = operations, bool(self._listed)
-
-    def _results(self, results: Results) -> list[Any] | None:
-        found = self._prepared or results.plain
-        if len(found) != len(self._listed) or any(error_code(result) == VALUE_OMITTED for result in found):
-            return None
-        return [_decode(result) for result in found]
-
-
-def _decode(result: Message) -> Any:
-    ((kind, fields),) = result.items()
-    return fields["existed"] if kind == "delete" else fields.get("value")
+            draft.operations += (operation._encode() for operation in operations)
+        if written := [operation._key for operation in operations if operation._is_write]:
+            draft.has_writes, draft.first_written_key = True, written[0]

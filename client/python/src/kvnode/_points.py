@@ -6,17 +6,16 @@ Invariant: a point that was asked for with reserved keys or for a large commit s
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
 
-from ._cache import REFUSAL_LIFETIME_S, Stopwatch
+from ._cache import Stopwatch
+from ._log import Turn
 from ._runtime import Lane
 from ._transport import Effect, Transport
 from ._wire import Message
-from .errors import Error
 
+METHOD = "transactions/point"
 # Sending a commit of this size may take long, so it asks for a point that lasts longer.
 LARGE_COMMIT_BYTES = 256 << 10
 RESERVED_KEYS_MAX = 10_000
-# The answers of a node or ring that is too old, and that of the service registry.
-UNSUPPORTED = ("KV-REQ-003", "KV-REQ-004", "KV-BAK-013")
 
 
 @dataclass(frozen=True)
@@ -51,50 +50,33 @@ class Decider:
         # The hash bounds the size of an entry. The point of another key would only make the commit slower.
         return ("key", hash(self._key)) if partition is None else ("partition", partition)
 
-    @property
-    def lacks_commit(self) -> bool:
-        """Whether it has recently refused to give a point."""
-        return bool(self._transport.refusals.get(("commit", self._collection)))
-
     def remember(self, point: Message, age: Stopwatch) -> None:
         self._transport.points.put(self._cache_key, point["point"], _lifetime_s(point), age)
 
-    async def point(self, commit_bytes: int) -> str | None:
-        """Returns a point for a commit of this size, or None if the ring or the collection lacks `Commit`."""
+    async def point(self, commit_bytes: int, turn: Turn) -> str:
+        """Returns a point for a commit of this size."""
         is_large = commit_bytes >= LARGE_COMMIT_BYTES
         if not is_large and (cached := self._transport.points.get(self._cache_key)) is not None:
             return cached
-        age = Stopwatch()
-        if (point := await self._ask({"commit_bytes": commit_bytes} if is_large else {}, Lane.COMMIT)) is None:
-            return None
+        decider = {"collection": self._collection} if self._collection else {"key": self._key}
+        age, request = Stopwatch(), {**decider, "commit_bytes": commit_bytes if is_large else 0}
+        point = await self._transport.call(METHOD, request, Effect.READ, None, turn.lane(Lane.COMMIT))
         if not is_large:
             self.remember(point, age)
         return str(point["point"])
 
-    async def reserve(self, keys: Sequence[str], conflicts: int, commit_bytes: int) -> Reservation | None:
+    async def reserve(self, keys: Sequence[str], turn: Turn, commit_bytes: int) -> Reservation:
         """Waits for the turn of a retry in a collection. `commit_bytes` is the size of the last attempt's commit."""
-        if self.lacks_commit:
-            return None
         age, commit_bytes = Stopwatch(), commit_bytes if commit_bytes >= LARGE_COMMIT_BYTES else 0
         request = {
-            "conflicts": conflicts,
+            "collection": self._collection,
+            "conflicts": turn.conflicts,
+            "place": turn.place,
             "reserved_keys": list(keys[:RESERVED_KEYS_MAX]),
             "commit_bytes": commit_bytes,
         }
-        if (point := await self._ask(request, Lane.QUEUE)) is None:
-            return None
+        point = await turn.wait(self._transport, METHOD, request)
         return Reservation(self._collection, point["point"], age, _lifetime_s(point), commit_bytes)
-
-    async def _ask(self, fields: Message, lane: Lane) -> Message | None:
-        decider = {"collection": self._collection} if self._collection else {"key": self._key}
-        try:
-            return await self._transport.call("transactions/point", {**decider, **fields}, Effect.READ, None, lane)
-        except Error as error:
-            # A proxy that passes only the calls that it knows answers with its own 404.
-            if error.code not in UNSUPPORTED and error.facts.get("status") != "404":
-                raise
-        self._transport.refusals.put(("commit", self._collection), True, REFUSAL_LIFETIME_S)
-        return None
 
 
 def _lifetime_s(point: Message) -> float:

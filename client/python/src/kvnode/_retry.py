@@ -8,20 +8,21 @@ Invariants:
 
 import inspect
 import time
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from . import _wire
 from ._collection_transaction import CollectionTransaction
-from ._commit import commit
-from ._draft import Draft, Results
+from ._commit import Draft, commit
 from ._holding import Guards, Holding
-from ._lease import lease_id
+from ._log import Turn
 from ._operation import Operation, operation_list
 from ._plain_transaction import PlainTransaction
 from ._transaction import Buffered
 from ._transport import Transport, jittered
-from .errors import ConflictError, Error, NotAppliedError, OutcomeUnknownError, RejectedError, UnavailableError
+from ._wire import Message
+from .errors import ConflictError, Error, OutcomeUnknownError, RejectedError, UnavailableError
 
 T = TypeVar("T")
 
@@ -29,46 +30,55 @@ T = TypeVar("T")
 CONFLICT_PAUSE_S = 0.003
 
 
+@dataclass(frozen=True)
+class Forecast:
+    """What an attempt expects to do, because the last one did.
+
+    Attributes:
+        commit_bytes: The size of the commit, or None if the attempt has written nothing.
+        reads_together: Whether to read the plain keys in one state. An attempt that only does that cannot conflict.
+    """
+
+    plain_keys: Sequence[str] = ()
+    item_keys: Sequence[str] = ()
+    commit_bytes: int | None = None
+    reads_together: bool = False
+
+
 class TransactionAttempt:
     """One run of a transaction's function, with its part on plain keys and its part in a collection."""
 
-    def __init__(self, plain: PlainTransaction) -> None:
-        self.plain, self.collection = plain, plain._collection
-        self.results = Results()
-        self._transport, self._conflicts, self._holding = plain._transport, plain._conflicts, self.collection._holding
+    def __init__(self, transport: Transport, holding: Holding, turn: Turn, forecast: Forecast) -> None:
+        self.collection = CollectionTransaction(transport, turn, holding, forecast.item_keys, forecast.commit_bytes)
+        self.plain = PlainTransaction(transport, turn, self.collection, forecast.plain_keys, forecast.reads_together)
+        self.results: list[Message] = []
+        self._transport, self._holding, self._turn, self._forecast = transport, holding, turn, forecast
         self._commit_bytes = 0
-        self._has_failed = False
+        self._has_returned = self._has_failed = False
 
-    @staticmethod
-    def first(transport: Transport, holding: Holding, only_reads: bool = False) -> "TransactionAttempt":
-        collection = CollectionTransaction(transport, 0, holding)
-        return TransactionAttempt(PlainTransaction(transport, 0, collection, (), only_reads and not holding))
-
-    def following(self) -> "TransactionAttempt":
-        conflicts = self._conflicts + 1
-        has_written = self.plain._has_operations or self.collection._has_operations
-        commit_bytes = self._commit_bytes if has_written else None
-        collection = CollectionTransaction(
-            self._transport, conflicts, self._holding, list(self.collection._used), commit_bytes
-        )
-        # An attempt that only reads plain keys cannot conflict if it reads one state.
-        together = (self._has_failed or not has_written) and not self._uses_collection
-        return TransactionAttempt(
-            PlainTransaction(self._transport, conflicts, collection, list(self.plain._used), together)
-        )
+    def following(self, place: int) -> "TransactionAttempt":
+        turn, forecast = Turn(self._turn.deadline, self._turn.conflicts + 1, place), self._forecast
+        # A function that a conflict has cut short, as in the queue for its keys, shows nothing new about itself.
+        if self._has_returned or self._has_failed or not self._turn.conflicts:
+            has_written = self.plain._has_operations or self.collection._has_operations
+            forecast = Forecast(
+                list(self.plain._used),
+                list(self.collection._used),
+                self._commit_bytes if has_written else None,
+                (self._has_failed or not has_written) and not self._uses_collection,
+            )
+        return TransactionAttempt(self._transport, self._holding, turn, forecast)
 
     @property
     def _uses_collection(self) -> bool:
         return self.collection._is_used or bool(self._holding)
 
-    async def run(self, body: Callable[["TransactionAttempt"], Awaitable[T]], deadline: float) -> T:
+    async def run(self, body: Callable[["TransactionAttempt"], Awaitable[T]]) -> T:
         try:
-            result, draft = await self._run_function(body, deadline)
+            result, draft = await self._run_function(body)
             if draft is not None:
                 await self._commit(draft)
-        except Exception as error:
-            if isinstance(error, NotAppliedError):
-                await self.collection._revoke_granted()
+        except Exception:
             await self.collection._release()
             raise
         finally:
@@ -76,53 +86,51 @@ class TransactionAttempt:
         await self.collection._release()
         return result
 
-    async def _run_function(
-        self, body: Callable[["TransactionAttempt"], Awaitable[T]], deadline: float
-    ) -> tuple[T, Draft | None]:
+    async def _run_function(self, body: Callable[["TransactionAttempt"], Awaitable[T]]) -> tuple[T, Draft | None]:
         """Does all that precedes the commit."""
-        has_returned = False
         try:
             running = body(self)
             if isinstance(running, Buffered) or not inspect.isawaitable(running):
                 raise TypeError("the body of a transaction of kvnode.aio must be an async function")
             result = await running
             await self._end()
-            has_returned = True
-            return result, await self._draft(deadline)
+            self._has_returned = True
+            return result, await self._draft()
         except Exception as error:
             # After the function, an exception that is no Error comes from a signal handler, and ends the transaction.
-            is_interruption = has_returned and not isinstance(error, Error)
+            is_interruption = self._has_returned and not isinstance(error, Error)
             if not (
                 is_interruption or _is_conflict(error) or isinstance(error, (OutcomeUnknownError, UnavailableError))
             ):
                 await self._end()
-                await self._validate_failed(deadline)
+                await self._validate_failed()
             raise
 
     async def _end(self) -> None:
         await self.plain._end()
         await self.collection._end()
 
-    async def _draft(self, deadline: float) -> Draft | None:
+    async def _draft(self) -> Draft | None:
         """Returns what to commit, or ends an attempt that needs no commit."""
         plain, collection = self.plain, self.collection
         if not self._uses_collection and not plain._has_operations:
             await plain._validate_read_only()
             return None
-        if not plain._is_used and not collection._has_operations and not self._holding.leases:
-            await collection._check_locks()
+        # Reads of one revision need no check. A guard that was held before them and still is, was held then too.
+        has_one_revision = not plain._is_used and not collection._has_operations
+        if has_one_revision and not self._holding:
             return None
         if self._holding and not collection._name:
             message, cause = "a lease in holding has no collection", "it is an ID, and the transaction uses none"
             raise RejectedError("KV-REQ-001", message, cause, "pass holding=kv.collection(name).lease_by_id(id)")
-        draft = Draft(self._conflicts, deadline, self._holding)
+        draft = Draft(self._turn, self._holding)
         if plain._is_used:
             await plain._add_reads(draft, is_mixed=self._uses_collection)
             await plain._add_writes(draft)
-        if self._uses_collection:
-            # Combining the writes of a key may read it.
-            await collection._add_writes(draft)
-            collection._add_reads(draft)
+        if has_one_revision:
+            collection._hand_over(draft)
+        elif self._uses_collection:
+            await collection._add_reads_and_writes(draft)
         return draft
 
     async def _commit(self, draft: Draft) -> None:
@@ -131,11 +139,11 @@ class TransactionAttempt:
         finally:
             self._commit_bytes = draft.size_bytes
 
-    async def _validate_failed(self, deadline: float) -> None:
+    async def _validate_failed(self) -> None:
         """Raises `ConflictError` unless the reads have held at one instant. Those of a collection alone always have."""
         self._has_failed = True
         if self.plain._is_used and self.collection._used:
-            draft = Draft(self._conflicts, deadline, Holding(None, self.collection._name))
+            draft = Draft(self._turn, Holding(None, self.collection._name))
             await self.plain._add_reads(draft, is_mixed=True)
             self.collection._add_reads(draft)
             await commit(self._transport, draft)
@@ -148,19 +156,25 @@ def _is_conflict(error: BaseException) -> bool:
 
 
 async def _until_committed(
-    attempt: TransactionAttempt, body: Callable[[TransactionAttempt], Awaitable[T]], timeout_s: float
+    attempt: TransactionAttempt, body: Callable[[TransactionAttempt], Awaitable[T]]
 ) -> tuple[T, TransactionAttempt]:
     """Returns the result of the function, and the attempt that has committed."""
-    deadline = time.monotonic() + timeout_s
     while True:
         try:
-            return await attempt.run(body, deadline), attempt
+            return await attempt.run(body), attempt
         except ConflictError as error:
-            pause_s = jittered(CONFLICT_PAUSE_S * min(attempt._conflicts + 1, 16))
-            if not _is_conflict(error) or time.monotonic() + pause_s >= deadline:
+            place, turn = int(error.facts.get("place", 0)), attempt._turn
+            # After a pause, the queue might have passed its place.
+            pause_s = 0 if place else jittered(CONFLICT_PAUSE_S * min(turn.conflicts + 1, 16))
+            if not _is_conflict(error) or time.monotonic() + pause_s >= turn.deadline:
                 raise
         await attempt._transport.runtime.sleep(pause_s)
-        attempt = attempt.following()
+        attempt = attempt.following(place)
+
+
+def _first(transport: Transport, holding: Holding, timeout_s: float, only_reads: bool = False) -> TransactionAttempt:
+    turn = Turn(time.monotonic() + timeout_s)
+    return TransactionAttempt(transport, holding, turn, Forecast(reads_together=only_reads and not holding))
 
 
 def _part(attempt: TransactionAttempt, collection: str) -> PlainTransaction | CollectionTransaction:
@@ -176,8 +190,8 @@ async def run_function(
     only_reads: bool = False,
 ) -> T:
     """Runs a function that gets the part in a collection, or with an empty name, the part on plain keys."""
-    first = TransactionAttempt.first(transport, Holding(guards, collection), only_reads)
-    return (await _until_committed(first, lambda attempt: body(_part(attempt, collection)), timeout_s))[0]
+    first = _first(transport, Holding(guards, collection), timeout_s, only_reads)
+    return (await _until_committed(first, lambda attempt: body(_part(attempt, collection))))[0]
 
 
 async def run_operations(
@@ -191,16 +205,9 @@ async def run_operations(
             transport, collection, lambda tx: tx.get_many(keys), timeout_s, guards, only_reads=True
         )
         return values
-    for operation in listed:
-        if collection:
-            lease_id(collection, operation._lease)
-        elif operation._lease is not None:
-            raise ValueError("a plain key cannot have a lease; pass a ttl, or put the key in the lease's collection")
 
     async def body(attempt: TransactionAttempt) -> None:
         _part(attempt, collection)._listed = listed
 
-    _, committed = await _until_committed(
-        TransactionAttempt.first(transport, Holding(guards, collection)), body, timeout_s
-    )
+    _, committed = await _until_committed(_first(transport, Holding(guards, collection), timeout_s), body)
     return _part(committed, collection)._results(committed.results)

@@ -8,6 +8,7 @@ import copy
 from collections.abc import Generator, Iterable, Sequence
 from typing import Any
 
+from ._log import VALUE_OMITTED, Turn, error_code
 from ._operation import Operation, Patch
 from ._transport import Transport
 from ._wire import Message, Value, key_list
@@ -23,9 +24,9 @@ class Buffered:
 class Transaction(abc.ABC):
     """The asynchronous form of `kvnode.Transaction`."""
 
-    def __init__(self, transport: Transport, conflicts: int) -> None:
+    def __init__(self, transport: Transport, turn: Turn) -> None:
         self._transport = transport
-        self._conflicts = conflicts
+        self._turn = turn
         # In both, None stands for a key that does not exist.
         self._reads: dict[str, Message | None] = {}
         self._writes: dict[str, Value | None] = {}
@@ -34,6 +35,8 @@ class Transaction(abc.ABC):
         self._operations: dict[str, list[Operation]] = {}
         # The operations of `commit`, which has no function and returns their results.
         self._listed: Sequence[Operation] = ()
+        # The results of the operations that went into the log before the commit.
+        self._prepared: Sequence[Message] = ()
         self._has_ended = False
         # Each read builds on the log or the revision of the previous one, so concurrent ones take turns.
         self._reading = transport.runtime.mutex()
@@ -74,10 +77,13 @@ class Transaction(abc.ABC):
 
     def patch(self, key: str, patch: Patch) -> Buffered:
         """Like `KeySpace.patch`, at the commit. The transaction raises its error."""
+        return self._update(Operation.patch(key, patch))
+
+    def _update(self, operation: Operation) -> Buffered:
+        """Adds a write whose value only a node can compute."""
         self._check_open()
-        operation = Operation.patch(key, patch)
-        self._writes.pop(key, None)
-        self._operations.setdefault(key, []).append(operation)
+        self._writes.pop(operation._key, None)
+        self._operations.setdefault(operation._key, []).append(operation)
         return Buffered()
 
     def _overwrite(self, operation: Operation) -> Buffered:
@@ -85,13 +91,20 @@ class Transaction(abc.ABC):
         self._writes[operation._key] = operation._fields.get("value")
         earlier = self._operations.setdefault(operation._key, [])
         # A patch stays, because it may fail. So does a write whose TTL this one keeps.
-        if earlier and earlier[-1]._kind != "patch" and (not operation._keeps_ttl or earlier[-1]._keeps_ttl):
+        if earlier and earlier[-1]._overwrites and (not operation._keeps_ttl or earlier[-1]._keeps_ttl):
             earlier.pop()
         earlier.append(operation)
         return Buffered()
 
     def _all_operations(self) -> Sequence[Operation]:
         return self._listed or [operation for of_key in self._operations.values() for operation in of_key]
+
+    def _results(self, committed: Sequence[Message]) -> list[Any] | None:
+        """Returns what `commit` reports for its operations."""
+        found = self._prepared or committed
+        if len(found) != len(self._listed) or any(error_code(result) == VALUE_OMITTED for result in found):
+            return None
+        return [_decode(result) for result in found]
 
     @property
     def _has_operations(self) -> bool:
@@ -118,3 +131,8 @@ class Transaction(abc.ABC):
     @abc.abstractmethod
     async def _patched(self, key: str) -> Any:
         """Returns the value of a key that has been read, after its operations."""
+
+
+def _decode(result: Message) -> Any:
+    ((kind, fields),) = result.items()
+    return fields["existed"] if kind == "delete" else fields.get("value")

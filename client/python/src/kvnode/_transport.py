@@ -74,9 +74,8 @@ class Transport:
         self._combiner = combiner
         # The watches, leases and locks that end with the client.
         self.dependents: weakref.WeakSet[Closeable] = weakref.WeakSet()
-        # Points for commits, and the features that the ring has refused because it is too old.
+        # Points for commits.
         self.points: Cache[str] = Cache()
-        self.refusals: Cache[bool] = Cache()
         self._is_closing = self._is_closed = False
 
     async def close(self) -> None:
@@ -240,7 +239,9 @@ class Transport:
         with Attempt(self.nodes, plan.node, plan.may_leave, plan.is_urgent) as attempt:
             if deadline is not None:
                 await attempt.wait_for_slot(plan.lane, deadline - time.monotonic())
-                limit_s = plan.limit(limit_s, deadline - time.monotonic())
+                # A node answers a call in its queue only after seconds, and must not count as silent for that.
+                if plan.lane is not Lane.QUEUE:
+                    limit_s = plan.limit(limit_s, deadline - time.monotonic())
             await attempt.prepare(plan)
             return await attempt.exchange(method, body, limit_s, receive)
 

@@ -8,6 +8,7 @@ Invariants:
 import base64
 import json
 import math
+import re
 from collections.abc import Iterable, Mapping
 from decimal import Decimal
 from typing import Any
@@ -23,8 +24,11 @@ DECIMAL_BITS_MAX = 2000
 BYTES, HEX = "$bytes", "$hex"
 # A node's JSON parser takes an object that starts with this name for a number.
 NUMBER = "$serde_json::private::Number"
+UNKNOWN_FIELD = re.compile(r"unknown field; [\w.]+ has ")
 
 NO_QUORUM = "KV-OP-001"
+MALFORMED = "KV-REQ-001"
+PATH_UNKNOWN = "KV-REQ-004"
 NO_MEMORY_FOR_REQUEST = "KV-REQ-007"
 KEY_NOT_FOUND = "KV-KEY-001"
 TRANSACTION_CONFLICT = "KV-TX-001"
@@ -133,6 +137,9 @@ def loads(body: bytes) -> Message:
 def error_of(report: Message) -> errors.Error:
     """Returns the exception for an error that a node has reported."""
     code = report["code"]
+    if code == PATH_UNKNOWN or (code == MALFORMED and UNKNOWN_FIELD.search(report["cause"])):
+        message, cause = "the node does not know this call", f"it is older than this client: {report['cause']}"
+        return errors.RejectedError("KV-BAK-013", message, cause, "upgrade all nodes before their clients")
     kind: type[errors.Error] = errors.OutcomeUnknownError
     if report["outcome"] == "not_done":
         kind = next((kind for kind, prefixes in CLASSES if code.startswith(prefixes)), errors.RejectedError)
@@ -190,8 +197,3 @@ def check_collection(name: str) -> None:
 def check_ttl(ttl: float) -> None:
     if not 0 < ttl < math.inf:
         raise ValueError("ttl must be a positive number of seconds")
-
-
-def check_keep_ttl(keep_ttl: bool, *expiries: object) -> None:
-    if keep_ttl and any(expiry is not None for expiry in expiries):
-        raise ValueError("keep_ttl excludes a new ttl or lease")

@@ -99,10 +99,7 @@ class Client(KeySpace):
         return ChangeWatch(run(opening))
 
     def transaction(self, body: Callable[[PlainTransaction], T], *, timeout: float = 30, holding: Guards = None) -> T:
-        """Like `KeySpace.transaction`. With `tx.collection(name)`, it also reads and writes one collection.
-
-        Plain keys together with a collection or with `holding` need a ring at feature level 6.
-        """
+        """Like `KeySpace.transaction`. With `tx.collection(name)`, it also reads and writes one collection."""
         return run(
             self._inner.transaction(
                 lambda tx: call_body(body, PlainTransaction(tx)), timeout=timeout, holding=inner_guards(holding)

@@ -82,11 +82,7 @@ class Collection(KeySpace):
     def transaction(
         self, body: Callable[[CollectionTransaction], T], *, timeout: float = 30, holding: Guards = None
     ) -> T:
-        """Like `KeySpace.transaction`, for up to 10,000 reads and 1000 writes. All reads see one revision.
-
-        Below feature level 6, the limit is 1000 reads and writes together, and a lost response leaves the outcome
-        unknown.
-        """
+        """Like `KeySpace.transaction`, for up to 10,000 reads and 1000 writes. All reads see one revision."""
         return run(
             self._inner.transaction(
                 lambda tx: call_body(body, CollectionTransaction(tx)), timeout=timeout, holding=inner_guards(holding)

@@ -283,9 +283,8 @@ class KeySpace:
     ) -> list[Any] | None:
         """Runs operations in order as one transaction, at most once. If one fails, it raises that error.
 
-        Up to 1000 operations take one commit and no reads, so it suits contended keys. A collection takes no more than
-        those, and counts a condition as two more, or four for `cas`. If the operations write one of its keys twice,
-        the client reads that key first. `holding` is as for `transaction`.
+        Up to 1000 operations take one commit and no reads, so it suits contended keys. They can write at most 1000
+        keys of a collection. `holding` is as for `transaction`.
 
         Returns:
             For each operation, the value of a `get`, the sum of an `incr`, whether a deleted key existed, or None.
