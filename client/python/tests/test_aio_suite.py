@@ -1,6 +1,7 @@
 """Runs the tests of the blocking client with `kvnode.aio`."""
 
 import test_cases
+import test_changes
 import test_collection_transactions
 import test_commits
 import test_credential
@@ -94,4 +95,9 @@ class AsyncPages(test_tenants.Pages):
 
 @slow
 class AsyncTenants(test_tenants.Tenants):
+    is_async = True
+
+
+@slow
+class AsyncChanges(test_changes.Changes):
     is_async = True

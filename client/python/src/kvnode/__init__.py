@@ -15,6 +15,7 @@ from ._blocking.watches import ChangeWatch, Mirror, Watch
 from ._changes import Change, Changes
 from ._collection import Undo, UndoChange
 from ._feed import Event
+from ._history import HistoryRule
 from ._keys import Index, Stale
 from ._lease import LeaseRef
 from ._listing import Entry, Page
@@ -49,6 +50,7 @@ __all__ = [
     "Error",
     "Event",
     "HistoryGoneError",
+    "HistoryRule",
     "Index",
     "KeySpace",
     "Lease",

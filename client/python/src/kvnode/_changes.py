@@ -32,6 +32,7 @@ class Change:
         ttl: The TTL that the change has set or kept on a plain key.
         transaction: Names the transaction that has written a plain key; empty if none has.
         is_partial: Whether a later batch has further changes of the same revision.
+        age: Only in `Client.history`: it is at least so many seconds old.
     """
 
     action: Literal["put", "delete", "clear"]
@@ -43,6 +44,12 @@ class Change:
     ttl: float | None = None
     transaction: str = ""
     is_partial: bool = False
+    age: float | None = None
+
+    @property
+    def is_deleted(self) -> bool:
+        """Whether it has no value, as for an `Event`."""
+        return self.action != "put"
 
 
 @dataclass(frozen=True)
@@ -64,7 +71,7 @@ class Changes:
     partitions_unreachable: int = 0
 
 
-def _change_of(event: Message) -> Change:
+def change_of(event: Message) -> Change:
     return Change(
         event["action"].lower(),
         event["cause"].lower(),
@@ -115,7 +122,7 @@ class ChangeFeed(Feed):
         message = stream.first
         while not self.closed.is_set():
             changes = Changes(
-                [_change_of(event) for event in message["events"]],
+                [change_of(event) for event in message["events"]],
                 self._advance(message),
                 message["is_listing"],
                 int(message["lag_milliseconds"]) / 1000,

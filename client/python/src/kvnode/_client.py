@@ -1,12 +1,14 @@
 """The client, and its plain keys."""
 
+import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
 from . import _prefix, _retry
-from ._changes import ChangeFeed, share_of, start_of
+from ._changes import Change, ChangeFeed, share_of, start_of
 from ._collection import Collection
 from ._feed import Feed, PlainFeed
+from ._history import HistoryRule, past_changes, rules_of
 from ._holding import Guards
 from ._keys import KeySpace, age_of
 from ._listing import Entry, entry_of, listed_keys, ttl_of
@@ -83,6 +85,30 @@ class Client(KeySpace):
     def _feed(self, prefix: str, selected: Message, with_values: bool, position: str | None) -> Feed:
         return PlainFeed(self._transport, {"prefix": prefix, **selected}, with_values, position)
 
+    async def keep_history(
+        self, prefix: str, retention: float | None = None, *, max_bytes: int | None = None, collections: bool = False
+    ) -> None:
+        """Like `kvnode.Client.keep_history`."""
+        # A node would take 0 for a limit that is not given.
+        if (retention is not None and not 0 < retention < math.inf) or (max_bytes is not None and max_bytes < 1):
+            raise ValueError("retention and max_bytes must be positive")
+        limits = {"retention_milliseconds": math.ceil((retention or 0) * 1000), "max_bytes": max_bytes or 0}
+        rule = {"prefix": prefix, "collections": collections, **limits}
+        await self._transport.call("documents/set_history_rule", {"rule": rule}, Effect.IDEMPOTENT)
+
+    async def remove_history_rule(self, prefix: str, *, collections: bool = False) -> bool:
+        """Like `kvnode.Client.remove_history_rule`."""
+        rule = {"prefix": prefix, "collections": collections}
+        return bool((await self._transport.call("documents/remove_history_rule", rule, Effect.IDEMPOTENT))["existed"])
+
+    async def history_rules(self) -> list[HistoryRule]:
+        """Like `kvnode.Client.history_rules`."""
+        return rules_of(await self._transport.call("documents/list_history_rules", {}, Effect.READ))
+
+    def history(self, key: str) -> AsyncIterator[Change]:
+        """Like `kvnode.Client.history`."""
+        return Pages(self._transport, "documents/plain_history", {"key": key}, past_changes)
+
     def watch_changes(
         self,
         prefix: str = "",
@@ -93,10 +119,11 @@ class Client(KeySpace):
         with_values: bool = False,
         position: str | Sequence[str] | None = None,
         share: tuple[int, int] | None = None,
+        limit: int = 1000,
     ) -> Opening[ChangeWatch]:
         """Like `kvnode.Client.watch_changes`."""
-        request = {"prefix": prefix, "collections": collections, **selection(where, params), **share_of(share)}
-        feed = ChangeFeed(self._transport, request, start_of(with_values, position))
+        request = {"prefix": prefix, "collections": collections, "limit": limit, **selection(where, params)}
+        feed = ChangeFeed(self._transport, {**request, **share_of(share)}, start_of(with_values, position))
         return Opening("watch_changes", ChangeWatch._open(feed))
 
     async def transaction(

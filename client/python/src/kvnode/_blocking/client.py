@@ -1,17 +1,19 @@
 """The client, and its plain keys."""
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TypeVar
 
 from .. import _client
+from .._changes import Change
 from .._credentials import Credentials, FilePath
+from .._history import HistoryRule
 from .._nodes import Nodes
 from .._transport import Transport
 from .collection import Collection
 from .keys import KeySpace
 from .locks import Guards, Lock, inner_guards
 from .snapshot import Snapshot
-from .threads import Threads, run, run_opening
+from .threads import Threads, iterate, run, run_opening
 from .transactions import PlainTransaction, call_body
 from .watches import ChangeWatch
 
@@ -69,6 +71,32 @@ class Client(KeySpace):
         """
         return run_opening(Snapshot, self._inner.snapshot(ttl=ttl))
 
+    def keep_history(
+        self, prefix: str, retention: float | None = None, *, max_bytes: int | None = None, collections: bool = False
+    ) -> None:
+        """Makes the ring keep every later change of the plain keys with a prefix, for `watch_changes` and `history`.
+
+        It needs the administer permission. Calling it again changes only the limits that you pass.
+
+        Args:
+            retention: For how many seconds a change is kept; at first an hour.
+            max_bytes: The limit on these changes at one node; at first 256 MiB. Beyond it, the oldest are discarded.
+            collections: Whether the prefix selects collections by their names instead.
+        """
+        run(self._inner.keep_history(prefix, retention, max_bytes=max_bytes, collections=collections))
+
+    def remove_history_rule(self, prefix: str, *, collections: bool = False) -> bool:
+        """Undoes `keep_history`, which discards its changes and ends their watches. Returns whether the rule existed."""
+        return run(self._inner.remove_history_rule(prefix, collections=collections))
+
+    def history_rules(self) -> list[HistoryRule]:
+        """Returns the rules of `keep_history`, with their sizes and ages. It needs the administer permission."""
+        return run(self._inner.history_rules())
+
+    def history(self, key: str) -> Iterator[Change]:
+        """Returns the changes of a plain key that `keep_history` has kept, newest first."""
+        return iterate(self._inner.history(key))
+
     def watch_changes(
         self,
         prefix: str = "",
@@ -79,6 +107,7 @@ class Client(KeySpace):
         with_values: bool = False,
         position: str | Sequence[str] | None = None,
         share: tuple[int, int] | None = None,
+        limit: int = 1000,
     ) -> ChangeWatch:
         """Returns every change of the plain keys with a prefix exactly once, in batches. It needs `keep_history`.
 
@@ -92,9 +121,17 @@ class Client(KeySpace):
             position: The `position` of a batch, after which it continues. To change the number of shares, stop all
                 consumers, and give each new one the list of all their positions.
             share: (2, 8) follows only the second of eight parts of the keys or collections.
+            limit: The most changes in a batch, up to 10,000. Only the revision or transaction that reaches it stays whole.
         """
         opening = self._inner.watch_changes(
-            prefix, where, params, collections=collections, with_values=with_values, position=position, share=share
+            prefix,
+            where,
+            params,
+            collections=collections,
+            with_values=with_values,
+            position=position,
+            share=share,
+            limit=limit,
         )
         return ChangeWatch(run(opening))
 
