@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// A step on one collection. Its result is `Done` with a revision, unless it says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AdminStep {
-    /// Sets or removes the quota.
+    /// Sets or removes the quota in bytes.
     SetQuota {
         /// The limit on the collection's keys and leases.
         quota_bytes: Option<u64>,
@@ -47,6 +47,11 @@ pub enum AdminStep {
         /// As in `FinishRestore`.
         may_overwrite: bool,
     },
+    /// Sets or removes the quota in keys. Needs feature level 7.
+    SetKeyQuota {
+        /// The limit on the number of the collection's keys.
+        quota_keys: Option<u64>,
+    },
 }
 
 impl AdminStep {
@@ -57,6 +62,7 @@ impl AdminStep {
                 true
             }
             AdminStep::SetQuota { .. }
+            | AdminStep::SetKeyQuota { .. }
             | AdminStep::BeginRestore { .. }
             | AdminStep::Load { .. }
             | AdminStep::CancelRestore { .. } => false,

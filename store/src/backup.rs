@@ -1,6 +1,6 @@
 //! The entries and pages of a backup. `records::backup` produces them.
 
-use crate::collection::{CollectionItem, LeaseId};
+use crate::collection::{CollectionItem, CollectionQuota, LeaseId};
 use crate::key::Key;
 use crate::record::Index;
 use crate::transaction::TxId;
@@ -44,6 +44,15 @@ pub enum BackupEntry {
         /// The limit on its keys and leases.
         quota_bytes: u64,
     },
+    /// Takes the place of `Quota` for a collection that has a quota in keys. Needs feature level 7.
+    KeyQuota {
+        /// The collection.
+        collection: Key,
+        /// The limit on the number of its keys.
+        quota_keys: u64,
+        /// Its quota in bytes, if it has one too.
+        quota_bytes: Option<u64>,
+    },
 }
 
 /// The place of an entry in the order of a partition's pages.
@@ -72,6 +81,29 @@ impl BackupPosition {
 }
 
 impl BackupEntry {
+    /// The entry for the quotas of a collection, if it has any.
+    pub fn of_quota(collection: &Key, quota: CollectionQuota) -> Option<BackupEntry> {
+        Some(match quota.keys {
+            Some(quota_keys) => {
+                BackupEntry::KeyQuota { collection: collection.clone(), quota_keys, quota_bytes: quota.bytes }
+            }
+            None => BackupEntry::Quota { quota_bytes: quota.bytes?, collection: collection.clone() },
+        })
+    }
+
+    /// The quotas that it holds, unless it is a key or a lease.
+    pub fn quota(&self) -> Option<CollectionQuota> {
+        match *self {
+            BackupEntry::Quota { quota_bytes, .. } => {
+                Some(CollectionQuota { bytes: Some(quota_bytes), keys: None })
+            }
+            BackupEntry::KeyQuota { quota_keys, quota_bytes, .. } => {
+                Some(CollectionQuota { bytes: quota_bytes, keys: Some(quota_keys) })
+            }
+            BackupEntry::Lease { .. } | BackupEntry::Key { .. } | BackupEntry::Item { .. } => None,
+        }
+    }
+
     /// Its name.
     pub fn position(&self) -> BackupPosition {
         match self {
@@ -80,7 +112,9 @@ impl BackupEntry {
             BackupEntry::Item { collection, item } => {
                 BackupPosition::Item(collection.clone(), item.key.clone())
             }
-            BackupEntry::Quota { collection, .. } => BackupPosition::Quota(collection.clone()),
+            BackupEntry::Quota { collection, .. } | BackupEntry::KeyQuota { collection, .. } => {
+                BackupPosition::Quota(collection.clone())
+            }
         }
     }
 
@@ -90,7 +124,8 @@ impl BackupEntry {
             BackupEntry::Key { key, .. } => key,
             BackupEntry::Lease { collection, .. }
             | BackupEntry::Item { collection, .. }
-            | BackupEntry::Quota { collection, .. } => collection,
+            | BackupEntry::Quota { collection, .. }
+            | BackupEntry::KeyQuota { collection, .. } => collection,
         }
     }
 
@@ -98,7 +133,7 @@ impl BackupEntry {
     pub fn size_bytes(&self) -> usize {
         self.routing_key().as_bytes().len()
             + match self {
-                BackupEntry::Lease { .. } | BackupEntry::Quota { .. } => 32,
+                BackupEntry::Lease { .. } | BackupEntry::Quota { .. } | BackupEntry::KeyQuota { .. } => 32,
                 BackupEntry::Key { value, .. } => 32 + value.as_bytes().len(),
                 BackupEntry::Item { item, .. } => 16 + item.size_bytes(),
             }
@@ -113,7 +148,7 @@ impl BackupEntry {
     /// The highest version or revision in it.
     pub fn version(&self) -> Index {
         match self {
-            BackupEntry::Lease { .. } | BackupEntry::Quota { .. } => 0,
+            BackupEntry::Lease { .. } | BackupEntry::Quota { .. } | BackupEntry::KeyQuota { .. } => 0,
             BackupEntry::Key { version, .. } => *version,
             BackupEntry::Item { item, .. } => item.mod_revision.max(item.create_revision),
         }

@@ -25,6 +25,8 @@ mod lease_pages;
 mod leases;
 mod purge;
 mod query;
+mod quota;
+mod range_guard;
 mod read_back;
 mod reclaim;
 mod revision_log;
@@ -49,6 +51,8 @@ pub use lease::Lease;
 use lease_pages::EndedLeases;
 pub use lease_pages::LEASE_PAGE_LEN;
 pub use query::{OrderBy, PageBudget, Projection, RangeOrder, RangePage, RangeQuery, RangeResult};
+pub use quota::CollectionQuota;
+pub use range_guard::RangeGuard;
 pub use snapshot::{CollectionMetadata, KeyHistoryChunk};
 pub use txn::{KEYS_MAX, Op, Put, RESULT_BYTES_MAX, Txn, TxnOpResult, TxnResult};
 pub use update::Update;
@@ -116,6 +120,9 @@ pub enum StoreError {
     /// The updates of the transaction process too many bytes together.
     #[error("the updates process more than {} MiB", crate::patch::WORK_BYTES_MAX >> 20)]
     TooMuchUpdated,
+    /// The transaction would raise the number of keys above the quota, which this holds. Needs feature level 7.
+    #[error("it would have more keys than its quota of {0}")]
+    KeyQuotaReached(u64),
 }
 
 /// A change of a collection.
@@ -295,7 +302,7 @@ pub struct Collection {
     stored: KeyTotals,
     /// What all stored keys and versions count.
     versions_bytes: usize,
-    pub(crate) quota_bytes: Option<u64>,
+    pub(crate) quota: CollectionQuota,
     /// The revision at which this replica last had no more history to free. Local, so not in snapshots.
     released: Index,
     /// The next change whose replaced value is to be freed, see [`Collection::release`].
@@ -306,9 +313,8 @@ pub struct Collection {
 
 impl PartialEq for Collection {
     fn eq(&self, other: &Collection) -> bool {
-        let numbers = |c: &Collection| {
-            (c.revision, c.compacted, c.stored, c.versions_bytes, c.quota_bytes, c.violation)
-        };
+        let numbers =
+            |c: &Collection| (c.revision, c.compacted, c.stored, c.versions_bytes, c.quota, c.violation);
         numbers(self) == numbers(other)
             && (&self.histories, &self.leases, &self.attachments)
                 == (&other.histories, &other.leases, &other.attachments)
@@ -386,7 +392,7 @@ impl Collection {
 
     /// The limit on [`Collection::data_bytes`]. The leader enforces it before it proposes a write.
     pub fn quota_bytes(&self) -> Option<u64> {
-        self.quota_bytes
+        self.quota.bytes
     }
 
     /// Whether it has no keys, leases, events or quota left, so that it can be dropped.
@@ -394,7 +400,7 @@ impl Collection {
         self.is_empty()
             && self.leases.is_empty()
             && self.changes.last().is_none_or(|last| last.revision < self.purged)
-            && self.quota_bytes.is_none()
+            && !self.quota.is_set()
     }
 
     /// Applies the edit of the log entry at `index`.

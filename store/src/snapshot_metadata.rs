@@ -8,7 +8,7 @@
 //! 1. After the last part, the receiver's table equals the sender's at the moment when that part was built.
 //! 2. Parts are used only if the metadata or a collection is large, or for state that needs feature level 2 or later.
 
-use crate::collection::{CollectionMetadata, LeaseId};
+use crate::collection::{CollectionMetadata, CollectionQuota, LeaseId};
 use crate::command::CommandResult;
 use crate::history::snapshot::{EventRun, Outline};
 use crate::key::Key;
@@ -133,9 +133,17 @@ pub(crate) enum Item {
     LeaseForKeys { granted: Index, ttl_s: u64, remaining_ms: Option<u64> },
     History(Box<Outline>),
     Events(Box<EventRun>),
+    KeyQuota(CollectionQuota),
 }
 
 impl Item {
+    fn of_quota(quota: CollectionQuota) -> Option<Item> {
+        if quota.keys.is_some() {
+            return Some(Item::KeyQuota(quota));
+        }
+        quota.bytes.map(|quota_bytes| Item::Quota { quota_bytes })
+    }
+
     pub(crate) fn of_lease(
         granted: Index,
         ttl_s: u64,
@@ -192,6 +200,7 @@ pub(crate) fn change_bytes((name, item): &ItemChange) -> usize {
         | Item::Lease { .. }
         | Item::LeaseForKeys { .. }
         | Item::Quota { .. }
+        | Item::KeyQuota(_)
         | Item::Transactions { .. }
         | Item::Holder { .. }
         | Item::SharedLock
@@ -219,9 +228,10 @@ impl Whole {
             || self.tx_state.is_some()
             || self.spent_names.is_some()
             || self.history.is_some()
-            || self.collections.iter().any(|c| {
-                !c.remaining_ms.is_empty() || !c.ending_with_keys.is_empty() || c.quota_bytes.is_some()
-            })
+            || self
+                .collections
+                .iter()
+                .any(|c| !c.remaining_ms.is_empty() || !c.ending_with_keys.is_empty() || c.quota.is_set())
     }
 
     /// Truncates the cached results that are larger than `bytes_max`.
@@ -256,10 +266,8 @@ impl Whole {
             self.key_ages.iter().map(|a| (ItemName::KeyAge(a.up_to), Item::KeyAge { age_ms: a.age_ms })),
         );
         for collection in self.collections {
-            let CollectionMetadata { name, revision, compacted, quota_bytes, .. } = collection;
-            all.extend(
-                quota_bytes.map(|quota_bytes| (ItemName::Quota(name.clone()), Item::Quota { quota_bytes })),
-            );
+            let CollectionMetadata { name, revision, compacted, quota, .. } = collection;
+            all.extend(Item::of_quota(quota).map(|item| (ItemName::Quota(name.clone()), item)));
             for (id, granted, ttl_s) in collection.leases {
                 let remaining_ms = collection.remaining_ms.get(&id).copied();
                 let item =
@@ -339,12 +347,13 @@ impl Whole {
                         leases,
                         remaining_ms,
                         ending_with_keys,
-                        quota_bytes: None,
+                        quota: CollectionQuota::NONE,
                     });
                 }
                 (ItemName::Quota(name), Item::Quota { quota_bytes }) => {
-                    whole.collection(&name)?.quota_bytes = Some(quota_bytes);
+                    whole.collection(&name)?.quota.bytes = Some(quota_bytes);
                 }
+                (ItemName::Quota(name), Item::KeyQuota(quota)) => whole.collection(&name)?.quota = quota,
                 other => whole.add_txn_item(other)?,
             }
         }

@@ -52,7 +52,13 @@ pub(crate) fn output(headline: &str, path: &Path, summary: &Summary) -> Output {
     let sha256: String = summary.sha256.iter().map(|byte| format!("{byte:02x}")).collect();
     let names = || {
         let all = summary.collections.iter();
-        all.map(|(name, counts)| (String::from_utf8_lossy(name.as_bytes()), counts, summary.quotas.get(name)))
+        all.map(|(name, counts)| {
+            (
+                String::from_utf8_lossy(name.as_bytes()),
+                counts,
+                summary.quotas.get(name).copied().unwrap_or_default(),
+            )
+        })
     };
 
     let only = header.and_then(|h| h.collection.as_deref());
@@ -76,7 +82,8 @@ pub(crate) fn output(headline: &str, path: &Path, summary: &Summary) -> Output {
         ),
     ];
     for (name, counts, quota) in names().take(COLLECTIONS_SHOWN) {
-        let quota = quota.map(|bytes| format!(", quota {}", size_phrase(*bytes))).unwrap_or_default();
+        let limits = [quota.bytes.map(size_phrase), quota.keys.map(|keys| count_text(keys, "key"))];
+        let quota: String = limits.iter().flatten().map(|limit| format!(", quota {limit}")).collect();
         fields.push((
             "collection",
             format!(
@@ -101,7 +108,7 @@ pub(crate) fn output(headline: &str, path: &Path, summary: &Summary) -> Output {
     fields.push(("sha256", sha256.clone()));
 
     let collections: Vec<Json> = names()
-        .map(|(name, c, quota)| json!({ "name": name, "keys": c.collection_keys, "leases": c.leases, "quota_bytes": quota }))
+        .map(|(name, c, quota)| json!({ "name": name, "keys": c.collection_keys, "leases": c.leases, "quota_bytes": quota.bytes, "quota_keys": quota.keys }))
         .collect();
     let json = json!({
         "file": path.to_string_lossy(), "kind": if header.is_some() { "backup" } else { "etcd_snapshot" },

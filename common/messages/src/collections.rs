@@ -6,7 +6,8 @@ use paxos::Index;
 use ring::NodeRef;
 use serde::{Deserialize, Serialize};
 use store::collection::{
-    CollectionItem, PageBudget, RangePage, RangeQuery, RevisionEvents, Txn, TxnResult, VersionPage,
+    CollectionItem, CollectionQuota, PageBudget, RangePage, RangeQuery, RevisionEvents, Txn, TxnResult,
+    VersionPage,
 };
 use store::{Key, LeaseId};
 
@@ -141,8 +142,8 @@ pub struct CollectionSummary {
     pub bytes: u64,
     /// The part of that which counts towards the quota: its keys and leases. A node of protocol 3 reports all as such.
     pub data_bytes: u64,
-    /// Its quota.
-    pub quota_bytes: Option<u64>,
+    /// Its quotas.
+    pub quota: CollectionQuota,
     /// The leader of its partition, if there is one.
     pub leader: Option<NodeRef>,
     /// Its clients' recent reads and writes, at all nodes together.
@@ -150,14 +151,14 @@ pub struct CollectionSummary {
 }
 
 impl CollectionSummary {
-    /// Whether writes that add data are refused.
+    /// Whether it has reached its quota in bytes, so that writes that add data are refused.
     pub fn is_at_quota(&self) -> bool {
-        self.quota_bytes.is_some_and(|quota| self.data_bytes >= quota)
+        self.quota.bytes.is_some_and(|quota| self.data_bytes >= quota)
     }
 
     /// An upper bound of its encoded size.
     pub fn size_bytes(&self) -> usize {
-        120 + self.name.as_bytes().len()
+        132 + self.name.as_bytes().len()
     }
 }
 
@@ -195,7 +196,7 @@ impl LegacyListing {
             leases,
             bytes,
             data_bytes: bytes,
-            quota_bytes: None,
+            quota: CollectionQuota::NONE,
             leader: Some(sender),
             operations_per_second: 0,
         };

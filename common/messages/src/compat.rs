@@ -166,6 +166,10 @@ pub enum Capability {
     LongQueues,
     /// A collection's transaction grants the leases for its TTLs.
     LeasesInTxns,
+    /// A collection can have a quota in keys.
+    KeyQuotas,
+    /// A transaction can read and reserve ranges of a collection.
+    RangeGuards,
 }
 
 /// What a capability depends on.
@@ -239,7 +243,9 @@ impl Capability {
             | Self::LeasesInTxns
             | Self::Standby
             | Self::History
-            | Self::JointRevisions => Need::Level(Level::L7),
+            | Self::JointRevisions
+            | Self::KeyQuotas
+            | Self::RangeGuards => Need::Level(Level::L7),
         }
     }
 

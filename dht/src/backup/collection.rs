@@ -17,6 +17,8 @@ pub(super) fn begin(ctx: &Context, collection: &Key, step: AdminStep) -> Result<
     } else if matches!(step, AdminStep::BeginRestore { first_version } if first_version > RESTORED_VERSION_MAX)
     {
         return Err(BackupError::VersionTooHigh);
+    } else if matches!(step, AdminStep::SetKeyQuota { .. }) && !ctx.ring_has(Capability::KeyQuotas) {
+        return Err(BackupError::UpgradeNotFinished);
     }
     let if_aborted = if step == AdminStep::Delete {
         BackupError::CollectionNotFound

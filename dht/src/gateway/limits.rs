@@ -10,7 +10,7 @@ use messages::keys::KeyQuery;
 use messages::sweep::SweepTarget;
 use ring::PartitionId;
 use store::backup::BackupEntry;
-use store::collection::{KeyRange, Op, Txn};
+use store::collection::{KeyRange, Op, RangeEnd, Txn};
 use store::{Change, CollectionEdit, Key, REMOVED_ITEMS_MAX, Value};
 
 /// The command for a client's change of a plain key, at the ring's feature level.
@@ -43,7 +43,7 @@ pub(crate) fn check_find(ctx: &Context, query: &FindQuery) -> Result<PartitionId
         FindScope::Plain(partition) => *partition,
         FindScope::Collection { name, .. } => ctx.partition(name),
     };
-    let failure = key_too_long(&ctx.config, &query.span.from)
+    let failure = start_too_long(&ctx.config, &query.span.from)
         .or_else(|| check(&ctx.config, query.collection()?, None))
         .or((!ctx.partitions.contains(partition)).then_some(Failure::NotReady { phase: ctx.phase }));
     failure.map_or(Ok(partition), Err)
@@ -57,9 +57,7 @@ pub(crate) fn check_sweep(ctx: &Context, target: &SweepTarget) -> Option<Failure
             check(config, prefix, None).or_else(|| key_too_long(config, after.as_ref()?))
         }
         SweepTarget::Range { span: KeyRange { from, .. }, .. } | SweepTarget::Collections(from) => {
-            // A range that starts after a key extends that key by a zero byte.
-            let from = from.as_bytes();
-            key_too_long(config, &Key::new(from.strip_suffix(b"\0").unwrap_or(from)))
+            start_too_long(config, from)
         }
         SweepTarget::Keys(keys) => keys.iter().find_map(|key| check(config, key, None)),
     }
@@ -95,7 +93,9 @@ pub(crate) fn check_query(ctx: &Context, collection: &Key, query: &Query) -> Opt
 /// The reason not to restore this entry, if there is one.
 pub(crate) fn check_backup_entry(config: &Config, entry: &BackupEntry) -> Option<Failure> {
     let (key, value) = match entry {
-        BackupEntry::Lease { collection, .. } | BackupEntry::Quota { collection, .. } => (collection, None),
+        BackupEntry::Lease { collection, .. }
+        | BackupEntry::Quota { collection, .. }
+        | BackupEntry::KeyQuota { collection, .. } => (collection, None),
         BackupEntry::Key { key, value, .. } => (key, Some(value)),
         BackupEntry::Item { item, .. } => (&item.key, item.value.as_ref()),
     };
@@ -119,6 +119,18 @@ fn check_ops(config: &Config, txn: &Txn) -> Option<Failure> {
 pub(crate) fn key_too_long(config: &Config, key: &Key) -> Option<Failure> {
     let (size_bytes, limit_bytes) = (key.as_bytes().len(), config.key_bytes_max);
     (size_bytes > limit_bytes).then_some(Failure::KeyTooLong { size_bytes, limit_bytes })
+}
+
+/// The reason to reject the bounds of a range for their length, if there is one.
+pub(crate) fn range_too_long(config: &Config, span: &KeyRange) -> Option<Failure> {
+    let end = if let RangeEnd::Before(end) = &span.until { Some(end) } else { None };
+    start_too_long(config, &span.from).or_else(|| start_too_long(config, end?))
+}
+
+/// A bound that follows a key extends that key by a zero byte.
+fn start_too_long(config: &Config, from: &Key) -> Option<Failure> {
+    let from = from.as_bytes();
+    key_too_long(config, &Key::new(from.strip_suffix(b"\0").unwrap_or(from)))
 }
 
 fn value_too_long(config: &Config, size_bytes: usize) -> Option<Failure> {

@@ -23,7 +23,7 @@ pub(crate) fn summaries<'a>(
     p.records
         .collections()
         .of_clients()
-        .filter(|(_, c)| !c.is_empty() || c.lease_count() > 0 || c.quota_bytes().is_some())
+        .filter(|(_, c)| !c.is_empty() || c.lease_count() > 0 || c.quota().is_set())
         .take(COLLECTIONS_MAX + 1)
         .map(move |(name, collection)| summary(name, collection, leader))
 }

@@ -192,7 +192,7 @@ pub(super) fn summary(
         leases: to_u64(collection.lease_count()),
         bytes: to_u64(collection.bytes()),
         data_bytes: to_u64(collection.data_bytes()),
-        quota_bytes: collection.quota_bytes(),
+        quota: collection.quota(),
         leader,
         operations_per_second: 0,
     }

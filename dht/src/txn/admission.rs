@@ -79,7 +79,7 @@ fn point_of_log(ctx: &Context, request: &TxRequest) -> Option<CommitPoint> {
 
 fn complete_collection(ctx: &Context, part: &mut CollectionPart) -> Option<Reply> {
     let config = &ctx.config;
-    let (keys, keys_max) = (part.reads.len(), config.transaction_keys_max);
+    let (keys, keys_max) = (part.reads.len() + part.ranges().count(), config.transaction_keys_max);
     if let Some(txn) = part.edit.as_mut().and_then(CollectionEdit::txn_mut) {
         limits::adapt_txn(ctx, txn);
     }
@@ -91,7 +91,10 @@ fn complete_collection(ctx: &Context, part: &mut CollectionPart) -> Option<Reply
     let failure = limits::check_edit(config, &part.name, part.edit.as_ref())
         .or(part.name.is_ring_collection().then_some(Failure::KeyReserved))
         .or((keys > keys_max).then_some(Failure::TooManyKeys { keys, keys_max }))
-        .or_else(|| named.find_map(|key| limits::key_too_long(config, key)));
+        .or_else(|| named.find_map(|key| limits::key_too_long(config, key)))
+        .or_else(|| part.ranges().find_map(|read| limits::range_too_long(config, &read.span)))
+        .or((part.ranges().next().is_some() && !ctx.ring_has(Capability::RangeGuards))
+            .then_some(Failure::UpgradeNotFinished));
     if let Some(failure) = failure {
         return Some(Reply::Failed(failure));
     }

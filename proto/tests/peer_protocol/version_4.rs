@@ -108,7 +108,7 @@ fn collections() -> Vec<(&'static str, Message)> {
         leases: 4,
         bytes: 5,
         data_bytes: 6,
-        quota_bytes: Some(7),
+        quota: store::collection::CollectionQuota { bytes: Some(7), keys: None },
         leader: Some(node(8)),
         operations_per_second: 9,
     };

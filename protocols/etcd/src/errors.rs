@@ -78,6 +78,7 @@ fn store_error_status(fault: StoreError) -> Status {
         StoreError::LeaseExists => Status::failed_precondition(LEASE_EXISTS),
         StoreError::KeyNotFound => Status::invalid_argument(KEY_NOT_FOUND),
         StoreError::Refused { .. } | StoreError::TooMuchUpdated => Status::internal(fault.to_string()),
+        StoreError::KeyQuotaReached(_) => Status::resource_exhausted(FULL),
         StoreError::TooLarge => Status::resource_exhausted(format!(
             "etcdserver: the transaction scans more than {KEYS_MAX} keys, or returns more than {} MiB; nothing was applied",
             RESULT_BYTES_MAX >> 20

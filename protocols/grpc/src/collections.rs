@@ -150,6 +150,11 @@ impl Service for GrpcApi {
         Ok(Response::new(edited_to_wire(&done, revision)))
     }
 
+    async fn move_prefix(&self, r: Request<v1::MovePrefixRequest>) -> RpcResult<v1::MovePrefixResponse> {
+        let v1::MovePrefixRequest { collection, from, to } = r.into_inner();
+        Ok(Response::new(self.0.move_prefix(&collection_key(&collection)?, &from, &to).await?))
+    }
+
     async fn grant(&self, r: Request<v1::GrantRequest>) -> RpcResult<v1::GrantResponse> {
         let r = r.into_inner();
         let name = collection_key(&r.collection)?;
@@ -268,17 +273,19 @@ impl Service for GrpcApi {
 
     async fn set_quota(&self, r: Request<v1::SetQuotaRequest>) -> RpcResult<v1::SetQuotaResponse> {
         let r = r.into_inner();
-        let quota_bytes = match r.quota {
-            Some(Quota::QuotaBytes(bytes)) => Some(bytes),
-            Some(Quota::None(true)) => None,
-            Some(Quota::None(false)) | None => {
-                let cause = "neither 'quota_bytes' nor 'none' is set";
-                let fix = "set 'quota_bytes', or set 'none' to true to remove the quota";
+        let name = collection_key(&r.collection)?;
+        match r.quota {
+            Some(Quota::QuotaBytes(bytes)) => self.0.set_quota(name, Some(bytes)).await?,
+            Some(Quota::None(true)) => self.0.set_quota(name, None).await?,
+            Some(Quota::QuotaKeys(keys)) => self.set_key_quota(name, Some(keys)).await?,
+            Some(Quota::NoKeyQuota(true)) => self.set_key_quota(name, None).await?,
+            Some(Quota::None(false) | Quota::NoKeyQuota(false)) | None => {
+                let cause = "none of 'quota_bytes', 'none', 'quota_keys' and 'no_key_quota' is set";
+                let fix = "set 'quota_bytes' or 'quota_keys', or set 'none' or 'no_key_quota' to true to remove that quota";
                 let report = Diagnostic::new(errors::REQUEST_MALFORMED, "no quota was given", cause, fix);
                 return Err(ApiError::from(report).into());
             }
-        };
-        self.0.set_quota(collection_key(&r.collection)?, quota_bytes).await?;
+        }
         Ok(Response::new(v1::SetQuotaResponse {}))
     }
 

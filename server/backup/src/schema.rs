@@ -149,14 +149,14 @@ impl Counts {
             BackupEntry::Key { .. } => self.keys += 1,
             BackupEntry::Item { .. } => self.collection_keys += 1,
             BackupEntry::Lease { .. } => self.leases += 1,
-            BackupEntry::Quota { .. } => self.quotas += 1,
+            BackupEntry::Quota { .. } | BackupEntry::KeyQuota { .. } => self.quotas += 1,
         }
     }
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Entry {
-    #[prost(oneof = "Kind", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "Kind", tags = "1, 2, 3, 4, 5")]
     kind: Option<Kind>,
 }
 
@@ -170,6 +170,9 @@ enum Kind {
     Lease(Lease),
     #[prost(message, tag = "4")]
     Quota(Quota),
+    /// A kind of its own, because a release before 0.9 would skip a further field, and restore the collection without its limit.
+    #[prost(message, tag = "5")]
+    KeyQuota(KeyQuota),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -223,6 +226,16 @@ struct Quota {
     bytes: u64,
 }
 
+#[derive(Clone, PartialEq, Message)]
+struct KeyQuota {
+    #[prost(bytes = "bytes", tag = "1")]
+    collection: Bytes,
+    #[prost(uint64, optional, tag = "2")]
+    bytes: Option<u64>,
+    #[prost(uint64, tag = "3")]
+    keys: u64,
+}
+
 impl Entry {
     pub(crate) fn new(entry: &BackupEntry) -> Entry {
         let of_key = |key: &Key| Bytes::copy_from_slice(key.as_bytes());
@@ -250,6 +263,11 @@ impl Entry {
             BackupEntry::Quota { collection, quota_bytes } => {
                 Kind::Quota(Quota { collection: of_key(collection), bytes: *quota_bytes })
             }
+            BackupEntry::KeyQuota { collection, quota_keys, quota_bytes } => Kind::KeyQuota(KeyQuota {
+                collection: of_key(collection),
+                bytes: *quota_bytes,
+                keys: *quota_keys,
+            }),
         };
         Entry { kind: Some(kind) }
     }
@@ -298,6 +316,11 @@ impl Entry {
             Kind::Quota(q) => {
                 BackupEntry::Quota { collection: Key::new(&q.collection), quota_bytes: q.bytes }
             }
+            Kind::KeyQuota(q) => BackupEntry::KeyQuota {
+                collection: Key::new(&q.collection),
+                quota_keys: q.keys,
+                quota_bytes: q.bytes,
+            },
         })
     }
 }

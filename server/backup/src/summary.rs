@@ -5,6 +5,7 @@ use crate::{ChangeCounts, Counts, FULL_FORMAT, FileError, Header, Reader, ring_r
 use std::collections::BTreeMap;
 use store::Key;
 use store::backup::BackupEntry;
+use store::collection::CollectionQuota;
 use store::delta::BackupChange;
 
 /// Collections are listed up to these limits, so that a summary's size is bounded.
@@ -24,8 +25,8 @@ pub struct Summary {
     pub changes: Option<ChangeCounts>,
     /// The entries of each collection.
     pub collections: BTreeMap<Key, Counts>,
-    /// The quotas of those collections, in bytes.
-    pub quotas: BTreeMap<Key, u64>,
+    /// The quotas of those collections.
+    pub quotas: BTreeMap<Key, CollectionQuota>,
     /// Whether `collections` omits some.
     pub has_more_collections: bool,
     /// The highest version or revision in the header or any entry.
@@ -62,9 +63,9 @@ impl Summary {
         let (collection, key, value) = match entry {
             BackupEntry::Key { key, value, .. } => (None, key, Some(value)),
             BackupEntry::Item { collection, item } => (Some(collection), &item.key, item.value.as_ref()),
-            BackupEntry::Lease { collection, .. } | BackupEntry::Quota { collection, .. } => {
-                (Some(collection), collection, None)
-            }
+            BackupEntry::Lease { collection, .. }
+            | BackupEntry::Quota { collection, .. }
+            | BackupEntry::KeyQuota { collection, .. } => (Some(collection), collection, None),
         };
         self.key_bytes_max =
             self.key_bytes_max.max(key.as_bytes().len()).max(entry.routing_key().as_bytes().len());
@@ -78,8 +79,8 @@ impl Summary {
             self.has_more_collections = true;
             return;
         }
-        if let BackupEntry::Quota { quota_bytes, .. } = entry {
-            self.quotas.insert(name.clone(), *quota_bytes);
+        if let Some(quota) = entry.quota() {
+            self.quotas.insert(name.clone(), quota);
         }
     }
 }

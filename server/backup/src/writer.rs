@@ -41,7 +41,7 @@ impl Writer {
         expiries: &ExpiryTimes,
     ) -> Result<(), FileError> {
         for entry in entries {
-            if matches!(entry, BackupEntry::Quota { .. }) && self.format < FULL_FORMAT {
+            if entry.quota().is_some() && self.format < FULL_FORMAT {
                 return Err(FileError::QuotaUnsupported(self.format));
             }
             self.file.push(&Entry::expiring(entry, expiries))?;

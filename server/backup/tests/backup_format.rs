@@ -151,7 +151,8 @@ fn the_golden_file_of_format_2_is_read_and_written() {
     let summary = check(FORMAT_2).unwrap();
     assert_eq!((summary.header.as_ref(), summary.format), (Some(&header), Some(2)));
     assert_eq!(summary.counts, Counts { keys: 0, collection_keys: 1, leases: 1, quotas: 1 });
-    assert_eq!(summary.quotas, [(Key::new(b"etcd"), 64 << 20)].into());
+    let quota = store::collection::CollectionQuota { bytes: Some(64 << 20), keys: None };
+    assert_eq!(summary.quotas, [(Key::new(b"etcd"), quota)].into());
     assert_eq!(write_as(&header, 2, &entries), FORMAT_2);
 }
 

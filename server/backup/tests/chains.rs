@@ -65,7 +65,9 @@ fn position_of(entry: &BackupEntry) -> BackupPosition {
         BackupEntry::Key { key, .. } => BackupPosition::Key(key),
         BackupEntry::Item { collection, item } => BackupPosition::Item(collection, item.key),
         BackupEntry::Lease { collection, lease, .. } => BackupPosition::Lease(collection, lease),
-        BackupEntry::Quota { collection, .. } => BackupPosition::Quota(collection),
+        BackupEntry::Quota { collection, .. } | BackupEntry::KeyQuota { collection, .. } => {
+            BackupPosition::Quota(collection)
+        }
     }
 }
 

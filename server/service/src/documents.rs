@@ -7,6 +7,7 @@ mod find;
 mod history;
 mod indexes;
 mod key_watch;
+mod move_prefix;
 mod page;
 mod shared_reads;
 mod undo;
@@ -18,11 +19,17 @@ pub use page::{Page, PageQuery};
 pub(crate) use shared_reads::SharedReads;
 
 use crate::Api;
+use formats::discovery::records::REGISTRY;
 use store::Key;
 
 impl Api {
     /// Whether a collection holds Consul's keys, whose other records have a NUL character in their names.
     pub(crate) fn is_consul_collection(&self, collection: &Key) -> bool {
         collection.as_bytes() == self.info().settings.consul_collection.as_bytes()
+    }
+
+    /// Whether the node lays out the keys of a collection, so that they are not one for one those of its clients.
+    pub(crate) fn holds_own_records(&self, collection: &Key) -> bool {
+        self.is_consul_collection(collection) || collection.as_bytes() == REGISTRY.as_bytes()
     }
 }

@@ -399,7 +399,7 @@ pub fn collection_denial(collection: &Key, updates: &[Update], denial: Collectio
     let report = match denial {
         CollectionDenial::Changed(keys) if !keys.is_empty() => return transaction_conflict(&keys),
         CollectionDenial::Refused(fault) => return edit_error(collection, updates, fault.into()),
-        CollectionDenial::Changed(_) => {
+        CollectionDenial::Changed(_) | CollectionDenial::GuardLost(Guard::Range(_)) => {
             let cause = "other clients changed the keys that it read".to_owned();
             denied(errors::TRANSACTION_CONFLICT, cause, "retry it from the start, with a new commit_id")
         }
@@ -490,6 +490,12 @@ fn store_diagnostic(fault: StoreError) -> Diagnostic {
             "the edit updates too much data; nothing was applied",
             "split it into several edits; a document counts once for each operation or level of its patch",
         ),
+        StoreError::KeyQuotaReached(quota_keys) => r(
+            errors::QUOTA_EXCEEDED,
+            "the collection is full; nothing was applied",
+            "delete keys, or raise the quota with 'kvnode collection quota NAME --keys N'",
+        )
+        .with("quota_keys", quota_keys),
         StoreError::Refused { .. } => {
             r(errors::VALUE_WRONG_TYPE, "nothing was applied", "read the key, and adapt the update")
         }

@@ -6,11 +6,14 @@ use core::ops::Bound;
 
 impl Collection {
     pub(crate) fn digest_header(&self, _: &DigestCursor, to: &mut DigestWriter) -> Result<(), SliceEnd> {
-        if self.is_empty() && self.quota_bytes.is_none() {
+        if self.is_empty() && !self.quota.is_set() {
             return to.skip();
         }
         let revision = if self.is_empty() { 0 } else { self.revision };
-        to.item(b"", [0; 3], &[ring::to_u64(self.len()), revision, self.quota_bytes.unwrap_or(u64::MAX)], b"")
+        let (quota_bytes, quota_keys) = (self.quota.bytes.unwrap_or(u64::MAX), self.quota.keys);
+        let fields = [ring::to_u64(self.len()), revision, quota_bytes, quota_keys.unwrap_or(0)];
+        // Earlier releases hash three fields.
+        to.item(b"", [0; 3], if quota_keys.is_some() { &fields } else { &fields[..3] }, b"")
     }
 
     pub(crate) fn digest_leases(&self, from: &DigestCursor, to: &mut DigestWriter) -> Result<(), SliceEnd> {

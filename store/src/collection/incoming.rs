@@ -114,8 +114,8 @@ impl IncomingCollection {
             self.install_lease(id, Some(Lease::new(granted, ttl_s, metadata.remaining_ms.get(&id).copied())));
         }
         self.set_compacted(metadata.compacted);
-        let CollectionMetadata { revision, compacted, quota_bytes, .. } = *metadata;
-        let mut collection = Collection { revision, compacted, quota_bytes, ..self.collection };
+        let CollectionMetadata { revision, compacted, quota, .. } = *metadata;
+        let mut collection = Collection { revision, compacted, quota, ..self.collection };
         if collection.histories.newest() > revision {
             collection.violate(OUT_OF_ORDER);
         } else if !self.unclaimed.is_empty() {

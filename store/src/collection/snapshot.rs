@@ -1,6 +1,6 @@
 //! Snapshots of a collection. Only key histories and metadata are sent; the receiver derives the rest.
 
-use super::{Collection, KeyHistory, KeyVersion, LeaseId, VersionRef};
+use super::{Collection, CollectionQuota, KeyHistory, KeyVersion, LeaseId, VersionRef};
 use crate::key::Key;
 use crate::record::Index;
 use core::ops::Bound;
@@ -42,7 +42,7 @@ pub struct CollectionMetadata {
     pub(crate) ending_with_keys: BTreeSet<LeaseId>,
     /// The same holds for the quota.
     #[serde(skip)]
-    pub(crate) quota_bytes: Option<u64>,
+    pub(crate) quota: CollectionQuota,
 }
 
 impl Collection {
@@ -99,7 +99,7 @@ impl Collection {
             leases,
             remaining_ms,
             ending_with_keys: listed().filter(|(_, l)| l.ends_with_keys).map(|(id, _)| id).collect(),
-            quota_bytes: self.quota_bytes,
+            quota: self.quota,
         }
     }
 }

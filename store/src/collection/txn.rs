@@ -237,9 +237,9 @@ impl TxnResult {
 }
 
 /// The operations to run, after all comparisons have been evaluated.
-struct TxnPlan<'a> {
+pub(super) struct TxnPlan<'a> {
     succeeded: bool,
-    steps: Vec<(&'a Op, Option<TxnPlan<'a>>)>,
+    pub(super) steps: Vec<(&'a Op, Option<TxnPlan<'a>>)>,
 }
 
 /// Which keys count towards [`KEYS_MAX`].
@@ -291,6 +291,7 @@ impl Collection {
             return self.txn(pending, txn, limit);
         }
         checked?;
+        self.check_key_quota(&plan, &check.updates.all)?;
         let done = self.run(&plan, &mut pending, &mut check.updates.all.into_iter());
         if done.is_err() {
             self.violate("a transaction failed after it had passed its check");

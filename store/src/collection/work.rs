@@ -1,11 +1,15 @@
 //! The cost of editing a collection, in the unit of `records::work`.
 
 use super::purge::PURGE_BATCH_MAX;
-use super::{Collection, Compare, KEYS_MAX, KeyRange, LeaseId, Op, OrderBy, RangeEnd, RangeOrder, Txn};
+use super::{
+    Collection, Compare, KEYS_MAX, KeyRange, LeaseId, Op, OrderBy, RangeEnd, RangeGuard, RangeOrder, Txn,
+};
 use crate::record::Index;
 
 /// The work of comparing one key of a range.
 const COMPARE_BYTES: usize = 16;
+/// The work of counting a range by its subtrees.
+const COUNT_BYTES: usize = 1024;
 /// The work of returning one key of a range, which is read twice.
 const READ_BYTES: usize = 64;
 /// The further work of sorting it.
@@ -132,6 +136,15 @@ impl Collection {
         txn.sum_compares(&|c| {
             if c.scans() { estimate.keys(&c.span).saturating_mul(c.key_work_bytes()) } else { 0 }
         })
+    }
+
+    /// The work of [`Collection::is_unchanged`]. A count visits each key only while a deletion is deferred.
+    pub(crate) fn guard_work_bytes(&self, read: &RangeGuard) -> usize {
+        if read.revision.is_none() && !self.is_deleting() {
+            return COUNT_BYTES;
+        }
+        let keys = Estimate { collection: self, added: 0, pending_bytes: 0 }.keys(&read.span);
+        COUNT_BYTES + keys.saturating_mul(COMPARE_BYTES)
     }
 
     /// About how many versions of keys it holds.

@@ -29,7 +29,11 @@ impl Records {
     pub(super) fn administer(&mut self, mut version: Index, name: &Key, step: &AdminStep) -> CommandResult {
         match step {
             AdminStep::SetQuota { quota_bytes } => {
-                self.change_collection(name, |c, _| c.quota_bytes = *quota_bytes);
+                self.change_collection(name, |c, _| c.quota.bytes = *quota_bytes);
+                self.log_replacement(name);
+            }
+            AdminStep::SetKeyQuota { quota_keys } => {
+                self.change_collection(name, |c, _| c.quota.keys = *quota_keys);
                 self.log_replacement(name);
             }
             AdminStep::Delete => {
@@ -91,10 +95,10 @@ impl Records {
             self.replace_collection(&staged_name(name), None);
             return CommandResult::Conflict(vec![name.clone()]);
         }
-        let quota_bytes = former.quota_bytes;
+        let quota = former.quota;
         let mut restored = self.collections.replace(&staged_name(name), None).unwrap_or_default();
         self.resend_collection(&staged_name(name), &restored);
-        restored.quota_bytes = quota_bytes.or(restored.quota_bytes);
+        restored.quota = quota.or(restored.quota);
         // The keys take this entry's version. They have no events, so the first readable revision must be a later one.
         let revision = self.raise_version(version, version.saturating_add(1));
         restored.set_mod_revisions(version);

@@ -145,12 +145,11 @@ impl Records {
             return None;
         }
         let mut pin = Pin { is_of_backup: true, ..self.pin_plain_keys(id, index) };
-        let quotas = self.collections.iter().filter(|(_, c)| c.quota_bytes().is_some()).count();
+        let quotas = self.collections.iter().filter(|(_, c)| c.quota().is_set()).count();
         pin.summary.entries =
             u64::try_from(self.len() + self.collections.lease_count() + quotas).unwrap_or(u64::MAX);
         for (name, collection) in self.collections.of_clients() {
-            if let Some(quota_bytes) = collection.quota_bytes() {
-                let entry = BackupEntry::Quota { collection: name.clone(), quota_bytes };
+            if let Some(entry) = BackupEntry::of_quota(name, collection.quota()) {
                 pin.save(BackupPosition::Quota(name.clone()), Some(entry));
             }
         }

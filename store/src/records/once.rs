@@ -104,13 +104,17 @@ impl Records {
                 collection.live_version(key).is_some_and(|version| version.create_revision == *token)
             }
             Guard::Lease(id) => collection.lease(*id).is_some_and(|lease| !lease.is_revived()),
+            // A retry can succeed after a changed range, so that is a conflict.
+            Guard::Range(_) => true,
         };
         if let Some(lost) = part.guards.iter().find(|guard| !is_held(guard)) {
             return Err(CollectionDenial::GuardLost(lost.clone()));
         }
         let revision_of = |key| collection.live_version(key).map_or(0, |version| version.mod_revision);
         let changed = part.reads.iter().filter(|(key, read)| revision_of(key) != *read);
-        let changed: Vec<_> = changed.take(CHANGED_KEYS_MAX).map(|(key, _)| key.clone()).collect();
+        let changed_ranges = part.ranges().filter(|read| !collection.is_unchanged(read));
+        let changed = changed.map(|(key, _)| key).chain(changed_ranges.map(|read| &read.span.from));
+        let changed: Vec<_> = changed.take(CHANGED_KEYS_MAX).cloned().collect();
         if changed.is_empty() { Ok(()) } else { Err(CollectionDenial::Changed(changed)) }
     }
 

@@ -171,8 +171,8 @@ impl Records {
                 self.resend_history(name, &item.key);
                 self.resend_lease(name, item.lease);
             }
-            BackupEntry::Quota { quota_bytes, .. } => {
-                self.change_collection(name, |c, _| c.quota_bytes = Some(*quota_bytes));
+            BackupEntry::Quota { .. } | BackupEntry::KeyQuota { .. } => {
+                self.change_collection(name, |c, _| c.quota = entry.quota().unwrap_or_default());
             }
         }
     }

@@ -15,6 +15,7 @@ mod tests;
 
 use super::{Records, Replaced};
 use crate::backup::{BackupEntry, BackupPage, BackupPosition, PinId};
+use crate::collection::CollectionQuota;
 use crate::collection::{Collection, CollectionItem, LeaseId};
 use crate::collections::staged_name;
 use crate::command::CommandResult;
@@ -227,7 +228,7 @@ impl Records {
                 self.resend_lease(name, *lease);
             }
             StagedChange::Delete(BackupPosition::Quota(name)) => {
-                self.rewrite(version, name, |c| c.quota_bytes = None);
+                self.rewrite(version, name, |c| c.quota = CollectionQuota::NONE);
             }
         }
     }

@@ -12,6 +12,7 @@ use crate::command::{Action, Command};
 use crate::key::Key;
 use crate::patch::{Patch, WORK_BYTES_MAX};
 use crate::restore::RestoreStep;
+use crate::transaction::once::CollectionPart;
 use crate::value::ValueRef;
 
 /// Less work than this is part of what any entry costs.
@@ -61,14 +62,17 @@ impl Records {
                 change.work_bytes(self.records.get(key).and_then(|record| record.value), pending_bytes)
             }
             Action::Edit { collection, edit } => self.edit_work_bytes(collection, edit, pending_bytes),
-            Action::ConcludeOnce(_) => {
-                action.edit().map_or(0, |(name, edit)| self.edit_work_bytes(name, edit, pending_bytes))
+            Action::ConcludeOnce(conclusion) => {
+                conclusion.collection.as_ref().map_or(0, |part| self.part_work_bytes(part, pending_bytes))
             }
             Action::RaiseRevision { collection, .. } => {
                 self.collections.get(collection).purge_work_bytes(u64::MAX)
             }
             Action::Restore { step: RestoreStep::Load(_), .. }
-            | Action::Administer { step: AdminStep::Load { .. } | AdminStep::SetQuota { .. }, .. } => 0,
+            | Action::Administer {
+                step: AdminStep::Load { .. } | AdminStep::SetQuota { .. } | AdminStep::SetKeyQuota { .. },
+                ..
+            } => 0,
             Action::Administer { collection, .. } => {
                 self.removal_work_bytes(collection) + self.removal_work_bytes(&staged_name(collection))
             }
@@ -87,6 +91,13 @@ impl Records {
             | Action::Fence { .. }
             | Action::FenceOnce(_) => 0,
         })
+    }
+
+    fn part_work_bytes(&self, part: &CollectionPart, pending_bytes: usize) -> usize {
+        let of_ranges = part.ranges().map(|read| self.collections.get(&part.name).guard_work_bytes(read));
+        let of_edit =
+            part.edit.as_ref().map_or(0, |edit| self.edit_work_bytes(&part.name, edit, pending_bytes));
+        of_ranges.fold(of_edit, usize::saturating_add)
     }
 
     fn edit_work_bytes(&self, name: &Key, edit: &CollectionEdit, pending_bytes: usize) -> usize {

@@ -3,7 +3,7 @@
 use super::access::{Accesses, Evaluated};
 use super::commit_id::ReadPoint;
 use super::{CommitId, TxId};
-use crate::collection::{CollectionEdit, EditResult, LeaseId, StoreError};
+use crate::collection::{CollectionEdit, EditResult, LeaseId, RangeGuard, StoreError};
 use crate::key::Key;
 use crate::record::Index;
 use ring::PartitionId;
@@ -65,6 +65,13 @@ impl CollectionPart {
             + self.edit.as_ref().map_or(0, CollectionEdit::size_bytes)
     }
 
+    /// The ranges that the transaction has read.
+    pub fn ranges(&self) -> impl Iterator<Item = &RangeGuard> {
+        self.guards
+            .iter()
+            .filter_map(|guard| if let Guard::Range(read) = guard { Some(&**read) } else { None })
+    }
+
     /// Whether it may change a key.
     pub fn may_write(&self) -> bool {
         self.edit.as_ref().is_some_and(|edit| edit.txn().is_none_or(|txn| !txn.is_read_only()))
@@ -83,11 +90,19 @@ pub enum Guard {
     },
     /// A lease.
     Lease(LeaseId),
+    /// A range that the transaction has read. If it has changed, the denial is [`CollectionDenial::Changed`] with its first bound.
+    /// Needs feature level 7.
+    Range(Box<RangeGuard>),
 }
 
 impl Guard {
     fn size_bytes(&self) -> usize {
-        ITEM_OVERHEAD_BYTES + if let Guard::Lock { key, .. } = self { key.as_bytes().len() } else { 0 }
+        ITEM_OVERHEAD_BYTES
+            + match self {
+                Guard::Lock { key, .. } => key.as_bytes().len(),
+                Guard::Lease(_) => 0,
+                Guard::Range(read) => ITEM_OVERHEAD_BYTES + read.span.size_bytes(),
+            }
     }
 }
 

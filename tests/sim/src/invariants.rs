@@ -204,6 +204,7 @@ fn state_hash(p: &Partition) -> u64 {
     {
         add(name.as_bytes());
         add(&collection.quota_bytes().unwrap_or(0).to_be_bytes());
+        add(&collection.quota().keys.unwrap_or(0).to_be_bytes());
         add(&collection.revision().to_be_bytes());
         add(&collection.compacted().to_be_bytes());
         let all = PageBudget { keys_max: u64::MAX, bytes_max: u64::MAX };

@@ -10,7 +10,6 @@ use ring::RingId;
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::Path;
-use store::backup::BackupEntry;
 
 /// A backup that is in a file already.
 pub(super) struct Earlier {
@@ -28,7 +27,7 @@ impl Earlier {
         let header = reader.header().cloned();
         // A collection keeps its quota when it loses its keys.
         while let Some(block) = reader.next_block()? {
-            if block.entries()?.iter().any(|entry| !matches!(entry, BackupEntry::Quota { .. })) {
+            if block.entries()?.iter().any(|entry| entry.quota().is_none()) {
                 return Ok(Earlier { header, has_data: true });
             }
         }

@@ -116,7 +116,9 @@ impl<'a> BackupRecords<'a> {
             BackupEntry::Item { collection, item } => {
                 (Some(collection), item.key, item.value?, None, item.lease)
             }
-            BackupEntry::Lease { .. } | BackupEntry::Quota { .. } => return None,
+            BackupEntry::Lease { .. } | BackupEntry::Quota { .. } | BackupEntry::KeyQuota { .. } => {
+                return None;
+            }
         };
         self.has_key_space |=
             collection.as_ref().map(|name| name.as_bytes()) == self.collection.as_ref().map(String::as_bytes);

@@ -7,9 +7,12 @@
 
 use super::{Capability, Level};
 use store::admin::AdminStep;
+use store::backup::BackupEntry;
 use store::collection::{Op, Txn};
 use store::restore::RestoreStep;
+use store::restore::RestoreStep;
 use store::transaction::access::{Access, KeyAccess};
+use store::transaction::once::Guard;
 use store::{Action, Change, CollectionEdit, Command};
 
 /// A command, or a part of one.
@@ -44,12 +47,41 @@ impl LevelMin for Action {
             Self::Conclude(conclusion) => conclusion.accesses.keys.level_min(),
             Self::ConcludeOnce(conclusion) => {
                 let of_edit = self.edit().map_or(Level::OLDEST, |(_, edit)| edit.level_min());
-                conclusion.accesses.keys.level_min().and(of_edit)
+                let guards = conclusion.collection.as_ref().map_or(&[][..], |part| &part.guards);
+                conclusion.accesses.keys.level_min().and(of_edit).and(guards.level_min())
             }
             Self::Restore { step: RestoreStep::Standby(_), .. } => Capability::Standby.level(),
-            Self::Administer { step: AdminStep::FinishKeepingLocks { .. }, .. } => {
-                Capability::RestoresKeepLocks.level()
-            }
+            Self::Administer { step, .. } => step.level_min(),
+            Self::Restore { step: RestoreStep::Load(entries), .. } => entries.level_min(),
+            _ => Level::OLDEST,
+        }
+    }
+}
+
+impl LevelMin for AdminStep {
+    fn level_min(&self) -> Level {
+        match self {
+            Self::FinishKeepingLocks { .. } => Capability::RestoresKeepLocks.level(),
+            Self::SetKeyQuota { .. } => Capability::KeyQuotas.level(),
+            Self::Load { entries, .. } => entries.level_min(),
+            _ => Level::OLDEST,
+        }
+    }
+}
+
+impl LevelMin for BackupEntry {
+    fn level_min(&self) -> Level {
+        match self {
+            Self::KeyQuota { .. } => Capability::KeyQuotas.level(),
+            _ => Level::OLDEST,
+        }
+    }
+}
+
+impl LevelMin for Guard {
+    fn level_min(&self) -> Level {
+        match self {
+            Self::Range(_) => Capability::RangeGuards.level(),
             _ => Level::OLDEST,
         }
     }

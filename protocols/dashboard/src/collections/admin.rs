@@ -15,7 +15,8 @@ pub(super) fn summary_json(api: &Api, c: &CollectionSummary) -> Json {
     let leader = c.leader.filter(|_| api.handle().caller().may(Permission::Monitor));
     json!({
         "name": names::text(&c.name), "keys": c.keys, "leases": c.leases, "bytes": c.bytes, "data_bytes": c.data_bytes,
-        "data_memory_bytes": data_memory_bytes(c), "quota_bytes": c.quota_bytes, "is_at_quota": c.is_at_quota(), "operations_per_second": c.operations_per_second,
+        "data_memory_bytes": data_memory_bytes(c), "quota_bytes": c.quota.bytes, "quota_keys": c.quota.keys,
+        "is_at_quota": c.is_at_quota(), "operations_per_second": c.operations_per_second,
         "leader": leader.map(|node| json!({ "node": node.id.to_string(), "overlay_address": node.addr.to_string() })),
     })
 }
@@ -40,6 +41,13 @@ pub(super) fn chosen_json(api: &Api, name: &Key, listed: &CollectionListing) -> 
 
 /// A missing field is refused, so that only an explicit `null` removes a quota.
 pub(super) async fn set_quota(api: &Api, name: Key, body: &Json) -> Answer {
+    if let Some(given) = body.get("quota_keys") {
+        if !given.is_null() && !given.is_u64() {
+            return Err(bad_request("\"quota_keys\" is neither a number of keys nor null"));
+        }
+        api.set_key_quota(name, given.as_u64()).await.map_err(|e| api_error_json(&e))?;
+        return Ok(json!({ "quota_keys": given }));
+    }
     let given = body.get("quota_bytes").filter(|bytes| bytes.is_null() || bytes.is_u64());
     let quota_bytes =
         given.ok_or_else(|| bad_request("\"quota_bytes\" is neither a number of bytes nor null"))?.as_u64();

@@ -37,7 +37,9 @@ impl<'a> EntryName<'a> {
             BackupEntry::Key { key, .. } => EntryName::Key(key),
             BackupEntry::Item { collection, item } => EntryName::Item(collection, &item.key),
             BackupEntry::Lease { collection, lease, .. } => EntryName::Lease(collection, *lease),
-            BackupEntry::Quota { collection, .. } => EntryName::Quota(collection),
+            BackupEntry::Quota { collection, .. } | BackupEntry::KeyQuota { collection, .. } => {
+                EntryName::Quota(collection)
+            }
         }
     }
 

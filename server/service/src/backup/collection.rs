@@ -26,7 +26,8 @@ pub fn summary_to_wire(summary: &CollectionSummary) -> v1::CollectionSummary {
         leases: summary.leases,
         bytes: summary.bytes,
         data_bytes: summary.data_bytes,
-        quota_bytes: summary.quota_bytes,
+        quota_bytes: summary.quota.bytes,
+        quota_keys: summary.quota.keys,
         leader_id: summary.leader.map(|node| node.id.to_string()).unwrap_or_default(),
         leader_address: summary.leader.map(|node| node.addr.to_string()).unwrap_or_default(),
         operations_per_second: summary.operations_per_second,
@@ -81,7 +82,7 @@ impl Api {
                 let QueryData::Summary(found) = result.data else {
                     return Err(failed(CollectionError::UnexpectedReply));
                 };
-                let exists = found.keys + found.leases + found.bytes > 0 || found.quota_bytes.is_some();
+                let exists = found.keys + found.leases + found.bytes > 0 || found.quota.is_set();
                 Ok(exists.then_some(*found))
             }
             Err(error) => Err(failed(error)),
@@ -94,7 +95,7 @@ impl Api {
         found.ok_or_else(|| error_of(collection, &BackupError::CollectionNotFound))
     }
 
-    /// Sets or removes a quota. Setting one creates the collection if it does not exist.
+    /// Sets or removes the quota in bytes. Setting one creates the collection if it does not exist.
     pub async fn set_quota(&self, collection: Key, quota_bytes: Option<u64>) -> Result<(), ApiError> {
         // In etcd, 0 means the default, and elsewhere no limit. Here it would refuse every write.
         if quota_bytes == Some(0) {
@@ -102,6 +103,24 @@ impl Api {
             return Err(Diagnostic::new(errors::REQUEST_MALFORMED, "a quota cannot be 0", cause, fix).into());
         }
         self.administer(&collection, AdminStep::SetQuota { quota_bytes }).await.map(drop)
+    }
+
+    /// The same for the quota in keys.
+    pub async fn set_key_quota(&self, collection: Key, quota_keys: Option<u64>) -> Result<(), ApiError> {
+        let (message, cause, fix) = if quota_keys == Some(0) {
+            (
+                "a quota cannot be 0",
+                "it would refuse every key",
+                "set a number above 0, or 'none' for no limit",
+            )
+        } else if quota_keys.is_some() && self.holds_own_records(&collection) {
+            let cause =
+                "the node keeps further records there, which releasing a lock or a change of health may need";
+            ("this collection cannot have a quota in keys", cause, "give it a quota in bytes")
+        } else {
+            return self.administer(&collection, AdminStep::SetKeyQuota { quota_keys }).await.map(drop);
+        };
+        Err(Diagnostic::new(errors::REQUEST_MALFORMED, message, cause, fix).into())
     }
 
     /// Deletes a collection with its keys, leases, history and quota. Returns the revision of the deletion.

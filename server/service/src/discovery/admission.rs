@@ -90,7 +90,7 @@ impl Room {
         let queried = node.query(&Key::new(REGISTRY.as_bytes()), Query::Summary).await;
         let sizes = match queried.map(|result| result.data) {
             Ok(QueryData::Summary(summary)) => [
-                summary.quota_bytes.unwrap_or(u64::MAX).saturating_sub(summary.data_bytes),
+                summary.quota.bytes.unwrap_or(u64::MAX).saturating_sub(summary.data_bytes),
                 EMPTY_LEASE_BYTES.saturating_mul(summary.leases.saturating_sub(summary.keys)),
             ],
             Ok(_) => return Err(CollectionError::UnexpectedReply),

@@ -236,7 +236,7 @@ impl Undo {
             return Err(self.failed(CollectionError::UnexpectedReply));
         };
         let config = &self.api.info().settings.core;
-        let history_bytes_max = config.collection_history_bytes_max(summary.quota_bytes, summary.data_bytes);
+        let history_bytes_max = config.collection_history_bytes_max(summary.quota.bytes, summary.data_bytes);
         if is_dry_run && self.plan.steps.iter().map(history_bytes).sum::<usize>() > history_bytes_max {
             return Err(report::compacted(&self.selection).into());
         }
@@ -246,11 +246,17 @@ impl Undo {
         // The edit that crosses a quota is applied.
         let before_last_edit = to_u64(growth.saturating_sub(part_bytes.max(restored().last().unwrap_or(0))));
         if growth > 0
-            && summary.quota_bytes.is_some_and(|quota| summary.data_bytes + before_last_edit >= quota)
+            && summary.quota.bytes.is_some_and(|quota| summary.data_bytes + before_last_edit >= quota)
         {
             return Err(self.failed(CollectionError::Failure(Failure::QuotaExceeded)));
         }
-        Ok(())
+        let keys_added = to_u64(self.plan.keys_added(part_bytes));
+        match summary.quota.keys {
+            Some(quota_keys) if keys_added > quota_keys.saturating_sub(summary.keys) => {
+                Err(self.failed(StoreError::KeyQuotaReached(quota_keys).into()))
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     async fn write(&mut self, part_bytes: usize) -> Result<(), ApiError> {

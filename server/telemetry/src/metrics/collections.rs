@@ -22,7 +22,7 @@ pub fn scrape_collections(e: &mut Exposition, local: &LocalCollections, shows_na
     // Any quota comes before none.
     led.sort_by(|a, b| {
         let used = |c| quota_used(c).unwrap_or(-1.0);
-        used(b).total_cmp(&used(a)).then(b.bytes.cmp(&a.bytes))
+        used(b).total_cmp(&used(a)).then(b.quota.is_set().cmp(&a.quota.is_set())).then(b.bytes.cmp(&a.bytes))
     });
     e.count("kvnode_collections_led", &[], to_u64(led.len()));
     e.sample(
@@ -37,8 +37,11 @@ pub fn scrape_collections(e: &mut Exposition, local: &LocalCollections, shows_na
         e.count("kvnode_collection_data_bytes", &[name], c.data_bytes);
         e.count("kvnode_collection_keys", &[name], c.keys);
         e.count("kvnode_collection_leases", &[name], c.leases);
-        if let Some(quota_bytes) = c.quota_bytes {
+        if let Some(quota_bytes) = c.quota.bytes {
             e.count("kvnode_collection_quota_bytes", &[name], quota_bytes);
+        }
+        if let Some(quota_keys) = c.quota.keys {
+            e.count("kvnode_collection_quota_keys", &[name], quota_keys);
         }
     }
     e.count("kvnode_collections_omitted", &["size"], to_u64(omitted));
@@ -55,7 +58,7 @@ pub fn scrape_collections(e: &mut Exposition, local: &LocalCollections, shows_na
 
 #[allow(clippy::as_conversions, clippy::cast_precision_loss, reason = "sizes in memory are far below 2^53")]
 fn quota_used(c: &CollectionSummary) -> Option<f64> {
-    c.quota_bytes.map(|quota| if quota == 0 { 1.0 } else { c.data_bytes as f64 / quota as f64 })
+    c.quota.bytes.map(|quota| if quota == 0 { 1.0 } else { c.data_bytes as f64 / quota as f64 })
 }
 
 /// Prometheus takes an empty label for none, and its text format cannot escape most control characters.

@@ -183,6 +183,12 @@ pub const METRICS: &[Metric] = &[
         &["collection"],
         "Quota of a collection that this node leads; absent if it has none",
     ),
+    metric(
+        Gauge,
+        "kvnode_collection_quota_keys",
+        &["collection"],
+        "Quota in keys of a collection that this node leads; absent if it has none",
+    ),
     metric(Gauge, "kvnode_collection_keys", &["collection"], "Keys of a collection that this node leads"),
     metric(Gauge, "kvnode_collection_leases", &["collection"], "Leases of a collection that this node leads"),
     metric(

@@ -178,7 +178,7 @@ fn coverage_point(change: &BackupChange) -> &'static str {
         }
         BackupChange::Put(BackupEntry::Key { .. } | BackupEntry::Item { .. }) => "delta puts a key",
         BackupChange::Put(BackupEntry::Lease { .. }) => "delta puts a lease",
-        BackupChange::Put(BackupEntry::Quota { .. }) => "delta puts a quota",
+        BackupChange::Put(BackupEntry::Quota { .. } | BackupEntry::KeyQuota { .. }) => "delta puts a quota",
         BackupChange::Delete(BackupPosition::Key(_)) => "delta deletes a plain key",
         BackupChange::Delete(BackupPosition::Item(..)) => "delta deletes a collection's key",
         BackupChange::Delete(BackupPosition::Lease(..)) => "delta deletes a lease",

@@ -17,7 +17,9 @@ fn name_of(entry: &BackupEntry) -> BackupPosition {
         BackupEntry::Lease { collection, lease, .. } => BackupPosition::Lease(collection, lease),
         BackupEntry::Key { key, .. } => BackupPosition::Key(key),
         BackupEntry::Item { collection, item } => BackupPosition::Item(collection, item.key),
-        BackupEntry::Quota { collection, .. } => BackupPosition::Quota(collection),
+        BackupEntry::Quota { collection, .. } | BackupEntry::KeyQuota { collection, .. } => {
+            BackupPosition::Quota(collection)
+        }
     }
 }
 
@@ -46,8 +48,7 @@ pub(super) fn current_entries(records: &Records) -> Entries {
         for (lease, state) in collection.leases() {
             entries.push(BackupEntry::Lease { collection: name.clone(), lease, ttl_s: state.ttl_s });
         }
-        let quota = |quota_bytes| BackupEntry::Quota { collection: name.clone(), quota_bytes };
-        entries.extend(collection.quota_bytes().map(quota));
+        entries.extend(BackupEntry::of_quota(name, collection.quota()));
     }
     by_name(entries)
 }

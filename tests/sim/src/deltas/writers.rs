@@ -237,7 +237,7 @@ impl Writers {
         let value = |name| match chain.entries.get(&name)? {
             BackupEntry::Key { value, .. } => Some(value),
             BackupEntry::Item { item, .. } => item.value.as_ref(),
-            BackupEntry::Lease { .. } | BackupEntry::Quota { .. } => None,
+            BackupEntry::Lease { .. } | BackupEntry::Quota { .. } | BackupEntry::KeyQuota { .. } => None,
         };
         for group in 0..GROUPS {
             let item =

@@ -58,7 +58,7 @@ impl CollectionMutator {
             } else if let (Rule::LockDelayKept, QueryData::Lease(view)) = (rule, &mut result.data) {
                 *view = None;
             } else if let (Rule::QuotaEnforced, QueryData::Summary(summary)) = (rule, &mut result.data) {
-                summary.quota_bytes = summary.quota_bytes.map(|bytes| bytes / 2);
+                summary.quota.bytes = summary.quota.bytes.map(|bytes| bytes / 2);
             } else if let QueryData::Page(page) = &mut result.data
                 && let Some(name) = self.pending_ranges.remove(&(to.id, *operation))
                 && rule == Rule::RangesAtomic

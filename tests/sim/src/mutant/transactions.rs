@@ -165,6 +165,7 @@ impl MutantNode {
 fn is_held(collection: &Collection, guard: &Guard) -> bool {
     match guard {
         Guard::Lease(lease) => collection.lease(*lease).is_some(),
+        Guard::Range(read) => collection.is_unchanged(read),
         Guard::Lock { key, token } => {
             let one = PageBudget { keys_max: 1, bytes_max: u64::MAX };
             let page = collection.page(&RangeQuery::of(KeyRange::one(key.clone())), one);

@@ -37,6 +37,7 @@ impl GuardHistory {
             let (key, since) = match guard {
                 Guard::Lock { key, token } => (key.clone(), *token),
                 Guard::Lease(lease) => (lease_key(*lease), 0),
+                Guard::Range(_) => continue,
             };
             let lost = TxOutcome::Denied(Denial::Collection(CollectionDenial::GuardLost(guard.clone())));
             let (revision, is_held) = if let Some(edited) = &response.edited {

@@ -219,6 +219,13 @@ impl Plan {
         }
     }
 
+    /// The most keys that the collection gains at any time. With several edits, the deletions may come last.
+    pub(super) fn keys_added(&self, part_bytes: usize) -> usize {
+        let created = self.pending().filter(|step| step.event.current.value.is_none()).count();
+        let deleted = self.pending().filter(|step| step.event.previous.is_none()).count();
+        if part_bytes == usize::MAX { created.saturating_sub(deleted) } else { created }
+    }
+
     /// The keys of the next edit. The last may exceed the size.
     ///
     /// A small remainder joins the edit before it, because a collection that was at its quota would refuse a further edit.

@@ -22,7 +22,9 @@ fn position(entry: &BackupEntry) -> BackupPosition {
         BackupEntry::Lease { collection, lease, .. } => BackupPosition::Lease(collection, lease),
         BackupEntry::Key { key, .. } => BackupPosition::Key(key),
         BackupEntry::Item { collection, item } => BackupPosition::Item(collection, item.key),
-        BackupEntry::Quota { collection, .. } => BackupPosition::Quota(collection),
+        BackupEntry::Quota { collection, .. } | BackupEntry::KeyQuota { collection, .. } => {
+            BackupPosition::Quota(collection)
+        }
     }
 }
 

@@ -183,6 +183,7 @@ impl TxClients {
     pub(super) fn count_verdict(&mut self, open: &PendingTx, outcome: &TxOutcome) {
         let guard = open.hold.as_ref().map(|hold| match (&hold.guard, hold.kind) {
             (Guard::Lock { .. }, _) => "a lock",
+            (Guard::Range(_), _) => "a range",
             (Guard::Lease(_), LeaseKind::Expires) => "a lease that expires",
             (Guard::Lease(_), LeaseKind::IsRevoked) => "a lease that is revoked",
             (Guard::Lease(_), LeaseKind::EndsWithKeys) => "a lease that ends with its keys",

@@ -126,7 +126,7 @@ fn a_listing_has_the_quota_the_leader_and_the_rate_of_all_nodes() {
     for host in 1..=3 {
         let Reply::Collections(listing) = h.call(host, Request::ListCollections) else { panic!() };
         let [a, b] = &listing.collections[..] else { panic!("{listing:?}") };
-        assert_eq!((a.quota_bytes, a.leader, a.operations_per_second), (Some(50_000), leader, 0));
+        assert_eq!((a.quota.bytes, a.leader, a.operations_per_second), (Some(50_000), leader, 0));
         assert!((28..=34).contains(&b.operations_per_second), "{b:?}");
     }
 }
