@@ -1,11 +1,9 @@
 package kvnode
 
 import (
-	"bytes"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/base64"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -14,7 +12,9 @@ import (
 	"strings"
 	"sync"
 	"time"
-	"unicode/utf16"
+
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 )
 
 const tokenFileAgeMax = time.Second
@@ -65,27 +65,11 @@ func readLogin(path string) (login, error) {
 	if err != nil {
 		return login{}, err
 	}
-	return parseLogin(decodeText(text))
-}
-
-// decodeText follows a byte order mark, because Windows PowerShell redirects output into files of UTF-16.
-func decodeText(data []byte) string {
-	var order binary.ByteOrder
-	switch {
-	case len(data)%2 != 0:
-		return string(data)
-	case bytes.HasPrefix(data, []byte{0xff, 0xfe}):
-		order = binary.LittleEndian
-	case bytes.HasPrefix(data, []byte{0xfe, 0xff}):
-		order = binary.BigEndian
-	default:
-		return string(data)
+	// Windows PowerShell redirects output into files of UTF-16.
+	if text, _, err = transform.Bytes(unicode.BOMOverride(transform.Nop), text); err != nil {
+		return login{}, err
 	}
-	units := make([]uint16, len(data)/2)
-	for i := range units {
-		units[i] = order.Uint16(data[2*i:])
-	}
-	return string(utf16.Decode(units))
+	return parseLogin(string(text))
 }
 
 // identity is how a client proves who it is, and whom it trusts.
