@@ -20,8 +20,8 @@
 // into one request, which costs the client and the node less. Each call keeps its own context, result and error,
 // and waits neither for a timer nor for the answer to another call. [Config.DisableCombining] turns this off.
 //
-// A call is sent singly if it is the only one, if it is larger than 4 KiB, if its context has gRPC metadata, or if the
-// node runs a release before 0.8. So are the calls that read a TTL or keep a running one for a counter:
+// A call is sent singly if it is the only one, if it is larger than 4 KiB, if its context has gRPC metadata, or if a
+// proxy does not pass combined calls. So are the calls that read a TTL or keep a running one for a counter:
 // [KeySpace.Entry], [KeySpace.TTL], and [KeySpace.Add] with [WithTTL].
 package kvnode
 

@@ -110,11 +110,11 @@ func TestCombinedCallsHaveTheResultsAndErrorsOfSingleCalls(t *testing.T) {
 	}
 }
 
-func TestConcurrentCallsAreCombinedUnlessTheNodeIsOlder(t *testing.T) {
+func TestConcurrentCallsAreCombinedUnlessAProxyRefusesThat(t *testing.T) {
 	const goroutines, additions = 64, 10
-	for _, isOld := range []bool{false, true} {
-		p, key := newProxy(t, sharedRing(t)), fmt.Sprint(t.Name(), isOld)
-		p.isOld.Store(isOld)
+	for _, isRefused := range []bool{false, true} {
+		p, key := newProxy(t, sharedRing(t)), fmt.Sprint(t.Name(), isRefused)
+		p.refusesCombine.Store(isRefused)
 		kv := p.client(t)
 		concurrently(goroutines, func(int) {
 			for i := 0; i < additions; i++ {
@@ -124,9 +124,9 @@ func TestConcurrentCallsAreCombinedUnlessTheNodeIsOlder(t *testing.T) {
 		equal(t, valueOf(kv.KeySpace, key), int64(goroutines*additions))
 		requests, singles := p.count(combineCall), p.count("Kv/AddOnNumber")
 		t.Log(requests, "requests and", singles, "single calls")
-		equal(t, []bool{requests > 0, singles == goroutines*additions}, []bool{true, isOld})
-		// Each goroutine tries an older node at most once.
-		equal(t, !isOld || requests <= goroutines/2, true)
+		equal(t, []bool{requests > 0, singles == goroutines*additions}, []bool{true, isRefused})
+		// Each goroutine tries such a proxy at most once.
+		equal(t, !isRefused || requests <= goroutines/2, true)
 	}
 }
 

@@ -1,9 +1,8 @@
 package kvnode
 
-// Commits under faults, the choice of their points, and rings that lack the call Commit.
+// Commits under faults, and the choice of their points.
 
 import (
-	"errors"
 	"fmt"
 	"strings"
 	"sync/atomic"
@@ -17,9 +16,9 @@ import (
 )
 
 const (
-	commitCall = "Transactions/Commit"
-	pointCall  = "Transactions/Point"
-	editCall   = "Collections/Edit"
+	commitCall  = "Transactions/Commit"
+	pointCall   = "Transactions/Point"
+	executeCall = "Transactions/Execute"
 )
 
 // increment adds 1 to a key that may be missing.
@@ -156,10 +155,10 @@ func TestOnlyTheFirstCommitAndLargeOnesAskForAPoint(t *testing.T) {
 func TestTheCacheOfPointsIsBoundedAndForgetsOldOnes(t *testing.T) {
 	var cache pointCache
 	for i := 1; i <= 2*cachedPointsMax; i++ {
-		cache.put(pointKey{partition: i}, pointEntry{point: point{freshUntil: time.Now().Add(time.Hour)}})
+		cache.put(pointKey{partition: i}, point{freshUntil: time.Now().Add(time.Hour)})
 	}
 	_, hasLast := cache.get(pointKey{partition: 2 * cachedPointsMax})
-	cache.put(pointKey{}, pointEntry{point: point{freshUntil: time.Now()}})
+	cache.put(pointKey{}, point{freshUntil: time.Now()})
 	_, hasOld := cache.get(pointKey{})
 	equal(t, []any{len(cache.entries), hasLast, hasOld}, []any{cachedPointsMax, true, false})
 }
@@ -228,55 +227,4 @@ func TestTheRetentionOfCommitIDsLimitsNeitherAFunctionNorADelay(t *testing.T) {
 		c.is(t, 1)
 	})
 	equal(t, forgotten > 0, true)
-}
-
-func TestARingWithoutCommitServesAllButMixedTransactions(t *testing.T) {
-	p := newProxy(t, sharedRing(t))
-	p.isOld.Store(true)
-	kv, name := p.client(t), t.Name()
-	items := kv.Collection(name)
-	// A proxy cannot pass on the lock's watch.
-	lock := must(sharedClient(t).Collection(name).Lock(ctx, "leader", time.Hour))
-	fenced := func(tx *Tx) error {
-		tx.Holding(lock)
-		return increment(tx, name)
-	}
-	for _, keys := range []KeySpace{kv.KeySpace, items.KeySpace} {
-		p.inject(pointCall)
-		ok(transfer(ctx, keys, name+"a", name+"b"))
-		equal(t, must(keys.Commit(ctx, OpAdd(name+"b", 1)))[0].Value, int64(2))
-		equal(t, p.count(pointCall), 1)
-	}
-	var ops []Op
-	for i := 0; i <= operationsPerCallMax; i++ {
-		ops = append(ops, OpPut(fmt.Sprint(name, "/", i), i))
-	}
-	equal(t, []any{len(must(kv.Commit(ctx, ops...))), valueOf(kv.KeySpace, name+"/1000")}, []any{len(ops), int64(1000)})
-	ok(items.Transact(ctx, fenced))
-	for _, err := range []error{
-		kv.Transact(ctx, fenced),
-		kv.Transact(ctx, func(tx *Tx) error {
-			ok(increment(tx, name))
-			return increment(tx.Collection(name), name)
-		}),
-		items.Transact(ctx, func(tx *Tx) error {
-			tx.HoldingLease(lock.Lease())
-			return nil
-		}),
-	} {
-		fails(t, err, codeUpgradeUnfinished, ErrNotApplied)
-		equal(t, strings.Contains(err.Error(), "kvnode upgrade finish"), true)
-	}
-	equal(t, []any{p.count(commitCall), errors.Is(kv.Get(ctx, name, new(any)), ErrNotFound)}, []any{0, true})
-
-	other := must(sharedClient(t).Collection(name).Lock(ctx, "other", time.Hour))
-	ok(other.Unlock(ctx))
-	fails(t, items.Transact(ctx, func(tx *Tx) error {
-		tx.Holding(other)
-		return increment(tx, name)
-	}), codeVersionDiffers, ErrConflict)
-
-	// What the client remembers of the older ring does not delay a mixed transaction.
-	p.isOld.Store(false)
-	ok(kv.Transact(ctx, fenced))
 }

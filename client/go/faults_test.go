@@ -22,17 +22,10 @@ func TestALostWriteIsUnknownAndALostReadIsRepeated(t *testing.T) {
 	equal(t, valueOf(kv.KeySpace, key), int64(1))
 	equal(t, []int{p.count("Kv/AddOnNumber"), p.count("Kv/Describe")}, []int{1, 3})
 
-	// The lease of a write that may have been applied must stay.
 	keys := kv.Collection(t.Name())
-	p.inject("Collections/Edit", loseResponse)
+	p.inject(executeCall, loseResponse)
 	fails(t, errorOf(keys.Put(ctx, key, 1, WithTTL(time.Hour))), codeConnectionLost, ErrOutcomeUnknown)
 	equal(t, valueOf(keys.KeySpace, key), int64(1))
-
-	// Before feature level 6, the commit of a collection has no ID.
-	p.isOld.Store(true)
-	p.inject("Collections/Edit", nil, loseResponse)
-	fails(t, transfer(ctx, keys.KeySpace, "a", "b"), codeConnectionLost, ErrOutcomeUnknown)
-	equal(t, valueOf(keys.KeySpace, "b"), int64(1))
 }
 
 func TestALostGrantIsRepeatedOnlyIfTheNodeChoosesItsID(t *testing.T) {
@@ -44,53 +37,15 @@ func TestALostGrantIsRepeatedOnlyIfTheNodeChoosesItsID(t *testing.T) {
 	fails(t, err, codeConnectionLost, ErrOutcomeUnknown)
 }
 
-func TestALostCommitByExecuteIsAppliedExactlyOnce(t *testing.T) {
-	p := newProxy(t, sharedRing(t))
-	p.isOld.Store(true)
-	kv, a, b := p.client(t), t.Name()+"a", t.Name()+"b"
-	// The request arrives only after the client has learnt that it was not applied.
-	late := make(chan func(), 1)
-	delay := func(forward func()) bool {
-		late <- forward
-		return false
-	}
-	var want int64
-	for _, faults := range [][]fault{
-		{loseResponse}, {loseRequest}, {loseResponse, loseResponse}, {loseRequest, loseResponse}, {delay},
-	} {
-		for _, run := range []func(){
-			func() {
-				p.inject("Transactions/Execute", append([]fault{nil}, faults...)...)
-				ok(transfer(ctx, kv.KeySpace, a, b))
-			},
-			func() {
-				p.inject("Transactions/Execute", faults...)
-				must(kv.Commit(ctx, OpAdd(a, -1), OpAdd(b, 1)))
-			},
-		} {
-			run()
-			equal(t, p.count("Transactions/Execute") > len(faults), true)
-			if len(late) > 0 {
-				(<-late)()
-			}
-			want++
-			equal(t, []any{valueOf(kv.KeySpace, a), valueOf(kv.KeySpace, b)}, []any{-want, want})
-		}
-	}
-}
-
 func TestACommitThatNoNodeConfirmsStaysUnknown(t *testing.T) {
-	for method, reads := range map[string][]fault{"Transactions/Execute": {nil}, commitCall: nil} {
-		p, prefix := newProxy(t, sharedRing(t)), t.Name()+method
-		p.isOld.Store(method != commitCall)
-		asking, cancel := context.WithCancel(ctx)
-		p.inject(method, append(reads, loseResponse, loseRequest, func(func()) bool {
-			cancel()
-			return false
-		})...)
-		fails(t, transfer(asking, p.client(t).KeySpace, prefix+"a", prefix+"b"), "", ErrOutcomeUnknown, context.Canceled)
-		equal(t, valueOf(sharedClient(t).KeySpace, prefix+"b"), int64(1))
-	}
+	p, prefix := newProxy(t, sharedRing(t)), t.Name()
+	asking, cancel := context.WithCancel(ctx)
+	p.inject(commitCall, loseResponse, loseRequest, func(func()) bool {
+		cancel()
+		return false
+	})
+	fails(t, transfer(asking, p.client(t).KeySpace, prefix+"a", prefix+"b"), "", ErrOutcomeUnknown, context.Canceled)
+	equal(t, valueOf(sharedClient(t).KeySpace, prefix+"b"), int64(1))
 }
 
 func TestCancellationAtAnyPointReportsATrueOutcomeAndLeavesNoLock(t *testing.T) {

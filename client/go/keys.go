@@ -14,14 +14,10 @@ type KeySpace struct {
 }
 
 func (k KeySpace) do(ctx context.Context, op Op) (Result, error) {
-	if !k.isCollection {
-		return k.doPlain(ctx, op)
+	if k.isCollection {
+		return k.doItem(ctx, op)
 	}
-	results, err := k.edit(ctx, []Op{op}, nil)
-	if err != nil {
-		return Result{}, err
-	}
-	return results[0], nil
+	return k.doPlain(ctx, op)
 }
 
 // Get reads a key's value into target, as [Entry.Decode] does. A missing key is [ErrNotFound].
@@ -45,7 +41,7 @@ func (k KeySpace) GetMany(ctx context.Context, targets map[string]any) error {
 	err := k.transact(ctx, lastAttempt{readsTogether: true}, func(tx *Tx) error {
 		err := tx.fetch(keys)
 		for i, key := range keys {
-			values[i] = tx.fetched[key].GetValue()
+			values[i] = tx.fetched[key]
 		}
 		return err
 	})
@@ -63,7 +59,7 @@ func (k KeySpace) Entry(ctx context.Context, key string) (Entry, error) {
 		result, err := k.doPlain(ctx, OpGet(key))
 		return result.Entry, err
 	}
-	item, _, err := k.readItem(ctx, key, 0)
+	item, err := k.readItem(ctx, key)
 	if err == nil && item == nil {
 		err = keyNotFound(key)
 	}
@@ -106,22 +102,40 @@ func (k KeySpace) Patch(ctx context.Context, key string, patch any, options ...O
 // that error. Only a get may find no key. It needs no reads by the client, and therefore suits contended keys.
 //
 // Without an error, the transaction has committed. The results are nil if their response was lost.
-// In a collection, only one operation may write each key.
 func (k KeySpace) Commit(ctx context.Context, ops ...Op) (results []Result, err error) {
 	if k.isCollection && k.collection == "" {
 		return nil, unnamedCollection()
 	}
-	err = retryConflicts(ctx, func(conflicts uint32) (bool, error) {
-		c := &commit{transport: k.transport, conflicts: conflicts, log: &txLog{transport: k.transport, conflicts: conflicts}}
-		if k.isCollection {
-			c.collection, c.itemOps = k.collection, ops
-		} else {
+	err = retryConflicts(ctx, func(turn turn) (bool, error) {
+		c := &commit{log: &txLog{transport: k.transport, turn: turn}, collection: k.collection}
+		switch {
+		case onlyReads(ops):
+			results, err = k.readTogether(ctx, c.log, ops)
+			return allowsRerun(err), err
+		case k.isCollection:
+			c.itemOps = ops
+		default:
 			c.plainOps = ops
 		}
 		results, err = c.send(ctx)
 		return allowsRerun(err), err
 	})
 	return results, err
+}
+
+// readTogether runs gets at one instant. That needs no commit ID, since they can be repeated.
+func (k KeySpace) readTogether(ctx context.Context, log *txLog, gets []Op) (_ []Result, err error) {
+	var results []*pb.OperationResult
+	isOneCall := len(gets) <= operationsPerCallMax
+	if k.isCollection {
+		results, err = newItemLog(k).run(ctx, gets)
+	} else if results, err = log.prepare(ctx, gets, isOneCall); err == nil && !isOneCall {
+		err = log.validate(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return checked(gets, results)
 }
 
 // Query selects keys. Its zero value selects all of them.

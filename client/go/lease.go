@@ -42,7 +42,7 @@ type Lease struct {
 // The context limits only this call.
 func (c *Collection) Lease(ctx context.Context, ttl time.Duration) (*Lease, error) {
 	sentAt := time.Now()
-	id, err := c.grant(ctx, ttl, false)
+	id, err := c.grant(ctx, ttl)
 	if err != nil {
 		return nil, err
 	}
@@ -152,12 +152,12 @@ func ttlSeconds(ttl time.Duration) (uint32, error) {
 }
 
 // grant returns the ID of a lease that is not renewed.
-func (k KeySpace) grant(ctx context.Context, ttl time.Duration, endsWithKeys bool) (int64, error) {
+func (k KeySpace) grant(ctx context.Context, ttl time.Duration) (int64, error) {
 	seconds, err := ttlSeconds(ttl)
 	if err != nil {
 		return 0, err
 	}
-	request := &pb.GrantRequest{Collection: k.collection, TtlSeconds: seconds, EndsWithKeys: endsWithKeys}
+	request := &pb.GrantRequest{Collection: k.collection, TtlSeconds: seconds}
 	granted, err := pb.NewCollectionsClient(k.transport).Grant(ctx, request)
 	return granted.GetLease(), err
 }

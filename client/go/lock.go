@@ -96,7 +96,7 @@ func (l *Lock) awaitDeletion(ctx context.Context) error {
 	}
 	defer watch.Close()
 	for {
-		item, _, err := l.lease.keys.readItem(ctx, l.Key, 0)
+		item, err := l.lease.keys.readItem(ctx, l.Key)
 		if err != nil {
 			return err
 		}

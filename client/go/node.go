@@ -19,7 +19,7 @@ const (
 	checkInterval = time.Second
 	// For how long other nodes are tried first after a failure.
 	avoidFor = 5 * time.Second
-	// A node refuses a call in which this header names another ring, and answers with its own. Releases before 0.6 ignore it.
+	// A node refuses a call in which this header names another ring, and answers with its own.
 	ringHeader = "x-kvnode-ring"
 )
 

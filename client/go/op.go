@@ -28,8 +28,6 @@ type Op struct {
 	ttl        time.Duration
 	lease      *leaseName
 	keepsTTL   bool
-	// For a patch in a transaction: the document that it leads to.
-	patched *pb.Value
 	// Why the operation is invalid. The call that gets it reports this.
 	err error
 }

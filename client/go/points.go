@@ -16,10 +16,7 @@ import (
 )
 
 const (
-	pointMethod     = "/kvnode.v1.Transactions/Point"
 	cachedPointsMax = 4096
-	// For how long a ring or a collection that lacks Commit is not asked again.
-	lackRemembered = 10 * time.Second
 	// A reservation that is not released in this time expires by itself.
 	releaseTimeout = time.Second
 )
@@ -53,29 +50,23 @@ type pointKey struct {
 	digest    [sha256.Size]byte
 }
 
-// pointEntry has a point, or for its lifetime the ring's reason for having none.
-type pointEntry struct {
-	point
-	lack *Error
-}
-
 type pointCache struct {
 	mutex   sync.Mutex
-	entries map[pointKey]pointEntry
+	entries map[pointKey]point
 }
 
-func (c *pointCache) get(key pointKey) (pointEntry, bool) {
+func (c *pointCache) get(key pointKey) (point, bool) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	entry := c.entries[key]
 	return entry, entry.isFresh()
 }
 
-func (c *pointCache) put(key pointKey, entry pointEntry) {
+func (c *pointCache) put(key pointKey, entry point) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	if c.entries == nil {
-		c.entries = map[pointKey]pointEntry{}
+		c.entries = map[pointKey]point{}
 	}
 	if _, isKnown := c.entries[key]; !isKnown && len(c.entries) == cachedPointsMax {
 		// Any entry will do, since its loss costs one read.
@@ -93,47 +84,17 @@ func (c *pointCache) clear() {
 	c.entries = nil
 }
 
-// knownLack returns the error with which Point has recently shown that Commit is missing.
-func (c *pointCache) knownLack(to decider) error {
-	if entry, ok := c.get(to.lackKey()); ok && entry.lack != nil {
-		return entry.lack
-	}
-	return nil
-}
-
-func (to decider) nameKey() pointKey {
-	return pointKey{isCollection: to.isCollection, digest: sha256.Sum256([]byte(to.key))}
-}
-
-// lackKey is the same for all plain keys.
-func (to decider) lackKey() pointKey {
-	if to.isCollection {
-		return to.nameKey()
-	}
-	return pointKey{}
-}
-
 func (t *transport) pointKey(to decider) pointKey {
 	if _, _, routes := t.pool.state(); !to.isCollection && routes != nil && routes.leaders != nil {
 		return pointKey{partition: routes.partitionOf(to.key) + 1}
 	}
-	return to.nameKey()
-}
-
-func (t *transport) cachedPoint(to decider) (point, bool) {
-	entry, ok := t.points.get(t.pointKey(to))
-	return entry.point, ok && entry.lack == nil
+	return pointKey{isCollection: to.isCollection, digest: sha256.Sum256([]byte(to.key))}
 }
 
 func (t *transport) cachePoint(to decider, p point) {
 	if len(p.encoded) > 0 {
-		t.points.put(t.pointKey(to), pointEntry{point: p})
+		t.points.put(t.pointKey(to), p)
 	}
-}
-
-// lacksCommit reports whether an error of Point means that the ring or the collection has no Commit.
-func lacksCommit(err error) bool {
-	return hasCode(err, codeUnsupported) || hasCode(err, codePathUnknown) || hasCode(err, codeUpgradeUnfinished)
 }
 
 // fetchPoint calls Point, and remembers its answer.
@@ -144,9 +105,6 @@ func (t *transport) fetchPoint(ctx context.Context, to decider, request *pb.Poin
 	}
 	sentAt := time.Now()
 	response, err := pb.NewTransactionsClient(t).Point(ctx, request)
-	if lacksCommit(err) {
-		t.points.put(to.lackKey(), pointEntry{point{freshUntil: time.Now().Add(lackRemembered)}, err.(*Error)})
-	}
 	if err != nil {
 		return point{}, err
 	}
@@ -165,25 +123,17 @@ type reservation struct {
 	hasEnded         bool
 }
 
-// reserve waits for a retry's turn at its keys. It returns nil if the ring has no reservations.
-func (t *transport) reserve(ctx context.Context, collection string, keys []string, conflicts uint32, commitBytes int) (
-	*reservation, error,
-) {
-	to := decider{key: collection, isCollection: true}
-	if t.points.knownLack(to) != nil {
-		return nil, nil
+// reserve waits for a retry's turn at the keys of its last attempt.
+func (t *transport) reserve(ctx context.Context, last lastAttempt, turn turn) (*reservation, error) {
+	request := &pb.PointRequest{Conflicts: turn.conflicts, Place: &turn.place, ReservedKeys: last.itemKeys}
+	if last.commitBytes >= largeCommitBytes {
+		request.CommitBytes = uint64(last.commitBytes)
 	}
-	request := &pb.PointRequest{Conflicts: conflicts, ReservedKeys: keys}
-	if commitBytes >= largeCommitBytes {
-		request.CommitBytes = uint64(commitBytes)
-	}
-	p, err := t.fetchPoint(ctx, to, request)
-	if lacksCommit(err) {
-		return nil, nil
-	} else if err != nil {
+	p, err := t.fetchPoint(ctx, decider{key: last.collection, isCollection: true}, request)
+	if err != nil {
 		return nil, err
 	}
-	return &reservation{point: p, collection: collection, isForLargeCommit: request.CommitBytes > 0}, nil
+	return &reservation{point: p, collection: last.collection, isForLargeCommit: request.CommitBytes > 0}, nil
 }
 
 // noteCommit records that the ring has decided a commit with this point.

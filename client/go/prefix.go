@@ -140,9 +140,6 @@ func (k KeySpace) listPlainKeys(ctx context.Context, prefix string, reverse bool
 		if err != nil {
 			return err
 		}
-		if page.GetIsReversed() != reverse {
-			return notReversed()
-		}
 		for _, listed := range page.Keys {
 			if err := visit(Entry{Key: listed.Key, Version: listed.Version, TTL: remaining(listed.TtlMilliseconds)}); err != nil {
 				return err
@@ -167,9 +164,6 @@ func (k KeySpace) listItemsInReverse(ctx context.Context, q Query, visit func(En
 		if err != nil {
 			return err
 		}
-		if !page.GetIsReversed() {
-			return notReversed()
-		}
 		// The next page cannot start after a key that is not UTF-8, because a node returns that with replacements.
 		items := page.Items
 		for page.IsMore && len(items) > 0 && strings.Contains(items[len(items)-1].Key, "\ufffd") {
@@ -190,9 +184,4 @@ func (k KeySpace) listItemsInReverse(ctx context.Context, q Query, visit func(En
 			request.Revision = page.Revision
 		}
 	}
-}
-
-// notReversed is for an older node, which ignores the field.
-func notReversed() *Error {
-	return notApplied(nil, codeUnsupported, "the node cannot list in reverse", "it is older than this client", "upgrade the ring")
 }

@@ -75,7 +75,7 @@ func TestTheServiceConfigurationRetriesNoWrite(t *testing.T) {
 	}
 	ok(json.Unmarshal([]byte(readText("../../proto/grpc-service-config.json")), &config))
 	// A node runs a repeated commit only if it has an ID, a repeated Lock keeps its place, and a stream is repeated only before its first message.
-	exceptions := " Transactions/Execute Collections/Lock Collections/Watch Documents/WatchKeys "
+	exceptions := " Transactions/Execute Collections/Lock Collections/Watch Documents/WatchKeys Documents/WatchChanges "
 	retried := 0
 	for _, entry := range config.MethodConfig {
 		for _, name := range entry.Name {

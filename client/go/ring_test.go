@@ -26,12 +26,19 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/emptypb"
-
-	pb "kvnode/v1"
 )
 
 // The limit on anything that should happen soon. No test measures how long it takes.
 const patience = time.Minute
+
+// The codes that only nodes report.
+const (
+	codeKeyExists       = "KV-CON-001"
+	codePatchTestFailed = "KV-CON-005"
+	codePatchTooLarge   = "KV-VAL-004"
+	codeValueDiffers    = "KV-CON-003"
+	codeVersionDiffers  = "KV-CON-002"
+)
 
 var (
 	ctx     = context.Background()
@@ -288,8 +295,8 @@ func loseResponse(forward func()) bool {
 type proxy struct {
 	net.Listener
 	upstream *grpc.ClientConn
-	// Whether it makes the node look like one of release 0.7, which has no Point, Commit or Combine.
-	isOld atomic.Bool
+	// Whether it passes only the methods that it knows, of which Combine is none.
+	refusesCombine atomic.Bool
 
 	mutex       sync.Mutex
 	connections []net.Conn
@@ -345,8 +352,11 @@ func request[M proto.Message](p *proxy, method string, i int, message M) M {
 }
 
 // nodeError returns an error status in the form of a node's.
-func nodeError(grpcCode codes.Code, code, outcome string) error {
+func nodeError(grpcCode codes.Code, code, outcome string, pairs ...string) error {
 	facts := map[string]string{"code": code, "outcome": outcome, "cause": "the test says so", "fix": "none"}
+	for i := 0; i < len(pairs); i += 2 {
+		facts[pairs[i]] = pairs[i+1]
+	}
 	return must(status.New(grpcCode, "the call failed").WithDetails(&errdetails.ErrorInfo{Domain: "kvnode", Metadata: facts})).Err()
 }
 
@@ -377,7 +387,7 @@ func (p *proxy) nextFault(method string, request proto.Message) (next fault, ans
 	if statuses := p.statuses[method]; p.calls[method] < len(statuses) {
 		answer = statuses[p.calls[method]]
 	}
-	if p.isOld.Load() && (method == "Transactions/Point" || method == "Transactions/Commit" || method == "Kv/Combine") {
+	if p.refusesCombine.Load() && method == "Kv/Combine" {
 		answer = status.Error(codes.Unimplemented, method)
 	}
 	p.calls[method]++
@@ -409,12 +419,6 @@ func (p *proxy) handle(_ any, stream grpc.ServerStream) error {
 	}
 	if err != nil {
 		return err
-	}
-	if p.isOld.Load() && strings.HasSuffix(method, "/Execute") {
-		old := &pb.ExecuteResponse{}
-		ok(proto.Unmarshal(must(proto.Marshal(response)), old))
-		old.PointLifetimeMilliseconds = 0
-		return stream.SendMsg(old)
 	}
 	return stream.SendMsg(response)
 }

@@ -10,6 +10,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strconv"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -23,6 +24,8 @@ const (
 	// The pause after the first conflict. It grows linearly up to conflictPauseMax.
 	conflictPause    = 3 * time.Millisecond
 	conflictPauseMax = 16 * conflictPause
+	// A longer log is not sent with further reads, because their traffic would grow quadratically.
+	carriedLogBytesMax = 2048
 )
 
 // Transact calls body, and commits its reads and writes atomically and at most once.
@@ -33,17 +36,14 @@ const (
 // The reads of a collection show one revision. Those of plain keys may be inconsistent with that, and with each other.
 // Whatever body returns is then dropped, and it runs again.
 //
-// If the response to a commit is lost, the client asks any node for the outcome. In a collection, that needs feature level 6.
+// If the response to a commit is lost, the client asks any node for the outcome.
 func (k KeySpace) Transact(ctx context.Context, body func(*Tx) error) error {
 	return k.transact(ctx, lastAttempt{}, body)
 }
 
 func (k KeySpace) transact(ctx context.Context, last lastAttempt, body func(*Tx) error) error {
-	return retryConflicts(ctx, func(conflicts uint32) (bool, error) {
-		run := &txRun{
-			ctx: ctx, transport: k.transport, conflicts: conflicts, last: last, isConsistent: true,
-			log: txLog{transport: k.transport, conflicts: conflicts},
-		}
+	return retryConflicts(ctx, func(turn turn) (bool, error) {
+		run := &txRun{ctx: ctx, transport: k.transport, last: last, isConsistent: true, log: txLog{transport: k.transport, turn: turn}}
 		run.plain = newTx(run, KeySpace{transport: k.transport}, last.plainKeys)
 		tx := run.plain
 		if k.isCollection {
@@ -56,26 +56,42 @@ func (k KeySpace) transact(ctx context.Context, last lastAttempt, body func(*Tx)
 		c := run.commit(bodyErr != nil)
 		err := run.finish(c, bodyErr)
 		c.reservation.release(ctx, k.transport)
+		// An attempt that has failed in a read has not shown which keys the next one needs.
+		if err != nil && (run.err == nil || turn.conflicts == 0) {
+			last = run.summary(c)
+		}
 		run.err = malformed("the transaction has ended", "use it only inside its function")
 		if err == nil {
 			return false, bodyErr
 		}
-		last = run.summary(c)
 		return allowsRerun(err), err
 	})
 }
 
+// turn is an attempt's claim in the queues of contended keys.
+type turn struct {
+	conflicts uint32
+	// The place that the previous attempt has had in a queue, or 0.
+	place uint64
+}
+
 // retryConflicts repeats an attempt for as long as it reports a conflict, and time is left.
-func retryConflicts(ctx context.Context, attempt func(conflicts uint32) (isConflict bool, err error)) error {
+func retryConflicts(ctx context.Context, attempt func(turn) (isConflict bool, err error)) error {
 	ctx, cancel := withDefaultTimeout(ctx, conflictsTimeout)
 	defer cancel()
-	for conflicts := uint32(0); ; conflicts++ {
-		isConflict, err := attempt(conflicts)
+	for next := (turn{}); ; {
+		isConflict, err := attempt(next)
 		if !isConflict {
 			return err
 		}
-		if !sleep(ctx, jittered(shorter(conflictPause*time.Duration(conflicts+1), conflictPauseMax))) {
-			conflict := *err.(*Error)
+		conflict := *err.(*Error)
+		next.conflicts++
+		pause := jittered(shorter(conflictPause*time.Duration(next.conflicts), conflictPauseMax))
+		// Without the fact, the place is 0. With it, the attempt has already waited, and may have its turn at any moment.
+		if next.place, _ = strconv.ParseUint(conflict.Facts["place"], 10, 64); next.place != 0 {
+			pause = 0
+		}
+		if !sleep(ctx, pause) {
 			conflict.wrapped = ended(ctx)
 			return &conflict
 		}
@@ -103,7 +119,6 @@ type lastAttempt struct {
 type txRun struct {
 	ctx       context.Context
 	transport *transport
-	conflicts uint32
 	last      lastAttempt
 	// The first failure of a read, or the first invalid call. It prevents the commit, even if the function ignores it.
 	err error
@@ -112,13 +127,14 @@ type txRun struct {
 
 	plain *Tx
 	log   txLog
+	// The keys that were read without the log. It gets them before the commit.
+	unlogged []string
 	// Whether all plain keys that were read so far are known to have held at one instant.
 	isConsistent bool
 
 	// The collection's part; nil until it is used.
-	items *Tx
-	// The revision of all its reads; 0 before the first.
-	revision    uint64
+	items       *Tx
+	itemLog     *itemLog
 	holding     []*pb.Guard
 	reservation *reservation
 }
@@ -136,10 +152,11 @@ func (r *txRun) collection(name, problem, fixFormat string) *Tx {
 	case name == "":
 		r.fail(unnamedCollection())
 		return newTx(r, keys, nil)
-	case r.items == nil && name == r.last.collection:
-		r.items = newTx(r, keys, r.last.itemKeys)
 	case r.items == nil:
-		r.items = newTx(r, keys, nil)
+		r.items, r.itemLog = newTx(r, keys, nil), newItemLog(keys)
+		if name == r.last.collection {
+			r.items.expected = r.last.itemKeys
+		}
 	case r.items.keys.collection != name:
 		first := r.items.keys.collection
 		r.fail(malformed(fmt.Sprintf("the transaction uses the collection %q, and %s", first, problem), fmt.Sprintf(fixFormat, first)))
@@ -157,93 +174,89 @@ func (r *txRun) hold(guard *pb.Guard) {
 	r.holding = append(r.holding, guard)
 }
 
-// fetchPlain reads at least the first key. It leaves out those whose values do not fit into the response.
-func (r *txRun) fetchPlain(keys []string) error {
-	ops := make([]Op, len(keys))
-	for i, key := range keys {
-		ops[i] = OpGet(key)
-	}
+func (r *txRun) readPlain(gets []Op) ([]*pb.OperationResult, error) {
 	isFirst := len(r.log.encoded) == 0
-	together := isFirst && r.last.readsTogether && len(ops) <= operationsPerCallMax
-	results, err := r.log.prepare(r.ctx, ops, together)
-	if err != nil {
-		return err
+	together := isFirst && r.last.readsTogether && len(gets) <= operationsPerCallMax
+	r.isConsistent = together || isFirst && len(gets) == 1
+	if len(r.log.encoded) <= carriedLogBytesMax {
+		return r.log.prepare(r.ctx, gets, together)
 	}
-	r.isConsistent = together || isFirst && len(ops) == 1
-	for i, result := range results {
-		switch failure := result.GetError(); {
-		case failure == nil:
-			r.plain.fetched[keys[i]] = &pb.Item{Value: result.GetGet().GetValue()}
-		case failure.Metadata["code"] == codeKeyNotFound:
-			r.plain.fetched[keys[i]] = nil
-		case failure.Metadata["code"] != codeValueOmitted || i == 0:
-			return operationError(failure).ofRead()
-		}
+	for _, get := range gets {
+		r.unlogged = append(r.unlogged, get.key)
 	}
-	return nil
+	return (&txLog{transport: r.transport}).prepare(r.ctx, gets, false)
 }
 
-// fetchItems reads keys of the collection at the attempt's revision.
-func (r *txRun) fetchItems(keys []string) (err error) {
-	name := r.items.keys.collection
-	// The reservation comes first, so that no later write separates the revision from the commit.
-	if len(r.items.fetched) == 0 && r.last.reserves && name == r.last.collection {
-		if r.reservation, err = r.transport.reserve(r.ctx, name, r.last.itemKeys, r.conflicts, r.last.commitBytes); err != nil {
-			return err
+// completeLog reads the unlogged keys again, and reports a conflict if the function has seen other values.
+func (r *txRun) completeLog() error {
+	now := map[string]*pb.Value{}
+	err := readAll(r.unlogged, now, func(gets []Op) ([]*pb.OperationResult, error) { return r.log.prepare(r.ctx, gets, false) })
+	for key, value := range now {
+		if err == nil && !proto.Equal(value, r.plain.fetched[key]) {
+			err = transactionConflict(fmt.Sprintf("another client changed the key %q", key))
 		}
 	}
-	r.revision, err = r.items.keys.readMany(r.ctx, keys, r.revision, r.items.fetched)
-	if hasCode(err, codeCompacted) {
-		return transactionConflict("the revision that it was reading has been compacted")
+	return err
+}
+
+func (r *txRun) readItems(gets []Op) ([]*pb.OperationResult, error) {
+	if err := r.reserve(); err != nil {
+		return nil, err
+	}
+	return r.itemLog.run(r.ctx, gets)
+}
+
+// reserve precedes the first read of a retry, so that no later write separates its revision from the commit.
+func (r *txRun) reserve() (err error) {
+	if r.reservation == nil && r.last.reserves && r.items.keys.collection == r.last.collection {
+		r.reservation, err = r.transport.reserve(r.ctx, r.last, r.log.turn)
 	}
 	return err
 }
 
 // commit returns what the attempt asks of the ring. After a failure of the function, that is only a check of its reads.
 func (r *txRun) commit(hasFailed bool) *commit {
-	c := &commit{transport: r.transport, conflicts: r.conflicts, log: &r.log, reservation: r.reservation}
+	c := &commit{log: &r.log, reservation: r.reservation}
 	if !hasFailed {
-		c.plainOps, c.holding = r.plain.writes, r.holding
-		c.preparesFirst = !r.onlyPutsKeysOfLog()
+		c.plainOps, c.holding = r.plain.writes(), r.holding
 	}
 	if r.items == nil {
 		return c
 	}
 	c.collection = r.items.keys.collection
 	if !hasFailed {
-		c.itemOps = r.items.writes
+		c.itemOps = r.items.writes()
 	}
-	for _, key := range sortedKeys(r.items.used) {
-		c.reads = append(c.reads, &pb.ItemRead{Key: key, Changed: r.items.fetched[key].GetChanged()})
+	// By themselves, the reads of a collection need no check, since they are of one revision.
+	if c.writes() || c.usesPlainKeys() {
+		for _, key := range sortedKeys(r.items.used) {
+			c.itemReads = append(c.itemReads, r.itemLog.entries[key])
+		}
 	}
 	return c
 }
 
-// onlyPutsKeysOfLog reports whether nodes of every release can repeat the plain writes in a commit by Execute.
-func (r *txRun) onlyPutsKeysOfLog() bool {
-	for _, op := range r.plain.writes {
-		if _, isRead := r.plain.fetched[op.key]; !isRead || op.kind != opPut || op.keepsTTL {
-			return false
-		}
-	}
-	return true
-}
-
 // finish commits, or checks the reads of a function that has failed. Without an error, the function's result counts.
-func (r *txRun) finish(c *commit, bodyErr error) (err error) {
-	switch {
-	case errors.Is(bodyErr, ErrOutcomeUnknown):
-		// A conflict must not hide the outcome of a write that the function has made by itself.
-	case r.err != nil:
+func (r *txRun) finish(c *commit, bodyErr error) error {
+	// A conflict must not hide the outcome of a write that the function has made by itself.
+	if errors.Is(bodyErr, ErrOutcomeUnknown) {
+		return nil
+	}
+	if r.err != nil {
 		// The function may have added its own words to this error.
-		if hasCode(r.err, codeTransactionConflict) || !errors.Is(bodyErr, r.err) {
-			err = r.err
+		if errors.Is(bodyErr, r.err) && !hasCode(r.err, codeTransactionConflict) {
+			return nil
 		}
-	case c.writes() || len(c.holding) > 0 || c.isMixed():
+		return r.err
+	}
+	err := r.completeLog()
+	switch {
+	case err != nil:
+	case c.writes() || c.usesCollection():
 		_, err = c.send(r.ctx)
 	case !r.isConsistent:
 		err = r.log.validate(r.ctx)
-	case r.conflicts > 0 && !r.last.readsTogether && len(r.log.encoded) > 0:
+	case r.log.turn.conflicts > 0 && !r.last.readsTogether && len(r.log.encoded) > 0:
 		// This only releases the key that the retry has reserved. Otherwise the reservation expires.
 		_ = r.log.validate(r.ctx)
 	}

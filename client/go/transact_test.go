@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 
 	pb "kvnode/v1"
 )
@@ -164,7 +165,7 @@ func TestASecondCollectionIsRefusedBeforeAnythingIsSent(t *testing.T) {
 			return nil
 		}), codeRequestMalformed)
 	}
-	equal(t, p.count(pointCall)+p.count(commitCall)+p.count(editCall), 0)
+	equal(t, p.count(pointCall)+p.count(commitCall)+p.count(executeCall), 0)
 }
 
 func TestAKeyIsAttachedToALeaseByItsID(t *testing.T) {
@@ -236,7 +237,7 @@ func TestManyKeysAreReadInFewCallsAndWithoutACommit(t *testing.T) {
 		keys         KeySpace
 		method       string
 		count, calls int
-	}{{kv.KeySpace, "Transactions/Execute", 20, 1}, {kv.Collection(name).KeySpace, editCall, 1002, 2}} {
+	}{{kv.KeySpace, executeCall, 20, 1}, {kv.Collection(name).KeySpace, executeCall, 1002, 2}} {
 		targets, untouched := numbered(c.keys, name, c.count), 7
 		targets[name+"missing"] = &untouched
 		p.inject(c.method)
@@ -247,24 +248,44 @@ func TestManyKeysAreReadInFewCallsAndWithoutACommit(t *testing.T) {
 	}
 }
 
-func TestABatchOfReadsThatIsTooLargeIsSplit(t *testing.T) {
-	p := newProxy(t, sharedRing(t))
-	items := p.client(t).Collection(t.Name())
-	targets := numbered(items.KeySpace, "", 9)
-	p.inject(editCall)
-	p.answer(editCall, nodeError(codes.ResourceExhausted, codeChangeTooLarge, "not_done"), nil,
-		nodeError(codes.ResourceExhausted, codeValueOmitted, "not_done"))
-	ok(items.GetMany(ctx, targets))
-	for key, target := range targets {
-		equal(t, fmt.Sprint(*target.(*int)), key)
+func TestAReadDoesNotCarryAllEarlierOnesAndIsStillChecked(t *testing.T) {
+	p, name := newProxy(t, sharedRing(t)), t.Name()
+	kv := p.client(t)
+	for _, keys := range []KeySpace{kv.KeySpace, kv.Collection(name).KeySpace} {
+		targets, runs := numbered(keys, name, 500), 0
+		ok(keys.Transact(ctx, func(tx *Tx) error {
+			ok(tx.GetMany(targets))
+			p.inject(executeCall)
+			err := increment(tx, name+"late")
+			if runs++; runs == 1 {
+				equal(t, proto.Size(request(p, executeCall, 0, &pb.ExecuteRequest{})) < 500, true)
+				must(keys.Put(ctx, name+"late", 5))
+			}
+			return err
+		}))
+		equal(t, []any{runs, valueOf(keys, name+"late")}, []any{2, int64(6)})
 	}
-	var sizes []int
-	for i := 0; i < p.count(editCall); i++ {
-		reads := request(p, editCall, i, &pb.EditRequest{}).Then
-		sizes = append(sizes, len(reads))
-		equal(t, reads[0].GetRange().Revision != 0, i >= 2)
-	}
-	equal(t, sizes, []int{9, 5, 4, 2, 2})
+}
+
+func TestARetryKeepsItsPlaceInAQueue(t *testing.T) {
+	p, name := newProxy(t, sharedRing(t)), t.Name()
+	waited := nodeError(codes.Aborted, codeTransactionConflict, "not_done", "place", "7")
+	p.answer(executeCall, waited)
+	ok(p.client(t).Transact(ctx, func(tx *Tx) error { return increment(tx, name) }))
+	equal(t, request(p, executeCall, 1, &pb.ExecuteRequest{}).Place, uint64(7))
+
+	p.inject(pointCall)
+	p.answer(pointCall, nil, waited)
+	runs := 0
+	ok(p.client(t).Collection(name).Transact(ctx, func(tx *Tx) error {
+		err := increment(tx, name)
+		if runs++; runs == 1 {
+			must(sharedClient(t).Collection(name).Put(ctx, name, 5))
+		}
+		return err
+	}))
+	again := request(p, pointCall, 2, &pb.PointRequest{})
+	equal(t, []any{runs, again.GetPlace(), again.ReservedKeys}, []any{3, uint64(7), []string{name}})
 }
 
 func TestACollectionChecksTenThousandReads(t *testing.T) {
@@ -339,9 +360,9 @@ func TestARetryReservesItsKeysUntilItCommitsOrGivesUp(t *testing.T) {
 		reserve := request(p, pointCall, 1, &pb.PointRequest{})
 		equal(t, []any{reserve.ReservedKeys, reserve.Conflicts}, []any{[]string{"a", "b"}, uint32(1)})
 		// The retry reads both keys in one call.
-		equal(t, []int{p.count("Collections/Range"), p.count(editCall), p.count(commitCall)}, []int{2, 1, 2})
+		equal(t, []int{p.count(executeCall), p.count(commitCall)}, []int{3, 2})
 		last := request(p, commitCall, 1, &pb.CommitRequest{})
-		equal(t, []bool{len(last.Point) > 0, last.Edit != nil}, []bool{true, ending == "commit"})
+		equal(t, []bool{len(last.Point) > 0, len(last.Operations) > 0}, []bool{true, ending == "commit"})
 	}
 }
 

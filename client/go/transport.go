@@ -25,9 +25,7 @@ type effect int
 const (
 	// It must not be applied twice.
 	write effect = iota
-	// A write whose outcome any node can tell, so that it need not wait for a silent one.
-	queryable
-	// Like queryable, and the ring applies it at most once. The transport asks for its outcome by repeating it.
+	// A write that the ring applies at most once. The transport asks any node for its outcome by repeating it.
 	deduplicated
 	// Such a repetition. No error but KV-TX-005 ends it, since an error says nothing about the earlier sendings.
 	repetition
@@ -45,7 +43,9 @@ var effects = map[string]effect{
 	"Collections/Leases": read, "Collections/List": read, "Collections/Range": read, "Collections/Renew": read,
 	"Collections/Revoke": idempotent, "Collections/Unlock": idempotent,
 
-	"Documents/Find": read, "Documents/History": read, "Documents/ListIndexes": read,
+	"Documents/Find": read, "Documents/History": read, "Documents/ListIndexes": read, "Documents/Page": read,
+	"Documents/ListHistoryRules": read, "Documents/PlainHistory": read,
+	"Documents/SetHistoryRule": idempotent, "Documents/RemoveHistoryRule": idempotent,
 	"Documents/AddIndex": idempotent, "Documents/RemoveIndex": idempotent,
 
 	"Kv/Describe": read, "Kv/Get": read, "Kv/ListKeys": read,
@@ -54,6 +54,12 @@ var effects = map[string]effect{
 	"Snapshots/Open": read, "Snapshots/Release": idempotent,
 
 	"Transactions/Commit": deduplicated, "Transactions/Point": read,
+}
+
+// The methods that release 0.8 lacks.
+var newMethods = map[string]bool{
+	"Collections/MovePrefix": true, "Documents/Page": true, "Documents/WatchChanges": true, "Documents/PlainHistory": true,
+	"Documents/ListHistoryRules": true, "Documents/SetHistoryRule": true, "Documents/RemoveHistoryRule": true,
 }
 
 // transport sends a call to one node after another, for as long as that is safe.
@@ -197,15 +203,23 @@ func (t *transport) try(ctx context.Context, n *node, r *retries) (e *exchange, 
 	}
 	switch {
 	case failure == nil:
-	case failure.Code == codeNotKvnode && r.method == pointMethod:
-		// An older node does not know the method.
-		failure = notApplied(nil, codeUnsupported, "the ring has no call Commit", n.address+" does not implement Point", "upgrade the node")
+	case isTooOld(r.method, failure):
+		failure = notApplied(nil, codeUpgradeUnfinished, "the node does not know this request", n.address+" runs a release before 0.9",
+			"upgrade all nodes before their clients")
 	case failure.Code == codeNoQuorum:
 		r.refusalTook = time.Since(began)
 	case failure.Code == codeUnauthenticated && t.pool.identity.current(0).token != a.token:
 		return t.try(ctx, n, r)
 	}
 	return e, failure
+}
+
+// isTooOld recognises how a node of release 0.8 refuses an operation in a collection, and the calls that it lacks.
+func isTooOld(method string, failure *Error) bool {
+	if failure.Code == codeNotKvnode {
+		return newMethods[strings.TrimPrefix(method, "/kvnode.v1.")]
+	}
+	return failure.Code == codeValueMalformed && strings.Contains(failure.Message+failure.Cause, "without a known")
 }
 
 // routingKey returns the key or the collection that decides a request's partition, or "" if any node does as well.
@@ -217,12 +231,10 @@ func routingKey(request proto.Message) string {
 	switch r := request.(type) {
 	case *pb.PointRequest:
 		return r.GetCollection() + r.GetKey()
-	case *pb.CommitRequest:
-		if r.Collection != "" {
-			return r.Collection
-		}
-		return firstWrittenKey(r.Operations)
 	case interface{ GetOperations() []*pb.Operation }:
+		if in, ok := request.(interface{ GetCollection() string }); ok && in.GetCollection() != "" {
+			return in.GetCollection()
+		}
 		return firstWrittenKey(r.GetOperations())
 	case *pb.PutForRequest, *pb.PutForOperation, *pb.KeepTtlRequest:
 		return keyInside(request)
@@ -270,7 +282,7 @@ type retries struct {
 }
 
 func (r *retries) isWrite() bool {
-	return r.effect == write || r.effect == queryable || r.effect == deduplicated
+	return r.effect == write || r.effect == deduplicated
 }
 
 func (r *retries) endsWith(failure *Error) bool {

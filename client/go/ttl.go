@@ -85,12 +85,3 @@ func keepingTTL(write *pb.Operation) *pb.Operation {
 	}
 	return &pb.Operation{KeepTtl: request}
 }
-
-// keepingLease wraps a put in a collection, which can keep the lease only of a key that exists.
-func keepingLease(key string, value *pb.Value) *pb.EditOperation {
-	put := func(keepsLease bool) []*pb.EditOperation {
-		return []*pb.EditOperation{{Kind: &pb.EditOperation_Put{Put: &pb.PutItem{Key: key, Value: value, KeepsLease: keepsLease}}}}
-	}
-	edit := &pb.EditRequest{Conditions: []*pb.Compare{hasChangedAt(key, 0)}, Then: put(false), Otherwise: put(true)}
-	return &pb.EditOperation{Kind: &pb.EditOperation_Edit{Edit: edit}}
-}

@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"sort"
 
-	"google.golang.org/protobuf/proto"
-
 	pb "kvnode/v1"
 )
 
@@ -18,27 +16,32 @@ import (
 type Tx struct {
 	run  *txRun
 	keys KeySpace
-	// What the ring has answered. A key that does not exist is nil, and a plain key has only its value.
-	fetched map[string]*pb.Item
+	// What the ring has answered. A key that does not exist is nil.
+	fetched map[string]*pb.Value
 	// The keys that the function has asked the ring for.
 	used map[string]bool
 	// The keys that the previous attempt has used. The first read fetches them too.
 	expected []string
-	writes   []Op
-	// The index of each key's last write.
-	written map[string]int
+	written  map[string]keyWrites
+	// The written keys, in the order of their first writes.
+	order []string
+}
+
+// keyWrites has the writes of one key, and the value that they leave. That is nil after a delete.
+type keyWrites struct {
+	ops   []Op
+	value *pb.Value
 }
 
 func newTx(run *txRun, keys KeySpace, expected []string) *Tx {
 	return &Tx{
 		run: run, keys: keys, expected: expected,
-		fetched: map[string]*pb.Item{}, used: map[string]bool{}, written: map[string]int{},
+		fetched: map[string]*pb.Value{}, used: map[string]bool{}, written: map[string]keyWrites{},
 	}
 }
 
 // Collection returns a collection's part of the same transaction, so that both commit together or not at all.
 // A transaction can use only one collection, which must also have the locks and leases that it holds.
-// Using plain keys as well needs feature level 6.
 func (tx *Tx) Collection(name string) *Tx {
 	return tx.run.collection(name, fmt.Sprintf("cannot use the collection %q as well", name),
 		"keep these keys in Collection(%q) or in plain keys, or use a second transaction")
@@ -73,38 +76,54 @@ func (tx *Tx) GetMany(targets map[string]any) error {
 
 // Put writes a key at the commit. It accepts [WithTTL], [WithLease], [WithLeaseID] and [KeepTTL].
 // The transaction returns any error.
-func (tx *Tx) Put(key string, value any, options ...Option) { tx.write(OpPut(key, value, options...)) }
+func (tx *Tx) Put(key string, value any, options ...Option) {
+	op := OpPut(key, value, options...)
+	tx.write(op, op.value)
+}
 
 // Delete deletes a key at the commit.
-func (tx *Tx) Delete(key string) { tx.write(OpDelete(key)) }
+func (tx *Tx) Delete(key string) { tx.write(OpDelete(key), nil) }
 
 // Patch reads a key, changes it as [KeySpace.Patch] does, and writes it at the commit. It accepts [KeepTTL].
-// An error prevents the commit, even if the function ignores it. Neither the document nor the result may be an [Encoded].
+// It asks a node for the result. An error prevents the commit, even if the function ignores it.
 func (tx *Tx) Patch(key string, patch any, options ...Option) error {
-	op := OpPatch(key, patch, options...)
+	return tx.update(OpPatch(key, patch, options...))
+}
+
+// update is for a write that depends on the key's value.
+func (tx *Tx) update(op Op) error {
+	key := op.key
 	tx.check(op)
 	before, err := tx.value(key)
 	if err != nil {
 		return err
 	}
-	after, err := patched(key, before, op.value)
+	// The trial starts from the value that the transaction sees, and is never committed.
+	trial := []Op{{kind: opPut, key: key, value: before}, op, OpGet(key)}
+	if before == nil {
+		trial[0] = OpDelete(key)
+	}
+	results, err := tx.try(trial)
 	if err != nil {
+		tx.run.fail(err)
+		return err
+	}
+	if _, err := checked(trial, results); err != nil {
 		if tx.run.patchErr == nil {
 			tx.run.patchErr = err
 		}
 		return err
 	}
-	switch {
-	case before != nil && proto.Equal(before, after):
-	case tx.keys.isCollection:
-		// An edit may write a key only once.
-		tx.write(Op{kind: opPut, key: key, value: after, keepsTTL: true})
-	default:
-		// The node decides what a patch does to the key's TTL.
-		op.patched = after
-		tx.write(op)
-	}
+	tx.write(op, results[2].GetGet().GetValue())
 	return nil
+}
+
+// try evaluates operations outside the transaction's log.
+func (tx *Tx) try(ops []Op) ([]*pb.OperationResult, error) {
+	if tx.keys.isCollection {
+		return newItemLog(tx.keys).run(tx.run.ctx, ops)
+	}
+	return (&txLog{transport: tx.keys.transport}).prepare(tx.run.ctx, ops, false)
 }
 
 // Holding makes the transaction fail with [ErrConflict] unless a lock is held at the commit. That is not retried.
@@ -121,7 +140,7 @@ func (tx *Tx) Holding(lock *Lock) {
 }
 
 // HoldingLease makes the transaction fail with [ErrNotFound] if a lease has ended before the commit.
-// The lease's collection counts as used, as with [Tx.Collection]. It needs feature level 6.
+// The lease's collection counts as used, as with [Tx.Collection].
 func (tx *Tx) HoldingLease(lease *Lease) {
 	if lease == nil {
 		tx.run.fail(malformed("the transaction is to hold a lease that was not granted", "check the error of Lease"))
@@ -152,16 +171,24 @@ func (tx *Tx) check(op Op) {
 	}
 }
 
-func (tx *Tx) write(op Op) {
+func (tx *Tx) write(op Op, value *pb.Value) {
 	tx.check(op)
-	if i, ok := tx.written[op.key]; ok && op.kind != opPatch && tx.writes[i].kind != opPatch {
-		if earlier := tx.writes[i]; op.keepsTTL {
-			op.ttl, op.lease, op.keepsTTL = earlier.ttl, earlier.lease, earlier.keepsTTL
-		}
-		tx.writes[i] = op
-	} else {
-		tx.written[op.key], tx.writes = len(tx.writes), append(tx.writes, op)
+	earlier, isWritten := tx.written[op.key]
+	if !isWritten {
+		tx.order = append(tx.order, op.key)
 	}
+	// These leave nothing of the earlier writes.
+	if op.kind == opDelete || op.kind == opPut && !op.keepsTTL {
+		earlier.ops = nil
+	}
+	tx.written[op.key] = keyWrites{append(earlier.ops, op), value}
+}
+
+func (tx *Tx) writes() (ops []Op) {
+	for _, key := range tx.order {
+		ops = append(ops, tx.written[key].ops...)
+	}
+	return ops
 }
 
 // value returns what the transaction sees of a key, or nil if it does not exist.
@@ -169,16 +196,10 @@ func (tx *Tx) value(key string) (*pb.Value, error) {
 	if err := tx.fetch([]string{key}); err != nil {
 		return nil, err
 	}
-	i, isWritten := tx.written[key]
-	switch {
-	case !isWritten:
-		return tx.fetched[key].GetValue(), nil
-	case tx.writes[i].kind == opPut:
-		return tx.writes[i].value, nil
-	case tx.writes[i].kind == opPatch:
-		return tx.writes[i].patched, nil
+	if writes, isWritten := tx.written[key]; isWritten {
+		return writes.value, nil
 	}
-	return nil, nil
+	return tx.fetched[key], nil
 }
 
 // fetch reads those of the keys that the transaction does not know yet.
@@ -188,14 +209,40 @@ func (tx *Tx) fetch(keys []string) error {
 			tx.used[key] = true
 		}
 	}
-	for keys = tx.unknown(keys); len(keys) > 0 && tx.run.err == nil; keys = tx.unknown(keys) {
-		if tx.keys.isCollection {
-			tx.run.fail(tx.run.fetchItems(tx.withExpected(keys)))
-		} else {
-			tx.run.fail(tx.run.fetchPlain(tx.withExpected(keys)))
-		}
+	read := tx.run.readPlain
+	if tx.keys.isCollection {
+		read = tx.run.readItems
+	}
+	if keys = tx.unknown(keys); len(keys) > 0 && tx.run.err == nil {
+		tx.run.fail(readAll(tx.withExpected(keys), tx.fetched, read))
 	}
 	return tx.run.err
+}
+
+// readAll adds keys to values, with nil for a missing one. It asks again for those that did not fit into a response.
+func readAll(keys []string, values map[string]*pb.Value, read func(gets []Op) ([]*pb.OperationResult, error)) error {
+	for len(keys) > 0 {
+		gets := make([]Op, len(keys))
+		for i, key := range keys {
+			gets[i] = OpGet(key)
+		}
+		results, err := read(gets)
+		if err != nil {
+			return err
+		}
+		keys = nil
+		for i, result := range results {
+			switch failure := result.GetError(); {
+			case failure == nil || failure.Metadata["code"] == codeKeyNotFound:
+				values[gets[i].key] = result.GetGet().GetValue()
+			case failure.Metadata["code"] == codeValueOmitted && i > 0:
+				keys = append(keys, gets[i].key)
+			default:
+				return operationError(failure).ofRead()
+			}
+		}
+	}
+	return nil
 }
 
 func (tx *Tx) unknown(keys []string) (unknown []string) {

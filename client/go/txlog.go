@@ -9,10 +9,33 @@ import (
 
 const operationsPerCallMax = 1000
 
+// execute calls Execute, and checks that each operation has a result.
+func (t *transport) execute(ctx context.Context, request *pb.ExecuteRequest, effect effect) (*pb.ExecuteResponse, error) {
+	response := &pb.ExecuteResponse{}
+	if err := t.unary(ctx, "/kvnode.v1.Transactions/Execute", request, response, effect); err != nil {
+		return nil, err
+	}
+	switch {
+	case len(response.Results) == len(request.Operations):
+		return response, nil
+	case effect == read:
+		return nil, resultsMissing().ofRead()
+	}
+	return nil, resultsMissing()
+}
+
+// chunks divides operations among calls.
+func chunks(operations []*pb.Operation) (parts [][]*pb.Operation) {
+	for len(operations) > operationsPerCallMax {
+		parts, operations = append(parts, operations[:operationsPerCallMax]), operations[operationsPerCallMax:]
+	}
+	return append(parts, operations)
+}
+
 // txLog is what the ring has read and prepared for one attempt of a transaction on plain keys.
 type txLog struct {
 	transport *transport
-	conflicts uint32
+	turn      turn
 	encoded   []byte
 	// The key of its first write, or else of its first read.
 	firstKey  string
@@ -33,14 +56,6 @@ func (l *txLog) keyFor(operations []*pb.Operation) string {
 	return firstWrittenKey(operations)
 }
 
-func (l *txLog) execute(ctx context.Context, request *pb.ExecuteRequest, effect effect) (*pb.ExecuteResponse, error) {
-	request.Log, request.Conflicts = l.encoded, l.conflicts
-	response := &pb.ExecuteResponse{}
-	return response, l.transport.complete(ctx, call{
-		method: "/kvnode.v1.Transactions/Execute", request: request, response: response, effect: effect, key: l.keyFor(request.Operations),
-	})
-}
-
 // prepare runs operations without committing them. With together, the first call of a log reads one state.
 func (l *txLog) prepare(ctx context.Context, ops []Op, together bool) (results []*pb.OperationResult, err error) {
 	wire, err := plainOps(ops)
@@ -50,55 +65,39 @@ func (l *txLog) prepare(ctx context.Context, ops []Op, together bool) (results [
 	if !l.hasWrites && (l.firstKey == "" || !onlyReads(ops)) {
 		l.firstKey, l.hasWrites = firstWrittenKey(wire), !onlyReads(ops)
 	}
-	for len(wire) > 0 {
-		part := wire
-		if len(part) > operationsPerCallMax {
-			part = part[:operationsPerCallMax]
-		}
+	for _, part := range chunks(wire) {
 		sentAt := time.Now()
-		response, err := l.execute(ctx, &pb.ExecuteRequest{Operations: part, OnlyReads: together}, read)
+		request := &pb.ExecuteRequest{Log: l.encoded, Operations: part, OnlyReads: together, Conflicts: l.turn.conflicts, Place: l.turn.place}
+		response, err := l.transport.execute(ctx, request, read)
 		if err != nil {
 			return nil, err
-		}
-		if len(response.Results) != len(part) {
-			return nil, resultsMissing().ofRead()
 		}
 		lifetime := time.Duration(response.PointLifetimeMilliseconds) * time.Millisecond
 		if l.startedAt.IsZero() {
 			l.startedAt, l.pointLifetime = sentAt, lifetime
 		}
 		l.pointLifetime = shorter(l.pointLifetime, lifetime)
-		l.encoded, results, wire = response.Log, append(results, response.Results...), wire[len(part):]
-	}
-	return results, nil
-}
-
-// prepareAll is like prepare, but fails if an operation prevents the commit.
-func (l *txLog) prepareAll(ctx context.Context, ops []Op, together bool) ([]Result, error) {
-	wire, err := l.prepare(ctx, ops, together)
-	if err != nil {
-		return nil, err
-	}
-	results := plainResults(ops, wire)
-	if err := firstFailure(ops, results); err != nil {
-		return nil, err
+		l.encoded, results = response.Log, append(results, response.Results...)
 	}
 	return results, nil
 }
 
 // validate reports a conflict unless all reads have held at one instant. The log must have no writes.
 func (l *txLog) validate(ctx context.Context) error {
-	_, err := l.execute(ctx, &pb.ExecuteRequest{Commit: true}, read)
-	return err
+	request := &pb.ExecuteRequest{Log: l.encoded, Commit: true, Conflicts: l.turn.conflicts}
+	return l.transport.complete(ctx, call{
+		method: "/kvnode.v1.Transactions/Execute", request: request, response: &pb.ExecuteResponse{}, effect: read, key: l.firstKey,
+	})
 }
 
-// firstFailure returns the first error that prevents a commit.
-func firstFailure(ops []Op, results []Result) error {
+// checked returns the results of operations, or the first error that prevents a commit.
+func checked(ops []Op, wire []*pb.OperationResult) ([]Result, error) {
+	results := plainResults(ops, wire)
 	for i, result := range results {
 		isMissing := hasCode(result.Err, codeKeyNotFound) && (ops[i].kind == opGet || ops[i].kind == opDelete)
 		if result.Err != nil && !isMissing && !(ops[i].kind == opGet && hasCode(result.Err, codeValueOmitted)) {
-			return result.Err
+			return nil, result.Err
 		}
 	}
-	return nil
+	return results, nil
 }

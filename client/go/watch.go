@@ -2,18 +2,11 @@ package kvnode
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"sync/atomic"
 	"time"
 
 	pb "kvnode/v1"
-)
-
-const (
-	reconnectPause = 100 * time.Millisecond
-	// A watch of plain keys tries another node if this one has not reached some partition for so long.
-	unreachableMax = 10 * time.Second
 )
 
 // Event is the state of a key after a change. In a collection, its version is the revision of the change.
@@ -26,25 +19,9 @@ type Event struct {
 // Watch is a stream of changes, which resumes at another node and outlasts outages.
 //
 // A collection delivers every change once and in order. For plain keys, a watch may skip intermediate values or repeat
-// a state, and different keys have no common order. To keep a copy of some keys, open a watch, list them with
+// a state, and different keys have no common order; [Client.WatchChanges] skips none. To keep a copy of some keys, open a watch, list them with
 // [Watch.Revision] in the query, and then apply the events.
-type Watch struct {
-	ctx       context.Context
-	cancel    context.CancelFunc
-	transport *transport
-	feed      feed
-	// It is nil while the watch has no node.
-	exchange *exchange
-	pending  []Event
-	err      error
-}
-
-// feed turns the streams of successive nodes into one sequence of changes.
-type feed interface {
-	// open starts a stream that continues after the last response, and returns the events of its first one.
-	open(context.Context, *transport) (*exchange, []Event, error)
-	read(*exchange) ([]Event, *Error)
-}
+type Watch struct{ stream[Event] }
 
 // Watch returns the changes of the selected keys from now on. It lasts until ctx ends or it is closed.
 func (k KeySpace) Watch(ctx context.Context, q Query) (*Watch, error) {
@@ -52,15 +29,14 @@ func (k KeySpace) Watch(ctx context.Context, q Query) (*Watch, error) {
 	if err != nil {
 		return nil, err
 	}
-	w := &Watch{transport: k.transport, feed: &plainFeed{prefix: q.Prefix, filter: filter}}
+	var events feed[Event] = &plainFeed{prefix: q.Prefix, filter: filter}
 	if k.isCollection {
 		f := &collectionFeed{collection: k.collection, span: prefixSpan(q.Prefix), filter: filter}
 		f.delivered.Store(q.Revision)
-		w.feed = f
+		events = f
 	}
-	w.ctx, w.cancel = context.WithCancel(ctx)
-	if w.exchange, w.pending, err = w.feed.open(w.ctx, w.transport); err != nil {
-		w.Close()
+	w := &Watch{}
+	if err := w.start(ctx, k.transport, events); err != nil {
 		return nil, err
 	}
 	return w, nil
@@ -69,44 +45,7 @@ func (k KeySpace) Watch(ctx context.Context, q Query) (*Watch, error) {
 // Next waits for changes. In a collection, they are those of one revision. One goroutine at a time may call it.
 //
 // An error ends the watch. It matches [ErrHistoryGone] if changes were missed, and [context.Canceled] after Close.
-func (w *Watch) Next() ([]Event, error) {
-	for len(w.pending) == 0 && w.err == nil {
-		w.err = w.advance()
-	}
-	if w.err != nil {
-		w.Close()
-		return nil, w.err
-	}
-	events := w.pending
-	w.pending = nil
-	return events, nil
-}
-
-// advance reads one response, or reconnects. It returns only errors that will not pass.
-func (w *Watch) advance() (err error) {
-	if w.exchange == nil {
-		sleep(w.ctx, jittered(reconnectPause))
-		w.exchange, w.pending, err = w.feed.open(w.ctx, w.transport)
-		if errors.Is(err, ErrUnavailable) && ended(w.ctx) == nil {
-			return nil
-		}
-		return err
-	}
-	var failure *Error
-	if w.pending, failure = w.feed.read(w.exchange); failure == nil {
-		return nil
-	}
-	if failure.isTransient && ended(w.ctx) == nil {
-		w.exchange.node.avoid()
-	}
-	w.exchange.close()
-	w.exchange = nil
-	// A stream ends when its token is removed, but the token file may have a new one.
-	if failure = failure.ofRead(); failure.kind == ErrUnavailable || failure.kind == ErrAccessDenied {
-		return nil
-	}
-	return failure
-}
+func (w *Watch) Next() ([]Event, error) { return w.next() }
 
 // Revision returns the revision of a collection up to which all changes were delivered. It is 0 for plain keys.
 func (w *Watch) Revision() uint64 {
@@ -123,8 +62,7 @@ type plainFeed struct {
 	prefix   string
 	filter   *pb.Filter
 	position []byte
-	// When the node last reached all partitions.
-	reachedAt time.Time
+	reach    reach
 }
 
 func (f *plainFeed) open(ctx context.Context, t *transport) (*exchange, []Event, error) {
@@ -133,7 +71,7 @@ func (f *plainFeed) open(ctx context.Context, t *transport) (*exchange, []Event,
 	if err != nil {
 		return nil, nil, err
 	}
-	f.reachedAt = time.Now()
+	f.reach = reach{time.Now()}
 	return e, f.accept(first), nil
 }
 
@@ -142,13 +80,7 @@ func (f *plainFeed) read(e *exchange) ([]Event, *Error) {
 	if failure := e.receive(response); failure != nil {
 		return nil, failure
 	}
-	if response.PartitionsUnreachable == 0 {
-		f.reachedAt = time.Now()
-	} else if time.Since(f.reachedAt) > unreachableMax {
-		cause := fmt.Sprintf("%s cannot reach %d partitions", e.node.address, response.PartitionsUnreachable)
-		return f.accept(response), notApplied(ErrUnavailable, codeNoQuorum, "the watch has no quorum", cause, fixUnavailable)
-	}
-	return f.accept(response), nil
+	return f.accept(response), f.reach.check(e, response.PartitionsUnreachable)
 }
 
 func (f *plainFeed) accept(response *pb.WatchKeysResponse) (events []Event) {

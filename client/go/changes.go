@@ -1,0 +1,161 @@
+package kvnode
+
+// The watch that delivers every change of many partitions.
+//
+// Invariant: the position covers exactly the changes that were delivered, so a new stream neither skips nor repeats one.
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	pb "kvnode/v1"
+)
+
+// ChangeQuery selects what [Client.WatchChanges] follows. [Client.KeepHistory] must cover it.
+type ChangeQuery struct {
+	// Prefix selects plain keys, or with Collections the collections whose names have it.
+	Prefix      string
+	Collections bool
+	// Where and Params are as in [Query]. A value that does not match is reported as deleted.
+	Where  string
+	Params map[string]any
+	// Initial delivers the current values first. It has no effect with Positions.
+	Initial bool
+	// Positions has the [Changes.Position] to resume from. Without one, the watch starts now.
+	// After a change of Shares, pass the positions of all former consumers. Empty ones are ignored.
+	Positions [][]byte
+	// Share selects one of Shares parts of the keys or collections, and counts from 1. Without them, the watch has all.
+	Share, Shares uint32
+}
+
+// Change is one change of a plain key, or of a key in a collection. Its TTL is the one that the change has set or kept.
+type Change struct {
+	Event
+	Collection string
+	// Cleared means that all keys of the collection are gone. The keys that it has now follow.
+	Cleared bool
+	// Cause is "write", "expiry", "ttl", "listing", "filter", "gap" or "restore".
+	Cause string
+	// Transaction names the transaction that has written a plain key, if one has.
+	Transaction string
+	// IsPartial means that a later batch has further changes of the same revision.
+	IsPartial bool
+}
+
+// Changes is a batch of changes. It may be empty.
+type Changes struct {
+	Events []Change
+	// Position is where the watch stands after the batch. Store it with the batch's effects, outside the watched prefix.
+	Position []byte
+	// IsListing means that more of the initial values follow.
+	IsListing bool
+	// Lag is a lower bound for the age of the oldest change that is still to be delivered.
+	Lag time.Duration
+}
+
+// ChangeWatch delivers each change once, and those of one plain key or one collection in order.
+// It resumes at another node, and outlasts outages.
+type ChangeWatch struct{ stream[Changes] }
+
+// WatchChanges follows every change of the selected keys or collections. It lasts until ctx ends or it is closed.
+func (c *Client) WatchChanges(ctx context.Context, q ChangeQuery) (*ChangeWatch, error) {
+	filter, err := c.filter(Query{Where: q.Where, Params: q.Params})
+	if err != nil {
+		return nil, err
+	}
+	request := &pb.WatchChangesRequest{Prefix: q.Prefix, Collections: q.Collections, Filter: filter, Share: q.Share, Shares: q.Shares}
+	for _, position := range q.Positions {
+		if len(position) > 0 {
+			request.Positions = append(request.Positions, position)
+		}
+	}
+	request.WithValues = q.Initial && len(request.Positions) == 0
+	w := &ChangeWatch{}
+	if err := w.start(ctx, c.transport, &changeFeed{request: request}); err != nil {
+		return nil, err
+	}
+	return w, nil
+}
+
+// Next waits for a batch. The first one has only the starting position, and an idle watch has an empty one every few seconds.
+// One goroutine at a time may call it.
+//
+// An error ends the watch. It matches [ErrHistoryGone] if changes were missed, and [context.Canceled] after Close.
+func (w *ChangeWatch) Next() (Changes, error) {
+	batches, err := w.next()
+	if err != nil {
+		return Changes{}, err
+	}
+	return batches[0], nil
+}
+
+// Close ends the watch. Any goroutine may call it.
+func (w *ChangeWatch) Close() { w.cancel() }
+
+// changeFeed makes one batch of each response.
+type changeFeed struct {
+	// It has the last position.
+	request *pb.WatchChangesRequest
+	reach   reach
+}
+
+func (f *changeFeed) open(ctx context.Context, t *transport) (*exchange, []Changes, error) {
+	first := &pb.WatchChangesResponse{}
+	e, err := t.open(ctx, call{method: "/kvnode.v1.Documents/WatchChanges", request: f.request, response: first, isStream: true})
+	if err != nil {
+		return nil, nil, err
+	}
+	f.reach = reach{time.Now()}
+	batches, failure := f.accept(first)
+	if failure != nil {
+		e.close()
+		return nil, nil, failure
+	}
+	return e, batches, nil
+}
+
+func (f *changeFeed) read(e *exchange) ([]Changes, *Error) {
+	response := &pb.WatchChangesResponse{}
+	if failure := e.receive(response); failure != nil {
+		return nil, failure
+	}
+	batches, failure := f.accept(response)
+	if failure != nil {
+		return nil, failure
+	}
+	return batches, f.reach.check(e, response.PartitionsUnreachable)
+}
+
+func (f *changeFeed) accept(response *pb.WatchChangesResponse) ([]Changes, *Error) {
+	position := response.Position
+	if len(position) == 0 && len(f.request.Positions) == 1 {
+		position = f.request.Positions[0]
+	}
+	// The first position may be the caller's.
+	position = append([]byte(nil), position...)
+	for _, patch := range response.PositionPatches {
+		if uint64(patch.Offset)+uint64(len(patch.Data)) > uint64(len(position)) {
+			return nil, notApplied(nil, codeNotKvnode, "the response is malformed", "it does not fit the watch's position",
+				"check any proxy between the client and the node")
+		}
+		copy(position[patch.Offset:], patch.Data)
+	}
+	f.request.Positions, f.request.WithValues = [][]byte{position}, false
+	batch := Changes{
+		Position: append([]byte(nil), position...), IsListing: response.IsListing,
+		Lag: time.Duration(response.LagMilliseconds) * time.Millisecond,
+	}
+	for _, e := range response.Events {
+		batch.Events = append(batch.Events, newChange(e))
+	}
+	return []Changes{batch}, nil
+}
+
+func newChange(e *pb.ChangeEvent) Change {
+	entry := Entry{Key: e.Key, Value: decode(e.Value), Version: e.Version, TTL: remaining(e.TtlMilliseconds)}
+	return Change{
+		Event: Event{entry, e.Action == pb.ChangeEvent_DELETE}, Collection: e.Collection, Cleared: e.Action == pb.ChangeEvent_CLEAR,
+		Cause: strings.ToLower(e.Cause.String()), Transaction: e.Transaction, IsPartial: e.IsPartial,
+	}
+}

@@ -1,0 +1,52 @@
+package kvnode
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+func TestKeysArePagedGroupedAndCounted(t *testing.T) {
+	inBothKeySpaces(t, func(t *testing.T, keys KeySpace, p string) {
+		for i, key := range []string{"a", "b/1", "b/2", "c", "d/1"} {
+			must(keys.Put(ctx, p+key, map[string]int{"n": i}))
+		}
+		all := Query{Prefix: p}
+		names := func(q Query, paging Paging) string {
+			page := must(keys.Page(ctx, q, paging))
+			var found []string
+			for _, entry := range page.Entries {
+				found = append(found, entry.Key)
+			}
+			return strings.ReplaceAll(fmt.Sprint(found, page.Folders, len(page.Next) > 0), p, "")
+		}
+		equal(t, names(all, Paging{Limit: 2}), "[a b/1] [] true")
+		equal(t, names(all, Paging{Token: must(keys.Page(ctx, all, Paging{Limit: 2})).Next}), "[b/2 c d/1] [] false")
+		equal(t, names(all, Paging{After: p + "b/2"}), "[c d/1] [] false")
+		equal(t, names(all, Paging{Delimiter: "/"}), "[a c] [b/ d/] false")
+		equal(t, names(Query{Prefix: p, Reverse: true}, Paging{Limit: 2}), "[d/1 c] [] true")
+		equal(t, []uint64{must(keys.Count(ctx, all)), must(keys.Count(ctx, Query{Prefix: p, Where: "n >= 3"}))}, []uint64{5, 2})
+	})
+}
+
+func TestAQuotaLimitsKeysAndAMoveKeepsTTLs(t *testing.T) {
+	tenant := sharedClient(t).Collection(t.Name())
+	ok(tenant.SetKeyQuota(ctx, 2))
+	must(tenant.Commit(ctx, OpPut("old/a", 1, WithTTL(time.Hour)), OpPut("old/b", 2)))
+	fails(t, errorOf(tenant.Put(ctx, "c", 3)), codeQuotaExceeded, ErrNotApplied)
+	equal(t, must(tenant.MovePrefix(ctx, "old/", "new/")), uint64(2))
+	equal(t, []any{listed(tenant, Query{}), must(tenant.TTL(ctx, "new/a")) > 0}, []any{[]string{"new/a=1", "new/b=2"}, true})
+	ok(tenant.SetKeyQuota(ctx, 0))
+	must(tenant.Put(ctx, "old/c", 3))
+	fails(t, errorOf(tenant.MovePrefix(ctx, "old/", "new/")), codeKeyExists, ErrConflict)
+}
+
+func TestANodeOfThePreviousReleaseIsNamedAsTheCause(t *testing.T) {
+	p := newProxy(t, sharedRing(t))
+	p.answer("Collections/MovePrefix", status.Error(codes.Unimplemented, ""))
+	fails(t, errorOf(p.client(t).Collection(t.Name()).MovePrefix(ctx, "a", "b")), codeUpgradeUnfinished, ErrNotApplied)
+}
