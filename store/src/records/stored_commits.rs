@@ -1,7 +1,7 @@
 //! The commit steps that only stored logs still hold: `Commit`, `Lock` and `Decide`. No coordinator proposes them, but replicas
 //! stop at different entries, so translating them would make replicas diverge. Their effects are frozen.
 //!
-//! `Resolve` dates from the same protocol, and is still proposed.
+//! `Resolve` dates from the same protocol, and is still proposed. So is a `Commit` without keys, which carries acknowledgements.
 
 use super::Records;
 use crate::command::{CommandResult, SessionSeq};

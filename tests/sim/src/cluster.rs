@@ -304,13 +304,13 @@ impl<M: Machine> Cluster<M> {
         skip_probation: bool,
     ) -> Result<NodeId, Violation> {
         let node_kind = match kind {
-            ProcessKind::Old | ProcessKind::Memory => NodeKind::Memory,
+            ProcessKind::Memory => NodeKind::Memory,
             ProcessKind::Gateway => NodeKind::Gateway,
             ProcessKind::Durable(_) => panic!("a durable process starts from its volume"),
         };
         let me = NodeRef { id: NodeId::new(node_kind, self.draw.bits()), addr };
         let (clock, seed) = self.draw_clock_and_seed();
-        let machine = M::new(&self.settings_of(kind, addr), me, seed, clock.local(self.now));
+        let machine = M::new(&self.settings_of(addr), me, seed, clock.local(self.now));
         self.launch(me, kind, machine, clock, seeds, skip_probation)?;
         Ok(me.id)
     }
@@ -340,7 +340,7 @@ impl<M: Machine> Cluster<M> {
             self.remove(*old, Exit::Killed);
         }
         self.at_address.insert(me.addr, me.id);
-        let protocol_max = self.protocol_max(kind, me.addr);
+        let protocol_max = self.protocol_max(me.addr);
         self.serial_last += 1;
         self.processes.insert(
             me.id,
@@ -372,10 +372,7 @@ impl<M: Machine> Cluster<M> {
     }
 
     /// Submits a request to a process, with no network delay.
-    pub fn request(&mut self, node: NodeId, mut request: Request) -> Result<RequestId, Violation> {
-        if let Request::Transact(call) = &mut request {
-            self.adapt_log(node, &mut call.log);
-        }
+    pub fn request(&mut self, node: NodeId, request: Request) -> Result<RequestId, Violation> {
         self.request_next += 1;
         let id = RequestId(self.request_next);
         self.requests.insert(id, (node, self.now));
@@ -687,15 +684,7 @@ impl<M: Machine> Cluster<M> {
     }
 
     /// Records a reply. Returns the exit that follows it, if any.
-    fn reply(
-        &mut self,
-        node: NodeId,
-        id: RequestId,
-        mut reply: Reply,
-    ) -> Result<Option<Reaction>, Violation> {
-        if let Reply::Transacted(response) = &mut reply {
-            self.adapt_log(node, &mut response.log);
-        }
+    fn reply(&mut self, node: NodeId, id: RequestId, reply: Reply) -> Result<Option<Reaction>, Violation> {
         if self.requests.remove(&id).is_none_or(|r| r.0 != node) {
             return violated(
                 "replies",

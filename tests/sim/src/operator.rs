@@ -118,7 +118,7 @@ impl Operator {
             let at = Time(0) + operator.draw.millis(0, 2000);
             let slot = operator.add_slot(kind, at);
             slot.creates = creates && first;
-            slot.release = from.map_or(Release::Current, UpgradeFrom::release);
+            slot.release = if from.is_some() { Release::Previous } else { Release::Current };
         }
         Some(operator)
     }

@@ -7,10 +7,9 @@
 //! 4. A busy process handles nothing until its work is done, and then all that has arrived as one batch.
 
 use crate::machine::Machine;
-use crate::release::Release;
 use crate::volume::VolumeId;
 use core::time::Duration;
-use messages::compat::{Capability, Protocol};
+use messages::compat::Protocol;
 use messages::link::LinkEvent;
 use messages::{Message, Request, RequestId};
 use ring::{NodeId, NodeRef, RingId, Time};
@@ -20,8 +19,6 @@ use std::net::SocketAddr;
 /// Where a process keeps its replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProcessKind {
-    /// A memory-only node of release 0.2, whatever is installed on its host.
-    Old,
     /// A memory-only node.
     Memory,
     /// A virtual node of a process with a data directory. It holds no replicas.
@@ -30,28 +27,11 @@ pub enum ProcessKind {
     Durable(VolumeId),
 }
 
-impl ProcessKind {
-    /// Whether it accepts a connection with this protocol.
-    pub fn accepts(self, protocol: Protocol) -> bool {
-        match self {
-            ProcessKind::Old | ProcessKind::Memory => true,
-            ProcessKind::Gateway | ProcessKind::Durable(_) => protocol.has(Capability::DurableNodes),
-        }
-    }
-
-    /// The newest peer protocol that it offers on a host with this release.
-    pub fn protocol_max(self, release: Release) -> Protocol {
-        if self == ProcessKind::Old { Protocol::V2 } else { release.protocol_max() }
-    }
-}
-
 /// The process at one end of a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Origin {
     /// See [`Process::serial`].
     pub serial: u64,
-    /// Its kind.
-    pub kind: ProcessKind,
     /// The newest peer protocol that it offers.
     pub protocol_max: Protocol,
 }
@@ -193,7 +173,7 @@ impl<M> Process<M> {
 
     /// What its peers learn about it in a handshake.
     pub fn origin(&self) -> Origin {
-        Origin { serial: self.serial, kind: self.kind, protocol_max: self.protocol_max }
+        Origin { serial: self.serial, protocol_max: self.protocol_max }
     }
 
     /// Its uptime.

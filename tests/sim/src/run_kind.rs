@@ -80,7 +80,7 @@ pub enum Storage {
     Memory,
     /// On disk.
     Durable,
-    /// They start on an earlier release, and are upgraded under load. Those without disks then get them.
+    /// They start on the previous release, and are upgraded under load. Those without disks then get them.
     Upgrade,
 }
 

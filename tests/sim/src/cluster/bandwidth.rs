@@ -13,7 +13,6 @@ use crate::process::Input;
 use crate::size::encoded_bytes;
 use core::time::Duration;
 use messages::Message;
-use messages::compat::Capability;
 use messages::link::queue::{MessageBatch, QueueLimits, SendQueue};
 use messages::link::size::size_estimate;
 use messages::link::{Class, Lane, LinkEvent, PerClass};
@@ -55,14 +54,12 @@ struct LimitedConnection {
 
 impl LimitedConnection {
     /// Fills the buffer, and returns the bytes that it took. A connection with nothing in it always gets a turn.
-    fn write(&mut self, now: Time, mut bottleneck: Option<&mut Bottleneck>, has_fragments: bool) -> usize {
+    fn write(&mut self, now: Time, mut bottleneck: Option<&mut Bottleneck>) -> usize {
         let mut written_bytes = 0;
         while self.buffer.is_empty()
             || bottleneck.as_ref().is_none_or(|b| b.busy_until.since(now) < BUFFER_TIME)
         {
-            let exclusive =
-                Class::ALL.into_iter().find(|c| !has_fragments && self.under_way[c.index()].is_some());
-            let Some(class) = self.queue.next_class(|c| exclusive.is_none_or(|only| only == c)) else {
+            let Some(class) = self.queue.next_class(|_| true) else {
                 break;
             };
             let slot = &mut self.under_way[class.index()];
@@ -163,14 +160,11 @@ impl<M: Machine> Cluster<M> {
         } else if c.next_step.take_if(|at| *at <= now).is_none() {
             return Ok(());
         }
-        let has_fragments = [from, to]
-            .iter()
-            .all(|n| self.processes.get(&n.id).is_some_and(|p| p.protocol_max.has(Capability::FlowControl)));
         let crossed: Vec<_> =
             core::iter::from_fn(|| c.buffer.pop_front_if(|f| f.crossed_at <= now)).collect();
         let had_backlog = !c.queue.is_empty();
         let bottleneck = bandwidth.bottlenecks.iter_mut().find(|b| b.links.contains(&(from.addr, to.addr)));
-        let written_bytes = c.write(now, bottleneck, has_fragments);
+        let written_bytes = c.write(now, bottleneck);
         let report = c.queue.report(written_bytes);
         bandwidth.carried_bytes += written_bytes;
         bandwidth.backlog_peak_bytes = bandwidth.backlog_peak_bytes.max(report.backlog_bytes.iter().sum());
@@ -183,8 +177,7 @@ impl<M: Machine> Cluster<M> {
                 && self.network.passes(from.addr, to.addr)
                 && self.network.passes(to.addr, from.addr)
             {
-                let lane = if has_fragments { fragment.lane } else { Lane::Other };
-                self.deliver(to, Input::Link { peer: from, event: LinkEvent::Arriving(lane) })?;
+                self.deliver(to, Input::Link { peer: from, event: LinkEvent::Arriving(fragment.lane) })?;
             }
             fragment.messages.into_iter().for_each(|(message, ())| self.transmit(from, to, message));
         }

@@ -5,17 +5,16 @@
 //! 2. A message is dropped if it needs a newer protocol than its connection has.
 //! 3. A late message of a node's earlier process does not undo the handshake with its successor.
 
-use super::{Cluster, Queued};
+use super::Cluster;
 use crate::invariants::Violation;
 use crate::machine::Machine;
 use crate::network::address;
-use crate::process::{Input, Origin, ProcessKind};
+use crate::process::{Input, Origin};
 use crate::release::Release;
 use crate::settings::Settings;
 use messages::Message;
-use messages::compat::{Capability, Protocol};
-use messages::tx::TxLog;
-use ring::{NodeId, NodeRef};
+use messages::compat::Protocol;
+use ring::NodeRef;
 use std::net::SocketAddr;
 
 impl<M: Machine> Cluster<M> {
@@ -25,23 +24,15 @@ impl<M: Machine> Cluster<M> {
     }
 
     /// The settings of a process that starts now.
-    pub(super) fn settings_of(&self, kind: ProcessKind, addr: SocketAddr) -> Settings {
+    pub(super) fn settings_of(&self, addr: SocketAddr) -> Settings {
         let mut settings = self.settings.at(addr);
-        settings.config.peer_protocol_max = self.protocol_max(kind, addr);
+        settings.config.peer_protocol_max = self.protocol_max(addr);
         settings
     }
 
-    pub(super) fn protocol_max(&self, kind: ProcessKind, addr: SocketAddr) -> Protocol {
+    pub(super) fn protocol_max(&self, addr: SocketAddr) -> Protocol {
         let release = self.releases.get(&addr).copied().unwrap_or(Release::Current);
-        kind.protocol_max(release).common(self.settings.config.peer_protocol_max)
-    }
-
-    /// A node of an earlier release neither reads nor writes the trailer of a transaction's log.
-    pub(super) fn adapt_log(&mut self, node: NodeId, log: &mut TxLog) {
-        let is_old = self.processes.get(&node).is_some_and(|p| !p.protocol_max.has(Capability::SharedLocks));
-        if is_old && core::mem::take(&mut log.trailer).ring.is_some() {
-            self.coverage.count("log at a coordinator of an earlier release");
-        }
+        release.protocol_max().common(self.settings.config.peer_protocol_max)
     }
 
     /// Performs the handshake unless it has happened. Returns whether the message can be delivered.
@@ -54,13 +45,6 @@ impl<M: Machine> Cluster<M> {
     ) -> Result<bool, Violation> {
         let Some(target) = self.processes.get(&to.id).map(|p| p.origin()) else { return Ok(false) };
         let protocol = origin.protocol_max.common(target.protocol_max);
-        if !origin.kind.accepts(protocol) || !target.kind.accepts(protocol) {
-            self.coverage.count("handshake without a common protocol");
-            if let Some(at) = self.network.hint(self.now) {
-                self.queue_at(at, Queued::Input { to: from, input: Input::Lost { peer: to } });
-            }
-            return Ok(false);
-        }
         for (me, own, peer, other) in [(to, target, from, origin), (from, origin, to, target)] {
             let process = self.processes.get_mut(&me.id).filter(|p| p.serial == own.serial);
             let Some(known) = process.map(|p| p.connections.entry(peer.id).or_default()) else { continue };

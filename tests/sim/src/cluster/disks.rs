@@ -57,7 +57,7 @@ impl<M: Machine> Cluster<M> {
         let fresh = NodeId::new(NodeKind::Durable, self.disk_draw.bits());
         let (clock, seed) = self.draw_clock_and_seed();
         self.volume(id);
-        let (settings, now) = (&self.settings_of(ProcessKind::Durable(id), addr), clock.local(self.now));
+        let (settings, now) = (&self.settings_of(addr), clock.local(self.now));
         let volume = self.volumes.get_mut(&id).expect("the volume was just made");
         let damaged = core::cell::Cell::new(Vec::new());
         let restore = |id, replay: dht::Replay| {

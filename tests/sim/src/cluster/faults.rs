@@ -39,9 +39,7 @@ impl<M: Machine> Cluster<M> {
         let seeds = others.iter().map(|n| n.addr).filter(|other| *other != addr).collect();
         match kind {
             ProcessKind::Durable(id) => self.boot(addr, id, seeds, false).map(drop),
-            ProcessKind::Old | ProcessKind::Memory | ProcessKind::Gateway => {
-                self.start_at(kind, addr, seeds, false).map(drop)
-            }
+            ProcessKind::Memory | ProcessKind::Gateway => self.start_at(kind, addr, seeds, false).map(drop),
         }
     }
 

@@ -84,13 +84,6 @@ impl<M: Machine> Hosts<M> {
         hosts.iter().for_each(|host| self.cluster.install(*host, release));
     }
 
-    /// Starts a node of release 0.2, which speaks only peer protocol 2.
-    pub fn start_old(&mut self, host: u16, seeds: &[u16], skip_probation: bool) -> NodeId {
-        self.cluster
-            .start_as(ProcessKind::Old, host, seeds, skip_probation)
-            .expect("no invariant is violated")
-    }
-
     /// Starts a virtual node of a process with a data directory.
     pub fn start_gateway(&mut self, host: u16, seeds: &[u16]) -> NodeId {
         self.cluster.start_as(ProcessKind::Gateway, host, seeds, false).expect("no invariant is violated")

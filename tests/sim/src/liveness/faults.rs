@@ -3,7 +3,6 @@
 //! Invariants:
 //! 1. The core has a quorum of every membership, and of any that may follow while the faults last.
 //! 2. Two core nodes whose link is broken both have intact links to a third, and no route needs two relays.
-//! 3. A ring with a node of an earlier release gets only faults that need no newer protocol.
 
 use crate::cluster::{Cluster, Outage};
 use crate::invariants::{Violation, violated};
@@ -14,7 +13,6 @@ use crate::rng::SimRng;
 use crate::settings::Settings;
 use crate::volume::VolumeId;
 use core::time::Duration;
-use messages::compat::Capability;
 use ring::{NodeId, NodeRef, Time};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -65,7 +63,7 @@ impl Sickness {
         matches!(self, Sickness::Dead | Sickness::Isolated | Sickness::Deaf | Sickness::Mute)
     }
 
-    fn draw(d: &mut SimRng, is_durable: bool, is_mixed: bool) -> Sickness {
+    fn draw(d: &mut SimRng, is_durable: bool) -> Sickness {
         use Sickness as S;
         let mut all = vec![
             S::Dead,
@@ -80,12 +78,8 @@ impl Sickness {
             S::LongLink,
         ];
         all.extend([S::StalledDisk, S::SlowDisk, S::SlowDisk].iter().filter(|_| is_durable));
-        all.extend([S::BrokenLinks; 2].iter().filter(|_| !is_mixed));
-        all.extend(
-            [S::StalledDisk, S::FullDisk, S::FullDisk, S::GoneDisk]
-                .iter()
-                .filter(|_| is_durable && !is_mixed),
-        );
+        all.extend([S::BrokenLinks; 2]);
+        all.extend([S::StalledDisk, S::FullDisk, S::FullDisk, S::GoneDisk].iter().filter(|_| is_durable));
         d.pick(&all).unwrap_or(S::Dead)
     }
 }
@@ -125,10 +119,6 @@ pub struct LastingFaults {
     pub sick: Vec<SickNode>,
     /// The links between core nodes that are broken, in this direction or both.
     pub broken_links: Vec<(NodeRef, NodeRef)>,
-    /// Whether some node runs a release before 0.4, which neither relays nor reports impairments.
-    pub is_mixed: bool,
-    /// Whether all nodes report their standing, so that leaders avoid the slow ones.
-    pub has_standings: bool,
     /// The longest round trip that a fault adds.
     pub round_trip: Duration,
     /// The directed links that are cut.
@@ -138,13 +128,7 @@ pub struct LastingFaults {
 impl LastingFaults {
     /// No faults: all running nodes are the core.
     pub fn none<M: Machine>(cluster: &Cluster<M>) -> LastingFaults {
-        let is_mixed = cluster.processes().any(|p| !p.protocol_max.has(Capability::Relays));
-        LastingFaults {
-            core: cluster.processes().map(|p| p.me).collect(),
-            is_mixed,
-            has_standings: cluster.processes().all(|p| p.protocol_max.has(Capability::LeadershipReports)),
-            ..LastingFaults::default()
-        }
+        LastingFaults { core: cluster.processes().map(|p| p.me).collect(), ..LastingFaults::default() }
     }
 
     /// Chooses the core and the faults. There are none if the ring can spare neither a node nor a link.
@@ -157,7 +141,7 @@ impl LastingFaults {
             let p = candidates.swap_remove(d.index(candidates.len()));
             let without = faults.sick.iter().map(|s| s.node.id).chain([p.me.id]).collect();
             if cluster.replication_health(&without).spare_min >= 0 {
-                let sickness = Sickness::draw(d, p.me.id.is_durable(), faults.is_mixed);
+                let sickness = Sickness::draw(d, p.me.id.is_durable());
                 let uptime_max = settings.failover_time() * u32::try_from(d.between(2, 16)).unwrap_or(1) / 10;
                 faults.sick.push(SickNode {
                     node: p.me,
@@ -200,7 +184,7 @@ impl LastingFaults {
         }
         // A leader that reaches only one end of a broken link would be two relays away from the other.
         let has_partial = self.sick.iter().any(|s| s.sickness == Sickness::BrokenLinks);
-        if self.is_mixed || has_partial || self.core.len() < 3 || !self.sick.is_empty() && d.chance(700) {
+        if has_partial || self.core.len() < 3 || !self.sick.is_empty() && d.chance(700) {
             return;
         }
         let mut ends = self.core.clone();
@@ -245,7 +229,7 @@ impl LastingFaults {
     pub fn describe(&self) -> String {
         let sick: Vec<String> = self.sick.iter().map(|s| format!("{} {:?}", s.node, s.sickness)).collect();
         let cut: Vec<String> = self.cut.iter().map(|(a, b)| format!("{}>{}", host(*a), host(*b))).collect();
-        format!("sick nodes: [{}], cut links: [{}], mixed: {}", sick.join(", "), cut.join(" "), self.is_mixed)
+        format!("sick nodes: [{}], cut links: [{}]", sick.join(", "), cut.join(" "))
     }
 
     /// Makes the faults take effect.

@@ -36,15 +36,12 @@ pub struct Truth {
 impl Truth {
     /// The state under these faults. Nodes that work at times, or through a relay, count as healthy.
     pub fn of<M: Machine>(cluster: &Cluster<M>, faults: &LastingFaults, has_quorum: bool) -> Truth {
-        // A stall shows only at the next write, and an earlier release neither gossips nor relays it.
+        // A stall shows only at the next write.
         let is_stalled =
             |s: &SickNode| cluster.volumes().any(|(id, v)| Some(id) == s.volume() && v.is_blocked);
         let is_impaired = |s: &&SickNode| {
             let is_running = cluster.process_at(s.node.addr).is_some();
-            s.sickness.is_impairment()
-                && is_running
-                && !faults.is_mixed
-                && (s.sickness != Sickness::StalledDisk || is_stalled(s))
+            s.sickness.is_impairment() && is_running && (s.sickness != Sickness::StalledDisk || is_stalled(s))
         };
         let impaired: Vec<NodeRef> = faults.sick.iter().filter(is_impaired).map(|s| s.node).collect();
         let is_lost = |n: &&NodeRef| {

@@ -176,12 +176,6 @@ fn is_held(collection: &Collection, guard: &Guard) -> bool {
 
 fn mutate_action(rule: Rule, partition: PartitionId, seq: &mut SessionSeq, action: &mut Action) {
     match (rule, action) {
-        (Rule::VersionsCompared, Action::Lock { keys, .. } | Action::Commit { keys, .. }) => {
-            keys.iter_mut().for_each(|k| k.1 = ObservedState::Any);
-        }
-        (Rule::ReadsLocked, Action::Lock { keys, .. } | Action::Commit { keys, .. }) => {
-            keys.retain(|k| k.2 != Intent::Keep)
-        }
         (Rule::DecisionsAcked, Action::Commit { keys, .. }) if keys.is_empty() => seq.acked_up_to = 0,
         (Rule::ForgottenUnknown, Action::Fence { read: Some(read), .. }) => read.version = u64::MAX,
         (Rule::RepetitionMarked, Action::Conclude(conclusion)) => {

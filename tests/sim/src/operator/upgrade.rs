@@ -1,4 +1,4 @@
-//! The rolling upgrade: an earlier release, this release, `kvnode upgrade finish`, and then disks for the nodes
+//! The rolling upgrade: the previous release, this release, `kvnode upgrade finish`, and then disks for the nodes
 //! that have none.
 //!
 //! Invariants:
@@ -46,7 +46,7 @@ impl Upgrade {
             next_step: Time(0),
             rollbacks: 0,
             is_finishing: false,
-            level: Level::L0,
+            level: Level::OLDEST,
             superseded: None,
             pause_after,
         }
@@ -60,33 +60,7 @@ impl Upgrade {
 impl UpgradeFrom {
     /// The kind of its nodes, unless they are durable.
     pub(super) fn kind(self) -> Option<ProcessKind> {
-        match self {
-            UpgradeFrom::Old => Some(ProcessKind::Old),
-            UpgradeFrom::Memory0_3
-            | UpgradeFrom::Memory0_4
-            | UpgradeFrom::Memory0_5
-            | UpgradeFrom::Memory0_6
-            | UpgradeFrom::Memory0_7
-            | UpgradeFrom::Memory0_8 => Some(ProcessKind::Memory),
-            UpgradeFrom::Durable0_3
-            | UpgradeFrom::Durable0_4
-            | UpgradeFrom::Durable0_5
-            | UpgradeFrom::Durable0_6
-            | UpgradeFrom::Durable0_7
-            | UpgradeFrom::Durable0_8 => None,
-        }
-    }
-
-    /// What is installed on its hosts. A node of [`ProcessKind::Old`] ignores that.
-    pub(super) fn release(self) -> Release {
-        match self {
-            UpgradeFrom::Old | UpgradeFrom::Memory0_3 | UpgradeFrom::Durable0_3 => Release::V0_3,
-            UpgradeFrom::Memory0_4 | UpgradeFrom::Durable0_4 => Release::V0_4,
-            UpgradeFrom::Memory0_5 | UpgradeFrom::Durable0_5 => Release::V0_5,
-            UpgradeFrom::Memory0_6 | UpgradeFrom::Durable0_6 => Release::V0_6,
-            UpgradeFrom::Memory0_7 | UpgradeFrom::Durable0_7 => Release::V0_7,
-            UpgradeFrom::Memory0_8 | UpgradeFrom::Durable0_8 => Release::V0_8,
-        }
+        (self == UpgradeFrom::Memory).then_some(ProcessKind::Memory)
     }
 }
 
@@ -135,11 +109,11 @@ impl Operator {
         if let Some(id) = new.filter(|_| may_roll_back && self.draw.chance(150)) {
             upgrade.rollbacks += 1;
             self.count("node rolled back");
-            return self.reinstall(cluster, id, from.kind(), from.release());
+            return self.reinstall(cluster, id, from.kind(), Release::Previous);
         }
         if let Some(id) = old {
             self.count("node upgraded");
-            return self.reinstall(cluster, id, from.kind().and(Some(ProcessKind::Memory)), Release::Current);
+            return self.reinstall(cluster, id, from.kind(), Release::Current);
         }
         if !upgrade.level.includes(self.settings.config.feature_level_max()) {
             (upgrade.is_finishing, upgrade.next_step) = (true, now + FINISH_RETRY_DELAY);

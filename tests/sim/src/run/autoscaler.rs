@@ -19,7 +19,6 @@ use super::{FORM_TIME, HEAL_TIME, POLL_INTERVAL, Run};
 use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
 use crate::network::{address, host};
-use crate::release::Release;
 use crate::rng::{RngStream, SimRng};
 use crate::settings::autoscaler::{Scaling, Strain};
 use actions::{Action, SecondFault, Stopped};
@@ -111,11 +110,8 @@ impl<M: Machine> Run<M> {
             self.plan_starts(a, 1);
             self.plan_second_fault(a);
             self.carry_out_agenda(a)?;
-            // One node may be too little while members of release 0.7 refuse replicas.
-            if a.plan.older_release != Some(Release::V0_7) {
-                self.require_writes_to_every_partition()?;
-                self.cluster.coverage().count("full ring relieved by one node");
-            }
+            self.require_writes_to_every_partition()?;
+            self.cluster.coverage().count("full ring relieved by one node");
         }
         for _ in 0..a.plan.steps {
             self.run_for(a.draw.millis(0, 3000))?;

@@ -235,11 +235,7 @@ impl<M: Machine> Run<M> {
         let is_long = !faults.is_empty() && round.draw.chance(600);
         let failovers = if is_long { round.draw.between(14, 50) } else { 3 };
         let length = round.failover_time * u32::try_from(failovers).unwrap_or(1);
-        // Without standings the slow node keeps leading, and such a load overloads its partitions.
-        if faults.has(Sickness::SlowLink)
-            && faults.has_standings
-            && self.settings.config.memory_bytes_max == usize::MAX
-        {
+        if faults.has(Sickness::SlowLink) && self.settings.config.memory_bytes_max == usize::MAX {
             round.bulk_ticks_left = BULK_TICKS;
         }
         round.faults = faults;
@@ -453,8 +449,7 @@ impl<M: Machine> Run<M> {
         let replicas = usize::from(self.settings.config.replication_factor);
         let is_due = |s: &&SickNode| {
             let peers = faults.core.iter().filter(|n| n.id.kind() == s.node.id.kind()).count();
-            peers >= replicas
-                && (s.sickness.is_unreachable() || s.sickness.is_impairment() && !faults.is_mixed)
+            peers >= replicas && (s.sickness.is_unreachable() || s.sickness.is_impairment())
         };
         for sick in faults.sick.iter().filter(is_due) {
             if let Some((id, _)) = self.cluster.memberships().iter().find(|(_, m)| m.contains(sick.node.id)) {

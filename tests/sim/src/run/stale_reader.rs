@@ -5,7 +5,6 @@ use crate::cluster::SimTimer;
 use crate::collections::SeenRange;
 use crate::invariants::Violation;
 use crate::machine::Machine;
-use crate::process::ProcessKind;
 use crate::rng::{RngStream, SimRng};
 use crate::run_kind::Scenario;
 use messages::collections::QueryData;
@@ -59,8 +58,7 @@ impl<M: Machine> Run<M> {
             reader.target = self.cluster.stale_checker().last_written();
         }
         // Paused and leaving nodes get requests too.
-        let nodes: Vec<_> =
-            self.cluster.processes().filter(|p| p.kind != ProcessKind::Old).map(|p| p.me).collect();
+        let nodes: Vec<_> = self.cluster.processes().map(|p| p.me).collect();
         let (Some(node), Some((name, is_collection))) = (reader.draw.pick(&nodes), reader.target.clone())
         else {
             return Ok(());

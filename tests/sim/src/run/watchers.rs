@@ -4,7 +4,6 @@ use super::{HEAL_TIME, POLL_INTERVAL, Run};
 use crate::cluster::SimTimer;
 use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
-use crate::process::ProcessKind;
 use crate::rng::{RngStream, SimRng};
 use crate::run_kind::Scenario;
 use crate::settings::Settings;
@@ -64,7 +63,7 @@ impl<M: Machine> Run<M> {
         }
         let (watcher, node) = &mut all[number];
         if node.is_none() || draw.chance(20) {
-            let nodes = self.cluster.processes().filter(|p| p.kind != ProcessKind::Old).map(|p| p.me.id);
+            let nodes = self.cluster.processes().map(|p| p.me.id);
             *node = draw.pick(&nodes.collect::<Vec<_>>());
         }
         match node {

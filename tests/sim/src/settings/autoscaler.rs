@@ -50,7 +50,7 @@ pub struct Scaling {
     pub values: usize,
     /// The size of each.
     pub value_bytes: usize,
-    /// The earlier release that the first node, and about half of the others, run.
+    /// The release that the first node, and about half of the others, run.
     pub older_release: Option<Release>,
     /// How often the autoscaler acts.
     pub steps: u64,
@@ -129,10 +129,6 @@ pub(super) fn apply(s: &mut Settings) {
     s.has_faults_at_start = false;
     let (value_bytes, steps) =
         if strain == Strain::Full { (SMALL_VALUE_BYTES, d.below(2)) } else { (VALUE_BYTES, d.between(2, 4)) };
-    let older_release = match s.seed % 4 {
-        0 => Some(Release::V0_8),
-        2 => Some(Release::V0_7),
-        _ => None,
-    };
+    let older_release = s.seed.is_multiple_of(2).then_some(Release::Previous);
     s.scaling = Some(Scaling { strain, values, value_bytes, older_release, steps });
 }

@@ -8,35 +8,13 @@ use crate::settings::Settings;
 use crate::volume::DiskSettings;
 use core::time::Duration;
 
-/// The ring with which an upgrade begins.
+/// The ring of the previous release with which an upgrade begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UpgradeFrom {
-    /// Release 0.2, which has no disks.
-    Old,
-    /// Release 0.3 without disks.
-    Memory0_3,
-    /// Release 0.3 with disks. Its nodes keep their ids when they are upgraded or rolled back.
-    Durable0_3,
-    /// Release 0.4 without disks.
-    Memory0_4,
-    /// Release 0.4 with disks.
-    Durable0_4,
-    /// Release 0.5 without disks.
-    Memory0_5,
-    /// Release 0.5 with disks.
-    Durable0_5,
-    /// Release 0.6 without disks.
-    Memory0_6,
-    /// Release 0.6 with disks.
-    Durable0_6,
-    /// Release 0.7 without disks.
-    Memory0_7,
-    /// Release 0.7 with disks.
-    Durable0_7,
-    /// Release 0.8 without disks.
-    Memory0_8,
-    /// Release 0.8 with disks.
-    Durable0_8,
+    /// Its nodes have no disks.
+    Memory,
+    /// Its nodes have disks, and keep their ids when they are upgraded or rolled back.
+    Durable,
 }
 
 /// A fault that the operator can inject.
@@ -150,24 +128,11 @@ impl Settings {
             Profile::Swarm => all.into_iter().filter(|_| d.chance(500)).collect(),
         };
         let moves_addresses = self.profile != Profile::Steady && d.chance(400);
-        // The seed shows the release. Three seeds in eight have the last one.
-        let (memory, durable) = match self.seed % 8 {
-            1 => (UpgradeFrom::Memory0_4, UpgradeFrom::Durable0_4),
-            2 => (UpgradeFrom::Memory0_5, UpgradeFrom::Durable0_5),
-            3 => (UpgradeFrom::Memory0_6, UpgradeFrom::Durable0_6),
-            4 => (UpgradeFrom::Memory0_3, UpgradeFrom::Durable0_3),
-            5 => (UpgradeFrom::Memory0_7, UpgradeFrom::Durable0_7),
-            _ => (UpgradeFrom::Memory0_8, UpgradeFrom::Durable0_8),
-        };
+        let (memory, durable) = (UpgradeFrom::Memory, UpgradeFrom::Durable);
         let origins = if self.scenario == Scenario::Commits {
-            match self.seed % 16 {
-                0..4 => [UpgradeFrom::Durable0_6; 4],
-                4..8 => [UpgradeFrom::Durable0_5; 4],
-                8..12 => [UpgradeFrom::Durable0_7; 4],
-                _ => [UpgradeFrom::Durable0_8; 4],
-            }
+            [durable; 4]
         } else {
-            [UpgradeFrom::Old, memory, durable, durable]
+            [memory, memory, durable, durable]
         };
         let upgrade_from = d.pick(&origins).filter(|_| storage == Storage::Upgrade);
         self.plan = Some(Plan { storage, upgrade_from, upgrade_pause: None, faults, moves_addresses });

@@ -155,13 +155,11 @@ fn config(d: &mut SimRng, stretch: u32) -> Config {
     let (lock_wait_timeout, transaction_retry_timeout) =
         (own(base.lock_wait_timeout), own(base.transaction_retry_timeout));
     let replication_factor = d.pick(&[3, 3, 3, 3, 3, 3, 3, 3, 5, 5, 5, 5, 4, 4, 1, 7]).unwrap_or(3);
-    // Some rings cache no leaders, and count as large if they are memory-only. Chord then provides the placement at
-    // feature level 0. From level 1 the member table does, and only a retry uses a lookup.
-    let has_table = d.chance(800);
+    // Some rings cache no leaders, so that each operation has to find its own.
+    let caches_leaders = d.chance(800);
     Config {
         replication_factor,
-        table_members_max: if has_table { base.table_members_max } else { 0 },
-        caches_leaders: has_table,
+        caches_leaders,
         successors: usize::from(replication_factor) * 2,
         partitions: d.pick(&[1, 2, 4, 4, 8, 32]).unwrap_or(4),
         operation_deadline: base.operation_deadline * stretch.max(1000) / 1000,

@@ -91,8 +91,6 @@ pub struct PendingTx {
     is_in_doubt: bool,
     /// Whether the commit has an id, so that a retry is idempotent.
     is_retryable: bool,
-    /// Whether the ring has refused a commit id with keys that are not in the log.
-    is_id_refused: bool,
     /// Whether it says that it only reads, which may be wrong. Its first reads are then consistent.
     is_read_only: bool,
     /// The contents of registers that its reads showed.
@@ -132,7 +130,6 @@ impl PendingTx {
             commit_retries: 0,
             is_in_doubt: false,
             is_retryable: false,
-            is_id_refused: false,
             is_read_only: false,
             seen: BTreeMap::new(),
             stage: Stage::Executing,
@@ -381,7 +378,7 @@ impl TxClients {
         open.point.on_execute(self.now);
         let is_known = |s: &Step| open.log.entries.contains_key(&s.key);
         let has_log = !open.log.entries.is_empty() && open.steps.iter().all(is_known);
-        let tries_id = self.is_varied && !open.is_id_refused && !open.txn.writes.is_empty();
+        let tries_id = self.is_varied && !open.txn.writes.is_empty();
         let op = (commit && (has_log || tries_id)).then_some(open.op);
         open.is_retryable = op.is_some();
         let mut request = TxRequest {
@@ -433,11 +430,6 @@ impl TxClients {
             Some(Reply::Transacted(response)) => self.on_outcome(open, *response, at),
             Some(Reply::Refused { .. }) => self.end(open, ObservedOutcome::Aborted, at),
             Some(Reply::Failed(Failure::CommitUnknown)) => self.end(open, ObservedOutcome::Unknown, at),
-            Some(Reply::Failed(Failure::KeyNotInLog)) if !open.is_in_doubt && !open.is_id_refused => {
-                open.is_id_refused = true;
-                let request = self.execute(&mut open, true);
-                Some((open, request))
-            }
             Some(Reply::Failed(f)) if !matches!(f, Failure::Unknown { .. }) && !open.is_in_doubt => {
                 self.end(open, ObservedOutcome::Aborted, at)
             }

@@ -53,8 +53,7 @@ impl TxClients {
     pub(super) fn grant(&mut self, open: &mut PendingTx) -> Request {
         let (lease, ttl_s) = (LeaseId(self.next_write().cast_signed()), TTL_S);
         let kinds = [LeaseKind::Expires, LeaseKind::IsRevoked, LeaseKind::EndsWithKeys];
-        // A node that does not know of level 6 grants an ordinary lease instead.
-        let kind = kinds[self.draw.index(if self.has_upgrade { 2 } else { 3 })];
+        let kind = kinds[self.draw.index(kinds.len())];
         open.hold = Some(Hold { lease, kind, guard: Guard::Lease(lease) });
         edit_request(if kind == LeaseKind::EndsWithKeys {
             CollectionEdit::GrantForKeys { lease, ttl_s }

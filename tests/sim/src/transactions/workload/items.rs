@@ -145,7 +145,7 @@ impl TxClients {
         }
     }
 
-    /// Commits a transaction of the collection alone as a client of release 0.7 does. That cannot be repeated.
+    /// Commits a transaction of the collection alone as clients do for the service registry. That cannot be repeated.
     pub(super) fn commit_by_edit(&mut self, open: &mut PendingTx) -> Request {
         self.expect_revision(&open.txn);
         open.stage = Stage::Editing;

@@ -114,15 +114,6 @@ impl TxClients {
                 self.points.insert(open.decider(), known);
                 self.first_sending(&mut open, known)
             }
-            Some(Reply::Failed(Failure::UpgradeNotFinished)) if open.is_mixed() => {
-                self.coverage.count("mixed transaction refused below level 6");
-                return self.abandon(open, at);
-            }
-            Some(Reply::Failed(Failure::UpgradeNotFinished)) if !open.is_in_doubt => {
-                self.coverage.count("commit without a point below level 6");
-                open.knows_points = false;
-                self.call(&mut open, true)
-            }
             _ => return self.abandon(open, at),
         };
         Some((open, request))

@@ -289,17 +289,6 @@ fn a_memory_only_ring_with_distant_nodes_is_backed_up_under_writes() {
 }
 
 #[test]
-fn a_ring_that_can_still_be_rolled_back_is_not_backed_up() {
-    let mut h = Hosts::with(1, durable_config());
-    h.start_old(1, &[1], true);
-    h.write(1, "key");
-    h.start(2, &[1], false);
-    h.until("the new node has joined", |h| h.is_fully_replicated(2));
-    let result: Result<BackupReply, _> = backup_step(&mut h, 2, BackupRequest::Begin);
-    assert_eq!(result, Err(BackupError::UpgradeNotFinished));
-}
-
-#[test]
 fn a_backup_says_what_is_left_of_each_ttl_even_if_the_key_has_ended_since_the_cut() {
     let mut h = super::support::ring(super::support::hosts(), 3);
     let key = |name: &str| Key::new(name.as_bytes());

@@ -15,9 +15,8 @@ use ring::layout::PlacementRule;
 use ring::{Partitions, Space, Time};
 use sim::cluster::SimTimer;
 use sim::deltas::ChainState;
-use sim::hosts::{Hosts, durable_config};
+use sim::hosts::Hosts;
 use sim::network::NetworkConditions;
-use sim::release::Release;
 use std::collections::BTreeMap;
 use store::admin::AdminStep;
 use store::collection::{Op, Put, Txn};
@@ -279,14 +278,6 @@ fn the_repair_of_a_replica_ends_the_chain_that_has_its_damage() {
     verify(&mut h, other);
     assert_repaired(&mut h, 3);
     assert_ended(&mut h, other, &chain);
-}
-
-#[test]
-fn a_ring_below_level_6_has_no_chains() {
-    let mut h = Hosts::with(1, durable_config());
-    h.install(&[1], Release::V0_7);
-    let mut h = h.formed_durable(3);
-    assert_eq!(backup_step(&mut h, 2, begin_request(None)), Err(BackupError::UpgradeNotFinished));
 }
 
 #[test]

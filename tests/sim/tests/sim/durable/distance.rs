@@ -10,7 +10,6 @@ use ring::Zone;
 use ring::members::Handicap;
 use sim::hosts::{Hosts, PARTITIONS, get};
 use sim::network::NetworkConditions;
-use sim::release::Release;
 use sim::topology::Topology;
 use store::{Change, Condition, Key, Value};
 
@@ -181,18 +180,6 @@ fn the_leader_zone_leads_while_it_is_fit_even_if_it_is_far() {
     h.until("the others lead", |h| led(h, 3) == 0);
     h.cluster.set_nearly_full(3, false);
     h.until("the zone leads again", |h| led(h, 3) == 16);
-}
-
-#[test]
-fn leadership_does_not_bounce_between_a_far_member_and_an_older_release() {
-    let mut h = Hosts::new(1);
-    h.install(&[1], Release::V0_4);
-    move_away(&mut h, 3);
-    let mut h = ring(h, 3);
-    h.advance_ms(10_000);
-    let before = ballots(&h, 1);
-    h.advance_ms(15_000);
-    assert!(ballots(&h, 1) == before && led(&h, 3) >= 4);
 }
 
 #[test]

@@ -8,7 +8,6 @@ use messages::{Message, Reply, Request};
 use ring::PartitionId;
 use sim::hosts::Hosts;
 use sim::network::NetworkConditions;
-use sim::release::Release;
 use sim::rng::{RngStream, SimRng};
 use store::backup::BackupEntry;
 use store::{Change, Condition, Key, Value};
@@ -253,25 +252,6 @@ fn a_lost_result_ends_the_verification_and_the_next_one_repairs() {
     h.heal();
     verify(&mut h, leader);
     assert_repaired(&mut h, 3);
-}
-
-#[test]
-fn a_member_of_the_previous_release_is_left_out() {
-    let mut h = Hosts::with(1, Config { partitions: 16, ..sliced() });
-    h.install(&ALL, Release::V0_5);
-    let mut h = ring(h, 3);
-    for host in [1, 2] {
-        h.stop(host);
-        h.install(&[host], Release::Current);
-        h.restart(&[host]);
-        h.advance_ms(10_000);
-    }
-    h.call(1, Request::Verify { run: 7 });
-    h.advance_ms(3000);
-    let Reply::Verified(report) = h.call(1, Request::Verify { run: 7 }) else { panic!("no report") };
-    let mut states: Vec<_> = report.states.into_iter().flatten().collect();
-    states.dedup();
-    assert_eq!(states, [ComparisonState::Incomplete]);
 }
 
 #[test]

@@ -106,7 +106,7 @@ fn a_forced_recovery_waits_for_replaced_members_and_the_status_names_them_again(
 #[test]
 fn a_replaced_member_does_not_block_an_upgrade() {
     let (mut h, all) = (hosts(), [1, 2, 3, 4]);
-    h.install(&all, Release::V0_6);
+    h.install(&all, Release::Previous);
     let mut h = ring(h, 4);
     h.install(&all[..3], Release::Current);
     for host in 1..=3 {

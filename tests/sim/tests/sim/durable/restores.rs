@@ -1,8 +1,8 @@
 //! A restore is complete or invisible, can be repeated, and never issues a version twice.
 
 use super::support::{
-    ALL, FIRST_VERSION, assert_no_stale_answer, back_up, backup_step, begin_restore, empty_ring, hosts, load,
-    populate, put_item, restore, revision, ring, write_keys,
+    ALL, FIRST_VERSION, assert_no_stale_answer, back_up, backup_step, begin_restore, empty_ring, load,
+    populate, put_item, restore, revision, write_keys,
 };
 use dht::Config;
 use messages::api::backup::{BackupError, BackupReply, BackupRequest};
@@ -12,7 +12,6 @@ use messages::message::PartitionOp;
 use messages::stale::StaleTarget;
 use messages::{Failure, Message, Reply, Request};
 use sim::hosts::{Hosts, durable_config, get, put};
-use sim::release::Release;
 use std::sync::LazyLock;
 use store::backup::BackupEntry;
 use store::collection::{
@@ -264,15 +263,6 @@ fn the_rings_own_collection_is_no_data_of_clients_and_serves_throughout_a_restor
     h.restart(&ALL);
     h.advance_ms(2000);
     assert_eq!((own_keys(&mut h, 2), back_up(&mut h, 3).as_ref()), ([2, 2], Ok(&*BACKUP)));
-}
-
-#[test]
-fn the_rings_own_collection_is_written_only_at_feature_level_3() {
-    let mut h = hosts();
-    h.install(&ALL, Release::V0_4);
-    let mut h = ring(h, 3);
-    assert_eq!(h.call(1, put_own("k")), Reply::Failed(Failure::UpgradeNotFinished));
-    assert_eq!(own_keys(&mut h, 1)[0], 0);
 }
 
 fn awaiting_hosts() -> Hosts {

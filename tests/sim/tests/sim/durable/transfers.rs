@@ -4,7 +4,6 @@ use super::support::{config, hosts, ring, segments, write_keys};
 use dht::Config;
 use messages::Message;
 use sim::hosts::Hosts;
-use sim::release::Release;
 
 /// The WAL segments that the receiver has filled when its transfer stalls.
 const SEGMENTS_RECEIVED: usize = 12;
@@ -43,10 +42,8 @@ fn an_idle_node_frees_the_wal_that_a_dropped_transfer_had_pinned() {
 }
 
 #[test]
-fn a_snapshot_that_an_older_release_silently_rejects_is_replaced_by_a_newer_one() {
-    let mut h = hosts();
-    h.install(&[1, 2], Release::V0_4);
-    let mut h = ring(h, 1);
+fn a_snapshot_that_is_silently_dropped_is_replaced_by_a_newer_one() {
+    let mut h = ring(hosts(), 1);
     // The receiver answers probes, but takes no snapshot from before the second write.
     h.cluster.network().mute_matching(
         |m| matches!(m, Message::SnapshotChunk { chunk, snapshot: Some(_), .. } if chunk.number == 0 && chunk.records.len() < 2),

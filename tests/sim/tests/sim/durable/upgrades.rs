@@ -1,10 +1,9 @@
-//! Upgrades from earlier releases. An *old* node speaks only peer protocol 2, and one of the *previous* release 3.
+//! Upgrades from the previous release, which the names here call *old*.
 
 use super::support::{ALL, assert_has_all, config, hosts, node_record, ring, write_keys};
 use core::time::Duration;
 use dht::Config;
 use messages::compat::Level;
-use messages::message::JoinRefusal;
 use messages::storage::{NodeRecord, WalRecord, WriteBatch};
 use messages::{Event, Reply, Request};
 use sim::hosts::Hosts;
@@ -15,10 +14,16 @@ use std::path::Path;
 use std::sync::Arc;
 use storage::DataDir;
 
+fn start_old(h: &mut Hosts, host: u16, seeds: &[u16]) {
+    h.install(&[host], Release::Previous);
+    h.start(host, seeds, false);
+}
+
 fn old_ring(mut h: Hosts) -> Hosts {
-    h.start_old(1, &[1], true);
+    h.install(&[1], Release::Previous);
+    h.start(1, &[1], true);
     h.write(1, "first");
-    [2, 3].into_iter().for_each(|host| _ = h.start_old(host, &[1], false));
+    [2, 3].into_iter().for_each(|host| start_old(&mut h, host, &[1]));
     h.until("the ring formed", |h| h.is_fully_replicated(3));
     h
 }
@@ -33,25 +38,8 @@ fn roll<T>(h: &mut Hosts, hosts: &[u16], start: impl Fn(&mut Hosts, u16) -> T) {
 }
 
 fn upgrade(h: &mut Hosts, hosts: &[u16]) {
+    h.install(hosts, Release::Current);
     roll(h, hosts, |h, host| h.start(host, &[1, 2, 3, 4], false));
-}
-
-#[test]
-fn a_durable_node_is_refused_until_the_upgrade_is_finished() {
-    let mut h = old_ring(hosts());
-    h.start_durable(5, &ALL);
-    h.advance_ms(2000);
-    assert_eq!(h.status(5).ring, None, "old nodes have no protocol in common with it");
-
-    h.crash(5);
-    upgrade(&mut h, &ALL);
-    h.start_durable(5, &ALL);
-    h.advance_ms(2000);
-    let is_refusal =
-        |e: &Event| matches!(e, Event::JoinDenied { refusal: JoinRefusal::UpgradeNotFinished, .. });
-    assert!(h.events(5).iter().any(is_refusal) && h.status(5).ring.is_none());
-    assert_eq!(h.finish_upgrade(1, false).level, Level::NEWEST);
-    h.until("the durable node joins", |h| h.is_fully_replicated(4));
 }
 
 #[test]
@@ -59,9 +47,9 @@ fn an_old_node_is_refused_once_the_upgrade_is_finished() {
     let mut h = ring(hosts(), 1);
     h.start(2, &[1], false);
     h.until("the memory-only node joins", |h| h.is_fully_replicated(2));
-    h.start_old(3, &ALL, false);
+    start_old(&mut h, 3, &ALL);
     h.advance_ms(5000);
-    assert!(h.events(2).iter().any(|e| matches!(e, Event::OldNodeRefused(_))));
+    assert!([1, 2].iter().any(|host| h.events(*host).iter().any(|e| matches!(e, Event::OldNodeRefused(_)))));
     assert_eq!(h.status(1).members_alive, 2);
     assert!(!h.events(3).iter().any(|e| matches!(e, Event::Joined { .. })), "it creates no ring either");
 }
@@ -71,11 +59,11 @@ fn a_fully_upgraded_ring_can_be_rolled_back_until_the_upgrade_is_finished() {
     let mut h = old_ring(hosts());
     upgrade(&mut h, &ALL);
     h.advance_ms(5000);
-    assert_eq!(h.finish_upgrade(1, true).level, Level::L0);
-    roll(&mut h, &[2], |h, host| h.start_old(host, &ALL, false));
+    assert_eq!(h.finish_upgrade(1, true).level, Level::OLDEST);
+    roll(&mut h, &[2], |h, host| start_old(h, host, &ALL));
     let report = h.finish_upgrade(1, false);
-    assert_eq!((report.level, report.old.len()), (Level::L0, 1));
-    roll(&mut h, &[1, 3], |h, host| h.start_old(host, &ALL, false));
+    assert_eq!((report.level, report.old.len()), (Level::OLDEST, 1));
+    roll(&mut h, &[1, 3], |h, host| start_old(h, host, &ALL));
     assert!(h.has(1, "first"));
 }
 
@@ -121,14 +109,7 @@ fn reinstall(h: &mut Hosts, hosts: &[u16], release: Release) {
 
 #[test]
 fn a_durable_ring_of_the_previous_release_can_be_rolled_back_until_the_upgrade_is_finished() {
-    roll_back_and_finish(Release::V0_3, Level::L1);
-    roll_back_and_finish(Release::V0_5, Level::L3);
-    roll_back_and_finish(Release::V0_6, Level::L4);
-    roll_back_and_finish(Release::V0_7, Level::L5);
-    roll_back_and_finish(Release::V0_8, Level::L6);
-}
-
-fn roll_back_and_finish(previous: Release, level: Level) {
+    let (previous, level) = (Release::Previous, Level::OLDEST);
     let mut h = hosts();
     h.install(&ALL, previous);
     let mut h = ring(h, 3);
@@ -154,7 +135,7 @@ fn roll_back_and_finish(previous: Release, level: Level) {
 #[test]
 fn member_changes_on_the_old_release_hold_after_the_upgrade_and_a_restart() {
     let mut h = old_ring(Hosts::with(1, Config { partitions: 4, ..config() }));
-    h.start_old(4, &ALL, false);
+    start_old(&mut h, 4, &ALL);
     h.until("the fourth node joins", |h| h.is_fully_replicated(4));
     h.leave(1);
     let keys = write_keys(&mut h, 2, "key", 10);

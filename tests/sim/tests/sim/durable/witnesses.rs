@@ -3,12 +3,11 @@
 //! The simulator fails every run in which a node blames a replica that the script has not corrupted.
 
 use super::divergence::{ONLY, assert_repaired, corrupt, filled, reports, sliced, verify};
-use super::support::{ALL, assert_has_all, ring, write_keys};
+use super::support::{ALL, assert_has_all, write_keys};
 use dht::Config;
 use messages::verify::{ComparisonState, Provenance};
-use messages::{Failure, Reply, Request};
+use messages::{Reply, Request};
 use sim::hosts::Hosts;
-use sim::release::Release;
 
 /// The key that is damaged. It is the last one, and stays so.
 pub(super) const KEY: &str = "x last";
@@ -268,74 +267,4 @@ fn two_independent_replicas_of_five_outvote_two_that_differ_from_each_other() {
     settle(&mut h, 5);
     verify(&mut h, leader);
     assert_repaired(&mut h, 5);
-}
-
-/// A durable ring of release 0.6, and its leader and followers.
-fn ring_of_0_6() -> (Hosts, [u16; 3]) {
-    let mut h = Hosts::with(1, sliced());
-    h.install(&ALL, Release::V0_6);
-    let h = fill(ring(h, 3));
-    let roles = h.roles();
-    (h, roles)
-}
-
-fn upgrade(h: &mut Hosts, host: u16) {
-    h.stop(host);
-    h.install(&[host], Release::Current);
-    h.restart(&[host]);
-    h.advance_ms(10_000);
-}
-
-#[test]
-fn an_upgraded_node_that_copies_damage_gives_a_leader_of_0_6_no_majority() {
-    let mut old_leaders = 0;
-    for seed in 0..4 {
-        let mut h = Hosts::with(seed, sliced());
-        h.install(&ALL, Release::V0_6);
-        let mut h = fill(h.formed(3));
-        let [bad, fresh, good] = h.roles();
-        corrupt(&mut h, bad, KEY);
-        h.install(&[fresh], Release::Current);
-        restart_empty(&mut h, fresh, good);
-        settle(&mut h, 3);
-        old_leaders += u32::from(!h.leads(fresh) && !h.has_applied(fresh, KEY));
-        assert_disputed(&mut h, good);
-        assert_eq!(choose(&mut h, fresh), Reply::Failed(Failure::UpgradeNotFinished));
-    }
-    assert!(old_leaders > 0);
-}
-
-#[test]
-fn a_member_of_0_6_may_be_a_copy() {
-    let (mut h, [leader, old, good]) = ring_of_0_6();
-    upgrade(&mut h, leader);
-    upgrade(&mut h, good);
-    verify(&mut h, good);
-    assert!(!h.leads(old));
-    corrupt(&mut h, leader, KEY);
-    corrupt(&mut h, old, KEY);
-    assert_disputed(&mut h, good);
-}
-
-#[test]
-fn an_upgraded_member_refuses_the_verdict_of_a_leader_of_0_6() {
-    let (mut h, [leader, old, upgraded]) = ring_of_0_6();
-    upgrade(&mut h, upgraded);
-    assert!(h.leads(leader));
-    corrupt(&mut h, leader, KEY);
-    corrupt(&mut h, old, KEY);
-    // Nodes of 0.6 blame the third replica, which the simulator allows only if that has some damage too.
-    corrupt(&mut h, upgraded, "write");
-    assert_disputed(&mut h, upgraded);
-}
-
-#[test]
-fn replicas_from_0_6_become_witnesses_before_the_upgrade_is_finished() {
-    let (mut h, hosts) = ring_of_0_6();
-    hosts.into_iter().for_each(|host| upgrade(&mut h, host));
-    verify(&mut h, 1);
-    h.advance_ms(100);
-    corrupt(&mut h, 1, KEY);
-    assert_eq!(verify(&mut h, 1).states, [Some(ComparisonState::Equal)]);
-    assert!(h.has_applied(1, KEY));
 }

@@ -100,7 +100,7 @@ fn a_join_fills_its_link_and_sends_each_byte_once() {
         (64, 12, 8 * MIB, 100, 40, Release::Current),
         (1, 1000, 16 << 10, 20, 80, Release::Current),
         (16, 300, 64 << 10, 20, 80, Release::Current),
-        (16, 300, 64 << 10, 20, 80, Release::V0_4),
+        (16, 300, 64 << 10, 20, 80, Release::Previous),
         (4, 4, 2 * MIB, 2, 600, Release::Current),
     ] {
         let mut h = filled(

@@ -264,13 +264,13 @@ fn another_ring_is_reported_once_it_stays_at_a_known_address() {
 }
 
 #[test]
-fn a_node_of_protocol_3_is_told_that_the_ring_is_too_new_and_never_becomes_a_member() {
+fn a_node_of_the_previous_release_is_told_that_the_ring_is_too_new_and_never_becomes_a_member() {
     let mut ring = Driven::start(1, &[1], Config::default());
-    let mut old = Driven::start(2, &[1], Config { peer_protocol_max: Protocol::V3, ..Config::default() });
-    ring.core.handle_peer_protocol(old.me, Protocol::V3);
+    let mut old = Driven::start(2, &[1], Config { peer_protocol_max: Protocol::OLDEST, ..Config::default() });
+    ring.core.handle_peer_protocol(old.me, Protocol::OLDEST);
     for _ in 0..40 {
         old.deliver_to(&mut ring);
-        assert!(ring.sent.iter().all(|(_, message)| Protocol::V3.carries(message)));
+        assert!(ring.sent.iter().all(|(_, message)| Protocol::OLDEST.carries(message)));
         ring.deliver_to(&mut old);
         [&mut ring, &mut old].into_iter().for_each(|n| n.advance_ms(50));
     }

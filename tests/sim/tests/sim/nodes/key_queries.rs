@@ -1,12 +1,9 @@
 //! Queries of plain keys: beside transactions, and in a ring with an older peer protocol.
 
-use dht::Config;
 use messages::api::{TxOutcome, TxRequest};
-use messages::compat::Protocol;
 use messages::keys::{KeyInfo, KeyQuery};
-use messages::stale::{StaleTarget, Staleness};
 use messages::tx::Step;
-use messages::{Failure, Reply, Request};
+use messages::{Reply, Request};
 use ring::PartitionId;
 use sim::hosts::{Hosts, PARTITIONS};
 use store::collection::PageBudget;
@@ -46,19 +43,4 @@ fn the_keys_of_an_acknowledged_transaction_are_listed_while_they_are_still_locke
         only_locked += keys.iter().filter(|key| key.is_locked && key.version == 0).count();
     }
     assert!(only_locked > 0, "no listing overtook the release of a lock");
-}
-
-#[test]
-fn a_ring_with_an_older_protocol_refuses_the_query_at_once() {
-    let config = Config { partitions: PARTITIONS, peer_protocol_max: Protocol::V3, ..Config::default() };
-    let mut h = Hosts::with(1, config).formed(3);
-    let query = KeyQuery::One(Key::new(b"k"));
-    let stale = Request::ReadStale {
-        target: Box::new(StaleTarget::Keys(query.clone())),
-        staleness: Staleness::default(),
-    };
-    for request in [Request::Keys(Box::new(query)), stale] {
-        let id = h.submit(1, request);
-        assert_eq!(h.reply(id), Some(Reply::Failed(Failure::UpgradeNotFinished)));
-    }
 }

@@ -64,19 +64,6 @@ fn upgrade(h: &mut Hosts, hosts: &[u16], count: u16) {
     h.advance_ms(3000);
 }
 
-/// A durable ring that release 0.6 has created, and whose upgrade is finished.
-fn upgraded_ring(count: u16) -> Hosts {
-    let mut h = Hosts::with(1, Config { partitions: 64, ..durable_config() });
-    h.install(&up_to(count), Release::V0_6);
-    let mut h = h.formed_durable(count);
-    h.write(1, "first");
-    upgrade(&mut h, &up_to(count), count);
-    let refused = h.call(1, Request::ChangeLayout { change: copies(1), is_dry_run: false });
-    assert_eq!(refused, Reply::Failed(Failure::UpgradeNotFinished));
-    assert_eq!(h.finish_upgrade(1, false).level, Level::NEWEST);
-    h
-}
-
 #[test]
 fn five_copies_survive_two_failures_and_go_back_to_three() {
     let mut h = Hosts::ring(1, 7);
@@ -251,13 +238,13 @@ fn a_paused_node_does_not_overwrite_a_later_change() {
 #[test]
 fn a_change_is_decided_before_the_upgrade_is_finished() {
     let mut h = Hosts::with(1, durable_config());
-    h.install(&up_to(4), Release::V0_7);
+    h.install(&up_to(4), Release::Previous);
     let mut h = h.formed_durable(4);
     h.write(1, "first");
     upgrade(&mut h, &[1], 4);
     assert!(h.change_layout(1, copies(4)).is_changed);
     follow(&mut h, 1);
-    assert_eq!((sizes(&h), h.node(1).feature_level()), ([4].into(), Level::L5));
+    assert_eq!((sizes(&h), h.node(1).feature_level()), ([4].into(), Level::OLDEST));
 }
 
 #[test]
@@ -370,16 +357,9 @@ fn an_empty_ring_keeps_its_layout_when_it_is_created_again() {
 }
 
 #[test]
-fn a_small_ring_takes_the_new_rule_with_its_upgrade() {
-    let mut h = upgraded_ring(3);
-    h.advance_ms(1000);
-    assert_eq!(h.status(3).placement_rule, PlacementRule::Successors);
-}
-
-#[test]
 fn a_small_ring_keeps_a_chosen_rule_through_an_upgrade() {
     let mut h = Hosts::with(1, durable_config());
-    h.install(&up_to(3), Release::V0_7);
+    h.install(&up_to(3), Release::Previous);
     let mut h = h.formed_durable(3);
     h.write(1, "first");
     assert!(h.change_layout(1, rule(PlacementRule::Scattered)).is_changed);
@@ -392,8 +372,10 @@ fn a_small_ring_keeps_a_chosen_rule_through_an_upgrade() {
 #[test]
 #[ignore = "slow, but in the gate"]
 fn a_larger_ring_switches_its_rule_only_by_command_and_can_switch_back() {
-    let mut h = upgraded_ring(9);
+    let mut h = Hosts::with(1, Config { partitions: 64, ..durable_config() }).formed_durable(9);
     let keys = write_keys(&mut h, 1);
+    assert!(h.change_layout(1, rule(PlacementRule::Scattered)).is_changed);
+    follow(&mut h, 1);
     settle(&mut h, &up_to(9));
     assert_eq!(h.status(3).placement_rule, PlacementRule::Scattered);
     let members = |h: &Hosts| memberships(h).into_values().map(|m| m.1).collect::<Vec<BTreeSet<NodeRef>>>();

@@ -3,7 +3,6 @@
 use core::time::Duration;
 use dht::Config;
 use messages::collections::{Query, QueryData};
-use messages::compat::Protocol;
 use messages::{Reply, Request};
 use sim::hosts::Hosts;
 use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
@@ -180,17 +179,6 @@ fn a_leader_that_stops_passes_on_the_remaining_times() {
     assert!(h.stop(leader));
     assert_eq!(keys_and_leases(&h, a), (1, 1));
     assert!(h.until("both end", |h| keys_and_leases(h, a) == (0, 0)) < Duration::from_secs(3));
-}
-
-#[test]
-fn nothing_is_logged_while_the_previous_release_may_read_the_log() {
-    let mut h = durable_ring(Config { peer_protocol_max: Protocol::V3, ..config() });
-    grant_both(&mut h, 60);
-    h.advance_ms(25_000);
-    let [leader, a, _] = h.roles();
-    assert!(h.stop(leader));
-    assert_eq!(logged_ms(&h, a), None);
-    assert_eq!(h.replica(a).and_then(|p| p.records.logged_ttl_ms(&Key::new(b"k"))), Some(60_000));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Patches of one document from many clients: applied exactly once, and only where every node knows them.
+//! Patches of one document from many clients: applied exactly once.
 
 use core::time::Duration;
 use dht::Config;
@@ -76,20 +76,6 @@ fn appends_are_applied_once_through_lost_messages_and_a_power_cut_at_the_leader(
 }
 
 #[test]
-fn a_patch_needs_feature_level_1() {
-    let mut h = Hosts::new(1);
-    h.start_old(1, &[1], true);
-    h.write(1, "first");
-    h.start(2, &[1], false);
-    h.until("the new node has joined", |h| h.is_fully_replicated(2));
-    assert_eq!(h.call(2, merge("a", Data::Bool(true))), Reply::Failed(Failure::UpgradeNotFinished));
-    h.leave(1);
-    h.advance_ms(2000);
-    assert_eq!(h.finish_upgrade(2, false).level, Level::NEWEST);
-    assert!(matches!(h.call(2, merge("a", Data::Bool(true))), Reply::Changed { .. }));
-}
-
-#[test]
 fn a_patch_keeps_the_time_of_expiry() {
     let mut h = Hosts::ring(1, 3);
     let value = Value::encode(&object([]));
@@ -116,15 +102,15 @@ fn concurrent_copies_stay_within_the_memory_limit() {
 }
 
 #[test]
-fn the_simulator_rejects_a_patch_that_is_proposed_at_level_0() {
+fn the_simulator_rejects_a_command_that_is_proposed_below_its_level() {
     let mut h = Hosts::with(1, Config { partitions: 1, ..Config::default() }).formed(3);
     h.write(1, "session");
     let ([leader, ..], ring) = (h.roles(), h.cluster.ring().expect("a ring"));
     let passes =
         |h: &Hosts, level| LevelChecker::default().check(ring, level, h.node(leader).partitions()).is_ok();
-    assert!(passes(&h, Level::L0));
-    h.submit(1, merge("a", Data::Bool(true)));
-    h.step_until("the proposal is rejected", |h| !passes(h, Level::L0));
-    // A new ring proposes it as a write that keeps the TTL.
-    assert!(passes(&h, Level::L5));
+    h.submit(1, change(Change::AddOnNumber { by: Value::int(1) }));
+    h.step_until("the addition is proposed", |h| {
+        h.node(leader).partitions().any(|p| p.log.undecided().next().is_some())
+    });
+    assert!(!passes(&h, Level::OLDEST) && passes(&h, Level::NEWEST));
 }

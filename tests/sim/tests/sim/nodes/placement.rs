@@ -1,7 +1,6 @@
 //! The computed placement: zones, virtual nodes, convergence, and the change of rule at `kvnode upgrade finish`.
 
 use dht::Config;
-use messages::compat::Level;
 use messages::{Reply, Request};
 use ring::{NodeRef, PartitionId};
 use sim::hosts::Hosts;
@@ -168,31 +167,4 @@ fn the_placement_converges_after_views_have_diverged() {
     settle(&mut h, &up_to(7));
     assert_eq!(members(&h), before);
     h.time_to_read(7, &keys);
-}
-
-#[test]
-fn the_new_rule_starts_when_every_node_has_finished_the_upgrade() {
-    let mut h = hosts(1, three_zones());
-    h.start_old(20, &[20], true);
-    h.write(20, "first");
-    (1..=6).for_each(|host| _ = h.start(host, &[20], false));
-    h.until("all have joined", |h| h.is_fully_replicated(7));
-    h.leave(20);
-    settle(&mut h, &up_to(6));
-    let before = memberships(&h);
-    assert!(!spans_three_zones(&h) && h.status(1).zones.tolerated_failures.is_none());
-
-    // Host 6 agrees to the upgrade, but does not learn that it is finished.
-    h.submit(1, Request::FinishUpgrade { is_dry_run: false });
-    let is_raised =
-        |h: &mut Hosts| h.events(1).iter().any(|e| matches!(e, messages::Event::FeatureLevelRaised { .. }));
-    h.step_until("the level is raised", is_raised);
-    h.mute(&[1, 2, 3, 4, 5], &[6], "Greeting");
-    h.advance_ms(5000);
-    assert_eq!([5, 6].map(|host| h.status(host).durability.feature_level), [Level::NEWEST, Level::L0]);
-    assert_eq!(memberships(&h), before, "nothing moves while a node follows the old rule");
-    h.heal();
-    settle(&mut h, &up_to(6));
-    assert!(spans_three_zones(&h));
-    assert_balanced(&h);
 }

@@ -5,16 +5,15 @@ use super::txn_support::*;
 use dht::Config;
 use messages::api::backup::BackupRequest;
 use messages::api::{Denial, TxOutcome, TxRequest};
-use messages::commit::{CommitPoint, OnceCommit, PointRequest};
+use messages::commit::{CommitPoint, PointRequest};
 use messages::tx::Step;
 use messages::{Failure, Reply, Request};
 use sim::hosts::Hosts;
-use sim::release::Release;
 use std::time::Duration;
 use store::admin::AdminStep;
 use store::collection::{KeyRange, Op};
 use store::transaction::once::{CollectionPart, Guard};
-use store::{CollectionEdit, CommitId, CommitSessionId, LeaseId, Value};
+use store::{CollectionEdit, LeaseId, Value};
 
 const RETENTION_MS: u64 = 1000;
 const FORGOTTEN: Reply = Reply::Failed(Failure::CommitUnknown);
@@ -224,33 +223,4 @@ fn a_quota_denies_a_commit_but_allows_deletes_and_releases() {
             h.call(1, Request::Backup(Box::new(BackupRequest::Administer { collection: control(), step })));
         assert!(matches!(&reply, Reply::Backup(result) if result.is_ok()), "{reply:?}");
     });
-}
-
-#[test]
-fn a_mixed_transaction_is_refused_until_the_upgrade_from_0_7_is_finished() {
-    let mut h = Hosts::with(1, config());
-    h.install(&[1, 2, 3], Release::V0_7);
-    let mut h = h.formed_durable(3);
-    h.install(&[1, 2, 3], Release::Current);
-    for host in 1..=3 {
-        h.stop(host);
-        h.restart(&[host]);
-        h.until("the node is back", |h| h.is_fully_replicated(3));
-    }
-    let request = Request::Point(Box::new(PointRequest::new(control(), true)));
-    assert_eq!(h.call(1, request), Reply::Failed(Failure::UpgradeNotFinished));
-    // A client sends this only if another node has already learnt the level, and may not fall back to another call.
-    let id = CommitId { session: CommitSessionId(9), seq: 1 };
-    let without_point = Some(Box::new(OnceCommit { id, point: None, collection: None }));
-    let log = open(&mut h, vec![get("k")]);
-    let early = TxRequest { log, once: without_point, ..one_call(vec![add("k", 1)]) };
-    assert_eq!(call(&mut h, 1, early), Reply::Failed(Failure::Busy));
-    h.finish_upgrade(1, false);
-    let point = control_point(&mut h);
-    commit(
-        &mut h,
-        1,
-        once(1, point, vec![add("k", 1)], Some(part(vec![put_item("k", Value::int(1), LeaseId::NONE)]))),
-    );
-    assert_eq!(value(&mut h, "k"), Some(Value::int(1)));
 }

@@ -31,7 +31,7 @@ fn a_commit_that_changed_a_value_which_its_log_omits_is_not_denied() {
 /// A ring at the newest feature level, and one whose upgrade is not finished.
 fn rings() -> [Hosts; 2] {
     let mut unfinished = Hosts::new(1);
-    unfinished.install(&[1, 2, 3], Release::V0_5);
+    unfinished.install(&[1, 2, 3], Release::Previous);
     [Hosts::ring(1, 3), unfinished.formed(3)]
 }
 

@@ -29,7 +29,7 @@ fn commit_ids(h: &mut Hosts) -> usize {
 
 #[test]
 fn a_transfer_that_is_sent_twice_is_committed_both_times_and_applied_once() {
-    for release in [Release::Current, Release::V0_6, Release::V0_5] {
+    for release in [Release::Current, Release::Previous] {
         let mut h = beside(release);
         // The first transfer creates its keys, the second changes them, and the third has a log without values.
         for id in 1..=3 {
@@ -47,7 +47,7 @@ fn a_transfer_that_is_sent_twice_is_committed_both_times_and_applied_once() {
 
 #[test]
 fn a_condition_that_the_first_sending_has_falsified_does_not_fail_the_second() {
-    for release in [Release::Current, Release::V0_6] {
+    for release in [Release::Current, Release::Previous] {
         let mut h = beside(release);
         let request = with_id(1, TxLog::default(), vec![add("a", 1), create("b"), create("c")]);
         commit(&mut h, 1, request.clone());

@@ -48,7 +48,7 @@ fn a_nearly_full_durable_ring_keeps_its_data() {
 fn a_nearly_full_ring_keeps_its_data_through_an_upgrade() {
     for partitions in [1, 16] {
         let mut h = Hosts::with(1, Config { partitions, ..config(3) });
-        h.install(&[1, 2, 3], Release::V0_4);
+        h.install(&[1, 2, 3], Release::Previous);
         let mut h = h.formed(3);
         h.install(&[1, 2, 3], Release::Current);
         assert_survives_restart(h, &[1, 2, 3], 95, Signal::Kill);
@@ -71,7 +71,7 @@ fn a_restart_halts_at_a_node_that_has_no_room_for_a_missing_replica() {
     let status = h.status(1);
     assert!(status.availability.awaited_without_room > 0, "{status:?}");
     // Snapshots are admitted by their encoded size, so the last ones add the overhead of their keys to 102 %.
-    // A returning replica is admitted as release 0.5 counted it, while the status adds the allocator's rounding.
+    // A returning replica is admitted without its overhead, while the status adds the allocator's rounding.
     let bytes: usize = h.node(1).partitions().map(|p| p.records.bytes()).sum();
     assert!(bytes <= MEMORY_BYTES * 103 / 100, "{bytes} bytes: {status:?}");
     h.time_to_read(2, &keys);

@@ -5,24 +5,17 @@ use dht::Config;
 use messages::{Message, Reply, Request};
 use sim::hosts::{Hosts, PARTITIONS, durable_config, get, put};
 use sim::network::{self, NetworkConditions};
-use sim::process::ProcessKind;
 use std::collections::BTreeSet;
 use store::Key;
 
-/// A ring that counts as large at any size, with no leader cache and a successor list that covers little of it.
+/// A ring with no leader cache and a successor list that covers little of it.
 fn with_lookups() -> Config {
-    Config {
-        partitions: PARTITIONS,
-        table_members_max: 0,
-        caches_leaders: false,
-        successors: 6,
-        ..Config::default()
-    }
+    Config { partitions: PARTITIONS, caches_leaders: false, successors: 6, ..Config::default() }
 }
 
-fn grow(h: &mut Hosts, kind: ProcessKind, count: u16, pause: u64) {
+fn grow(h: &mut Hosts, count: u16, pause: u64) {
     for host in 1..=count {
-        h.cluster.start_as(kind, host, &[1.max(host / 2)], host == 1).expect("no invariant is violated");
+        h.start(host, &[1.max(host / 2)], host == 1);
         h.advance_ms(pause);
     }
 }
@@ -31,32 +24,15 @@ fn mute_chord(h: &mut Hosts) {
     h.cluster.network().mute_matching(|message| matches!(message, Message::Chord(_)));
 }
 
-/// Demands that some first reads at a host wait for as long as Chord is silent, and succeed when it answers.
-fn assert_reads_need_lookups(h: &mut Hosts, host: u16) {
-    mute_chord(h);
-    let mut waiting: Vec<_> = (0..60).map(|i| h.submit(host, get(&format!("key-{i}")))).collect();
-    h.advance_ms(1000);
-    waiting.retain(|id| h.take(*id).is_none());
-    assert!(!waiting.is_empty(), "no read has waited for a lookup");
-    h.heal();
-    for id in waiting {
-        assert!(matches!(h.reply(id), Some(Reply::Value { .. })));
-    }
-}
-
 #[test]
 #[ignore = "slow, but in the gate"]
 fn a_ring_works_with_lookups_and_without_a_leader_cache() {
-    for seed in crate::sample(1..3).chain(crate::sample(3..5)) {
+    for seed in crate::sample(3..5) {
         let mut h = Hosts::with(seed, with_lookups());
-        // Chord provides the placement at feature level 0.
-        grow(&mut h, if seed <= 2 { ProcessKind::Old } else { ProcessKind::Memory }, 24, 100);
+        grow(&mut h, 24, 100);
         let took = h.until("the ring formed", |h| h.is_fully_replicated(24));
         println!("seed {seed}: fully replicated {took:?} after the last join");
         h.advance_ms(3000);
-        if seed <= 2 {
-            assert_reads_need_lookups(&mut h, 24);
-        }
         let keys: Vec<String> = (0..60).map(|i| format!("key-{i}")).collect();
         for (key, host) in keys.iter().zip((1..=24).cycle()) {
             h.write(host, key);
@@ -72,24 +48,6 @@ fn a_ring_works_with_lookups_and_without_a_leader_cache() {
         for host in [1, 24, 28] {
             let took = h.time_to_read(host, &keys);
             println!("seed {seed}: host {host} read {} keys in {took:?}", keys.len());
-        }
-    }
-}
-
-#[test]
-fn no_replica_is_dropped_for_a_lookup_that_missed_a_new_node() {
-    for seed in crate::sample(0..20) {
-        let mut h = Hosts::with(seed, with_lookups());
-        (1..=3).for_each(|host| {
-            h.start_old(host, &[1], false);
-        });
-        let third = [1, 2].map(|host| (network::address(3), network::address(host)));
-        h.cluster.network().mute_kind(third.into(), "message Chord");
-        h.until("the ring is bootstrapped", |h| h.cluster.serving().len() == 3);
-        for _ in 0..300 {
-            h.advance_ms(10);
-            let mut replicas = h.cluster.processes().flat_map(|p| p.machine.partitions());
-            assert!(replicas.all(|p| p.log.members().nodes.len() == 3), "seed {seed}");
         }
     }
 }
@@ -148,28 +106,10 @@ fn a_target_member_without_its_replica_names_the_leader() {
 }
 
 #[test]
-fn a_node_leaves_although_its_lookups_find_no_other_node() {
-    let mut h = Hosts::with(1, Config { replication_factor: 1, ..with_lookups() });
-    mute_chord(&mut h);
-    h.start_old(1, &[1], true);
-    h.write(1, "first");
-    h.start_old(2, &[1], false);
-    h.advance_ms(10_000);
-    assert!(h.stats(1).chord.successors.is_empty());
-    assert_eq!(
-        (h.cluster.serving().len(), h.node(2).partitions().count()),
-        (2, 0),
-        "lookups decide the placement"
-    );
-    h.leave(1);
-    assert!(h.has(2, "first"));
-}
-
-#[test]
 fn chord_rings_that_know_nothing_of_each_other_merge() {
     let mut h = Hosts::with(1, with_lookups());
     mute_chord(&mut h);
-    grow(&mut h, ProcessKind::Old, 4, 1000);
+    grow(&mut h, 4, 1000);
     // Each node gives up its join, and then its first introductions.
     h.advance_ms(60_000);
     let successors = |h: &mut Hosts| [1, 2, 3, 4].map(|host| h.stats(host).chord.successors.len());
@@ -206,7 +146,7 @@ fn measure(nodes: u16) -> Measurements {
     // Keep the count low, because every replica is checked after every event.
     let partitions = u32::from(nodes).next_power_of_two().max(PARTITIONS);
     let mut h = Hosts::with(7, Config { partitions, ..Config::default() });
-    grow(&mut h, ProcessKind::Memory, nodes, 60_000 / u64::from(nodes));
+    grow(&mut h, nodes, 60_000 / u64::from(nodes));
     let joined_at = h.cluster.now();
     while !h.is_fully_replicated(usize::from(nodes)) {
         h.advance_ms(500);

@@ -8,7 +8,6 @@ use messages::tx::Step;
 use messages::{Failure, Reply, Request};
 
 use sim::hosts::{Hosts, durable_config};
-use sim::release::Release;
 use store::{Change, Condition, Key, Value};
 
 const PROMPT: Duration = Duration::from_millis(100);
@@ -185,20 +184,6 @@ fn a_durable_node_that_restarts_alone_answers_with_an_unknown_age() {
 }
 
 #[test]
-fn beside_nodes_of_the_previous_release_a_limit_is_met_by_their_leader() {
-    let mut h = Hosts::with(1, Config { partitions: 1, ..Config::default() });
-    h.start_old(1, &[1], true);
-    h.start_old(2, &[1], false);
-    h.until("the old ring has formed", |h| h.is_fully_replicated(2));
-    h.write(1, "k");
-    h.start(3, &[1], false);
-    h.until("the new node has a replica", |h| h.is_fully_replicated(3));
-    h.advance_ms(3000);
-    assert_eq!(read(&mut h, 3, "k"), Ok((true, None)));
-    assert_eq!(read_with(&mut h, 3, "k", within(2000)), Ok((true, Some(Duration::ZERO))));
-}
-
-#[test]
 fn a_locked_key_is_as_old_as_its_lock() {
     let mut h = Hosts::ring(1, 3);
     let keys: Vec<String> = (0..8).map(|i| format!("key {i}")).collect();
@@ -255,16 +240,4 @@ fn a_replica_that_misses_a_write_does_not_match_its_peers() {
     h.write(leader, "later");
     h.advance_ms(3000);
     assert!(matches!(read(&mut h, follower, "later"), Ok((false, Some(age))) if age.as_secs() >= 3));
-}
-
-#[test]
-fn the_age_stays_small_beside_a_release_without_digests() {
-    for old in [&[1][..], &[1, 2]] {
-        let mut h = Hosts::with(1, Config { partitions: 1, ..Config::default() });
-        h.install(old, Release::V0_5);
-        let mut h = h.formed(3);
-        h.write(1, "k");
-        h.advance_ms(5000);
-        assert!((1..=3).all(|host| age(&mut h, host, "k") < HEALTHY));
-    }
 }

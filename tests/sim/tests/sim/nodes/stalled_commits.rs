@@ -30,7 +30,7 @@ fn resume(h: &mut Hosts, host: u16) {
 
 #[test]
 fn a_resumed_node_does_not_apply_a_commit_with_a_log_that_was_sent_on_to_another_node() {
-    for release in [Release::Current, Release::V0_6] {
+    for release in [Release::Current, Release::Previous] {
         let mut h = beside(release);
         commit(&mut h, 1, one_call(vec![put("price", Value::int(10))]));
         // The reads of both commits still hold after they were applied.
@@ -102,14 +102,14 @@ fn count_after_pause_amid_commit(release: Release, has_session: bool) -> Option<
 
 #[test]
 fn a_commit_that_was_its_gateways_first_write_is_not_applied_after_its_fence_has_expired() {
-    for release in [Release::Current, Release::V0_6] {
+    for release in [Release::Current, Release::Previous] {
         assert_eq!(count_after_pause_amid_commit(release, false), Some(Value::int(1)), "{release:?}");
     }
 }
 
 #[test]
 fn a_commit_whose_session_was_closed_during_a_pause_is_not_repeated_in_a_new_session() {
-    for release in [Release::Current, Release::V0_6] {
+    for release in [Release::Current, Release::Previous] {
         assert_eq!(count_after_pause_amid_commit(release, true), Some(Value::int(1)), "{release:?}");
     }
 }

@@ -70,7 +70,7 @@ fn gossip_does_not_revive_the_members_that_a_node_cannot_send_to() {
 
 #[test]
 fn a_third_node_tolerates_no_failure_until_it_has_its_replicas() {
-    for release in [Release::V0_4, Release::Current] {
+    for release in [Release::Previous, Release::Current] {
         let mut h = Hosts::new(1);
         h.install(&[1, 2], release);
         let mut h = h.formed(2);
@@ -156,7 +156,7 @@ fn a_node_that_joins_an_older_ring_does_not_presume_that_an_absent_member_was_re
     for seed in 1..=8 {
         let config = Config { partitions: 1, replace_after: Duration::from_secs(20), ..durable_config() };
         let mut h = Hosts::with(seed, config);
-        h.install(&all, Release::V0_4);
+        h.install(&all, Release::Previous);
         let mut h = h.formed_durable(5);
         h.write(1, "first");
         h.advance_ms(3000);
@@ -182,7 +182,7 @@ fn a_surplus_replica_does_not_hide_a_missing_one_in_an_older_ring() {
     let durable = [1, 3, 4, 5];
     let mut h =
         Hosts::with(1, Config { partitions: 1, replace_after: Duration::from_secs(30), ..durable_config() });
-    h.install(&[1, 2, 3, 4, 5], Release::V0_4);
+    h.install(&[1, 2, 3, 4, 5], Release::Previous);
     let mut h = h.formed_durable(1);
     h.write(1, "first");
     h.start(2, &[1], false);

@@ -2,11 +2,10 @@
 
 use core::time::Duration;
 use dht::Config;
-use messages::compat::Protocol;
-use messages::cut::{ClientSnapshotId, ClientSnapshotReply, ClientSnapshotRequest, ClientSnapshotTerms};
+use messages::cut::ClientSnapshotId;
 use messages::sweep::{SweepQuery, SweepTarget, Swept};
-use messages::{Failure, Reply, Request};
-use sim::hosts::{Hosts, PARTITIONS};
+use messages::{Reply, Request};
+use sim::hosts::Hosts;
 use sim::network::NetworkConditions;
 use std::collections::BTreeSet;
 use store::Key;
@@ -103,21 +102,6 @@ fn a_slow_node_replies_in_parts() {
     let swept = list(&mut h, 1);
     assert_eq!((swept.page.found.len(), swept.missing.is_empty()), (5, true));
     assert!(h.cluster.coverage().reached()["message SweepReply"] > replies + 2);
-}
-
-#[test]
-fn a_ring_with_an_older_protocol_lists_by_partition_and_has_no_snapshots() {
-    let config = Config { partitions: PARTITIONS, peer_protocol_max: Protocol::V5, ..Config::default() };
-    let mut h = Hosts::with(1, config).formed(3);
-    let swept = list(&mut h, 1);
-    assert_eq!(swept.missing.iter().count(), swept.partitions);
-    let open = Request::ClientSnapshot(ClientSnapshotRequest::Open(ClientSnapshotTerms {
-        ttl: Duration::from_secs(1),
-        user: None,
-    }));
-    assert_eq!(h.call(1, open), Reply::Failed(Failure::UpgradeNotFinished));
-    let read = sweep(Some(ClientSnapshotId { cut: 1, reader: 2 }), SweepTarget::Keys(vec![Key::new(b"k")]));
-    assert_eq!(h.call(1, read), Reply::ClientSnapshot(ClientSnapshotReply::Lost));
 }
 
 #[test]

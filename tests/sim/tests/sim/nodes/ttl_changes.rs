@@ -3,7 +3,7 @@
 use super::txn_support::{self, commit, one_call, value};
 use dht::Config;
 use messages::compat::Level;
-use messages::{Failure, Reply, Request};
+use messages::{Reply, Request};
 use sim::hosts::{Hosts, durable_config};
 use sim::release::Release;
 use store::patch::Patch;
@@ -94,23 +94,6 @@ fn changed_ttls_outlast_a_power_cut() {
 }
 
 #[test]
-fn they_need_feature_level_5() {
-    let mut h = Hosts::with(4, durable_config());
-    h.install(&[1, 2, 3], Release::V0_6);
-    let mut h = h.formed_durable(3);
-    h.stop(1);
-    h.install(&[1], Release::Current);
-    h.restart(&[1]);
-    h.write(1, "k");
-    assert_eq!(h.status(1).durability.feature_level, Level::L4);
-    let refusal = Reply::Failed(Failure::UpgradeNotFinished);
-    for next in [set_ttl(None), add_keeping_ttl()] {
-        assert_eq!(change(&mut h, "k", next.clone()), refusal);
-        assert_eq!(txn_support::call(&mut h, 1, one_call(vec![txn_support::change("k", next)])), refusal);
-    }
-}
-
-#[test]
 fn a_write_that_depends_on_the_value_keeps_the_time_of_expiry() {
     let list = |items| Value::encode(&Data::List(items));
     for is_transaction in [false, true] {
@@ -142,7 +125,7 @@ fn a_write_that_depends_on_the_value_keeps_the_time_of_expiry() {
 #[test]
 fn an_addition_keeps_its_released_effect_until_the_upgrade_is_finished() {
     let mut h = Hosts::with(6, durable_config());
-    h.install(&[1, 2, 3], Release::V0_7);
+    h.install(&[1, 2, 3], Release::Previous);
     let mut h = h.formed_durable(3);
     for host in [1, 2, 3] {
         h.stop(host);

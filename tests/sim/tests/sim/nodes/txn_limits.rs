@@ -72,7 +72,7 @@ fn overwriting_deleting_and_validating_keys_does_not_fetch_their_values() {
 
 #[test]
 fn readers_of_large_values_share_the_free_memory_and_the_others_are_told_to_retry() {
-    for release in [Release::Current, Release::V0_6] {
+    for release in [Release::Current, Release::Previous] {
         let mut h = with_values(release, 64 * MIB, 8);
         let ids = (0..20).map(|_| submit(&mut h, 3, one_call(steps(8, get)))).collect();
         let small = submit(&mut h, 3, one_call(vec![add("a", 1), add("b", 1)]));

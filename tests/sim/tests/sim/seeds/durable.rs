@@ -67,24 +67,10 @@ fn swarms_of_faults_lose_nothing() {
     }
 }
 
-const ORIGINS: [UpgradeFrom; 13] = [
-    UpgradeFrom::Old,
-    UpgradeFrom::Memory0_3,
-    UpgradeFrom::Durable0_3,
-    UpgradeFrom::Memory0_4,
-    UpgradeFrom::Durable0_4,
-    UpgradeFrom::Memory0_5,
-    UpgradeFrom::Durable0_5,
-    UpgradeFrom::Memory0_6,
-    UpgradeFrom::Durable0_6,
-    UpgradeFrom::Memory0_7,
-    UpgradeFrom::Durable0_7,
-    UpgradeFrom::Memory0_8,
-    UpgradeFrom::Durable0_8,
-];
+const ORIGINS: [UpgradeFrom; 2] = [UpgradeFrom::Memory, UpgradeFrom::Durable];
 
 #[test]
-fn a_campaign_of_upgrades_starts_from_every_release() {
+fn a_campaign_of_upgrades_starts_with_and_without_disks() {
     let origin = |seed| {
         let settings = Settings::draw(seed, Profile::All, Scenario::Load, 3, 200);
         settings.with_storage(Storage::Upgrade).with_liveness(1).plan?.upgrade_from
@@ -96,7 +82,7 @@ fn a_campaign_of_upgrades_starts_from_every_release() {
 
 #[test]
 #[ignore = "slow"]
-fn rings_of_earlier_releases_are_upgraded_and_rolled_back_under_load() {
+fn rings_of_the_previous_release_are_upgraded_and_rolled_back_under_load() {
     for from in ORIGINS {
         let mut rollbacks = 0;
         for seed in 1..=30 {

@@ -7,7 +7,6 @@ use dht::Config;
 use messages::api::StopReason;
 use messages::{Reply, Request};
 use sim::hosts::Hosts;
-use sim::release::Release;
 
 const PROMPTLY: Duration = Duration::from_secs(2);
 
@@ -202,10 +201,8 @@ fn two_nodes_that_miss_each_others_announcements_do_not_both_exit() {
 
 #[test]
 #[ignore = "slow, but in the gate"]
-fn members_of_release_0_6_with_stalled_disks_do_not_count_as_stopping() {
-    let mut h = Hosts::with(1, Config { partitions: 16, ..Config::default() });
-    h.install(&[1, 2, 3, 4, 5, 6], Release::V0_6);
-    let mut h = h.formed_durable(6);
+fn members_with_stalled_disks_do_not_count_as_stopping() {
+    let mut h = Hosts::with(1, Config { partitions: 16, ..Config::default() }).formed_durable(6);
     let keys = write_values(&mut h, 10);
     (1..=3).for_each(|volume| h.cluster.stall_disk(volume, true));
     keys.iter().for_each(|key| _ = h.put(4, key));

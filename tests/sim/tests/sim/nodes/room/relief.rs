@@ -2,11 +2,9 @@
 
 use crate::nodes::placement::memberships;
 use dht::Config;
-use messages::compat::Level;
 use messages::{Failure, Reply, Request};
 use sim::hosts::Hosts;
 use sim::network::host;
-use sim::release::Release;
 use sim::workload::key_per_partition;
 use store::{Change, Condition, Key, Value};
 
@@ -172,21 +170,6 @@ fn one_node_relieves_a_full_durable_ring() {
     let mut ring = Filled::of(Hosts::with(1, config(10)).formed_durable(10), config(10));
     ring.fill_up();
     ring.h.start_durable(11, &[1]);
-    ring.h.advance_ms(20_000);
-    ring.assert_relieved();
-    ring.assert_at_rest();
-}
-
-#[test]
-#[ignore = "slow"]
-fn one_node_relieves_a_full_ring_whose_upgrade_is_not_finished() {
-    // The last member of 0.7 takes nothing above 85 %, and the partitions that it leads move to no node above that.
-    let mut h = Hosts::with(1, config(10));
-    h.install(&[1], Release::V0_7);
-    let mut ring = Filled::of(h.formed(10), config(10));
-    assert_eq!(ring.h.status(2).durability.feature_level, Level::L5);
-    ring.fill_up();
-    ring.h.start(11, &[1], false);
     ring.h.advance_ms(20_000);
     ring.assert_relieved();
     ring.assert_at_rest();
