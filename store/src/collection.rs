@@ -160,6 +160,20 @@ pub enum CollectionEdit {
     /// Like [`CollectionEdit::LiveTxn`], in a commit that also writes plain keys. It marks its revision as *joint*, because the
     /// collection's history shows only a part of that commit. Needs feature level 7.
     JointTxn(Txn),
+    /// Like [`CollectionEdit::LiveTxn`] or [`CollectionEdit::JointTxn`], and grants the leases for its TTLs. Needs feature level 7.
+    GrantingTxn(Box<GrantingTxn>),
+}
+
+/// A transaction that grants each of its leases with the first put that names it. They end with their keys, as after
+/// [`CollectionEdit::GrantForKeys`]. If one of their IDs is in use, it is refused with [`StoreError::LeaseExists`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GrantingTxn {
+    /// The transaction.
+    pub txn: Txn,
+    /// The new leases, each with its TTL in seconds.
+    pub leases: Vec<(LeaseId, u64)>,
+    /// Whether its commit also writes plain keys.
+    pub is_joint: bool,
 }
 
 impl CollectionEdit {
@@ -167,6 +181,7 @@ impl CollectionEdit {
     #[inline]
     pub fn txn(&self) -> Option<&Txn> {
         match self {
+            CollectionEdit::GrantingTxn(granting) => Some(&granting.txn),
             CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) | CollectionEdit::JointTxn(txn) => {
                 Some(txn)
             }
@@ -181,6 +196,7 @@ impl CollectionEdit {
     #[inline]
     pub fn txn_mut(&mut self) -> Option<&mut Txn> {
         match self {
+            CollectionEdit::GrantingTxn(granting) => Some(&mut granting.txn),
             CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) | CollectionEdit::JointTxn(txn) => {
                 Some(txn)
             }
@@ -191,19 +207,21 @@ impl CollectionEdit {
         }
     }
 
-    /// The lease that it grants, with its TTL in seconds.
+    /// The leases that it may grant, each with its TTL in seconds.
     #[inline]
-    pub fn granted_lease(&self) -> Option<(LeaseId, u64)> {
-        match self {
+    pub fn granted_leases(&self) -> impl Iterator<Item = (LeaseId, u64)> {
+        let (one, several): (_, &[(LeaseId, u64)]) = match self {
             CollectionEdit::Grant { lease, ttl_s } | CollectionEdit::GrantForKeys { lease, ttl_s } => {
-                Some((*lease, *ttl_s))
+                (Some((*lease, *ttl_s)), &[])
             }
+            CollectionEdit::GrantingTxn(granting) => (None, granting.leases.as_slice()),
             CollectionEdit::Txn(_)
             | CollectionEdit::LiveTxn(_)
             | CollectionEdit::JointTxn(_)
             | CollectionEdit::Revoke { .. }
-            | CollectionEdit::Compact { .. } => None,
-        }
+            | CollectionEdit::Compact { .. } => (None, &[]),
+        };
+        one.into_iter().chain(several.iter().copied())
     }
 
     /// Whether it discards history.
@@ -214,6 +232,7 @@ impl CollectionEdit {
             CollectionEdit::Txn(_)
             | CollectionEdit::LiveTxn(_)
             | CollectionEdit::JointTxn(_)
+            | CollectionEdit::GrantingTxn(_)
             | CollectionEdit::Grant { .. }
             | CollectionEdit::GrantForKeys { .. }
             | CollectionEdit::Revoke { .. } => false,
@@ -229,16 +248,18 @@ impl CollectionEdit {
         }
     }
 
-    /// Turns a transaction into a [`CollectionEdit::JointTxn`].
+    /// Makes a transaction mark its revision as joint.
     pub fn mark_joint(&mut self) {
-        if let Some(txn) = self.txn_mut() {
+        if let CollectionEdit::GrantingTxn(granting) = self {
+            granting.is_joint = true;
+        } else if let Some(txn) = self.txn_mut() {
             *self = CollectionEdit::JointTxn(core::mem::take(txn));
         }
     }
 
     /// Approximate size of the payload.
     pub fn size_bytes(&self) -> usize {
-        self.txn().map_or(16, Txn::size_bytes)
+        self.txn().map_or(16, |txn| txn.size_bytes() + 24 * self.granted_leases().count())
     }
 
     /// The updates in it.
@@ -252,7 +273,9 @@ impl CollectionEdit {
             CollectionEdit::Txn(t) | CollectionEdit::LiveTxn(t) | CollectionEdit::JointTxn(t) => {
                 t.is_allowed_when_full()
             }
-            CollectionEdit::Grant { .. } | CollectionEdit::GrantForKeys { .. } => false,
+            CollectionEdit::Grant { .. }
+            | CollectionEdit::GrantForKeys { .. }
+            | CollectionEdit::GrantingTxn(_) => false,
             CollectionEdit::Revoke { .. } | CollectionEdit::Compact { .. } => true,
         }
     }
@@ -420,6 +443,18 @@ impl Collection {
             }
             CollectionEdit::JointTxn(t) => {
                 let pending = PendingRevision { is_joint: true, ..PendingRevision::new(index, observer) };
+                txn = Some(self.txn(pending, t, ScanLimit::LiveKeys)?);
+            }
+            CollectionEdit::GrantingTxn(granting) => {
+                let GrantingTxn { txn: t, leases: new_leases, is_joint } = &**granting;
+                if new_leases.iter().any(|(id, _)| *id == LeaseId::NONE || self.leases.contains_key(id)) {
+                    return Err(StoreError::LeaseExists);
+                }
+                let pending = PendingRevision {
+                    is_joint: *is_joint,
+                    new_leases,
+                    ..PendingRevision::new(index, observer)
+                };
                 txn = Some(self.txn(pending, t, ScanLimit::LiveKeys)?);
             }
             CollectionEdit::Grant { lease, ttl_s } | CollectionEdit::GrantForKeys { lease, ttl_s } => {

@@ -139,7 +139,7 @@ fn value_too_long(config: &Config, size_bytes: usize) -> Option<Failure> {
 }
 
 /// The reason to reject a change that not every node of a ring at this feature level can apply.
-pub(crate) fn check_feature_level(level: Level, change: &Change) -> Option<Failure> {
+pub(crate) fn check_feature_level(level: Level, change: &impl LevelMin) -> Option<Failure> {
     (!level.includes(change.level_min())).then_some(Failure::UpgradeNotFinished)
 }
 

@@ -238,7 +238,7 @@ impl Partition {
 
     fn track_action(&mut self, ctx: &Context, index: Index, action: &Action) {
         if let Some((collection, edit)) = action.edit() {
-            if let Some((lease, ttl_s)) = edit.granted_lease() {
+            for (lease, ttl_s) in edit.granted_leases() {
                 self.track_lease(ctx, index, collection, lease, Duration::from_secs(ttl_s));
             }
         } else if let Some((collection, step)) = action.admin_step() {

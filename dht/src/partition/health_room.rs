@@ -68,6 +68,10 @@ impl Partition {
     /// Why a write that a full ring would refuse does not get the room either.
     pub(crate) fn check_health_room(&mut self, action: &Action, size_bytes: usize) -> Option<Rejection> {
         let Some((name, edit)) = action.edit() else { return Some(Rejection::Full) };
+        if action.adds_plain_data_to_edit() {
+            // The room is measured by the size of the collection, so plain keys would never use it up.
+            return Some(Rejection::Full);
+        }
         let is_serving = self.log.is_serving();
         let Some((limit, bytes)) = self.health_limit(name) else { return Some(Rejection::Full) };
         if !is_serving {

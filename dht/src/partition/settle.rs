@@ -41,9 +41,9 @@ impl Partition {
             return false;
         }
         self.scan_awaits_deletions(ctx, collection, work_bytes)
-            || edit.granted_lease().is_some_and(|(lease, _)| {
-                self.records.collections().get(collection).is_deleting_keys_of(lease)
-            })
+            || edit
+                .granted_leases()
+                .any(|(lease, _)| self.records.collections().get(collection).is_deleting_keys_of(lease))
     }
 
     /// The same for a transaction with this much work.

@@ -24,6 +24,7 @@ fn txn_of(op: &mut PartitionOp) -> Option<(&Key, &mut Txn)> {
     if let PartitionOp::Execute(_, action) = op {
         let (collection, edit) = action.edit_mut()?;
         return match edit {
+            CollectionEdit::GrantingTxn(granting) => Some((collection, &mut granting.txn)),
             CollectionEdit::LiveTxn(txn) | CollectionEdit::JointTxn(txn) => Some((collection, txn)),
             // At the feature level of notes, a gateway turns every transaction that may scan a range into a `LiveTxn`.
             CollectionEdit::Txn(_) => None,

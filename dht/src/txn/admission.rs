@@ -89,6 +89,7 @@ fn complete_collection(ctx: &Context, part: &mut CollectionPart) -> Option<Reply
         .filter_map(|guard| if let Guard::Lock { key, .. } = guard { Some(key) } else { None });
     let mut named = part.reads.iter().map(|(key, _)| key).chain(guarded);
     let failure = limits::check_edit(config, &part.name, part.edit.as_ref())
+        .or_else(|| limits::check_feature_level(ctx.peers.feature_level, part.edit.as_ref()?))
         .or(part.name.is_ring_collection().then_some(Failure::KeyReserved))
         .or((keys > keys_max).then_some(Failure::TooManyKeys { keys, keys_max }))
         .or_else(|| named.find_map(|key| limits::key_too_long(config, key)))

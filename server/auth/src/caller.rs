@@ -296,6 +296,7 @@ impl Caller {
         let guarded = guards.iter().map(|guard| match guard {
             Guard::Lock { key, .. } => Scope::Key(key),
             Guard::Lease(_) => Scope::Any,
+            Guard::Range(read) => Scope::Range(&read.span),
         });
         for scope in guarded.chain(reads.iter().map(|(key, _)| Scope::Key(key))) {
             self.authorize(Permission::ReadIn(name, scope))?;
@@ -429,6 +430,11 @@ impl Caller {
             CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) | CollectionEdit::JointTxn(txn) => {
                 self.authorize_txn(collection, txn, &mut leases)?
             }
+            CollectionEdit::GrantingTxn(granting) => {
+                self.authorize_txn(collection, &granting.txn, &mut leases)?;
+                // These have no other keys, because the edit is refused if one of them exists.
+                leases.retain(|lease| granting.leases.iter().all(|(new, _)| new != lease));
+            }
             CollectionEdit::Grant { .. } | CollectionEdit::GrantForKeys { .. } => {}
             CollectionEdit::Revoke { lease } => leases.push(*lease),
             // It drops the history of all keys.
@@ -525,7 +531,7 @@ impl Caller {
             }
             BackupRequest::Administer { collection, step } => {
                 let (what, is_first) = match step {
-                    AdminStep::SetQuota { .. } => ("collection quota", true),
+                    AdminStep::SetQuota { .. } | AdminStep::SetKeyQuota { .. } => ("collection quota", true),
                     AdminStep::Delete => ("collection delete", true),
                     AdminStep::BeginRestore { .. } => ("restore", true),
                     AdminStep::Load { .. }

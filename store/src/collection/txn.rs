@@ -11,7 +11,7 @@ use super::item::{CollectionItem, KeyRange, LeaseId, RangeEnd};
 use super::query::{PageBudget, Projection, RangeQuery, RangeResult};
 use super::update::{PlannedUpdate, PlannedUpdates, Update};
 use super::write::PendingRevision;
-use super::{Collection, Compare, KeyVersion, StoreError};
+use super::{Collection, Compare, KeyVersion, Lease, StoreError};
 use crate::key::Key;
 use crate::record::Index;
 use crate::value::{Value, ValueRef};
@@ -253,6 +253,7 @@ pub(super) enum ScanLimit {
 /// What is left of a transaction's limits while it is checked, and the values that the check has computed.
 struct TxnCheck<'a> {
     txn: &'a Txn,
+    new_leases: &'a [(LeaseId, u64)],
     limit: ScanLimit,
     left: PageBudget,
     /// Whether a range had too many keys with its deleted ones.
@@ -263,7 +264,14 @@ struct TxnCheck<'a> {
 impl TxnCheck<'_> {
     fn new(txn: &Txn, limit: ScanLimit) -> TxnCheck<'_> {
         let left = PageBudget { keys_max: KEYS_MAX, bytes_max: RESULT_BYTES_MAX };
-        TxnCheck { txn, limit, left, has_too_many_stored: false, updates: PlannedUpdates::default() }
+        TxnCheck {
+            txn,
+            new_leases: &[],
+            limit,
+            left,
+            has_too_many_stored: false,
+            updates: PlannedUpdates::default(),
+        }
     }
 
     fn spend(&mut self, keys: u64, result_bytes: usize) -> Result<(), StoreError> {
@@ -282,7 +290,7 @@ impl Collection {
         limit: ScanLimit,
     ) -> Result<TxnResult, StoreError> {
         let plan = self.plan(txn);
-        let mut check = TxnCheck::new(txn, limit);
+        let mut check = TxnCheck { new_leases: pending.new_leases, ..TxnCheck::new(txn, limit) };
         let checked = self.check(&plan, &mut check);
         if check.has_too_many_stored && !self.purges.is_empty() {
             // The result must not depend on how much this replica has freed.
@@ -337,7 +345,10 @@ impl Collection {
                     if (p.value.is_none() || p.lease.is_none()) && !exists() {
                         return Err(StoreError::KeyNotFound);
                     }
-                    if p.lease.is_some_and(|l| l != LeaseId::NONE && !self.leases.contains_key(&l)) {
+                    let is_new = |lease| check.new_leases.iter().any(|(id, _)| *id == lease);
+                    if p.lease
+                        .is_some_and(|l| l != LeaseId::NONE && !self.leases.contains_key(&l) && !is_new(l))
+                    {
                         return Err(StoreError::LeaseNotFound);
                     }
                 }
@@ -441,6 +452,12 @@ impl Collection {
 
     /// Returns the previous item, if there is one and the put asks for it.
     fn put(&mut self, pending: &mut PendingRevision<'_>, put: &Put) -> Option<CollectionItem> {
+        if let Some(&(id, ttl_s)) = pending.new_leases.iter().find(|(id, _)| put.lease == Some(*id))
+            && !self.leases.contains_key(&id)
+        {
+            self.leases.insert(id, Lease { ends_with_keys: true, ..Lease::new(pending.index, ttl_s, None) });
+            pending.observer.on_lease_changed(id, None);
+        }
         let mut previous = None;
         self.write(pending, &put.key, |tombstone, before| {
             previous = before.filter(|_| put.include_previous).map(|b| b.item(&put.key));

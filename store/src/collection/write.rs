@@ -33,6 +33,8 @@ pub(super) struct PendingRevision<'a> {
     pub(super) changes: u32,
     /// Whether its commit also writes plain keys.
     pub(super) is_joint: bool,
+    /// The leases that its first put with each of them grants, with their TTLs in seconds.
+    pub(super) new_leases: &'a [(LeaseId, u64)],
     pub(super) observer: &'a mut dyn Observer,
     /// The leases that end with their keys, and have lost one.
     pub(super) left_leases: BTreeSet<LeaseId>,
@@ -40,7 +42,14 @@ pub(super) struct PendingRevision<'a> {
 
 impl PendingRevision<'_> {
     pub(super) fn new(index: Index, observer: &mut dyn Observer) -> PendingRevision<'_> {
-        PendingRevision { index, changes: 0, is_joint: false, observer, left_leases: BTreeSet::new() }
+        PendingRevision {
+            index,
+            changes: 0,
+            is_joint: false,
+            new_leases: &[],
+            observer,
+            left_leases: BTreeSet::new(),
+        }
     }
 
     /// The tombstone of the next change.

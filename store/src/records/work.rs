@@ -101,15 +101,14 @@ impl Records {
     }
 
     fn edit_work_bytes(&self, name: &Key, edit: &CollectionEdit, pending_bytes: usize) -> usize {
+        let of_txn = |txn: &crate::collection::Txn| {
+            if txn.is_cheap() { 0 } else { self.collections.get(name).txn_work_bytes(txn, pending_bytes) }
+        };
         match edit {
-            CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) | CollectionEdit::JointTxn(txn)
-                if txn.is_cheap() =>
-            {
-                0
-            }
             CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) | CollectionEdit::JointTxn(txn) => {
-                self.collections.get(name).txn_work_bytes(txn, pending_bytes)
+                of_txn(txn)
             }
+            CollectionEdit::GrantingTxn(granting) => of_txn(&granting.txn),
             CollectionEdit::Revoke { lease } => self.collections.get(name).revoke_work_bytes(*lease),
             CollectionEdit::Compact { revision } => self.collections.get(name).purge_work_bytes(*revision),
             CollectionEdit::Grant { .. } | CollectionEdit::GrantForKeys { .. } => 0,

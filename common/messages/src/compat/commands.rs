@@ -110,6 +110,7 @@ impl LevelMin for CollectionEdit {
     fn level_min(&self) -> Level {
         match self {
             Self::Txn(txn) | Self::LiveTxn(txn) => txn.level_min(),
+            Self::GrantingTxn(granting) => Capability::LeasesInTxns.level().and(granting.txn.level_min()),
             Self::JointTxn(txn) => Capability::JointRevisions.level().and(txn.level_min()),
             _ => Level::OLDEST,
         }

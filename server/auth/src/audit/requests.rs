@@ -76,7 +76,11 @@ pub(super) fn describe(request: &Request, reply: Option<&Reply>, record: Record<
         Request::Transact(transaction) => return describe_commit(transaction, reply, outcome, record),
         Request::Edit { collection, edit } => {
             let (action, target) = match edit {
-                CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) | CollectionEdit::JointTxn(txn) => {
+                CollectionEdit::Txn(_)
+                | CollectionEdit::LiveTxn(_)
+                | CollectionEdit::JointTxn(_)
+                | CollectionEdit::GrantingTxn(_) => {
+                    let Some(txn) = edit.txn() else { return };
                     let edited =
                         if let Some(Reply::Edited(edited)) = reply { (**edited).as_ref().ok() } else { None };
                     return describe_txn(
@@ -243,7 +247,7 @@ fn backup_entry(step: &BackupRequest) -> Option<Entry<'_>> {
         BackupRequest::RaiseRevision { collection, .. } => ("raise-revision", Some(collection)),
         BackupRequest::Administer { collection, step } => {
             let action = match step {
-                AdminStep::SetQuota { .. } => "collection quota",
+                AdminStep::SetQuota { .. } | AdminStep::SetKeyQuota { .. } => "collection quota",
                 AdminStep::Delete => "collection delete",
                 AdminStep::BeginRestore { .. } => "restore",
                 AdminStep::FinishRestore { .. } | AdminStep::FinishKeepingLocks { .. } => "restore finish",
