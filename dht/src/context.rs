@@ -41,6 +41,7 @@ use ring::members::{GONE_AFTER, Members};
 use ring::{NodeId, NodeRef, PartitionId, Partitions, RingId, Time};
 use std::collections::VecDeque;
 use store::garbage::Garbage;
+use store::history::Rules;
 use store::{CommandResult, Key, SessionSeq};
 use tx_clock::TxClock;
 
@@ -82,6 +83,8 @@ pub(crate) struct Context {
     pub(crate) journal: Option<Box<Journal>>,
     pub(crate) disk: DiskState,
     pub(crate) memory: MemoryState,
+    /// This node's copy of the history's rules, which can be older than those that a partition has logged.
+    pub(crate) history_rules: Rules,
     started_at: Time,
     pub(crate) rng: ChaCha8Rng,
     pub(crate) effects: VecDeque<Effect>,
@@ -137,6 +140,7 @@ impl Context {
             journal: None,
             disk: DiskState::default(),
             memory: MemoryState::default(),
+            history_rules: Rules::default(),
             started_at: now,
             rng,
             effects: VecDeque::new(),

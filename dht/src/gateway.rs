@@ -272,6 +272,7 @@ impl Gateway {
             GatewayOp::Query(collection, query) => PartitionOp::Query(collection.clone(), query.clone()),
             GatewayOp::Keys(query) => PartitionOp::Keys(query.clone()),
             GatewayOp::Find(query) => PartitionOp::Find(query.clone()),
+            GatewayOp::History(op) => PartitionOp::History(op.clone()),
             GatewayOp::FollowerRead(..) => PartitionOp::ReadIndex,
             GatewayOp::FinishTx(tx, commits) => PartitionOp::FinishTx(*tx, *commits),
             GatewayOp::Backup(_, op) => PartitionOp::Backup(op.clone()),
@@ -434,6 +435,7 @@ impl Gateway {
             | AttemptResult::Queried(_)
             | AttemptResult::Keys(_)
             | AttemptResult::Found(_)
+            | AttemptResult::History(_)
             | AttemptResult::Backup(_) => {
                 // A backup's step may be addressed to a node that no longer leads.
                 if !matches!(o.operation, GatewayOp::Backup(Some(_), _)) {

@@ -12,6 +12,7 @@ mod driver;
 mod durability;
 mod find;
 mod gateway;
+mod history;
 mod key_watch;
 mod membership;
 mod node;

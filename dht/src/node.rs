@@ -37,6 +37,7 @@ use crate::durability::{self, WalWriter};
 use crate::find::Finds;
 use crate::gateway::limits;
 use crate::gateway::{Gateway, GatewayOp, Waiter};
+use crate::history::HistoryKeeper;
 use crate::key_watch::publisher::Publisher;
 use crate::key_watch::subscriber::Subscriber;
 use crate::membership::death_proof::DeathProofs;
@@ -67,9 +68,10 @@ use messages::api::backup::{BackupError, BackupRequest};
 use messages::api::{AddressReport, Effect, Failure, Phase, Reply, Request, RequestId, TxRequest};
 use messages::collections::Query;
 use messages::commit::PointRequest;
-use messages::compat::{Level, Protocol};
+use messages::compat::{Capability, Level, Protocol};
 use messages::cut::ClientSnapshotRequest;
 use messages::find::FindQuery;
+use messages::history::{HistoryOp, HistoryRead};
 use messages::key_watch::KeyWatch;
 use messages::keys::KeyQuery;
 use messages::link::LinkEvent;
@@ -124,6 +126,7 @@ pub struct DhtNode {
     recovery: ForcedRecovery,
     removals: Removals,
     reclaim: Reclaim,
+    history: HistoryKeeper,
     verifier: Verifier,
     stalls: Stalls,
     monitor: Monitor,
@@ -202,6 +205,7 @@ impl DhtNode {
             recovery: ForcedRecovery::default(),
             removals: Removals::default(),
             reclaim: Reclaim::default(),
+            history: HistoryKeeper::default(),
             verifier: Verifier::default(),
             stalls: Stalls::default(),
             monitor: Monitor::default(),
@@ -380,6 +384,11 @@ impl DhtNode {
                 self.finds.set_definitions(ctx, &mut self.replicas, definitions);
                 ctx.reply(id, Reply::Ok);
             }
+            Request::SetHistoryRules(rules) => {
+                self.history.set_rules(ctx, rules);
+                ctx.reply(id, Reply::Ok);
+            }
+            Request::History(read) => self.begin_history_read(id, *read),
             Request::WatchKeys(watch) => self.begin_key_watch(id, *watch),
             Request::ReadStale { target, staleness } => self.begin_stale_read(id, *target, staleness),
             Request::Transact(request) => self.begin_transaction(id, *request),
@@ -692,6 +701,20 @@ impl DhtNode {
             Ok(partition) => self.begin_operation(id, None, partition, GatewayOp::Find(query)),
             Err(failure) => self.ctx.reply(id, Reply::Failed(failure)),
         }
+    }
+
+    fn begin_history_read(&mut self, id: RequestId, read: HistoryRead) {
+        let ctx = &self.ctx;
+        let (partition, invalid) = match &read {
+            HistoryRead::Key(query) => {
+                (ctx.partition(&query.key), limits::check(&ctx.config, &query.key, None))
+            }
+            HistoryRead::Summary(partition) if ctx.partitions.contains(*partition) => (*partition, None),
+            // The caller has counted the partitions of a ring that this node is no longer in.
+            HistoryRead::Summary(partition) => (*partition, Some(Failure::NotReady { phase: ctx.phase })),
+        };
+        let invalid = invalid.or((!ctx.ring_has(Capability::History)).then_some(Failure::UpgradeNotFinished));
+        self.begin_operation(id, invalid, partition, GatewayOp::History(Box::new(HistoryOp::Read(read))));
     }
 
     fn begin_key_watch(&mut self, id: RequestId, watch: KeyWatch) {

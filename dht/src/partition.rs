@@ -15,6 +15,7 @@ pub(crate) mod find;
 mod freshness;
 mod hashing;
 mod health_room;
+mod history;
 pub(crate) mod index;
 mod item_reservations;
 mod keys;
@@ -61,6 +62,7 @@ use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::VecDeque;
 use store::change_log::ChangeLog;
 use store::collection::Op;
+use store::history::EventAges;
 use store::key::LAYOUT_KEY;
 use store::{Action, CollectionEdit, Command, CommandResult, Records, TxId};
 use undecided::UndecidedWork;
@@ -102,6 +104,7 @@ impl AttemptCaller {
                 | AttemptResult::Queried(_)
                 | AttemptResult::Keys(_)
                 | AttemptResult::Found(_)
+                | AttemptResult::History(_)
         );
         let mut reply = Message::AttemptReply { operation, attempt, result: outcome };
         if is_read
@@ -127,6 +130,8 @@ enum ProposalKey {
     Seq(Index, u64),
     OpenSession(NodeId, u64),
     FinishTx(TxId),
+    /// Any step of the history.
+    History,
 }
 
 impl ProposalKey {
@@ -138,6 +143,7 @@ impl ProposalKey {
                 Some(ProposalKey::OpenSession(*gateway, name.nonce))
             }
             Command::FinishTx { tx, .. } => Some(ProposalKey::FinishTx(*tx)),
+            Command::History(_) => Some(ProposalKey::History),
             Command::CloseSession { .. }
             | Command::ForgetDecision { .. }
             | Command::ForgetCommits { .. }
@@ -149,7 +155,6 @@ impl ProposalKey {
             | Command::ExpireRestore { .. }
             | Command::KeepFirstRevision
             | Command::RaiseVersions { .. }
-            | Command::History(_)
             | Command::OverridePlacement { .. } => None,
         }
     }
@@ -179,8 +184,11 @@ pub(crate) struct ReplicaUsage {
     pub(crate) keys: usize,
     /// Records with their history, and writes that were proposed here and not applied yet.
     pub(crate) bytes: usize,
-    /// The part of `bytes` that compaction can free.
+    /// The part of `bytes` that compactions and trims can free.
     pub(crate) history_bytes: usize,
+    /// The part of that which the history's rules keep, and the number of their queues.
+    pub(crate) event_bytes: usize,
+    pub(crate) history_queues: usize,
     pub(crate) log_bytes: usize,
     /// The part of `log_bytes` that is in logs which are no cheaper to send than a snapshot.
     pub(crate) surplus_log_bytes: usize,
@@ -215,6 +223,7 @@ pub struct Partition {
     /// When this replica was last known to be current.
     pub(crate) freshness: Freshness,
     pub(crate) hashing: Hashing,
+    event_ages: EventAges,
     /// The expiry timers, which only the leader has.
     expiry: Expiry,
     /// When this node's last term as the leader ended. During a term it is in the far future.
@@ -267,6 +276,7 @@ impl Partition {
             pending: PendingRequests::default(),
             freshness: Freshness::default(),
             hashing: Hashing::default(),
+            event_ages: EventAges::default(),
             expiry: Expiry::default(),
             led_until: None,
             has_unsent: false,
@@ -317,7 +327,9 @@ impl Partition {
         ReplicaUsage {
             keys: self.records.len(),
             bytes: self.records.bytes() + self.proposed_bytes,
-            history_bytes: self.records.collections().history_bytes(),
+            history_bytes: self.records.history_bytes(),
+            event_bytes: self.records.history().bytes(),
+            history_queues: self.records.history().queues().len(),
             log_bytes,
             surplus_log_bytes: if self.is_log_cheaper() { 0 } else { log_bytes },
             change_log_bytes: self.records.change_log.bytes(),
@@ -377,6 +389,7 @@ impl Partition {
             PartitionOp::CommitStatus(id) => self.handle_read(ctx, caller, ReadTarget::CommitStatus(id)),
             PartitionOp::Keys(query) => self.handle_read(ctx, caller, ReadTarget::Keys(query)),
             PartitionOp::Find(query) => self.handle_read(ctx, caller, ReadTarget::Find(query)),
+            PartitionOp::History(op) => self.handle_history(ctx, caller, *op),
             PartitionOp::TxStatus(tx) => self.handle_read(ctx, caller, ReadTarget::TxStatus(tx)),
             PartitionOp::ReadIndex => self.handle_read(ctx, caller, ReadTarget::ReadIndex),
             PartitionOp::Query(collection, query) => self.handle_query(ctx, caller, collection, query),
@@ -545,6 +558,7 @@ impl Partition {
             self.grant_locks(ctx);
         }
         self.start_timers(ctx);
+        self.note_events(ctx);
         self.notify_watches(ctx);
         work_bytes
     }

@@ -1,15 +1,17 @@
-//! Frees retained log, change logs and the history of collections when memory is short.
+//! Frees retained log, change logs, the history of collections and the events of rules when memory is short.
 //!
 //! Each node enforces its own limit, as leader or follower. It trims its logs by itself. History is
-//! replicated state, so the node asks the collection's leader for a compaction, as a client would.
+//! replicated state, so the node asks the partition's leader for a compaction or a trim.
 //!
 //! Invariants:
 //! 1. Nothing is freed while history and retained log are within [`Replicas::reclaimable_bytes_max`], and the
 //!    change logs within their own limit, except history that keeps a new replica from fitting its node.
 //! 2. The largest histories are compacted first, from their oldest revisions: a busy collection does not cost
-//!    a quiet one its history.
+//!    a quiet one its history. All events of a rule count as one history.
 //!
 //! Source: `docs/design/memory.md`.
+
+pub(crate) mod events;
 
 use crate::config::CHANGE_LOG_BYTES_MIN;
 use crate::context::Context;
@@ -18,13 +20,16 @@ use crate::partition::Partition;
 use crate::replication::Replicas;
 use core::cmp::Reverse;
 use core::time::Duration;
+use events::RuleQueues;
 use messages::api::Phase;
+use messages::history::HistoryOp;
 use ring::{PartitionId, Time};
+use store::history::{Loss, Trim};
 use store::{Action, CollectionEdit, Key};
 
 /// The least time between two passes over the replicas.
 const PASS_INTERVAL: Duration = Duration::from_millis(10);
-/// Collections that one pass compacts.
+/// The collections that one pass compacts, and the queues of one rule that it trims.
 const COMPACTIONS_MAX: usize = 64;
 /// Enough log for the elections of a rolling restart in every partition.
 const SPARED_LOG_BYTES_MAX: usize = 4 << 20;
@@ -97,7 +102,18 @@ impl Reclaim {
         bytes_max: usize,
     ) {
         let held = partitions.into_iter().filter_map(|id| replicas.get(id));
-        for (id, name, excess) in self.oversized(held.filter(|p| p.log.is_member(&ctx.process)), bytes_max) {
+        let held: Vec<&Partition> = held.filter(|p| p.log.is_member(&ctx.process)).collect();
+        let rules = RuleQueues::of(held.iter().copied());
+        let of_collections =
+            held.iter().flat_map(|p| p.records.collections().iter()).map(|(_, c)| c.history_bytes());
+        let mut sizes: Vec<usize> = of_collections.chain(rules.iter().map(|rule| rule.bytes)).collect();
+        sizes.sort_unstable();
+        let share = fair_share(sizes.into_iter(), bytes_max);
+        let collections = self.oversized(held.iter().copied(), share);
+        for rule in rules.into_iter().filter(|rule| rule.bytes > share) {
+            self.trim(ctx, gateway, rule.trims(share, Loss::Memory));
+        }
+        for (id, name, excess) in collections {
             let point =
                 replicas.get(id).and_then(|p| p.records.collections().get(&name).compaction_point(excess));
             match point {
@@ -112,23 +128,37 @@ impl Reclaim {
         }
     }
 
-    /// The collections to compact now so that all histories fit into `bytes_max`, and the bytes to free in
-    /// each.
+    /// Asks for some of these trims, in partitions that have no other under way. Returns whether it has asked for any.
+    pub(crate) fn trim(
+        &mut self,
+        ctx: &mut Context,
+        gateway: &mut Gateway,
+        trims: impl Iterator<Item = (PartitionId, Trim)>,
+    ) -> bool {
+        let due: Vec<_> =
+            trims.filter(|(id, _)| !self.in_flight.contains(id)).take(COMPACTIONS_MAX).collect();
+        for (id, trim) in &due {
+            self.in_flight.push(*id);
+            let trim = GatewayOp::History(Box::new(HistoryOp::Trim(*trim)));
+            gateway.begin(ctx, Waiter::Compaction(*id), *id, trim);
+        }
+        !due.is_empty()
+    }
+
+    /// The collections whose histories have more than `share`, and the bytes to free in each.
     fn oversized<'a>(
         &self,
         partitions: impl Iterator<Item = &'a Partition>,
-        bytes_max: usize,
+        share: usize,
     ) -> Vec<(PartitionId, Key, usize)> {
         let mut all: Vec<_> = partitions
             .flat_map(|p| {
                 p.records.collections().iter().map(move |(name, c)| (c.history_bytes(), p.id, name, c))
             })
-            .filter(|(bytes, ..)| *bytes > 0)
+            .filter(|(bytes, ..)| *bytes > share)
             .collect();
         all.sort_by_key(|(bytes, ..)| Reverse(*bytes));
-        let share = fair_share(all.iter().rev().map(|(bytes, ..)| *bytes), bytes_max);
         all.into_iter()
-            .take_while(|(bytes, ..)| *bytes > share)
             // Their last compaction is still under way.
             .filter(|(_, id, _, collection)| {
                 !self.in_flight.contains(id) && !collection.needs_purge() && collection.is_settled()

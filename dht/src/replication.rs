@@ -20,6 +20,7 @@ mod expiry;
 mod flush;
 mod former;
 mod handover;
+mod history;
 mod memory;
 mod persistence;
 mod pins;

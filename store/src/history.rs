@@ -10,12 +10,14 @@
 //!
 //! Source: `docs/design/history.md`.
 
+mod ages;
 mod digest;
 mod event;
 mod queue;
 mod rule;
 pub(crate) mod snapshot;
 
+pub use ages::EventAges;
 pub use event::{Cause, Event, Floor, Loss};
 pub use queue::Queue;
 pub use rule::{RULES_MAX, Rule, Rules, Scope};
@@ -25,9 +27,6 @@ use crate::key::Key;
 use crate::record::Index;
 use queue::Events;
 use serde::{Deserialize, Serialize};
-
-/// Stepping over an event of another key counts as this much of a page.
-const SKIPPED_BYTES: usize = 4;
 
 /// A logged change of a partition's history. It changes no data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,24 +55,6 @@ pub struct Trim {
     pub up_to: Index,
     /// The reason, which a watcher that needed them gets to see.
     pub loss: Loss,
-}
-
-/// Why the changes after an index cannot be read.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Unreadable {
-    /// No rule of this partition covers this prefix.
-    NoRule(Key),
-    /// The history that covers this prefix begins later.
-    Lost(Key, Floor),
-}
-
-/// The events of some consecutive entries.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EventPage {
-    /// The events, by index. Those of one key are in the order in which they were applied.
-    pub events: Vec<Event>,
-    /// The last entry that the page covers, if it was cut short. Otherwise it covers all applied entries.
-    pub cut_at: Option<Index>,
 }
 
 /// The histories of one partition.
@@ -130,46 +111,6 @@ impl History {
         // No rule covers another, so only the last one that is not after the name can cover it.
         let place = self.queues.partition_point(|queue| queue.rule.name() <= (scope, name)).checked_sub(1)?;
         self.queues.get(place)?.rule.covers(scope, name).then_some(place)
-    }
-
-    /// The events of the entries after `index` whose keys have one of the prefixes. Each prefix must be covered by a rule.
-    ///
-    /// The page ends with the entry that uses up `bytes_left`, from which its size and its work are subtracted. So it has
-    /// all events of an entry or none, and it is empty if nothing was left.
-    pub fn read(
-        &self,
-        scope: Scope,
-        prefixes: &[Key],
-        index: Index,
-        bytes_left: &mut usize,
-    ) -> Result<EventPage, Unreadable> {
-        let mut sources: Vec<(u64, _)> = Vec::new();
-        for prefix in prefixes {
-            let queue = self.queue(scope, prefix).ok_or_else(|| Unreadable::NoRule(prefix.clone()))?;
-            if sources.iter().all(|(id, _)| *id != queue.id) {
-                let events = queue.after(index).map_err(|floor| Unreadable::Lost(prefix.clone(), floor))?;
-                sources.push((queue.id, events.peekable()));
-            }
-        }
-        let (mut page, mut reached) = (EventPage::default(), index);
-        while let Some(next) = sources.iter_mut().filter_map(|(_, s)| s.peek().map(|e| e.index)).min() {
-            if *bytes_left == 0 {
-                page.cut_at = Some(reached);
-                break;
-            }
-            for (_, source) in &mut sources {
-                while let Some(event) = source.next_if(|event| event.index == next) {
-                    if prefixes.iter().any(|prefix| event.key.as_bytes().starts_with(prefix.as_bytes())) {
-                        *bytes_left = bytes_left.saturating_sub(event.size_bytes());
-                        page.events.push(event.clone());
-                    } else {
-                        *bytes_left = bytes_left.saturating_sub(SKIPPED_BYTES);
-                    }
-                }
-            }
-            reached = next;
-        }
-        Ok(page)
     }
 
     /// Appends an event to the queue at this [`History::place`].

@@ -29,6 +29,7 @@ use crate::commit::{CommitPoint, PointRequest};
 use crate::compat::Level;
 use crate::cut::{ClientSnapshotReply, ClientSnapshotRequest};
 use crate::find::{FindPage, FindQuery, IndexDefinition};
+use crate::history::{HistoryAnswer, HistoryRead};
 use crate::key_watch::{KeyChanges, KeyWatch};
 use crate::keys::{KeyPage, KeyQuery};
 use crate::message::{JoinRefusal, Message};
@@ -43,6 +44,7 @@ use ring::layout::Layout;
 use ring::members::Handicap;
 use ring::{NodeId, NodeRef, PartitionId, Position, RingId};
 use std::net::SocketAddr;
+use store::history::Rules;
 use store::{Change, ChangeRefusal, CollectionEdit, EditResult, Key, StoreError, Value};
 
 /// Chosen by the caller, echoed in the reply.
@@ -102,6 +104,10 @@ pub enum Request {
     ClientSnapshot(ClientSnapshotRequest),
     /// Replaces the definitions of this node's indexes.
     SetIndexes(Vec<IndexDefinition>),
+    /// Replaces this node's copy of the history's rules. It logs them in the partitions that it leads.
+    SetHistoryRules(Rules),
+    /// A linearizable read of one partition's history.
+    History(Box<HistoryRead>),
     /// Waits for changes of plain keys.
     WatchKeys(Box<KeyWatch>),
     /// A read from any reachable replica, without a quorum.
@@ -202,7 +208,7 @@ pub enum Request {
 /// The reply to a [`Request`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// To `Start`, `Seeds`, `SeedsUnresolved`, `SetIndexes` and the release of a snapshot.
+    /// To `Start`, `Seeds`, `SeedsUnresolved`, `SetIndexes`, `SetHistoryRules` and the release of a snapshot.
     Ok,
     /// To `Get`. Version 0 means that the key does not exist.
     Value {
@@ -235,6 +241,8 @@ pub enum Reply {
     Keys(KeyPage),
     /// To `Find`.
     Found(Box<Result<FindPage, StoreError>>),
+    /// To `History`.
+    History(Box<HistoryAnswer>),
     /// To `Sweep`.
     Swept(Box<Swept>),
     /// To the opening of a snapshot, and to a `Sweep` of one that is lost.

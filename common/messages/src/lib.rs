@@ -15,6 +15,7 @@ pub mod counters;
 pub mod cut;
 pub mod find;
 pub mod greeting;
+pub mod history;
 pub mod key_watch;
 pub mod keys;
 pub mod link;

@@ -27,6 +27,7 @@ use crate::compat::Level;
 use crate::cut::CutMessage;
 use crate::find::{FindPage, FindQuery};
 use crate::greeting::Greeting;
+use crate::history::{HistoryAnswer, HistoryOp};
 use crate::key_watch::{ChangePoll, ChangePollReply};
 use crate::keys::{KeyPage, KeyQuery};
 use crate::stale::{StaleAnswer, StaleTarget, VotesDigest};
@@ -129,6 +130,8 @@ pub enum PartitionOp {
     Reserve(ReservingRead),
     /// Read the point for a commit. Needs feature level 6.
     Point(Box<PointRead>),
+    /// Read or trim the history. Needs feature level 7.
+    History(Box<HistoryOp>),
 }
 
 /// Asks a leader about a write that it may have already.
@@ -207,6 +210,8 @@ pub enum AttemptResult {
     },
     /// To [`PartitionOp::Point`].
     Point(ReadPoint),
+    /// To a read of [`PartitionOp::History`].
+    History(Box<HistoryAnswer>),
 }
 
 /// A node's replica of one partition, as reported for a forced recovery.

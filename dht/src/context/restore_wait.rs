@@ -86,6 +86,7 @@ pub(crate) fn refusal(request: &Request, has_data: bool) -> Option<Reply> {
         Request::Get { .. }
         | Request::Change { .. }
         | Request::Keys(_)
+        | Request::History(_)
         | Request::Find(_)
         | Request::Sweep(_)
         | Request::ClientSnapshot(_)
@@ -99,6 +100,7 @@ pub(crate) fn refusal(request: &Request, has_data: bool) -> Option<Reply> {
         | Request::Seeds(_)
         | Request::SeedsUnresolved(_)
         | Request::SetIndexes(_)
+        | Request::SetHistoryRules(_)
         | Request::Status
         | Request::Stats
         | Request::Inspect { .. }

@@ -7,6 +7,7 @@ use messages::backup::BackupOp;
 use messages::collections::Query;
 use messages::commit::PointRead;
 use messages::find::FindQuery;
+use messages::history::HistoryOp;
 use messages::keys::KeyQuery;
 use messages::message::{AttemptResult, Rejection};
 use messages::tx::Turn;
@@ -32,7 +33,7 @@ pub(crate) enum Waiter {
     TxRecovery(PartitionId, TxId, Time),
     /// Transaction recovery, to finish a committed transaction without a coordinator in this partition.
     Orphan(TxId, PartitionId),
-    /// This node, which is short of memory, for a compaction in this partition.
+    /// This node, which holds too much history, for a compaction or a trim in this partition.
     Compaction(PartitionId),
     /// This gateway, to acknowledge large responses.
     Ack,
@@ -68,6 +69,7 @@ pub(crate) enum GatewayOp {
     /// Query plain keys at their leader.
     Keys(Box<KeyQuery>),
     Find(Box<FindQuery>),
+    History(Box<HistoryOp>),
     /// Get a read index from the leader, then serve the query from the local replica.
     FollowerRead(Key, Query),
     FinishTx(TxId, bool),
@@ -93,6 +95,7 @@ impl GatewayOp {
             | GatewayOp::Query(..)
             | GatewayOp::Keys(_)
             | GatewayOp::Find(_)
+            | GatewayOp::History(_)
             | GatewayOp::FollowerRead(..)
             | GatewayOp::FinishTx(..)
             | GatewayOp::Backup(..)

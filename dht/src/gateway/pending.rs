@@ -66,6 +66,7 @@ impl PendingOperation {
                 | GatewayOp::Query(..)
                 | GatewayOp::Keys(_)
                 | GatewayOp::Find(_)
+                | GatewayOp::History(_)
                 | GatewayOp::FollowerRead(..)
                 | GatewayOp::Backup(..)
         );

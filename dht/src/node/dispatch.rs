@@ -274,6 +274,7 @@ impl DhtNode {
         self.gateway.forget_ring(&mut self.ctx);
         self.subscriber.forget_ring(&mut self.ctx);
         self.verifier.forget_ring();
+        self.history.set_rules(&mut self.ctx, store::history::Rules::default());
         self.snapshots = SnapshotTransfers::default();
         self.snapshot_sender = SnapshotSender::default();
         self.ctx.placement.overrides_mut().clear();
@@ -603,6 +604,7 @@ fn client_reply(result: OperationResult) -> Reply {
         }
         OperationResult::Answered(AttemptResult::Queried(queried)) => Reply::Queried(queried),
         OperationResult::Answered(AttemptResult::Keys(page)) => Reply::Keys(page),
+        OperationResult::Answered(AttemptResult::History(answer)) => Reply::History(answer),
         OperationResult::Answered(AttemptResult::Found(found)) => Reply::Found(found),
         OperationResult::Rejected(Rejection::Locked) => {
             Reply::Refused { refusal: store::ChangeRefusal::Locked, version: 0, value: None }

@@ -239,6 +239,7 @@ impl DhtNode {
             snapshots_incoming: self.snapshots.incoming_count(),
             partitions_misplaced: self.rebalancer.pending().count(),
             chord: self.routing.tables(ctx),
+            histories: self.replicas.rule_usages(ctx),
         }
     }
 

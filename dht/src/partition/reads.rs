@@ -12,6 +12,7 @@ use core::time::Duration;
 use messages::backup::BackupOpResult;
 use messages::collections::Query;
 use messages::find::FindQuery;
+use messages::history::HistoryRead;
 use messages::keys::KeyQuery;
 use messages::message::{AttemptResult, Rejection};
 use paxos::Index;
@@ -52,6 +53,7 @@ pub(super) enum ReadTarget {
     ReservedItems(Box<ItemTurn>),
     Keys(Box<KeyQuery>),
     Find(Box<FindQuery>),
+    History(Box<HistoryRead>),
     TxStatus(TxId),
     CommitStatus(CommitId),
     Query(Key, Box<Query>),
@@ -219,6 +221,10 @@ impl Partition {
             ReadTarget::Keys(query) => {
                 let page = self.query_keys(ctx, &query);
                 return caller.respond(ctx, AttemptResult::Keys(page));
+            }
+            ReadTarget::History(read) => {
+                let answer = Box::new(self.read_history(ctx, &read));
+                return caller.respond(ctx, AttemptResult::History(answer));
             }
             ReadTarget::Find(query) => return self.begin_find(ctx, caller, *query),
             ReadTarget::ReservedKey(read) => return self.read_in_turn(ctx, caller, TurnRead::Key(read)),

@@ -52,7 +52,7 @@ impl HistoryShortages {
 
 /// Half of the room that the live data leaves, if it fits. The other half is for the writes during the transfer.
 fn history_bytes_max(load: Load, p: &Partition) -> Option<usize> {
-    let live_bytes = p.records.bytes().saturating_sub(p.records.collections().history_bytes());
+    let live_bytes = p.records.bytes().saturating_sub(p.records.history_bytes());
     let room_bytes = (load.data_bytes_max / 1000 * REPLICA_ROOM_PER_MILLE).checked_sub(load.data_bytes)?;
     Some(usize::try_from(room_bytes).ok()?.checked_sub(live_bytes)? / 2)
 }

@@ -35,6 +35,8 @@ impl ReplicaUsage {
         self.keys = self.keys + now.keys - before.keys;
         self.bytes = self.bytes + now.bytes - before.bytes;
         self.history_bytes = self.history_bytes + now.history_bytes - before.history_bytes;
+        self.event_bytes = self.event_bytes + now.event_bytes - before.event_bytes;
+        self.history_queues = self.history_queues + now.history_queues - before.history_queues;
         self.log_bytes = self.log_bytes + now.log_bytes - before.log_bytes;
         self.surplus_log_bytes = self.surplus_log_bytes + now.surplus_log_bytes - before.surplus_log_bytes;
         self.change_log_bytes = self.change_log_bytes + now.change_log_bytes - before.change_log_bytes;
@@ -216,7 +218,9 @@ impl Replicas {
         let is_refused = is_member_full || size + self.health_room_bytes >= headroom;
         let is_delayed = fit == Fit::Doubtful && !p.is_release(action)
             || ctx.memory.is_growth_paused && is_growth(p, action);
-        let fits = !is_refused && !saves_reserve && !is_delayed && size + used_bytes < headroom;
+        // A write waits for the room that its event takes, but only for as much as trims can free: it is never refused for that.
+        let needed_bytes = size + p.records.recorded_bytes(action).min(headroom.saturating_sub(size) / 2);
+        let fits = !is_refused && !saves_reserve && !is_delayed && needed_bytes + used_bytes < headroom;
         if fits || action.is_allowed_when_full() {
             self.all.get_mut(id)?.renew_health_room(action, size);
             None
@@ -233,7 +237,7 @@ impl Replicas {
         } else if is_delayed {
             Some(Rejection::Overloaded)
         } else {
-            self.deferred_bytes = self.deferred_bytes.max(size);
+            self.deferred_bytes = self.deferred_bytes.max(needed_bytes);
             Some(Rejection::Overloaded)
         }
     }
@@ -278,7 +282,8 @@ impl Replicas {
 /// Whether a write waits while growth is paused. The registry is exempt, because only a gateway recognises a change of health.
 #[cold]
 fn is_growth(p: &Partition, action: &Action) -> bool {
-    let edits_registry = action.edit().is_some_and(|(name, _)| name.as_bytes() == SERVICE_REGISTRY);
+    let edits_registry = action.edit().is_some_and(|(name, _)| name.as_bytes() == SERVICE_REGISTRY)
+        && !action.adds_plain_data_to_edit();
     !(edits_registry || p.is_release(action) || p.records.is_overwrite(action))
 }
 

@@ -26,6 +26,7 @@ use messages::api::TxRequest;
 use messages::api::backup::BackupRequest;
 use messages::collections::Query;
 use messages::commit::PointRequest;
+use messages::history::HistoryRead;
 use messages::stale::StaleTarget;
 use messages::sweep::SweepTarget;
 use sha2::{Digest, Sha256};
@@ -362,6 +363,11 @@ impl Caller {
                     .try_for_each(|prefix| self.authorize(Permission::Read(prefix.as_bytes())));
             }
             Request::SetIndexes(_) => Permission::Administer("index"),
+            Request::SetHistoryRules(_) => Permission::Administer("keep-history"),
+            Request::History(read) => match &**read {
+                HistoryRead::Summary(_) => Permission::Administer("keep-history"),
+                HistoryRead::Key(query) => Permission::Read(query.key.as_bytes()),
+            },
             Request::ReadStale { target, .. } => match &**target {
                 StaleTarget::Key(_) | StaleTarget::Keys(_) => Permission::Read(target.name().as_bytes()),
                 StaleTarget::Page(collection, range, _) => {

@@ -94,6 +94,7 @@ fn sum_values(reply: &Reply, bytes: fn(&Value) -> usize) -> usize {
         }
         Reply::Scanned { keys: held, .. } => held.iter().map(|h| bytes(&h.value)).sum(),
         Reply::Keys(page) => page.keys.iter().flat_map(|k| &k.value).map(bytes).sum(),
+        Reply::History(answer) => answer.size_bytes(),
         Reply::Found(page) => {
             page.iter().flat_map(|page| &page.found).flat_map(|f| &f.item.value).map(bytes).sum()
         }

@@ -232,6 +232,7 @@ impl Tracer {
             | AttemptResult::Queried(_)
             | AttemptResult::Keys(_)
             | AttemptResult::Found(_)
+            | AttemptResult::History(_)
             | AttemptResult::Backup(_)
             | AttemptResult::ReadIndex(_) => ("done", false),
             AttemptResult::Rejected(Rejection::NotLeader(_)) => ("not_home", false),

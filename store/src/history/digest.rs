@@ -41,13 +41,18 @@ impl History {
         }
         for (place, queue) in (1..).zip(&self.queues).filter(|(place, _)| *place >= from.id[0]) {
             let (rule, floor) = (&queue.rule, queue.floor);
-            let of_rule =
-                [u64::from(rule.scope == Scope::Keys), rule.created, rule.retention_ms, rule.bytes_max];
+            let of_rule = [
+                u64::from(rule.scope == Scope::Keys),
+                rule.created,
+                rule.changed,
+                rule.retention_ms,
+                rule.bytes_max,
+            ];
             let of_queue = [floor.index, loss_field(floor.loss), queue.id, queue.events.first()];
             to.item(
                 b"",
                 [place, 0, 0],
-                &[&of_rule[..], &of_queue, &[key_field(&rule.prefix)]].concat(),
+                &[&of_rule[..], &of_queue[..], &[key_field(&rule.prefix)][..]].concat(),
                 b"",
             )?;
         }

@@ -25,6 +25,9 @@ pub struct Rule {
     pub prefix: Key,
     /// The revision at which it was added. A rule that is removed and added again has another, and starts without events.
     pub created: Index,
+    /// The revision at which it was last written. Limits that are changed and changed back are thus logged again, so a leader with an
+    /// old copy of the rules cannot bring back those in between.
+    pub changed: Index,
     /// How long an event is kept, unless it has to make room.
     pub retention_ms: u64,
     /// The limit on its events at one node, in all partitions together.
@@ -51,7 +54,7 @@ impl Rule {
 
     /// An upper bound of its encoded size.
     pub fn size_bytes(&self) -> usize {
-        40 + self.prefix.as_bytes().len()
+        48 + self.prefix.as_bytes().len()
     }
 }
 

@@ -68,6 +68,7 @@ impl ClientOutcome {
                 | Reply::Queried(_)
                 | Reply::Keys(_)
                 | Reply::Found(_)
+                | Reply::History(_)
                 | Reply::Swept(_)
                 | Reply::ClientSnapshot(_)
                 | Reply::KeyChanges(_)

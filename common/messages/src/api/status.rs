@@ -3,6 +3,7 @@
 use super::{AvailabilityStatus, LinkStatus, Phase, TransferStatus};
 use crate::compat::Level;
 use crate::counters::{Rounds, Totals, TxCounts};
+use crate::history::RuleUsage;
 use crate::message::ReplicaKeyState;
 use core::time::Duration;
 use ring::layout::PlacementRule;
@@ -248,6 +249,8 @@ pub struct NodeStats {
     pub partitions_misplaced: usize,
     /// This node's successors and fingers.
     pub chord: ChordNeighbours,
+    /// What each rule of the history keeps in this node's replicas.
+    pub histories: Vec<RuleUsage>,
 }
 
 /// A replica of a key.

@@ -35,6 +35,7 @@ pub fn size_estimate(message: &Message) -> usize {
                 PartitionOp::Keys(query) => query.size_bytes(),
                 PartitionOp::Find(query) => query.size_bytes(),
                 PartitionOp::Backup(op) => op.size_bytes(),
+                PartitionOp::History(op) => op.size_bytes(),
                 PartitionOp::TxStatus(_)
                 | PartitionOp::CommitStatus(_)
                 | PartitionOp::ReadIndex
@@ -62,6 +63,7 @@ pub fn size_estimate(message: &Message) -> usize {
                 AttemptResult::Applied(CommandResult::Concluded(concluded)) => concluded.size_bytes(),
                 AttemptResult::Backup(result) => result.size_bytes(),
                 AttemptResult::Keys(page) => page.size_bytes(),
+                AttemptResult::History(answer) => answer.size_bytes(),
                 AttemptResult::Found(found) => found.as_ref().as_ref().map_or(0, FindPage::size_bytes),
                 AttemptResult::Applied(_)
                 | AttemptResult::TxStatus(_)

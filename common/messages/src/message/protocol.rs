@@ -88,6 +88,7 @@ impl Wire for PartitionOp {
     fn needs(&self) -> Protocol {
         match self {
             Self::Query(_, query) => query.needs(),
+            Self::History(_) => Capability::History.protocol(),
             Self::Execute(_, action) => action.level_min().protocol_min(),
             Self::Backup(op) if matches!(**op, BackupOp::StandbyPage(_)) => Capability::Standby.protocol(),
             _ => Protocol::OLDEST,
@@ -109,6 +110,7 @@ impl Wire for AttemptResult {
     fn needs(&self) -> Protocol {
         match self {
             Self::Queried(result) => result.needs(),
+            Self::History(_) => Capability::History.protocol(),
             Self::Applied(result) => result.needs(),
             Self::Backup(result) => result.needs(),
             _ => Protocol::OLDEST,

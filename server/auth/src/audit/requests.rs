@@ -115,7 +115,11 @@ pub(super) fn describe(request: &Request, reply: Option<&Reply>, record: Record<
             Entry { target: Target::Node(*node), ..Entry::new("verify keep") }
         }
         // Only the node itself makes these.
-        Request::Start { .. } | Request::Seeds(_) | Request::SeedsUnresolved(_) | Request::SetIndexes(_) => {
+        Request::Start { .. }
+        | Request::Seeds(_)
+        | Request::SeedsUnresolved(_)
+        | Request::SetIndexes(_)
+        | Request::SetHistoryRules(_) => {
             return;
         }
         Request::Get { .. }
@@ -123,6 +127,7 @@ pub(super) fn describe(request: &Request, reply: Option<&Reply>, record: Record<
         | Request::Query { .. }
         | Request::Keys(_)
         | Request::Find(_)
+        | Request::History(_)
         | Request::Sweep(_)
         | Request::ClientSnapshot(_)
         | Request::WatchKeys(_)

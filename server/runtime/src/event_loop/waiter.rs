@@ -166,6 +166,8 @@ pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
         | Request::Dissolve { .. }
         | Request::SeedsUnresolved(_)
         | Request::SetIndexes(_)
+        | Request::SetHistoryRules(_)
+        | Request::History(_)
         | Request::Stop
         | Request::Remove { .. }
         | Request::FinishUpgrade { .. }

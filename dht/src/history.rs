@@ -1,0 +1,86 @@
+//! Keeps the histories of a node's replicas in step with the ring's rules, and within their limits.
+//!
+//! A leader logs the rules that its node has been given, and the trims that are due by age. Any replica asks for a trim if a rule
+//! takes too many bytes at its node. [`crate::reclaim`] does the same when memory is short.
+//!
+//! Invariants:
+//! 1. A node without rules has no timer here.
+//! 2. One pass starts a bounded number of steps, however many partitions are due.
+//!
+//! Source: `docs/design/history.md`.
+
+use crate::context::Context;
+use crate::gateway::Gateway;
+use crate::reclaim::Reclaim;
+use crate::reclaim::events::RuleQueues;
+use crate::replication::Replicas;
+use core::time::Duration;
+use messages::api::Phase;
+use messages::compat::Capability;
+use ring::Time;
+use store::history::{Loss, Rules};
+
+/// The time between two passes over the replicas, and the least time while there is work.
+const INTERVAL: Duration = Duration::from_secs(1);
+const BUSY_INTERVAL: Duration = Duration::from_millis(10);
+/// The entries that one pass proposes.
+const STEPS_MAX: usize = 64;
+/// A rule that is at its limit is checked again when it may have grown by this fraction of it.
+const RECHECK_DIVISOR: usize = 16;
+
+/// When the next pass is due.
+#[derive(Debug, Default)]
+pub(crate) struct HistoryKeeper {
+    last_pass: Time,
+    has_work: bool,
+    /// No rule can have passed its limit by much until all events together take more than this.
+    unchecked_bytes_max: usize,
+}
+
+impl HistoryKeeper {
+    /// Replaces this node's copy of the rules.
+    pub(crate) fn set_rules(&mut self, ctx: &mut Context, rules: Rules) {
+        self.has_work |= rules.all != ctx.history_rules.all;
+        ctx.history_rules = rules;
+    }
+
+    #[inline]
+    pub(crate) fn next_timeout(&self, ctx: &Context, replicas: &Replicas) -> Option<Time> {
+        if ctx.history_rules.all.is_empty() && !replicas.has_history_rules()
+            || !matches!(ctx.phase, Phase::Member | Phase::Leaving)
+        {
+            return None;
+        }
+        let is_busy = self.has_work || replicas.event_bytes() > self.unchecked_bytes_max;
+        Some((self.last_pass + if is_busy { BUSY_INTERVAL } else { INTERVAL }).max(ctx.now))
+    }
+
+    pub(crate) fn handle_timeout(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        gateway: &mut Gateway,
+        reclaim: &mut Reclaim,
+    ) {
+        if self.next_timeout(ctx, replicas).is_none_or(|at| at > ctx.now) {
+            return;
+        }
+        self.last_pass = ctx.now;
+        // A node that has just started may not have learnt the ring's level yet.
+        let steps_max = if ctx.ring_has(Capability::History) { STEPS_MAX } else { 0 };
+        self.has_work = replicas.log_history_steps(ctx, steps_max) > 0;
+
+        let limits = ctx.history_rules.all.iter().filter_map(|rule| usize::try_from(rule.bytes_max).ok());
+        let mut growth_max = limits.min().unwrap_or(usize::MAX);
+        for queues in RuleQueues::of(replicas.iter().filter(|p| p.log.is_member(&ctx.process))) {
+            let bytes_max = queues.bytes_max();
+            growth_max =
+                growth_max.min(bytes_max.saturating_sub(queues.bytes).max(bytes_max / RECHECK_DIVISOR));
+            if queues.bytes > bytes_max {
+                // Going a quarter below the limit makes the trims of each partition rare.
+                self.has_work |= reclaim.trim(ctx, gateway, queues.trims(bytes_max / 4 * 3, Loss::Bytes));
+            }
+        }
+        self.unchecked_bytes_max = replicas.event_bytes().saturating_add(growth_max);
+    }
+}

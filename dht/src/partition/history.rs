@@ -1,0 +1,138 @@
+//! A replica's part in the history: the ages of its events and, at the leader, the steps to log and the answers to reads.
+//!
+//! Invariant: a leader has at most one undecided step of the history, so repeated requests cannot fill its log.
+
+use super::reads::ReadTarget;
+use super::{AttemptCaller, AttemptEffect, Partition, ProposalKey};
+use crate::context::Context;
+use core::time::Duration;
+use messages::history::{
+    HistoryAnswer, HistoryOp, HistoryRead, KeyEvents, KeyEventsQuery, RuleUsage, SearchEnd,
+};
+use paxos::Index;
+use ring::to_u64;
+use store::Command;
+use store::history::{Event, HistoryStep, Loss, Queue, Scope, Trim};
+
+/// Events may outlive their retention by this fraction of it, which makes trims rare.
+const OVERDUE_DIVISOR: u32 = 8;
+/// The events that one read steps over.
+const SEARCHED_EVENTS_MAX: usize = 16 << 10;
+
+fn milliseconds(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+impl Partition {
+    /// A lower bound for the age of the events of the entry at this log index.
+    pub(crate) fn event_age(&self, ctx: &Context, index: Index) -> Duration {
+        self.event_ages.age(ctx.running_time, index)
+    }
+
+    /// Starts the ages of the events that were applied since the last call.
+    #[inline]
+    pub(super) fn note_events(&mut self, ctx: &Context) {
+        if self.records.history().bytes() > 0 {
+            self.event_ages.note(ctx.running_time, self.records.history().last_index());
+        }
+    }
+
+    /// Starts the ages of events that came from a snapshot or from the disk, and forgets those of discarded ones.
+    pub(crate) fn update_event_ages(&mut self, ctx: &Context) {
+        self.note_events(ctx);
+        let oldest = self.records.history().queues().iter().filter_map(Queue::oldest);
+        self.event_ages.forget_before(oldest.map(|event| event.index).min().unwrap_or(Index::MAX));
+    }
+
+    /// The step that this replica has to log now as the leader, if any.
+    pub(crate) fn due_history_step(&self, ctx: &Context) -> Option<HistoryStep> {
+        if !self.log.is_serving()
+            || self.pending.holds.is_active()
+            || self.pending.proposals.contains(&ProposalKey::History)
+        {
+            return None;
+        }
+        let (history, rules) = (self.records.history(), &ctx.history_rules);
+        if rules.revision > history.revision() && !history.has_rules(&rules.all) {
+            return Some(HistoryStep::SetRules(rules.clone()));
+        }
+        history.queues().iter().find_map(|queue| self.due_trim(ctx, queue)).map(HistoryStep::Trim)
+    }
+
+    fn due_trim(&self, ctx: &Context, queue: &Queue) -> Option<Trim> {
+        let retention = Duration::from_millis(queue.rule().retention_ms);
+        if self.event_age(ctx, queue.oldest()?.index) < retention + retention / OVERDUE_DIVISOR {
+            return None;
+        }
+        let up_to = self.event_ages.last_older_than(ctx.running_time, retention)?;
+        Some(Trim { queue: queue.id(), up_to, loss: Loss::Age })
+    }
+
+    /// Logs a step that no gateway has asked for.
+    pub(crate) fn propose_history_step(&mut self, ctx: &mut Context, step: HistoryStep) {
+        let caller = AttemptCaller::internal(ctx.me);
+        self.propose(ctx, caller, Command::History(step));
+    }
+
+    pub(super) fn handle_history(
+        &mut self,
+        ctx: &mut Context,
+        caller: AttemptCaller,
+        op: HistoryOp,
+    ) -> AttemptEffect {
+        match op {
+            HistoryOp::Read(read) => self.handle_read(ctx, caller, ReadTarget::History(Box::new(read))),
+            HistoryOp::Trim(trim) => self.propose(ctx, caller, Command::History(HistoryStep::Trim(trim))),
+        }
+    }
+
+    pub(super) fn read_history(&self, ctx: &Context, read: &HistoryRead) -> HistoryAnswer {
+        match read {
+            HistoryRead::Summary(_) => HistoryAnswer::Summary {
+                revision: self.records.history().revision(),
+                rules: self.rule_usages(ctx).collect(),
+            },
+            HistoryRead::Key(query) => HistoryAnswer::Key(self.search_history(ctx, query)),
+        }
+    }
+
+    /// What each rule keeps in this replica.
+    pub(crate) fn rule_usages<'a>(&'a self, ctx: &'a Context) -> impl Iterator<Item = RuleUsage> + use<'a> {
+        self.records.history().queues().iter().map(move |queue| RuleUsage {
+            rule: queue.rule().clone(),
+            partitions: 1,
+            events: to_u64(queue.len()),
+            bytes: to_u64(queue.bytes()),
+            oldest_age_ms: queue.oldest().map_or(0, |event| milliseconds(self.event_age(ctx, event.index))),
+            cut_by_bytes: u32::from(queue.floor().loss == Loss::Bytes),
+            cut_by_memory: u32::from(queue.floor().loss == Loss::Memory),
+        })
+    }
+
+    fn search_history(&self, ctx: &Context, query: &KeyEventsQuery) -> Option<KeyEvents> {
+        let queue = self.records.history().queue(Scope::Keys, &query.key)?;
+        // One more entry may follow, whose value can be of any size.
+        let bytes_max = query.bytes_max.min(ctx.config.payload_bytes_max() / 4);
+        let mut events: Vec<(Event, u64)> = Vec::new();
+        let (mut bytes, mut end, mut reached) = (0, SearchEnd::Complete, Index::MAX);
+        for (searched, event) in queue.back_from(query.from).enumerate() {
+            // The events of one entry stay together, because they can have the same version.
+            if searched >= SEARCHED_EVENTS_MAX && event.index < reached {
+                end = SearchEnd::Paused(event.index);
+                break;
+            }
+            reached = event.index;
+            if event.key != query.key || event.version >= query.before {
+                continue;
+            }
+            let is_full = events.len() >= query.events_max || bytes >= bytes_max;
+            if is_full && events.last().is_none_or(|(last, _)| event.index < last.index) {
+                end = SearchEnd::Full;
+                break;
+            }
+            bytes += event.size_bytes();
+            events.push((event.clone(), milliseconds(self.event_age(ctx, event.index))));
+        }
+        Some(KeyEvents { rule: queue.rule().clone(), loss: queue.floor().loss, events, end })
+    }
+}

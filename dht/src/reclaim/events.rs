@@ -1,0 +1,52 @@
+//! Chooses the trims that bring the events of a rule at one node down to a size.
+
+use super::fair_share;
+use crate::partition::Partition;
+use core::cmp::Reverse;
+use ring::PartitionId;
+use std::collections::BTreeMap;
+use store::Key;
+use store::history::{Loss, Queue, Scope, Trim};
+
+/// The queues of one rule that have events.
+#[derive(Debug, Default)]
+pub(crate) struct RuleQueues<'a> {
+    queues: Vec<(PartitionId, &'a Queue)>,
+    pub(crate) bytes: usize,
+}
+
+impl<'a> RuleQueues<'a> {
+    /// Groups the queues of some replicas by their rules.
+    pub(crate) fn of(partitions: impl Iterator<Item = &'a Partition>) -> Vec<RuleQueues<'a>> {
+        let mut rules: BTreeMap<(Scope, &Key), RuleQueues<'a>> = BTreeMap::new();
+        for p in partitions {
+            for queue in p.records.history().queues().iter().filter(|queue| !queue.is_empty()) {
+                let of_rule = rules.entry(queue.rule().name()).or_default();
+                of_rule.queues.push((p.id, queue));
+                of_rule.bytes += queue.bytes();
+            }
+        }
+        rules.into_values().collect()
+    }
+
+    /// The rule's limit. While it is being changed, that of its newest form applies.
+    pub(crate) fn bytes_max(&self) -> usize {
+        let newest = self.queues.iter().map(|(_, queue)| queue.rule()).max_by_key(|rule| rule.changed);
+        newest.and_then(|rule| usize::try_from(rule.bytes_max).ok()).unwrap_or(usize::MAX)
+    }
+
+    /// The trims after which the queues fit into `bytes_max`, largest first: a hot key does not cost other partitions their events.
+    pub(crate) fn trims(
+        mut self,
+        bytes_max: usize,
+        loss: Loss,
+    ) -> impl Iterator<Item = (PartitionId, Trim)> + use<'a> {
+        self.queues.sort_by_key(|(_, queue)| Reverse(queue.bytes()));
+        let share = fair_share(self.queues.iter().rev().map(|(_, queue)| queue.bytes()), bytes_max);
+        self.queues.into_iter().take_while(move |(_, queue)| queue.bytes() > share).filter_map(
+            move |(id, queue)| {
+                Some((id, Trim { queue: queue.id(), up_to: queue.trim_point(queue.bytes() - share)?, loss }))
+            },
+        )
+    }
+}

@@ -1,0 +1,38 @@
+//! The histories of all replicas of a node.
+
+use super::Replicas;
+use crate::context::Context;
+use messages::history::RuleUsage;
+
+impl Replicas {
+    /// Whether any replica has a rule.
+    pub(crate) fn has_history_rules(&self) -> bool {
+        self.usage.history_queues > 0
+    }
+
+    /// The memory of all events.
+    pub(crate) fn event_bytes(&self) -> usize {
+        self.usage.event_bytes
+    }
+
+    /// What each rule keeps at this node.
+    pub(crate) fn rule_usages(&self, ctx: &Context) -> Vec<RuleUsage> {
+        RuleUsage::totals(self.iter().flat_map(|p| p.rule_usages(ctx)))
+    }
+
+    /// Updates the ages of events, and logs up to `steps_max` of the steps that are due. Returns how many it has logged.
+    pub(crate) fn log_history_steps(&mut self, ctx: &mut Context, steps_max: usize) -> usize {
+        let mut steps = 0;
+        for id in ctx.partitions.all() {
+            let Some(p) = self.all.get_mut(id) else { continue };
+            p.update_event_ages(ctx);
+            if steps < steps_max
+                && let Some(step) = p.due_history_step(ctx)
+            {
+                steps += 1;
+                self.change(id, |p| p.propose_history_step(ctx, step));
+            }
+        }
+        steps
+    }
+}
