@@ -171,41 +171,13 @@ pub struct LocalCollections {
     pub rates: Vec<(Key, u64)>,
 }
 
-/// A node's part of a listing in protocols 2 and 3.
+/// A node's part of a listing in a form that no supported release sends. Its message keeps its position.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LegacyListing {
     /// The name, revision, keys, leases and bytes of each collection.
     pub collections: Vec<(Key, Index, u64, u64, u64)>,
     /// Whether none was left out.
     pub is_complete: bool,
-}
-
-impl LegacyListing {
-    /// The part of a listing that this form can carry.
-    pub fn of(listing: &CollectionListing) -> LegacyListing {
-        let all = listing.collections.iter().map(|c| (c.name.clone(), c.revision, c.keys, c.leases, c.bytes));
-        LegacyListing { collections: all.collect(), is_complete: listing.is_complete }
-    }
-
-    /// The present form of a reply from `sender`.
-    pub fn into_local(self, sender: NodeRef) -> LocalCollections {
-        let summary = |(name, revision, keys, leases, bytes)| CollectionSummary {
-            name,
-            revision,
-            keys,
-            leases,
-            bytes,
-            data_bytes: bytes,
-            quota: CollectionQuota::NONE,
-            leader: Some(sender),
-            operations_per_second: 0,
-        };
-        let collections = self.collections.into_iter().map(summary).collect();
-        LocalCollections {
-            listing: CollectionListing { collections, is_complete: self.is_complete },
-            rates: Vec::new(),
-        }
-    }
 }
 
 /// The collections of a ring, as reported by their leaders.

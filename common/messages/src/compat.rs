@@ -3,7 +3,7 @@
 //! Invariants:
 //! 1. Only this module orders protocols and levels. Other code asks for a [`Capability`].
 //! 2. Every variant that this release adds to a message or a command is classified, in `message::protocol` or `commands`.
-//! 3. What a released capability needs never changes.
+//! 3. Everything of [`Protocol::OLDEST`] and [`Level::OLDEST`] is taken for granted, and has no capability.
 //!
 //! Source: `docs/design/older-releases.md`, "Feature levels".
 
@@ -14,132 +14,9 @@ pub use commands::LevelMin;
 use core::fmt;
 use serde::{Deserialize, Serialize};
 
-/// Something that not every supported release can do.
+/// Something that this release can do, and the previous one cannot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Capability {
-    /// Nodes greet each other, and know that a node can return with its id or hold no replicas.
-    Greetings,
-    /// A member's entry can have its zone and memory limit.
-    Profiles,
-    /// Replicas answer reads without a quorum.
-    StaleReads,
-
-    /// Members gossip their impairments.
-    HealthReports,
-    /// Messages are relayed around a broken link.
-    Relays,
-    /// Plain keys can be listed, and read with their TTLs.
-    KeyQueries,
-    /// A collection's size and quota can be queried.
-    CollectionSummaries,
-    /// An overloaded leader says so, instead of calling itself busy.
-    OverloadRejections,
-    /// A promise can arrive in several messages.
-    PartialPromises,
-    /// A leader announces its syncs to followers.
-    SyncAnnouncements,
-    /// A gateway recognises a result that has lost its keys and values.
-    TruncatedResults,
-    /// A leader says that a snapshot would not fit, or that it is the last copy.
-    SnapshotNotices,
-    /// A snapshot's metadata can arrive in parts.
-    MetadataParts,
-
-    /// Messages travel in fragments, attempts are probed, and transfers are aborted explicitly.
-    FlowControl,
-    /// Members gossip what they lead, and how well they would lead.
-    LeadershipReports,
-    /// Documents can be found, a key's versions listed, and plain keys watched.
-    Documents,
-    /// The query of a lease can leave out keys.
-    LeaseFilters,
-    /// Gateways enforce the quota of the service registry, so its leader does not.
-    RegistryQuotaAtGateway,
-
-    /// Nodes can have data directories.
-    DurableNodes,
-    /// The placement follows zones and memory limits, and can be overridden.
-    BalancedPlacement,
-    /// A part of a document can be changed.
-    Patches,
-    /// The ring can be backed up and restored.
-    Backups,
-
-    /// The remaining times of leases and keys are logged.
-    LoggedTimes,
-    /// A WAL can hold a snapshot's metadata in parts.
-    StoredMetadataParts,
-    /// Versions above 2^62 can be restored.
-    HighVersions,
-    /// A collection can have a quota, and can be restored or deleted by itself.
-    CollectionAdmin,
-    /// New collections start without a compacted revision.
-    FirstRevisionKept,
-    /// Collections spread by size, and leaders by rate instead of by number.
-    BalanceBySize,
-
-    /// The ring's own collection can be written.
-    RingCollection,
-    /// A collection's transactions can update keys, and compare typed values with JSON.
-    CollectionUpdates,
-    /// Agents run checks, and Consul's sessions end with their checks.
-    Agents,
-
-    /// One request reads all partitions of a node, and clients can open snapshots.
-    Sweeps,
-    /// Replicas compare hashes of their states.
-    Comparisons,
-    /// A comparison tells copies from independent replicas, and reports the items that differ.
-    Witnesses,
-    /// A verification also checks the files of durable nodes.
-    DiskChecks,
-    /// Frames have a checksum where there is no TLS.
-    FrameChecksums,
-    /// The reply to a freshness check lists no partitions if the two nodes agree.
-    FreshnessDigests,
-    /// Deleted keys do not count towards the limits of a collection's transactions.
-    LiveKeyLimits,
-    /// The overhead of leases, TTLs and the allocator counts when replicas are placed.
-    OverheadInLoad,
-    /// The ring's users can have permissions for single keys and ranges, and colons in their names.
-    RangePermissions,
-    /// A number can be added to without ending its TTL.
-    ExpiringCounters,
-    /// Transactions share the locks of keys that they only read, and settle conflicts by age.
-    SharedLocks,
-
-    /// A transaction's read can leave out a large value, and a commit id can be looked up without a log entry.
-    TxQueries,
-    /// The number of copies and the placement rule can change, and new rings place partitions on their successors.
-    Layouts,
-    /// Plain keys can be listed in descending order.
-    ReverseListings,
-    /// A key's TTL can be changed without its value, and its value without its TTL.
-    TtlChanges,
-    /// A gateway chooses the ID of a client session, so its first writes travel with the opening.
-    NamedSessions,
-    /// A transaction that has conflicted reserves the keys that it reads.
-    Reservations,
-    /// A collection's read-only transactions are queries.
-    ReadOnlyTxns,
-    /// A leader checks comparisons of many keys in slices.
-    CompareNotes,
-    /// Leases and their keys are listed in pages.
-    LeasePages,
-    /// A greeting tells a slow disk from a stop.
-    SlowDiskGreetings,
-
-    /// A replica that a fuller node sheds may take its receiver above the limit for other replicas.
-    SheddingIntoReserve,
-    /// A member that leaves a disputed partition takes the lead, and sends its own replica to its successor.
-    DisputedHandovers,
-    /// A commit carries a point, by which it is applied at most once under any delay, and may include a collection.
-    CommitPoints,
-    /// A lease can end with its last key.
-    LeasesForKeys,
-    /// A backup can be continued by deltas.
-    Deltas,
-
     /// The versions of a new ring, and those after a forced recovery, start from the clock.
     ClockVersions,
     /// A node without a zone of its own has that of its machine.
@@ -183,56 +60,8 @@ enum Need {
 impl Capability {
     const fn need(self) -> Need {
         match self {
-            Self::Greetings | Self::Profiles | Self::StaleReads => Need::Protocol(Protocol::V3),
-            Self::HealthReports
-            | Self::Relays
-            | Self::KeyQueries
-            | Self::CollectionSummaries
-            | Self::OverloadRejections
-            | Self::PartialPromises
-            | Self::SyncAnnouncements
-            | Self::TruncatedResults
-            | Self::SnapshotNotices
-            | Self::MetadataParts => Need::Protocol(Protocol::V4),
-            Self::FlowControl
-            | Self::LeadershipReports
-            | Self::Documents
-            | Self::LeaseFilters
-            | Self::RegistryQuotaAtGateway => Need::Protocol(Protocol::V5),
-            Self::Sweeps | Self::Comparisons | Self::FrameChecksums | Self::FreshnessDigests => {
-                Need::Protocol(Protocol::V6)
-            }
-            Self::TxQueries
-            | Self::ReverseListings
-            | Self::Witnesses
-            | Self::DiskChecks
-            | Self::SlowDiskGreetings
-            | Self::LeasePages => Need::Protocol(Protocol::V7),
-            Self::SheddingIntoReserve | Self::DisputedHandovers => Need::Protocol(Protocol::V8),
             Self::BackupExpiry | Self::LongQueues => Need::Protocol(Protocol::V9),
 
-            Self::DurableNodes | Self::BalancedPlacement | Self::Patches | Self::Backups => {
-                Need::Level(Level::L1)
-            }
-            Self::LoggedTimes
-            | Self::StoredMetadataParts
-            | Self::HighVersions
-            | Self::CollectionAdmin
-            | Self::FirstRevisionKept
-            | Self::BalanceBySize => Need::Level(Level::L2),
-            Self::RingCollection | Self::CollectionUpdates | Self::Agents => Need::Level(Level::L3),
-            Self::LiveKeyLimits
-            | Self::OverheadInLoad
-            | Self::RangePermissions
-            | Self::ExpiringCounters
-            | Self::SharedLocks => Need::Level(Level::L4),
-            Self::Layouts
-            | Self::TtlChanges
-            | Self::NamedSessions
-            | Self::Reservations
-            | Self::ReadOnlyTxns
-            | Self::CompareNotes => Need::Level(Level::L5),
-            Self::CommitPoints | Self::LeasesForKeys | Self::Deltas => Need::Level(Level::L6),
             Self::ClockVersions
             | Self::MachineZones
             | Self::RestoresKeepLocks
@@ -268,23 +97,13 @@ impl Capability {
     }
 }
 
+const PROTOCOL_OF_LEVEL_0: u32 = 2;
+
 /// A version of the peer protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Protocol(u32);
 
 impl Protocol {
-    /// The protocol of release 0.2.
-    pub const V2: Protocol = Protocol(2);
-    /// The protocol of release 0.3.
-    pub const V3: Protocol = Protocol(3);
-    /// The protocol of release 0.4.
-    pub const V4: Protocol = Protocol(4);
-    /// The protocol of release 0.5.
-    pub const V5: Protocol = Protocol(5);
-    /// The protocol of release 0.6.
-    pub const V6: Protocol = Protocol(6);
-    /// The protocol of release 0.7.
-    pub const V7: Protocol = Protocol(7);
     /// The protocol of release 0.8.
     pub const V8: Protocol = Protocol(8);
     /// The protocol of release 0.9.
@@ -312,7 +131,7 @@ impl Protocol {
 
     /// The highest feature level of the release that introduced it. Each release has added one protocol and one level.
     pub const fn level_max(self) -> Level {
-        Level(self.0.saturating_sub(Protocol::V2.0))
+        Level(self.0.saturating_sub(PROTOCOL_OF_LEVEL_0))
     }
 
     /// The protocol that two nodes with these newest protocols negotiate.
@@ -331,17 +150,7 @@ impl Protocol {
 pub struct Level(u32);
 
 impl Level {
-    /// The level of release 0.2.
-    pub const L0: Level = Level(0);
-    /// The level of release 0.3.
-    pub const L1: Level = Level(1);
-    /// The level of release 0.4.
-    pub const L2: Level = Level(2);
-    /// The level of release 0.5.
-    pub const L3: Level = Level(3);
-    /// The level of release 0.6.
-    pub const L4: Level = Level(4);
-    /// The level of release 0.7.
+    /// The level of release 0.7. A stored ring below it has no layout, and is scattered.
     pub const L5: Level = Level(5);
     /// The level of release 0.8.
     pub const L6: Level = Level(6);
@@ -374,7 +183,7 @@ impl Level {
     }
 
     pub(crate) const fn protocol_min(self) -> Protocol {
-        Protocol(self.0.saturating_add(Protocol::V2.0))
+        Protocol(self.0.saturating_add(PROTOCOL_OF_LEVEL_0))
     }
 
     /// The level that has all that either has.

@@ -53,15 +53,10 @@ async fn keys_are_written_read_and_removed() {
     assert_eq!((r.code, r.out.as_str()), (0, ""), "{}", r.err);
     let r = on(&node, &["get", "k"]).await;
     assert_eq!((r.code, r.out.as_str()), (0, "hello\n"));
-    // A ring with an older member does not report TTLs.
-    node.inject(|request| {
-        matches!(request, Request::Keys(_))
-            .then_some(Fault::Reply(Reply::Failed(Failure::UpgradeNotFinished)))
-    });
     let r = on(&node, &["get", "k", "-o", "json"]).await;
     let kv = client::Client::connect([node.addr.to_string()]).await.unwrap();
     let version = kv.get("k").await.unwrap().unwrap().version;
-    let fields = r#""key":"k","ttl_milliseconds":null,"type":"string","value":"hello""#;
+    let fields = r#""key":"k","type":"string","value":"hello""#;
     assert_eq!(r.out, format!("{{{fields},\"version\":{version}}}\n"));
     let r = on(&node, &["get", "k", "-o", "table"]).await;
     assert!(r.out.starts_with("KEY  VERSION  TYPE"), "{}", r.out);

@@ -9,18 +9,12 @@ use messages::api::{TxOutcome, TxRequest, TxResponse};
 use messages::{Failure, Reply, Request};
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 type Calls = Arc<Mutex<Vec<TxRequest>>>;
 
 async fn start() -> (FaultyNode, Client) {
     connect(FaultyNode::start().await).await
-}
-
-/// A ring in which the client commits with `Execute`.
-async fn start_below_level_6() -> (FaultyNode, Client) {
-    connect(FaultyNode::below_level_6().await).await
 }
 
 async fn connect(node: FaultyNode) -> (FaultyNode, Client) {
@@ -56,44 +50,19 @@ fn unknown() -> Reply {
 }
 
 #[tokio::test]
-async fn a_conflict_after_a_lost_commit_is_believed_only_while_the_ring_remembers_its_id() {
-    for (outage_s, runs_again) in [(1, true), (70, false)] {
-        let (node, kv) = start_below_level_6().await;
-        let has_recovered = Arc::new(AtomicBool::new(false));
-        let is_up = Arc::clone(&has_recovered);
-        let calls = intercept(&node, move |call| match is_up.load(Ordering::SeqCst) {
-            false => call.commit.then(unknown),
-            true => call.is_retry.then(conflict),
-        });
-        let outage = async {
-            eventually("the commit is repeated", async || calls.lock().iter().any(|c| c.is_retry)).await;
-            tokio::time::pause();
-            tokio::time::advance(Duration::from_secs(outage_s)).await;
-            tokio::time::resume();
-            has_recovered.store(true, Ordering::SeqCst);
-        };
-        let addition = kv.transaction(|tx| async move { tx.add_on_number("a", &Value::int(1)).await });
-        let (result, ()) = tokio::join!(addition, outage);
-        assert_eq!(matches!(result, Err(Error::Unknown(_))), !runs_again, "{result:?}");
-        assert_eq!(kv.get("a").await.unwrap().is_some(), runs_again);
-    }
-}
-
-#[tokio::test]
 async fn a_commit_that_a_resumed_node_refuses_is_sent_again_by_the_client_and_by_stubs() {
-    for (node, kv) in [start().await, start_below_level_6().await] {
-        let mut refusal = Some(Reply::Failed(Failure::Stalled));
-        let calls = intercept(&node, move |call| if call.commit { refusal.take() } else { None });
-        kv.transaction(|tx| async move { tx.add_on_number("a", &Value::int(1)).await }).await.unwrap();
-        assert_eq!(calls.lock().iter().filter(|call| call.commit).count(), 2);
-        assert_eq!(number(kv.get("a").await.unwrap().map(|entry| entry.value)), 1);
+    let (node, kv) = start().await;
+    let mut refusal = Some(Reply::Failed(Failure::Stalled));
+    let calls = intercept(&node, move |call| if call.commit { refusal.take() } else { None });
+    kv.transaction(|tx| async move { tx.add_on_number("a", &Value::int(1)).await }).await.unwrap();
+    assert_eq!(calls.lock().iter().filter(|call| call.commit).count(), 2);
+    assert_eq!(number(kv.get("a").await.unwrap().map(|entry| entry.value)), 1);
 
-        // The service configuration of stubs retries this status.
-        intercept(&node, |_| Some(Reply::Failed(Failure::Stalled)));
-        let impatient = Client::builder([node.addr.to_string()]).deadline(Duration::from_millis(500));
-        let error = impatient.connect().await.unwrap().commit(&transfer()).await.unwrap_err();
-        assert_eq!(error.detail().unwrap().status, tonic::Code::Unavailable, "{error:?}");
-    }
+    // The service configuration of stubs retries this status.
+    intercept(&node, |_| Some(Reply::Failed(Failure::Stalled)));
+    let impatient = Client::builder([node.addr.to_string()]).deadline(Duration::from_millis(500));
+    let error = impatient.connect().await.unwrap().commit(&transfer()).await.unwrap_err();
+    assert_eq!(error.detail().unwrap().status, tonic::Code::Unavailable, "{error:?}");
 }
 
 fn transfer() -> [Operation; 2] {
@@ -232,44 +201,6 @@ async fn a_commit_takes_one_call_and_writes_all_or_nothing() {
     assert_eq!(numbers(kv.get_many(["a", "b"]).await.unwrap()), [-1, 1]);
 }
 
-#[tokio::test]
-async fn a_commit_whose_request_was_lost_is_fenced_and_runs_again() {
-    let (node, kv) = start_below_level_6().await;
-    let mut replies = [unknown()].into_iter();
-    let calls = intercept(&node, move |_| replies.next());
-    assert!(kv.commit(&transfer()).await.unwrap().is_some());
-    let [lost, fence, again] = calls.lock().clone().try_into().unwrap();
-    assert!(fence.is_retry && fence.op == lost.op && !again.is_retry && again.op != lost.op);
-    assert_eq!(numbers(kv.get_many(["a", "b"]).await.unwrap()), [-1, 1]);
-}
-
-#[tokio::test]
-async fn a_commit_does_not_run_again_unless_its_node_reports_a_fence() {
-    let (node, kv) = start_below_level_6().await;
-    let mut is_first = true;
-    // Without a status, the node cannot tell that no member runs an earlier release.
-    node.inject(move |request| {
-        let is_lost = matches!(request, Request::Transact(_)) && std::mem::take(&mut is_first);
-        (is_lost || matches!(request, Request::Status)).then(|| Fault::Reply(unknown()))
-    });
-    assert_eq!(code(&kv.commit(&transfer()).await.unwrap_err()), "KV-TX-005");
-    assert_eq!(kv.get("a").await.unwrap(), None);
-}
-
-#[tokio::test]
-async fn the_refusal_of_an_old_node_leads_to_two_calls_unless_the_commit_was_repeated() {
-    let (node, kv) = start_below_level_6().await;
-    let refusal = || Reply::Failed(Failure::KeyNotInLog);
-    intercept(&node, move |call| (call.op.is_some() && call.log.entries.is_empty()).then(refusal));
-    kv.commit(&transfer()).await.unwrap().unwrap();
-    assert_eq!(numbers(kv.get_many(["a", "b"]).await.unwrap()), [-1, 1]);
-
-    let mut replies = [unknown(), refusal(), ended(TxOutcome::Committed(Vec::new()))].into_iter();
-    let calls = intercept(&node, move |_| replies.next());
-    assert_eq!(kv.commit(&transfer()).await, Ok(None));
-    assert_eq!(calls.lock().iter().map(|call| call.is_retry).collect::<Vec<_>>(), [false, true, true]);
-}
-
 /// Returns the exit code, stdout and stderr of `kvnode txn`.
 fn txn(node: &FaultyNode, operations: &[&str]) -> (i32, String, String) {
     let done = launch::kvnode()
@@ -283,29 +214,28 @@ fn txn(node: &FaultyNode, operations: &[&str]) -> (i32, String, String) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_command_line_leaves_the_retry_to_the_server_after_a_conflict() {
-    for (node, _) in [start().await, start_below_level_6().await] {
-        let calls = intercept(&node, |call| (call.commit && call.steps.is_empty()).then(conflict));
-        let operations = ["incr a -1", "put b x", "get c", "del d"];
-        assert_eq!(txn(&node, &operations).1, "a\t-1\nb\ttrue\nc\tnot found\nd\tfalse\n");
-        let sent: Vec<_> = calls
-            .lock()
-            .iter()
-            .map(|call| (call.steps.len(), call.op.is_some() || call.once.is_some()))
-            .collect();
-        assert_eq!(sent, [(4, false), (0, true), (4, true)]);
+    let (node, _) = start().await;
+    let calls = intercept(&node, |call| (call.commit && call.steps.is_empty()).then(conflict));
+    let operations = ["incr a -1", "put b x", "get c", "del d"];
+    assert_eq!(txn(&node, &operations).1, "a\t-1\nb\ttrue\nc\tnot found\nd\tfalse\n");
+    let sent: Vec<_> = calls
+        .lock()
+        .iter()
+        .map(|call| (call.steps.len(), call.op.is_some() || call.once.is_some()))
+        .collect();
+    assert_eq!(sent, [(4, false), (0, true), (4, true)]);
 
-        let committed = || ended(TxOutcome::Committed(Vec::new()));
-        for (replies, result) in
-            [(vec![unknown(), committed()], "0"), (vec![conflict(), unknown(), committed()], "unknown")]
-        {
-            let mut replies = replies.into_iter();
-            intercept(&node, move |call| if call.commit { replies.next() } else { None });
-            let (exit, out, err) = txn(&node, &["incr a"]);
-            assert_eq!(
-                (exit, out, err.contains("were lost")),
-                (0, format!("a\t{result}\n"), result == "unknown")
-            );
-        }
+    let committed = || ended(TxOutcome::Committed(Vec::new()));
+    for (replies, result) in
+        [(vec![unknown(), committed()], "0"), (vec![conflict(), unknown(), committed()], "unknown")]
+    {
+        let mut replies = replies.into_iter();
+        intercept(&node, move |call| if call.commit { replies.next() } else { None });
+        let (exit, out, err) = txn(&node, &["incr a"]);
+        assert_eq!(
+            (exit, out, err.contains("were lost")),
+            (0, format!("a\t{result}\n"), result == "unknown")
+        );
     }
 }
 

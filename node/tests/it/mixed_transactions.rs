@@ -525,41 +525,6 @@ async fn a_forgotten_point_leaves_the_outcome_unknown_unless_nothing_was_written
     assert_eq!((seen.commits().len(), both(&kv).await), (2, [3, 3]));
 }
 
-#[tokio::test]
-async fn below_level_6_each_kind_commits_alone_and_a_mix_is_refused() {
-    let (node, kv) = &connect(FaultyNode::below_level_6().await).await;
-    let (c, seen, runs) = (&kv.collection("c"), Seen::at(node, []), &Runs::default());
-    let lock = c.lock("l", TTL).await.unwrap();
-    kv.transaction(add_in_closure).await.unwrap();
-    kv.commit(&[add()]).await.unwrap();
-    c.commit(&[add()]).await.unwrap();
-    let fenced = c.holding(&lock);
-    let disturbed = fenced.transaction(|tx| async move {
-        add_in_closure(tx).await?;
-        if runs.begin() {
-            c.add_on_number("n", &int(10)).await?;
-        }
-        Ok(())
-    });
-    disturbed.await.unwrap();
-    let answer =
-        fenced.commit(&[Operation::put("k", &int(1), Condition::Absent)]).await.unwrap().unwrap().remove(0);
-    assert_eq!(answer.unwrap().version, c.get("k").await.unwrap().unwrap().changed);
-    assert_eq!(
-        code(fenced.commit(&[add(), Operation::put("k", &int(1), Condition::Absent)]).await),
-        "KV-CON-001"
-    );
-    assert_eq!((runs.count(), seen.points().len()), (2, 2), "the lack of points is remembered");
-
-    assert_eq!(code(kv.transaction(add_to_both_in_closure).await), "KV-BAK-013");
-    assert_eq!(code(kv.holding(&lock).commit(&[add()]).await), "KV-BAK-013");
-    assert_eq!(code(c.holding(lock.lease()).commit(&[add()]).await), "KV-BAK-013");
-    assert_eq!((seen.points().len(), seen.commits().len()), (5, 0));
-    revoke(kv, lock.lease().id()).await;
-    assert_eq!(code(fenced.transaction(add_in_closure).await), "KV-CON-002");
-    assert_eq!(both(kv).await, [2, 12]);
-}
-
 /// Returns the exit code, and stdout followed by stderr.
 fn run(node: &FaultyNode, env: &[(&str, &str)], args: &[&str]) -> (i32, String) {
     let mut command = launch::kvnode();

@@ -458,22 +458,29 @@ async fn a_new_message_is_not_sent_over_an_old_protocol() {
     let mut a = node(1).await;
     let listener = TcpListener::bind(loopback()).await.unwrap();
     let old = NodeRef { id: NodeId(5), addr: listener.local_addr().unwrap() };
-    let new = || Message::JoinDenied(messages::message::JoinRefusal::UpgradeNotFinished);
+    let new = || {
+        let op = PartitionOp::Query(Key::new(b"c"), messages::collections::Query::JointRevisions(Vec::new()));
+        let partition = PartitionId(0);
+        Message::Attempt { partition, operation: 1, attempt: 1, waits_for_locks: true, promise_count: 0, op }
+    };
     a.send(old, new());
     let (mut s, _) = listener.accept().await.unwrap();
     let mut packet = vec![0; usize::try_from(read_hello(&mut s).await.packet_bytes).unwrap()];
-    let body = Welcome { protocol: (2, 2), ring: None, sender: old, result: Ok(2) }.encode();
+    let body =
+        Welcome { protocol: (2, PROTOCOL_MIN), ring: None, sender: old, result: Ok(PROTOCOL_MIN) }.encode();
     let size = u32::try_from(body.len()).unwrap().to_le_bytes();
     s.write_all(&[&Hello::MAGIC[..], &size, &body].concat()).await.unwrap();
     s.read_exact(&mut packet).await.unwrap();
     s.write_all(&packet).await.unwrap();
-    assert!(matches!(a.input().await, PeerInput::Protocol(peer, 2) if peer == old));
+    assert!(matches!(a.input().await, PeerInput::Protocol(peer, PROTOCOL_MIN) if peer == old));
 
     // The first one was queued, and this one meets an open connection.
     a.send(old, new());
     a.send(old, probe(1));
     let mut frame = vec![0; usize::try_from(s.read_u32_le().await.unwrap()).unwrap()];
     s.read_exact(&mut frame).await.unwrap();
+    // The checksum follows the messages.
+    frame.truncate(frame.len() - 4);
     assert_eq!(proto::peer::decode_frame(frame.into()).unwrap().messages, [probe(1)]);
     assert!(a.peers.flushed(TIMEOUT).await);
 }

@@ -1,4 +1,4 @@
-//! Pins the peer protocol: version 2, which release 3b00043 speaks, and the messages that later versions add.
+//! Pins the peer protocol: the files of versions 2 to 8 together are version 8, and that of version 9 has what it adds.
 //!
 //! `postcard` encodes variants and fields by position, so reordering or adding one silently breaks a ring of mixed
 //! versions. `version-N.txt` holds the bytes of each sample. A released file is never regenerated: a
@@ -86,46 +86,25 @@ fn assert_frames(section: &str, samples: &[(String, Message)]) {
 }
 
 #[test]
-fn every_message_keeps_its_bytes() {
-    assert_frames("message", &samples::all());
-    assert!(samples::all().iter().all(|(_, message)| message.protocol_min() == Protocol::V2));
-}
-
-#[test]
-fn the_messages_of_version_3_keep_their_bytes_and_need_it() {
-    assert_frames("message-3", &samples::version_3());
-    assert!(samples::version_3().iter().all(|(_, message)| message.protocol_min() == Protocol::V3));
-}
-
-#[test]
-fn stale_reads_keep_their_bytes_and_need_version_3() {
-    assert_frames("stale", &stale::all());
-    assert!(stale::all().iter().all(|(_, message)| message.protocol_min() == Protocol::V3));
-}
-
-#[test]
-fn the_messages_of_later_versions_keep_their_bytes_and_need_their_version() {
-    for (version, samples) in [
-        (Protocol::V4, version_4::all()),
-        (Protocol::V5, version_5::all()),
-        (Protocol::V6, version_6::all()),
-        (Protocol::V7, version_7::all()),
-        (Protocol::V8, version_8::all()),
+fn the_messages_of_the_previous_release_keep_their_bytes_and_are_sent_to_it() {
+    for (section, samples) in [
+        ("message", samples::all()),
+        ("message-3", samples::version_3()),
+        ("stale", stale::all()),
+        ("message-4", version_4::all()),
+        ("message-5", version_5::all()),
+        ("message-6", version_6::all()),
+        ("message-7", version_7::all()),
+        ("message-8", version_8::all()),
     ] {
-        assert_frames(&format!("message-{version}"), &samples);
+        assert_frames(section, &samples);
         for (label, message) in samples {
-            assert_eq!(message.protocol_min(), version, "{label}");
-            let mut adapted = message.clone();
-            assert!(adapted.adapt_to(version) && adapted == message, "{label}");
-            assert!(
-                !adapted.adapt_to(Protocol::from_number(version.number() - 1)) || adapted != message,
-                "{label}"
-            );
+            assert!(Protocol::V8.carries(&message), "{section}/{label}");
         }
     }
 }
 
-/// Only a ring at feature level 1 sends these. Its commands and snapshots are also stored in data directories.
+/// These commands and snapshots are also stored in data directories.
 #[test]
 fn a_restore_and_a_backup_keep_their_bytes() {
     assert_frames("backup", &backup::all());
@@ -139,20 +118,11 @@ fn patches_keep_their_bytes_and_their_effect() {
 #[test]
 fn updates_in_a_collection_keep_their_bytes_and_their_effect() {
     assert_frames("update", &update::all());
-    assert!(update::all().iter().all(|(_, message)| message.protocol_min() == Protocol::V5));
 }
 
 #[test]
 fn a_placement_override_keeps_its_bytes() {
     assert_frames("override", &samples::placement_override());
-}
-
-#[test]
-fn a_join_request_reaches_a_node_of_version_2_without_its_profile() {
-    let (_, mut join) =
-        samples::version_3().into_iter().find(|s| s.0 == "join-with-profile").expect("a sample");
-    assert!(join.adapt_to(Protocol::V3) && join.protocol_min() == Protocol::V3);
-    assert!(join.adapt_to(Protocol::V2) && join.protocol_min() == Protocol::V2);
 }
 
 /// Old and new replicas apply the same log, so the effect of a command is part of the protocol.
@@ -183,7 +153,6 @@ fn the_handshake_keeps_its_bytes() {
         packet_bytes: 1448,
     };
     assert_eq!(Hello::decode(hello.encode().into()), Ok(hello));
-    assert_eq!(hello.respond(samples::node(4), RING).result, Ok(2));
     let mut encoded = vec![("magic".to_owned(), Hello::MAGIC.to_vec()), ("hello".to_owned(), hello.encode())];
     for (label, answer) in [
         ("accepted", Ok(2)),

@@ -155,7 +155,7 @@ pub(crate) fn version_3() -> Vec<(String, Message)> {
     let samples = [
         (
             "join-accepted-at-level",
-            Message::JoinAcceptedAtLevel(Box::new(grant), Level::L1, vec![(NodeId(7), profile)]),
+            Message::JoinAcceptedAtLevel(Box::new(grant), Level::from_number(1), vec![(NodeId(7), profile)]),
         ),
         ("join-with-profile", Message::Join { info: info.clone(), replication_factor: None, has_ring: true }),
         ("gossip-with-profile", Message::Gossip(Gossip::Table { members: vec![info], has_data: true })),

@@ -6,7 +6,6 @@ use core::time::Duration;
 use filter::FilterSource;
 use messages::Message;
 use messages::collections::{Query, QueryData, QueryResult};
-use messages::compat::Protocol;
 use messages::find::{FindPage, FindQuery, FindScope, Found};
 use messages::key_watch::{ChangePoll, ChangePollReply, ChangeReport};
 use messages::message::{AttemptResult, PartitionOp, Rejection, WriteProbe};
@@ -97,13 +96,6 @@ fn change_poll_reply() -> Message {
 
 fn query(query: Query) -> Message {
     attempt(PartitionOp::Query(Key::new(b"c"), query))
-}
-
-#[test]
-fn an_older_leader_is_asked_for_all_keys_of_a_lease() {
-    let mut message = query(Query::lease(LeaseId(1), false));
-    assert!(message.adapt_to(Protocol::V4));
-    assert_eq!(message, query(Query::Lease(LeaseId(1))));
 }
 
 fn leadership(zone: ZonePreference, led: impl IntoIterator<Item = u32>) -> Message {

@@ -1,7 +1,7 @@
 //! The feature level of each logged command.
 //!
-//! Only the variants that this release adds are named, and those that can contain one. The test
-//! `proto/tests/peer_protocol/variants.rs` fails for a new variant until it is listed there.
+//! Only the variants that this release adds are named, and those that can contain one. The module
+//! `message::protocol::tests` fails for a new variant until it is listed there.
 
 #![allow(clippy::wildcard_enum_match_arm, reason = "the other variants are those of the previous release")]
 
@@ -9,7 +9,6 @@ use super::{Capability, Level};
 use store::admin::AdminStep;
 use store::backup::BackupEntry;
 use store::collection::{Op, Txn};
-use store::restore::RestoreStep;
 use store::restore::RestoreStep;
 use store::transaction::access::{Access, KeyAccess};
 use store::transaction::once::Guard;

@@ -1,10 +1,13 @@
 //! The peer protocol of each message.
 //!
-//! Only the variants that this release adds are named, and those that can contain one. The test
-//! `proto/tests/peer_protocol/variants.rs` fails for a new variant until it is listed there.
+//! Only the variants that this release adds are named, and those that can contain one. The module
+//! `tests` fails for a new variant until it is listed there.
 //! The contents of a snapshot are not classified: they result from commands that the ring's level has allowed.
 
 #![allow(clippy::wildcard_enum_match_arm, reason = "the other variants are those of the previous release")]
+
+#[cfg(test)]
+mod tests;
 
 use super::{AttemptResult, Message, PartitionOp};
 use crate::backup::{BackupOp, BackupOpResult};

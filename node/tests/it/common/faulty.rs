@@ -293,9 +293,9 @@ impl FaultyNode {
         node.run_on_thread(setup)
     }
 
-    /// A node whose ring is at feature level 5, and so has no points for commits.
-    pub(crate) async fn below_level_6() -> FaultyNode {
-        let (node, setup) = FaultyNode::prepare(&[], Protocol::V7).await;
+    /// A node whose ring is at the feature level of the previous release.
+    pub(crate) async fn at_oldest_level() -> FaultyNode {
+        let (node, setup) = FaultyNode::prepare(&[], Protocol::OLDEST).await;
         node.run_on_thread(setup)
     }
 

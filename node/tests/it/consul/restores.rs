@@ -43,7 +43,6 @@ fn follow(node: &Node, mut seen: u64, port: u16) -> u64 {
         let idle = get(node, &format!("/v1/health/service/web?index={seen}&wait={}ms", IDLE.as_millis()));
         assert_eq!((index(&idle), began.elapsed() >= IDLE), (seen, true), "another service has changed");
     }
-    assert_eq!(index_after(node, u64::MAX), seen, "a client with the index of release 0.5 recovers");
     seen
 }
 

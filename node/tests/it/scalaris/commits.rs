@@ -82,8 +82,8 @@ socket_tests! {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn below_level_7_a_log_has_the_bytes_that_earlier_releases_accept() {
-    let node = FaultyNode::below_level_6().await;
+async fn below_level_7_a_log_has_the_bytes_that_the_previous_release_accepts() {
+    let node = FaultyNode::at_oldest_level().await;
     let mut t = Fixture { socket: Socket::open(node.addr), node };
     tokio::task::block_in_place(|| {
         let log = t.log_of(&[json!({ "add_on_nr": { "k": 1 } })]);

@@ -74,7 +74,7 @@ pub(crate) fn node_record() -> NodeRecord {
         boots: vec![BootMark { boot: 4, token: 5, batch: 6 }],
         is_outdated: true,
         has_left: false,
-        feature_level: Level::L1,
+        feature_level: Level::from_number(1),
         ring: Some(RingRecord {
             info,
             position: (12 << 64) + 13,
