@@ -125,7 +125,7 @@ impl Core for DhtNode {
     fn ring_level(&self) -> Option<Level> {
         match self.ctx.phase {
             Phase::Idle | Phase::Joining | Phase::Probation => None,
-            Phase::Member | Phase::Leaving | Phase::Left => Some(self.ctx.peers.feature_level),
+            Phase::Held | Phase::Member | Phase::Leaving | Phase::Left => Some(self.ctx.peers.feature_level),
         }
     }
 

@@ -97,7 +97,8 @@ impl WalWriter {
             }
         }
         let record_count = journal.records.len();
-        if !ctx.disk.is_exhausted() {
+        // The release that wrote the directory of a held node may be unable to read today's checkpoints.
+        if !ctx.disk.is_exhausted() && ctx.phase != Phase::Held {
             let written_bytes = journal.records.iter().map(record_bytes).sum();
             checkpoints::rewrite_oldest(ctx, replicas, self.last_change, self.intact_from, written_bytes);
         }

@@ -3,6 +3,7 @@
 pub(crate) mod bootstrap;
 pub(crate) mod death_proof;
 pub(crate) mod greetings;
+pub(crate) mod hold;
 pub(crate) mod joining;
 pub(crate) mod leaving;
 mod positions;

@@ -42,6 +42,7 @@ use crate::key_watch::publisher::Publisher;
 use crate::key_watch::subscriber::Subscriber;
 use crate::membership::death_proof::DeathProofs;
 use crate::membership::greetings::{self, Greetings};
+use crate::membership::hold::{self, Hold};
 use crate::membership::joining::Joining;
 use crate::membership::leaving::{self, Leaving};
 use crate::membership::relay;
@@ -105,6 +106,7 @@ pub struct DhtNode {
     leaving: Leaving,
     stopping: Stopping,
     greetings: Greetings,
+    hold: Hold,
     upgrade: Upgrade,
     layout_requests: BTreeMap<RequestId, LayoutStep>,
     backups: Backups,
@@ -184,6 +186,7 @@ impl DhtNode {
             leaving: Leaving::default(),
             stopping: Stopping::default(),
             greetings: Greetings::default(),
+            hold: Hold::default(),
             upgrade: Upgrade::default(),
             layout_requests: BTreeMap::new(),
             backups: Backups::default(),
@@ -305,6 +308,9 @@ impl DhtNode {
                 self.ctx.members.record_contact(self.ctx.now, from.id);
             }
             self.death_proofs.on_contact(from.id);
+            if self.ctx.phase == Phase::Held && !hold::admits(&message) {
+                return;
+            }
         }
         self.dispatch(from, message);
     }
@@ -434,6 +440,9 @@ impl DhtNode {
                 if leaving::on_dissolve_request(&mut self.ctx, id, ring, other, keys) {
                     self.end_ring();
                 }
+            }
+            Request::Leave if ctx.phase == Phase::Held => {
+                ctx.reply(id, Reply::Failed(Failure::NotReady { phase: Phase::Held }));
             }
             Request::Leave => self.leaving.begin(ctx, id),
             Request::Stop => self.stopping.begin(ctx, &mut self.leaving, id),

@@ -401,6 +401,8 @@ catalogue! {
     DATA_NO_SPACE = "KV-DATA-008", ResourceExhausted, 507, Storage, NotDone;
     /// The node that owns the data directory was removed from its ring.
     NODE_REMOVED = "KV-DATA-009", FailedPrecondition, 409, Conflict, NotDone;
+    /// A member of the ring runs a release that is too old for this one.
+    RING_TOO_OLD = "KV-DATA-010", FailedPrecondition, 409, Conflict, NotDone;
     /// The destination of a copy from etcd has other data than the source, or another writer.
     COPY_DIVERGED = "KV-COPY-001", Aborted, 409, Condition, NotDone;
     /// An internal error.

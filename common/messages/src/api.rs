@@ -448,6 +448,8 @@ pub enum Phase {
     Joining,
     /// Has bootstrapped a ring, but first waits for a rejoin probe from a ring that it may have been in.
     Probation,
+    /// A member of a ring below the oldest feature level. It takes no part in its partitions until that level is raised.
+    Held,
     /// A member of a ring that serves clients.
     Member,
     /// Handing its replicas over to other nodes.
@@ -577,6 +579,15 @@ pub enum Event {
         /// The ring's level.
         level: Level,
     },
+    /// This node is held, because its ring is below the oldest feature level.
+    Held {
+        /// The ring's level.
+        level: Level,
+        /// The members that have not answered yet.
+        silent: Vec<NodeRef>,
+    },
+    /// A member runs a release that is too old for this one. This node, which was held, has stopped.
+    MemberTooOld(NodeRef),
     /// The ring's feature level was raised, so its nodes can no longer be rolled back.
     FeatureLevelRaised {
         /// The new level.

@@ -100,7 +100,7 @@ fn needs_survey(ctx: &Context, replicas: &Replicas) -> bool {
 
 /// Removes a node, unless it is still in contact.
 fn remove(ctx: &mut Context, replicas: &mut Replicas, id: NodeId, lacks_majority: bool) -> RemoveOutcome {
-    if !matches!(ctx.phase, Phase::Member | Phase::Leaving) {
+    if !matches!(ctx.phase, Phase::Held | Phase::Member | Phase::Leaving) {
         return RemoveOutcome::NotReady;
     }
     if id == ctx.me.id {

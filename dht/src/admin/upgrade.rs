@@ -53,12 +53,7 @@ impl Upgrade {
         let (old, silent) = if is_due { obstacles(ctx) } else { Default::default() };
         if is_due && old.is_empty() && silent.is_empty() && !u.is_dry_run && ctx.phase == Phase::Member {
             u.deadline = ctx.now + ctx.timeout(Timing::AdminRound);
-            let could_choose_rule = ctx.peers.feature_level.includes(Level::L5);
             greetings::raise_feature_level(ctx, ctx.config.feature_level_max());
-            // While every node holds every partition, the new rule moves nothing. A rule that an operator may have chosen stays.
-            if !could_choose_rule && ctx.hash_ring().len() <= ctx.copies() {
-                ctx.follow_layout(ctx.layout().with(ctx.layout().copies, ctx.default_layout().rule));
-            }
             return;
         }
         let (level_before, level, level_max) =

@@ -23,6 +23,7 @@ use crate::context::peers::PeerReport;
 use crate::context::timing::Timing;
 use crate::replication::Replicas;
 use core::time::Duration;
+use messages::api::Phase;
 use messages::compat::Level;
 use messages::greeting::{Greeting, Willingness};
 use messages::{Event, Message};
@@ -253,6 +254,17 @@ pub(crate) fn raise_feature_level(ctx: &mut Context, level: Level) {
         ctx.peers.revision += 1;
         ctx.barrier();
         ctx.emit(Event::FeatureLevelRaised { level });
+        if ctx.phase == Phase::Held && level.includes(Level::OLDEST) {
+            release(ctx);
+        }
+    }
+}
+
+/// Ends a hold. This node has dropped its leaders' messages, so they get the same time to contact it as after a restart.
+fn release(ctx: &mut Context) {
+    ctx.phase = Phase::Member;
+    for peer in ctx.peers.states.values_mut() {
+        peer.verified_at = peer.verified_at.and(Some(ctx.now));
     }
 }
 

@@ -117,7 +117,7 @@ impl Joining {
         skip_probation: bool,
         replication_factor: Option<u8>,
     ) {
-        if ctx.phase == Phase::Member && self.next_probe.is_none() {
+        if matches!(ctx.phase, Phase::Held | Phase::Member) && self.next_probe.is_none() {
             // The node is back from its disk. It never sends `Join`, and never bootstraps.
             self.set_seeds(ctx, seeds.clone());
             self.seeds.iter().for_each(|addr| greetings::greet_address(ctx, *addr));
@@ -182,7 +182,7 @@ impl Joining {
 
     pub(crate) fn become_member(&mut self, ctx: &mut Context, is_founder: bool) {
         ctx.barrier();
-        ctx.phase = Phase::Member;
+        ctx.phase = if ctx.peers.feature_level.includes(Level::OLDEST) { Phase::Member } else { Phase::Held };
         ctx.refresh_placement();
         let Some(ring) = ctx.ring else { return };
         ctx.emit(Event::Joined { ring, is_founder });
@@ -280,7 +280,9 @@ impl Joining {
                 self.abandon_ring(ctx, replicas);
             }
             Phase::Member if Bootstrap::is_replaced(ctx, replicas, &info) => self.abandon_ring(ctx, replicas),
-            Phase::Probation | Phase::Idle | Phase::Member | Phase::Leaving | Phase::Left => return false,
+            Phase::Probation | Phase::Idle | Phase::Held | Phase::Member | Phase::Leaving | Phase::Left => {
+                return false;
+            }
         }
         let Some(partitions) =
             Space::new(info.replication_factor).and_then(|s| Partitions::new(s, info.partitions))
@@ -331,7 +333,7 @@ impl Joining {
             Phase::Joining => true,
             Phase::Probation => refusal != JoinRefusal::NotReady,
             Phase::Member => !matches!(refusal, JoinRefusal::NotReady | JoinRefusal::FormerRing),
-            Phase::Idle | Phase::Leaving | Phase::Left => false,
+            Phase::Idle | Phase::Held | Phase::Leaving | Phase::Left => false,
         };
         if should_report && !self.refusals_reported.contains(&(from.addr, refusal)) {
             self.refusals_reported.push((from.addr, refusal));
@@ -391,7 +393,7 @@ impl Joining {
                     self.send_join(ctx, addr);
                 }
             }
-            Phase::Member => {
+            Phase::Held | Phase::Member => {
                 let has_addresses = self.send_rejoin_probes(ctx, replicas);
                 self.is_probing_idle = !has_addresses;
             }

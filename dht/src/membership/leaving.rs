@@ -64,7 +64,7 @@ impl Leaving {
                 ctx.refresh_placement();
             }
             Phase::Leaving => self.since = ctx.now,
-            Phase::Idle | Phase::Joining | Phase::Left => ctx.phase = Phase::Left,
+            Phase::Idle | Phase::Joining | Phase::Held | Phase::Left => ctx.phase = Phase::Left,
         }
     }
 

@@ -196,7 +196,7 @@ impl DhtNode {
             m.is_in_ring() || m.is_absent() || voters.contains(&id) && !ctx.process.is_dead(id)
         };
         let is_proof_needed = |id: &NodeId| voters.contains(id) || ctx.members.get(*id).is_some();
-        let is_member = matches!(ctx.phase, Phase::Member | Phase::Leaving);
+        let is_member = matches!(ctx.phase, Phase::Held | Phase::Member | Phase::Leaving);
         let ring = self.joining.bootstrap.ring_info(ctx).filter(|_| is_member).map(|info| RingRecord {
             info,
             position: ctx.members.me().position,

@@ -42,6 +42,7 @@ timers! {
     Joining,
     DeathProofs,
     Greetings,
+    Hold,
     Disk,
     Wal,
     Routing,
@@ -106,6 +107,7 @@ impl DhtNode {
             Timer::Joining => self.joining.next_timeout(),
             Timer::DeathProofs => self.death_proofs.next_timeout(),
             Timer::Greetings => self.greetings.next_timeout(),
+            Timer::Hold => self.hold.next_timeout(ctx),
             Timer::Disk => self.monitor.next_disk_check(ctx),
             Timer::Wal => self.wal.next_timeout(),
             Timer::Routing => self.routing.next_timeout(),
@@ -153,6 +155,7 @@ impl DhtNode {
             }
             Timer::DeathProofs => self.death_proofs.handle_timeout(ctx),
             Timer::Greetings => self.greetings.handle_timeout(ctx),
+            Timer::Hold => self.hold.handle_timeout(ctx),
             Timer::Disk => self.monitor.check_disk(ctx),
             Timer::Wal => self.wal.handle_timeout(ctx),
             Timer::Routing => self.routing.handle_timeout(ctx),

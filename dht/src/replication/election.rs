@@ -6,6 +6,7 @@ use crate::context::disk::SYNC_MAX;
 use crate::context::disk::space::is_starved;
 use crate::partition::Partition;
 use core::time::Duration;
+use messages::api::Phase;
 use messages::counters::RoundKind;
 use paxos::{Ballot, ElectionDelay, Outbox};
 use ring::backoff::Backoff;
@@ -187,6 +188,9 @@ impl Replicas {
     }
 
     pub(super) fn campaign(&mut self, ctx: &mut Context, id: PartitionId) {
+        if ctx.phase == Phase::Held {
+            return self.set_election(id, ctx.now + ctx.config.election_wait_max);
+        }
         *self.election_attempts.entry(id).or_default() += 1;
         self.drive(ctx, id, |p, ctx, out| {
             let is_member = p.log.is_member(&ctx.process);

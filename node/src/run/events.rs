@@ -5,12 +5,14 @@ use super::{NodeProcess, host_names, load};
 use crate::run_error::RunError;
 use crate::seeds::StartMode;
 use crate::{notify, welcome};
+use errors::Diagnostic;
 use messages::api::Degradation;
+use messages::compat::Level;
 use messages::message::JoinRefusal;
 use messages::{Event, Reply, Request};
 use ring::{NodeRef, RingId};
 use runtime::handle::NodeHandle;
-use runtime::peer::PACKETS_FIX;
+use runtime::peer::{PACKETS_FIX, TOO_OLD_FIX};
 use std::net::SocketAddr;
 use telemetry::logging::SERVING_TARGET;
 use tracing::{info, warn};
@@ -75,9 +77,14 @@ impl NodeProcess {
                 self.restart = Some(Restart { join_at: None, directory: Disposal::Keep });
             }
             Event::FeatureLevelUnsupported { level } => return Err(load::unsupported_level(level)),
+            Event::Held { level, silent } => self.on_held(level, &silent),
+            Event::MemberTooOld(member) => return Err(too_old(member)),
             Event::FeatureLevelRaised { level } => {
                 let level = level.number();
-                info!(level, "the ring's feature level was raised: its nodes can no longer be rolled back")
+                info!(
+                    level,
+                    "the ring's feature level was raised: its nodes can no longer run a release without it"
+                )
             }
             Event::LayoutChanged(layout) => {
                 info!(replicas = layout.copies.get(), placement = %layout.rule, "the ring's layout has changed")
@@ -169,6 +176,20 @@ impl NodeProcess {
         self.denied = Some(format!("no ring is created while these may have data: {silent} ({fix})"));
     }
 
+    fn on_held(&mut self, level: Level, silent: &[NodeRef]) {
+        let silent = silent.iter().map(|member| member.addr.to_string()).collect::<Vec<_>>().join(", ");
+        let fix = "start those nodes, or give up lost ones with 'kvnode remove'";
+        let (level, needed) = (level.number(), Level::OLDEST.number());
+        info!(
+            level,
+            needed,
+            silent,
+            fix,
+            "not serving before the ring's feature level is raised: waiting for its members"
+        );
+        self.denied = Some(format!("that is {level}, and these members have not answered: {silent} ({fix})"));
+    }
+
     fn on_denied(&mut self, by: NodeRef, refusal: JoinRefusal) -> Result<(), RunError> {
         match refusal {
             _ if *self.joined.borrow() => {
@@ -238,6 +259,11 @@ async fn warn_if_ring_is_open(handle: NodeHandle, ring: RingId, client: SocketAd
         );
         warn!(ring = %ring, fix, "--await-restore has no effect: this node has joined a running ring, and takes over some of its replicas");
     }
+}
+
+fn too_old(member: NodeRef) -> RunError {
+    let cause = format!("its member {} does not support feature level {}", member.addr, Level::OLDEST);
+    Diagnostic::new(errors::RING_TOO_OLD, "the ring is too old for this release", cause, TOO_OLD_FIX).into()
 }
 
 fn conflict(cause: String, fix: &str) -> RunError {

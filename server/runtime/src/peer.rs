@@ -44,7 +44,7 @@ mod writer;
 pub use accept::serve_peers;
 pub use connect::report_loading;
 pub use duplicates::find_duplicate;
-pub use error::{PACKETS_FIX, PeerError};
+pub use error::{PACKETS_FIX, PeerError, TOO_OLD_FIX};
 pub use shared::{Duplicate, Peers};
 pub(crate) use thread::{PeerThread, TransportHandle};
 pub use token_survey::members_without_token;

@@ -27,7 +27,7 @@ use store::key::RING_COLLECTION;
 fn phase(p: Phase) -> v1::Phase {
     match p {
         Phase::Idle => v1::Phase::Idle,
-        Phase::Joining => v1::Phase::Joining,
+        Phase::Joining | Phase::Held => v1::Phase::Joining,
         Phase::Probation => v1::Phase::Probation,
         Phase::Member => v1::Phase::Member,
         Phase::Leaving => v1::Phase::Leaving,

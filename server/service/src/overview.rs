@@ -84,7 +84,7 @@ impl Api {
         s: &NodeStatus,
         members: &[MemberView],
     ) -> Result<Vec<NodeRef>, ApiError> {
-        if !matches!(s.phase, Phase::Member | Phase::Leaving) {
+        if !matches!(s.phase, Phase::Held | Phase::Member | Phase::Leaving) {
             return Ok(Vec::new());
         }
         let mut awaited = Vec::new();

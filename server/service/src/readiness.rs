@@ -60,6 +60,7 @@ fn serving_check(status: &NodeStatus) -> Check {
         _ if matches!(status.phase, Phase::Idle | Phase::Joining | Phase::Probation) => {
             "the node is in no ring yet".to_owned()
         }
+        _ if status.phase == Phase::Held => "the node serves nothing while it is held".to_owned(),
         _ if with_quorum == 0 => "no partition has a quorum".to_owned(),
         0 => format!(
             "{with_quorum} of {} partitions have a quorum, and the node serves them",

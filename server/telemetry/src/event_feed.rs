@@ -91,6 +91,8 @@ impl EventFeed {
             Event::FeatureLevelUnsupported { level } => {
                 ("bad", format!("this release does not support the ring's feature level {level}"))
             }
+            Event::Held { level, .. } => ("note", format!("this node waits to raise feature level {level}")),
+            Event::MemberTooOld(node) => ("bad", format!("{} runs a release that is too old", node.addr)),
             Event::FeatureLevelRaised { level } => {
                 ("note", format!("the ring is now at feature level {level}"))
             }

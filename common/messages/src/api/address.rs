@@ -23,6 +23,8 @@ pub enum AddressReport {
         /// Its ring.
         ring: RingId,
     },
+    /// The node there is a member of this node's ring, and speaks no protocol that this release does.
+    TooOld(NodeId),
     /// A ring that this node cannot join is in contact with it, because their releases or security settings do not match.
     LockedOut,
 }

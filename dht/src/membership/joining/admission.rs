@@ -35,7 +35,8 @@ impl Joining {
             self.remember_pending_join(ctx, info, has_ring);
             // `FormerRing` keeps the node from bootstrapping, while `NotReady` tells it that there is no ring
             // here.
-            let still_has_data = ctx.phase == Phase::Leaving && replicas.may_have_data()
+            let still_has_data = ctx.phase == Phase::Held
+                || ctx.phase == Phase::Leaving && replicas.may_have_data()
                 || from.id.is_durable() && ctx.members.has_data();
             let refusal = if still_has_data { JoinRefusal::FormerRing } else { JoinRefusal::NotReady };
             return ctx.send(from, Message::JoinDenied(refusal));

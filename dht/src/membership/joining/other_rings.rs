@@ -5,6 +5,7 @@
 
 use super::{FOREIGN_RING_TTL, Joining};
 use crate::context::Context;
+use crate::membership::hold;
 use core::time::Duration;
 use messages::Message;
 use messages::api::{AddressReport, Event, Phase};
@@ -46,6 +47,7 @@ impl Joining {
             AddressReport::Vacant => self.record_occupancy(addr, false),
             AddressReport::Occupied => self.record_occupancy(addr, true),
             AddressReport::LockedOut => self.on_locked_out(ctx),
+            AddressReport::TooOld(id) => hold::on_old_member(ctx, NodeRef { id, addr }),
             AddressReport::Loading { node, loaded_bytes } => {
                 ctx.members.record_loading(ctx.now, node, loaded_bytes, ctx.config.replace_after);
             }

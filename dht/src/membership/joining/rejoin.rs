@@ -53,7 +53,7 @@ impl Joining {
     ) {
         match ctx.phase {
             Phase::Joining if self.may_follow_probe(ctx, from.addr) => self.send_join(ctx, from.addr),
-            Phase::Probation | Phase::Member => {
+            Phase::Probation | Phase::Held | Phase::Member => {
                 let Some(own) = ctx.ring.filter(|r| *r != info.ring) else {
                     return self.on_probe_from_own_ring(ctx, from);
                 };

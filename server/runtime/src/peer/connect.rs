@@ -66,7 +66,7 @@ fn head_bytes(addr: SocketAddr) -> u16 {
 }
 
 /// Connects to the node `expected` at `addr`. `mtu_limit` is the limit previously found for that path.
-/// `report` is told at once when the address accepts a connection, and if its node is in another ring.
+/// `report` is told at once when the address accepts a connection, and if its node is in another ring or too old.
 pub(super) async fn connect(
     addr: SocketAddr,
     peers: &Arc<Peers>,
@@ -239,7 +239,12 @@ async fn attempt(
     if let Some(ring) = answer.welcome.ring.filter(|ring| peers.ring().is_some_and(|own| own != *ring)) {
         report(AddressReport::OtherRing { node: sender, ring });
     }
-    let protocol = check_welcome(&hello, &answer, addr, peers)?;
+    let checked = check_welcome(&hello, &answer, addr, peers);
+    let is_member = hello.ring.is_some() && answer.welcome.ring == hello.ring;
+    if is_member && matches!(checked, Err(PeerError::Version { theirs, .. }) if theirs.1 < PROTOCOL_MIN) {
+        report(AddressReport::TooOld(sender));
+    }
+    let protocol = checked?;
     if !peers.admits(&stream, addr.ip()) {
         let problem = PeerError::Public { ip: addr.ip() };
         peers.record_mismatch(answer.welcome.ring, &problem);

@@ -9,6 +9,10 @@ use std::net::{IpAddr, SocketAddr};
 pub const PACKETS_FIX: &str = "set the MTU of the overlay network, or of that host's interface, to a size that passes; with Docker: \
      docker network create --opt com.docker.network.driver.mtu=SIZE";
 
+/// The suggested fix for a node that speaks none of this release's protocols.
+pub const TOO_OLD_FIX: &str = "that node runs a release before 0.8: upgrade its ring to 0.8 first, or stop all its nodes and start \
+     this release on their data directories; memory-only nodes lose their data if all stop";
+
 /// Why there is no connection to a peer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
@@ -216,9 +220,7 @@ impl PeerError {
                  change them in a running ring"
             }
             PeerError::Public { .. } | PeerError::RefusedAsPublic { .. } => PUBLIC_FIX,
-            PeerError::Version { theirs, .. } if theirs.1 < PROTOCOL_MIN => {
-                "that node's release is too old for this one: upgrade its ring in steps, as docs/guide/older-releases.md describes"
-            }
+            PeerError::Version { theirs, .. } if theirs.1 < PROTOCOL_MIN => TOO_OLD_FIX,
             PeerError::Malformed { .. } | PeerError::Version { .. } => "run the same version on every node",
             PeerError::Packets { .. } => PACKETS_FIX,
             PeerError::Security { cause: tls::Error::NoTls, .. } => {

@@ -1,0 +1,140 @@
+//! Holds a member whose ring is below [`Level::OLDEST`], and raises the ring to that level.
+//!
+//! This release proposes commands that a lower level lacks, so it cannot serve there. It must not simply assume the level either:
+//! members adopt a higher one from any greeting, and those that do not support it stop. A held node therefore greets with the
+//! ring's level, gossips, and finds out what the other members run.
+//!
+//! For example, A, B and C are at level 2. A restarts with this release, B runs the previous one, and C is down:
+//!
+//! 1. B's greeting says that it supports the level. C is silent, and is declared dead.
+//! 2. After one round of waiting, A and B are a majority. A raises the level and serves, and B adopts it.
+//! 3. C adopts it when it returns. If C had answered with a release that is too old, A would have stopped instead.
+//!
+//! Invariants:
+//! 1. A held node neither votes nor campaigns, and writes no checkpoint. The release that wrote its directory can still open it.
+//! 2. It raises the level only if a majority and every live member support it. A node that is cut off never does.
+//! 3. It stops only for a member that is too old. A node that kept restarting would block the upgrade of the others.
+//!
+//! Source: `docs/design/compatibility.md`, "Lower levels".
+
+use crate::context::Context;
+use crate::context::timing::Timing;
+use crate::membership::greetings;
+use core::time::Duration;
+use messages::Message;
+use messages::api::{Event, Phase};
+use messages::compat::Level;
+use ring::members::MemberState;
+use ring::{NodeRef, Time};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+#[derive(Debug)]
+struct Wait {
+    /// The members of which a majority has to answer, with this node if it is one of them.
+    voters: Vec<NodeRef>,
+    /// Until then, a member that seems dead may still answer.
+    round_end: Time,
+    next_check: Time,
+    /// The silent members that were last reported.
+    reported: Option<Vec<NodeRef>>,
+}
+
+/// The wait of a held node for the other members.
+#[derive(Debug, Default)]
+pub(crate) struct Hold {
+    wait: Option<Wait>,
+}
+
+/// Whether a held node handles this message from its ring.
+pub(crate) fn admits(message: &Message) -> bool {
+    matches!(
+        message,
+        Message::Greeting(_)
+            | Message::Gossip(_)
+            | Message::Chord(_)
+            | Message::Relay { .. }
+            | Message::IdentityProbe { .. }
+            | Message::IdentityReply { .. }
+    )
+}
+
+/// Handles the news that a member does not support [`Level::OLDEST`]. A serving ring has left that member behind already.
+pub(crate) fn on_old_member(ctx: &mut Context, member: NodeRef) {
+    if ctx.phase == Phase::Held && !ctx.peers.retired.contains(&member.id) {
+        ctx.halt(Event::MemberTooOld(member));
+    }
+}
+
+impl Hold {
+    pub(crate) fn next_timeout(&self, ctx: &Context) -> Option<Time> {
+        (ctx.phase == Phase::Held).then(|| self.wait.as_ref().map_or(ctx.now, |wait| wait.next_check))
+    }
+
+    pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
+        if ctx.phase != Phase::Held {
+            self.wait = None;
+            return;
+        }
+        let wait = self.wait.get_or_insert_with(|| Wait::begin(ctx));
+        if wait.next_check > ctx.now {
+            return;
+        }
+        wait.next_check = ctx.now + CHECK_INTERVAL;
+        // Such a member cannot connect, but another one may have relayed its greeting.
+        let is_old = |node: &NodeRef| {
+            ctx.peers.report(node.id).is_some_and(|report| !report.feature_level_max.includes(Level::OLDEST))
+        };
+        let live: Vec<NodeRef> = ctx.members.iter().filter(|m| m.is_in_ring()).map(|m| m.info.node).collect();
+        if let Some(old) = live.iter().copied().find(is_old) {
+            return on_old_member(ctx, old);
+        }
+        wait.voters.retain(|node| !has_gone(ctx, *node));
+        let is_silent = |node: &NodeRef| node.id != ctx.me.id && ctx.peers.report(node.id).is_none();
+        let silent: Vec<NodeRef> = wait.counted(ctx).filter(is_silent).collect();
+        let has_majority = 2 * silent.len() < wait.counted(ctx).count();
+        if !live.iter().any(is_silent) && (silent.is_empty() || has_majority && ctx.now >= wait.round_end) {
+            return raise(ctx);
+        }
+        let unanswered = live.into_iter().filter(|node| is_silent(node) && !silent.contains(node));
+        let awaited: Vec<NodeRef> = silent.iter().copied().chain(unanswered).collect();
+        if wait.reported.as_ref().is_none_or(|reported| *reported != awaited && ctx.now >= wait.round_end) {
+            wait.reported = Some(awaited.clone());
+            ctx.emit(Event::Held { level: ctx.peers.feature_level, silent: awaited });
+        }
+    }
+}
+
+impl Wait {
+    fn begin(ctx: &mut Context) -> Wait {
+        // In a large ring, only a new revision makes this node greet every member.
+        ctx.peers.revision += 1;
+        let others = ctx.members.iter().filter(|m| m.is_in_ring() || m.is_absent()).map(|m| m.info.node);
+        let mut voters: Vec<NodeRef> = others.filter(|node| node.id != ctx.me.id).chain([ctx.me]).collect();
+        // The memory-only members that a directory names are gone if the whole ring has stopped.
+        if voters.iter().any(|node| node.id.is_durable()) {
+            voters.retain(|node| node.id.is_durable());
+        }
+        let round_end = ctx.now + ctx.timeout(Timing::AdminRound);
+        Wait { voters, round_end, next_check: ctx.now, reported: None }
+    }
+
+    /// The voters that no operator has given up. That is how a ring which has lost its majority gets to a forced recovery.
+    fn counted(&self, ctx: &Context) -> impl Iterator<Item = NodeRef> {
+        self.voters.iter().copied().filter(|node| !ctx.peers.pending_removals.contains_key(&node.id))
+    }
+}
+
+fn has_gone(ctx: &Context, node: NodeRef) -> bool {
+    ctx.process.is_dead(node.id)
+        || ctx.members.get(node.id).is_some_and(|m| m.info.state == MemberState::Left)
+}
+
+fn raise(ctx: &mut Context) {
+    let could_choose_rule = ctx.peers.feature_level.includes(Level::L5);
+    greetings::raise_feature_level(ctx, Level::OLDEST);
+    // While every node holds every partition, the new rule moves nothing. A rule that an operator may have chosen stays.
+    if !could_choose_rule && ctx.hash_ring().len() <= ctx.copies() {
+        ctx.follow_layout(ctx.layout().with(ctx.layout().copies, ctx.default_layout().rule));
+    }
+}
