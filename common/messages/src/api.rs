@@ -372,8 +372,6 @@ pub enum Failure {
     UpgradeNotFinished,
     /// Not applied: the key is reserved for internal use.
     KeyReserved,
-    /// Not applied: below feature level 4, a commit with an id names a key that is not in the transaction's log.
-    KeyNotInLog,
     /// Not applied: a commit has no point, or one of another partition than its collection's.
     PointUnfit,
     /// Not applied: a retried transaction is still waiting for its turn at a key.

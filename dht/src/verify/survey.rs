@@ -83,15 +83,9 @@ impl VerifySurveys {
 
     pub(super) fn handle_timeout(&mut self, ctx: &mut Context, alarms: &Alarms) {
         let now = ctx.now;
-        for (_, VerifySurvey { id, run, run_began, mut states, disks, .. }) in
+        for (_, VerifySurvey { id, run, run_began, states, disks, .. }) in
             self.open.extract_if(.., |_, s| s.due <= now)
         {
-            // A leader of release 0.6 takes a verdict that a member refuses for a repair that has not ended.
-            for id in alarms.disputed() {
-                if let Some(Some(state @ ComparisonState::Incomplete)) = states.get_mut(id.index()) {
-                    *state = ComparisonState::Disputed;
-                }
-            }
             let diverged = alarms.diverged_within(now, now.since(run_began));
             ctx.reply(id, Reply::Verified(Box::new(VerifyReport { run, states, diverged, disks })));
         }

@@ -171,6 +171,14 @@ async fn a_uuid_is_a_commit_id_and_all_errors_share_their_members() {
         let request = json!({ "operations": operations, "commit": true, "commit_id": id, "repeated_commit": is_repeated });
         assert_eq!(call(addr, "transactions/execute", request).await["committed"], true);
     }
+    let lost = json!({
+        "operations": operations, "commit": true, "commit_id": "3f2b8c1e-9d4a-4e7b-8a6c-0123456789ac", "repeated_commit": true,
+    });
+    let unknown = assert_error(
+        call_with(addr, "transactions/execute", &[], &lost.to_string()).await,
+        (504, "KV-TX-005"),
+    );
+    assert!(unknown["facts"].get("fenced").is_some(), "a commit that never arrived is fenced: {unknown}");
     assert_eq!(call(addr, "kv/get", json!({ "key": "n" })).await["value"], 1);
 
     let of_call =

@@ -100,7 +100,6 @@ fn failure_status(failure: &Failure) -> Status {
         Failure::KeyTwice => Status::invalid_argument(DUPLICATE_KEY),
         Failure::KeyTooLong { .. } | Failure::ValueTooLong { .. } => Status::invalid_argument(TOO_LARGE),
         Failure::KeyReserved
-        | Failure::KeyNotInLog
         | Failure::PointUnfit
         | Failure::UpgradeNotFinished
         | Failure::TooMuchEdited { .. }

@@ -204,7 +204,7 @@ impl MemberTable {
     /// Merges an entry if it is newer than the local one.
     pub(super) fn apply(&mut self, config: &DetectorConfig, now: Time, info: MemberInfo) -> MergeOutcome {
         let Some(m) = self.others.get_mut(&info.node.id) else { return self.insert(config, now, info) };
-        // A node of an older protocol passes an entry on without the parts that it does not know.
+        // An entry that was loaded from disk lacks the parts that are not stored.
         let adds_part = info.health.is_some() && m.info.health.is_none()
             || info.leadership.is_some() && m.info.leadership.is_none();
         if rank(&info) < rank(&m.info) || rank(&info) == rank(&m.info) && !adds_part {

@@ -128,12 +128,6 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
             "a key of a collection can change only once per revision",
             "remove one of the operations, or send them as separate requests",
         ),
-        Failure::KeyNotInLog => Diagnostic::new(
-            errors::LOG_MALFORMED,
-            "a commit with a commit_id may use only keys of its log; nothing was applied",
-            "an operation names a key that is not in the log, which needs the upgrade to 0.6 to be finished",
-            "send the operations without commit first, then commit with the log of that response",
-        ),
         Failure::PointUnfit => Diagnostic::new(
             errors::REQUEST_MALFORMED,
             "the commit needs a point; nothing was applied",

@@ -92,11 +92,9 @@ fn outcome_of(r: &TxReport) -> (TransactionEnd, String) {
             }
             Failure::Full => not_done("memory or disk is full"),
             Failure::QuotaExceeded => not_done("the collection has reached its quota"),
-            Failure::KeyReserved
-            | Failure::KeyTwice
-            | Failure::KeyNotInLog
-            | Failure::PointUnfit
-            | Failure::TooManyKeys { .. } => not_done("invalid keys"),
+            Failure::KeyReserved | Failure::KeyTwice | Failure::PointUnfit | Failure::TooManyKeys { .. } => {
+                not_done("invalid keys")
+            }
             Failure::KeyTooLong { .. }
             | Failure::ValueTooLong { .. }
             | Failure::TooMuchEdited { .. }
