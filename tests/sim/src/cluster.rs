@@ -731,7 +731,9 @@ impl<M: Machine> Cluster<M> {
             Event::Replaced { .. } if node.is_durable() => return Some(Reaction::Exit(Exit::Replaced)),
             Event::Retired => return Some(Reaction::Exit(Exit::Retired)),
             Event::Outdated { .. } => return Some(Reaction::Exit(Exit::Outdated)),
-            Event::FeatureLevelUnsupported { .. } => return Some(Reaction::Exit(Exit::FeatureLevel)),
+            Event::FeatureLevelUnsupported { .. } | Event::MemberTooOld(_) => {
+                return Some(Reaction::Exit(Exit::FeatureLevel));
+            }
             _ => {}
         }
         None

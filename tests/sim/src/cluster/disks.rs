@@ -11,6 +11,7 @@ use crate::resources::ReplayWork;
 use crate::volume::{Exit, InFlight, Volume, VolumeId};
 use core::time::Duration;
 use messages::api::AddressReport;
+use messages::compat::Level;
 use messages::storage::{WalRecord, WriteBatch};
 use ring::{NodeId, NodeKind, NodeRef};
 use std::net::SocketAddr;
@@ -106,10 +107,19 @@ impl<M: Machine> Cluster<M> {
 
     /// Tells every process that a node at `host` has read this much of its data directory.
     pub fn report_loading(&mut self, host: u16, node: NodeId, loaded_bytes: u64) {
+        self.report_address(host, AddressReport::Loading { node, loaded_bytes });
+    }
+
+    /// Tells every process what its transport has found at `host`.
+    pub fn report_address(&mut self, host: u16, report: AddressReport) {
         for p in self.processes.values_mut() {
-            let report = AddressReport::Loading { node, loaded_bytes };
             p.machine.handle_address(p.clock.local(self.now), address(host), report);
         }
+    }
+
+    /// Tells the checkers that a test has stored this feature level in a stopped node's directory.
+    pub fn on_level_stored(&mut self, node: NodeId, level: Level) {
+        self.sync_rules.on_level_stored(node, level);
     }
 
     /// The process that runs on a volume.

@@ -15,6 +15,7 @@ mod disputes;
 mod distance;
 mod divergence;
 mod full_disks;
+mod held;
 mod identity;
 mod leaving;
 mod mixed_rings;
