@@ -198,7 +198,7 @@ impl Rebalancer {
     }
 
     /// Tells target members that are not members yet who leads, because gateways will send attempts to them.
-    /// Leaving members get the same hint while snapshots advance. Without it, a node of release 0.7 gives up its stop.
+    /// Leaving members get the same hint while snapshots advance.
     fn send_leader_hints(&mut self, ctx: &mut Context, replicas: &Replicas, transfers: &SnapshotSender) {
         if self.next_hint > ctx.now {
             return;

@@ -83,7 +83,7 @@ pub struct Load {
     pub data_bytes: u64,
     /// The part of its memory limit that is available for data.
     pub data_bytes_max: u64,
-    /// The operations per second on the busy collections that it leads. At feature level 1, the number of their partitions.
+    /// The operations per second on the busy collections that it leads.
     pub leader_load: u32,
 }
 

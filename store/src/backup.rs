@@ -37,7 +37,7 @@ pub enum BackupEntry {
         /// The key, which has a value.
         item: CollectionItem,
     },
-    /// The quota of a collection. Needs feature level 2.
+    /// The quota of a collection.
     Quota {
         /// The collection.
         collection: Key,

@@ -76,28 +76,28 @@ pub enum Change {
         /// The list of elements to remove.
         remove: Value,
     },
-    /// Changes a part of a document, and restarts the key's TTL if it has one. Needs feature level 1.
+    /// Changes a part of a document, and restarts the key's TTL if it has one.
     Patch {
         /// The patch.
         patch: Patch,
         /// The precondition.
         condition: Condition,
     },
-    /// Like [`Change::AddOnNumber`], but a TTL keeps running. It needs feature level 4, and is no step of a transaction.
+    /// Like [`Change::AddOnNumber`], but a TTL keeps running. It is no step of a transaction.
     AddOnNumberFor {
         /// An integer or a double.
         by: Value,
         /// The TTL that the key gets if it has none.
         ttl_ms: u64,
     },
-    /// Gives an existing key a new version with the same value and another TTL. Needs feature level 5.
+    /// Gives an existing key a new version with the same value and another TTL.
     SetTtl {
         /// The minimum time until the key expires. Without one, it does not expire.
         ttl_ms: Option<u64>,
         /// The precondition.
         condition: Condition,
     },
-    /// Changes the value, and leaves a TTL running. Needs feature level 5.
+    /// Changes the value, and leaves a TTL running.
     KeepingTtl(Box<ValueChange>),
     /// Like [`Change::AddOnNumber`], but a TTL keeps running, and a sum that is not finite is refused. Needs feature level 7.
     Increment {

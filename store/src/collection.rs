@@ -147,10 +147,10 @@ pub enum CollectionEdit {
         /// The oldest revision that stays readable.
         revision: Index,
     },
-    /// Like [`CollectionEdit::Txn`], but deleted keys do not count towards [`KEYS_MAX`]. Needs feature level 4.
+    /// Like [`CollectionEdit::Txn`], but deleted keys do not count towards [`KEYS_MAX`].
     LiveTxn(Txn),
     /// Grants a lease that only gives keys a TTL, and so also ends when a transaction takes its last key away. A deletion
-    /// of more keys than are deleted at once may leave it to expire. Needs feature level 6.
+    /// of more keys than are deleted at once may leave it to expire.
     GrantForKeys {
         /// The ID of the new lease.
         lease: LeaseId,

@@ -109,24 +109,24 @@ pub enum Command {
         /// The oldest revision that stays readable.
         first: Index,
     },
-    /// Records the members that the partition should have instead of its computed ones. Needs feature level 1.
+    /// Records the members that the partition should have instead of its computed ones.
     OverridePlacement {
         /// The members in slot order. If there are none, the computed placement applies again.
         members: Vec<NodeId>,
     },
-    /// Records how long the keys with a TTL have lived, in place of an earlier such record. Needs feature level 2.
+    /// Records how long the keys with a TTL have lived, in place of an earlier such record.
     CheckpointKeyAges {
         /// The ages, by ascending version.
         ages: Vec<KeyAge>,
     },
-    /// Records the remaining times of leases, or that they were renewed. Needs feature level 2.
+    /// Records the remaining times of leases, or that they were renewed.
     CheckpointLeases {
         /// The collection.
         collection: Key,
         /// The leases.
         leases: Vec<LeaseCheckpoint>,
     },
-    /// Discards the staged copy of a restore whose client has gone. Needs feature level 2.
+    /// Discards the staged copy of a restore whose client has gone.
     ExpireRestore {
         /// The collection.
         collection: Key,
@@ -134,9 +134,9 @@ pub enum Command {
         restore: Index,
     },
     /// Lets new collections start without a compacted revision, unless one with events was dropped. An edit that leaves
-    /// a new collection empty drops it at revision 1, and that effect is frozen. Needs feature level 2.
+    /// a new collection empty drops it at revision 1, and that effect is frozen.
     KeepFirstRevision,
-    /// Opens a client session whose ID the gateway has chosen, so that its writes need not wait for the result. Needs feature level 5.
+    /// Opens a client session whose ID the gateway has chosen, so that its writes need not wait for the result.
     OpenNamedSession {
         /// The gateway's node.
         gateway: NodeId,
@@ -203,21 +203,21 @@ pub enum Action {
         /// The commit ID.
         op: CommitId,
     },
-    /// A step of a restore. Needs feature level 1.
+    /// A step of a restore.
     Restore {
         /// The restore.
         id: RestoreId,
         /// The step.
         step: RestoreStep,
     },
-    /// Moves a collection to a later revision without an event, and compacts it there. Needs feature level 1.
+    /// Moves a collection to a later revision without an event, and compacts it there.
     RaiseRevision {
         /// The collection's name.
         collection: Key,
         /// The revision that the new one exceeds.
         above: Index,
     },
-    /// An operator's step on a whole collection. Needs feature level 2.
+    /// An operator's step on a whole collection.
     Administer {
         /// The collection's name.
         collection: Key,
@@ -240,9 +240,9 @@ pub enum Action {
         /// Where the transaction read in this partition, before its commit was first sent.
         read: Option<ReadPoint>,
     },
-    /// `Conclude` for a commit with a point, which may include a collection. It also records a denial. Needs feature level 6.
+    /// `Conclude` for a commit with a point, which may include a collection. It also records a denial.
     ConcludeOnce(Box<OnceConclusion>),
-    /// Denies a commit with a point, unless it has an outcome. A denial is a conflict without keys. Needs feature level 6.
+    /// Denies a commit with a point, unless it has an outcome. A denial is a conflict without keys.
     FenceOnce(OnceTicket),
 }
 

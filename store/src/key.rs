@@ -12,7 +12,7 @@ use std::sync::Arc;
 pub const RESERVED: u8 = 0xff;
 
 /// The name of the ring's own collection, which holds users and definitions. Its first byte never occurs in UTF-8, so clients
-/// cannot name it. It is written only from feature level 3 on.
+/// cannot name it.
 pub const RING_COLLECTION: &[u8] = b"\xfering";
 /// The key of the ring's layout in its own collection. Unlike the other records there, it does not count as data.
 pub const LAYOUT_KEY: &[u8] = b"layout";

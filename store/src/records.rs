@@ -264,7 +264,7 @@ impl Records {
             + for_retries.saturating_sub(IDLE_BYTES)
     }
 
-    /// The memory that it takes beyond [`Records::bytes`]. Release 0.5 did not count this, so it stops new writes, but never keeps
+    /// The memory that it takes beyond [`Records::bytes`]. It stops new writes, but never keeps
     /// existing data from a node.
     #[inline]
     pub fn overhead_bytes(&self) -> usize {

@@ -440,7 +440,7 @@ impl PartSender {
 }
 
 /// The metadata's encoding is frozen as that of an `Option`. A partition that was restored or raised needs one more
-/// field, and gets a third variant. One with a placement override gets a fourth. The fifth needs peer protocol 4.
+/// field, and gets a third variant. One with a placement override gets a fourth.
 pub(crate) mod encoding {
     use super::{Form, NodeId, Part, SnapshotMetadata, Versioning, Whole};
     use serde::{Deserialize, Deserializer, Serialize, Serializer};

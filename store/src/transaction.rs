@@ -109,9 +109,9 @@ pub enum Intent {
     Delete,
     /// The key gets this value.
     Put(Value),
-    /// The key gets this value, and this TTL in milliseconds. Needs feature level 4.
+    /// The key gets this value, and this TTL in milliseconds.
     PutFor(Value, u64),
-    /// The key gets this value, and a TTL keeps running. Needs feature level 5.
+    /// The key gets this value, and a TTL keeps running.
     PutKeepingTtl(Value),
 }
 

@@ -9,7 +9,7 @@ use store::backup::{BackupEntry, BackupPage, BackupPosition, PinId, PinSummary};
 use store::chain::PartitionProgress;
 use store::restore::RestoreState;
 
-/// An operation on one partition. Needs protocol 3.
+/// An operation on one partition.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum BackupOp {
     /// At the leader: holds back new proposals, and pins the state as a linearizable read.
@@ -36,9 +36,9 @@ pub enum BackupOp {
     KeepAlive(u64),
     /// Drops all pins of this backup at the receiver.
     Release(u64),
-    /// At the leader: reads where the partition stands, linearizably. Needs protocol 8.
+    /// At the leader: reads where the partition stands, linearizably.
     Progress,
-    /// At the node that has the pins: reads a page of a delta. Needs protocol 8.
+    /// At the node that has the pins: reads a page of a delta.
     Changes(ChangesRequest),
     /// At the leader: reads a page of a standby's entries after a position, linearizably. Needs feature level 7.
     StandbyPage(Option<BackupPosition>),

@@ -1,5 +1,4 @@
-//! The messages with which nodes even out their memory use and the leadership of busy collections. They are sent
-//! only from feature level 1 on.
+//! The messages with which nodes even out their memory use and the leadership of busy collections.
 
 use paxos::Index;
 use ring::{Load, NodeId, NodeRef, PartitionId};
@@ -53,7 +52,7 @@ pub enum BalanceMessage {
     },
     /// The overrides of the partitions that the sender leads.
     Overrides(Vec<PlacementOverride>),
-    /// The sender holds more data than the receiver, and offers a replica with large collections. Needs feature level 2.
+    /// The sender holds more data than the receiver, and offers a replica with large collections.
     OfferCollections {
         /// The partition.
         partition: PartitionId,

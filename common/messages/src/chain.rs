@@ -1,4 +1,4 @@
-//! Chains of backups: the position that files store, and what nodes exchange for a base or a delta. All need feature level 6.
+//! Chains of backups: the position that files store, and what nodes exchange for a base or a delta.
 //!
 //! Invariant: the encoding of a position never changes within one [`POSITION_FORMAT`], and any bytes can be decoded without a panic.
 //!

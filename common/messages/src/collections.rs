@@ -29,19 +29,18 @@ pub enum Query {
     Lease(LeaseId),
     /// Resets each of these leases to its full TTL.
     Renew(Vec<LeaseId>),
-    /// The collection's size and quota. Needs protocol 4.
+    /// The collection's size and quota.
     Summary,
-    /// Like [`Query::Lease`], but of its keys only the first that has none of these sorted prefixes. Below protocol 5 it is sent as
-    /// that query, so the reply may have all keys.
+    /// Like [`Query::Lease`], but of its keys only the first that has none of these sorted prefixes.
     LeaseOutside(LeaseId, Vec<Key>),
-    /// The versions of a key before a revision. Needs protocol 5.
+    /// The versions of a key before a revision.
     Versions(Key, Index, PageBudget),
-    /// A transaction that only reads. Needs feature level 5.
+    /// A transaction that only reads.
     Txn(Box<Txn>),
-    /// One page of [`Query::Leases`]. Below protocol 7 it is sent as that query. Later pages name the `index` of the first,
+    /// One page of [`Query::Leases`]. Later pages name the `index` of the first,
     /// and the last lease so far.
     LeasesAfter(Option<(Index, LeaseId)>),
-    /// Like [`Query::Lease`], with one page of its keys. Below protocol 7 it is sent as that query. Later pages name the revision
+    /// Like [`Query::Lease`], with one page of its keys. Later pages name the revision
     /// of the first, and the last key so far.
     LeaseKeysAfter(LeaseId, Option<(Index, Key)>),
     /// Those of these revisions whose commits also wrote plain keys. Needs feature level 7.
@@ -140,7 +139,7 @@ pub struct CollectionSummary {
     pub leases: u64,
     /// Its approximate size in memory, including history.
     pub bytes: u64,
-    /// The part of that which counts towards the quota: its keys and leases. A node of protocol 3 reports all as such.
+    /// The part of that which counts towards the quota: its keys and leases.
     pub data_bytes: u64,
     /// Its quotas.
     pub quota: CollectionQuota,

@@ -1,5 +1,5 @@
-//! Snapshots for clients, and the cuts that they read. Between nodes they need peer protocol 6. The same cuts serve
-//! the *links* of a chain of backups, which are its base and its deltas. Their messages need protocol 8.
+//! Snapshots for clients, and the cuts that they read. The same cuts serve
+//! the *links* of a chain of backups, which are its base and its deltas.
 //!
 //! Source: `docs/design/cuts.md`, "Snapshots for clients".
 

@@ -1,4 +1,4 @@
-//! Finds in one partition, and the definitions of indexes. Between nodes they need peer protocol 5.
+//! Finds in one partition, and the definitions of indexes.
 //!
 //! Source: `docs/design/documents.md`.
 

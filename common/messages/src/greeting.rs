@@ -21,13 +21,13 @@ pub struct BootMark {
 pub enum Willingness {
     /// It is willing.
     Willing,
-    /// Its process is about to exit. Below protocol 7, this also stands for a faulty disk.
+    /// Its process is about to exit.
     Stopping,
     /// It keeps running, but its disk has stalled recently.
     SlowDisk,
 }
 
-/// The sender's state, and what it knows about the receiver. Part of peer protocol 3.
+/// The sender's state, and what it knows about the receiver.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Greeting {
     /// The sender's entry in the member table, which has its current address.

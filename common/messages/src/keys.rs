@@ -1,4 +1,4 @@
-//! Queries of plain keys and their TTLs in one partition. Between nodes they need peer protocol 4.
+//! Queries of plain keys and their TTLs in one partition.
 //!
 //! Source: `docs/design/reads.md`, "Listing plain keys".
 
@@ -25,7 +25,7 @@ pub enum KeyQuery {
         /// The limits of the page. Its last key may exceed the limit on bytes.
         budget: PageBudget,
     },
-    /// Like [`KeyQuery::Page`], in descending order. Needs protocol 7.
+    /// Like [`KeyQuery::Page`], in descending order.
     ReversePage {
         /// The partition.
         partition: PartitionId,

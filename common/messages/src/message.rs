@@ -89,7 +89,7 @@ pub enum JoinRefusal {
     },
     /// Another member of the ring has this node id.
     IdTaken,
-    /// The new node is durable, and the ring is still at feature level 0.
+    /// The new node is durable, and the ring, which runs 0.8, is still at feature level 0.
     UpgradeNotFinished,
 }
 
@@ -110,25 +110,25 @@ pub enum PartitionOp {
     Execute(SessionSeq, Action),
     /// Release a transaction's locks in this partition, applying its writes if the flag says committed.
     FinishTx(TxId, bool),
-    /// A step of a backup, or the check before a restore. Needs feature level 1.
+    /// A step of a backup, or the check before a restore.
     Backup(Box<BackupOp>),
-    /// Query plain keys. Needs protocol 4.
+    /// Query plain keys.
     Keys(Box<KeyQuery>),
-    /// Stands for the repetition of a large `Execute`. Needs protocol 5.
+    /// Stands for the repetition of a large `Execute`.
     Probe(WriteProbe),
-    /// Find documents. Needs protocol 5.
+    /// Find documents.
     Find(Box<FindQuery>),
-    /// Read a key for a transaction. Needs protocol 6.
+    /// Read a key for a transaction.
     TxRead(Key),
-    /// Like `TxRead`, but a value of more than this many bytes is omitted. Needs protocol 7.
+    /// Like `TxRead`, but a value of more than this many bytes is omitted.
     TxReadUpTo(Key, u64),
-    /// Read whether a commit with this id is recorded. If not, the status is pending. Needs protocol 7.
+    /// Read whether a commit with this id is recorded. If not, the status is pending.
     CommitStatus(CommitId),
-    /// Open a client session with this name for the sender. Needs feature level 5.
+    /// Open a client session with this name for the sender.
     OpenNamedSession(SessionName),
-    /// Like `TxReadUpTo`, after the older transactions that have reserved the key. Needs feature level 5.
+    /// Like `TxReadUpTo`, after the older transactions that have reserved the key.
     Reserve(ReservingRead),
-    /// Read the point for a commit. Needs feature level 6.
+    /// Read the point for a commit.
     Point(Box<PointRead>),
     /// Read or trim the history. Needs feature level 7.
     History(Box<HistoryOp>),
@@ -154,9 +154,9 @@ pub enum Rejection {
     Busy,
     /// A transaction has locked the key, and the attempt could not wait or waited too long.
     Locked,
-    /// The partition has as much undecided data or work as it may. An older protocol gets `Busy` instead.
+    /// The partition has as much undecided data or work as it may.
     Overloaded,
-    /// The collection has reached its quota. There are quotas only at feature level 2.
+    /// The collection has reached its quota.
     QuotaExceeded,
     /// To [`PartitionOp::Probe`]: the leader needs the write itself.
     NotReceived,
@@ -417,11 +417,11 @@ pub enum Message {
         /// The index at which the new recovery epoch starts.
         start_index: Index,
     },
-    /// Like `JoinAccepted`, with a feature level above 0 and the founders' profiles at bootstrap. Needs protocol 3.
+    /// Like `JoinAccepted`, with a feature level above 0 and the founders' profiles at bootstrap.
     JoinAcceptedAtLevel(Box<JoinGrant>, Level, Vec<(NodeId, Profile)>),
-    /// The sender's version, boot and feature level. Needs protocol 3.
+    /// The sender's version, boot and feature level.
     Greeting(Box<Greeting>),
-    /// Asks where the receiver's votes end, in all partitions that it shares with the sender. Needs protocol 3.
+    /// Asks where the receiver's votes end, in all partitions that it shares with the sender.
     FreshnessCheck {
         /// Echoed in the reply.
         check_id: u64,
@@ -433,7 +433,7 @@ pub enum Message {
         /// For each partition, the highest index that may have been decided with the sender's vote.
         votes_ends: Vec<(PartitionId, Index)>,
     },
-    /// Asks for data from the receiver's replica, without a quorum. Needs protocol 3.
+    /// Asks for data from the receiver's replica, without a quorum.
     StaleRead {
         /// Echoed in the reply.
         read: u64,
@@ -451,9 +451,9 @@ pub enum Message {
         /// The data, or why there is none.
         answer: StaleAnswer,
     },
-    /// Moves a replica or a leader away from its computed place, or announces such moves. Needs protocol 3.
+    /// Moves a replica or a leader away from its computed place, or announces such moves.
     Balance(Box<BalanceMessage>),
-    /// Carries messages around a broken link, through one other member. Needs protocol 4.
+    /// Carries messages around a broken link, through one other member.
     Relay {
         /// The node that sent the messages.
         origin: NodeRef,
@@ -462,60 +462,59 @@ pub enum Message {
         /// The messages.
         messages: Vec<Message>,
     },
-    /// Tells a target member that it gets no snapshots of these partitions, because they would not fit. Needs
-    /// protocol 4.
+    /// Tells a target member that it gets no snapshots of these partitions, because they would not fit.
     NoRoom {
         /// The partitions.
         partitions: Vec<PartitionId>,
     },
-    /// Precedes the chunks of a snapshot that must not be refused, because no other copy stays. Needs protocol 4.
+    /// Precedes the chunks of a snapshot that must not be refused, because no other copy stays.
     LastCopy {
         /// The partition.
         partition: PartitionId,
     },
-    /// Replies to a `ListCollections`. Needs protocol 4.
+    /// Replies to a `ListCollections`.
     LocalCollections {
         /// The id of the request.
         listing: u64,
         /// The sender's part of the listing.
         local: Box<LocalCollections>,
     },
-    /// Ends an incomplete snapshot transfer, from either side. Needs protocol 5.
+    /// Ends an incomplete snapshot transfer, from either side.
     SnapshotAbort {
         /// The partition.
         partition: PartitionId,
         /// The id of the transfer.
         transfer: u64,
     },
-    /// Asks for the plain keys that have changed. Needs protocol 5.
+    /// Asks for the plain keys that have changed.
     ChangePoll(Box<ChangePoll>),
     /// Replies to a `ChangePoll`.
     ChangePollReply(Box<ChangePollReply>),
-    /// Asks for the first keys of many partitions. Needs protocol 6.
+    /// Asks for the first keys of many partitions.
     Sweep(Box<SweepRequest>),
     /// Replies to a `Sweep`.
     SweepReply(Box<SweepReply>),
-    /// Opens or ends a snapshot for a client. Needs protocol 6.
+    /// Opens or ends a snapshot for a client.
     Cut(Box<CutMessage>),
-    /// Tells a participant's leader that a slow transaction is making progress. Needs protocol 6.
+    /// Tells a participant's leader that a slow transaction is making progress.
     TxProgress(TxId),
-    /// Compares replicas. Needs protocol 6.
+    /// Compares replicas.
     Verify(Box<VerifyMessage>),
-    /// A `FreshnessCheck` that says which reply the sender expects. Needs protocol 6.
+    /// A `FreshnessCheck` that says which reply the sender expects.
     FreshnessDigest {
         /// Echoed in the reply.
         check_id: u64,
         /// Where the sender's own votes end in the shared partitions.
         digest: VotesDigest,
     },
-    /// Replaces a `FreshnessCheckReply` that would have the expected digest. Needs protocol 6.
+    /// Replaces a `FreshnessCheckReply` that would have the expected digest.
     FreshnessMatch {
         /// The id of the check.
         check_id: u64,
     },
-    /// Like `JoinAcceptedAtLevel`, with the ring's founding layout. Needs feature level 5.
+    /// Like `JoinAcceptedAtLevel`, with the ring's founding layout.
     JoinAcceptedWithLayout(Box<JoinGrant>, Level, Vec<(NodeId, Profile)>, Layout),
-    /// Ends a transaction's reservations at a leader. Needs feature level 5.
+    /// Ends a transaction's reservations at a leader.
     EndTurn {
         /// The age of the transaction.
         started_us: u64,

@@ -24,9 +24,9 @@ pub enum StaleTarget {
     Page(Key, RangeQuery, PageBudget),
     /// The leases of a collection.
     Leases(Key),
-    /// Plain keys with their TTLs. Needs protocol 4.
+    /// Plain keys with their TTLs.
     Keys(KeyQuery),
-    /// One page of `Leases`. Below protocol 7 it is sent as that target.
+    /// One page of `Leases`.
     LeasesAfter(Key, Option<(Index, LeaseId)>),
 }
 
@@ -64,7 +64,7 @@ pub enum StaleData {
     Key(Option<(Index, Value)>),
     /// The result of a query of a collection.
     Queried(Box<Result<QueryResult, StoreError>>),
-    /// The result of a query of plain keys. Needs protocol 4.
+    /// The result of a query of plain keys.
     Keys(KeyPage),
 }
 

@@ -1,4 +1,4 @@
-//! A *sweep* reads many partitions with one request to each node. Between nodes it needs peer protocol 6.
+//! A *sweep* reads many partitions with one request to each node.
 //!
 //! Source: `docs/design/reads.md`, "Listing plain keys".
 
@@ -37,7 +37,7 @@ pub enum SweepTarget {
     Keys(Vec<Key>),
     /// In a snapshot only: the collections from this name on. Each is a key whose version is the revision to read it at.
     Collections(Key),
-    /// Like [`SweepTarget::Listing`], in descending order. It needs protocol 7, and cannot read a snapshot.
+    /// Like [`SweepTarget::Listing`], in descending order. It cannot read a snapshot.
     ReverseListing {
         /// The prefix.
         prefix: Key,

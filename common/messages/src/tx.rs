@@ -62,21 +62,21 @@ pub struct TxLog {
     /// Whether all reads were valid at one instant during the transaction. A read-only transaction is
     /// serialized at that instant.
     pub has_consistent_reads: bool,
-    /// What follows the released encoding. A node of an earlier release ignores and drops it.
+    /// What follows the released encoding.
     #[serde(skip)]
     pub trailer: TxLogTrailer,
 }
 
-/// The part of a log that releases since 0.6 have added.
+/// The part of a log that follows its entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct TxLogTrailer {
     /// The ring in which the keys were read.
     pub ring: Option<RingId>,
-    /// Where they were read in each partition's log. Empty below feature level 4.
+    /// Where they were read in each partition's log.
     pub read_points: BTreeMap<PartitionId, ReadPoint>,
-    /// The buffered writes that do not clear their key's TTL. Empty below feature level 4.
+    /// The buffered writes that do not clear their key's TTL.
     pub ttls: BTreeMap<Key, WriteTtl>,
-    /// The [`Turn::started_us`] of its reservations. It follows the other fields, and only from feature level 5 on.
+    /// The [`Turn::started_us`] of its reservations. It follows the other fields.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub started_us: Option<u64>,
 }
@@ -119,7 +119,7 @@ pub enum WriteTtl {
     Restart,
     /// This many milliseconds.
     Set(u64),
-    /// The key's present TTL keeps running. Needs feature level 5.
+    /// The key's present TTL keeps running.
     Keep,
 }
 

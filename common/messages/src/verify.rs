@@ -152,7 +152,7 @@ pub enum ComparisonState {
     Equal,
     /// The partition has only one member.
     Unreplicated,
-    /// Some member is not known to agree, because it is down, behind, being repaired or of an older release.
+    /// Some member is not known to agree, because it is down, behind or being repaired.
     Incomplete,
     /// Members differ, and no majority of independent replicas agrees.
     Disputed,
@@ -170,14 +170,14 @@ pub enum VerifyMessage {
         /// The slices, each of another partition.
         slices: Vec<StateSlice>,
     },
-    /// Replies to `Hash`. From protocol 7 on, `WitnessedHashes` replaces it.
+    /// Replies to `Hash`. No supported release sends it: `WitnessedHashes` replaces it.
     Hashes {
         /// The request's round.
         round: u64,
         /// The hash of each slice, if the replica was at its index in time.
         hashes: Vec<Option<u32>>,
     },
-    /// A leader tells all nodes that replicas have diverged. From protocol 7 on, `Verdict` replaces it.
+    /// A leader tells all nodes that replicas have diverged. No supported release sends it: `Verdict` replaces it.
     Diverged(Divergence),
     /// A leader tells all nodes which of its partitions are disputed.
     Disputed(PartitionSet),

@@ -1,4 +1,4 @@
-//! Whether a capability can be used with one peer, with all members, or in the ring's logs.
+//! Whether a capability can be used with one peer, or in the ring's logs.
 
 use super::Context;
 use messages::compat::Capability;
@@ -9,15 +9,6 @@ impl Context {
     pub(crate) fn peer_has(&self, id: NodeId, capability: Capability) -> bool {
         self.config.peer_protocol_max.common(self.peers.protocol(id)).has(capability)
             && (!capability.needs_level() || self.ring_has(capability))
-    }
-
-    /// Whether every live member has a capability, including this node.
-    pub(crate) fn all_have(&self, capability: Capability) -> bool {
-        if self.peers.knows_older_node() {
-            self.members.in_ring().all(|m| self.peer_has(m.node.id, capability))
-        } else {
-            self.peer_has(self.me.id, capability)
-        }
     }
 
     /// Whether the ring's feature level has a capability, so that no member can lack it now or after a rollback.

@@ -199,7 +199,7 @@ impl DhtNode {
         is_dry_run: bool,
         record: LayoutRecord,
     ) {
-        // This node's layout may stay the higher one: release 0.7 does not write the record, and a salvage may have lost it.
+        // This node's layout may stay the higher one: a layout from before the record existed is not in it, and a salvage may have lost it.
         if let Some(layout) = record.layout {
             self.ctx.follow_layout(layout);
         }

@@ -153,7 +153,7 @@ impl Replicas {
         self.usage.live_bytes()
     }
 
-    /// The part of that which release 0.5 did not count.
+    /// The part of that which is the overhead of leases, TTLs and the allocator.
     pub(crate) fn overhead_bytes(&self) -> usize {
         self.usage.overhead_bytes
     }

@@ -1,4 +1,4 @@
-//! What keeps a member from doing its part, as that member reports it in gossip. It needs peer protocol 4.
+//! What keeps a member from doing its part, as that member reports it in gossip.
 
 use crate::ident::NodeId;
 use crate::partition::PartitionId;

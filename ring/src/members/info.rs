@@ -49,15 +49,15 @@ pub struct MemberInfo {
     pub scheduling_delay_ms: u16,
     /// The largest packet that gets through between it and most peers, or 0 if no limit was detected.
     pub packet_bytes_max: u16,
-    /// The inputs to its placement. A node publishes them from feature level 1, and they need peer protocol 3.
+    /// The inputs to its placement.
     pub profile: Option<Arc<Profile>>,
     /// Its load. It is sent only together with a profile.
     pub load: Load,
-    /// Its problems, if it has any. They need peer protocol 4.
+    /// Its problems, if it has any.
     pub health: Option<Arc<Health>>,
-    /// What it leads, and how well it would lead. Every node of peer protocol 5 reports this, and no node stores it.
+    /// What it leads, and how well it would lead. Every node reports this, and no node stores it.
     pub leadership: Option<Arc<Leadership>>,
-    /// The layout that it follows, unless that is the ring's founding layout. It needs peer protocol 7.
+    /// The layout that it follows, unless that is the ring's founding layout.
     pub layout: Option<Layout>,
 }
 

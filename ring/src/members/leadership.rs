@@ -1,4 +1,4 @@
-//! What a member leads and how well it would lead, as it reports that in gossip. It needs peer protocol 5.
+//! What a member leads and how well it would lead, as it reports that in gossip.
 
 use super::claims::Claims;
 use crate::ident::NodeId;

@@ -20,14 +20,14 @@ pub enum CompareOperand {
     Lease(i64),
     /// The key's value, compared bytewise. The comparison is always false for a missing key.
     Value(Value),
-    /// Like `Value` with a text, which also equals the typed value that is written as this text. Needs feature level 3.
+    /// Like `Value` with a text, which also equals the typed value that is written as this text.
     Text {
         /// The text.
         text: Value,
         /// The typed value.
         typed: Value,
     },
-    /// No comparison, but a note about the next one. Needs feature level 5.
+    /// No comparison, but a note about the next one.
     Note(CompareNote),
 }
 

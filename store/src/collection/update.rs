@@ -12,7 +12,7 @@ use crate::record::{Index, Record};
 use crate::value::{Value, ValueRef};
 use serde::{Deserialize, Serialize};
 
-/// Changes a key as a plain key is changed. The key keeps its lease. Needs feature level 3.
+/// Changes a key as a plain key is changed. The key keeps its lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Update {
     /// The key.

@@ -131,7 +131,7 @@ impl Action {
             Action::Conclude(_) | Action::ConcludeOnce(_) => true,
             // Its writes are installed later, by `Command::FinishTx`.
             Action::Prepare { .. } => false,
-            // Gateways send these only below feature level 4, where transactions cannot set a TTL.
+            // Only stored logs have these with keys. Such transactions could not set a TTL.
             Action::Commit { .. } | Action::Lock { .. } | Action::Decide { .. } => false,
             // The leader starts all timers when the restore opens the partition.
             Action::Restore { .. } => false,

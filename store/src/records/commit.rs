@@ -1,4 +1,4 @@
-//! The steps of a commit from feature level 4 on: prepare, conclude and fence.
+//! The steps of a commit: prepare, conclude and fence.
 //!
 //! Invariants:
 //! 1. A conclusion validates its keys, installs its writes and records the decision in one step, or does none of that.

@@ -1,4 +1,4 @@
-//! The conclusion and the fence of feature level 6.
+//! The conclusion and the fence of a commit with a point.
 //!
 //! A commit carries a *point*: a position that this log had reached before the commit was first sent. Its ID can only
 //! have been recorded later. So if nothing after the point is forgotten, a missing ID proves that the commit is new.
@@ -14,7 +14,7 @@
 //! 1. A commit and a denial need the same proof, and are both recorded. So all sendings get the same outcome, or none.
 //! 2. An ID is never forgotten without raising the horizon. A restore raises it too, and a salvage changes the recovery ID.
 //! 3. The plain keys and the collection change in one entry, or neither does.
-//! 4. No step here counts as a declared repetition, which would make the slow transactions of earlier releases conflict.
+//! 4. No step here counts as a declared repetition, which would make the slow transactions without a point conflict.
 //!
 //! Source: `docs/design/commits.md`.
 

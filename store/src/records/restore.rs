@@ -7,8 +7,7 @@
 //! 1. Versions rise from entry to entry. The offset decreases only when a forced recovery makes the log's index jump.
 //! 2. Between `Begin` and `Finish`, only the steps of that restore change clients' keys and leases.
 //! 3. `Begin` discards no client's key or lease.
-//! 4. No step changes the ring's own collection, which stays open. Releases that would clear it never meet it, because it is
-//!    written only from feature level 3 on.
+//! 4. No step changes the ring's own collection, which stays open.
 //!
 //! Source: `docs/design/cuts.md`, "Backup and restore".
 

@@ -1,4 +1,4 @@
-//! Keeps a *named* session, whose ID its gateway has chosen, from being opened again after it was closed. Needs feature level 5.
+//! Keeps a *named* session, whose ID its gateway has chosen, from being opened again after it was closed.
 //!
 //! A gateway sends its first writes right behind the opening. A late copy of both would otherwise apply them a second time.
 //! A partition therefore remembers the last closed nonce of each gateway. When that list is full, it forgets the list, and refuses

@@ -1,4 +1,4 @@
-//! What a transaction asks of one partition from feature level 4 on, and what the partition answers.
+//! What a transaction asks of one partition, and what the partition answers.
 //!
 //! Each operation of a transaction depends on one key only. A partition can therefore evaluate small operations in
 //! the entry that locks their keys, which saves the coordinator a round of reads and a round of writes.

@@ -1,4 +1,4 @@
-//! The commit of feature level 6. It is applied at most once under any delay, and may include one collection.
+//! The commit with a point. It is applied at most once under any delay, and may include one collection.
 
 use super::access::{Accesses, Evaluated};
 use super::commit_id::ReadPoint;

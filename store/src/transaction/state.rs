@@ -23,7 +23,7 @@ pub(crate) struct TxState {
     pub(crate) expired: BTreeSet<Key>,
     pub(crate) clock_us: u64,
     pub(crate) horizon: CommitHorizon,
-    /// The IDs of commits with a point. Empty below feature level 6.
+    /// The IDs of commits with a point.
     pub(crate) once_ids: CommitIds,
 }
 

@@ -15,7 +15,7 @@ use store::restore::RestoreId;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CutPosition(pub Vec<u8>);
 
-/// A step of a backup or a restore. All need feature level 1.
+/// A step of a backup or a restore.
 #[derive(Clone, Debug, PartialEq)]
 pub enum BackupRequest {
     /// Pins one consistent instant of the whole ring. The reply is [`BackupReply::Begun`].
@@ -70,7 +70,7 @@ pub enum BackupRequest {
         above: Index,
     },
     /// Sets the quota of one collection, deletes it, or takes a step of its restore, while the ring serves. The reply is
-    /// [`BackupReply::Revision`]. It needs feature level 2. The steps of a restore may be sent to any node. `Load` may be
+    /// [`BackupReply::Revision`]. The steps of a restore may be sent to any node. `Load` may be
     /// repeated, and must come at least every [`store::expiry::RESTORE_IDLE_MAX`].
     Administer {
         /// The collection.
@@ -78,14 +78,12 @@ pub enum BackupRequest {
         /// The step.
         step: AdminStep,
     },
-    /// Pins one consistent instant of the whole ring for a chain of backups. The reply is [`BackupReply::LinkBegun`]. It needs
-    /// feature level 6.
+    /// Pins one consistent instant of the whole ring for a chain of backups. The reply is [`BackupReply::LinkBegun`].
     BeginLink {
         /// With the position of an earlier cut, `Next` returns the changes since then. Without one, it returns all entries.
         since: Option<CutPosition>,
     },
     /// Asks whether clients' data may have changed since a cut, without holding back writes. The reply is [`BackupReply::Probed`].
-    /// It needs feature level 6.
     Probe {
         /// The position of that cut.
         since: CutPosition,

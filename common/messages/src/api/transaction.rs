@@ -19,7 +19,6 @@ pub struct TxRequest {
     /// Whether to commit after the operations.
     pub commit: bool,
     /// An id that makes the commit idempotent: the same log with the same id is committed at most once.
-    /// Below feature level 4, `steps` may then only name keys that are already in the log.
     pub op: Option<CommitId>,
     /// Whether the client says that it has sent this commit before. A proxy repeats a commit without saying so.
     pub is_retry: bool,
@@ -31,7 +30,7 @@ pub struct TxRequest {
     pub response_bytes_max: Option<usize>,
     /// The keys that its reads reserve until the commit. See [`TxRequest::reserve`].
     pub reserved_keys: BTreeSet<Key>,
-    /// Makes this a commit with a point. `commit` must then be set, and `op` must not. Needs feature level 6.
+    /// Makes this a commit with a point. `commit` must then be set, and `op` must not.
     pub once: Option<Box<OnceCommit>>,
 }
 
@@ -49,7 +48,7 @@ pub struct TxResponse {
     pub edited: Option<EditResult>,
     /// A point for further commits in the same decision partition.
     pub next_point: Option<CommitPoint>,
-    /// For how long that point, or those of the log, should be used for new commits. Zero below feature level 6.
+    /// For how long that point, or those of the log, should be used for new commits.
     pub point_lifetime: Duration,
     /// The ring's feature level, if the transaction is still open.
     pub level: Option<Level>,
