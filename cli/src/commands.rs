@@ -27,6 +27,7 @@ mod locate;
 mod lock;
 mod locks;
 mod ls;
+mod mv;
 mod patch;
 mod remove;
 mod restore;
@@ -74,6 +75,8 @@ pub(super) enum Command {
     /// List keys in order, or list the collections
     #[command(alias = "list")]
     Ls(ls::Ls),
+    /// Rename the keys with a prefix in a collection
+    Mv(mv::Mv),
     /// Find documents by their fields
     Find(find::Find),
     /// Add, list or remove the indexes that make find fast
@@ -239,6 +242,7 @@ impl Command {
             Command::Find(c) => return block_on(false, c.run(target, format))?,
             Command::Index(c) => block_on(false, c.run(target))??,
             Command::History(c) => block_on(false, c.run(target))??,
+            Command::Mv(c) => block_on(false, c.run(target))??,
             Command::Undo(c) => block_on(false, c.run(target))??,
             Command::Collection(c) => block_on(false, c.run(target))??,
             Command::Services(c) => block_on(false, c.run(target))??,

@@ -1,8 +1,8 @@
-//! An operator's calls on whole collections: sizes, quotas and deletion.
+//! Calls on whole collections or prefixes: sizes, quotas, moves and deletion.
 
 use crate::attempts::Effect;
 use crate::route::Target;
-use crate::{Client, Error};
+use crate::{Client, Collection, Error};
 use proto::v1;
 use proto::v1::collections_client::CollectionsClient;
 use proto::v1::set_quota_request::Quota;
@@ -34,9 +34,19 @@ impl Client {
         Ok(self.run(Target::Endpoint, true, call).await?.0.into_inner())
     }
 
-    /// Sets or removes the limit on a collection's keys and leases. Setting one creates the collection.
+    /// Sets or removes the limit on the size of a collection's keys and leases. Setting one creates the collection.
     pub async fn set_quota(&self, collection: &str, quota_bytes: Option<u64>) -> Result<(), Error> {
-        let quota = Some(quota_bytes.map_or(Quota::None(true), Quota::QuotaBytes));
+        self.send_quota(collection, quota_bytes.map_or(Quota::None(true), Quota::QuotaBytes)).await
+    }
+
+    /// The same for the limit on the number of its keys. An edit that would exceed it changes nothing, and fails with
+    /// `KV-COL-008`. It needs feature level 7.
+    pub async fn set_key_quota(&self, collection: &str, quota_keys: Option<u64>) -> Result<(), Error> {
+        self.send_quota(collection, quota_keys.map_or(Quota::NoKeyQuota(true), Quota::QuotaKeys)).await
+    }
+
+    async fn send_quota(&self, collection: &str, quota: Quota) -> Result<(), Error> {
+        let quota = Some(quota);
         let call = |c| async move {
             CollectionsClient::new(c)
                 .set_quota(v1::SetQuotaRequest { collection: collection.to_owned(), quota })
@@ -54,5 +64,21 @@ impl Client {
         };
         // A repeated call would delete what clients have written since the first.
         Ok(self.run_as(Target::Endpoint, Effect::Write, call).await?.0.into_inner().revision)
+    }
+}
+
+impl Collection {
+    /// Gives all keys with the prefix `from` the prefix `to` instead, in one revision. They keep their values and leases. Fails
+    /// with [`Error::Conflict`] if a key has the prefix `to`. It needs feature level 7.
+    ///
+    /// It moves nothing if no key has the prefix `from`, so it can be repeated after an unknown outcome.
+    pub async fn move_prefix(&self, from: &str, to: &str) -> Result<v1::MovePrefixResponse, Error> {
+        let request = &v1::MovePrefixRequest {
+            collection: self.name().to_owned(),
+            from: from.to_owned(),
+            to: to.to_owned(),
+        };
+        let call = |c| async move { CollectionsClient::new(c).move_prefix(request.clone()).await };
+        Ok(self.client.run_as(Target::Leader(self.name()), Effect::Write, call).await?.0.into_inner())
     }
 }

@@ -117,6 +117,14 @@ pub struct Document {
     pub lease: i64,
 }
 
+impl Document {
+    pub(crate) fn of(wire: v1::Document, endpoint: &str) -> Result<Document, Error> {
+        let v1::Document { key, value, version, value_bytes, ttl_milliseconds, created, puts, lease } = wire;
+        let (value, ttl) = (optional_value(value, endpoint)?, Ttl::of(ttl_milliseconds));
+        Ok(Document { key, value, version, value_bytes, ttl, created, puts, lease })
+    }
+}
+
 impl From<Document> for ListedKey {
     fn from(Document { key, version, value_bytes, ttl, .. }: Document) -> ListedKey {
         ListedKey { key, version, value_bytes, ttl }
@@ -140,11 +148,7 @@ pub struct FindPage {
 impl FindPage {
     pub(crate) fn of(answer: v1::FindResponse, find: &Find, endpoint: &str) -> Result<FindPage, Error> {
         let v1::FindResponse { documents, next_page: page, revision, plan, warnings: _ } = answer;
-        let document =
-            |v1::Document { key, value, version, value_bytes, ttl_milliseconds, created, puts, lease }| {
-                let (value, ttl) = (optional_value(value, endpoint)?, Ttl::of(ttl_milliseconds));
-                Ok(Document { key, value, version, value_bytes, ttl, created, puts, lease })
-            };
+        let document = |document| Document::of(document, endpoint);
         let documents = documents.into_iter().map(document).collect::<Result<_, Error>>()?;
         let next = (!page.is_empty()).then(|| Find(v1::FindRequest { page, ..find.0.clone() }));
         Ok(FindPage { documents, next, revision, plan: plan.unwrap_or_default() })

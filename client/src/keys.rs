@@ -1,8 +1,10 @@
 //! One interface to the plain keys and to the keys of a collection.
 
+mod one_page;
 mod pages;
 mod prefix;
 
+pub use one_page::ListedPage;
 pub use pages::{Listed, Listing, Pages};
 pub use prefix::PrefixDeletion;
 

@@ -36,7 +36,7 @@ fn snapshots(channel: Channel) -> SnapshotsClient<Channel> {
 pub struct Snapshot {
     client: Client,
     /// Empty once it is released.
-    id: String,
+    pub(crate) id: String,
 }
 
 impl Client {

@@ -30,6 +30,31 @@ pub(crate) async fn check_permission(client: &Client, prefix: &str) -> Result<()
     if report.code == errors::KEY_TOO_LONG { Ok(()) } else { Err(report) }
 }
 
+/// The attempts to read one page.
+pub(crate) struct Retries {
+    timeout: Duration,
+    failing_since: Option<Instant>,
+}
+
+impl Retries {
+    pub(crate) fn new(timeout: Duration) -> Retries {
+        Retries { timeout, failing_since: None }
+    }
+
+    /// Waits for the next attempt after this error, or returns the error if there is to be none.
+    pub(crate) async fn wait(&mut self, client: &Client, report: Diagnostic) -> Result<(), Diagnostic> {
+        let failing_for = self.failing_since.get_or_insert_with(Instant::now).elapsed();
+        if report.code.exit == Exit::Auth
+            || failing_for >= self.timeout.saturating_mul(RETRY_TIMEOUTS)
+            || failing_for >= self.timeout && outage::warning(client).await.is_some()
+        {
+            return Err(report);
+        }
+        sleep(PAUSE).await;
+        Ok(())
+    }
+}
+
 /// Where a listing continues.
 enum Position {
     Start,
@@ -74,20 +99,12 @@ impl Lister {
 
     /// The next range, or `None` at the end.
     pub(crate) async fn next_range(&mut self) -> Result<Option<ListedRange>, Diagnostic> {
-        let (timeout, mut failing_since) = (self.timeout, None);
+        let mut retries = Retries::new(self.timeout);
         loop {
-            let e = match self.try_next_range().await {
+            match self.try_next_range().await {
                 Ok(range) => return Ok(range),
-                Err(e) => e,
-            };
-            let failing_for = failing_since.get_or_insert_with(Instant::now).elapsed();
-            if e.code.exit == Exit::Auth
-                || failing_for >= timeout.saturating_mul(RETRY_TIMEOUTS)
-                || failing_for >= timeout && outage::warning(&self.client).await.is_some()
-            {
-                return Err(e);
+                Err(report) => retries.wait(&self.client, report).await?,
             }
-            sleep(PAUSE).await;
         }
     }
 

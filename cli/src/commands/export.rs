@@ -24,7 +24,7 @@ use crate::partial::{self, Missing};
 use crate::transfer::{Record, RecordLayout};
 use clap::{Args, ValueEnum};
 use client::v1::LeasesRequest;
-use client::{Client, Error, Find, Listed, Listing, Range, Snapshot, Span, Ttl};
+use client::{Client, Error, Find, Listing, Range, Snapshot, Span, Ttl};
 use errors::{Diagnostic, Exit};
 use plain_keys::PlainKeys;
 use replaced::Replaced;
@@ -225,7 +225,8 @@ impl Export {
                 left_behind::has_users(client).await,
             ),
         };
-        let has_quotas = collections.iter().any(|collection| collection.quota_bytes.is_some());
+        let has_quotas =
+            collections.iter().any(|collection| collection.quota_bytes.or(collection.quota_keys).is_some());
         let kinds = [(has_indexes, "indexes"), (has_quotas, "quotas"), (has_users, "users")];
         let left: Vec<_> = kinds.into_iter().filter_map(|(exists, kind)| exists.then_some(kind)).collect();
         (!left.is_empty())
@@ -298,16 +299,8 @@ impl Export {
         (listing.has_values, listing.is_partial) = (true, true);
         let mut pages = client.keys(None).pages(listing);
         while let Some(page) = pages.next().await.map_err(diagnose)? {
-            for listed in page {
-                let Listed::Plain(listed, Some(value)) = listed else { continue };
-                let ttl = if let Ttl::Remaining(ttl) = listed.ttl { Some(ttl) } else { None };
-                sink.write(Record {
-                    collection: None,
-                    key: listed.key.into_bytes(),
-                    value,
-                    ttl,
-                    flags: None,
-                })?;
+            for record in page.into_iter().filter_map(|listed| plain_keys::record(listed, Duration::ZERO)) {
+                sink.write(record)?;
                 counts.plain_keys += 1;
             }
         }

@@ -5,7 +5,7 @@ use crate::keys::filter::FilterFlags;
 use crate::keys::listing;
 use crate::keys::selection::Selection;
 use crate::options::ClientOptions;
-use crate::output::Format;
+use crate::output::{Format, print};
 use clap::Args;
 use errors::{Diagnostic, Exit};
 
@@ -43,6 +43,12 @@ pub(crate) struct Find {
     /// Maximum number of keys
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
+    /// Start after this key, which is the last one of the previous page
+    #[arg(long, value_name = "KEY")]
+    after: Option<String>,
+    /// Print only the number of matches
+    #[arg(long, conflicts_with_all = ["values", "limit", "explain"])]
+    count: bool,
     /// Also say whether an index was used, and how many keys were read
     #[arg(long)]
     explain: bool,
@@ -55,6 +61,7 @@ impl Find {
             usage("the expression is missing", "no --where was given", fix)
         })?;
         let selection = Selection {
+            after: self.after.as_deref().unwrap_or_default(),
             filter: Some(&filter),
             has_values: self.values,
             explains: self.explain,
@@ -63,6 +70,10 @@ impl Find {
             limit: self.limit,
             ..Selection::of(self.collection.as_deref(), &self.prefix)
         };
-        listing::print(&target.connect().await?, selection, format).await
+        let kv = target.connect().await?;
+        if self.count {
+            return print(&listing::count(&kv, selection).await?, format);
+        }
+        listing::print(&kv, selection, format).await
     }
 }

@@ -11,6 +11,7 @@ use crate::output::{Format, Output, is_piped, print, rows, size_cell};
 use crate::partial;
 use crate::stale::StaleFlags;
 use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
 use client::{Client, Summary};
 use errors::{Diagnostic, Exit};
 use serde_json::json;
@@ -19,7 +20,8 @@ use serde_json::json;
 #[derive(Debug, Args)]
 #[command(after_help = "Without a prefix or --collection, it lists the collections.\n\n\
     Examples:\n  kvnode ls user/\n  kvnode ls '' -o table\n  kvnode ls mail/ --collection jobs --values\n  \
-    kvnode ls event/ --reverse --limit 10\n  kvnode ls")]
+    kvnode ls event/ --reverse --limit 10\n  kvnode ls user/ --after user/ann --limit 100\n  \
+    kvnode ls docs/ --delimiter /\n  kvnode ls user/ --count\n  kvnode ls")]
 pub(crate) struct Ls {
     /// List the keys with this prefix; '' is all keys
     prefix: Option<String>,
@@ -45,6 +47,16 @@ pub(crate) struct Ls {
     /// Maximum number of keys
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
+    /// Start after this key or folder, which is the last one of the previous page
+    #[arg(long, value_name = "KEY")]
+    after: Option<String>,
+    /// Print one folder for all keys that are the same up to this text after the prefix
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(conflicts_with_all = ["partial", "stale", "max_age"])]
+    delimiter: Option<String>,
+    /// Print only the number of keys
+    #[arg(long, conflicts_with_all = ["values", "limit", "delimiter", "partial", "stale", "max_age"])]
+    count: bool,
     #[command(flatten)]
     stale: StaleFlags,
 }
@@ -62,6 +74,11 @@ impl Ls {
                 "without either, this command lists the collections",
                 "add --collection NAME, or list the plain keys with the prefix ''",
             )),
+            (None, None) if self.after.is_some() || self.delimiter.is_some() || self.count => Err(usage(
+                "--after, --delimiter and --count need a collection or a prefix",
+                "without either, this command lists the collections",
+                "add --collection NAME, or list the plain keys with the prefix ''",
+            )),
             (None, None) => print(&list_collections(&target.connect().await?, self.reverse).await?, format),
             (None, Some(_)) if self.revision > 0 => Err(usage(
                 "plain keys cannot be read at a revision",
@@ -70,6 +87,8 @@ impl Ls {
             )),
             (collection, prefix) => {
                 let selection = Selection {
+                    after: self.after.as_deref().unwrap_or_default(),
+                    delimiter: self.delimiter.as_deref().unwrap_or_default(),
                     has_values: self.values,
                     revision: self.revision,
                     wants_snapshot: self.snapshot,
@@ -79,8 +98,11 @@ impl Ls {
                     stale: self.stale,
                     ..Selection::of(collection.as_deref(), prefix.as_deref().unwrap_or_default())
                 };
-                let may_be_partial =
-                    !(self.partial || self.snapshot || self.stale.is_set() || collection.is_some());
+                if self.count {
+                    return print(&listing::count(&target.connect().await?, selection).await?, format);
+                }
+                let may_be_partial = self.delimiter.is_none()
+                    && !(self.partial || self.snapshot || self.stale.is_set() || collection.is_some());
                 let printed = listing::print(&target.connect().await?, selection, format).await;
                 printed.map_err(|report| if may_be_partial { partial::suggest(report) } else { report })
             }

@@ -5,19 +5,34 @@
 use super::selection::Selection;
 use super::show::{item_json, key_line, lease_text, ttl_text, value_json, value_line, with_ttl};
 use super::{hint, scope_text, snapshot};
-use crate::client_error::diagnose;
-use crate::output::{Format, Output, TableStream, print_now, print_stderr, size_cell};
+use crate::client_error::diagnose_new_call;
+use crate::output::{Format, Output, TableStream, print_now, print_stderr, rows, size_cell};
 use crate::partial::Missing;
 use client::v1::FindPlan;
 use client::{Client, Listed, Pages};
-use errors::{Diagnostic, Exit, count_text};
+use errors::{Diagnostic, Exit, count_text, key_text};
 use serde_json::{Value as Json, json};
 
 const JSON_START: &str = "{\"items\":[";
 
-fn line(listed: &Listed, has_values: bool) -> String {
-    let key = key_line(listed.key());
-    if has_values { format!("{key}\t{}\n", value_line(listed.value())) } else { format!("{key}\n") }
+/// A line of the listing: a name, and its key unless it is a folder.
+type Entry<'a> = (&'a str, Option<&'a Listed>);
+
+/// The keys and the folders of a page in one order.
+fn entries<'a>(keys: &'a [Listed], folders: &'a [String], is_reversed: bool) -> Vec<Entry<'a>> {
+    let mut entries: Vec<Entry<'a>> = keys.iter().map(|listed| (listed.key(), Some(listed))).collect();
+    if !folders.is_empty() {
+        entries.extend(folders.iter().map(|name| (name.as_str(), None)));
+        entries.sort_by(|(a, _), (b, _)| if is_reversed { b.cmp(a) } else { a.cmp(b) });
+    }
+    entries
+}
+
+fn line((name, listed): Entry<'_>, has_values: bool) -> String {
+    match listed {
+        Some(listed) if has_values => format!("{}\t{}\n", key_line(name), value_line(listed.value())),
+        Some(_) | None => format!("{}\n", key_line(name)),
+    }
 }
 
 fn head(selection: Selection<'_>) -> Vec<String> {
@@ -28,8 +43,12 @@ fn head(selection: Selection<'_>) -> Vec<String> {
     head.iter().copied().chain(selection.has_values.then_some("VALUE")).map(str::to_owned).collect()
 }
 
-fn row(listed: &Listed, has_values: bool) -> Vec<String> {
-    let mut row = vec![key_line(listed.key())];
+fn row((name, listed): Entry<'_>, selection: Selection<'_>) -> Vec<String> {
+    let (mut row, has_values) = (vec![key_line(name)], selection.has_values);
+    let Some(listed) = listed else {
+        row.resize(head(selection).len(), "-".to_owned());
+        return row;
+    };
     match listed {
         Listed::Plain(key, _) => {
             row.extend([key.version.to_string(), size_cell(key.value_bytes), ttl_text(key.ttl)]);
@@ -61,6 +80,19 @@ pub(crate) async fn print(kv: &Client, selection: Selection<'_>, format: Format)
     exit
 }
 
+/// Counts the selected keys.
+pub(crate) async fn count(kv: &Client, selection: Selection<'_>) -> Result<Output, Diagnostic> {
+    let opened = snapshot::open_if(kv, selection.wants_snapshot && selection.collection.is_none()).await?;
+    let counted = kv.keys(selection.collection).count(selection.listing(opened.as_ref())).await;
+    snapshot::release(opened).await;
+    let count = counted.map_err(diagnose_new_call)?;
+    Ok(Output::new(
+        count.to_string(),
+        json!({ "count": count }),
+        rows(&["KEYS"], vec![vec![count.to_string()]]),
+    ))
+}
+
 async fn print_pages(
     kv: &Client,
     mut pages: Pages<'_>,
@@ -69,12 +101,14 @@ async fn print_pages(
 ) -> Result<Exit, Diagnostic> {
     let mut table = TableStream::new(head(selection));
     let (has_values, mut is_empty) = (selection.has_values, true);
-    while let Some(page) = pages.next().await.map_err(diagnose)? {
-        let mut text = String::new();
+    let (mut folders, mut last) = (Vec::new(), None);
+    while let Some(page) = pages.next().await.map_err(diagnose_new_call)? {
+        let (mut text, entries) = (String::new(), entries(&page, &pages.folders, selection.is_reversed));
         match format {
-            Format::Plain => text.extend(page.iter().map(|listed| line(listed, has_values))),
-            Format::Table => text = table.render(page.iter().map(|listed| row(listed, has_values))),
+            Format::Plain => text.extend(entries.iter().map(|entry| line(*entry, has_values))),
+            Format::Table => text = table.render(entries.iter().map(|entry| row(*entry, selection))),
             Format::Json => {
+                folders.extend_from_slice(&pages.folders);
                 for (index, listed) in page.iter().enumerate() {
                     text.push_str(if is_empty && index == 0 { JSON_START } else { "," });
                     text.push_str(&to_json(listed, has_values).to_string());
@@ -82,17 +116,26 @@ async fn print_pages(
             }
         }
         is_empty &= page.is_empty();
+        last = entries.last().map(|(name, _)| (*name).to_owned()).or(last);
         if !print_now(&text, format)? {
             return Ok(Exit::Done);
         }
     }
-    let end = summary(&pages, selection);
+    let mut end = summary(&pages, selection);
     if format == Format::Json {
+        if !selection.delimiter.is_empty() {
+            end.json["folders"] = json!(folders);
+        }
+        if pages.is_more {
+            end.json["next_after"] = json!(last);
+        }
         let start = if is_empty { JSON_START } else { "" };
         print_now(&format!("{start}],{}\n", end.json.to_string().trim_start_matches('{')), format)?;
         return Ok(end.exit);
     }
-    if is_empty && pages.partitions_missing == 0 {
+    if last.is_none() && !selection.after.is_empty() {
+        print_stderr(format!("no keys after \"{}\"", key_text(selection.after)));
+    } else if last.is_none() && pages.partitions_missing == 0 {
         let hint = hint::for_prefix(kv, selection).await.map(|hint| format!("; {hint}")).unwrap_or_default();
         let noun = if selection.filter.is_some() { "matches" } else { "keys" };
         print_stderr(format!("no {}{hint}", scope_text(noun, selection.collection, selection.prefix)));

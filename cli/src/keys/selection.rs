@@ -9,6 +9,10 @@ pub(crate) struct Selection<'a> {
     /// `None` stands for the plain keys.
     pub(crate) collection: Option<&'a str>,
     pub(crate) prefix: &'a str,
+    /// The key after which the listing starts, unless it is empty.
+    pub(crate) after: &'a str,
+    /// What ends the name of a folder, unless it is empty.
+    pub(crate) delimiter: &'a str,
     pub(crate) filter: Option<&'a Filter>,
     pub(crate) has_values: bool,
     /// Whether to report how the matches of the filter were found.
@@ -30,6 +34,8 @@ impl<'a> Selection<'a> {
         Selection {
             collection,
             prefix,
+            after: "",
+            delimiter: "",
             filter: None,
             has_values: false,
             explains: false,
@@ -44,11 +50,16 @@ impl<'a> Selection<'a> {
 
     /// Reads the keys in order. Plain keys are read in the snapshot if there is one.
     pub(crate) fn pages(self, kv: &Client, snapshot: Option<&'a Snapshot>) -> Pages<'a> {
+        kv.keys(self.collection).pages(self.listing(snapshot))
+    }
+
+    pub(crate) fn listing(self, snapshot: Option<&'a Snapshot>) -> Listing<'a> {
         let mut listing = Listing::prefix(self.prefix);
+        (listing.after, listing.delimiter) = (self.after, self.delimiter);
         (listing.filter, listing.has_values, listing.limit) = (self.filter, self.has_values, self.limit);
         (listing.revision, listing.snapshot) = (self.revision, snapshot);
         (listing.is_stale, listing.age_max) = (self.stale.is_set(), self.stale.max_age);
         (listing.is_reversed, listing.is_partial) = (self.is_reversed, self.is_partial);
-        kv.keys(self.collection).pages(listing)
+        listing
     }
 }

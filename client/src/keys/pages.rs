@@ -5,8 +5,7 @@
 use super::{Keys, Kind};
 use crate::v1::{self, FindPlan};
 use crate::{
-    Client, Collection, Detail, Document, Error, Filter, Find, Item, ListedKey, Range, Snapshot, Span, Stale,
-    Value,
+    Client, Collection, Detail, Error, Filter, Find, Item, ListedKey, Range, Snapshot, Span, Stale, Value,
 };
 use errors::Diagnostic;
 use futures_util::future::try_join_all;
@@ -16,6 +15,8 @@ use std::time::Duration;
 /// The page sizes. A page of plain keys costs a read of every partition, so it is larger.
 const COLLECTION_PAGE_KEYS: u64 = 1000;
 const PLAIN_PAGE_KEYS: u32 = 10_000;
+/// The fewest keys that a page asks for after large values have filled the one before it.
+const PAGE_KEYS_MIN: u64 = 64;
 /// Limits on the values of plain keys that are read at once. The last value may exceed the limit on bytes.
 const VALUES_MAX: usize = 128;
 const VALUES_BYTES_MAX: u64 = 4 << 20;
@@ -26,11 +27,16 @@ const VALUES_BYTES_MAX: u64 = 4 << 20;
 pub struct Listing<'a> {
     /// Only the keys with this prefix.
     pub prefix: &'a str,
+    /// Only the keys after this one, unless it is empty. With a filter or a snapshot, it needs nodes of release 0.9.
+    pub after: &'a str,
+    /// If set, the keys that contain it after the prefix are replaced by their folders; see [`Pages::folders`]. A folder is a key
+    /// up to and including that first delimiter. It needs nodes of release 0.9, and makes the reads neither stale nor partial.
+    pub delimiter: &'a str,
     /// Only the documents that match.
     pub filter: Option<&'a Filter>,
     /// Whether to read the values.
     pub has_values: bool,
-    /// The most keys in all pages together, at least 1.
+    /// The most keys and folders in all pages together, at least 1.
     pub limit: Option<u64>,
     /// The revision at which a collection is read; 0 is the latest.
     pub revision: u64,
@@ -51,6 +57,33 @@ impl<'a> Listing<'a> {
     /// The keys with this prefix.
     pub fn prefix(prefix: &'a str) -> Listing<'a> {
         Listing { prefix, ..Listing::default() }
+    }
+}
+
+/// The calls that read a listing, with where the next page starts. Each listing uses the oldest call that serves it well.
+#[derive(Clone, Debug)]
+enum Source {
+    /// Those that list plain keys and ranges.
+    Keys,
+    Find(Box<Find>),
+    Page(Option<Vec<u8>>),
+}
+
+impl Source {
+    fn of(keys: &Keys, listing: &Listing<'_>) -> Source {
+        // A find returns plain keys with their values, which would otherwise take a call each.
+        let finds_values = matches!(keys.0, Kind::Plain(_))
+            && listing.has_values
+            && !(listing.is_stale || listing.is_partial || listing.is_reversed);
+        let is_find = listing.filter.is_some() || listing.snapshot.is_some() || finds_values;
+        if !listing.delimiter.is_empty() || is_find && !listing.after.is_empty() {
+            return Source::Page(None);
+        } else if !is_find {
+            return Source::Keys;
+        }
+        let find = Find::prefix(listing.prefix).at(listing.revision);
+        let find = listing.filter.cloned().into_iter().fold(find, Find::filter);
+        Source::Find(Box::new(if listing.has_values { find } else { find.keys_only() }))
     }
 }
 
@@ -87,9 +120,12 @@ pub struct Pages<'a> {
     keys: Keys,
     listing: Listing<'a>,
     after: Option<String>,
-    /// The next page of a listing with a filter, or of a snapshot.
-    find: Option<Find>,
+    source: Source,
     keys_left: u64,
+    /// The most keys that the next page of a find asks for.
+    page_keys: u64,
+    /// With a delimiter, the folders of the page that [`Pages::next`] has returned last, in the requested order.
+    pub folders: Vec<String>,
     /// Plain keys whose values have yet to be read.
     without_values: VecDeque<ListedKey>,
     /// With a filter, the sum of the plans of the pages so far.
@@ -115,11 +151,9 @@ impl Keys {
             keys: self.clone(),
             listing,
             after: None,
-            find: (listing.filter.is_some() || listing.snapshot.is_some()).then(|| {
-                let find = Find::prefix(listing.prefix).at(listing.revision);
-                let find = listing.filter.cloned().into_iter().fold(find, Find::filter);
-                if listing.has_values { find } else { find.keys_only() }
-            }),
+            source: Source::of(self, &listing),
+            page_keys: PLAIN_PAGE_KEYS.into(),
+            folders: Vec::new(),
             keys_left: listing.limit.unwrap_or(u64::MAX).max(1),
             without_values: VecDeque::new(),
             plan: FindPlan::default(),
@@ -142,8 +176,10 @@ impl Pages<'_> {
         if !self.is_more || self.keys_left == 0 {
             return Ok(None);
         }
-        if let Some(find) = self.find.clone() {
-            return self.read_matches(find).await.map(Some);
+        match self.source.clone() {
+            Source::Find(find) => return self.read_matches(*find).await.map(Some),
+            Source::Page(token) => return self.read_page(token.as_deref()).await.map(Some),
+            Source::Keys => {}
         }
         Ok(Some(match self.keys.0.clone() {
             Kind::Collection(collection) => {
@@ -181,25 +217,42 @@ impl Pages<'_> {
                 Diagnostic::new(errors::REQUEST_MALFORMED, message, cause, "list in ascending order");
             return Err(Error::Rejected(Detail::of(report, "the client")));
         }
-        let find = find.limit(u32::try_from(self.keys_left).unwrap_or(u32::MAX));
+        let find = find.limit(u32::try_from(self.keys_left.min(self.page_keys)).unwrap_or(u32::MAX));
         let page = match (&self.keys.0, self.listing.snapshot) {
             (Kind::Collection(collection), _) => collection.find(&find).await?,
             (Kind::Plain(_), Some(snapshot)) => snapshot.find(&find).await?,
             (Kind::Plain(client), None) => client.find(&find).await?,
         };
         self.advance(page.documents.len(), None, page.next.is_some());
-        (self.find, self.revision) = (page.next, page.revision);
-        let (all, plan) = (&mut self.plan, page.plan);
+        self.record_find(page.documents.len(), page.revision, page.plan);
+        if let Some(next) = page.next {
+            self.source = Source::Find(Box::new(next));
+        }
+        Ok(page.documents.into_iter().map(|document| self.keys.listed(document)).collect())
+    }
+
+    async fn read_page(&mut self, token: Option<&[u8]>) -> Result<Vec<Listed>, Error> {
+        let listing = Listing { limit: Some(self.keys_left.min(self.page_keys)), ..self.listing };
+        let page = self.keys.page(listing, token).await?;
+        let entries = page.keys.len() + page.folders.len();
+        self.advance(entries, None, page.next_token.is_some());
+        self.record_find(entries, page.revision, page.plan);
+        (self.source, self.folders) = (Source::Page(page.next_token), page.folders);
+        Ok(page.keys)
+    }
+
+    fn record_find(&mut self, entries: usize, revision: u64, plan: FindPlan) {
+        if self.listing.has_values && self.listing.filter.is_none() {
+            // The replicas would otherwise send thousands of keys for each page that a few large values fill.
+            self.page_keys = (4 * ring::to_u64(entries)).max(PAGE_KEYS_MIN);
+        }
+        self.revision = revision;
+        let all = &mut self.plan;
         (all.keys_read, all.indexed_reads, all.scans) =
             (all.keys_read + plan.keys_read, all.indexed_reads + plan.indexed_reads, all.scans + plan.scans);
         all.indexes.extend(plan.indexes);
         all.indexes.sort();
         all.indexes.dedup();
-        let listed = |document: Document| match self.keys.0 {
-            Kind::Collection(_) => Listed::Item(document.into()),
-            Kind::Plain(_) => Listed::Plain(document.clone().into(), document.value),
-        };
-        Ok(page.documents.into_iter().map(listed).collect())
     }
 
     async fn read_items(&mut self, collection: &Collection) -> Result<Vec<Item>, Error> {
@@ -208,7 +261,7 @@ impl Pages<'_> {
             Range::of(Span::prefix(prefix)).at(self.revision).limit(self.keys_left.min(COLLECTION_PAGE_KEYS));
         let range = if has_values { range } else { range.keys_only() };
         let range = if self.listing.is_reversed { range.reverse() } else { range };
-        let range = range.after(self.after.as_deref().unwrap_or_default());
+        let range = range.after(self.after.as_deref().unwrap_or(self.listing.after));
         let Stale { value: mut page, age } = match is_stale {
             true => collection.range_stale(range, age_max).await?,
             false => Stale { value: collection.range(range).await?, age: None },
@@ -236,10 +289,10 @@ impl Pages<'_> {
     }
 
     async fn read_plain_keys(&mut self, client: &Client) -> Result<Vec<ListedKey>, Error> {
-        let Listing { prefix, is_stale, age_max, is_reversed, is_partial, .. } = self.listing;
+        let Listing { prefix, after, is_stale, age_max, is_reversed, is_partial, .. } = self.listing;
         let request = v1::ListKeysRequest {
             prefix: prefix.to_owned(),
-            after: self.after.clone(),
+            after: self.after.clone().or_else(|| (!after.is_empty()).then(|| after.to_owned())),
             limit: u32::try_from(self.keys_left).unwrap_or(u32::MAX).min(PLAIN_PAGE_KEYS),
             stale: is_stale.then(|| v1::StaleRead::within(age_max)),
             reverse: is_reversed,

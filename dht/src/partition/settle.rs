@@ -34,7 +34,12 @@ impl Partition {
     /// Whether an action should wait for large deletions, because it would visit their keys in one step, or compact their events
     /// before a watcher has them.
     pub(crate) fn awaits_deletions(&self, ctx: &Context, action: &Action, work_bytes: usize) -> bool {
-        let Some((collection, edit)) = action.edit() else { return false };
+        let Some((collection, edit)) = action.edit() else {
+            // A commit without an edit may still check ranges.
+            let Action::ConcludeOnce(conclusion) = action else { return false };
+            let part = conclusion.collection.as_ref();
+            return part.is_some_and(|part| self.scan_awaits_deletions(ctx, &part.name, work_bytes));
+        };
         if edit.compacts() {
             return self.delays_compaction(collection);
         } else if self.records.is_settled() {

@@ -20,6 +20,7 @@ const facts = (c) => factList([
 function controls(name, changed) {
   const size = textInput("quota", { type: "number", min: "0.001", step: "any", required: true });
   const unit = h("select", { id: "quota-unit" }, Object.keys(UNITS).map((u) => h("option", { selected: u === "MiB" }, u)));
+  const keys = textInput("quota-keys", { type: "number", min: "1", step: "1", required: true });
   const out = h("div", { class: "outcome", role: "status" }), command = h("pre", { class: "value", id: "restore" });
   let chosen = null, file = "FILE";
   const showCommand = () => text(command, `kvnode restore ${file} ${chosen.restore_flags}`);
@@ -30,6 +31,8 @@ function controls(name, changed) {
     changed();
   });
   const setQuota = (quota) => change("quota", { quota_bytes: quota }, quota === null ? "The quota was removed." : `The quota is now ${bytes(quota)}.`);
+  const setKeyQuota = (quota) => change("quota", { quota_keys: quota },
+    quota === null ? "The quota in keys was removed." : `The quota is now ${plural(quota, "key")}.`);
   const backUp = () => during(element, out, "Taking a backup…", async () => {
     file = (await downloadBackup(out, name)) ?? file;
     showCommand();
@@ -41,9 +44,12 @@ function controls(name, changed) {
   }
 
   const remove = h("button", { type: "button", onclick: () => setQuota(null) }, "Remove quota");
+  const removeKeys = h("button", { type: "button", onclick: () => setKeyQuota(null) }, "Remove limit");
   const element = h("div", { class: "stack" },
     h("form", { class: "row", onsubmit: submitted(() => setQuota(Math.round(size.valueAsNumber * UNITS[unit.value]))) },
       labelled("New quota", size, "size"), labelled("Unit", unit), h("button", { type: "submit" }, "Set quota"), remove),
+    h("form", { class: "row", onsubmit: submitted(() => setKeyQuota(keys.valueAsNumber)) },
+      labelled("Most keys", keys, "size"), h("button", { type: "submit" }, "Limit keys"), removeKeys),
     h("div", { class: "row" }, h("button", { type: "button", onclick: backUp }, "Download its backup"),
       h("button", { type: "button", class: "danger", onclick: drop }, "Delete…")),
     out,
@@ -52,6 +58,7 @@ function controls(name, changed) {
   function update(now) {
     chosen = now;
     remove.hidden = !chosen.summary?.quota_bytes;
+    removeKeys.hidden = !chosen.summary?.quota_keys;
     showCommand();
   }
   return { element, update };

@@ -7,6 +7,7 @@
 
 use super::counts::Counts;
 use super::leases::Leases;
+use super::quotas;
 use crate::bulk::collections::list_patiently;
 use crate::bulk::reader::{Item, Reader};
 use crate::bulk::writer::{Write, Writer};
@@ -16,6 +17,7 @@ use client::v1::{CollectionSummary, ListResponse};
 use errors::Diagnostic;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
+use store::collection::CollectionQuota;
 
 /// Keys of one batch.
 const BATCH_KEYS_MAX: usize = 100;
@@ -123,7 +125,7 @@ pub(super) struct CollectionCopier {
     leases: Leases,
     ledgers: BTreeMap<String, CollectionLedger>,
     /// The quotas in the source's last list of collections.
-    pub(super) quotas: BTreeMap<String, u64>,
+    pub(super) quotas: BTreeMap<String, CollectionQuota>,
     /// Whether the source's last list of collections was complete.
     pub(super) are_all_listed: bool,
 }
@@ -146,7 +148,11 @@ impl CollectionCopier {
     pub(super) async fn sync(&mut self) -> Result<bool, Diagnostic> {
         let listed: BTreeMap<String, CollectionSummary> =
             self.list().await?.into_iter().map(|s| (s.name.clone(), s)).collect();
-        self.quotas = listed.values().filter_map(|s| Some((s.name.clone(), s.quota_bytes?))).collect();
+        self.quotas = listed
+            .values()
+            .map(|s| (s.name.clone(), quotas::of(s)))
+            .filter(|(_, quota)| quota.is_set())
+            .collect();
         // A collection that was emptied is no longer listed, but its keys are still to be deleted.
         let names: BTreeSet<String> = listed.keys().chain(self.ledgers.keys()).cloned().collect();
         let mut has_converged = true;

@@ -1,27 +1,42 @@
 //! Copies the quotas of collections. It does so after the keys, because a collection can hold more than its quota.
 
 use crate::client_error::diagnose;
+use client::v1::CollectionSummary;
 use client::{Client, Error};
 use errors::{count_text, key_text};
 use std::collections::BTreeMap;
+use store::collection::CollectionQuota;
 
-/// Gives a collection its quota. Returns whether the destination has it, and not another one that was kept.
-async fn copy_one(to: &Client, name: &str, quota_bytes: u64, overwrites: bool) -> Result<bool, Error> {
+/// The quotas of a collection.
+pub(super) fn of(summary: &CollectionSummary) -> CollectionQuota {
+    CollectionQuota { bytes: summary.quota_bytes, keys: summary.quota_keys }
+}
+
+/// Gives a collection its quotas. Returns whether the destination has them, and not another one that was kept.
+async fn copy_one(to: &Client, name: &str, quota: CollectionQuota, overwrites: bool) -> Result<bool, Error> {
     let present = match to.describe_collection(name).await {
-        Err(Error::NotFound(_)) => None,
-        found => found?.quota_bytes,
+        Err(Error::NotFound(_)) => CollectionQuota::NONE,
+        found => of(&found?),
     };
-    match present {
-        Some(present) if present == quota_bytes || !overwrites => Ok(present == quota_bytes),
-        Some(_) | None => to.set_quota(name, Some(quota_bytes)).await.map(|()| true),
+    let wanted = if overwrites { quota.or(present) } else { present.or(quota) };
+    if wanted.bytes != present.bytes {
+        to.set_quota(name, wanted.bytes).await?;
     }
+    if wanted.keys != present.keys {
+        to.set_key_quota(name, wanted.keys).await?;
+    }
+    Ok(wanted == quota.or(present))
 }
 
 /// Returns warnings about the quotas that were not copied.
-pub(super) async fn copy(to: &Client, quotas: &BTreeMap<String, u64>, overwrites: bool) -> Vec<String> {
+pub(super) async fn copy(
+    to: &Client,
+    quotas: &BTreeMap<String, CollectionQuota>,
+    overwrites: bool,
+) -> Vec<String> {
     let (mut warnings, mut kept) = (Vec::new(), Vec::new());
-    for (done, (name, quota_bytes)) in quotas.iter().enumerate() {
-        match copy_one(to, name, *quota_bytes, overwrites).await.map_err(diagnose) {
+    for (done, (name, quota)) in quotas.iter().enumerate() {
+        match copy_one(to, name, *quota, overwrites).await.map_err(diagnose) {
             Ok(true) => {}
             Ok(false) => kept.push(name),
             Err(why) => {

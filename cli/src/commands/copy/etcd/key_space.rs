@@ -87,7 +87,8 @@ async fn has_lease(ring: &Client, collection: &str, lease: i64) -> Result<bool, 
 pub(super) async fn explain_full(ring: &Client, collection: &str, report: Diagnostic) -> Diagnostic {
     if report.code == errors::MEMORY_FULL
         && let Ok(found) = ring.describe_collection(collection).await
-        && found.quota_bytes.is_some_and(|quota| found.data_bytes >= quota)
+        && (found.quota_bytes.is_some_and(|quota| found.data_bytes >= quota)
+            || found.quota_keys.is_some_and(|quota| found.keys >= quota))
     {
         return Diagnostic::new(
             errors::QUOTA_EXCEEDED,
