@@ -28,6 +28,7 @@ mod query;
 mod quota;
 mod reads;
 mod reservations;
+mod reserved_prefixes;
 mod results;
 mod retention;
 mod settle;

@@ -25,12 +25,14 @@ type CollectionsClient interface {
 	Edit(ctx context.Context, in *EditRequest, opts ...grpc.CallOption) (*EditResponse, error)
 	// Renames all keys with a prefix, in one revision. They keep their values and
 	// leases. If the keys change meanwhile, the node tries again for a few seconds.
-	// It needs write permission on both prefixes. Nothing is moved after:
+	// It needs write permission on both prefixes, and feature level 7. Nothing is
+	// moved after:
 	//
 	//	ABORTED              a key has the new prefix (KV-CON-001), or the keys
 	//	                     kept changing (KV-TX-001)
 	//	INVALID_ARGUMENT     one prefix begins with the other, a key holds or
-	//	                     awaits a lock, or the collection is Consul's
+	//	                     awaits a lock, or the collection is Consul's or the
+	//	                     service registry
 	//	RESOURCE_EXHAUSTED   the keys and values exceed the size of one edit
 	//	UNIMPLEMENTED        the node runs a release before 0.9
 	MovePrefix(ctx context.Context, in *MovePrefixRequest, opts ...grpc.CallOption) (*MovePrefixResponse, error)
@@ -286,12 +288,14 @@ type CollectionsServer interface {
 	Edit(context.Context, *EditRequest) (*EditResponse, error)
 	// Renames all keys with a prefix, in one revision. They keep their values and
 	// leases. If the keys change meanwhile, the node tries again for a few seconds.
-	// It needs write permission on both prefixes. Nothing is moved after:
+	// It needs write permission on both prefixes, and feature level 7. Nothing is
+	// moved after:
 	//
 	//	ABORTED              a key has the new prefix (KV-CON-001), or the keys
 	//	                     kept changing (KV-TX-001)
 	//	INVALID_ARGUMENT     one prefix begins with the other, a key holds or
-	//	                     awaits a lock, or the collection is Consul's
+	//	                     awaits a lock, or the collection is Consul's or the
+	//	                     service registry
 	//	RESOURCE_EXHAUSTED   the keys and values exceed the size of one edit
 	//	UNIMPLEMENTED        the node runs a release before 0.9
 	MovePrefix(context.Context, *MovePrefixRequest) (*MovePrefixResponse, error)

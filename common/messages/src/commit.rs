@@ -47,6 +47,8 @@ pub struct PointRequest {
     pub conflicts: u32,
     /// The keys of the collection to reserve.
     pub reserved_keys: Vec<Key>,
+    /// The prefixes of the collection to reserve.
+    pub reserved_prefixes: Vec<Key>,
     /// The [`Turn::started_us`] of the last attempt, whose place in the queues this one takes.
     pub place: Option<u64>,
 }
@@ -60,6 +62,7 @@ impl PointRequest {
             commit_bytes: 0,
             conflicts: 0,
             reserved_keys: Vec::new(),
+            reserved_prefixes: Vec::new(),
             place: None,
         }
     }
@@ -74,12 +77,15 @@ pub struct PointRead {
     pub reservation: Option<ItemReservation>,
 }
 
+/// Follows a reserved prefix. No key that is UTF-8 has this byte. Mistaking another key for a prefix only makes writes wait.
+pub const ANY_SUFFIX: u8 = 0xff;
+
 /// The keys of a collection that a retried transaction is about to read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ItemReservation {
     /// The collection's name.
     pub collection: Key,
-    /// The keys.
+    /// The keys. One that ends with [`ANY_SUFFIX`] stands for all keys with the prefix before that byte.
     pub keys: Vec<Key>,
     /// The transaction's turn.
     pub turn: Turn,

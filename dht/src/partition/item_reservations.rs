@@ -1,4 +1,4 @@
-//! Reservations of a collection's keys.
+//! Reservations of a collection's keys and prefixes.
 //!
 //! They are in the same table as those of plain keys, under names that no plain key can have, and follow the same rules.
 //! A transaction reserves all its keys of a collection with one read, which is answered when it has its turn at each.
@@ -88,12 +88,13 @@ impl Partition {
         self.handle_read(ctx, caller, ReadTarget::ReservedItems(Box::new(turn)))
     }
 
-    /// Whether an action is a commit that has read keys of its collection which have changed since.
+    /// Whether an action is a commit that has read keys or ranges of its collection which have changed since.
     pub(super) fn has_outdated_reads(&self, action: &Action) -> bool {
         let Action::ConcludeOnce(conclusion) = action else { return false };
         let Some(part) = &conclusion.collection else { return false };
         let collection = self.records.collections().get(&part.name);
         let revision_of = |key| current_item(&collection, key).map_or(0, |item| item.mod_revision);
         part.reads.iter().any(|(key, read)| revision_of(key) != *read)
+            || part.ranges().any(|read| !collection.is_unchanged(read))
     }
 }

@@ -13,6 +13,7 @@
 
 use super::blocked::KeyRead;
 use super::points::ItemTurn;
+use super::reserved_prefixes::{ReservedPrefixes, prefix_of};
 use super::{AttemptCaller, AttemptEffect, Partition, ReadTarget};
 use crate::context::Context;
 use core::time::Duration;
@@ -80,6 +81,7 @@ impl TurnRead {
 #[derive(Debug, Default)]
 pub(super) struct Reservations {
     queues: BTreeMap<Key, Queue>,
+    prefixes: ReservedPrefixes,
     len: usize,
     /// By the start of the transaction.
     waiting: BTreeMap<u64, Vec<(AttemptCaller, TurnRead)>>,
@@ -108,10 +110,16 @@ impl Reservations {
         self.queues.get(key).is_some_and(|queue| queue.has_older(started_us))
     }
 
-    /// The same for any key of a range.
+    /// The same for any key of a range, by its name or by a prefix.
     pub(super) fn has_older_in(&self, span: &KeyRange, started_us: u64) -> bool {
-        let following = self.queues.range(span.from.clone()..);
-        following.take_while(|(key, _)| span.contains(key)).any(|(_, queue)| queue.has_older(started_us))
+        self.overlapping(span).any(|queue| queue.has_older(started_us))
+    }
+
+    /// The queues of the keys in a range, and of the prefixes inside it and around it.
+    fn overlapping<'a>(&'a self, span: &'a KeyRange) -> impl Iterator<Item = &'a Queue> {
+        let inside = self.queues.range(span.from.clone()..).take_while(|(key, _)| span.contains(key));
+        let around = self.prefixes.covering(&span.from).filter_map(|name| self.queues.get(&name));
+        inside.map(|(_, queue)| queue).chain(around)
     }
 
     pub(super) fn into_callers(self) -> impl Iterator<Item = AttemptCaller> {
@@ -123,11 +131,10 @@ impl Reservations {
         self.queues.get(key).and_then(|queue| queue.all.get(&started_us)).is_some_and(|own| !own.has_turn)
     }
 
-    /// Whether older transactions take all turns at the key.
+    /// Whether older transactions take all turns at the key, or at any key of the prefix.
     fn is_behind(&self, key: &Key, started_us: u64) -> bool {
-        self.queues
-            .get(key)
-            .is_some_and(|queue| queue.all.range(..started_us).nth(queue.turns_max - 1).is_some())
+        let span = prefix_of(key).map_or_else(|| KeyRange::one(key.clone()), KeyRange::prefix);
+        self.overlapping(&span).any(|queue| queue.all.range(..started_us).nth(queue.turns_max - 1).is_some())
     }
 
     /// Reserves a key, unless there are too many reservations. Returns whether the transaction has reserved it.
@@ -145,6 +152,7 @@ impl Reservations {
         queue
             .all
             .insert(turn.started_us, Reservation { duration, until: ctx.now + wait_max, has_turn: false });
+        self.prefixes.insert(key);
         self.len += 1;
         self.bytes += size_bytes(key);
         true
@@ -181,13 +189,16 @@ impl Reservations {
 
     /// Changes each queue with `remove`, which may only take reservations away.
     fn remove_from_queues(&mut self, mut remove: impl FnMut(&mut Queue)) {
-        let (len, bytes) = (&mut self.len, &mut self.bytes);
+        let (len, bytes, prefixes) = (&mut self.len, &mut self.bytes, &mut self.prefixes);
         self.queues.retain(|key, queue| {
             let before = queue.all.len();
             remove(queue);
             let removed = before - queue.all.len();
             *len -= removed;
             *bytes -= removed * size_bytes(key);
+            if queue.all.is_empty() {
+                prefixes.remove(key);
+            }
             !queue.all.is_empty()
         });
     }
@@ -260,6 +271,7 @@ impl Partition {
         }
         let is_reserved = |span: &KeyRange| {
             names.get(names.partition_point(|name| *name < span.from)).is_some_and(|name| span.contains(name))
+                || reservations.prefixes.covering(&span.from).any(|name| names.binary_search(&name).is_ok())
         };
         match read {
             TurnRead::Key(read) => locks.has_older_write(&read.key, started_us),

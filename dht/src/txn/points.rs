@@ -7,10 +7,11 @@ use crate::context::Context;
 use crate::gateway::{Gateway, GatewayOp, OperationResult, limits};
 use core::time::Duration;
 use messages::api::{Failure, Reply};
-use messages::commit::{CommitPoint, ItemReservation, PointRead, PointRequest};
+use messages::commit::{ANY_SUFFIX, CommitPoint, ItemReservation, PointRead, PointRequest};
 use messages::message::{AttemptResult, Rejection};
 use messages::tx::TurnEnd;
 use ring::PartitionId;
+use store::Key;
 
 /// Clients use a point for new commits during this fraction of the retention of ids. The rest is for their repetitions.
 const LIFETIME_DIVISOR: u32 = 6;
@@ -24,16 +25,27 @@ pub(super) fn lifetime(ctx: &Context) -> Duration {
 
 /// The reason to reject a request for a point, if there is one.
 pub(crate) fn check(ctx: &Context, request: &PointRequest) -> Option<Failure> {
-    let (config, keys) = (&ctx.config, request.reserved_keys.len());
+    let (config, keys) = (&ctx.config, request.reserved_keys.len() + request.reserved_prefixes.len());
+    let mut names = request.reserved_keys.iter().chain(&request.reserved_prefixes);
     let keys_max = config.transaction_keys_max;
     limits::check(config, &request.decider, None)
         .or((keys > keys_max).then_some(Failure::TooManyKeys { keys, keys_max }))
-        .or_else(|| request.reserved_keys.iter().find_map(|key| limits::key_too_long(config, key)))
+        .or_else(|| names.find_map(|key| limits::key_too_long(config, key)))
 }
 
 /// The operation that reads the point, and the age of its reservation if it makes one.
 pub(crate) fn operation(ctx: &mut Context, request: PointRequest) -> (GatewayOp, Option<u64>) {
-    let PointRequest { decider, is_collection, commit_bytes, conflicts, reserved_keys, place } = request;
+    let PointRequest {
+        decider,
+        is_collection,
+        commit_bytes,
+        conflicts,
+        mut reserved_keys,
+        reserved_prefixes,
+        place,
+    } = request;
+    let name_of = |prefix: &Key| Key::new(&[prefix.as_bytes(), &[ANY_SUFFIX]].concat());
+    reserved_keys.extend(reserved_prefixes.iter().map(name_of));
     let mut reservation = None;
     if is_collection && conflicts > 0 && !reserved_keys.is_empty() {
         let clock_us = ctx.tx_clock.next_us(ctx.now);

@@ -5723,7 +5723,7 @@ pub mod operation {
         AddDelOnList(super::AddDelOnListRequest),
     }
 }
-/// An operation on a key of a collection. Set either "operation" or "log".
+/// An operation on a key of a collection. Set one of "operation", "log" and "range".
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ItemOperation {
     /// What to do with the key. Results and errors are those of a plain key, and a
@@ -5743,6 +5743,61 @@ pub struct ItemOperation {
     /// then tells whether what the transaction has read still holds.
     #[prost(bool, tag = "4")]
     pub only_reads: bool,
+    /// Lists or counts keys, in a call of Execute that does not commit. Its result is
+    /// in ExecuteResponse.ranges, and not among the "results".
+    #[prost(message, optional, tag = "5")]
+    pub range: ::core::option::Option<ItemRange>,
+}
+/// Lists or counts the keys of a collection with a prefix, as a transaction sees
+/// them. The call needs the log entries and the unsent operations of all keys with
+/// the prefix. The commit is denied with KV-TX-001 if another client has changed
+/// the result, for example by creating or deleting a key. It needs feature level 7.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ItemRange {
+    /// Only keys with this prefix.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// Only keys after this one; empty for all keys.
+    #[prost(string, tag = "2")]
+    pub after: ::prost::alloc::string::String,
+    /// The maximum number of keys, at most 10,000; 0 means 1000. A listing that ends
+    /// at its limit conflicts only with changes up to its last key. A count ignores it.
+    #[prost(uint32, tag = "3")]
+    pub limit: u32,
+    /// Whether to leave out the values.
+    #[prost(bool, tag = "4")]
+    pub keys_only: bool,
+    /// Whether to return only the number of keys. A count does not conflict with
+    /// writes that leave that number as it is.
+    #[prost(bool, tag = "5")]
+    pub count_only: bool,
+}
+/// The result of an ItemRange.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ItemRangeResult {
+    /// The keys, in byte order.
+    #[prost(message, repeated, tag = "1")]
+    pub items: ::prost::alloc::vec::Vec<RangeItem>,
+    /// Their number, or with "count_only" that of all keys.
+    #[prost(uint64, tag = "2")]
+    pub count: u64,
+    /// Whether the listing has ended at its limit, or at about 1 MiB. It then has at
+    /// least one key, and more may follow: continue after the last one.
+    #[prost(bool, tag = "3")]
+    pub is_more: bool,
+}
+/// A key of a collection, as a transaction sees it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RangeItem {
+    /// The key.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The value. Unset if only keys were requested.
+    #[prost(message, optional, tag = "2")]
+    pub value: ::core::option::Option<Value>,
+    /// The revision that last modified the key; 0 if the transaction has written it.
+    #[prost(uint64, tag = "3")]
+    pub version: u64,
 }
 /// Writes a key with a TTL, in a batch or transaction.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -8190,11 +8245,13 @@ pub mod collections_client {
         }
         /// Renames all keys with a prefix, in one revision. They keep their values and
         /// leases. If the keys change meanwhile, the node tries again for a few seconds.
-        /// It needs write permission on both prefixes. Nothing is moved after:
+        /// It needs write permission on both prefixes, and feature level 7. Nothing is
+        /// moved after:
         /// ABORTED              a key has the new prefix (KV-CON-001), or the keys
         /// kept changing (KV-TX-001)
         /// INVALID_ARGUMENT     one prefix begins with the other, a key holds or
-        /// awaits a lock, or the collection is Consul's
+        /// awaits a lock, or the collection is Consul's or the
+        /// service registry
         /// RESOURCE_EXHAUSTED   the keys and values exceed the size of one edit
         /// UNIMPLEMENTED        the node runs a release before 0.9
         pub async fn move_prefix(
@@ -8597,11 +8654,13 @@ pub mod collections_server {
         ) -> std::result::Result<tonic::Response<super::EditResponse>, tonic::Status>;
         /// Renames all keys with a prefix, in one revision. They keep their values and
         /// leases. If the keys change meanwhile, the node tries again for a few seconds.
-        /// It needs write permission on both prefixes. Nothing is moved after:
+        /// It needs write permission on both prefixes, and feature level 7. Nothing is
+        /// moved after:
         /// ABORTED              a key has the new prefix (KV-CON-001), or the keys
         /// kept changing (KV-TX-001)
         /// INVALID_ARGUMENT     one prefix begins with the other, a key holds or
-        /// awaits a lock, or the collection is Consul's
+        /// awaits a lock, or the collection is Consul's or the
+        /// service registry
         /// RESOURCE_EXHAUSTED   the keys and values exceed the size of one edit
         /// UNIMPLEMENTED        the node runs a release before 0.9
         async fn move_prefix(
@@ -12668,6 +12727,10 @@ pub struct ExecuteResponse {
     /// key of this call's operations.
     #[prost(message, repeated, tag = "7")]
     pub item_log: ::prost::alloc::vec::Vec<ItemLogEntry>,
+    /// One for each ItemOperation with a "range", in request order. Each also adds an
+    /// entry without a key to "item_log".
+    #[prost(message, repeated, tag = "8")]
+    pub ranges: ::prost::alloc::vec::Vec<ItemRangeResult>,
 }
 /// A part of a transaction's log in its collection. A client keeps the latest entry
 /// of each key. A call of Execute needs only the entries of its own keys, so its
@@ -12702,6 +12765,10 @@ pub struct PointRequest {
     /// comes after a few seconds even if the transaction has not had its turn.
     #[prost(uint64, optional, tag = "6")]
     pub place: ::core::option::Option<u64>,
+    /// Like "reserved_keys", for the prefixes that the last attempt has listed or
+    /// counted. Each reserves all keys with it, including those that do not exist.
+    #[prost(string, repeated, tag = "7")]
+    pub reserved_prefixes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// What is to decide the commit. One of these is required.
     #[prost(oneof = "point_request::Decider", tags = "1, 2")]
     pub decider: ::core::option::Option<point_request::Decider>,

@@ -64,12 +64,14 @@ pub(crate) fn point_request(r: v1::PointRequest) -> Result<PointRequest, ApiErro
     let (decider, is_collection) =
         match r.decider.ok_or_else(|| malformed(WireError::NoKind("PointRequest")))? {
             Decider::Collection(name) => (deciding_collection(&name)?, true),
-            Decider::Key(key) if r.reserved_keys.is_empty() => (Key::new(key.as_bytes()), false),
+            Decider::Key(key) if r.reserved_keys.is_empty() && r.reserved_prefixes.is_empty() => {
+                (Key::new(key.as_bytes()), false)
+            }
             Decider::Key(_) => {
                 let fix = "name the collection of those keys; Execute reserves plain keys when it reads them";
                 return Err(invalid(
                     "the keys cannot be reserved",
-                    "'reserved_keys' is set together with 'key'",
+                    "'reserved_keys' or 'reserved_prefixes' is set together with 'key'",
                     fix,
                 ));
             }
@@ -81,6 +83,7 @@ pub(crate) fn point_request(r: v1::PointRequest) -> Result<PointRequest, ApiErro
         commit_bytes: r.commit_bytes,
         conflicts: r.conflicts,
         reserved_keys,
+        reserved_prefixes: r.reserved_prefixes.iter().map(|prefix| Key::new(prefix.as_bytes())).collect(),
         place: r.place.filter(|place| *place != 0),
     })
 }

@@ -268,7 +268,11 @@ impl Caller {
 
     /// Lets a request for a point reserve only the keys that the caller may write. A reader cannot make the point last longer.
     pub fn limit_point_request(&self, request: &mut PointRequest) {
-        let PointRequest { decider, is_collection, commit_bytes, reserved_keys, .. } = request;
+        let PointRequest { decider, is_collection, commit_bytes, reserved_keys, reserved_prefixes, .. } =
+            request;
+        reserved_prefixes.retain(|prefix| {
+            self.may(Permission::WriteIn(decider, Scope::Range(&KeyRange::prefix(prefix.as_bytes()))))
+        });
         reserved_keys.retain(|key| self.may(Permission::WriteIn(decider, Scope::Key(key))));
         // A commit that only holds a lock of the collection can still write many plain keys.
         let is_writer = if *is_collection {
@@ -305,6 +309,17 @@ impl Caller {
         edit.as_ref().map_or(Ok(Vec::new()), |edit| self.authorize_edit(name, edit))
     }
 
+    /// Checks that the caller may write the keys and the prefixes that it reserves.
+    fn authorize_reservations(&self, point: &PointRequest) -> Result<(), Diagnostic> {
+        for key in &point.reserved_keys {
+            self.authorize(Permission::WriteIn(&point.decider, Scope::Key(key)))?;
+        }
+        for span in point.reserved_prefixes.iter().map(|prefix| KeyRange::prefix(prefix.as_bytes())) {
+            self.authorize(Permission::WriteIn(&point.decider, Scope::Range(&span)))?;
+        }
+        Ok(())
+    }
+
     /// Checks that the caller may submit this request to the core. A request does not show the keys of a lease, so one that uses a
     /// lease needs permission for the whole collection here.
     pub fn authorize_request(&self, request: &Request) -> Result<(), Diagnostic> {
@@ -320,8 +335,7 @@ impl Caller {
             },
             Request::Point(point) if !point.is_collection => Permission::Read(point.decider.as_bytes()),
             Request::Point(point) => {
-                let may_reserve = |key| self.authorize(Permission::WriteIn(&point.decider, Scope::Key(key)));
-                point.reserved_keys.iter().try_for_each(may_reserve)?;
+                self.authorize_reservations(point)?;
                 Permission::ReadIn(&point.decider, Scope::Any)
             }
             Request::Edit { collection, edit } if self.authorize_edit(collection, edit)?.is_empty() => {

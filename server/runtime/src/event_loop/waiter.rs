@@ -103,7 +103,9 @@ pub(super) fn request_bytes(request: &Request) -> usize {
                 steps.chain(logged).map(|(key, bytes)| key.as_bytes().len() + bytes).sum();
             plain_bytes + transaction.collection().map_or(0, |part| part.size_bytes())
         }
-        Request::Point(point) => point.reserved_keys.iter().map(|key| key.as_bytes().len()).sum(),
+        Request::Point(point) => {
+            point.reserved_keys.iter().chain(&point.reserved_prefixes).map(|key| key.as_bytes().len()).sum()
+        }
         _ => 0,
     }
 }

@@ -117,7 +117,10 @@ impl PrefixMove<'_> {
     }
 
     async fn attempt(&self, conflicts: u32) -> Result<v1::MovePrefixResponse, ApiError> {
-        let request = PointRequest { conflicts, ..PointRequest::new(self.collection.clone(), true) };
+        // A retry keeps other writers out of both prefixes.
+        let reserved_prefixes = [self.from, self.to].map(|prefix| Key::new(prefix.as_bytes())).into();
+        let request =
+            PointRequest { conflicts, reserved_prefixes, ..PointRequest::new(self.collection.clone(), true) };
         let (point, _) = self.api.commit_point(None, request).await?;
         let Renamed { puts, revision, memory: _memory, .. } = self.read_source().await?;
         let moved = to_u64(puts.len());
