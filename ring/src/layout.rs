@@ -9,8 +9,8 @@ use crate::space::Space;
 use core::fmt;
 use serde::{Deserialize, Serialize};
 
-/// The versions of decided layouts are multiples of this. Release 0.7 changes the layout without consensus, in steps of one,
-/// so a change that it has failed to spread is below every layout that is decided later.
+/// The versions of decided layouts are multiples of this. Folders of release 0.7 can hold undecided changes, in steps of one,
+/// and those are below every layout that is decided later.
 const DECIDED_VERSION_STEP: u64 = 1 << 16;
 
 /// The number of replicas that each partition should have.

@@ -8,7 +8,7 @@ mod collection;
 mod points;
 mod round;
 
-use bank::{BankApi, Teller};
+use bank::BankApi;
 use benches::closed_loop::Servers;
 use benches::report::{median, rounded};
 use benches::{durable_ring, etcd_cluster_with, runtime};
@@ -167,10 +167,7 @@ fn print_tables(other_name: &str, results: &[(BankWorkload, [Vec<RoundFigures>; 
 
 async fn connect(name: &'static str, addrs: Vec<SocketAddr>, pids: Vec<u32>) -> Res<BankSystem> {
     let servers = Servers::connect(addrs, CLIENTS_MAX, None).await?;
-    let api = if name == ETCD { BankApi::Etcd } else { Teller::probe(servers.channels()[0].clone()).await? };
-    if api == (BankApi::Execute { has_one_call_ids: false }) {
-        println!("The build '{name}' refuses a commit id in one call, so those transactions have none.\n");
-    }
+    let api = if name == ETCD { BankApi::Etcd } else { BankApi::Commit };
     Ok(BankSystem { name, api, servers, pids, points: Arc::default() })
 }
 

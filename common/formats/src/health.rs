@@ -106,7 +106,6 @@ pub fn outage(s: &v1::StatusResponse) -> Option<Outage> {
 /// The findings, what the ring survives, and the notes, with the worst first.
 pub fn report(s: &v1::StatusResponse) -> Vec<Line> {
     let finding = |(index, text): (usize, &String)| {
-        // Older nodes do not rate their findings.
         if s.severities.get(index) == Some(&i32::from(v1::Severity::Critical)) {
             Line::critical(text.clone())
         } else {

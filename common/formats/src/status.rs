@@ -65,10 +65,9 @@ pub fn problems(m: &v1::Member) -> Vec<&'static str> {
     impairment_name(m.impairment()).into_iter().chain(others).collect()
 }
 
-/// A member's release for a table: `old` if it predates the reporting of versions, `-` if it is not known.
+/// A member's release for a table: `-` if it is not known.
 pub fn version_text(m: &v1::Member) -> &str {
     match m.version.as_str() {
-        _ if m.is_old => "old",
         "" => "-",
         version => version,
     }

@@ -216,7 +216,7 @@ impl Context {
     ) -> impl Iterator<Item = NodeRef> + Clone + use<'a> {
         let count = members.len().max(1);
         let (round, preferred) = (partition.index() / count, partition.index() % count);
-        // The partitions of a member that does not lead go to the slots on both sides of it. Older releases use only one.
+        // The partitions of a member that does not lead go to the slots on both sides of it.
         let is_reversed = round % 2 == 1 && self.ranking.is_in_force;
         let step = if is_reversed { count - 1 } else { 1 };
         (0..members.len()).map(move |nth| members[(preferred + nth * step) % count])

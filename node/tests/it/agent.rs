@@ -375,14 +375,14 @@ fn maintenance_and_leaving_take_the_containers_of_a_host_out_of_service() {
 }
 
 #[test]
-fn only_the_callers_of_an_agent_see_the_nodes_as_the_service_consul() {
+fn all_callers_see_the_nodes_as_the_service_consul() {
     let (folder, node) = (Folder::new("agent"), launch::node());
     let agent = Agent::start(&folder, &node.endpoint(), "");
     wait("it is listed", || agent.call("GET", "catalog/services", &Json::Null) == json!({ "consul": [] }));
     let server = &agent.call("GET", "health/service/consul?passing", &Json::Null)[0]["Service"];
     let address = format!("{}:{}", server["Address"].as_str().unwrap(), server["Port"]);
     assert_eq!(agent.call("GET", "status/peers", &Json::Null), json!([address]));
-    assert_eq!(node.http("GET", "/v1/catalog/services", &[], "").body, "{}");
+    assert_eq!(node.http("GET", "/v1/catalog/services", &[], "").body, r#"{"consul":[]}"#);
 }
 
 #[test]

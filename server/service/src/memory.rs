@@ -59,17 +59,12 @@ pub(crate) fn findings(s: &NodeStatus, members: &[MemberView], info: &ServerInfo
     let full = others.map(|m| &m.info).filter(|m| {
         m.is_full || is_full(m.load.data_bytes_max.saturating_sub(m.load.data_bytes), m.load.data_bytes_max)
     });
-    // Older releases do not say which of the two a durable member lacks.
-    let (what, fix) = match full.clone().any(|m| m.is_full && m.node.id.is_durable()) {
-        true => ("memory or disk", MEMORY_OR_DISK_FIX),
-        false => ("memory", MEMORY_FIX),
-    };
     let addresses: Vec<String> = full.map(|m| m.node.addr.to_string()).collect();
     if !addresses.is_empty() {
-        out.push(
-            FindingKind::MemberFull
-                .with(format!("{what} is full at {}, so writes are refused: {fix}", list_text(&addresses))),
-        );
+        out.push(FindingKind::MemberFull.with(format!(
+            "memory is full at {}, so writes are refused: {MEMORY_FIX}",
+            list_text(&addresses)
+        )));
     }
     let lacking = members
         .iter()

@@ -47,7 +47,7 @@ pub(super) async fn prepare(nodes: &[Channel]) -> Res<()> {
 }
 
 fn teller(channel: Channel) -> Teller {
-    Teller::new(BankApi::Execute { has_one_call_ids: false }, channel, "bank")
+    Teller::new(BankApi::Execute, channel, "bank")
 }
 
 impl CountedOperation {

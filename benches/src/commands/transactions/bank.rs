@@ -2,8 +2,7 @@
 //!
 //! A client of etcd reads in one call, and commits if the revisions are unchanged, as etcd's STM does. No client pauses before a retry.
 
-use super::points::{self, Points};
-use harness::Res;
+use super::points::Points;
 use proto::etcd::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use proto::etcd::etcdserverpb::kv_client::KvClient as EtcdClient;
 use proto::etcd::etcdserverpb::{self as etcd, request_op, response_op};
@@ -12,17 +11,15 @@ use proto::v1::point_request::Decider;
 use proto::v1::transactions_client::TransactionsClient;
 use proto::v1::{self, CommitRequest, ExecuteRequest, ExecuteResponse, operation, operation_result, value};
 use std::sync::Arc;
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BankApi {
-    /// kvnode from 0.8 on.
+    /// Commits with a point.
     Commit,
-    /// An earlier release.
-    Execute {
-        has_one_call_ids: bool,
-    },
+    /// Commits without an id.
+    Execute,
     Etcd,
 }
 
@@ -53,27 +50,6 @@ impl Teller {
     /// A client of plain keys, with points of its own.
     pub(crate) fn new(api: BankApi, channel: Channel, bank: &str) -> Teller {
         Teller { api, channel, bank: bank.to_owned(), accounts: Accounts::Plain, points: Arc::default() }
-    }
-
-    /// The newest way to commit that a node of kvnode has. Release 0.5 takes no commit id for a transaction in one call.
-    pub(crate) async fn probe(channel: Channel) -> Res<BankApi> {
-        let request =
-            v1::PointRequest { decider: Some(Decider::Key("probe".to_owned())), ..Default::default() };
-        match points::fetch(&channel, request).await {
-            Ok(_) => return Ok(BankApi::Commit),
-            Err(status) if status.code() == Code::Unimplemented => {}
-            Err(status) => return Err(status.to_string()),
-        }
-        match Teller::new(BankApi::Execute { has_one_call_ids: true }, channel, "probe")
-            .write_all(1, 0, 0)
-            .await
-        {
-            Ok(()) => Ok(BankApi::Execute { has_one_call_ids: true }),
-            Err(status) if status.code() == Code::InvalidArgument => {
-                Ok(BankApi::Execute { has_one_call_ids: false })
-            }
-            Err(status) => Err(status.to_string()),
-        }
     }
 
     pub(super) fn key(&self, account: u32) -> String {
@@ -130,8 +106,8 @@ impl Teller {
         operations: Vec<v1::Operation>,
         conflicts: u32,
     ) -> Result<(), Status> {
-        if let BankApi::Execute { has_one_call_ids } = self.api {
-            return self.execute(one_call(operations, has_one_call_ids, conflicts)).await.map(drop);
+        if self.api == BankApi::Execute {
+            return self.execute(one_call(operations, conflicts)).await.map(drop);
         }
         let commit = CommitRequest { operations, conflicts, ..Default::default() };
         self.points.commit(&self.channel, Some(Decider::Key(self.key(first))), commit).await
@@ -156,8 +132,8 @@ impl Teller {
             _ if matches!(self.accounts, Accounts::InCollection) => {
                 Ok(self.read_items(keys.collect()).await?.0)
             }
-            BankApi::Commit | BankApi::Execute { .. } => {
-                balances(&self.execute(one_call(keys.map(get).collect(), false, conflicts)).await?)
+            BankApi::Commit | BankApi::Execute => {
+                balances(&self.execute(one_call(keys.map(get).collect(), conflicts)).await?)
             }
         }
     }
@@ -167,7 +143,7 @@ impl Teller {
         match self.api {
             BankApi::Etcd => self.etcd_txn(Vec::new(), writes.map(etcd_put).collect()).await.map(drop),
             _ if matches!(self.accounts, Accounts::InCollection) => self.write_items(writes).await,
-            BankApi::Commit | BankApi::Execute { .. } => {
+            BankApi::Commit | BankApi::Execute => {
                 self.commit_at_once(0, writes.map(put).collect(), conflicts).await
             }
         }
@@ -237,9 +213,8 @@ fn commit_id() -> Vec<u8> {
     rand::random::<[u8; 16]>().to_vec()
 }
 
-fn one_call(operations: Vec<v1::Operation>, has_id: bool, conflicts: u32) -> ExecuteRequest {
-    let commit_id = if has_id { commit_id() } else { Vec::new() }.into();
-    ExecuteRequest { operations, commit: true, commit_id, conflicts, ..Default::default() }
+fn one_call(operations: Vec<v1::Operation>, conflicts: u32) -> ExecuteRequest {
+    ExecuteRequest { operations, commit: true, conflicts, ..Default::default() }
 }
 
 pub(super) fn integer(number: i64) -> v1::Value {

@@ -4,10 +4,10 @@
 //! over all accounts, interleaved with single-key operations. A commit of unknown outcome is retried with
 //! the same transaction log at a random node.
 //!
-//! Half of the transactions commit with a point where the ring allows that. The others are those of a client of release 0.7.
+//! Half of the transactions commit with a point. The others use `Execute`, as Scalaris' clients and generated stubs do.
 //!
 //! A *varied* workload adds commit ids in one call, conditions, patches, TTLs, large values, large transactions,
-//! snapshots and backups. Its logs may omit their values, or lack the trailer like those of release 0.5. It also uses
+//! snapshots and backups. Its logs may omit their values, or lack the trailer. It also uses
 //! keys of a collection beside the plain ones, with locks, leases and a watcher.
 //!
 //! Invariants:
@@ -115,7 +115,7 @@ pub struct PendingTx {
 }
 
 impl PendingTx {
-    /// The first attempt of a call by a client of release 0.7.
+    /// The first attempt of a call by a client that uses no points.
     fn new(client: usize, call: u64, plan: TxKind, keys: Vec<Key>, at: u64) -> PendingTx {
         let (outcome, reads, writes) = (ObservedOutcome::Unknown, Vec::new(), Vec::new());
         PendingTx {
