@@ -631,7 +631,8 @@ impl DhtNode {
         if let Some(txn) = edit.txn_mut() {
             limits::adapt_txn(&self.ctx, txn);
         }
-        let invalid = limits::check_edit(&self.ctx.config, &collection, Some(&edit));
+        let invalid = limits::check_edit(&self.ctx.config, &collection, Some(&edit))
+            .or_else(|| limits::check_feature_level(self.ctx.peers.feature_level, &edit));
         if invalid.is_none() && edit.txn().is_some_and(Txn::reads_back_too_much) {
             return self.ctx.reply(id, Reply::Edited(Box::new(Err(StoreError::TooLarge))));
         }

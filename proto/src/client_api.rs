@@ -41,6 +41,9 @@ pub enum WireError {
         "an Operation of the kind 'item' outside the operations of Execute or Commit with a 'collection'"
     )]
     MisplacedItem,
+    /// A put with a TTL lacks one of its parts, or has a lease or another kind beside it.
+    #[error("a put_for without a put or a TTL, or with a lease or a second kind")]
+    BadTtl,
     /// A range inside an edit is reversed.
     #[error("a range with 'reverse' inside an edit")]
     ReverseInEdit,

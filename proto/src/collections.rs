@@ -95,19 +95,33 @@ fn compare(wire: v1::Compare) -> Result<Compare, WireError> {
     Ok(Compare { span: named_span(wire.span)?, relation, target })
 }
 
-fn operation(wire: v1::EditOperation) -> Result<Op, WireError> {
+/// Gives the puts of an edit that have this TTL in seconds their new lease.
+pub type LeaseForTtl<'a> = &'a mut dyn FnMut(u32) -> LeaseId;
+
+fn put(wire: v1::PutItem) -> Result<Put, WireError> {
+    Ok(Put {
+        key: key(&wire.key),
+        value: wire.value.map(|v| value_from_wire(Some(v))).transpose()?,
+        lease: (!wire.keeps_lease).then_some(LeaseId(wire.lease)),
+        include_previous: wire.shows_before,
+    })
+}
+
+fn operation(wire: v1::EditOperation, lease_for: LeaseForTtl<'_>) -> Result<Op, WireError> {
+    if let Some(v1::PutItemFor { put: item, ttl_seconds }) = wire.put_for {
+        let item = put(item.ok_or(WireError::BadTtl)?)?;
+        if wire.kind.is_some() || ttl_seconds == 0 || item.lease != Some(LeaseId::NONE) {
+            return Err(WireError::BadTtl);
+        }
+        return Ok(Op::Put(Put { lease: Some(lease_for(ttl_seconds)), ..item }));
+    }
     Ok(match wire.kind.ok_or(WireError::NoKind("EditOperation"))? {
-        Operation::Put(p) => Op::Put(Put {
-            key: key(&p.key),
-            value: p.value.map(|v| value_from_wire(Some(v))).transpose()?,
-            lease: (!p.keeps_lease).then_some(LeaseId(p.lease)),
-            include_previous: p.shows_before,
-        }),
+        Operation::Put(p) => Op::Put(put(p)?),
         Operation::Delete(d) => Op::Delete { span: named_span(d.span)?, include_previous: d.shows_before },
         Operation::Range(r) if r.stale.is_some() => return Err(WireError::StaleInTransaction),
         Operation::Range(r) if r.reverse => return Err(WireError::ReverseInEdit),
         Operation::Range(r) => Op::Range(range_from_wire(r)?),
-        Operation::Edit(e) => Op::Txn(Box::new(edit_from_wire(e)?)),
+        Operation::Edit(e) => Op::Txn(Box::new(edit_from_wire(e, lease_for)?)),
         Operation::Update(u) => Op::Update(Box::new(Update::new(key(&u.key), change(u.kind)?))),
     })
 }
@@ -125,9 +139,9 @@ fn change(wire: Option<Computation>) -> Result<Change, WireError> {
 }
 
 /// Converts a client's edit request to a transaction.
-pub fn edit_from_wire(edit: v1::EditRequest) -> Result<Txn, WireError> {
-    let all = |operations: Vec<v1::EditOperation>| {
-        operations.into_iter().map(operation).collect::<Result<Vec<_>, _>>()
+pub fn edit_from_wire(edit: v1::EditRequest, lease_for: LeaseForTtl<'_>) -> Result<Txn, WireError> {
+    let mut all = |operations: Vec<v1::EditOperation>| {
+        operations.into_iter().map(|o| operation(o, &mut *lease_for)).collect::<Result<Vec<_>, _>>()
     };
     Ok(Txn {
         compares: edit.conditions.into_iter().map(compare).collect::<Result<_, _>>()?,
@@ -201,6 +215,26 @@ pub fn revision_to_wire(revision: &RevisionEvents) -> v1::WatchResponse {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Converts an edit, whose leases have their TTLs as IDs.
+    fn edit_from_wire(edit: v1::EditRequest) -> Result<Txn, WireError> {
+        super::edit_from_wire(edit, &mut |ttl_s| LeaseId(ttl_s.into()))
+    }
+
+    #[test]
+    fn a_put_has_either_a_ttl_or_a_lease() {
+        let convert = |lease, keeps_lease, ttl_seconds| {
+            let put = Some(v1::PutItem { key: "k".to_owned(), lease, keeps_lease, ..Default::default() });
+            let then =
+                vec![v1::EditOperation { kind: None, put_for: Some(v1::PutItemFor { put, ttl_seconds }) }];
+            edit_from_wire(v1::EditRequest { then, ..Default::default() })
+        };
+        let expected = Put { key: key("k"), value: None, lease: Some(LeaseId(9)), include_previous: false };
+        assert_eq!(convert(0, false, 9), Ok(Txn::unconditional(Op::Put(expected))));
+        for refused in [convert(0, false, 0), convert(1, false, 9), convert(0, true, 9)] {
+            assert_eq!(refused, Err(WireError::BadTtl));
+        }
+    }
 
     #[test]
     fn a_page_starts_after_the_last_key_of_the_previous_one() {

@@ -16,6 +16,7 @@ pub mod cut;
 pub mod find;
 pub mod greeting;
 pub mod history;
+pub mod item_log;
 pub mod key_watch;
 pub mod keys;
 pub mod link;

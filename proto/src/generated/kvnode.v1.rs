@@ -5747,6 +5747,10 @@ pub struct ItemOperation {
     /// in ExecuteResponse.ranges, and not among the "results".
     #[prost(message, optional, tag = "5")]
     pub range: ::core::option::Option<ItemRange>,
+    /// For add_on_number, in a call of Execute that commits: the TTL that the key
+    /// gets if it has no lease. Adding zero to an existing key changes nothing.
+    #[prost(uint64, tag = "6")]
+    pub ttl_if_none_milliseconds: u64,
 }
 /// Lists or counts the keys of a collection with a prefix, as a transaction sees
 /// them. The call needs the log entries and the unsent operations of all keys with

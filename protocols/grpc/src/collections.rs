@@ -24,11 +24,11 @@ use ring::RingId;
 use runtime::budget::Class;
 use runtime::value_trees;
 use service::backup::summary_to_wire;
-use service::collections::{CollectionError, Watch};
+use service::collections::{CollectionError, TtlLeases, Watch};
 use service::documents::DocumentFilter;
 use service::error::{closed, collection_error, edit_error, not_found, patch_error};
-use store::collection::{CollectionItem, Txn, Update};
-use store::{Change, CollectionEdit, Key, LeaseId, StoreError};
+use store::collection::{CollectionItem, Update};
+use store::{Change, CollectionEdit, EditResult, Key, LeaseId, StoreError};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, async_trait};
@@ -58,9 +58,10 @@ fn operations(edit: &v1::EditRequest) -> usize {
 }
 
 /// Checks an edit, and converts it.
-pub(crate) fn prepare_edit(edit: v1::EditRequest, operations_max: usize) -> Result<Txn, ApiError> {
+pub(crate) fn prepare_edit(edit: v1::EditRequest, operations_max: usize) -> Result<CollectionEdit, ApiError> {
     check_operations(EDIT, operations(&edit), operations_max)?;
-    let txn = edit_from_wire(edit).map_err(malformed)?;
+    let mut leases = TtlLeases::default();
+    let txn = edit_from_wire(edit, &mut |ttl_s| leases.lease_for(ttl_s)).map_err(malformed)?;
     for Update { key, change, .. } in txn.updates() {
         if let Change::Patch { patch, .. } = change {
             patch
@@ -68,7 +69,7 @@ pub(crate) fn prepare_edit(edit: v1::EditRequest, operations_max: usize) -> Resu
                 .map_err(|error| patch_error(error, &String::from_utf8_lossy(key.as_bytes()), None))?;
         }
     }
-    Ok(txn)
+    Ok(leases.into_edit(txn))
 }
 
 fn lease_to_wire(lease: LeaseId, view: Option<LeaseView>) -> v1::Lease {
@@ -142,10 +143,11 @@ impl Service for GrpcApi {
     async fn edit(&self, r: Request<v1::EditRequest>) -> RpcResult<v1::EditResponse> {
         let r = r.into_inner();
         let name = collection_key(&r.collection)?;
-        let txn = prepare_edit(r, self.info().batch_operations_max)?;
-        let updates: Vec<Update> = txn.updates().into_iter().cloned().collect();
-        let done = self.collections().transact(&name, txn).await;
-        let (revision, done) = done.map_err(|t| edit_error(&name, &updates, t))?;
+        let edit = prepare_edit(r, self.info().batch_operations_max)?;
+        let updates: Vec<Update> = edit.updates().into_iter().cloned().collect();
+        let edited = self.collections().edit(&name, edit).await;
+        let EditResult { revision, txn } = edited.map_err(|t| edit_error(&name, &updates, t))?;
+        let done = txn.ok_or_else(|| collection_error(&name, CollectionError::UnexpectedReply))?;
         self.hold_response(done.size_bytes())?;
         Ok(Response::new(edited_to_wire(&done, revision)))
     }

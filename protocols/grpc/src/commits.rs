@@ -3,12 +3,13 @@
 //! Invariant: a commit gets a response only if the core's outcome holds for all of its sendings. Anything else is an error status.
 
 use super::collections::{collection_key, prepare_edit};
+use super::items::invalid;
 use super::kv::{BatchResults, Finisher, malformed};
 use super::transaction_fields::{commit_id_bytes, decode_log};
 use crate::GrpcApi;
 use crate::limits::{COMMIT, check_operations};
 use core::time::Duration;
-use errors::{Diagnostic, REQUEST_MALFORMED, key_text};
+use errors::{Diagnostic, key_text};
 use messages::api::{Denial, Reply, TxOutcome, TxRequest, TxResponse};
 use messages::commit::{CommitPoint, OnceCommit, PointRequest};
 use proto::client_api::WireError;
@@ -19,11 +20,12 @@ use proto::v1::guard::Kind as Held;
 use proto::v1::point_request::Decider;
 use proto::v1::{self, CommitRequest, CommitResponse};
 use runtime::budget::Account;
-use service::collections::{CollectionError, needs_admission};
+use service::collections::CollectionError;
 use service::error::{collection_denial, collection_error, explain, failure, transaction_conflict};
+use service::items::{ItemFailure, ItemPlan, ItemReplies};
 use store::collection::{Txn, TxnResult, Update};
-use store::transaction::once::{CollectionPart, Guard};
-use store::{CollectionEdit, CommitId, CommitSessionId, Key, LeaseId};
+use store::transaction::once::{CollectionDenial, CollectionPart, Guard};
+use store::{CollectionEdit, CommitId, CommitSessionId, EditResult, Key, LeaseId};
 
 /// What builds the response to a commit.
 pub(crate) struct CommitFinisher {
@@ -35,21 +37,17 @@ pub(crate) struct CommitFinisher {
     first_plain_key: Option<Key>,
     /// Only a client that has named a point knows what the next one is for.
     wants_point: bool,
+    /// The age of its reservations, with which the next attempt keeps its place.
+    place: Option<u64>,
+    items: Option<Box<ItemFinisher>>,
 }
 
-fn invalid(message: &str, cause: impl Into<String>, fix: &str) -> ApiError {
-    Diagnostic::new(REQUEST_MALFORMED, format!("{message}; nothing was applied"), cause.into(), fix).into()
-}
-
-/// Validates the name of a collection that is to decide a commit.
-fn deciding_collection(name: &str) -> Result<Key, ApiError> {
-    let name = collection_key(name)?;
-    if needs_admission(&name) {
-        let message = "the service registry takes no commits; nothing was applied";
-        let (cause, fix) = ("its quota is checked for each edit", "change it with Collections.Edit");
-        return Err(Diagnostic::new(errors::NOT_IMPLEMENTED, message, cause, fix).into());
-    }
-    Ok(name)
+/// What builds the results of a commit's operations in its collection.
+struct ItemFinisher {
+    /// For each operation of either kind, whether it is in the collection.
+    order: Vec<bool>,
+    finishers: Vec<Finisher>,
+    replies: Result<ItemReplies, ItemFailure>,
 }
 
 fn guard_from_wire(guard: v1::Guard) -> Result<Guard, ApiError> {
@@ -63,7 +61,7 @@ fn guard_from_wire(guard: v1::Guard) -> Result<Guard, ApiError> {
 pub(crate) fn point_request(r: v1::PointRequest) -> Result<PointRequest, ApiError> {
     let (decider, is_collection) =
         match r.decider.ok_or_else(|| malformed(WireError::NoKind("PointRequest")))? {
-            Decider::Collection(name) => (deciding_collection(&name)?, true),
+            Decider::Collection(name) => (collection_key(&name)?, true),
             Decider::Key(key) if r.reserved_keys.is_empty() && r.reserved_prefixes.is_empty() => {
                 (Key::new(key.as_bytes()), false)
             }
@@ -131,6 +129,8 @@ impl GrpcApi {
             has_edit: collection.as_ref().is_some_and(|part| part.edit.is_some()),
             first_plain_key: steps.first().map(|step| &step.key).or(log.entries.keys().next()).cloned(),
             wants_point: point.is_some(),
+            place: log.trailer.started_us.into_iter().chain(point.and_then(|point| point.started_us)).min(),
+            items: None,
         };
         let once = Some(Box::new(OnceCommit { id, point, collection }));
         Ok((
@@ -139,12 +139,37 @@ impl GrpcApi {
         ))
     }
 
+    /// Like [`GrpcApi::prepare_commit`], for a commit that may have operations of the kind `item`.
+    pub(crate) async fn prepare_commit_with_items(
+        &self,
+        mut r: CommitRequest,
+    ) -> Result<(TxRequest, CommitFinisher), ApiError> {
+        if r.operations.iter().all(|operation| operation.item.is_none()) {
+            return self.prepare_commit(self.account(), r);
+        } else if r.edit.is_some() || !r.reads.is_empty() {
+            let cause = "it has operations of the kind 'item', and also 'edit' or 'reads'";
+            return Err(invalid("the commit is malformed", cause, "use only one of these two forms"));
+        }
+        let name = collection_key(&r.collection)?;
+        let (call, order) = self.take_items(&mut r.operations)?;
+        let (mut request, mut finisher) = self.prepare_commit(self.account(), r)?;
+        let (ItemPlan { reads, edit, replies }, finishers) = self.plan_commit_items(&name, call).await?;
+        let updates = edit.iter().flat_map(CollectionEdit::updates).cloned().collect();
+        finisher.collection = Some((name.clone(), updates));
+        finisher.items = Some(Box::new(ItemFinisher { order, finishers, replies }));
+        if let Some(once) = &mut request.once {
+            let guards = once.collection.take().map(|part| part.guards).unwrap_or_default();
+            once.collection = Some(CollectionPart { name, guards, reads, edit });
+        }
+        Ok((request, finisher))
+    }
+
     /// Takes what a commit has of a collection.
     fn collection_part(&self, r: &mut CommitRequest) -> Result<Option<CollectionPart>, ApiError> {
         if r.reads.is_empty() && r.edit.is_none() && r.holding.is_empty() {
             return Ok(None);
         }
-        let (name, operations_max) = (deciding_collection(&r.collection)?, self.info().batch_operations_max);
+        let (name, operations_max) = (collection_key(&r.collection)?, self.info().batch_operations_max);
         if let Some(edit) =
             r.edit.as_ref().filter(|edit| !["", &r.collection].contains(&edit.collection.as_str()))
         {
@@ -156,13 +181,13 @@ impl GrpcApi {
         check_operations(COMMIT, r.holding.len(), operations_max)?;
         let guards = r.holding.drain(..).map(guard_from_wire).collect::<Result<_, _>>()?;
         let reads = r.reads.drain(..).map(|read| (Key::new(read.key.as_bytes()), read.changed)).collect();
-        let txn = r.edit.take().map(|edit| prepare_edit(edit, operations_max)).transpose()?;
-        if txn.as_ref().is_some_and(Txn::writes_on_failure) {
+        let edit = r.edit.take().map(|edit| prepare_edit(edit, operations_max)).transpose()?;
+        if edit.as_ref().and_then(CollectionEdit::txn).is_some_and(Txn::writes_on_failure) {
             let cause = "a condition that does not hold denies the whole commit";
             let fix = "for writes that depend on a condition, put a nested edit into 'then'";
             return Err(invalid("'otherwise' of a commit may only read", cause, fix));
         }
-        Ok(Some(CollectionPart { name, guards, reads, edit: txn.map(CollectionEdit::Txn) }))
+        Ok(Some(CollectionPart { name, guards, reads, edit }))
     }
 }
 
@@ -185,6 +210,7 @@ impl CommitFinisher {
             let without_results = TxnResult { succeeded: done.edited.is_some(), results: Vec::new() };
             edited_to_wire(edited.txn.as_ref().unwrap_or(&without_results), edited.revision)
         });
+        let is_conflict = done.outcome.is_conflict();
         let next_point = done.next_point.filter(|_| self.wants_point);
         let next_point = next_point.map(|point| point_to_wire(&point, done.point_lifetime));
         let (mut batch, mut failed) = (BatchResults::new(self.operations.len()), None);
@@ -195,20 +221,64 @@ impl CommitFinisher {
             batch.add_reply(finish, reply);
         }
         let (name, updates) = self.collection.unwrap_or_else(|| (Key::new(b""), Vec::new()));
-        let denial = match done.outcome {
+        let (has_items, mut items) = (self.items.is_some(), self.items);
+        let mut denial = match done.outcome {
             TxOutcome::Open | TxOutcome::Committed(_) => None,
             TxOutcome::Conflict(keys) => Some(transaction_conflict(&keys).into_result()),
             TxOutcome::Failed(key) => {
                 Some(error_of(&batch.results, failed).unwrap_or_else(|| failed_earlier(&key)))
             }
             TxOutcome::Denied(Denial::Collection(denial)) => {
-                Some(collection_denial(&name, &updates, denial).into_result())
+                let of_items = items.take().and_then(|items| items.into_denial(&denial));
+                Some(of_items.unwrap_or_else(|| collection_denial(&name, &updates, denial).into_result()))
             }
             TxOutcome::Denied(Denial::Failure(f)) => {
                 Some(failure(&f, &String::from_utf8_lossy(name.as_bytes())).into_result())
             }
         };
-        CommitResponse { committed: denial.is_none(), denial, results: batch.results, edit, next_point }
+        if let (Some(denial), Some(place)) = (&mut denial, self.place)
+            && is_conflict
+        {
+            denial.metadata.insert("place".to_owned(), place.to_string());
+        }
+        let results = match items {
+            Some(items) if denial.is_none() => {
+                items.into_results(batch.results, done.edited.as_ref()).unwrap_or_default()
+            }
+            _ if has_items => Vec::new(),
+            _ => batch.results,
+        };
+        CommitResponse { committed: denial.is_none(), denial, results, edit, next_point }
+    }
+}
+
+impl ItemFinisher {
+    /// The results of a commit that was applied, unless some were lost. `plain` are those on plain keys.
+    fn into_results(
+        self,
+        plain: Vec<v1::OperationResult>,
+        edited: Option<&EditResult>,
+    ) -> Option<Vec<v1::OperationResult>> {
+        let mut batch = BatchResults::new(self.finishers.len());
+        if !self.finishers.is_empty() {
+            for (finisher, reply) in self.finishers.into_iter().zip(self.replies.ok()?.of_applied(edited?)?) {
+                batch.add_reply(finisher, reply);
+            }
+        }
+        let (mut plain, mut items) = (plain.into_iter(), batch.results.into_iter());
+        self.order.into_iter().map(|is_item| if is_item { items.next() } else { plain.next() }).collect()
+    }
+
+    /// The error of the operation for which the edit's condition has failed, if that is the denial.
+    fn into_denial(self, denial: &CollectionDenial) -> Option<v1::OperationError> {
+        let CollectionDenial::ConditionFailed(edited) = denial else { return None };
+        let (position, reply) = match self.replies {
+            Ok(replies) => replies.of_refused(edited)?,
+            Err(ItemFailure::Step(position, reply)) => (position, reply),
+            Err(ItemFailure::Earlier(key)) => return Some(failed_earlier(&key)),
+            Err(ItemFailure::Changed(key)) => return Some(transaction_conflict(&[key]).into_result()),
+        };
+        self.finishers.into_iter().nth(position)?.respond(reply).err().map(ApiError::into_result)
     }
 }
 

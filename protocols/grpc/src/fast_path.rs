@@ -6,9 +6,7 @@ use super::get_response::{encode_copied, encode_shared};
 use super::kv::{BatchResults, Finisher, Prepared, PreparedOperation, fits};
 use crate::GrpcApi;
 use crate::channel_retries::PREVIOUS_ATTEMPTS;
-use crate::limits::{
-    BATCH, COMBINE, COMMIT, EXECUTE, OPERATION_BYTES, check_counts, check_operations, is_repeated_commit,
-};
+use crate::limits::{BATCH, COMBINE, COMMIT, EXECUTE, OPERATION_BYTES, check_counts, check_operations};
 use crate::transactions;
 use auth::Caller;
 use bytes::Bytes;
@@ -57,24 +55,43 @@ pub(crate) fn method(path: &str) -> Option<fn(KvCall<'_>)> {
     })
 }
 
-/// Whether a message needs the general path: that of a large transaction, of a repeated commit, whose errors differ, or of an edit,
-/// whose permissions can depend on the keys of leases.
+/// Whether a message needs the general path: that of a large transaction, of a repeated commit, whose errors differ, or of
+/// operations in a collection, which may need reads before they are submitted.
 pub(crate) fn declines(request: &http::Request<()>, message: &[u8]) -> bool {
     match request.uri().path() {
         EXECUTE | COMMIT if request.headers().contains_key(PREVIOUS_ATTEMPTS) => true,
-        EXECUTE => message.len() >= SCANNED_BYTES_MIN || is_repeated_commit(message),
-        COMMIT => {
-            message.len() >= SCANNED_BYTES_MIN || CommitEdit::decode(message).is_ok_and(|r| r.edit.is_some())
+        EXECUTE | COMMIT if message.len() >= SCANNED_BYTES_MIN => true,
+        EXECUTE => {
+            ExecuteFields::decode(message).is_ok_and(|r| r.repeated_commit || !r.collection.is_empty())
         }
+        COMMIT => CommitFields::decode(message)
+            .is_ok_and(|r| r.edit.is_some() || r.operations.iter().any(|operation| operation.item.is_some())),
         _ => false,
     }
 }
 
-/// The field `edit` of a `CommitRequest`.
+/// The fields of an `ExecuteRequest` that decide its path.
 #[derive(Message)]
-struct CommitEdit {
+struct ExecuteFields {
+    #[prost(bool, tag = "6")]
+    repeated_commit: bool,
+    #[prost(string, tag = "8")]
+    collection: String,
+}
+
+/// The same for a `CommitRequest`.
+#[derive(Message)]
+struct CommitFields {
+    #[prost(message, repeated, tag = "4")]
+    operations: Vec<OperationFields>,
     #[prost(bytes = "vec", optional, tag = "7")]
     edit: Option<Vec<u8>>,
+}
+
+#[derive(Message)]
+struct OperationFields {
+    #[prost(bytes = "vec", optional, tag = "11")]
+    item: Option<Vec<u8>>,
 }
 
 /// The state that every method needs to handle one call.

@@ -15,6 +15,7 @@ mod encoded_stream;
 mod endpoint;
 mod fast_path;
 mod get_response;
+mod items;
 mod json;
 mod kv;
 mod limits;

@@ -46,7 +46,10 @@ pub(crate) fn check_counts(path: &str, message: &[u8], operations_max: usize) ->
         return Ok(0);
     }
     let tally = Schema::get().scan(path, message).map_err(|e| malformed(&e))?;
-    check_operations(path, tally.operations, operations_max)?;
+    // The operation that carries an item log does not count. Only the decoded request shows whether it has one.
+    if path != EXECUTE || tally.operations > operations_max + 1 {
+        check_operations(path, tally.operations, operations_max)?;
+    }
     if tally.removed_items > REMOVED_ITEMS_MAX {
         let too_many = Failure::TooManyRemoved { items: tally.removed_items, items_max: REMOVED_ITEMS_MAX };
         return Err(failure(&too_many, "").into());
@@ -67,7 +70,7 @@ struct RetryFlag {
 }
 
 /// Whether an encoded `ExecuteRequest` has that flag.
-pub(crate) fn is_repeated_commit(message: &[u8]) -> bool {
+fn is_repeated_commit(message: &[u8]) -> bool {
     RetryFlag::decode(message).is_ok_and(|flag| flag.repeated_commit)
 }
 

@@ -14,7 +14,7 @@ use service::error::failure;
 use service::limits::check_log_keys;
 
 /// The memory of a decoded log entry, assuming that the nodes of its map are half full.
-const LOG_ENTRY_BYTES: usize = 192;
+pub(crate) const LOG_ENTRY_BYTES: usize = 192;
 pub(crate) const COMMIT_ID_BYTES: usize = 16;
 
 impl GrpcApi {

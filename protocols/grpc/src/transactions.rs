@@ -117,6 +117,12 @@ impl GrpcApi {
             return Err(refusal_of_unread(r.get_ref().repeated_commit, over_limit.diagnostic()).into());
         }
         let (parent, is_repeated) = (self.parent(&r), channel_retries::is_repeated(&r));
+        if !r.get_ref().collection.is_empty() {
+            if is_repeated && r.get_ref().commit {
+                return Err(channel_retries::refusal_without_id());
+            }
+            return Ok(Response::new(self.execute_items(r.into_inner()).await?));
+        }
         let (request, finishes) = self.prepare_execute(self.account(), r.into_inner())?;
         if is_repeated && request.commit && request.op.is_none() && request.may_write() {
             return Err(channel_retries::refusal_without_id());
@@ -131,7 +137,7 @@ impl GrpcApi {
             return Err(ApiError::from(over_limit.diagnostic()).into());
         }
         let parent = self.parent(&r);
-        let (request, finisher) = self.prepare_commit(self.account(), r.into_inner())?;
+        let (request, finisher) = self.prepare_commit_with_items(r.into_inner()).await?;
         let reply = self.0.commit(parent, request).await?;
         self.hold_response(response_bytes(&reply))?;
         Ok(Response::new(finisher.finish(reply)?))

@@ -15,6 +15,7 @@ mod range;
 mod size;
 mod slots;
 mod stale;
+mod ttl_leases;
 mod watch;
 
 pub use access::needs_admission;
@@ -26,6 +27,7 @@ pub use lock_queue::{Predecessor, QueueEntry, QueuePosition, WaitQueue};
 pub use size::data_memory_bytes;
 pub use slots::needs_slot;
 pub use stale::{Stale, query_request};
+pub use ttl_leases::TtlLeases;
 pub use watch::Watch;
 
 pub(crate) use access::{Admission, Admitted};
@@ -196,6 +198,9 @@ impl Collections {
 
     /// Changes a collection.
     pub async fn edit(&self, collection: &Key, edit: CollectionEdit) -> Result<EditResult, CollectionError> {
+        if let CollectionEdit::GrantingTxn(granting) = edit {
+            return Box::pin(self.edit_granting(collection, granting)).await;
+        }
         let read_only = read_only_txn(&edit).cloned();
         match (self.propose(collection, edit).await, read_only) {
             (Err(CollectionError::Store(StoreError::TooLarge)), Some(txn)) => {
@@ -262,7 +267,7 @@ impl Collections {
         loop {
             let random = getrandom::u64().map_err(|_| CollectionError::UnexpectedReply)?;
             let lease = id.unwrap_or_else(|| new_id(random));
-            match self.edit(collection, grant(lease)).await {
+            match self.propose(collection, grant(lease)).await {
                 Err(CollectionError::Store(StoreError::LeaseExists)) if id.is_none() => {}
                 // Clients treat ID 0 as "no lease".
                 Ok(_) if lease == LeaseId::NONE && id.is_none() => {}

@@ -9,10 +9,10 @@ use auth::{Caller, audit};
 use core::time::Duration;
 use messages::api::{Denial, TxOutcome, TxRequest, TxResponse};
 use messages::commit::{CommitPoint, PointRequest};
-use messages::{Reply, Request};
+use messages::{Failure, Reply, Request};
 use proto::error::ApiError;
-use store::Key;
-use store::transaction::once::CollectionDenial;
+use store::transaction::once::{CollectionDenial, CollectionPart};
+use store::{CollectionEdit, Key, StoreError};
 use telemetry::traces::TraceParent;
 
 impl Api {
@@ -37,11 +37,48 @@ impl Api {
     }
 
     /// Submits a commit with a point, and returns the core's reply.
-    pub async fn commit(&self, parent: Option<TraceParent>, mut txn: TxRequest) -> Result<Reply, ApiError> {
+    pub async fn commit(&self, parent: Option<TraceParent>, txn: TxRequest) -> Result<Reply, ApiError> {
+        let Some(CollectionPart { name, edit: Some(CollectionEdit::GrantingTxn(granting)), .. }) =
+            txn.collection()
+        else {
+            return self.submit_commit(parent, txn).await;
+        };
+        let mut reply = self.submit_commit(parent, txn.clone()).await?;
+        if reply == Reply::Failed(Failure::UpgradeNotFinished) {
+            let granted = self.collections().grant_first(name, (**granting).clone()).await;
+            let (edit, leases) = granted.map_err(|error| collection_error(name, error))?;
+            let mut without_grants = txn.clone();
+            if let Some(part) = without_grants.once.as_mut().and_then(|once| once.collection.as_mut()) {
+                part.edit = Some(edit);
+            }
+            reply = self.submit_commit(parent, without_grants).await?;
+            if matches!(reply, Reply::Transacted(_) | Reply::Failed(Failure::UpgradeNotFinished)) {
+                self.collections().revoke_unused(name, &leases).await;
+            }
+        }
+        if let Reply::Transacted(done) = &mut reply
+            && let TxOutcome::Denied(Denial::Collection(denial)) = &mut done.outcome
+            && *denial == CollectionDenial::Refused(StoreError::LeaseExists)
+        {
+            // The random ID of a new lease was in use. The next attempt gets another one.
+            *denial = CollectionDenial::Changed(Vec::new());
+        }
+        Ok(reply)
+    }
+
+    async fn submit_commit(
+        &self,
+        parent: Option<TraceParent>,
+        mut txn: TxRequest,
+    ) -> Result<Reply, ApiError> {
         let leases = self.handle.caller().authorize_transaction(&txn)?;
         let (mut handle, mut reads_revision) = (self.handle.clone(), false);
         if let Some(part) = txn.once.as_mut().and_then(|once| once.collection.as_mut()) {
             self.account().charge_to_collection(&part.name);
+            if let Some(edit) = &part.edit {
+                let admitted = self.collections().admit(&part.name, edit).await;
+                admitted.map_err(|error| collection_error(&part.name, error))?;
+            }
             if !leases.is_empty() {
                 let checked = self.collections().check_leases(&part.name, &leases, None, Key::clone).await;
                 checked.map_err(|error| collection_error(&part.name, error))?;

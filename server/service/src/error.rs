@@ -255,8 +255,13 @@ pub fn refusal_of(
     value: Option<&Value>,
 ) -> ApiError {
     let name = key_text(key);
+    // A collection refuses an operation without returning the value.
+    let exists = value.is_some()
+        || version > 0
+            && matches!(r, ChangeRefusal::Exists | ChangeRefusal::VersionDiffers | ChangeRefusal::Patch(_));
     let key_state = match value {
         Some(v) => format!("it has version {version} and is of type {}", v.type_name()),
+        None if exists => format!("it has version {version}"),
         None => "it does not exist".to_owned(),
     };
     let reread = "read the key again and retry with its current version or value";
@@ -309,7 +314,7 @@ pub fn refusal_of(
         key: key.to_owned(),
         version,
         value: value.filter(|v| v.as_bytes().len() <= CONFLICT_VALUE_BYTES_MAX).map(value_to_wire),
-        exists: value.is_some(),
+        exists,
     });
     let conflicts = conflict.into_iter().filter(|c| c.key.len() <= CONFLICT_VALUE_BYTES_MAX).collect();
     ApiError::with_conflicts(report, conflicts)

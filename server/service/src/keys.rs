@@ -1,18 +1,15 @@
 //! Conditional writes of one key, which is a plain key or in a collection.
 //!
-//! Invariants:
-//! 1. Both kinds are answered with the core's reply to the change of a plain key.
-//! 2. A lease that was granted for a TTL is revoked if the write was not applied, and never if it may have been.
+//! Invariant: both kinds are answered with the core's reply to the change of a plain key.
 
 use crate::Api;
-use crate::collections::CollectionError;
+use crate::collections::{CollectionError, TtlLeases};
 use crate::error::{closed, collection_error};
-use errors::Outcome;
 use messages::{Reply, Request};
 use proto::error::ApiError;
 use store::collection::condition::{expected_revision, refusal};
 use store::collection::{Compare, CompareOperand, KeyRange, Op, Put, RangeQuery, Relation, Txn, TxnOpResult};
-use store::{Change, ChangeRefusal, CollectionEdit, Condition, Key, LeaseId, Value};
+use store::{Change, ChangeRefusal, Condition, Key, LeaseId, Value};
 
 /// What a write does to the key's TTL or lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,47 +91,35 @@ impl Keys<'_> {
         condition: Condition,
         expiry: Expiry,
     ) -> Result<Reply, ApiError> {
-        let collections = self.api.collections();
+        let mut leases = TtlLeases::default();
         let lease = match expiry {
             Expiry::Keep if matches!(condition, Condition::Version(1..)) => None,
             Expiry::Keep | Expiry::Never => Some(LeaseId::NONE),
-            Expiry::AfterSeconds(seconds) => {
-                collections
-                    .check_write_permission(name, key)
-                    .map_err(|e| collection_error(name, e.into()))?;
-                let granted = collections.grant_for_keys(name, None, u64::from(seconds)).await;
-                Some(granted.map_err(|e| collection_error(name, e))?.0)
-            }
+            Expiry::AfterSeconds(seconds) => Some(leases.lease_for(seconds)),
         };
         let put = Put { key: key.clone(), value, lease, include_previous: false };
-        let result = self.edit(name, key, condition, Op::Put(put)).await;
-        let is_refused = match &result {
-            Ok(reply) => matches!(reply, Reply::Refused { .. }),
-            // Without a quorum, revoking would only delay the error.
-            Err(error) => {
-                error.diagnostic().code.outcome == Outcome::NotDone
-                    && error.diagnostic().code != errors::NO_QUORUM
-            }
-        };
-        if let Some(lease) = lease.filter(|lease| is_refused && *lease != LeaseId::NONE) {
-            // If this fails too, the lease expires.
-            let _ = collections.edit(name, CollectionEdit::Revoke { lease }).await;
-        }
-        result
+        self.edit(name, key, condition, Op::Put(put), leases).await
     }
 
     /// Deletes a key if the condition holds.
     pub async fn delete(self, key: &Key, condition: Condition) -> Result<Reply, ApiError> {
         let Some(name) = self.collection else { return self.change(key, Change::Delete { condition }).await };
         let delete = Op::Delete { span: KeyRange::one(key.clone()), include_previous: false };
-        self.edit(name, key, condition, delete).await
+        self.edit(name, key, condition, delete, TtlLeases::default()).await
     }
 
     async fn change(self, key: &Key, change: Change) -> Result<Reply, ApiError> {
         self.api.handle().request(Request::Change { key: key.clone(), change }).await.map_err(closed)
     }
 
-    async fn edit(self, name: &Key, key: &Key, condition: Condition, op: Op) -> Result<Reply, ApiError> {
+    async fn edit(
+        self,
+        name: &Key,
+        key: &Key,
+        condition: Condition,
+        op: Op,
+        leases: TtlLeases,
+    ) -> Result<Reply, ApiError> {
         let mut txn = Txn::unconditional(op);
         if let Some(expected) = expected_revision(condition) {
             let span = KeyRange::one(key.clone());
@@ -142,10 +127,11 @@ impl Keys<'_> {
             txn.compares.push(Compare { span: span.clone(), relation: Relation::Equal, target });
             txn.failure.push(Op::Range(RangeQuery::of(span)));
         }
-        let (revision, mut done) =
-            self.api.collections().transact(name, txn).await.map_err(|e| collection_error(name, e))?;
+        let edited = self.api.collections().edit(name, leases.into_edit(txn)).await;
+        let edited = edited.map_err(|e| collection_error(name, e))?;
+        let mut done = edited.txn.ok_or_else(|| collection_error(name, CollectionError::UnexpectedReply))?;
         if done.succeeded {
-            return Ok(Reply::Changed { version: revision, value: None });
+            return Ok(Reply::Changed { version: edited.revision, value: None });
         }
         let Some(TxnOpResult::Range(mut found)) = done.results.pop() else {
             return Err(collection_error(name, CollectionError::UnexpectedReply));

@@ -22,6 +22,7 @@ mod finding_kind;
 mod findings;
 mod follower;
 pub mod info;
+pub mod items;
 pub mod keys;
 mod layout;
 mod leaders;

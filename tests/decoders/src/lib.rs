@@ -106,12 +106,9 @@ pub const GRPC_METHODS: [(&str, Decoder); 9] = [
     ("/kvnode.v1.Kv/Combine", |m| drop(v1::CombineRequest::decode(m))),
     ("/kvnode.v1.Transactions/Execute", |m| drop(v1::ExecuteRequest::decode(m))),
     ("/kvnode.v1.Transactions/Commit", |m| {
-        drop(
-            v1::CommitRequest::decode(m)
-                .map(|r| (proto::tokens::decode_point(&r.point), r.edit.map(edit_from_wire))),
-        )
+        drop(v1::CommitRequest::decode(m).map(|r| (proto::tokens::decode_point(&r.point), r.edit.map(edit))))
     }),
-    ("/kvnode.v1.Collections/Edit", |m| drop(v1::EditRequest::decode(m).map(edit_from_wire))),
+    ("/kvnode.v1.Collections/Edit", |m| drop(v1::EditRequest::decode(m).map(edit))),
     ("/etcdserverpb.KV/Txn", |m| drop(TxnRequest::decode(m))),
     ("/etcdserverpb.Cluster/MemberAdd", |m| drop(MemberAddRequest::decode(m))),
 ];
@@ -225,8 +222,15 @@ fn operations(bytes: &[u8]) {
     }
 }
 
+fn edit(edit: v1::EditRequest) -> bool {
+    edit_from_wire(edit, &mut |ttl_s| store::LeaseId(ttl_s.into())).is_ok()
+}
+
 /// The transaction logs that clients carry between calls.
 fn tokens(bytes: &[u8]) {
+    if let Ok(entry) = proto::item_log::decode(bytes) {
+        assert_eq!(proto::item_log::decode(&proto::item_log::encode(&entry).entry), Ok(entry));
+    }
     if let Ok(log) = transaction_log::decode(bytes) {
         assert_eq!(transaction_log::decode(&transaction_log::encode(&log)), Ok(log));
     }

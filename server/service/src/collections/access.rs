@@ -37,7 +37,7 @@ fn refused(report: Diagnostic) -> HandleError {
     HandleError::Refused(Box::new(report))
 }
 
-/// Whether the edits of a collection must pass through [`Collections::edit`], because gateways enforce its quota.
+/// Whether the edits of a collection must pass through [`Collections::edit`] or a commit, because gateways enforce its quota.
 pub fn needs_admission(collection: &Key) -> bool {
     collection.as_bytes() == REGISTRY.as_bytes()
 }
@@ -59,11 +59,6 @@ impl Collections {
     /// Checks that the caller still has permission to read a range of a collection.
     pub fn check_range_permission(&self, collection: &Key, span: &KeyRange) -> Result<(), HandleError> {
         self.check(Permission::ReadIn(collection, Scope::Range(span)))
-    }
-
-    /// Checks that the caller has permission to write a key of a collection.
-    pub fn check_write_permission(&self, collection: &Key, key: &Key) -> Result<(), HandleError> {
-        self.check(Permission::WriteIn(collection, Scope::Key(key)))
     }
 
     /// Checks that the caller still has permission to read some part of a collection.
@@ -88,6 +83,15 @@ impl Collections {
         Ok(CollectionListing { collections, is_complete })
     }
 
+    /// Checks that an edit fits into its collection, if that is the registry.
+    pub(crate) async fn admit(&self, collection: &Key, edit: &CollectionEdit) -> Result<(), CollectionError> {
+        let Some(catalog) = &self.catalog else { return Ok(()) };
+        if !needs_admission(collection) || self.handle.caller().is_node() || edit.is_allowed_when_full() {
+            return Ok(());
+        }
+        Arc::clone(catalog).admit(&self.on_behalf_of(Caller::default()), self.handle.caller(), edit).await
+    }
+
     /// Submits an edit that the caller may make.
     pub(super) async fn submit_edit(
         &self,
@@ -95,15 +99,7 @@ impl Collections {
         edit: CollectionEdit,
     ) -> Result<Reply, CollectionError> {
         let leases = self.handle.caller().authorize_edit(collection, &edit).map_err(refused)?;
-        if needs_admission(collection)
-            && !self.handle.caller().is_node()
-            && !edit.is_allowed_when_full()
-            && let Some(catalog) = &self.catalog
-        {
-            Arc::clone(catalog)
-                .admit(&self.on_behalf_of(Caller::default()), self.handle.caller(), &edit)
-                .await?;
-        }
+        self.admit(collection, &edit).await?;
         let request = Request::Edit { collection: collection.clone(), edit };
         if leases.is_empty() {
             return Ok(self.handle.request(request).await?);

@@ -1,0 +1,195 @@
+//! The operations of the kind `item`, in `kvnode.v1.Transactions.Execute` and `Commit`.
+
+use super::collections::collection_key;
+use super::kv::{BatchResults, Finisher, malformed};
+use super::transaction_fields::LOG_ENTRY_BYTES;
+use crate::GrpcApi;
+use crate::limits::{COMMIT, EDIT, EXECUTE, check_operations};
+use errors::{Diagnostic, LOG_MALFORMED, REQUEST_MALFORMED};
+use messages::Reply;
+use messages::item_log::ItemLog;
+use messages::tx::Step;
+use proto::client_api::{WireError, condition_to_wire};
+use proto::error::ApiError;
+use proto::v1::operation::Kind;
+use proto::v1::{ExecuteRequest, ExecuteResponse};
+use proto::{item_log, v1};
+use runtime::budget::Class;
+use runtime::offload::reply_bytes;
+use service::error::collection_error;
+use service::items::{ItemPlan, ItemStep};
+use service::limits::VALUES_BYTES_MAX;
+use store::{Change, Condition, Key, LeaseId};
+
+/// A call's operations in its collection.
+#[derive(Default)]
+pub(crate) struct ItemCall {
+    log: ItemLog,
+    steps: Vec<ItemStep>,
+    finishers: Vec<Finisher>,
+}
+
+pub(crate) fn invalid(message: &str, cause: impl Into<String>, fix: &str) -> ApiError {
+    Diagnostic::new(REQUEST_MALFORMED, format!("{message}; nothing was applied"), cause.into(), fix).into()
+}
+
+fn invalid_item(cause: &str) -> ApiError {
+    invalid(
+        "an operation in the collection is malformed",
+        cause,
+        "see ItemOperation in proto/kvnode/v1/kv.proto",
+    )
+}
+
+/// Takes the operation of the kind `item` out of an operation, if it is one.
+fn take_item(operation: &mut v1::Operation) -> Result<Option<v1::ItemOperation>, ApiError> {
+    let Some(item) = operation.item.take() else { return Ok(None) };
+    if *operation == v1::Operation::default() {
+        Ok(Some(*item))
+    } else {
+        Err(malformed(WireError::SeveralKinds))
+    }
+}
+
+impl GrpcApi {
+    /// Takes the operations of the kind `item` out of a call's. Also returns, for each that has a result, whether it is one.
+    pub(crate) fn take_items(
+        &self,
+        operations: &mut Vec<v1::Operation>,
+    ) -> Result<(ItemCall, Vec<bool>), ApiError> {
+        let (mut call, mut order, mut is_first) = (ItemCall::default(), Vec::new(), true);
+        for mut operation in core::mem::take(operations) {
+            let Some(item) = take_item(&mut operation)? else {
+                order.push(false);
+                operations.push(operation);
+                continue;
+            };
+            if item.operation.is_none() && is_first {
+                call.log = self.decode_item_log(&item)?;
+            } else if item.ttl_if_none_milliseconds != 0 {
+                return Err(invalid_item("'ttl_if_none_milliseconds' is set in a transaction"));
+            } else {
+                let lease = LeaseId(item.lease);
+                let (step, finisher) = self.item_step(item)?;
+                order.push(true);
+                call.steps.push(ItemStep::new(step, lease));
+                call.finishers.push(finisher);
+            }
+            is_first = false;
+        }
+        Ok((call, order))
+    }
+
+    fn decode_item_log(&self, item: &v1::ItemOperation) -> Result<ItemLog, ApiError> {
+        self.account().hold(Class::Requests, item.log.len() * LOG_ENTRY_BYTES)?;
+        let mut log = ItemLog::default();
+        for bytes in &item.log {
+            log.insert(item_log::decode(bytes).map_err(|e| {
+                let fix = "send the entries of 'item_log' unchanged";
+                Diagnostic::new(LOG_MALFORMED, "the transaction log is malformed", e.to_string(), fix)
+            })?);
+        }
+        if item.only_reads {
+            log.keep_only_reads();
+        }
+        Ok(log)
+    }
+
+    fn item_step(&self, item: v1::ItemOperation) -> Result<(Step, Finisher), ApiError> {
+        let (Some(mut operation), true) = (item.operation, item.log.is_empty() && !item.only_reads) else {
+            return Err(invalid_item("it must have either 'operation', or as the first one 'log'"));
+        };
+        if let Some(Kind::Delete(delete)) = &mut operation.kind
+            && delete.condition == condition_to_wire(Condition::Version(0))
+        {
+            // That version means "absent" here, so a missing key is no error.
+            delete.condition = condition_to_wire(Condition::Absent);
+        }
+        let (step, finisher) = self.step(*operation)?;
+        if item.lease != 0 && !matches!(step.change, Some(Change::Put { .. })) {
+            return Err(invalid_item("only a put without a TTL can have a 'lease'"));
+        }
+        Ok((step, finisher))
+    }
+
+    /// Serves a call of `Execute` that names a collection.
+    pub(crate) async fn execute_items(&self, mut r: ExecuteRequest) -> Result<ExecuteResponse, ApiError> {
+        let name = collection_key(&r.collection)?;
+        if !r.log.is_empty() || !r.commit_id.is_empty() || r.operations.iter().any(|o| o.item.is_none()) {
+            let cause = "it also has plain keys, a 'log' or a 'commit_id'";
+            let fix = "send those in a call without a collection, and commit both kinds of keys with Commit";
+            return Err(invalid("a call of Execute with a collection is malformed", cause, fix));
+        } else if r.commit {
+            return self.apply_only_item(&name, r.operations).await;
+        }
+        let (ItemCall { log, steps, finishers }, _) = self.take_items(&mut r.operations)?;
+        check_operations(EXECUTE, steps.len(), self.info().batch_operations_max)?;
+        let done = self.evaluate_items(&name, r.revision, log, &steps).await?;
+        let read_bytes: usize = done.replies.iter().map(reply_bytes).sum();
+        self.hold_response(read_bytes.min(VALUES_BYTES_MAX) + done.log.value_bytes())?;
+        let (mut batch, mut replies) = (BatchResults::new(finishers.len()), done.replies.into_iter());
+        for finisher in finishers {
+            match replies.next() {
+                Some(reply) => batch.add_reply(finisher, reply),
+                None => batch.omit(),
+            }
+        }
+        let failed = done.log.keys.iter().find(|(_, entry)| entry.has_failed);
+        let failed_key = failed.map(|(key, _)| String::from_utf8_lossy(key.as_bytes()).into_owned());
+        let item_log = done.log.into_entries().map(|entry| item_log::encode(&entry)).collect();
+        Ok(ExecuteResponse {
+            results: batch.results,
+            failed_key,
+            revision: done.revision,
+            item_log,
+            ..Default::default()
+        })
+    }
+
+    async fn apply_only_item(
+        &self,
+        name: &Key,
+        operations: Vec<v1::Operation>,
+    ) -> Result<ExecuteResponse, ApiError> {
+        let Ok([mut operation]) = <[v1::Operation; 1]>::try_from(operations) else {
+            let (cause, fix) =
+                ("it commits, and has not exactly one operation", "commit a transaction with Commit");
+            return Err(invalid("a call of Execute with a collection is malformed", cause, fix));
+        };
+        let item = take_item(&mut operation)?.unwrap_or_default();
+        let (lease, ttl_ms) = (LeaseId(item.lease), item.ttl_if_none_milliseconds);
+        let (step, finisher) = self.item_step(item)?;
+        let key = String::from_utf8_lossy(step.key.as_bytes()).into_owned();
+        let is_get = step.change.is_none();
+        let applied = if ttl_ms == 0 {
+            self.apply_item(name, ItemStep::new(step, lease)).await
+        } else if let Some(Change::AddOnNumber { by }) = step.change {
+            self.add_to_item_for(name, &step.key, by, ttl_ms).await
+        } else {
+            return Err(invalid_item("only add_on_number can have 'ttl_if_none_milliseconds'"));
+        };
+        let (revision, reply) = applied.map_err(|error| collection_error(name, error))?;
+        if let Reply::Value { .. } = reply {
+            self.hold_response(reply_bytes(&reply))?;
+        }
+        let (done, mut batch) = (finisher.respond(reply), BatchResults::new(1));
+        let committed = is_get || done.is_ok();
+        batch.add(done);
+        let failed_key = (!committed).then_some(key);
+        Ok(ExecuteResponse { results: batch.results, committed, failed_key, revision, ..Default::default() })
+    }
+
+    /// Plans a commit's operations in its collection. Also returns what builds their results.
+    pub(crate) async fn plan_commit_items(
+        &self,
+        name: &Key,
+        call: ItemCall,
+    ) -> Result<(ItemPlan, Vec<Finisher>), ApiError> {
+        let operations_max = self.info().batch_operations_max;
+        check_operations(COMMIT, call.steps.len(), operations_max)?;
+        let plan = self.plan_items(name, call.log, call.steps).await?;
+        let edited = plan.edit.as_ref().and_then(|edit| edit.txn()).map_or(0, |txn| txn.success.len());
+        check_operations(EDIT, edited, operations_max)?;
+        Ok((plan, call.finishers))
+    }
+}
