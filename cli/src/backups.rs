@@ -1,7 +1,6 @@
 //! What `backup` and `restore` share.
 
 mod chain;
-mod decryption;
 pub(crate) mod file;
 pub(crate) mod report;
 pub(crate) mod retry;

@@ -29,6 +29,7 @@ mod locks;
 mod ls;
 mod mv;
 mod patch;
+mod promote;
 mod remove;
 mod restore;
 mod salvage;
@@ -135,6 +136,8 @@ pub(super) enum Command {
     Restore(restore::Restore),
     #[command(about = "Open a ring that awaits a restore, without any data")]
     Open(restore::open::Open),
+    #[command(about = "Open a standby, after its source was lost or stopped")]
+    Promote(promote::Promote),
     #[command(about = "Move a collection to a higher revision, after a migration")]
     RaiseRevision(restore::RaiseRevision),
     /// Check, recover or unsecure a data directory
@@ -269,6 +272,7 @@ impl Command {
             Command::Backup(c) => return c.run(target, format),
             Command::Restore(c) => return block_on(true, c.run(target, format, serve))?,
             Command::Open(c) => block_on(false, c.run(target, format))??,
+            Command::Promote(c) => block_on(false, c.run(target, format))??,
             Command::RaiseRevision(c) => block_on(false, c.run(target))??,
             Command::Data(c) => c.run()?,
             Command::Salvage(c) => block_on(false, c.run(target))??,

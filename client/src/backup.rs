@@ -103,6 +103,11 @@ impl Client {
         self.repeatable(request, |mut c, r| async move { c.finish_restore(r).await }).await.map(drop)
     }
 
+    /// Opens a standby at the last whole point that it holds. Nothing stops its source.
+    pub async fn promote(&self) -> Result<v1::PromoteResponse, Error> {
+        self.repeatable(v1::PromoteRequest {}, |mut c, r| async move { c.promote(r).await }).await
+    }
+
     /// Creates the staged copy for the restore of one collection, and returns the restore's id.
     pub async fn begin_collection_restore(
         &self,

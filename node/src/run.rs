@@ -221,6 +221,7 @@ impl NodeProcess {
         let mut tasks = JoinSet::new();
         tasks.spawn(service::users::follow(api.clone()));
         tasks.spawn(service::backup::schedule::run(api.clone()));
+        tasks.spawn(service::backup::standby::run(api.clone()));
         if let Some(dns) = dns {
             let api = api.clone();
             tasks.spawn(opened.cancelled_owned().then(|()| dns::serve(dns, api)));

@@ -20,6 +20,11 @@ pub struct RestoreId {
     pub run: u64,
 }
 
+/// The ID with which the steps of a standby's stage are logged.
+pub fn stage_id(stage: u64) -> RestoreId {
+    RestoreId { backup: 0, run: stage }
+}
+
 /// The last restore of a partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RestoreState {

@@ -4,11 +4,11 @@
 //! 1. The files are fixed when the point is selected, so a chain that grows meanwhile gives the same data in every pass.
 //! 2. A broken link ends the command. An earlier point is only suggested, and only after it was verified.
 
-use super::decryption::{Decryption, TRUST_FILE};
 use super::stored::{self, Found};
 use backup::FileError;
 use backup::chain::{self, BrokenLink, Chain, ChainFiles};
 use core::cell::RefCell;
+use destination::decryption::Decryption;
 use destination::listing::{Listing, StoredBackup};
 use destination::points::{Points, Reach, StoredLink};
 use destination::read_ahead::ReadAhead;
@@ -20,6 +20,9 @@ use std::rc::Rc;
 
 /// The search for a whole point gives up after so many broken ones, since each can cost the download of a chain.
 const CANDIDATES_MAX: usize = 8;
+
+/// How a user can accept a full backup that is not encrypted.
+pub(super) const TRUST_FILE: &str = "if you trust the file, pass its own path, which must not end in .age; otherwise select another backup with --at TIME";
 
 pub(super) struct StoredChain {
     storage: Rc<dyn Storage>,
@@ -105,7 +108,7 @@ impl StoredChain {
             let point = &earlier[end];
             let Ok(of_last) = self.of_earlier.of_last(&*self.storage, &earlier[..=end]) else { continue };
             let (storage, of_earlier) = (Rc::clone(&self.storage), self.of_earlier.clone());
-            let (links, ahead) = (stored::links(&points, point), Rc::clone(&self.ahead));
+            let (links, ahead) = (points.links_of(point), Rc::clone(&self.ahead));
             let other = StoredChain { storage, links, selected: None, of_last, of_earlier, ahead };
             let is_verified = whole.iter().any(|link| link.name == point.name);
             match if is_verified { Ok(()) } else { chain::check(&other, other.deltas()) } {

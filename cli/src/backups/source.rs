@@ -3,14 +3,14 @@
 //! Invariant: each pass decrypts and merges the files again, so no decrypted byte reaches a disk, and a container needs no
 //! writable directory.
 
-use super::chain::StoredChain;
-use super::decryption::{Decryption, START_BYTES, TRUST_FILE};
+use super::chain::{StoredChain, TRUST_FILE};
 use super::report;
 use super::stored::Found;
 use crate::options::ClientOptions;
 use crate::output::Output;
 use backup::FileError;
 use backup::chain::{BrokenLink, Chain, ChainFiles};
+use destination::decryption::{Decryption, START_BYTES};
 use destination::encryption;
 use errors::{Diagnostic, count_text};
 use serde_json::json;
@@ -31,6 +31,11 @@ pub(crate) struct BackupSource {
     pub(crate) path: PathBuf,
 }
 
+fn decryption_for(target: &ClientOptions, is_selected: bool) -> Result<Decryption, Diagnostic> {
+    let trusted = target.secrets.as_ref().map_or(0, |secrets| secrets.current().secrets().count());
+    Decryption::new(&target.backup_keys(), trusted, is_selected)
+}
+
 impl BackupSource {
     /// A pipe can be read only once.
     pub(crate) fn of_file(
@@ -38,11 +43,11 @@ impl BackupSource {
         path: PathBuf,
         target: &ClientOptions,
     ) -> Result<BackupSource, Diagnostic> {
-        Ok(BackupSource { medium: Medium::File(file, Decryption::new(target, false)?), path })
+        Ok(BackupSource { medium: Medium::File(file, decryption_for(target, false)?), path })
     }
 
     pub(crate) fn of_destination(found: Found, target: &ClientOptions) -> Result<BackupSource, Diagnostic> {
-        let decryption = Decryption::new(target, !found.history.is_empty())?;
+        let decryption = decryption_for(target, !found.history.is_empty())?;
         let files = StoredChain::new(found, decryption)?;
         let (path, chain) = (files.name(files.deltas()).into(), files.chain());
         Ok(BackupSource { medium: Medium::Destination(files, chain), path })

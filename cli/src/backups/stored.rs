@@ -105,13 +105,6 @@ pub(crate) struct Found {
     pub(super) history: Vec<StoredBackup>,
 }
 
-/// The files of a point.
-pub(super) fn links(points: &Points, point: &StoredBackup) -> Vec<StoredLink> {
-    let StoredBackup { name, time_s, bytes, .. } = point;
-    let full_backup = || vec![StoredLink { name: name.clone(), time_s: Some(*time_s), bytes: Some(*bytes) }];
-    points.links(name).unwrap_or_else(full_backup)
-}
-
 /// The files of the point that ends with the file of this name, if there is one.
 fn named_links(storage: &dyn Storage, name: &str) -> Result<Option<Vec<StoredLink>>, Diagnostic> {
     if let Some(points) = Points::of_delta(storage, name)? {
@@ -211,7 +204,7 @@ impl BackupChoice {
             .map_err(|report| with_unconfirmed(report, &listing, &location))?;
         let of_ring = points.all().iter().filter(|backup| backup.ring == chosen.ring);
         let history = of_ring.take_while(|backup| *backup != chosen).chain([chosen]).cloned().collect();
-        Ok(Some(Found { storage, links: links(&points, chosen), history }))
+        Ok(Some(Found { storage, links: points.links_of(chosen), history }))
     }
 
     fn refuse_for_file(&self, path: &Path) -> Result<(), Diagnostic> {

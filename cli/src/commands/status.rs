@@ -62,7 +62,9 @@ fn plain(s: &v1::StatusResponse) -> String {
     let mut lines = vec![health::health_summary(s)];
     lines.extend(outage.iter().flat_map(outage_lines));
     let mut findings = s.findings.iter().map(|finding| format!("finding: {finding}"));
-    if s.awaits_restore || matches!(s.phase(), v1::Phase::Joining | v1::Phase::Probation) {
+    if let Some(standby) = &s.standby {
+        lines.push(health::standby_summary(standby));
+    } else if s.awaits_restore || matches!(s.phase(), v1::Phase::Joining | v1::Phase::Probation) {
         // The first line is that of a healthy single node, so what the node waits for follows at once.
         lines.extend(findings.next());
     }
@@ -101,7 +103,12 @@ fn plain(s: &v1::StatusResponse) -> String {
     }));
     lines.extend(findings);
     lines.extend(health::notes(s).iter().filter(|_| outage.is_none()).map(|note| format!("note: {note}")));
-    if s.last_backup_age_seconds.is_none() && s.keys > 0 && outage.is_none() && !is_piped() {
+    if s.last_backup_age_seconds.is_none()
+        && s.standby.is_none()
+        && s.keys > 0
+        && outage.is_none()
+        && !is_piped()
+    {
         lines.push("note: no backup is known; see 'kvnode backup --help'".to_owned());
     }
     lines.join("\n")
@@ -199,6 +206,11 @@ impl Status {
             ("unsaved_seconds", s.unsaved_seconds.map(|age| age.to_string())),
             ("placement", Some(status::placement_name(s.placement()).to_owned())),
             ("holders", Some(s.holders.to_string())),
+            ("standby_of", s.standby.as_ref().map(|standby| standby.destination.clone())),
+            (
+                "standby_lag_ms",
+                s.standby.as_ref().and_then(|standby| standby.lag_ms).map(|lag| lag.to_string()),
+            ),
         ];
         table.extend(optional.into_iter().filter_map(|(name, value)| Some(vec![name.to_owned(), value?])));
         table.extend(secret_lines(&s).into_iter().map(|line| vec!["secret".to_owned(), line]));

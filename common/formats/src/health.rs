@@ -209,6 +209,16 @@ pub fn notes(s: &v1::StatusResponse) -> Vec<String> {
         .collect()
 }
 
+/// What a standby follows, and how far it is behind.
+pub fn standby_summary(standby: &v1::Standby) -> String {
+    let state = match standby.lag_ms {
+        _ if standby.is_promoting => "being promoted".to_owned(),
+        Some(lag_ms) => format!("at most {} behind {}", age_text(lag_ms.div_ceil(1000)), standby.source_ring),
+        None => "without a whole point".to_owned(),
+    };
+    format!("standby of {}, {state}; it serves no client until 'kvnode promote'", standby.destination)
+}
+
 fn backup_note(s: &v1::StatusResponse) -> Option<String> {
     let last = s.last_backup_age_seconds.map(age_text);
     let Some(unsaved_s) = s.unsaved_seconds.filter(|_| s.backup_continuous) else {

@@ -167,7 +167,16 @@ pub fn status(s: &v1::StatusResponse) -> Json {
     (json["placement"], json["holders"]) = (placement_name(s.placement()).into(), s.holders.into());
     (json["unsaved_seconds"], json["backup_continuous"]) =
         (s.unsaved_seconds.into(), s.backup_continuous.into());
+    json["standby"] = s.standby.as_ref().map_or(Json::Null, standby);
     json
+}
+
+fn standby(s: &v1::Standby) -> Json {
+    json!({
+        "destination": s.destination, "source_ring": s.source_ring, "point": s.point, "point_time_ms": s.point_time_ms,
+        "lag_ms": s.lag_ms, "silence_ms": s.silence_ms, "follower": s.follower, "reading": s.reading,
+        "problem": s.problem, "damage": s.damage, "promoting": s.is_promoting,
+    })
 }
 
 fn memory(m: &v1::Memory) -> Json {

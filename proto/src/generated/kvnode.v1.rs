@@ -965,6 +965,25 @@ pub struct SaveBackupResponse {
     #[prost(string, repeated, tag = "4")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+/// The request of Promote.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PromoteRequest {}
+/// The response of Promote.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PromoteResponse {
+    /// The ring had been promoted before this call.
+    #[prost(bool, tag = "1")]
+    pub was_open: bool,
+    /// The id of the ring that it has followed.
+    #[prost(string, tag = "2")]
+    pub source_ring: ::prost::alloc::string::String,
+    /// The name of the last file that it has applied.
+    #[prost(string, tag = "3")]
+    pub point: ::prost::alloc::string::String,
+    /// The Unix time of that file's instant, by the source's clock.
+    #[prost(uint64, tag = "4")]
+    pub point_time_ms: u64,
+}
 /// Generated client implementations.
 pub mod backups_client {
     #![allow(
@@ -1380,6 +1399,32 @@ pub mod backups_client {
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Backups", "Save"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Opens a standby at the last whole point that it holds. Nothing stops its
+        /// source, so make sure that no client writes there any more. Idempotent.
+        /// FAILED_PRECONDITION if the ring is no standby, or holds no whole point.
+        pub async fn promote(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PromoteRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PromoteResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Backups/Promote",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Backups", "Promote"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1524,6 +1569,13 @@ pub mod backups_server {
             &self,
             request: tonic::Request<super::SaveBackupRequest>,
         ) -> std::result::Result<tonic::Response<Self::SaveStream>, tonic::Status>;
+        /// Opens a standby at the last whole point that it holds. Nothing stops its
+        /// source, so make sure that no client writes there any more. Idempotent.
+        /// FAILED_PRECONDITION if the ring is no standby, or holds no whole point.
+        async fn promote(
+            &self,
+            request: tonic::Request<super::PromoteRequest>,
+        ) -> std::result::Result<tonic::Response<super::PromoteResponse>, tonic::Status>;
     }
     /// Backup and restore of a whole ring, or of one collection. Every call needs
     /// the administer permission, and access to all keys of the ring or of that
@@ -2197,6 +2249,49 @@ pub mod backups_server {
                     };
                     Box::pin(fut)
                 }
+                "/kvnode.v1.Backups/Promote" => {
+                    #[allow(non_camel_case_types)]
+                    struct PromoteSvc<T: Backups>(pub Arc<T>);
+                    impl<T: Backups> tonic::server::UnaryService<super::PromoteRequest>
+                    for PromoteSvc<T> {
+                        type Response = super::PromoteResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PromoteRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::promote(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PromoteSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -2460,6 +2555,49 @@ pub struct StatusResponse {
     /// This node, or a member that it has heard from, has --backup-continuous.
     #[prost(bool, tag = "71")]
     pub backup_continuous: bool,
+    /// Set if the ring is a standby, until it is promoted.
+    #[prost(message, optional, tag = "80")]
+    pub standby: ::core::option::Option<Standby>,
+}
+/// The state of a ring that follows the backups of another one. Its ages compare
+/// this node's clock with the source's.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Standby {
+    /// The directory or bucket of --standby-of.
+    #[prost(string, tag = "1")]
+    pub destination: ::prost::alloc::string::String,
+    /// The id of the source; empty until the standby has found its backups.
+    #[prost(string, tag = "2")]
+    pub source_ring: ::prost::alloc::string::String,
+    /// The name of the last file that the standby has committed; empty if it holds
+    /// no whole point, and so cannot be promoted.
+    #[prost(string, tag = "3")]
+    pub point: ::prost::alloc::string::String,
+    /// The Unix time of that file's instant.
+    #[prost(uint64, optional, tag = "4")]
+    pub point_time_ms: ::core::option::Option<u64>,
+    /// A promotion now would lose at most the source's writes of this long. Unset
+    /// without a point.
+    #[prost(uint64, optional, tag = "5")]
+    pub lag_ms: ::core::option::Option<u64>,
+    /// The age of the source's last sign of life in the destination.
+    #[prost(uint64, optional, tag = "6")]
+    pub silence_ms: ::core::option::Option<u64>,
+    /// The peer address of the node that reads the destination, if one does.
+    #[prost(string, tag = "7")]
+    pub follower: ::prost::alloc::string::String,
+    /// The full backup that the standby is loading, or is compared with.
+    #[prost(string, tag = "8")]
+    pub reading: ::prost::alloc::string::String,
+    /// Why the standby does not move on; empty if it does.
+    #[prost(string, tag = "9")]
+    pub problem: ::prost::alloc::string::String,
+    /// What is wrong with a backup of the source that the standby did not need.
+    #[prost(string, tag = "10")]
+    pub damage: ::prost::alloc::string::String,
+    /// A promotion has begun.
+    #[prost(bool, tag = "11")]
+    pub is_promoting: bool,
 }
 /// When a node's certificates expire, in seconds since 1970.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

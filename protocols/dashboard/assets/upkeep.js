@@ -20,14 +20,19 @@ function expiry(name, at, isRenewed = false) {
   return at && [name, left < 0 ? `expired ${roughly(-left)} ago` : `expires in ${roughly(left)}`, left < 0 ? "bad" : left < EXPIRY_WARNING_SECONDS ? "note" : ""];
 }
 
+function standbyFact({ lag_ms: lagMs, problem, promoting }) {
+  const words = promoting ? "being promoted" : lagMs === null ? "no whole point yet" : `${roughly(Math.ceil(lagMs / 1000))} behind`;
+  return ["Standby", words, problem || lagMs === null ? "note" : ""];
+}
+
 /** The tiles as [name, words, tone, link]. */
-function facts({ last_backup_age_seconds: full, unsaved_seconds: unsaved, backup_continuous: isContinuous, certificates, secrets, failing_services: failing, dead_hosts: dead }) {
+function facts({ last_backup_age_seconds: full, unsaved_seconds: unsaved, backup_continuous: isContinuous, certificates, secrets, failing_services: failing, dead_hosts: dead, standby }) {
   const services = failing?.instances ? [`${plural(failing.instances, "instance")} of ${plural(failing.services, "service")}`, "bad", href("services")] : ["none"];
   // The CA that is derived from a secret has no end, and each node issues its own certificate from it.
   const isRenewed = secrets?.length > 0 && secondsUntil(certificates?.authority_expires_seconds) > ENDLESS_SECONDS;
   const age = (isContinuous ? unsaved : null) ?? full;
   return [
-    ["Last backup", typeof age === "number" ? `${roughly(age)} ago` : "none known", "", href("backups")], failing && ["Failing services", ...services],
+    standby ? standbyFact(standby) : ["Last backup", typeof age === "number" ? `${roughly(age)} ago` : "none known", "", href("backups")], failing && ["Failing services", ...services],
     dead?.count && ["Dead hosts", plural(dead.count, "host"), "bad", href("hosts")],
     expiry("This node's certificate", certificates?.expires_seconds, isRenewed), expiry("Its CA's certificate", certificates?.authority_expires_seconds),
   ].filter(Boolean);

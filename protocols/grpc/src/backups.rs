@@ -59,6 +59,10 @@ impl Backups for GrpcApi {
         Ok(Response::new(v1::FinishRestoreResponse {}))
     }
 
+    async fn promote(&self, _: Request<v1::PromoteRequest>) -> RpcResult<v1::PromoteResponse> {
+        Ok(Response::new(self.0.promote().await?))
+    }
+
     async fn load_ring_records(
         &self,
         r: Request<v1::LoadRingRecordsRequest>,

@@ -144,6 +144,15 @@ impl Block {
         self.for_each_change(Partitions::COUNT_MAX, &mut |change| changes.push(change)).map(|()| changes)
     }
 
+    /// Like [`Block::changes`] for a ring with so many partitions, each with the time of expiry of the key that it puts.
+    pub fn timed_changes(&self, partitions: u32) -> Result<Vec<(BackupChange, Option<u64>)>, FileError> {
+        let mut changes = Vec::new();
+        self.for_each_timed_change(partitions, &mut |change, expires_at_ms| {
+            changes.push((change, expires_at_ms))
+        })?;
+        Ok(changes)
+    }
+
     pub(crate) fn for_each(&self, visit: &mut dyn FnMut(BackupEntry)) -> Result<(), FileError> {
         self.for_each_encoded(&mut |entry, _| visit(entry))
     }

@@ -97,6 +97,11 @@ impl Chain {
         }
     }
 
+    /// The SHA-256 of the last link, if that is a delta and a pass has read it.
+    pub fn last_sha256(&self) -> Option<[u8; 32]> {
+        self.0.sha256.get().copied()
+    }
+
     /// The error that a pass would give, for a fault that the caller has found.
     pub fn explain(&self, broken: BrokenLink) -> Diagnostic {
         self.0.explain(broken)

@@ -78,7 +78,8 @@ pub struct Link {
 }
 
 impl Link {
-    pub(crate) fn partitioning(&self) -> Option<Partitions> {
+    /// How the source assigns keys to partitions, unless the fields are not valid.
+    pub fn partitioning(&self) -> Option<Partitions> {
         Partitions::new(Space::new(u8::try_from(self.founding_replicas).ok()?)?, self.partitions)
     }
 }

@@ -1,10 +1,11 @@
-//! The settings of scheduled backups.
+//! The settings of scheduled backups, and of a standby that follows them.
 
 use crate::validation::checked;
 use crate::{Layers, Origin, parse};
 use core::fmt;
 use core::time::Duration;
 use errors::Diagnostic;
+use ring::RingId;
 use std::path::PathBuf;
 
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -119,6 +120,31 @@ impl BackupSettings {
     }
 }
 
+/// Whose backups a standby follows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StandbySettings {
+    /// The source's destination.
+    pub location: Location,
+    /// The source, if the user has named it.
+    pub ring: Option<RingId>,
+}
+
+impl StandbySettings {
+    pub(crate) fn from_layers(layers: &Layers) -> Result<Option<StandbySettings>, Diagnostic> {
+        let location = |text: &str| (!text.is_empty()).then(|| Location::parse(text)).transpose();
+        let location = checked(layers, "standby-of", location)?;
+        let ring = checked(layers, "standby-ring", |text| match (text, &location) {
+            ("", _) => Ok(None),
+            (_, None) => Err("it needs --standby-of".to_owned()),
+            (_, Some(_)) => text
+                .parse::<RingId>()
+                .map(Some)
+                .map_err(|_| format!("\"{text}\" is not an id like r-3f9a6c01d27be845")),
+        })?;
+        Ok(location.map(|location| StandbySettings { location, ring }))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -149,6 +175,15 @@ mod tests {
         let delta_s =
             |every| read(&[continuous, to, ("backup-every", every)]).unwrap().delta_interval().as_secs();
         assert_eq!([delta_s("1h"), delta_s("2s")], [10, 2]);
+    }
+
+    #[test]
+    fn a_standby_keeps_its_new_ring_closed() {
+        let (of, ring) = (("standby-of", "s3://b"), ("standby-ring", "r-ab"));
+        let settings = crate::Settings::from_flags(&[of, ring]).unwrap();
+        assert!(settings.core.awaits_restore && settings.standby.unwrap().ring == Some(RingId(0xab)));
+        assert!(crate::Settings::from_flags(&[ring]).is_err());
+        assert!(crate::Settings::from_flags(&[of, ("standby-ring", "production")]).is_err());
     }
 
     #[test]

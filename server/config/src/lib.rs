@@ -138,6 +138,21 @@ pub const SETTINGS: &[Setting] = &[
         )
     },
     setting(
+        "standby-of",
+        &["KVNODE_STANDBY_OF"],
+        "DESTINATION",
+        "",
+        "Make a new ring a standby, which follows the backups in another ring's --backup-to and serves no client until \
+         'kvnode promote' has run",
+    ),
+    setting(
+        "standby-ring",
+        &["KVNODE_STANDBY_RING"],
+        "ID",
+        "",
+        "The ring that a standby follows, if --standby-of has the backups of several",
+    ),
+    setting(
         "http-listen",
         &["KVNODE_HTTP_LISTEN"],
         "ADDR[:PORT]",

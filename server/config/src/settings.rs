@@ -1,7 +1,7 @@
 //! Parsed and validated server settings.
 
 use super::{CLIENT_PORT, DNS_PORT, Host, Layers, Listen, Origin, PEER_PORT, memory, parse};
-use crate::backup::BackupSettings;
+use crate::backup::{BackupSettings, StandbySettings};
 use crate::discovery::{DiscoverySettings, Networks};
 use crate::effective::{EffectiveSetting, effective_settings};
 use crate::erlang::ErlangSettings;
@@ -35,6 +35,8 @@ pub struct Settings {
     pub data_dir: Option<PathBuf>,
     /// The scheduled backups, if enabled.
     pub backup: Option<BackupSettings>,
+    /// The backups that the ring follows until it is promoted, if it is a standby.
+    pub standby: Option<StandbySettings>,
     /// Whether the node only holds a backup for `kvnode restore --rehearse`. It then runs no health checks. No flag sets this.
     pub is_rehearsal: bool,
     /// Whether the node is that of `kvnode dev`, and prints its address when it serves. No flag sets this.
@@ -166,6 +168,7 @@ impl Settings {
             ring_name: checked(layers, "ring-name", parse::ring_name)?,
             data_dir: path("data-dir"),
             backup: BackupSettings::from_layers(layers)?,
+            standby: StandbySettings::from_layers(layers)?,
             is_rehearsal: false,
             is_dev: false,
             is_memory_shared: layers.get("max-memory").0.trim_end().ends_with('%'),
@@ -304,7 +307,8 @@ fn core_config(layers: &Layers, max_memory_bytes: u64) -> Result<dht::Config, Di
         replace_after: time("replace-after")?,
         stop_timeout: time("stop-timeout")?,
         waits_for_seeds: !checked(layers, "create", parse::boolean)?,
-        awaits_restore: checked(layers, "await-restore", parse::boolean)?,
+        awaits_restore: checked(layers, "await-restore", parse::boolean)?
+            || !layers.get("standby-of").0.is_empty(),
         reports_transactions: true,
         ..defaults
     })

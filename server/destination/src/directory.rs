@@ -6,6 +6,7 @@ use crate::storage::{FILES_MAX, Storage, Upload, partial, too_many_files, unusab
 use config::backup::Location;
 use core::ops::Range;
 use errors::Diagnostic;
+use platform::atomic_file::{self, Readers};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Seek, Write};
@@ -92,6 +93,11 @@ impl Storage for Directory {
 
     fn write_empty(&self, name: &str) -> Result<(), Diagnostic> {
         self.create_private(name).and_then(|_| self.sync()).map_err(|e| self.error("write to", &e))
+    }
+
+    fn overwrite(&self, name: &str, content: &[u8]) -> Result<(), Diagnostic> {
+        atomic_file::write(&self.0.join(name), content, Readers::OnlyOwner)
+            .map_err(|e| self.error("write to", &e))
     }
 
     fn delete(&self, name: &str) -> Result<(), Diagnostic> {

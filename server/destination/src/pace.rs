@@ -38,7 +38,7 @@ impl Supervision {
     }
 
     /// Shows that the backup goes on, and fails if it was cancelled.
-    pub(crate) fn step(&self) -> Result<(), Diagnostic> {
+    pub fn step(&self) -> Result<(), Diagnostic> {
         if self.is_cancelled.load(Ordering::Relaxed) {
             let message = "the backup was interrupted";
             return Err(Diagnostic::new(

@@ -153,6 +153,14 @@ impl Points {
         Some(links(&chain.listed, &chain.bases, name))
     }
 
+    /// The files of any point.
+    pub fn links_of(&self, point: &StoredBackup) -> Vec<StoredLink> {
+        let StoredBackup { name, time_s, bytes, .. } = point;
+        let full_backup =
+            || vec![StoredLink { name: name.clone(), time_s: Some(*time_s), bytes: Some(*bytes) }];
+        self.links(name).unwrap_or_else(full_backup)
+    }
+
     /// The chains that have deltas, by ring and with the oldest first.
     pub fn chains(&self) -> Vec<ChainSummary> {
         let summary = |chain: &Chain| {

@@ -128,6 +128,12 @@ impl Storage for S3 {
         self.client.change(&Call::new(Method::Put, &self.key(name), &[]).creating()).map(drop)
     }
 
+    fn overwrite(&self, name: &str, content: &[u8]) -> Result<(), Diagnostic> {
+        self.client
+            .change(&Call::new(Method::Put, &self.key(name), &[]).body(content.to_vec().into()))
+            .map(drop)
+    }
+
     fn delete(&self, name: &str) -> Result<(), Diagnostic> {
         self.client.change(&Call::new(Method::Delete, &self.key(name), &[])).map(drop)
     }

@@ -35,6 +35,8 @@ pub trait Storage {
     fn read(&self, name: &str) -> Result<Box<dyn Read>, Diagnostic>;
     /// Writes an empty file.
     fn write_empty(&self, name: &str) -> Result<(), Diagnostic>;
+    /// Writes a small file at once, in place of an earlier one. A write-once bucket may refuse that.
+    fn overwrite(&self, name: &str, content: &[u8]) -> Result<(), Diagnostic>;
     /// Deletes a file, if it exists.
     fn delete(&self, name: &str) -> Result<(), Diagnostic>;
     /// Starts a file of about this size, or less.

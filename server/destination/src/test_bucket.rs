@@ -112,6 +112,10 @@ impl Storage for TestBucket<'_> {
         self.put(name, Vec::new())
     }
 
+    fn overwrite(&self, name: &str, content: &[u8]) -> Result<(), Diagnostic> {
+        self.put(name, content.to_vec())
+    }
+
     fn delete(&self, name: &str) -> Result<(), Diagnostic> {
         self.request("delete", |_| {
             (!self.is_locked(name)).then(|| _ = self.objects.current.borrow_mut().remove(name))

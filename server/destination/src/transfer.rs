@@ -126,7 +126,7 @@ impl Transfer<'_> {
     }
 
     /// Reads and verifies a stored file.
-    pub(crate) fn verify_stored(self, file: &str) -> Result<Summary, Diagnostic> {
+    pub fn verify_stored(self, file: &str) -> Result<Summary, Diagnostic> {
         let verify = || self.verify(file, self.storage.read(file)?).map_err(|e| e.diagnose(file));
         // The damage may have happened on the way here.
         verify().or_else(|e| if DAMAGE.contains(&e.code) { verify() } else { Err(e) })

@@ -9,6 +9,7 @@ mod full;
 mod pinned;
 mod ring_records;
 pub mod schedule;
+pub mod standby;
 mod stream;
 
 pub use collection::summary_to_wire;
@@ -197,6 +198,11 @@ impl Api {
         &self,
         r: v1::BeginRestoreRequest,
     ) -> Result<v1::BeginRestoreResponse, ApiError> {
+        // The core refuses a standby only once that has found backups to follow.
+        let node = self.on_behalf_of(Caller::default());
+        if self.info.settings.standby.is_some() && node.standby_status(&node.node_status().await?).is_some() {
+            return Err(backup_error(&BackupError::Standby));
+        }
         self.check_sizes(r.key_bytes_max, r.value_bytes_max)?;
         let begin = BackupRequest::BeginRestore { backup: r.fingerprint, first_version: r.first_version };
         let reply = match self.backup_step(begin).await {
@@ -207,8 +213,7 @@ impl Api {
         };
         let BackupReply::RestoreBegun { restore, is_loaded } = reply else { return Err(mismatch(reply)) };
         let restore = Some(v1::RestoreRun { fingerprint: restore.backup, run: restore.run });
-        let is_awaited =
-            self.on_behalf_of(Caller::default()).node_status().await?.availability.awaits_restore;
+        let is_awaited = node.node_status().await?.availability.awaits_restore;
         Ok(v1::BeginRestoreResponse { restore, is_loaded, is_awaited })
     }
 

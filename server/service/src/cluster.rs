@@ -247,6 +247,7 @@ impl Api {
             last_backup_age_seconds: self.last_backup_age_s(s).await,
             unsaved_seconds: self.administration.backups.unsaved().map(|age| age.as_secs() + 1),
             backup_continuous: self.is_backup_continuous(),
+            standby: self.standby_status(s),
             failing_services: catalog.as_ref().map(|view| failures::services(view, self.handle.caller())),
             dead_hosts: catalog.as_ref().map(|view| failures::hosts(view, self.handle.caller())),
         }

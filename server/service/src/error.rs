@@ -65,8 +65,8 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
         Failure::AwaitingRestore => Diagnostic::new(
             errors::NODE_NOT_READY,
             "the ring awaits a restore; nothing was applied",
-            "it is new, and was created with --await-restore or with a --backup-to that may hold backups",
-            format!("retry; an administrator has to {AWAITED_RESTORE_FIX}"),
+            "it was created with --await-restore, with --standby-of, or with a --backup-to that may hold backups",
+            format!("retry; an administrator has to {AWAITED_RESTORE_FIX}; a standby is opened by 'kvnode promote'"),
         ),
         Failure::Stalled => Diagnostic::new(
             errors::NODE_NOT_READY,

@@ -75,6 +75,7 @@ kinds! {
     FileUnusable => "file_unusable", Warning;
     CertificateExpiring => "certificate_expiring", Warning;
     Backup => "backup", Warning;
+    Standby => "standby", Warning;
 }
 
 impl FindingKind {

@@ -21,6 +21,11 @@ pub(crate) fn all(
         (s.phase != Phase::Member).then(|| FindingKind::NotMember.with(info.phase_sentence(s.phase))),
     );
     out.extend(findings(s));
+    if let Some(standby) = api.standby_status(s) {
+        // Being closed is a standby's purpose.
+        out.retain(|finding| finding.kind != FindingKind::AwaitingRestore);
+        out.extend(crate::backup::standby::report::findings(&standby));
+    }
     out.extend(info.disk.iter().flat_map(|disk| durability::disk_findings(disk)));
     out.extend(memory::findings(s, members, info));
     out.extend(

@@ -80,6 +80,7 @@ struct Administration {
     /// The Unix time of the last backup that was acknowledged at this node; 0 if none was.
     last_backup_s: AtomicU64,
     backups: backup::schedule::report::ScheduleView,
+    standby: backup::standby::report::StandbyView,
 }
 
 impl Api {

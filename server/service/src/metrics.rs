@@ -35,6 +35,9 @@ impl Api {
             self.info.access.audit_log().map_or(0, |log| log.lines_lost()),
         );
         self.scrape_backups(&mut page);
+        if let Some(core_state) = &core_state {
+            self.scrape_standby(&core_state.status, &mut page);
+        }
         let watchers = self.watchers();
         page.count("kvnode_watchers", &["plain"], watchers.plain);
         page.count("kvnode_watchers", &["collection"], watchers.collections);

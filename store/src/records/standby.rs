@@ -22,8 +22,8 @@ use crate::command::CommandResult;
 use crate::key::{Key, RING_COLLECTION};
 use crate::record::Index;
 use crate::recovery::recovery_id;
-use crate::restore::{RESTORED_VERSION_MAX, RestoreState};
-use crate::standby::{StagePhase, StagedChange, StandbyState, StandbyStep, stage_id};
+use crate::restore::{RESTORED_VERSION_MAX, RestoreState, stage_id};
+use crate::standby::{StagePhase, StagedChange, StandbyState, StandbyStep};
 use crate::value::Value;
 
 /// One `Apply` ends after so many changes or bytes. Both limits are part of its effect. Unit tests get beyond the first with few keys.

@@ -8,18 +8,19 @@
 
 mod chain_record;
 mod chain_view;
-mod claim;
+pub(super) mod claim;
 mod deltas;
 pub mod former;
 pub mod inventory;
 mod open_chain;
 mod proof;
-mod record;
+pub(super) mod record;
 pub(crate) mod report;
 mod request;
+mod sign_of_life;
 mod stop;
 mod task;
-mod worker;
+pub(super) mod worker;
 
 use super::ring_records::last_backup_write;
 use crate::Api;
@@ -58,7 +59,11 @@ pub async fn run(api: Api) {
         let schedule = Schedule { api: &api, settings };
         let deltas = async {
             if settings.is_continuous {
-                tokio::join!(schedule.save_continuously(), schedule.prove_continuously());
+                tokio::join!(
+                    schedule.save_continuously(),
+                    schedule.prove_continuously(),
+                    schedule.renew_sign_of_life()
+                );
             }
         };
         tokio::join!(schedule.check_periodically(), schedule.save_periodically(), deltas);

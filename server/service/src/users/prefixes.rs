@@ -96,7 +96,7 @@ impl Api {
         self.call_core(raise).await
     }
 
-    async fn convert_prefixes(&self) -> Result<(), ApiError> {
+    pub(crate) async fn convert_prefixes(&self) -> Result<(), ApiError> {
         let _turn = self.administration.users.changing.lock().await;
         for _ in 0..ATTEMPTS_MAX {
             let records = self.user_records().await?;

@@ -252,6 +252,11 @@ pub const METRICS: &[Metric] = &[
         "kvnode_backup_continuous",
         "1 if this node, or a member that it has heard from, has --backup-continuous",
     ),
+    gauge("kvnode_standby", "1 if the ring is a standby that has not been promoted"),
+    gauge(
+        "kvnode_standby_lag_seconds",
+        "If the standby were promoted now, it would lack at most the source's writes of this long. Before its first point, it is the node's uptime; 0 in any other ring",
+    ),
     metric(
         Gauge,
         "kvnode_certificate_expiry_timestamp_seconds",

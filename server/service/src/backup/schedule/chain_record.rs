@@ -113,6 +113,11 @@ impl ChainRecord {
             .filter(|id| Some(id.sequence()) > self.broken_sequence)
     }
 
+    /// The link that has all writes up to [`ChainRecord::saved_time_ms`].
+    pub(super) fn saved_link(&self) -> Option<LinkId> {
+        if self.saved_time_ms == 0 { None } else { LinkId::parse(&self.link) }
+    }
+
     /// How long after the last write of this record `node` claims the turn.
     pub(super) fn wait(&self, node: &str, settings: &BackupSettings, has_problem: bool) -> Duration {
         let was_last = self.node == node;

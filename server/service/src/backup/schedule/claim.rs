@@ -16,7 +16,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 use tracing::debug;
 
-pub(super) const RENEW_INTERVAL: Duration = Duration::from_secs(3);
+pub(in crate::backup) const RENEW_INTERVAL: Duration = Duration::from_secs(3);
 /// How much longer a node waits than one that is more likely to succeed.
 const TURN: Duration = Duration::from_secs(2);
 /// How often a node tries to record its result, and the pause in between.
@@ -24,7 +24,9 @@ const RECORD_ATTEMPTS_MAX: u32 = 10;
 const RECORD_PAUSE: Duration = Duration::from_millis(500);
 
 /// A record with which a node claims a turn.
-pub(super) trait Claim: serde::Serialize + serde::de::DeserializeOwned + Default {
+pub(in crate::backup) trait Claim:
+    serde::Serialize + serde::de::DeserializeOwned + Default
+{
     const KEY: &[u8];
 
     /// Whether the stored record still gives the turn to this claim.
@@ -72,7 +74,7 @@ impl Vacancy {
 }
 
 /// Takes the turn if the record is still as in `read`, and returns whether it did.
-pub(super) async fn take<C: Claim>(api: &Api, read: &RingRecords, claim: &C) -> bool {
+pub(in crate::backup) async fn take<C: Claim>(api: &Api, read: &RingRecords, claim: &C) -> bool {
     let written = write::<C>(api, read, vec![claim.to_write()]).await;
     written.inspect_err(|error| debug!(?error, "cannot claim the next backup")).unwrap_or(false)
 }
@@ -88,7 +90,11 @@ pub(super) async fn renew(api: &Api, claim: &impl Claim) {
 }
 
 /// Records the result of a turn, and returns whether that is known to have succeeded.
-pub(super) async fn record(api: &Api, claim: &impl Claim, writes: impl Fn() -> Vec<RecordWrite>) -> bool {
+pub(in crate::backup) async fn record(
+    api: &Api,
+    claim: &impl Claim,
+    writes: impl Fn() -> Vec<RecordWrite>,
+) -> bool {
     for _ in 0..RECORD_ATTEMPTS_MAX {
         match write_as_holder(api, claim, &writes).await {
             Ok(()) => return true,

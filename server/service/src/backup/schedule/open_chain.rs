@@ -9,6 +9,7 @@ use destination::chain::{ChainJob, LinkId, Opened, Tip};
 use destination::encryption::BackupKeys;
 use destination::pace::Supervision;
 use destination::save::memory_bytes;
+use destination::sign_of_life::SignOfLife;
 use destination::storage::Storage;
 use destination::transfer::Transfer;
 use errors::Diagnostic;
@@ -97,6 +98,15 @@ impl ChainTask {
         let job = self.job(Transfer { storage: &*chain.storage, keys: &keys, supervision });
         let appended = job.append(&chain.tip, ring_entries, &mut delta);
         let tip = appended.map_err(|error| delta.error.unwrap_or(error))?;
+        if let Some(settings) = &self.api.info.settings.backup {
+            // It is written at once, because this may be the last delta of a node that stops. A standby can do without it.
+            let sign = SignOfLife {
+                link: tip.id.file(),
+                time_ms: tip.end.time_ms(),
+                interval: settings.delta_interval(),
+            };
+            _ = sign.write(&*chain.storage, self.ring);
+        }
         Ok(OpenChain { unchanged_at: CutPosition(tip.end.position().to_vec()), tip, ..chain })
     }
 }

@@ -19,7 +19,7 @@ pub(super) const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration:
 pub(super) const SENTENCE_CHARS_MAX: usize = 2000;
 
 /// An error as the end of a finding.
-pub(super) fn sentence(error: &Diagnostic) -> String {
+pub(in crate::backup) fn sentence(error: &Diagnostic) -> String {
     format!("{}: {}; {}", error.message, error.cause, error.fix).chars().take(SENTENCE_CHARS_MAX).collect()
 }
 

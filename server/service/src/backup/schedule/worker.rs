@@ -21,7 +21,7 @@ const STUCK_AFTER: Duration = Duration::from_secs(360);
 
 /// Runs one piece of work at a time.
 #[derive(Debug)]
-pub(super) struct Worker {
+pub(in crate::backup) struct Worker {
     running: Weak<Supervision>,
     /// A thread that takes no step for this long is abandoned.
     stuck_after: Duration,
@@ -47,7 +47,7 @@ impl Worker {
     }
 
     /// Dropping the future cancels the work.
-    pub(super) async fn run<T: Send + 'static>(
+    pub(in crate::backup) async fn run<T: Send + 'static>(
         &mut self,
         location: &Location,
         work: impl FnOnce(&Supervision) -> Result<T, Diagnostic> + Send + 'static,

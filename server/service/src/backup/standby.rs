@@ -1,0 +1,241 @@
+//! A standby: a closed ring that follows the backups of another one, until it is promoted.
+//!
+//! One node has the turn to follow. It stages each link in the partitions, commits it with one record of the ring's own collection, and
+//! has the partitions apply it.
+//!
+//! Invariants:
+//! 1. Only that record decides which point the standby holds. The turn merely keeps two nodes from doing the same work.
+//! 2. A stage begins only when the point before it is applied in every partition.
+//! 3. Nothing is written to the destination.
+//!
+//! Source: `docs/design/standby.md`.
+
+mod fingerprints;
+mod follower;
+mod plan;
+mod promotion;
+mod record;
+pub(crate) mod report;
+mod source;
+mod stage;
+
+use super::mismatch;
+use super::schedule::claim::{self, Claim, RENEW_INTERVAL};
+use super::schedule::worker::Worker;
+use crate::Api;
+use crate::ring_collection::RingRecords;
+use config::backup::StandbySettings;
+use core::time::Duration;
+use destination::pace::Supervision;
+use errors::{Code, Diagnostic};
+use follower::Follower;
+use messages::api::backup::{BackupReply, BackupRequest};
+use messages::api::standby::{StandbyReply, StandbyRequest};
+use messages::api::{NodeStatus, Phase};
+use record::{Progress, Promotion, StandbyRecord, Turn};
+use report::sentence;
+use source::Source;
+use store::standby::StandbyStep;
+use telemetry::moment::Moment;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep};
+use tracing::{debug, info, warn};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Another node takes the turn, or finishes a promotion, when the record has not changed for this long.
+const TAKEOVER_AFTER: Duration = Duration::from_secs(8);
+const PROMOTION_TAKEOVER_AFTER: Duration = Duration::from_secs(2);
+/// A node that has failed leaves the turn to the others for this long.
+const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(2);
+const STEP_ATTEMPTS_MAX: u32 = 4;
+/// The errors of a ring that is electing leaders, or is overloaded.
+const PASSING: [&Code; 4] =
+    [errors::NO_QUORUM, errors::OUTCOME_UNKNOWN, errors::NODE_BUSY, errors::NODE_NOT_READY];
+
+fn now_ms() -> u64 {
+    Moment::now().unix_ms()
+}
+
+/// Since when this node has seen the same revision of a record.
+struct Unchanged {
+    revision: Option<u64>,
+    since: Instant,
+}
+
+impl Unchanged {
+    fn age(&mut self, records: &RingRecords, key: &[u8]) -> Duration {
+        let revision = records.get(key).map(|record| record.revision);
+        if revision != self.revision {
+            *self = Unchanged { revision, since: Instant::now() };
+        }
+        self.since.elapsed()
+    }
+}
+
+/// Runs until the ring is open or the node stops. Without `--standby-of`, it returns at once.
+pub async fn run(api: Api) {
+    if let Some(settings) = &api.info.settings.standby {
+        let node =
+            StandbyNode { api: &api, settings, worker: Worker::default(), verifier: Worker::default() };
+        api.info.shutdown.run_until_cancelled(node.take_part()).await;
+    }
+}
+
+struct StandbyNode<'a> {
+    api: &'a Api,
+    settings: &'a StandbySettings,
+    worker: Worker,
+    verifier: Worker,
+}
+
+impl StandbyNode<'_> {
+    async fn take_part(mut self) {
+        let [mut turn_seen, mut record_seen] =
+            [(); 2].map(|()| Unchanged { revision: None, since: Instant::now() });
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let Ok(status) = self.api.node_status().await else { continue };
+            if status.phase != Phase::Member {
+                continue;
+            }
+            let Some((records, _)) = self.api.ring_collection.last_known() else { continue };
+            let result = match StandbyRecord::stored(&records).map(|record| record.promotion) {
+                Some(Promotion::Done) => {
+                    return info!("the ring was promoted, so --standby-of has no effect, and can be removed");
+                }
+                Some(Promotion::Stopping | Promotion::Opening) => {
+                    if record_seen.age(&records, StandbyRecord::KEY) < PROMOTION_TAKEOVER_AFTER {
+                        continue;
+                    }
+                    self.api.complete_promotion(false).await.map(drop)
+                }
+                None if !status.availability.awaits_restore => continue,
+                None if !status.availability.is_restore_begun => self.close_partitions().await,
+                None | Some(Promotion::NotAsked) => self.try_turn(&status, &records, &mut turn_seen).await,
+            };
+            if let Err(error) = result {
+                self.api.administration.standby.set_problem(Some(&error));
+                sleep(PAUSE_AFTER_FAILURE).await;
+            }
+        }
+    }
+
+    /// Makes a new ring a standby. It then counts as one with data, so this waits until there is something to follow.
+    async fn close_partitions(&mut self) -> Result<(), Diagnostic> {
+        let (api, settings) = (self.api.clone(), self.settings.clone());
+        let look = move |_: &Supervision| -> Result<(), Diagnostic> {
+            let source = Source::open(&api, &settings)?;
+            source.header(&source.list(settings.ring)?.links.swap_remove(0).name).map(drop)
+        };
+        self.worker.run(&self.settings.location, look).await?;
+        self.api.take_standby_step(0, StandbyStep::Reset { first_version: 0 }).await?;
+        self.api.administration.standby.set_problem(None);
+        Ok(())
+    }
+
+    async fn try_turn(
+        &mut self,
+        status: &NodeStatus,
+        records: &RingRecords,
+        seen: &mut Unchanged,
+    ) -> Result<(), Diagnostic> {
+        let (last, node) = (Turn::read(records), status.node.addr.to_string());
+        let is_free = seen.age(records, Turn::KEY) >= TAKEOVER_AFTER || !last.is_held || last.node == node;
+        let destination = self.settings.location.to_string();
+        let turn = Turn { term: last.term.saturating_add(1), node, is_held: true, destination, ..last };
+        if !is_free || !claim::take(self.api, records, &turn).await {
+            return Ok(());
+        }
+        debug!(term = turn.term, "this node follows the source");
+        let view = &self.api.administration.standby;
+        view.update(|progress| progress.clone_from(&turn.progress));
+        let (api, settings, runtime) = (self.api.clone(), self.settings.clone(), Handle::current());
+        let follow =
+            move |supervision: &Supervision| Follower::new(api, settings, runtime, supervision).run();
+        let result = tokio::select! {
+            result = self.worker.run(&self.settings.location, follow) => result,
+            () = renew(self.api, &turn) => return Ok(()),
+            () = verify_skipped(self.api, self.settings, &mut self.verifier) => return Ok(()),
+        };
+        if let Err(error) = &result {
+            view.set_problem(Some(error));
+        }
+        let released = || vec![Turn { is_held: false, progress: view.progress(), ..turn.clone() }.to_write()];
+        claim::record(self.api, &turn, released).await;
+        result
+    }
+}
+
+/// Keeps the turn, and with it tells all nodes how far the standby is. Returns when that is no longer possible.
+async fn renew(api: &Api, turn: &Turn) {
+    let (view, mut written, mut due) = (&api.administration.standby, turn.progress.clone(), Instant::now());
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let progress: Progress = view.progress();
+        if progress == written && Instant::now() < due {
+            continue;
+        }
+        let renewed = Turn { progress, ..turn.clone() };
+        if !claim::record(api, turn, || vec![renewed.to_write()]).await {
+            return;
+        }
+        (written, due) = (renewed.progress, Instant::now() + RENEW_INTERVAL);
+    }
+}
+
+/// Reads the links that the standby did not need, because a restore would need them. It never returns.
+async fn verify_skipped(api: &Api, settings: &StandbySettings, worker: &mut Worker) {
+    let view = &api.administration.standby;
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let names = view.take_skipped();
+        if names.is_empty() {
+            continue;
+        }
+        let (node, own) = (api.clone(), settings.clone());
+        let verify = move |supervision: &Supervision| -> Result<(), Diagnostic> {
+            Source::open(&node, &own)?.verify(&names, supervision)
+        };
+        match worker.run(&settings.location, verify).await {
+            Err(error) if destination::chain::is_damage(&error) => {
+                warn!(
+                    code = error.code.code,
+                    "the source's backups cannot be restored: {}",
+                    sentence(&error)
+                );
+                view.update(|progress| progress.damage = sentence(&error));
+            }
+            Err(error) => debug!(cause = error.cause, "cannot verify the links that the standby has skipped"),
+            Ok(()) => view.update(|progress| progress.damage.clear()),
+        }
+    }
+}
+
+impl Api {
+    /// Repeats the request through a change of leaders, which is safe for all of them.
+    async fn ask_standby(&self, request: StandbyRequest) -> Result<StandbyReply, Diagnostic> {
+        let mut attempts = 0;
+        loop {
+            attempts += 1;
+            let error = match self.backup_step(BackupRequest::Standby(request.clone())).await {
+                Ok(BackupReply::Standby(reply)) => return Ok(reply),
+                Ok(other) => mismatch(other).diagnostic().clone(),
+                Err(error) => error.diagnostic().clone(),
+            };
+            if attempts == STEP_ATTEMPTS_MAX || !PASSING.contains(&error.code) {
+                return Err(error);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns the number of partitions that have refused the step.
+    async fn take_standby_step(&self, stage: u64, step: StandbyStep) -> Result<usize, Diagnostic> {
+        let reply = self.ask_standby(StandbyRequest::Step { stage, step }).await?;
+        Ok(if let StandbyReply::Refused(partitions) = reply { partitions.len() } else { 0 })
+    }
+}
+
+fn unexpected_reply(reply: StandbyReply) -> Diagnostic {
+    mismatch(BackupReply::Standby(reply)).diagnostic().clone()
+}

@@ -1,0 +1,164 @@
+//! How far a standby lags, and why: its status, findings and metrics.
+
+use super::now_ms;
+use super::record::{Progress, Promotion, StandbyRecord, Turn};
+use crate::Api;
+use crate::backup::schedule::claim::Claim;
+pub(super) use crate::backup::schedule::record::sentence;
+use crate::finding_kind::{Finding, FindingKind};
+use errors::Diagnostic;
+use formats::health::age_text;
+use messages::api::NodeStatus;
+use parking_lot::Mutex;
+use proto::v1;
+use ring::RingId;
+use telemetry::metrics::Exposition;
+use tracing::{info, warn};
+
+/// An idle source shows that it is alive once a minute, so a lag of up to that is normal.
+const LAG_MAX_MS: u64 = 120_000;
+
+/// What this node has found out itself.
+#[derive(Debug, Default)]
+pub(crate) struct StandbyView {
+    progress: Mutex<Progress>,
+    /// The links that the standby did not need, and that are yet to be verified.
+    skipped: Mutex<Vec<String>>,
+}
+
+impl StandbyView {
+    pub(super) fn progress(&self) -> Progress {
+        self.progress.lock().clone()
+    }
+
+    pub(super) fn update(&self, change: impl FnOnce(&mut Progress)) {
+        change(&mut self.progress.lock());
+    }
+
+    pub(super) fn set_problem(&self, error: Option<&Diagnostic>) {
+        let problem = error.map(sentence).unwrap_or_default();
+        if core::mem::replace(&mut self.progress.lock().problem, problem.clone()) == problem {
+            return;
+        }
+        match error {
+            Some(error) => warn!(code = error.code.code, "the standby cannot move on: {problem}"),
+            None => info!("the standby follows its source again"),
+        }
+    }
+
+    pub(super) fn set_skipped(&self, names: Vec<String>) {
+        *self.skipped.lock() = names;
+    }
+
+    pub(super) fn take_skipped(&self) -> Vec<String> {
+        core::mem::take(&mut *self.skipped.lock())
+    }
+}
+
+/// Why a standby that has no error lags.
+fn lag_cause(standby: &v1::Standby, lag_ms: u64) -> String {
+    if !standby.reading.is_empty() {
+        format!("it is reading the full backup {}", standby.reading)
+    } else if standby.silence_ms.is_some_and(|silence_ms| silence_ms + LAG_MAX_MS / 2 >= lag_ms) {
+        format!(
+            "nothing newer has reached {}; check the source, and that its backup is continuous",
+            standby.destination
+        )
+    } else {
+        "it has not caught up with the destination yet; check the link to it, and the load of this ring"
+            .to_owned()
+    }
+}
+
+/// The findings of a standby.
+pub(crate) fn findings(standby: &v1::Standby) -> Vec<Finding> {
+    let state = match standby.lag_ms {
+        Some(lag_ms) => format!("the standby is {} behind its source", age_text(lag_ms / 1000)),
+        None => "the standby holds no whole point yet, and cannot be promoted".to_owned(),
+    };
+    let cause = match standby.lag_ms {
+        _ if !standby.problem.is_empty() => Some(standby.problem.clone()),
+        None if standby.reading.is_empty() => {
+            Some(format!("it is looking for backups in {}", standby.destination))
+        }
+        None => Some(format!("it is loading {}", standby.reading)),
+        Some(lag_ms) => (lag_ms > LAG_MAX_MS).then(|| lag_cause(standby, lag_ms)),
+    };
+    let behind = cause.map(|cause| format!("{state}: {cause}"));
+    let damage = (!standby.damage.is_empty()).then(|| {
+        format!(
+            "the standby is not affected, but its source's backups cannot be restored: {}",
+            standby.damage
+        )
+    });
+    behind.into_iter().chain(damage).map(|text| FindingKind::Standby.with(text)).collect()
+}
+
+impl Api {
+    /// The state of the standby, if the ring is one.
+    pub(crate) fn standby_status(&self, status: &NodeStatus) -> Option<v1::Standby> {
+        let (own, is_closed) = (self.info.settings.standby.as_ref(), status.availability.awaits_restore);
+        let records = match is_closed {
+            true => self.ring_collection.last_known().map(|(records, _)| records),
+            false => self.ring_collection.copy(),
+        };
+        let record = match records.as_deref().and_then(StandbyRecord::stored) {
+            Some(record) if record.promotion != Promotion::Done => record,
+            None if is_closed && own.is_some() => StandbyRecord::default(),
+            Some(_) | None => return None,
+        };
+        let mut turn = records.as_deref().map(Turn::read).unwrap_or_default();
+        if turn.term == 0 {
+            // Before the first turn, each node looks into the destination itself.
+            turn.destination = own.map(|settings| settings.location.to_string()).unwrap_or_default();
+            turn.progress = self.administration.standby.progress();
+        }
+        let (now_ms, Progress { current_ms, alive_ms, reading, problem, damage }) = (now_ms(), turn.progress);
+        let point_time_ms = record.point.as_ref().map(|point| point.time_ms);
+        let alive_ms = alive_ms.max(point_time_ms.unwrap_or(0));
+        Some(v1::Standby {
+            destination: turn.destination,
+            source_ring: record.source.map(|id| RingId(id).to_string()).unwrap_or_default(),
+            point: record.point.map(|point| point.file).unwrap_or_default(),
+            point_time_ms,
+            lag_ms: point_time_ms.map(|time_ms| now_ms.saturating_sub(time_ms.max(current_ms))),
+            silence_ms: (alive_ms > 0).then(|| now_ms.saturating_sub(alive_ms)),
+            follower: if turn.is_held { turn.node } else { String::new() },
+            reading,
+            problem,
+            damage,
+            is_promoting: record.promotion != Promotion::NotAsked,
+        })
+    }
+
+    pub(crate) fn scrape_standby(&self, status: &NodeStatus, page: &mut Exposition) {
+        let standby = self.standby_status(status);
+        let uptime = self.info.started.elapsed();
+        let lag =
+            standby.as_ref().map(|standby| standby.lag_ms.map_or(uptime, core::time::Duration::from_millis));
+        page.count("kvnode_standby", &[], u64::from(standby.is_some()));
+        page.sample("kvnode_standby_lag_seconds", &[], lag.unwrap_or_default().as_secs_f64());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_finding_names_why_the_standby_lags() {
+        let texts = |lag_s: u64, silence_s: u64, problem: &str| {
+            let standby = v1::Standby {
+                lag_ms: Some(1000 * lag_s),
+                silence_ms: Some(1000 * silence_s),
+                problem: problem.to_owned(),
+                ..v1::Standby::default()
+            };
+            findings(&standby).into_iter().map(|finding| finding.text).collect::<String>()
+        };
+        assert_eq!(texts(70, 70, ""), "");
+        assert!(texts(300, 300, "").contains("5 minutes behind its source: nothing newer"));
+        assert!(texts(300, 5, "").contains("has not caught up"));
+        assert!(texts(3, 1, "f is damaged").ends_with("3 seconds behind its source: f is damaged"));
+    }
+}
