@@ -37,6 +37,7 @@ mod find;
 #[doc(hidden)]
 pub mod forward;
 mod hedge;
+mod history;
 mod key_watch;
 mod keys;
 mod lease_ref;
@@ -66,6 +67,7 @@ pub use collection::{
 };
 pub use error::{Detail, Error, Outcome};
 pub use find::{Document, Filter, Find, FindPage};
+pub use history::{PlainChange, PlainHistory};
 pub use key_watch::{KeyChanges, KeyWatch, Mirror, Start};
 pub use keys::{Keys, Listed, ListedPage, Listing, Pages, PrefixDeletion};
 pub use lease_ref::LeaseRef;

@@ -47,6 +47,7 @@ use health_room::HealthLimits;
 use index::Indexes;
 use lock_queue::LockQueue;
 use messages::backup::BackupOp;
+use messages::history::{HistoryOp, HistoryRead};
 use messages::link::Lane;
 use messages::link::size::{log_size_estimate, size_estimate};
 use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
@@ -627,6 +628,8 @@ fn is_served_during_restore(op: &PartitionOp) -> bool {
         action.restores_partition() || action.edits_ring_collection()
     } else if let PartitionOp::Query(collection, _) = op {
         collection.is_ring_collection()
+    } else if let PartitionOp::History(op) = op {
+        matches!(**op, HistoryOp::Read(HistoryRead::Summary(_)))
     } else {
         matches!(op, PartitionOp::Backup(_) | PartitionOp::OpenSession(_) | PartitionOp::OpenNamedSession(_))
     }

@@ -7,6 +7,7 @@ pub mod codec;
 pub mod collections;
 pub mod error;
 pub mod framing;
+pub mod history;
 pub mod item_log;
 pub mod operations;
 pub mod peer;

@@ -215,6 +215,16 @@ catalogue! {
     TOO_MANY_INDEXES = "KV-FIND-002", ResourceExhausted, 413, Usage, NotDone;
     /// The index does not exist.
     INDEX_NOT_FOUND = "KV-FIND-003", NotFound, 404, NotFound, NotDone;
+    /// No rule keeps a history for the key or the prefix.
+    NO_HISTORY = "KV-HIST-001", FailedPrecondition, 409, Condition, NotDone;
+    /// The prefix of a history's rule lies inside that of another.
+    HISTORY_RULES_OVERLAP = "KV-HIST-002", FailedPrecondition, 409, Condition, NotDone;
+    /// The ring has the most rules for histories that it may have.
+    TOO_MANY_HISTORY_RULES = "KV-HIST-003", ResourceExhausted, 413, Usage, NotDone;
+    /// The rule of a history does not exist.
+    HISTORY_RULE_NOT_FOUND = "KV-HIST-004", NotFound, 404, NotFound, NotDone;
+    /// A change of the history's rules is stored, but some partitions have not logged it yet.
+    HISTORY_RULE_PENDING = "KV-HIST-005", DeadlineExceeded, 504, Timeout, Unknown;
     /// No quorum responded. The operation was not applied.
     NO_QUORUM = "KV-OP-001", Unavailable, 503, Timeout, NotDone;
     /// The operation timed out and may have been applied.

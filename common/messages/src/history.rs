@@ -51,8 +51,8 @@ pub enum HistoryAnswer {
         /// What each of them keeps.
         rules: Vec<RuleUsage>,
     },
-    /// To [`HistoryRead::Key`]. It is `None` if no rule covers the key.
-    Key(Option<KeyEvents>),
+    /// To [`HistoryRead::Key`]. It has the key's partition, and the events unless no rule covers the key.
+    Key(PartitionId, Option<KeyEvents>),
 }
 
 /// Some events of one key.
@@ -138,8 +138,8 @@ impl HistoryAnswer {
             HistoryAnswer::Summary { rules, .. } => {
                 rules.iter().map(|usage| 48 + usage.rule.size_bytes()).sum()
             }
-            HistoryAnswer::Key(None) => 0,
-            HistoryAnswer::Key(Some(found)) => {
+            HistoryAnswer::Key(_, None) => 0,
+            HistoryAnswer::Key(_, Some(found)) => {
                 found.rule.size_bytes()
                     + found.events.iter().map(|(event, _)| event.size_bytes()).sum::<usize>()
             }

@@ -9,6 +9,7 @@
 
 use messages::api::backup::{BackupError, BackupRequest};
 use messages::api::{Failure, Reply, Request};
+use messages::history::HistoryRead;
 use ring::RingId;
 use store::restore::RestoreState;
 
@@ -83,10 +84,10 @@ pub(crate) fn refusal(request: &Request, has_data: bool) -> Option<Reply> {
         }
         Request::Query { collection, .. } => collection.is_ring_collection(),
         Request::Edit { collection, .. } => collection.is_ring_collection() && has_data,
+        Request::History(read) => matches!(**read, HistoryRead::Summary(_)),
         Request::Get { .. }
         | Request::Change { .. }
         | Request::Keys(_)
-        | Request::History(_)
         | Request::Find(_)
         | Request::Sweep(_)
         | Request::ClientSnapshot(_)

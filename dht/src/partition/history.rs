@@ -92,7 +92,7 @@ impl Partition {
                 revision: self.records.history().revision(),
                 rules: self.rule_usages(ctx).collect(),
             },
-            HistoryRead::Key(query) => HistoryAnswer::Key(self.search_history(ctx, query)),
+            HistoryRead::Key(query) => HistoryAnswer::Key(self.id, self.search_history(ctx, query)),
         }
     }
 

@@ -206,6 +206,11 @@ impl Partition {
                 return self.answer_query(ctx, caller, collection, *query);
             }
             ReadTarget::Query(..) => return caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy)),
+            // A restore waits for its rules, and a partition that it has closed has no events.
+            ReadTarget::History(read) => {
+                let answer = Box::new(self.read_history(ctx, &read));
+                return caller.respond(ctx, AttemptResult::History(answer));
+            }
             _ if self.records.is_restoring() => {
                 return caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
             }
@@ -221,10 +226,6 @@ impl Partition {
             ReadTarget::Keys(query) => {
                 let page = self.query_keys(ctx, &query);
                 return caller.respond(ctx, AttemptResult::Keys(page));
-            }
-            ReadTarget::History(read) => {
-                let answer = Box::new(self.read_history(ctx, &read));
-                return caller.respond(ctx, AttemptResult::History(answer));
             }
             ReadTarget::Find(query) => return self.begin_find(ctx, caller, *query),
             ReadTarget::ReservedKey(read) => return self.read_in_turn(ctx, caller, TurnRead::Key(read)),

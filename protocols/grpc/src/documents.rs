@@ -7,10 +7,12 @@ use core::convert::Infallible;
 use errors::Diagnostic;
 use messages::cut::ClientSnapshotId;
 use messages::find::Found;
+use messages::history::SearchEnd;
 use messages::sweep::SweepPlan;
 use proto::client_api::{value_to_wire, wire_tree_bytes};
 use proto::collections::item_to_wire;
 use proto::error::ApiError;
+use proto::history::{event_to_wire, loss_to_wire, rule_to_wire};
 use proto::tokens::PageToken;
 use proto::v1;
 use proto::v1::documents_server::Documents;
@@ -21,6 +23,7 @@ use service::error::closed;
 use service::plain_keys::milliseconds;
 use store::Key;
 use store::collection::CollectionItem;
+use store::history::Event;
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, async_trait};
 
@@ -158,30 +161,50 @@ impl Documents for GrpcApi {
 
     async fn set_history_rule(
         &self,
-        _: Request<v1::SetHistoryRuleRequest>,
+        r: Request<v1::SetHistoryRuleRequest>,
     ) -> RpcResult<v1::SetHistoryRuleResponse> {
-        Err(Status::unimplemented("SetHistoryRule"))
+        Ok(Response::new(self.0.set_history_rule(&r.into_inner().rule.unwrap_or_default()).await?))
     }
 
     async fn remove_history_rule(
         &self,
-        _: Request<v1::RemoveHistoryRuleRequest>,
+        r: Request<v1::RemoveHistoryRuleRequest>,
     ) -> RpcResult<v1::RemoveHistoryRuleResponse> {
-        Err(Status::unimplemented("RemoveHistoryRule"))
+        let r = r.into_inner();
+        let existed = self.0.remove_history_rule(r.collections, &r.prefix).await?;
+        Ok(Response::new(v1::RemoveHistoryRuleResponse { existed }))
     }
 
     async fn list_history_rules(
         &self,
         _: Request<v1::ListHistoryRulesRequest>,
     ) -> RpcResult<v1::ListHistoryRulesResponse> {
-        Err(Status::unimplemented("ListHistoryRules"))
+        Ok(Response::new(self.0.list_history_rules().await?))
     }
 
     async fn plain_history(
         &self,
-        _: Request<v1::PlainHistoryRequest>,
+        r: Request<v1::PlainHistoryRequest>,
     ) -> RpcResult<v1::PlainHistoryResponse> {
-        Err(Status::unimplemented("PlainHistory"))
+        let r = r.into_inner();
+        self.account().charge_to_plain_keys();
+        let (partition, found) =
+            self.0.plain_history(Key::new(r.key.as_bytes()), r.before, count(r.limit)).await?;
+        let events = || found.events.iter().map(|(event, _)| event);
+        let tree_bytes: usize = events().filter_map(|event| event.value.as_ref()).map(wire_tree_bytes).sum();
+        self.account().hold(Class::Responses, tree_bytes).map_err(ApiError::from)?;
+        self.hold_response(events().map(Event::size_bytes).sum())?;
+        offload::charge(tree_bytes).await;
+        let change = |(event, age_milliseconds): &(Event, u64)| v1::PlainChange {
+            event: Some(event_to_wire(partition, event)),
+            age_milliseconds: *age_milliseconds,
+        };
+        Ok(Response::new(v1::PlainHistoryResponse {
+            changes: found.events.iter().map(change).collect(),
+            is_more: found.end == SearchEnd::Full,
+            rule: Some(rule_to_wire(&found.rule)),
+            start: loss_to_wire(found.loss).into(),
+        }))
     }
 }
 

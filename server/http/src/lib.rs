@@ -117,6 +117,7 @@ impl ClientServer {
         task::spawn(Arc::clone(&info.access).watch_users_file(shutdown.clone()));
         let api = Api::new(handle, info);
         task::spawn(api.clone().follow_indexes(shutdown.clone()));
+        task::spawn(api.clone().follow_history_rules(shutdown.clone()));
         task::spawn(sample_periodically(api.clone(), shutdown.clone()));
         let setup =
             ProtocolSetup { api: api.clone(), readiness: readiness.clone(), shutdown: shutdown.clone() };

@@ -5,15 +5,18 @@
 mod document_filter;
 mod find;
 mod history;
+mod history_rules;
 mod indexes;
 mod key_watch;
 mod move_prefix;
 mod page;
+mod plain_history;
 mod shared_reads;
 mod undo;
 
 pub use document_filter::DocumentFilter;
 pub use find::{Find, FindResult};
+pub use history_rules::no_history;
 pub use key_watch::{KeyState, KeyWatchBatch, KeyWatcher, WatchStart};
 pub use page::{Page, PageQuery};
 pub(crate) use shared_reads::SharedReads;

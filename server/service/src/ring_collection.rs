@@ -1,4 +1,4 @@
-//! The ring's own collection, which holds users, roles, index definitions, the state of the backups and the layout.
+//! The ring's own collection, which holds users, roles, index definitions, the rules of the history, the state of the backups and the layout.
 //!
 //! The node reads, writes and follows it with its own permissions. The caller has authorized the client.
 //!
@@ -24,6 +24,8 @@ use tokio::sync::watch;
 
 /// The prefix of the keys of index definitions, which a restore always brings back.
 pub const INDEX_PREFIX: &[u8] = backup::ring_records::INDEX_PREFIX;
+/// The same for the rules of the history.
+pub const HISTORY_PREFIX: &[u8] = backup::ring_records::HISTORY_PREFIX;
 /// The most bytes of keys and values. Concurrent writes may each exceed it by their own size.
 pub const BYTES_MAX: usize = 16 << 20;
 
@@ -33,6 +35,8 @@ pub struct RingRecord {
     value: Value,
     /// The revision that wrote it.
     pub revision: u64,
+    /// The revision that created it.
+    pub created: u64,
 }
 
 impl RingRecord {
@@ -114,12 +118,13 @@ impl Contents for RingRecords {
 
     fn update<'a>(&mut self, revision: u64, items: impl IntoIterator<Item = &'a CollectionItem>) {
         self.revision = revision;
-        for CollectionItem { key, value, mod_revision, .. } in items {
+        for CollectionItem { key, value, create_revision, mod_revision, .. } in items {
             self.bytes -= self.size_bytes(key);
             match value.clone() {
-                Some(value) => {
-                    self.records.insert_mut(key.clone(), RingRecord { value, revision: *mod_revision })
-                }
+                Some(value) => self.records.insert_mut(
+                    key.clone(),
+                    RingRecord { value, revision: *mod_revision, created: *create_revision },
+                ),
                 None => _ = self.records.remove_mut(key),
             }
             self.bytes += self.size_bytes(key);

@@ -66,3 +66,15 @@ pub struct Rules {
     /// The rules, ordered by [`Rule::name`]. None covers another.
     pub all: Vec<Rule>,
 }
+
+impl Rules {
+    /// The rule with exactly this prefix.
+    pub fn get(&self, scope: Scope, prefix: &Key) -> Option<&Rule> {
+        self.all.iter().find(|rule| rule.name() == (scope, prefix))
+    }
+
+    /// The rule that covers this key, name or prefix.
+    pub fn covering(&self, scope: Scope, name: &Key) -> Option<&Rule> {
+        self.all.iter().find(|rule| rule.covers(scope, name))
+    }
+}

@@ -1,7 +1,7 @@
 //! What backups have to do with the ring's own collection: its records in their header, and the time of the last one.
 
 use crate::Api;
-use crate::ring_collection::{INDEX_PREFIX, RecordWrite, RingRecords};
+use crate::ring_collection::{HISTORY_PREFIX, INDEX_PREFIX, RecordWrite, RingRecords};
 use crate::users::{UserChanges, UserRecords};
 use auth::name_prefixes::BACKUP_MARK;
 use auth::ring_users::{self, Record, RingUser, Role};
@@ -65,7 +65,7 @@ impl Api {
         current.or_else(|| self.ring_collection.copy())
     }
 
-    /// The header's field with the users, roles and index definitions.
+    /// The header's field with the users, roles, index definitions and rules of the history.
     pub(super) async fn ring_records_for_backup(&self, is_partial: bool) -> Result<Bytes, ApiError> {
         // The level is read first, because the users are converted before it is raised.
         let level = self.on_behalf_of(Caller::default()).node_status().await?.durability.feature_level;
@@ -75,7 +75,7 @@ impl Api {
         };
         let Some(records) = records else { return Ok(Bytes::new()) };
         let encode = move || {
-            let all = [ring_users::PREFIX.as_bytes(), INDEX_PREFIX]
+            let all = [ring_users::PREFIX.as_bytes(), INDEX_PREFIX, HISTORY_PREFIX]
                 .into_iter()
                 .flat_map(|prefix| records.with_prefix(prefix));
             let has_users = records.with_prefix(ring_users::PREFIX.as_bytes()).next().is_some();
@@ -97,7 +97,7 @@ impl Api {
         ring_records::encode(all.filter(|(key, _)| is_own(key)))
     }
 
-    /// Writes the index definitions of a backup's header, or its users and roles.
+    /// Writes the index definitions and the history's rules of a backup's header, or its users and roles.
     pub async fn load_ring_records(
         &self,
         r: v1::LoadRingRecordsRequest,
@@ -128,6 +128,8 @@ impl Api {
                 .write(&self.collections, definitions.into_iter().map(write).collect())
                 .await?;
         }
+        let rules = saved(&field, HISTORY_PREFIX).collect::<Result<Vec<_>, _>>()?;
+        self.restore_history_rules(&rules).await?;
         Ok(v1::LoadRingRecordsResponse::default())
     }
 

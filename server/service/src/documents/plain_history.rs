@@ -1,0 +1,47 @@
+//! The retained changes of a plain key.
+
+use super::history_rules::no_history;
+use crate::Api;
+use crate::error::unexpected;
+use crate::plain_keys::{PAGE_BYTES_MAX, page_keys};
+use messages::history::{HistoryAnswer, HistoryRead, KeyEvents, KeyEventsQuery, SearchEnd};
+use messages::{Reply, Request};
+use proto::error::ApiError;
+use ring::PartitionId;
+use store::Key;
+use store::history::Scope;
+
+impl Api {
+    /// One page of the changes of a key before a version, and the key's partition. Each limit may be 0 for none.
+    pub async fn plain_history(
+        &self,
+        key: Key,
+        before: u64,
+        limit: usize,
+    ) -> Result<(PartitionId, KeyEvents), ApiError> {
+        let before = if before == 0 { u64::MAX } else { before };
+        let mut query = KeyEventsQuery {
+            key,
+            before,
+            from: u64::MAX,
+            events_max: page_keys(limit),
+            bytes_max: PAGE_BYTES_MAX,
+        };
+        let mut events = Vec::new();
+        loop {
+            let reply = self.call_core(Request::History(Box::new(HistoryRead::Key(query.clone())))).await?;
+            let Reply::History(answer) = reply else { return Err(unexpected(&reply)) };
+            let HistoryAnswer::Key(partition, Some(mut found)) = *answer else {
+                return Err(no_history(Scope::Keys, &query.key).into());
+            };
+            let bytes: usize = found.events.iter().map(|(event, _)| event.size_bytes()).sum();
+            query.events_max = query.events_max.saturating_sub(found.events.len());
+            query.bytes_max = query.bytes_max.saturating_sub(bytes);
+            events.append(&mut found.events);
+            let SearchEnd::Paused(from) = found.end else {
+                return Ok((partition, KeyEvents { events, ..found }));
+            };
+            query.from = from;
+        }
+    }
+}
