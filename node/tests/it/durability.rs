@@ -6,6 +6,7 @@ mod catching_up;
 mod divergence;
 mod identity;
 mod loading;
+mod lower_levels;
 mod process;
 mod released;
 mod rot;

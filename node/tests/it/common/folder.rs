@@ -82,6 +82,14 @@ impl Folder {
         run(self.kvnode().args(["--endpoint", endpoint, "--timeout", "5s"]).args(files).args(args))
     }
 
+    /// Unpacks an archive of `data/released`, such as `0.8` or `files/0.8`.
+    pub(crate) fn unpack(&self, archive: &str) {
+        let archive = format!("{}/tests/it/data/released/{archive}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+        assert!(
+            Command::new("tar").args(["-xzf", &archive]).current_dir(&self.0).status().unwrap().success()
+        );
+    }
+
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.0.join(name)
     }

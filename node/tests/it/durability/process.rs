@@ -4,6 +4,8 @@ use crate::common::folder::{ExitAndOutput, Folder, run};
 use crate::common::launch::{self, Requests, wait_for};
 use harness::process::Node;
 use std::net::Ipv4Addr;
+use std::path::Path;
+use std::process::Command;
 
 /// Dropping it is `kill -9`.
 pub(super) struct Process<'a> {
@@ -26,6 +28,32 @@ impl<'a> Process<'a> {
         let node = folder.hosts(launch::nodes_at(&[ip])).flags(&["--data-dir", dir]).flags(flags);
         let node = node.spawn_joining(0, join).unwrap();
         Process { folder, node, dir: dir.to_owned(), ip: ip.to_string() }
+    }
+
+    /// Like [`Process::spawn`], with another program.
+    pub(super) fn spawn_program(
+        folder: &'a Folder,
+        program: &Path,
+        dir: &str,
+        ip: Ipv4Addr,
+        join: &[Ipv4Addr],
+    ) -> Process<'a> {
+        let (program, directory) = (program.to_owned(), folder.path(""));
+        let nodes = launch::nodes_at(&[ip]).flags(&["--data-dir", dir]).command(move || {
+            let mut command = Command::new(&program);
+            command.env_clear().current_dir(&directory);
+            command
+        });
+        Process {
+            folder,
+            node: nodes.spawn_joining(0, join).unwrap(),
+            dir: dir.to_owned(),
+            ip: ip.to_string(),
+        }
+    }
+
+    pub(super) fn feature_level(&self) -> serde_json::Value {
+        self.wait_status("it answers", |_| true)["durability"]["feature_level"].clone()
     }
 
     /// Starts the directories `a`, `b` and `c` at these addresses, and waits until the ring can lose a node.

@@ -4,7 +4,8 @@ use super::process::Process;
 use crate::common::folder::Folder;
 use crate::common::launch::{Requests, wait_for};
 use harness::address::addresses;
-use harness::release::{FEATURE_LEVEL, Release};
+use harness::release::FEATURE_LEVEL;
+use messages::compat::Level;
 use messages::storage::WalRecord;
 use paxos::{EntryPayload, Index};
 use ring::PartitionId;
@@ -14,7 +15,6 @@ use std::sync::Arc;
 use storage::{DataDir, Found, OsDisk};
 use store::{Action, Command};
 
-const ARCHIVES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/data/released");
 /// What each pair of accounts holds together.
 const BALANCE: i64 = 1000;
 
@@ -109,13 +109,24 @@ fn assert_leases_and_ttls_run(node: &Process<'_>) {
     }
 }
 
+/// The number of transfers that each client had seen committed.
+fn acknowledged(folder: &Folder) -> Vec<i64> {
+    serde_json::from_slice(&std::fs::read(folder.path("acknowledged.json")).unwrap()).unwrap()
+}
+
+fn assert_replicas_are_equal(nodes: &[Process<'_>]) {
+    let report = json_of(&nodes[0], &["verify"]);
+    assert_eq!(report["equal"], report["partitions"], "{report}");
+    // A comparison in the background may already have repaired a replica.
+    for node in nodes {
+        assert!(!node.log().contains("a replica differs"), "{}", node.log());
+    }
+}
+
 fn serve_and_upgrade(version: &str) {
     let (folder, ips) = (Folder::new("released"), addresses::<3>());
-    let mut tar = std::process::Command::new("tar");
-    tar.args(["-xzf", &format!("{ARCHIVES}/{version}.tar.gz")]).current_dir(folder.path(""));
-    assert!(tar.status().unwrap().success());
-    let acknowledged: Vec<i64> =
-        serde_json::from_slice(&std::fs::read(folder.path("acknowledged.json")).unwrap()).unwrap();
+    folder.unpack(version);
+    let acknowledged = acknowledged(&folder);
     assert_killed_at_work(&folder);
 
     let start = |index: usize| Process::spawn(&folder, &format!("data-{index}"), ips[index], &ips, &[]);
@@ -129,19 +140,57 @@ fn serve_and_upgrade(version: &str) {
 
     let third = start(2);
     third.wait_fully_replicated();
-    let level =
-        |node: &Process<'_>| node.wait_status("it answers", |_| true)["durability"]["feature_level"].clone();
-    assert_eq!(level(&third), Release::named(version).unwrap().feature_level);
+    assert_eq!(third.feature_level(), Level::OLDEST.number());
     assert_eq!(json_of(&first, &["upgrade", "finish"])["feature_level"], FEATURE_LEVEL);
     write_all_accounts(&third, acknowledged.len());
     assert_eq!(plain_keys(&third), keys, "the entries that only the third node had are discarded");
     assert_leases_and_ttls_run(&third);
-    let report = json_of(&third, &["verify"]);
-    assert_eq!(report["equal"], report["partitions"], "{report}");
-    // A comparison in the background may already have repaired a replica.
-    for node in [first, second, third] {
-        assert!(!node.log().contains("a replica differs"), "{}", node.log());
+    assert_replicas_are_equal(&[third, first, second]);
+}
+
+/// `writers` are the releases that have run the ring of five.
+fn serve_scattered(archive: &str, writers: &[&str]) {
+    let (folder, ips) = (Folder::new("scattered"), addresses::<5>());
+    folder.unpack(archive);
+    let nodes = [0, 1, 2, 3, 4].map(|i| Process::spawn(&folder, &format!("data-{i}"), ips[i], &ips, &[]));
+    let wait_whole = |node: &Process<'_>| {
+        let status = node.wait_status("the ring is whole", |s| {
+            s["tolerated_failures"] == 1 && s["durability"]["absent"].as_array().is_some_and(Vec::is_empty)
+        });
+        assert_eq!(status["placement"], "scattered", "{status}");
+        node.wait_ready();
+    };
+    nodes.iter().for_each(wait_whole);
+    let (acknowledged, keys) = (acknowledged(&folder), plain_keys(&nodes[4]));
+    assert_transfers_are_whole(&keys, &acknowledged);
+    for (writer, number) in writers.iter().flat_map(|writer| (0..20).map(move |number| (writer, number))) {
+        assert_eq!(keys.get(&format!("{writer}/{number}")), Some(&number.to_string()), "{keys:?}");
     }
+    assert_leases_and_ttls_run(&nodes[3]);
+    assert_replicas_are_equal(&nodes);
+    for node in &nodes {
+        let metrics = node.page("/metrics");
+        for line in ["kvnode_partitions_misplaced 0", "kvnode_snapshots_received_total 0"] {
+            assert!(metrics.lines().any(|found| found == line), "replicas move: no {line}\n{}", node.log());
+        }
+    }
+
+    assert_eq!(json_of(&nodes[0], &["upgrade", "finish"])["feature_level"], FEATURE_LEVEL);
+    write_all_accounts(&nodes[1], acknowledged.len());
+    nodes.iter().for_each(wait_whole);
+    assert_eq!(plain_keys(&nodes[2]), keys);
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn a_scattered_ring_of_0_6_with_five_nodes_keeps_its_replicas_where_they_are() {
+    serve_scattered("scattered/0.5-0.6", &["0.6"]);
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn a_ring_that_four_releases_have_written_keeps_its_replicas_where_they_are() {
+    serve_scattered("scattered/0.5-0.8", &["0.6", "0.7", "0.8"]);
 }
 
 #[test]
@@ -157,25 +206,25 @@ fn a_killed_ring_of_0_7_serves_without_one_member_and_finishes_its_upgrade() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "slow, but in the gate"]
 fn a_killed_ring_of_0_6_serves_without_one_member_and_finishes_its_upgrade() {
     serve_and_upgrade("0.6");
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "slow, but in the gate"]
 fn a_killed_ring_of_0_5_serves_without_one_member_and_finishes_its_upgrade() {
     serve_and_upgrade("0.5");
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "slow, but in the gate"]
 fn a_killed_ring_of_0_4_serves_without_one_member_and_finishes_its_upgrade() {
     serve_and_upgrade("0.4");
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "slow, but in the gate"]
 fn a_killed_ring_of_0_3_serves_without_one_member_and_finishes_its_upgrade() {
     serve_and_upgrade("0.3");
 }

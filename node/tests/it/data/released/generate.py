@@ -21,7 +21,8 @@ from pathlib import Path
 from typing import Any
 
 # A node dials its stored addresses, so these are ones that neither a developer's ring nor another test has.
-ADDRESSES = ["127.255.255.61", "127.255.255.62", "127.255.255.63"]
+ALL_ADDRESSES = [f"127.255.255.{last}" for last in range(61, 66)]
+ADDRESSES = ALL_ADDRESSES[:3]
 ENVIRONMENT = {"WIRE_TEST_PARTITIONS": "16", "KVNODE_MAX_MEMORY": "1GiB"}
 CLIENTS = 8
 BALANCE = 1000
@@ -61,18 +62,21 @@ def until(condition: Callable[[], bool], what: str) -> None:
 
 
 class Ring:
-    def __init__(self, program: Path, folder: Path) -> None:
-        self.program, self.folder = program, folder
+    def __init__(self, program: Path, folder: Path, *flags: str) -> None:
+        self.program, self.folder, self.flags = program, folder, flags
         self.nodes: list[subprocess.Popen[bytes]] = []
 
     def command(self, *args: str) -> "subprocess.CompletedProcess[bytes]":
         line = [str(self.program), *args, "--endpoint", ADDRESSES[0]]
-        return subprocess.run(line, env={}, capture_output=True, timeout=TIMEOUT_S, check=False)
+        return subprocess.run(line, cwd=self.folder, env={}, capture_output=True, timeout=TIMEOUT_S, check=False)
+
+    def start(self, size: int) -> None:
+        for index in range(len(self.nodes), size):
+            flags = ["--listen", ALL_ADDRESSES[index], "--join", ADDRESSES[0], "--data-dir", f"data-{index}", "--log", "warn"]
+            self.nodes.append(subprocess.Popen([self.program, *flags, *self.flags], cwd=self.folder, env=ENVIRONMENT))
 
     def grow(self, size: int) -> None:
-        for index in range(len(self.nodes), size):
-            flags = ["--listen", ADDRESSES[index], "--join", ADDRESSES[0], "--data-dir", f"data-{index}", "--log", "warn"]
-            self.nodes.append(subprocess.Popen([self.program, *flags], cwd=self.folder, env=ENVIRONMENT))
+        self.start(size)
         until(lambda: self.is_healthy(size), f"the ring of {size} is healthy")
 
     def is_healthy(self, size: int) -> bool:
@@ -80,7 +84,7 @@ class Ring:
         if status.returncode != 0:
             return False
         report = json.loads(status.stdout)
-        return bool(report["durability"]["members_durable"] == size and report["tolerated_failures"] == size // 2)
+        return bool(report["durability"]["members_durable"] == size and report["tolerated_failures"] == min(size // 2, 1))
 
     def send(self, number: signal.Signals, *indexes: int) -> None:
         for index in indexes:
@@ -158,6 +162,12 @@ def work_and_kill(ring: Ring) -> list[int]:
     return acknowledged
 
 
+def pack(folder: Path, archive: Path) -> None:
+    # Segments are preallocated with zeros, which a sparse archive leaves out.
+    tar = ["tar", "--create", "--gzip", "--sparse", "--hole-detection=raw", "--sort=name", "--owner=:0", "--group=:0"]
+    subprocess.run([*tar, "--numeric-owner", "--file", str(archive), "--directory", str(folder), "."], check=True)
+
+
 def main(program: Path, archive: Path) -> None:
     with tempfile.TemporaryDirectory() as folder:
         ring = Ring(program, Path(folder))
@@ -166,9 +176,7 @@ def main(program: Path, archive: Path) -> None:
         finally:
             ring.kill()
         Path(folder, "acknowledged.json").write_text(json.dumps(acknowledged))
-        # Segments are preallocated with zeros, which a sparse archive leaves out.
-        tar = ["tar", "--create", "--gzip", "--sparse", "--hole-detection=raw", "--sort=name", "--owner=:0", "--group=:0"]
-        subprocess.run([*tar, "--numeric-owner", "--file", str(archive), "--directory", folder, "."], check=True)
+        pack(Path(folder), archive)
 
 
 if __name__ == "__main__":
