@@ -5,7 +5,7 @@
 //! 2. Every variant that this release adds to a message or a command is classified, in `message::protocol` or `commands`.
 //! 3. Everything of [`Protocol::OLDEST`] and [`Level::OLDEST`] is taken for granted, and has no capability.
 //!
-//! Source: `docs/design/older-releases.md`, "Feature levels".
+//! Source: `docs/design/compatibility.md`, "Feature levels".
 
 mod commands;
 

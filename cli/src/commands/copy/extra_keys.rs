@@ -110,16 +110,14 @@ impl ExtraKeys {
         let unlisted: Vec<Found> = unlisted.map(|(key, listed)| (key.into_bytes(), listed.version)).collect();
         let mut held = ByCollection::new();
         let mut unheld = BTreeMap::from([(None, absent(&copier.from, &unlisted).await.map_err(diagnose)?)]);
-        if collections.are_supported {
-            let listed = list_patiently(&copier.to).await.map_err(diagnose)?.collections;
-            // The list may be incomplete, but those that were copied are known.
-            let others =
-                listed.into_iter().map(|summary| summary.name).filter(|name| !collections.has_copied(name));
-            for name in Vec::from_iter(collections.with_extra_keys().chain(others)) {
-                let (of_holders, others) = of_collection(copier, &name).await?;
-                held.insert(Some(name.clone()), of_holders);
-                unheld.insert(Some(name), others);
-            }
+        let listed = list_patiently(&copier.to).await.map_err(diagnose)?.collections;
+        // The list may be incomplete, but those that were copied are known.
+        let others =
+            listed.into_iter().map(|summary| summary.name).filter(|name| !collections.has_copied(name));
+        for name in Vec::from_iter(collections.with_extra_keys().chain(others)) {
+            let (of_holders, others) = of_collection(copier, &name).await?;
+            held.insert(Some(name.clone()), of_holders);
+            unheld.insert(Some(name), others);
         }
         for all in [&mut unheld, &mut held] {
             all.retain(|_, keys| !keys.is_empty());
