@@ -1,6 +1,14 @@
-//! Watches of plain keys. A gateway has one long poll with each leading node, for all partitions and watchers together.
+//! Watches over many partitions: of the plain keys that have changed, and of every change in a history.
 //!
-//! Source: `docs/design/documents.md`.
+//! At a gateway, the `subscriber` has one `feed` for each source, with one long poll at each leading node for all partitions and
+//! watchers together. At those nodes, the `publisher` answers the polls.
+//!
+//! Source: `docs/design/documents.md`, `docs/design/history.md`.
 
+mod feed;
+mod history_reader;
+mod interests;
+mod lanes;
 pub(crate) mod publisher;
 pub(crate) mod subscriber;
+mod waiting;

@@ -11,6 +11,7 @@ use store::Key;
 const PAGE_FORMAT: u8 = 1;
 const POSITION_FORMAT: u8 = 2;
 const POINT_FORMAT: u8 = 3;
+// The format 4 is that of `crate::watch_token`.
 
 /// Where the next page of a find starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,7 +39,7 @@ impl PageToken {
 }
 
 /// The 64-bit FNV-1a hash of a token's content, and of the prefixes for which it holds.
-fn checksum(content: &[u8], prefixes: &[Key]) -> [u8; 8] {
+pub(crate) fn checksum(content: &[u8], prefixes: &[Key]) -> [u8; 8] {
     let bytes =
         content.iter().chain(prefixes.iter().flat_map(|prefix| prefix.as_bytes().iter().chain(&[0xff])));
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
@@ -63,7 +64,7 @@ pub fn decode_position(token: &[u8], prefixes: &[Key]) -> Option<WatchPosition> 
         indexes.push(decode_varint(&mut rest).ok()?);
         u32::try_from(indexes.len()).ok().filter(|count| *count <= ring::Partitions::COUNT_MAX)?;
     }
-    Some(WatchPosition { ring, indexes })
+    Some(WatchPosition { ring, indexes, progress: Default::default() })
 }
 
 /// The token of a commit's point.
@@ -99,8 +100,10 @@ mod tests {
 
     #[test]
     fn a_position_holds_only_undamaged_and_for_its_prefixes() {
-        let (position, prefixes) =
-            (WatchPosition { ring: RingId(7), indexes: vec![0, 300] }, [Key::new(b"a/")]);
+        let (position, prefixes) = (
+            WatchPosition { ring: RingId(7), indexes: vec![0, 300], progress: Default::default() },
+            [Key::new(b"a/")],
+        );
         let token = encode_position(&position, &prefixes);
         assert_eq!(token[..5], [2, 7, 0, 0xac, 2]);
         assert_eq!(decode_position(&token, &prefixes), Some(position));

@@ -165,6 +165,11 @@ impl Collections {
         self.iter().filter(|(name, _)| is_of_clients(name))
     }
 
+    /// The same from a name on.
+    pub fn of_clients_from(&self, first: &Key) -> impl Iterator<Item = (&Key, &Collection)> + use<'_> {
+        self.all.range(first.clone()..).filter(|(name, _)| is_of_clients(name))
+    }
+
     /// The value of [`LAYOUT_KEY`] in the ring's own collection.
     pub fn layout_record(&self) -> Option<Value> {
         let own = self.all.get(&Key::new(RING_COLLECTION))?;

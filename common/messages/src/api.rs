@@ -30,7 +30,7 @@ use crate::compat::Level;
 use crate::cut::{ClientSnapshotReply, ClientSnapshotRequest};
 use crate::find::{FindPage, FindQuery, IndexDefinition};
 use crate::history::{HistoryAnswer, HistoryRead};
-use crate::key_watch::{KeyChanges, KeyWatch};
+use crate::key_watch::{KeyChanges, KeyWatch, PositionLoss};
 use crate::keys::{KeyPage, KeyQuery};
 use crate::message::{JoinRefusal, Message};
 use crate::stale::{StaleData, StaleTarget, Staleness};
@@ -250,7 +250,7 @@ pub enum Reply {
     /// To `WatchKeys`.
     KeyChanges(Box<KeyChanges>),
     /// To `WatchKeys`: the changes after its position are no longer known, so the watcher has to list the keys again.
-    PositionLost,
+    PositionLost(PositionLoss),
     /// To `ReadStale`.
     Stale {
         /// The age of the data, if it is known: see [`crate::stale`].

@@ -201,7 +201,10 @@ impl MessageKind {
             | Message::TxProgress(_)
             | Message::EndTurn { .. }
             | Message::AttemptReply { .. } => MessageKind::Operation,
-            Message::ChangePoll(_) | Message::ChangePollReply(_) => MessageKind::Operation,
+            Message::ChangePoll(_)
+            | Message::ChangePollReply(_)
+            | Message::HistoryPoll(_)
+            | Message::HistoryPollReply(_) => MessageKind::Operation,
             Message::SnapshotRequest { .. }
             | Message::SnapshotChunk { .. }
             | Message::SnapshotAck { .. }

@@ -1,63 +1,236 @@
-//! Watches of plain keys. Between nodes they need peer protocol 5.
+//! Watches over many partitions.
 //!
-//! A watch learns only which keys have changed. Its owner reads them, and those reads are linearizable, so no key goes back in time.
+//! A watch of [`WatchSource::Latest`] learns only which keys have changed. Its owner reads them, and those reads are linearizable,
+//! so no key goes back in time. A watch of a history gets the changes themselves.
 //!
-//! Source: `docs/design/documents.md`.
+//! Source: `docs/design/documents.md`, `docs/design/history.md`.
 
+use core::ops::Range;
+use core::time::Duration;
 use paxos::Index;
 use ring::{PartitionId, RingId};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use store::Key;
+use store::history::{Cause, Loss, Scope};
+use store::{Key, Value};
 
 /// The cursor of a watch that starts now.
 pub const CURSOR_NOW: Index = Index::MAX;
+/// The cursor of a partition whose listing has not begun.
+pub const CURSOR_UNLISTED: Index = Index::MAX - 1;
+
+/// What a watch follows.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum WatchSource {
+    /// The replicas' change logs, which name the plain keys that have changed.
+    Latest,
+    /// The history of the rule that covers this prefix.
+    History(Scope, Key),
+}
+
+/// One of some equal parts of the partitions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Share {
+    /// Which part, from 1.
+    pub part: u32,
+    /// The number of parts.
+    pub parts: u32,
+}
+
+impl Share {
+    /// All partitions.
+    pub const ALL: Share = Share { part: 1, parts: 1 };
+
+    /// The numbers of its partitions, in a ring of `count`. It is empty if the share is not valid.
+    pub fn range(self, count: usize) -> Range<usize> {
+        let end_of = |part: u32| {
+            let end = ring::to_u64(count).checked_mul(part.into())?.checked_div(self.parts.into())?;
+            usize::try_from(end).ok().filter(|end| *end <= count)
+        };
+        match (self.part.checked_sub(1).and_then(end_of), end_of(self.part)) {
+            (Some(start), Some(end)) => start..end,
+            (None, _) | (_, None) => 0..0,
+        }
+    }
+}
 
 /// How far a watcher has followed the logs of a ring.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchPosition {
     /// The ring.
     pub ring: RingId,
-    /// For each partition, the last entry whose changes the watcher knows.
+    /// For each partition, the last entry whose changes the watcher knows. Those outside its share have no meaning.
     pub indexes: Vec<Index>,
+    /// The partitions for which the index does not say everything.
+    pub progress: BTreeMap<PartitionId, Progress>,
 }
 
-/// Waits for changes of plain keys, for a few seconds at most.
+impl WatchPosition {
+    /// Whether some current values have yet to be listed.
+    pub fn is_listing(&self) -> bool {
+        self.indexes.contains(&CURSOR_UNLISTED) || self.progress.values().any(|p| p.unlisted_from.is_some())
+    }
+}
+
+/// The work that a watch of a history has begun in one partition. Clients store it, so its encoding is frozen.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// How many events of the next entry the watch has passed.
+    pub passed: u32,
+    /// The keys or collections from this name on have yet to be listed, so their changes are left out.
+    pub unlisted_from: Option<Key>,
+    /// The collection that comes before any other event.
+    pub unfinished: Option<Unfinished>,
+    /// The collections that were listed again, each with the last entry that its listing includes.
+    pub relisted: BTreeMap<Key, Index>,
+}
+
+impl Progress {
+    /// Whether no work has been begun.
+    pub fn is_empty(&self) -> bool {
+        *self == Progress::default()
+    }
+
+    /// The approximate encoded size.
+    pub fn size_bytes(&self) -> usize {
+        let unfinished = self.unfinished.iter().flat_map(|u| [&u.collection, &u.from]);
+        let names = self.unlisted_from.iter().chain(unfinished).chain(self.relisted.keys());
+        8 + names.map(|name| 12 + name.as_bytes().len()).sum::<usize>()
+    }
+}
+
+/// The rest of a collection's listing, or of one of its revisions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unfinished {
+    /// The collection.
+    pub collection: Key,
+    /// The revision that is listed, or whose events are read.
+    pub revision: Index,
+    /// The place of the next event in that revision. A listing has none.
+    pub sub_revision: Option<u32>,
+    /// The next key.
+    pub from: Key,
+}
+
+/// Waits for changes, for a few seconds at most.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyWatch {
-    /// The prefixes of the keys.
+    /// What it follows.
+    pub source: WatchSource,
+    /// The prefixes of the keys, or of the collections' names. The rule of a history must cover them.
     pub prefixes: Arc<[Key]>,
+    /// The partitions that it follows.
+    pub share: Share,
+    /// The most events of a reply. The entry that reaches this number stays whole.
+    pub events_max: usize,
     /// Without a position, the reply has the current one and no changes.
     pub position: Option<WatchPosition>,
     /// Asks only which partitions are unreachable. A probe has no position, and the position in its reply has no meaning.
     pub is_probe: bool,
 }
 
-/// The reply to a [`KeyWatch`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyChanges {
-    /// What a leader has reported. Watchers share it, so it may have keys that are not for this one.
-    pub reports: Arc<[ChangeReport]>,
-    /// The position once the changed keys are read.
-    pub position: WatchPosition,
-    /// The partitions whose leaders have been silent for too long.
-    pub unreachable: Vec<PartitionId>,
-}
-
-impl KeyChanges {
-    /// The changes that `watch` has asked for, each with its partition.
-    pub fn of<'a>(&'a self, watch: &'a KeyWatch) -> impl Iterator<Item = (PartitionId, &'a (Index, Key))> {
-        self.reports.iter().flat_map(move |report| {
-            let slot = report.partition.index();
-            let before = watch.position.as_ref().and_then(|position| position.indexes.get(slot).copied());
-            let is_taken = self.position.indexes.get(slot).is_some_and(|after| *after >= report.up_to);
-            let after = before.filter(|_| is_taken).unwrap_or(CURSOR_NOW);
-            report.changes_after(after, &watch.prefixes).map(|change| (report.partition, change))
-        })
+impl KeyWatch {
+    /// Asks for the current position of all partitions.
+    pub fn new(source: WatchSource, prefixes: Arc<[Key]>) -> KeyWatch {
+        KeyWatch {
+            source,
+            prefixes,
+            share: Share::ALL,
+            events_max: usize::MAX,
+            position: None,
+            is_probe: false,
+        }
     }
 }
 
-/// Asks a node for the changes in some partitions. It replaces the sender's earlier poll.
+/// The reply to a [`KeyWatch`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyChanges {
+    /// The changes. Those of one partition are in order.
+    pub events: Vec<(PartitionId, WatchEvent)>,
+    /// The position after them.
+    pub position: WatchPosition,
+    /// The partitions whose leaders have been silent for too long.
+    pub unreachable: Vec<PartitionId>,
+    /// A lower bound for the age of the oldest change after the position. Only a history has it.
+    pub lag: Duration,
+}
+
+/// A change, or a listed value.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WatchEvent {
+    /// The log entry that has applied the change.
+    pub index: Index,
+    /// What has happened.
+    pub kind: EventKind,
+    /// The plain key, or the collection's name.
+    pub name: Key,
+    /// The key in that collection.
+    pub item: Option<Key>,
+    /// The version of a plain key, or the revision of a collection.
+    pub version: Index,
+    /// The new value, unless the key was deleted.
+    pub value: Option<Value>,
+    /// The TTL of a plain key that has changed.
+    pub ttl_ms: Option<u64>,
+}
+
+impl WatchEvent {
+    /// An event without a value.
+    pub fn new(index: Index, kind: EventKind, name: Key, version: Index) -> WatchEvent {
+        WatchEvent { index, kind, name, item: None, version, value: None, ttl_ms: None }
+    }
+
+    /// The approximate encoded size.
+    pub fn size_bytes(&self) -> usize {
+        let item_bytes = self.item.as_ref().map_or(0, |key| key.as_bytes().len());
+        48 + self.name.as_bytes().len() + item_bytes + self.value.as_ref().map_or(0, |v| v.as_bytes().len())
+    }
+}
+
+/// The kinds of [`WatchEvent`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum EventKind {
+    /// A change log has named a plain key. The event has neither its version nor its value.
+    Named,
+    /// A plain key has changed.
+    Applied(Cause),
+    /// A key of a collection has changed.
+    Revised {
+        /// Whether the revision continues in a later report.
+        is_partial: bool,
+    },
+    /// The value of a key.
+    Listed,
+    /// A collection's history lacks some changes. Its listing follows.
+    Gap,
+    /// A collection was restored. Its listing follows.
+    Restored,
+    /// A collection was deleted.
+    Deleted,
+}
+
+/// Why a watch cannot continue from its position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PositionLoss {
+    /// The position belongs to another ring.
+    OtherRing,
+    /// No replica's change log reaches back to it.
+    Forgotten,
+    /// It is beyond the end of a log.
+    Ahead,
+    /// A forced recovery has continued a log since, or the position is from another one.
+    Salvaged,
+    /// A partition has no rule for the watch.
+    NoRule,
+    /// A history begins after it.
+    History(Loss),
+    /// So many collections of a partition had a gap that the position cannot name them.
+    TooManyGaps,
+}
+
+/// Asks a node for the changes in some partitions. It replaces the sender's earlier poll of the same source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangePoll {
     /// Echoed in the reply.
@@ -103,17 +276,6 @@ pub fn has_prefix(key: &Key, prefixes: &[Key]) -> bool {
     prefixes.iter().any(|prefix| key.as_bytes().starts_with(prefix.as_bytes()))
 }
 
-impl ChangeReport {
-    /// The changes after an entry to the keys with these prefixes.
-    pub fn changes_after<'a>(
-        &'a self,
-        after: Index,
-        prefixes: &'a [Key],
-    ) -> impl Iterator<Item = &'a (Index, Key)> {
-        self.changes.iter().filter(move |(index, key)| *index > after && has_prefix(key, prefixes))
-    }
-}
-
 impl ChangePoll {
     /// The approximate encoded size.
     pub fn size_bytes(&self) -> usize {
@@ -127,5 +289,112 @@ impl ChangePollReply {
     pub fn size_bytes(&self) -> usize {
         let changes = self.reports.iter().flat_map(|report| &report.changes);
         12 * self.reports.len() + changes.map(|(_, key)| 6 + key.as_bytes().len()).sum::<usize>()
+    }
+}
+
+/// A [`ChangePoll`] of a history. Needs feature level 7.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistoryPoll {
+    /// The partitions and the prefixes.
+    pub poll: ChangePoll,
+    /// What the rule selects.
+    pub scope: Scope,
+    /// A prefix that the rule covers.
+    pub rule: Key,
+    /// The work that was begun in some of the partitions.
+    pub progress: BTreeMap<PartitionId, Progress>,
+    /// The reply ends with the entry that reaches this number of events.
+    pub events_max: u32,
+}
+
+/// The reply to a [`HistoryPoll`]. Its fields are those of [`ChangePollReply`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WatchReply {
+    /// The id of the poll.
+    pub id: u64,
+    /// A partition has no report if the poll was right about its leader, its log has not moved, and it has no lag.
+    pub reports: Vec<WatchReport>,
+    /// Whether the reports reach the ends of the logs.
+    pub is_complete: bool,
+}
+
+/// The events in one part of a partition's log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WatchReport {
+    /// The partition.
+    pub partition: PartitionId,
+    /// Whether the sender leads it.
+    pub is_leader: bool,
+    /// The entry before the part.
+    pub after: Index,
+    /// The last entry of the part.
+    pub up_to: Index,
+    /// The events, in order.
+    pub events: Vec<WatchEvent>,
+    /// The work that is begun after them.
+    pub progress: Option<Box<Progress>>,
+    /// A lower bound for the age of the oldest change after them.
+    pub lag_ms: u64,
+    /// Why the leader cannot continue.
+    pub loss: Option<PositionLoss>,
+}
+
+impl HistoryPoll {
+    /// The approximate encoded size.
+    pub fn size_bytes(&self) -> usize {
+        let progress_bytes: usize = self.progress.values().map(Progress::size_bytes).sum();
+        self.poll.size_bytes() + self.rule.as_bytes().len() + progress_bytes
+    }
+}
+
+impl WatchReply {
+    /// The approximate encoded size.
+    pub fn size_bytes(&self) -> usize {
+        let bytes = |report: &WatchReport| {
+            let progress_bytes = report.progress.as_deref().map_or(0, Progress::size_bytes);
+            16 + progress_bytes + report.events.iter().map(WatchEvent::size_bytes).sum::<usize>()
+        };
+        self.reports.iter().map(bytes).sum()
+    }
+}
+
+impl From<ChangePollReply> for WatchReply {
+    fn from(reply: ChangePollReply) -> WatchReply {
+        let report = |ChangeReport { partition, is_leader, after, up_to, mut changes }| {
+            changes.sort_by_key(|(index, _)| *index);
+            let event = |(index, key)| WatchEvent::new(index, EventKind::Named, key, 0);
+            let events = changes.into_iter().map(event).collect();
+            WatchReport { partition, is_leader, after, up_to, events, progress: None, lag_ms: 0, loss: None }
+        };
+        let reports = reply.reports.into_iter().map(report).collect();
+        WatchReply { id: reply.id, reports, is_complete: reply.is_complete }
+    }
+}
+
+impl From<WatchReply> for ChangePollReply {
+    fn from(reply: WatchReply) -> ChangePollReply {
+        let report = |WatchReport { partition, is_leader, after, up_to, events, .. }| {
+            let changes = events.into_iter().map(|event| (event.index, event.name)).collect();
+            ChangeReport { partition, is_leader, after, up_to, changes }
+        };
+        let reports = reply.reports.into_iter().map(report).collect();
+        ChangePollReply { id: reply.id, reports, is_complete: reply.is_complete }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shares_cover_each_partition_once() {
+        for (count, parts) in [(1024, 8), (1024, 7), (16, 16), (5, 3), (1, 1)] {
+            let covered: Vec<usize> =
+                (1..=parts).flat_map(|part| Share { part, parts }.range(count)).collect();
+            assert_eq!(covered, Vec::from_iter(0..count));
+        }
+        for (part, parts) in [(0, 8), (9, 8), (1, 0), (u32::MAX, 1)] {
+            assert!(Share { part, parts }.range(1024).is_empty(), "{part}/{parts}");
+        }
     }
 }

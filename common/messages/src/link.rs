@@ -61,6 +61,7 @@ impl Lane {
             Message::AttemptReply { .. }
             | Message::StaleReadReply { .. }
             | Message::ChangePollReply(_)
+            | Message::HistoryPollReply(_)
             | Message::SweepReply(_)
             | Message::Cut(_) => Lane::Replies(size_bytes.next_power_of_two().ilog2()),
             Message::SnapshotChunk { .. } | Message::LastCopy { .. } | Message::SnapshotAbort { .. } => {
@@ -89,6 +90,7 @@ impl Lane {
             | Message::FreshnessDigest { .. }
             | Message::FreshnessMatch { .. }
             | Message::ChangePoll(_)
+            | Message::HistoryPoll(_)
             | Message::Sweep(_)
             | Message::LeaderHint { .. }
             | Message::NoRoom { .. }

@@ -7,7 +7,7 @@
 //! | consensus | `Log` (wraps a [`PaxosBody`]), `LeadershipCheck`, `LeadershipCheckReply` |
 //! | forwarding to a leader | `Attempt`, `AttemptReply` |
 //! | stale reads | `StaleRead`, `StaleReadReply`, `FreshnessCheck`, `FreshnessCheckReply`, `FreshnessDigest`, `FreshnessMatch` |
-//! | watches of plain keys | `ChangePoll`, `ChangePollReply` |
+//! | watches over many partitions | `ChangePoll`, `ChangePollReply`, `HistoryPoll`, `HistoryPollReply` |
 //! | listings, finds and snapshots for clients | `Sweep`, `SweepReply`, `Cut` |
 //! | rebalancing | `LeaderHint`, `SnapshotRequest`, `SnapshotChunk`, `SnapshotAck`, `SnapshotAbort`, `Balance`, `NoRoom`, `LastCopy` |
 //! | routing around a broken link | `Relay` |
@@ -28,7 +28,7 @@ use crate::cut::CutMessage;
 use crate::find::{FindPage, FindQuery};
 use crate::greeting::Greeting;
 use crate::history::{HistoryAnswer, HistoryOp};
-use crate::key_watch::{ChangePoll, ChangePollReply};
+use crate::key_watch::{ChangePoll, ChangePollReply, HistoryPoll, WatchReply};
 use crate::keys::{KeyPage, KeyQuery};
 use crate::stale::{StaleAnswer, StaleTarget, VotesDigest};
 use crate::sweep::{SweepReply, SweepRequest};
@@ -523,6 +523,10 @@ pub enum Message {
     },
     /// Like `JoinAcceptedWithLayout`, with the version at which the ring has started. Needs feature level 7.
     JoinAcceptedWithVersion(Box<JoinGrant>, Level, Vec<(NodeId, Profile)>, Layout, Index),
+    /// Asks for the events of a history in some partitions. Needs feature level 7.
+    HistoryPoll(Box<HistoryPoll>),
+    /// Replies to a `HistoryPoll`.
+    HistoryPollReply(Box<WatchReply>),
 }
 
 impl From<VerifyMessage> for Message {

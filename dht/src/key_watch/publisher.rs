@@ -1,29 +1,37 @@
-//! Answers the gateways' polls for changed plain keys, from the replicas' change logs.
+//! Answers the gateways' polls for changes, from the replicas' change logs and histories.
 //!
 //! Invariants:
 //! 1. A report has every key with one of the prefixes that changed in its part of the log.
 //! 2. A parked poll follows the logs, so the changes of other keys do not leave it behind.
-//! 3. A gateway has at most one parked poll, and the work and size of a reply are bounded.
+//! 3. A gateway has at most one parked poll for each source, and the work and size of a reply are bounded.
 //! 4. While a poll is parked, it looks only at the replicas that have had an input.
+//! 5. Only a leader that a quorum has recently confirmed starts a position in a history, or declares one lost.
 
+use super::history_reader::{Budget, HistoryReader, SKIPPED_BYTES};
 use crate::context::Context;
+use crate::context::timing::Timing;
 use crate::partition::Partition;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::Message;
-use messages::key_watch::{CURSOR_NOW, ChangePoll, ChangePollReply, ChangeReport, has_prefix};
+use messages::key_watch::{
+    CURSOR_NOW, CURSOR_UNLISTED, ChangePoll, EventKind, HistoryPoll, PositionLoss, Progress, WatchEvent,
+    WatchReply, WatchReport, WatchSource, has_prefix,
+};
 use paxos::Index;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
-use store::Key;
+use store::history::Scope;
+use store::recovery::{recovery_epoch, recovery_id};
+use store::{Intent, Key};
 
-/// The least time between two looks at the logs of a busy node.
+/// The least time between two looks at the change logs of a busy node. A history is read at once, since no read follows its events.
 const CHECK_INTERVAL: Duration = Duration::from_millis(2);
-/// A reply ends at about this size. A change counts as its key and `CHANGE_BYTES`.
+/// A reply ends at about this size. A change in a change log counts as its key and `CHANGE_BYTES`.
 const REPLY_BYTES_MAX: usize = 128 << 10;
 const CHANGE_BYTES: usize = 32;
-/// The changes of other keys that one look steps over, for each byte of a reply.
-const SKIPPED_BYTES: usize = 4;
+/// A leader counts as confirmed for this many intervals of the freshness checks.
+pub(super) const CONFIRMED_CHECKS: u32 = 3;
 
 /// A poll's progress in one partition.
 #[derive(Debug)]
@@ -34,6 +42,8 @@ struct Cursor {
     asked: Index,
     /// None of the poll's keys has changed after `asked` and up to this entry.
     reached: Index,
+    progress: Option<Box<Progress>>,
+    lag_ms: u64,
     has_news: bool,
 }
 
@@ -41,7 +51,9 @@ struct Cursor {
 struct ParkedPoll {
     gateway: NodeRef,
     id: u64,
+    source: WatchSource,
     prefixes: Vec<Key>,
+    events_max: usize,
     /// By partition.
     cursors: Vec<Cursor>,
     deadline: Time,
@@ -50,7 +62,7 @@ struct ParkedPoll {
 /// The polls that wait at one node.
 #[derive(Debug, Default)]
 pub(crate) struct Publisher {
-    polls: BTreeMap<NodeId, ParkedPoll>,
+    polls: BTreeMap<(NodeId, WatchSource), ParkedPoll>,
     next_check: Time,
     /// How often a poll has looked at a replica.
     pub(crate) looks: u64,
@@ -60,25 +72,36 @@ impl Publisher {
     pub(crate) fn on_poll(
         &mut self,
         ctx: &mut Context,
-        replicas: &Replicas,
+        replicas: &mut Replicas,
         gateway: NodeRef,
         poll: ChangePoll,
     ) {
-        if self.polls.get(&gateway.id).is_some_and(|parked| parked.id >= poll.id) {
+        ctx.memory.is_watched = true;
+        let poll = ParkedPoll::new(ctx, gateway, WatchSource::Latest, poll, BTreeMap::new());
+        self.begin(ctx, replicas, poll);
+    }
+
+    pub(crate) fn on_history_poll(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        gateway: NodeRef,
+        poll: HistoryPoll,
+    ) {
+        let HistoryPoll { poll, scope, rule, progress, events_max } = poll;
+        let poll = ParkedPoll::new(ctx, gateway, WatchSource::History(scope, rule), poll, progress);
+        let events_max = usize::try_from(events_max).unwrap_or(usize::MAX).max(1);
+        self.begin(ctx, replicas, ParkedPoll { events_max, ..poll });
+    }
+
+    fn begin(&mut self, ctx: &mut Context, replicas: &mut Replicas, mut poll: ParkedPoll) {
+        let key = (poll.gateway.id, poll.source.clone());
+        if self.polls.get(&key).is_some_and(|parked| parked.id >= poll.id) {
             return;
         }
-        ctx.memory.is_watched = true;
-        self.polls.remove(&gateway.id);
-        let cursor = |is_led| {
-            move |(partition, asked)| Cursor { partition, is_led, asked, reached: asked, has_news: false }
-        };
-        let all = poll.led.into_iter().map(cursor(true)).chain(poll.sought.into_iter().map(cursor(false)));
-        let mut cursors: Vec<Cursor> = all.filter(|c| ctx.partitions.contains(c.partition)).collect();
-        cursors.sort_by_key(|c| c.partition);
-        let deadline = ctx.now + if poll.waits { ctx.config.watch_poll_timeout } else { Duration::ZERO };
-        let mut parked = ParkedPoll { gateway, id: poll.id, prefixes: poll.prefixes, cursors, deadline };
-        if !parked.try_reply(ctx, replicas, None, &mut self.looks) {
-            self.polls.insert(gateway.id, parked);
+        self.polls.remove(&key);
+        if !poll.try_reply(ctx, replicas, None, &mut self.looks) {
+            self.polls.insert(key, poll);
         }
     }
 
@@ -88,18 +111,53 @@ impl Publisher {
     }
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
-        if self.next_timeout(ctx, replicas).is_some_and(|at| at <= ctx.now) {
-            self.next_check = ctx.now + CHECK_INTERVAL;
-            let stepped: Vec<PartitionId> = core::mem::take(&mut replicas.stepped).iter().collect();
-            self.polls.retain(|_, poll| {
-                let only = (ctx.now < poll.deadline).then_some(stepped.as_slice());
-                !poll.try_reply(ctx, replicas, only, &mut self.looks)
-            });
+        if self.next_timeout(ctx, replicas).is_none_or(|at| at > ctx.now) {
+            return;
         }
+        let has_history = self.polls.values().any(|poll| poll.source != WatchSource::Latest);
+        self.next_check = if has_history { ctx.now } else { ctx.now + CHECK_INTERVAL };
+        let stepped: Vec<PartitionId> = core::mem::take(&mut replicas.stepped).iter().collect();
+        self.polls.retain(|_, poll| {
+            let only = (ctx.now < poll.deadline).then_some(stepped.as_slice());
+            !poll.try_reply(ctx, replicas, only, &mut self.looks)
+        });
     }
 }
 
 impl ParkedPoll {
+    fn new(
+        ctx: &Context,
+        gateway: NodeRef,
+        source: WatchSource,
+        poll: ChangePoll,
+        mut progress: BTreeMap<PartitionId, Progress>,
+    ) -> ParkedPoll {
+        let led = poll.led.into_iter().map(|cursor| (cursor, true));
+        let all = led.chain(poll.sought.into_iter().map(|cursor| (cursor, false)));
+        let cursor = |((partition, asked), is_led): ((PartitionId, Index), bool)| Cursor {
+            partition,
+            is_led,
+            asked,
+            reached: asked,
+            progress: progress.remove(&partition).map(Box::new),
+            lag_ms: 0,
+            has_news: false,
+        };
+        let mut cursors: Vec<Cursor> =
+            all.map(cursor).filter(|c| ctx.partitions.contains(c.partition)).collect();
+        cursors.sort_by_key(|c| c.partition);
+        let deadline = ctx.now + if poll.waits { ctx.config.watch_poll_timeout } else { Duration::ZERO };
+        ParkedPoll {
+            gateway,
+            id: poll.id,
+            source,
+            prefixes: poll.prefixes,
+            events_max: usize::MAX,
+            cursors,
+            deadline,
+        }
+    }
+
     /// Where the cursors of some partitions are, or all of them.
     fn places(&self, only: Option<&[PartitionId]>) -> Vec<usize> {
         let place = |id| self.cursors.binary_search_by_key(id, |c| c.partition).ok();
@@ -108,6 +166,8 @@ impl ParkedPoll {
         // Otherwise the first partitions could fill every reply.
         let first = usize::try_from(self.id).unwrap_or(0).checked_rem(places.len()).unwrap_or(0);
         places.rotate_left(first);
+        // Work that was begun makes a position larger, so it is finished first.
+        places.sort_by_key(|place| self.cursors[*place].progress.is_none());
         places
     }
 
@@ -115,81 +175,192 @@ impl ParkedPoll {
     fn try_reply(
         &mut self,
         ctx: &mut Context,
-        replicas: &Replicas,
+        replicas: &mut Replicas,
         only: Option<&[PartitionId]>,
         looks: &mut u64,
     ) -> bool {
-        let mut bytes_left = REPLY_BYTES_MAX.min(ctx.config.payload_bytes_max() / 4);
-        let mut reports = Vec::new();
+        let payload_bytes = ctx.config.payload_bytes_max();
+        let bytes = REPLY_BYTES_MAX.min(payload_bytes / 4);
+        let mut budget = Budget { bytes, events: self.events_max, entry_bytes: payload_bytes - bytes };
+        let (mut reports, check_interval) = (Vec::new(), ctx.timeout(Timing::Freshness));
         for place in self.places(only) {
             *looks += 1;
             let cursor = &mut self.cursors[place];
             let replica =
-                replicas.get(cursor.partition).filter(|p| !p.is_stopped && !p.records.is_restoring());
-            let report = cursor.report(replica, &self.prefixes, &mut bytes_left);
+                replicas.get_mut(cursor.partition).filter(|p| !p.is_stopped && !p.records.is_restoring());
+            let (mut report, progress) = (cursor.report(), cursor.progress.clone());
+            match (replica, &self.source) {
+                (None, _) => report.is_leader = false,
+                (Some(p), WatchSource::Latest) => {
+                    cursor.read_change_log(p, &self.prefixes, &mut budget, &mut report)
+                }
+                (Some(p), WatchSource::History(scope, rule)) => {
+                    let wanted = Wanted { scope: *scope, rule, prefixes: &self.prefixes, check_interval };
+                    report.is_leader = p.log.is_serving()
+                        && p.age(ctx, None).is_none_or(|age| age <= check_interval * CONFIRMED_CHECKS);
+                    let loss = cursor.read_history(p, &wanted, &mut budget, &mut report).err();
+                    if report.is_leader {
+                        (report.loss, cursor.lag_ms) = (loss, cursor.lag_ms(ctx, p, &wanted));
+                    }
+                }
+            }
             cursor.has_news = report.is_leader != cursor.is_led
-                || !report.changes.is_empty()
+                || !report.events.is_empty()
+                || report.loss.is_some()
                 || report.after != cursor.asked
-                || !cursor.is_led && report.up_to > cursor.asked;
+                || cursor.progress != progress
+                || !cursor.is_led && cursor.reached > cursor.asked;
             if cursor.has_news {
-                reports.push(report);
+                let progress = cursor.progress.clone();
+                reports.push(WatchReport {
+                    up_to: cursor.reached,
+                    progress,
+                    lag_ms: cursor.lag_ms,
+                    ..report
+                });
             }
         }
-        let is_due = !reports.is_empty() || bytes_left == 0 || self.deadline <= ctx.now;
+        let is_due = !reports.is_empty() || budget.is_spent() || self.deadline <= ctx.now;
         if is_due {
-            reports.extend(self.cursors.iter().filter_map(Cursor::progress));
-            let reply = ChangePollReply { id: self.id, reports, is_complete: bytes_left > 0 };
-            ctx.send(self.gateway, Message::ChangePollReply(Box::new(reply)));
+            let has_moved = |c: &&Cursor| !c.has_news && (c.reached != c.asked || c.lag_ms > 0);
+            reports.extend(
+                self.cursors
+                    .iter()
+                    .filter(has_moved)
+                    .map(|c| WatchReport { progress: c.progress.clone(), ..c.report() }),
+            );
+            let reply = WatchReply { id: self.id, reports, is_complete: !budget.is_spent() };
+            let message = match self.source {
+                WatchSource::Latest => Message::ChangePollReply(Box::new(reply.into())),
+                WatchSource::History(..) => Message::HistoryPollReply(Box::new(reply)),
+            };
+            ctx.send(self.gateway, message);
         }
         is_due
     }
 }
 
+/// What a poll wants of a history.
+struct Wanted<'a> {
+    scope: Scope,
+    rule: &'a Key,
+    prefixes: &'a [Key],
+    /// The interval of the freshness checks.
+    check_interval: Duration,
+}
+
 impl Cursor {
     /// The report of a cursor that has only passed the changes of other keys.
-    fn progress(&self) -> Option<ChangeReport> {
-        (!self.has_news && self.reached > self.asked).then(|| ChangeReport {
+    fn report(&self) -> WatchReport {
+        WatchReport {
             partition: self.partition,
             is_leader: self.is_led,
             after: self.asked,
             up_to: self.reached,
-            changes: Vec::new(),
-        })
+            events: Vec::new(),
+            progress: None,
+            lag_ms: self.lag_ms,
+            loss: None,
+        }
     }
 
-    fn report(
+    fn read_change_log(
         &mut self,
-        replica: Option<&Partition>,
+        p: &Partition,
         prefixes: &[Key],
-        bytes_left: &mut usize,
-    ) -> ChangeReport {
-        let (partition, mut after, mut changes) = (self.partition, self.asked, BTreeMap::new());
+        budget: &mut Budget,
+        report: &mut WatchReport,
+    ) {
+        let (log, chosen) = (&p.records.change_log, p.log.chosen());
         // A leader that is behind the watchers was deposed, or has yet to learn what a follower knows.
-        let is_leader = replica.is_some_and(|p| {
-            p.log.is_serving() && (self.asked == CURSOR_NOW || self.reached <= p.log.chosen())
-        });
-        if let Some((log, chosen)) = replica.map(|p| (&p.records.change_log, p.log.chosen())) {
-            if is_leader && self.asked == CURSOR_NOW {
-                (after, self.reached) = (chosen, chosen);
-            } else if is_leader && self.reached < log.floor() {
-                (after, self.reached) = (log.floor(), log.floor());
-            }
-            if (log.floor()..chosen).contains(&self.reached) {
-                let mut end = chosen;
-                for (index, key) in log.after(self.reached) {
-                    // The changes of one entry stay together.
-                    if *bytes_left == 0 && *index > self.reached {
-                        end = self.reached;
-                        break;
-                    }
-                    let is_added = has_prefix(key, prefixes) && changes.insert(key, *index).is_none();
-                    let bytes = if is_added { CHANGE_BYTES + key.as_bytes().len() } else { SKIPPED_BYTES };
-                    (*bytes_left, self.reached) = (bytes_left.saturating_sub(bytes), *index);
-                }
-                self.reached = end;
-            }
+        report.is_leader = p.log.is_serving() && (self.asked == CURSOR_NOW || self.reached <= chosen);
+        if report.is_leader && self.asked == CURSOR_NOW {
+            (report.after, self.reached) = (chosen, chosen);
+        } else if report.is_leader && self.reached < log.floor() {
+            (report.after, self.reached) = (log.floor(), log.floor());
         }
-        let changes = changes.into_iter().map(|(key, index)| (index, key.clone())).collect();
-        ChangeReport { partition, is_leader, after, up_to: self.reached, changes }
+        if !(log.floor()..chosen).contains(&self.reached) {
+            return;
+        }
+        let (mut end, mut changes) = (chosen, BTreeMap::new());
+        for (index, key) in log.after(self.reached) {
+            // The changes of one entry stay together.
+            if budget.is_spent() && *index > self.reached {
+                end = self.reached;
+                break;
+            }
+            let is_added = has_prefix(key, prefixes) && changes.insert(key, *index).is_none();
+            budget.spend(if is_added { CHANGE_BYTES + key.as_bytes().len() } else { SKIPPED_BYTES });
+            self.reached = *index;
+        }
+        self.reached = end;
+        let event = |(key, index): (&Key, Index)| WatchEvent::new(index, EventKind::Named, key.clone(), 0);
+        report.events = changes.into_iter().map(event).collect();
+    }
+
+    fn read_history(
+        &mut self,
+        p: &Partition,
+        wanted: &Wanted<'_>,
+        budget: &mut Budget,
+        report: &mut WatchReport,
+    ) -> Result<(), PositionLoss> {
+        let head = p.log.chosen();
+        let is_start = matches!(self.reached, CURSOR_NOW | CURSOR_UNLISTED);
+        if !report.is_leader && (is_start || self.progress.is_some()) {
+            return Ok(());
+        }
+        if !is_start && recovery_id(self.reached) != recovery_id(head) {
+            // The entries up to the position may be among those that the recovery has lost.
+            let is_later = recovery_epoch(self.reached) > recovery_epoch(head);
+            return Err(if is_later { PositionLoss::Ahead } else { PositionLoss::Salvaged });
+        } else if !is_start && self.reached > head {
+            // This comes first, because a deposed leader may also lack the rule.
+            return Err(PositionLoss::Ahead);
+        }
+        let queue = p.records.history().queue(wanted.scope, wanted.rule).ok_or(PositionLoss::NoRule)?;
+        if self.reached == CURSOR_NOW {
+            (report.after, self.reached) = (head, head);
+        }
+        if self.reached == head && self.progress.is_none() {
+            return Ok(());
+        }
+        let mut progress = self.progress.take().map(|progress| *progress).unwrap_or_default();
+        let read = HistoryReader {
+            records: &p.records,
+            head,
+            queue,
+            prefixes: wanted.prefixes,
+            index: &mut self.reached,
+            progress: &mut progress,
+            budget,
+            events: &mut report.events,
+        }
+        .read();
+        self.progress = (!progress.is_empty()).then(|| Box::new(progress));
+        read
+    }
+
+    /// A lower bound for the age of the next change in the history, or of a transaction that has yet to apply its writes.
+    fn lag_ms(&self, ctx: &Context, p: &mut Partition, wanted: &Wanted<'_>) -> u64 {
+        let mut lag = Duration::ZERO;
+        if self.reached < p.log.chosen()
+            && let Some(queue) = p.records.history().queue(wanted.scope, wanted.rule)
+            && let Some(next) = queue.after(self.reached).ok().and_then(|mut changes| changes.next())
+        {
+            lag = p.event_age(ctx, next.index);
+        }
+        // The freshness checks date only the oldest locks.
+        let oldest = p.records.locks().map(|(_, lock)| lock.version).min();
+        let is_pending = wanted.scope == Scope::Keys
+            && p.records.locks().any(|(key, lock)| {
+                Some(lock.version) == oldest
+                    && lock.intent != Intent::Keep
+                    && has_prefix(key, wanted.prefixes)
+            });
+        if is_pending && let Some(age) = p.age(ctx, oldest) {
+            lag = lag.max(age.saturating_sub(wanted.check_interval * 2));
+        }
+        u64::try_from(lag.as_millis()).unwrap_or(u64::MAX)
     }
 }

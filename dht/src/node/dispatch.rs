@@ -157,10 +157,16 @@ impl DhtNode {
             }
             Message::ChangePoll(poll) => {
                 if ctx.ring.is_some() {
-                    self.publisher.on_poll(ctx, &self.replicas, from, *poll);
+                    self.publisher.on_poll(ctx, &mut self.replicas, from, *poll);
                 }
             }
-            Message::ChangePollReply(reply) => self.subscriber.on_reply(ctx, from.id, *reply),
+            Message::HistoryPoll(poll) => {
+                if ctx.ring.is_some() {
+                    self.publisher.on_history_poll(ctx, &mut self.replicas, from, *poll);
+                }
+            }
+            Message::ChangePollReply(reply) => self.subscriber.on_reply(ctx, from.id, (*reply).into()),
+            Message::HistoryPollReply(reply) => self.subscriber.on_reply(ctx, from.id, *reply),
             Message::Sweep(request)
                 if request.query.snapshot.is_some_and(|id| !self.cuts.is_open(ctx, id)) =>
             {

@@ -108,7 +108,7 @@ fn sum_values(reply: &Reply, bytes: fn(&Value) -> usize) -> usize {
         Reply::Ok
         | Reply::Failed(_)
         | Reply::KeyChanges(_)
-        | Reply::PositionLost
+        | Reply::PositionLost(_)
         | Reply::Point { .. }
         | Reply::ClientSnapshot(_)
         | Reply::Status(_)

@@ -2,7 +2,8 @@
 
 use super::history::JOINT_BIT;
 use super::revision_log::ChangedKey;
-use super::{Collection, IMMEDIATE_KEYS_MAX, KeyEvent, RevisionEvents, StoreError};
+use super::{Collection, CollectionItem, IMMEDIATE_KEYS_MAX, KeyEvent, RevisionEvents, StoreError};
+use crate::key::Key;
 use crate::record::Index;
 
 /// A revision with more events is read in slices.
@@ -18,7 +19,38 @@ pub struct LargeRevision {
     pub size_bytes: usize,
 }
 
+/// The place of an event in its revision, which is the same at every replica: its sub-revision and its key.
+type EventPlace = (u32, Key);
+
 impl Collection {
+    /// The keys that one revision has changed, from a place on, and the place at which they continue. They end before they exceed
+    /// `bytes_max` or the number of a large revision. There are none yet while some of the revision's tombstones are not stored.
+    ///
+    /// Returns `None` if the history lacks the revision.
+    pub fn revision_part(
+        &self,
+        revision: Index,
+        (sub_revision, key): EventPlace,
+        bytes_max: usize,
+    ) -> Option<(Vec<CollectionItem>, Option<EventPlace>)> {
+        if revision < self.compacted || self.changes.count(revision) == 0 {
+            return None;
+        } else if self.histories.unstored_at(revision) > 0 {
+            return Some((Vec::new(), Some((sub_revision, key))));
+        }
+        let (mut items, mut bytes) = (Vec::new(), 0);
+        let first = ChangedKey { revision, sub_revision, key };
+        for change in self.changes.iter_from(&first).take_while(|change| change.revision == revision) {
+            let item = self.event(change, false)?.current;
+            bytes += item.size_bytes();
+            if items.len() == EVENTS_MAX || bytes > bytes_max && !items.is_empty() {
+                return Some((items, Some((change.sub_revision, change.key.clone()))));
+            }
+            items.push(item);
+        }
+        Some((items, None))
+    }
+
     /// The events after revision `after`, up to about `bytes_max`. A revision is never split, and they end before a large one.
     pub fn changes(
         &self,

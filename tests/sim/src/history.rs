@@ -72,7 +72,7 @@ impl ClientOutcome {
                 | Reply::Swept(_)
                 | Reply::ClientSnapshot(_)
                 | Reply::KeyChanges(_)
-                | Reply::PositionLost
+                | Reply::PositionLost(_)
                 | Reply::Stale { .. }
                 | Reply::Status(_)
                 | Reply::Stats(_)

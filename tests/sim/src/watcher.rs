@@ -7,7 +7,7 @@
 use crate::history::{ClientAction, ClientOutcome, History};
 use dht::Config;
 use messages::find::{FindPage, FindQuery, FindScope};
-use messages::key_watch::{KeyWatch, WatchPosition};
+use messages::key_watch::{KeyWatch, WatchPosition, WatchSource};
 use messages::{Reply, Request};
 use ring::{PartitionId, Partitions, Space};
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,7 +65,10 @@ impl Watcher {
     }
 
     fn watch(&self) -> KeyWatch {
-        KeyWatch { prefixes: [Key::new(b"")].into(), position: self.position.clone(), is_probe: false }
+        KeyWatch {
+            position: self.position.clone(),
+            ..KeyWatch::new(WatchSource::Latest, [Key::new(b"")].into())
+        }
     }
 
     /// Its next request. That stays the same until it is answered.
@@ -92,7 +95,7 @@ impl Watcher {
                 self.unlisted = self.partitions.all().map(|partition| (partition, Key::new(b""))).collect();
                 self.copy.clear();
             }
-            self.unread = changes.of(&self.watch()).map(|(_, (_, key))| key.clone()).collect();
+            self.unread = changes.events.iter().map(|(_, event)| event.name.clone()).collect();
             self.counts.changes += ring::to_u64(self.unread.len());
             self.position = Some(changes.position);
         } else if let Reply::Found(page) = reply {
@@ -102,7 +105,7 @@ impl Watcher {
             let key = self.unread.pop_first().ok_or("a value came that was not asked for")?;
             self.read_at.insert(key.clone(), at);
             self.set(key, value, version)?;
-        } else if reply == Reply::PositionLost {
+        } else if matches!(reply, Reply::PositionLost(_)) {
             self.counts.lost_positions += 1;
             self.position = None;
         } else if !matches!(reply, Reply::Failed(_)) {

@@ -88,6 +88,8 @@ pub fn size_estimate(message: &Message) -> usize {
             Message::Relay { messages, .. } => messages.iter().map(size_estimate).sum(),
             Message::ChangePoll(poll) => poll.size_bytes(),
             Message::ChangePollReply(reply) => reply.size_bytes(),
+            Message::HistoryPoll(poll) => poll.size_bytes(),
+            Message::HistoryPollReply(reply) => reply.size_bytes(),
             Message::Sweep(request) => request.partitions.size_bytes() + request.query.size_bytes(),
             Message::SweepReply(reply) => reply.size_bytes(),
             Message::Verify(message) => message.size_bytes(),

@@ -59,6 +59,7 @@ impl Wire for Message {
             Self::AttemptReply { result, .. } => result.needs(),
             Self::Relay { messages, .. } => all(messages),
             Self::JoinAcceptedWithVersion(..) => Capability::ClockVersions.protocol(),
+            Self::HistoryPoll(_) | Self::HistoryPollReply(_) => Capability::History.protocol(),
             _ => Protocol::OLDEST,
         }
     }

@@ -15,13 +15,13 @@ use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
 use errors::Diagnostic;
 use futures_util::future::join_all;
-use messages::key_watch::{KeyChanges, KeyWatch, WatchPosition};
+use messages::key_watch::{KeyChanges, KeyWatch, PositionLoss, WatchPosition, WatchSource};
 use messages::{Failure, Reply, Request};
 use proto::error::ApiError;
 use proto::tokens::{decode_position, encode_position};
 use ring::PartitionId;
 use runtime::budget::{Class, Grant};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use store::{Key, Value};
 use tokio::time::{Instant, sleep};
@@ -37,8 +37,8 @@ const BATCH_BYTES_MAX: usize = 2 << 20;
 const POSITION_INTERVAL: Duration = Duration::from_secs(1);
 const POSITION_BURST: u32 = 16;
 /// How long a watcher pauses while its node is busy or short of memory, and how often before it ends.
-const BUSY_PAUSE: Duration = Duration::from_millis(100);
-const BUSY_PAUSES_MAX: u32 = 100;
+pub(super) const BUSY_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const BUSY_PAUSES_MAX: u32 = 100;
 
 /// Where a watch starts.
 #[derive(Clone, Copy, Debug)]
@@ -107,7 +107,7 @@ fn position_lost(cause: &str) -> ApiError {
     .into()
 }
 
-fn is_busy(error: &ApiError) -> bool {
+pub(super) fn is_busy(error: &ApiError) -> bool {
     let busy = [
         errors::NODE_BUSY,
         errors::REQUEST_MEMORY_EXHAUSTED,
@@ -133,9 +133,11 @@ impl Api {
             }
             WatchStart::Now | WatchStart::WithValues => None,
         };
-        let request =
-            KeyWatch { prefixes: Arc::clone(&prefixes), position: None, is_probe: resumed.is_some() };
-        let current = self.poll_keys(&request).await?;
+        let request = KeyWatch {
+            is_probe: resumed.is_some(),
+            ..KeyWatch::new(WatchSource::Latest, Arc::clone(&prefixes))
+        };
+        let current = self.poll_keys(request).await?;
         let mut watcher = KeyWatcher {
             api: self.clone(),
             find: Find {
@@ -165,18 +167,24 @@ impl Api {
         Ok(watcher)
     }
 
-    fn watched_prefixes(&self, prefix: &str) -> Result<Arc<[Key]>, ApiError> {
+    pub(super) fn watched_prefixes(&self, prefix: &str) -> Result<Arc<[Key]>, ApiError> {
         Ok(self.readable_prefixes(prefix)?.iter().map(|prefix| Key::new(prefix.as_bytes())).collect())
     }
 
-    async fn poll_keys(&self, watch: &KeyWatch) -> Result<KeyChanges, ApiError> {
-        let reply = self.handle.request(Request::WatchKeys(Box::new(watch.clone()))).await.map_err(closed)?;
+    async fn poll_keys(&self, watch: KeyWatch) -> Result<KeyChanges, ApiError> {
+        let cause = "its position is older than what the replicas remember, or the ring was recreated, restored or salvaged";
+        self.poll_watch(watch).await?.map_err(|_| position_lost(cause))
+    }
+
+    pub(super) async fn poll_watch(
+        &self,
+        watch: KeyWatch,
+    ) -> Result<Result<KeyChanges, PositionLoss>, ApiError> {
+        let reply = self.handle.request(Request::WatchKeys(Box::new(watch))).await.map_err(closed)?;
         if let Reply::KeyChanges(changes) = reply {
-            Ok(*changes)
-        } else if reply == Reply::PositionLost {
-            Err(position_lost(
-                "its position is older than what the replicas remember, or the ring was recreated, restored or salvaged",
-            ))
+            Ok(Ok(*changes))
+        } else if let Reply::PositionLost(loss) = reply {
+            Ok(Err(loss))
         } else if let Reply::Failed(f) = reply {
             Err(failure(&f, ""))
         } else {
@@ -252,9 +260,8 @@ impl KeyWatcher {
 
     async fn wait_for_changes(&mut self) -> Result<(), ApiError> {
         let watch = KeyWatch {
-            prefixes: Arc::clone(&self.prefixes),
             position: Some(self.position.clone()),
-            is_probe: false,
+            ..KeyWatch::new(WatchSource::Latest, Arc::clone(&self.prefixes))
         };
         if self.unreachable.len() * 2 > self.position.indexes.len() {
             // The client has been told. This node is probably cut off, and another would serve it better.
@@ -263,9 +270,13 @@ impl KeyWatcher {
                 "",
             ));
         }
-        let changes = self.api.poll_keys(&watch).await?;
-        let named = changes.of(&watch).filter(|(_, (_, key))| str::from_utf8(key.as_bytes()).is_ok());
-        self.unread = named.map(|(partition, change)| (partition, change.clone())).collect();
+        let changes = self.api.poll_keys(watch).await?;
+        let named =
+            changes.events.into_iter().filter(|(_, event)| str::from_utf8(event.name.as_bytes()).is_ok());
+        // A key can be in several reports, and its reads must not overlap. The last change decides which read is new enough.
+        let last: BTreeMap<Key, _> =
+            named.map(|(partition, event)| (event.name, (partition, event.index))).collect();
+        self.unread = last.into_iter().map(|(key, (partition, index))| (partition, (index, key))).collect();
         if let Err(refused) = self.memory.resize(self.size_bytes()) {
             self.unread = VecDeque::new();
             return Err(refused.into());

@@ -42,7 +42,7 @@ fn check<T: DeserializeOwned>(released: usize, added: &[&str]) {
 
 #[test]
 fn every_new_variant_of_a_message_is_classified() {
-    check::<crate::message::Message>(49, &["JoinAcceptedWithVersion"]);
+    check::<crate::message::Message>(49, &["JoinAcceptedWithVersion", "HistoryPoll", "HistoryPollReply"]);
     check::<crate::message::PartitionOp>(17, &[]);
     check::<crate::message::AttemptResult>(13, &[]);
     check::<crate::message::Rejection>(7, &[]);

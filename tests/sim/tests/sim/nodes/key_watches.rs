@@ -1,13 +1,13 @@
 //! What watches of plain keys cost, and which events they outlast.
 
 use dht::Config;
-use messages::key_watch::{KeyChanges, KeyWatch};
+use messages::key_watch::{KeyChanges, KeyWatch, PositionLoss, WatchSource};
 use messages::{Reply, Request, RequestId};
 use sim::hosts::Hosts;
 use store::{Change, Condition, Key, Value};
 
 fn watch(h: &mut Hosts, host: u16) -> KeyWatch {
-    let mut watch = KeyWatch { prefixes: [Key::new(b"w/")].into(), position: None, is_probe: false };
+    let mut watch = KeyWatch::new(WatchSource::Latest, [Key::new(b"w/")].into());
     watch.position = Some(changes(h.call(host, Request::WatchKeys(Box::new(watch.clone())))).position);
     watch
 }
@@ -22,7 +22,7 @@ fn changes(reply: Reply) -> KeyChanges {
 /// Waits for the next reply, and returns its keys.
 fn follow(h: &mut Hosts, host: u16, watch: &mut KeyWatch) -> Vec<Key> {
     let changes = changes(h.call(host, Request::WatchKeys(Box::new(watch.clone()))));
-    let keys = changes.of(watch).map(|(_, (_, key))| key.clone()).collect();
+    let keys = changes.events.iter().map(|(_, event)| event.name.clone()).collect();
     watch.position = Some(changes.position);
     keys
 }
@@ -59,7 +59,7 @@ fn a_parked_poll_looks_only_at_the_partitions_that_change() {
     let before = looks(&h);
     (0..9).for_each(|n| h.write(2, &format!("other/{n}")));
     h.write(2, "w/1");
-    assert_eq!(changes(h.reply(id).expect("alive")).of(&watch).count(), 1);
+    assert_eq!(changes(h.reply(id).expect("alive")).events.len(), 1);
     assert!((10..=80).contains(&(looks(&h) - before)), "{} looks for ten writes", looks(&h) - before);
 }
 
@@ -114,7 +114,7 @@ fn a_position_that_the_replicas_have_forgotten_is_lost_after_few_polls() {
     let mut h = Hosts::with(1, config).formed(3);
     let request = Request::WatchKeys(Box::new(watch(&mut h, 1)));
     (0..400).for_each(|n| h.write(2, &format!("w/{}", n % 10)));
-    assert_eq!(h.call(1, request), Reply::PositionLost);
+    assert_eq!(h.call(1, request), Reply::PositionLost(PositionLoss::Forgotten));
     assert!(polls(&mut h) < 15, "{}", polls(&mut h));
 }
 

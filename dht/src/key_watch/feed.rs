@@ -1,0 +1,654 @@
+//! A gateway's subscription to one source, for all its watchers together.
+//!
+//! The feed polls each leading node from one shared position, and passes the events to the requests that are current. A request
+//! that is behind reads its own pages, so it holds up no other. The cost of an event is independent of the idle watchers.
+//!
+//! Invariants:
+//! 1. A position passes an entry only with a report that starts at or before the position, and covers the watcher's prefixes.
+//! 2. A node has at most one poll of a feed. One that replaces another is answered at once, and is not replaced itself.
+//! 3. Between two reads of requests, a node gets a shared poll.
+//! 4. The shared position moves only past whole entries, whose events are the same for every watcher. It jumps over anything
+//!    else, such as a listing or a loss, and its requests fall behind.
+//! 5. A position in a change log is lost only if the leader has forgotten the changes after it, and no other replica has supplied
+//!    them in time.
+
+use super::interests::Interests;
+use super::lanes::Lanes;
+use super::publisher::CONFIRMED_CHECKS;
+use super::waiting::{Doubt, Goal, Read, Waiting};
+use crate::context::Context;
+use crate::context::timing::Timing;
+use crate::replication::Replicas;
+use core::time::Duration;
+use messages::Message;
+use messages::api::{Failure, Reply, RequestId};
+use messages::key_watch::{
+    CURSOR_NOW, ChangePoll, EventKind, HistoryPoll, KeyChanges, PositionLoss, WatchEvent, WatchReply,
+    WatchReport, WatchSource, has_prefix,
+};
+use paxos::Index;
+use ring::{NodeId, NodeRef, PartitionId, Time};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The longest pause between two shared polls of a node, in which its changes add up.
+const POLL_PAUSE_MAX: Duration = Duration::from_millis(5);
+/// A poll of a history pauses this long for each event of the last reply but the first, so that rare changes do not wait.
+const EVENT_PAUSE: Duration = Duration::from_micros(500);
+/// The pause after a read that has moved nothing.
+const READ_PAUSE: Duration = Duration::from_millis(50);
+/// The interval in which lost nodes, and overdue polls and requests, are noticed.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The most nodes from which one request reads at once.
+const READS_MAX: usize = 4;
+
+/// Why a poll was sent.
+#[derive(Debug)]
+enum Purpose {
+    /// For the changes after the shared position.
+    Shared {
+        /// Whether it lacks a prefix that was added since.
+        is_narrow: bool,
+    },
+    /// For the current position, on behalf of all requests that have arrived before it.
+    Start,
+    Read(Read),
+}
+
+#[derive(Debug)]
+struct SentPoll {
+    id: u64,
+    purpose: Purpose,
+    led: Vec<PartitionId>,
+    waits: bool,
+    /// Whether it would name other partitions or prefixes now.
+    is_outdated: bool,
+    sent_at: Time,
+    overdue_at: Time,
+}
+
+/// The polls of one node.
+#[derive(Debug, Default)]
+struct Link {
+    sent: Option<SentPoll>,
+    /// Whether its last poll was a shared one, and was answered. Otherwise the next must be, and does not wait.
+    has_shared: bool,
+    next_shared: Time,
+}
+
+/// The requests for one source, and their polls.
+#[derive(Debug)]
+pub(super) struct Feed {
+    source: WatchSource,
+    /// In the order of their arrival. Their numbers come from the same sequence as the ids of polls.
+    requests: BTreeMap<u64, Waiting>,
+    /// The requests that are behind in some partition.
+    readers: BTreeSet<u64>,
+    interests: Interests,
+    lanes: Lanes,
+    links: BTreeMap<NodeId, Link>,
+    next_round: Option<Time>,
+    /// It is `None` while the feed rests, because it has had no request for a while.
+    next_check: Option<Time>,
+    last_request: Time,
+    interests_checked: Time,
+    rounds: usize,
+    /// Whether a request has arrived since the last round. Even one that was answered at once needs news of the leaders.
+    has_new_request: bool,
+    /// Whether its last request has ended for lack of a rule.
+    lacks_rule: bool,
+}
+
+impl Feed {
+    pub(super) fn new(source: WatchSource) -> Feed {
+        Feed {
+            source,
+            requests: BTreeMap::new(),
+            readers: BTreeSet::new(),
+            interests: Interests::default(),
+            lanes: Lanes::default(),
+            links: BTreeMap::new(),
+            next_round: None,
+            next_check: None,
+            last_request: Time::default(),
+            interests_checked: Time::default(),
+            rounds: 0,
+            has_new_request: false,
+            lacks_rule: false,
+        }
+    }
+
+    pub(super) fn request_count(&self) -> usize {
+        self.requests.len()
+    }
+
+    pub(super) fn into_requests(self) -> impl Iterator<Item = RequestId> {
+        self.requests.into_values().map(|request| request.id)
+    }
+
+    /// Whether it has nothing to follow, or rests and knows of no outage that its next request should hear of.
+    pub(super) fn is_disposable(&self) -> bool {
+        self.lacks_rule && self.requests.is_empty()
+            || self.next_check.is_none() && self.lanes.iter().all(|(_, lane)| !lane.is_unreachable)
+    }
+
+    pub(super) fn awaits(&self, node: NodeId, id: u64) -> bool {
+        self.links.get(&node).and_then(|link| link.sent.as_ref()).is_some_and(|sent| sent.id == id)
+    }
+
+    pub(super) fn begin(&mut self, ctx: &mut Context, replicas: &Replicas, mut request: Waiting) {
+        if self.next_check.is_none() {
+            self.lanes.restart(ctx, replicas);
+            self.next_check = Some(ctx.now + CHECK_INTERVAL);
+        } else if self.lanes.len() != request.position.indexes.len() {
+            return ctx.reply(request.id, Reply::PositionLost(PositionLoss::OtherRing));
+        }
+        let number = ctx.next_id();
+        (self.lacks_rule, self.has_new_request) = (false, true);
+        if self.interests.add(number, &request.prefixes) {
+            self.lanes.forget_events();
+            for sent in self.links.values_mut().filter_map(|link| link.sent.as_mut()) {
+                sent.is_outdated = true;
+                if let Purpose::Shared { is_narrow } = &mut sent.purpose {
+                    *is_narrow = true;
+                }
+            }
+        }
+        for (partition, lane) in self.lanes.iter().take(request.share.end).skip(request.share.start) {
+            let index = request.position.indexes[partition.index()];
+            if index != lane.reached
+                || request.goal != Goal::Changes
+                || request.position.progress.contains_key(&partition)
+            {
+                request.behind.insert(partition);
+            }
+        }
+        self.requests.insert(number, request);
+        (self.last_request, self.next_round) = (ctx.now, Some(ctx.now));
+        self.settle(ctx, number);
+    }
+
+    /// Lets a request join the others where it can, and answers it if it is ready.
+    fn settle(&mut self, ctx: &mut Context, number: u64) {
+        let Some(request) = self.requests.get_mut(&number) else { return };
+        if request.goal == Goal::Changes {
+            let mut behind = core::mem::take(&mut request.behind);
+            behind.retain(|partition| {
+                let recent = self.lanes[*partition].events_after(request.position.indexes[partition.index()]);
+                let (Some(recent), None) = (recent, request.position.progress.get(partition)) else {
+                    return true;
+                };
+                let events: Vec<&WatchEvent> =
+                    recent.filter(|event| has_prefix(&event.name, &request.prefixes)).collect();
+                let has_room = request.has_room(&events);
+                if has_room {
+                    request.take(*partition, &events);
+                }
+                !has_room
+            });
+            request.doubts.retain(|partition, doubt| {
+                behind.contains(partition) && self.lanes[*partition].leader == Some(doubt.leader)
+            });
+            request.behind = behind;
+        }
+        if request.is_ready() {
+            self.reply(ctx, number);
+        } else if request.behind.is_empty() {
+            self.readers.remove(&number);
+        } else {
+            self.readers.insert(number);
+        }
+    }
+
+    fn remove(&mut self, now: Time, number: u64) -> Option<Waiting> {
+        let request = self.requests.remove(&number)?;
+        self.readers.remove(&number);
+        self.interests.remove(number, &request.prefixes, now);
+        self.last_request = now;
+        Some(request)
+    }
+
+    fn end(&mut self, ctx: &mut Context, number: u64, reply: Reply) {
+        if let Some(request) = self.remove(ctx.now, number) {
+            self.lacks_rule = reply == Reply::PositionLost(PositionLoss::NoRule);
+            ctx.reply(request.id, reply);
+        }
+    }
+
+    fn reply(&mut self, ctx: &mut Context, number: u64) {
+        let Some(mut request) = self.remove(ctx.now, number) else { return };
+        let silence_max = ctx.config.watch_poll_timeout + ctx.timeout(Timing::Reply) * 3;
+        let (mut unreachable, mut lag_ms) = (Vec::new(), 0);
+        for (partition, lane) in self.lanes.iter_mut().take(request.share.end).skip(request.share.start) {
+            let is_behind = request.behind.contains(&partition);
+            if request.goal == Goal::Changes && !is_behind {
+                request.position.indexes[partition.index()] = lane.reached;
+            }
+            lane.is_unreachable |=
+                request.goal == Goal::Probe && is_behind || ctx.now.since(lane.heard_at) > silence_max;
+            unreachable.extend(lane.is_unreachable.then_some(partition));
+            lag_ms = lag_ms.max(lane.lag_ms);
+        }
+        let Waiting { id, events, position, lag, .. } = request;
+        let lag = lag.max(Duration::from_millis(lag_ms));
+        ctx.reply(id, Reply::KeyChanges(Box::new(KeyChanges { events, position, unreachable, lag })));
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Time> {
+        self.next_round.into_iter().chain(self.next_check).min()
+    }
+
+    pub(super) fn handle_timeout(&mut self, ctx: &mut Context) {
+        if self.next_timeout().is_none_or(|at| at > ctx.now) {
+            return;
+        }
+        if self.next_check.is_some_and(|at| at <= ctx.now) {
+            self.check(ctx);
+        }
+        self.next_round = None;
+        if core::mem::take(&mut self.has_new_request) || !self.requests.is_empty() {
+            self.send_polls(ctx);
+        }
+    }
+
+    fn check(&mut self, ctx: &mut Context) {
+        let (now, poll_timeout) = (ctx.now, ctx.config.watch_poll_timeout);
+        if self.requests.is_empty() && now.since(self.last_request) > poll_timeout {
+            self.lanes.forget_events();
+            (self.next_check, self.links, self.interests) = (None, BTreeMap::new(), Interests::default());
+            return;
+        }
+        self.next_check = Some(now + CHECK_INTERVAL);
+        if now.since(self.interests_checked) > poll_timeout {
+            self.interests_checked = now;
+            self.interests.forget_unused(now, poll_timeout);
+        }
+        let live: BTreeSet<NodeId> = ctx.live_members().map(|m| m.node.id).collect();
+        self.links.retain(|node, link| {
+            let is_lost = |sent: &mut SentPoll| sent.overdue_at <= now || !live.contains(node);
+            if let Some(sent) = link.sent.take_if(is_lost) {
+                link.has_shared = false;
+                if let Purpose::Read(read) = sent.purpose
+                    && let Some(request) = self.requests.get_mut(&read.request)
+                {
+                    request.reading.remove(node);
+                }
+            }
+            live.contains(node)
+        });
+        let leaders = self.lanes.iter_mut().map(|(_, lane)| &mut lane.leader);
+        if leaders.filter_map(|leader| leader.take_if(|leader| !live.contains(leader))).count() > 0 {
+            self.outdate_polls();
+        }
+        self.readers.clone().into_iter().for_each(|number| self.settle(ctx, number));
+        self.end_overdue(ctx);
+    }
+
+    fn end_overdue(&mut self, ctx: &mut Context) {
+        let (poll_timeout, probe_timeout) = (ctx.config.watch_poll_timeout, ctx.timeout(Timing::Reply) * 2);
+        let timeout = |request: &Waiting| match request.goal {
+            Goal::Start => ctx.config.operation_deadline,
+            Goal::Probe => probe_timeout,
+            Goal::Changes if request.doubts.is_empty() => poll_timeout,
+            // The next request would begin to doubt again.
+            Goal::Changes => poll_timeout + doubt_timeout(ctx, PositionLoss::Ahead) * 2,
+        };
+        let waits =
+            self.requests.iter().map(|(number, request)| (*number, request, ctx.now.since(request.began)));
+        let overdue: Vec<(u64, Goal, Duration)> = waits
+            .filter(|(_, request, waited)| *waited >= timeout(request) || request.is_ready())
+            .map(|(number, request, waited)| (number, request.goal, waited))
+            .collect();
+        for (number, goal, waited) in overdue {
+            match goal {
+                Goal::Start => self.end(ctx, number, Reply::Failed(Failure::Unavailable { waited })),
+                Goal::Changes | Goal::Probe => self.reply(ctx, number),
+            }
+        }
+    }
+
+    fn outdate_polls(&mut self) {
+        self.links
+            .values_mut()
+            .filter_map(|link| link.sent.as_mut())
+            .for_each(|sent| sent.is_outdated = true);
+    }
+
+    fn send_polls(&mut self, ctx: &mut Context) {
+        let mut nodes: Vec<NodeRef> =
+            ctx.members.in_ring().map(|m| m.node).filter(|node| ctx.member(node.id).has_joined()).collect();
+        // Otherwise a request would always read from the same few nodes first.
+        self.rounds = self.rounds.wrapping_add(1);
+        let (first, reads) =
+            (self.rounds.checked_rem(nodes.len()).unwrap_or(0), nodes.len().clamp(1, READS_MAX));
+        nodes.rotate_left(first);
+        for node in nodes {
+            let link = self.links.entry(node.id).or_default();
+            let (has_shared, next_shared) = (link.has_shared, link.next_shared);
+            let sent = link.sent.as_ref().map(|sent| (sent.waits, sent.is_outdated));
+            if sent.is_some_and(|(waits, _)| !waits) || has_shared && self.send_own_poll(ctx, node, reads) {
+                continue;
+            }
+            match sent {
+                Some((_, is_outdated)) if is_outdated => self.send_shared_poll(ctx, node, false, reads),
+                Some(_) => {}
+                None if has_shared && next_shared > ctx.now => self.schedule(next_shared),
+                None => self.send_shared_poll(ctx, node, has_shared, reads),
+            }
+        }
+    }
+
+    fn schedule(&mut self, at: Time) {
+        self.next_round = Some(self.next_round.map_or(at, |next| next.min(at)));
+    }
+
+    /// The partitions that a node leads, or whose leader is unknown, with the shared position.
+    fn cursors_of(&self, leader: Option<NodeId>) -> Vec<(PartitionId, Index)> {
+        let lanes = self.lanes.iter().filter(|(_, lane)| lane.leader == leader);
+        lanes.map(|(partition, lane)| (partition, lane.reached)).collect()
+    }
+
+    fn send_shared_poll(&mut self, ctx: &mut Context, node: NodeRef, waits: bool, reads: usize) {
+        let (led, sought) = (self.cursors_of(Some(node.id)), self.cursors_of(None));
+        if led.is_empty() && sought.is_empty() {
+            let former = self.links.insert(node.id, Link { has_shared: true, ..Link::default() });
+            if former.is_some_and(|former| !former.has_shared) {
+                self.send_own_poll(ctx, node, reads);
+            }
+            return;
+        }
+        if waits {
+            // The node has answered its last poll, so the time since then was no silence.
+            led.iter().for_each(|(partition, _)| self.lanes[*partition].heard_at = ctx.now);
+        }
+        let poll = ChangePoll { id: 0, prefixes: self.interests.polled().to_vec(), led, sought, waits };
+        self.send(ctx, node, poll, Purpose::Shared { is_narrow: false }, usize::MAX);
+    }
+
+    /// Sends the poll of the first request that needs one from this node. Returns whether there was one.
+    fn send_own_poll(&mut self, ctx: &mut Context, node: NodeRef, reads: usize) -> bool {
+        let mut wake_at: Option<Time> = None;
+        let mut wanted = self.readers.iter().filter_map(|number| Some((*number, self.requests.get(number)?)));
+        let found = wanted.find_map(|(number, request)| {
+            if let Some(at) = request.paused.get(&node.id).copied().filter(|at| *at > ctx.now) {
+                wake_at = Some(wake_at.map_or(at, |earliest| earliest.min(at)));
+                return None;
+            }
+            self.own_poll(request, node.id).map(|poll| (number, poll))
+        });
+        wake_at.into_iter().for_each(|at| self.schedule(at));
+        let Some((number, mut poll)) = found else { return false };
+        let Some(request) = self.requests.get_mut(&number) else { return false };
+        if request.goal != Goal::Changes {
+            poll.led = self
+                .cursors_of(Some(node.id))
+                .into_iter()
+                .map(|(partition, _)| (partition, CURSOR_NOW))
+                .collect();
+            self.send(ctx, node, poll, Purpose::Start, usize::MAX);
+            return true;
+        }
+        request.reading.insert(node.id);
+        let cursors: BTreeMap<PartitionId, Index> = poll.led.iter().chain(&poll.sought).copied().collect();
+        let mut progress = request.position.progress.clone();
+        progress.retain(|partition, _| cursors.contains_key(partition));
+        let events_max = (request.events_max / reads).max(1);
+        self.send(ctx, node, poll, Purpose::Read(Read { request: number, cursors, progress }), events_max);
+        true
+    }
+
+    /// What a request has to ask of a node, if anything.
+    fn own_poll(&self, request: &Waiting, node: NodeId) -> Option<ChangePoll> {
+        let is_led = |partition: &&PartitionId| self.lanes[**partition].leader == Some(node);
+        let cursor = |partition: &PartitionId| (*partition, request.position.indexes[partition.index()]);
+        let (led, sought): (Vec<_>, Vec<_>) = if !request.doubts.is_empty() {
+            let doubted = || request.doubts.keys();
+            (
+                doubted().filter(is_led).map(cursor).collect(),
+                doubted().filter(|p| !is_led(p)).map(cursor).collect(),
+            )
+        } else if request.has_news || request.reading.len() >= READS_MAX {
+            return None;
+        } else {
+            (request.behind.iter().filter(is_led).map(cursor).collect(), Vec::new())
+        };
+        let is_needed = !led.is_empty() || !sought.is_empty();
+        is_needed.then(|| ChangePoll { id: 0, prefixes: request.prefixes.clone(), led, sought, waits: false })
+    }
+
+    fn send(
+        &mut self,
+        ctx: &mut Context,
+        node: NodeRef,
+        mut poll: ChangePoll,
+        purpose: Purpose,
+        events_max: usize,
+    ) {
+        poll.id = ctx.next_id();
+        let wait = if poll.waits { ctx.config.watch_poll_timeout } else { Duration::ZERO };
+        let progress =
+            if let Purpose::Read(read) = &purpose { read.progress.clone() } else { BTreeMap::new() };
+        let link = self.links.entry(node.id).or_default();
+        link.has_shared &= matches!(purpose, Purpose::Shared { .. });
+        link.sent = Some(SentPoll {
+            id: poll.id,
+            purpose,
+            led: poll.led.iter().map(|(partition, _)| *partition).collect(),
+            waits: poll.waits,
+            is_outdated: false,
+            sent_at: ctx.now,
+            overdue_at: ctx.now + wait + ctx.timeout(Timing::Reply),
+        });
+        let message = match self.source.clone() {
+            WatchSource::Latest => Message::ChangePoll(Box::new(poll)),
+            WatchSource::History(scope, rule) => {
+                let events_max = u32::try_from(events_max).unwrap_or(u32::MAX);
+                Message::HistoryPoll(Box::new(HistoryPoll { poll, scope, rule, progress, events_max }))
+            }
+        };
+        ctx.send(node, message);
+    }
+
+    pub(super) fn on_reply(&mut self, ctx: &mut Context, from: NodeId, mut reply: WatchReply) {
+        let Some(sent) = self.links.get_mut(&from).and_then(|link| link.sent.take()) else { return };
+        reply.reports.retain(|report| report.partition.index() < self.lanes.len());
+        self.next_round = Some(ctx.now);
+        match &sent.purpose {
+            Purpose::Read(read) => self.on_read(ctx, from, read, &sent.led, &reply.reports),
+            Purpose::Start => {
+                self.update_leaders(ctx, from, &sent.led, &reply.reports);
+                self.on_start(ctx, sent.id, &reply.reports);
+                // The watchers return at once. The shared position may have rested, and would give them only the first changes.
+                self.send_polls(ctx);
+            }
+            Purpose::Shared { is_narrow } => {
+                let next_shared = self.next_shared(ctx.now, &sent, &reply);
+                self.links.insert(from, Link { sent: None, has_shared: true, next_shared });
+                self.update_leaders(ctx, from, &sent.led, &reply.reports);
+                let mut touched = self.readers.clone();
+                if !is_narrow {
+                    reply
+                        .reports
+                        .into_iter()
+                        .for_each(|report| self.on_shared_report(ctx, report, &mut touched));
+                }
+                touched.into_iter().for_each(|number| self.settle(ctx, number));
+            }
+        }
+    }
+
+    /// When a node gets the next shared poll after this reply.
+    fn next_shared(&self, now: Time, sent: &SentPoll, reply: &WatchReply) -> Time {
+        let events: usize = reply.reports.iter().map(|report| report.events.len()).sum();
+        if !reply.is_complete {
+            now
+        } else if self.source == WatchSource::Latest || events == 0 {
+            sent.sent_at + if sent.waits { POLL_PAUSE_MAX } else { Duration::ZERO }
+        } else {
+            now + EVENT_PAUSE
+                .saturating_mul(u32::try_from(events - 1).unwrap_or(u32::MAX))
+                .min(POLL_PAUSE_MAX)
+        }
+    }
+
+    /// Records which partitions a node leads.
+    fn update_leaders(&mut self, ctx: &Context, from: NodeId, led: &[PartitionId], reports: &[WatchReport]) {
+        let denied: BTreeSet<PartitionId> =
+            reports.iter().filter(|r| !r.is_leader).map(|r| r.partition).collect();
+        let mut has_changed = false;
+        for partition in &denied {
+            has_changed |= self.lanes[*partition].leader.take_if(|leader| *leader == from).is_some();
+        }
+        for partition in led.iter().filter(|partition| !denied.contains(*partition)) {
+            let lane = &mut self.lanes[*partition];
+            (lane.heard_at, lane.is_unreachable, lane.lag_ms) = (ctx.now, false, 0);
+        }
+        for report in reports.iter().filter(|report| report.is_leader) {
+            let lane = &mut self.lanes[report.partition];
+            has_changed |= lane.leader.replace(from) != Some(from);
+            (lane.heard_at, lane.is_unreachable, lane.lag_ms) = (ctx.now, false, report.lag_ms);
+        }
+        if has_changed {
+            self.outdate_polls();
+        }
+    }
+
+    /// Gives the current positions to the requests that arrived before the poll with this id.
+    fn on_start(&mut self, ctx: &mut Context, poll: u64, reports: &[WatchReport]) {
+        for number in Vec::from_iter(self.readers.range(..poll).copied()) {
+            let Some(request) = self.requests.get_mut(&number).filter(|r| r.goal != Goal::Changes) else {
+                continue;
+            };
+            let mut loss = None;
+            for report in reports {
+                if report.is_leader && request.behind.remove(&report.partition) {
+                    request.position.indexes[report.partition.index()] = report.up_to;
+                    loss = loss.or(report.loss);
+                }
+            }
+            match loss {
+                Some(loss) => self.end(ctx, number, Reply::PositionLost(loss)),
+                None => self.settle(ctx, number),
+            }
+        }
+    }
+
+    fn on_read(
+        &mut self,
+        ctx: &mut Context,
+        from: NodeId,
+        read: &Read,
+        led: &[PartitionId],
+        reports: &[WatchReport],
+    ) {
+        let Some(request) = self.requests.get_mut(&read.request) else { return };
+        request.reading.remove(&from);
+        let (mut has_moved, mut lost) = (false, None);
+        for report in reports {
+            let loss = match request.on_report(read, report) {
+                Ok(true) => {
+                    has_moved = true;
+                    continue;
+                }
+                // The reader of a change log says that it does not lead if the position is beyond its log.
+                Ok(false)
+                    if self.source == WatchSource::Latest
+                        && !report.is_leader
+                        && led.contains(&report.partition) =>
+                {
+                    PositionLoss::Ahead
+                }
+                Ok(false) if report.events.is_empty() => continue,
+                // The reply has no room for these events, so the next request will get them.
+                Ok(false) => {
+                    request.doubts.remove(&report.partition);
+                    continue;
+                }
+                Err(loss) => loss,
+            };
+            let doubt =
+                request.doubts.entry(report.partition).or_insert(Doubt { leader: from, since: ctx.now });
+            if ctx.now.since(doubt.since) >= doubt_timeout(ctx, loss) {
+                lost = Some(loss);
+            }
+        }
+        if !has_moved {
+            let pause = if request.doubts.is_empty() { READ_PAUSE } else { ctx.timeout(Timing::Reply) };
+            request.paused.insert(from, ctx.now + pause);
+        }
+        match lost {
+            Some(loss) => self.end(ctx, read.request, Reply::PositionLost(loss)),
+            None => self.settle(ctx, read.request),
+        }
+    }
+
+    /// Moves the shared position of a partition. Adds the requests that this concerns to `touched`.
+    fn on_shared_report(&mut self, ctx: &Context, mut report: WatchReport, touched: &mut BTreeSet<u64>) {
+        let (partition, reached) = (report.partition, self.lanes[report.partition].reached);
+        let is_relisted = |event: &WatchEvent| matches!(event.kind, EventKind::Gap | EventKind::Restored);
+        if reached == CURSOR_NOW {
+            if report.is_leader && report.loss.is_none() {
+                self.lanes[partition].restart_at(report.up_to);
+            }
+            return;
+        } else if report.loss.is_some()
+            || report.after > reached
+            || report.progress.is_some()
+            || report.events.iter().any(is_relisted)
+        {
+            // A replica that was asked for the current position, and does not lead, has said nothing.
+            if report.after != CURSOR_NOW {
+                self.jump(partition, touched);
+            }
+            return;
+        } else if report.up_to <= reached {
+            return;
+        }
+        report.events.retain(|event| event.index > reached);
+        let mut wanted = BTreeMap::<u64, Vec<&WatchEvent>>::new();
+        for event in &report.events {
+            self.interests
+                .requests_for(&event.name)
+                .for_each(|number| wanted.entry(number).or_default().push(event));
+        }
+        for (number, events) in wanted {
+            let Some(request) = self.requests.get_mut(&number).filter(|r| r.is_current_in(partition)) else {
+                continue;
+            };
+            if request.has_room(&events) {
+                request.take(partition, &events);
+            } else {
+                request.fall_behind(partition, reached);
+            }
+            touched.insert(number);
+        }
+        self.lanes.advance(ctx, partition, report.up_to, report.events);
+    }
+
+    /// Gives up the shared position of a partition. Its requests continue by themselves.
+    fn jump(&mut self, partition: PartitionId, touched: &mut BTreeSet<u64>) {
+        let reached = self.lanes[partition].reached;
+        for (number, request) in
+            self.requests.iter_mut().filter(|(_, request)| request.is_current_in(partition))
+        {
+            request.fall_behind(partition, reached);
+            touched.insert(*number);
+        }
+        self.lanes[partition].restart_at(CURSOR_NOW);
+        self.outdate_polls();
+    }
+}
+
+/// For how long a leader has to report a loss before the watch ends.
+fn doubt_timeout(ctx: &Context, loss: PositionLoss) -> Duration {
+    match loss {
+        // Meanwhile the other replicas are asked.
+        PositionLoss::Forgotten => ctx.timeout(Timing::Reply) * 2,
+        // By then a quorum has confirmed the leader again, so it is not merely deposed.
+        PositionLoss::Ahead => ctx.timeout(Timing::Freshness) * CONFIRMED_CHECKS + ctx.timeout(Timing::Reply),
+        PositionLoss::OtherRing
+        | PositionLoss::Salvaged
+        | PositionLoss::NoRule
+        | PositionLoss::History(_)
+        | PositionLoss::TooManyGaps => Duration::ZERO,
+    }
+}

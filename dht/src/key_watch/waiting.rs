@@ -1,0 +1,173 @@
+//! One request of a watcher, from its arrival to its reply.
+//!
+//! In each partition, a request is either *current* or *behind*. Where it is current, its position is that of its feed, and the
+//! feed gives it the events. Where it is behind, it has a position of its own, and reads from there.
+//!
+//! Invariant: its events are exactly those between the position with which it has arrived and the one that it has now.
+
+use super::interests::disjoint;
+use core::ops::Range;
+use core::time::Duration;
+use messages::RequestId;
+use messages::key_watch::{
+    CURSOR_NOW, CURSOR_UNLISTED, KeyWatch, PositionLoss, Progress, WatchEvent, WatchPosition, WatchReport,
+};
+use paxos::Index;
+use ring::{NodeId, PartitionId, RingId, Time};
+use std::collections::{BTreeMap, BTreeSet};
+use store::Key;
+
+/// A reply takes no further report that would make it larger than this.
+const REPLY_BYTES_MAX: usize = 1 << 20;
+
+/// What a request asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Goal {
+    /// The changes after its position.
+    Changes,
+    /// The current position. It is behind in the partitions whose leaders have yet to reply.
+    Start,
+    /// The same, but it ends early, and names those partitions.
+    Probe,
+}
+
+/// A leader has said that it cannot continue a position. Another replica, or a later leader, may still do so.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Doubt {
+    pub(super) leader: NodeId,
+    pub(super) since: Time,
+}
+
+/// A request that waits for changes.
+#[derive(Debug)]
+pub(super) struct Waiting {
+    pub(super) id: RequestId,
+    pub(super) goal: Goal,
+    pub(super) began: Time,
+    pub(super) prefixes: Vec<Key>,
+    pub(super) share: Range<usize>,
+    pub(super) events_max: usize,
+    /// It holds only for the partitions in which the request is behind.
+    pub(super) position: WatchPosition,
+    pub(super) behind: BTreeSet<PartitionId>,
+    pub(super) doubts: BTreeMap<PartitionId, Doubt>,
+    /// The nodes that have a read of it.
+    pub(super) reading: BTreeSet<NodeId>,
+    /// The nodes whose last reply had nothing for it, each with the time of its next read.
+    pub(super) paused: BTreeMap<NodeId, Time>,
+    pub(super) events: Vec<(PartitionId, WatchEvent)>,
+    bytes: usize,
+    /// Whether it has events, or a listing has moved on.
+    pub(super) has_news: bool,
+    pub(super) lag: Duration,
+}
+
+impl Waiting {
+    /// A request that is behind in no partition yet.
+    pub(super) fn new(id: RequestId, watch: KeyWatch, ring: RingId, count: usize, now: Time) -> Waiting {
+        let share = watch.share.range(count);
+        let goal = match watch.position {
+            Some(_) => Goal::Changes,
+            None if watch.is_probe => Goal::Probe,
+            None => Goal::Start,
+        };
+        let start = || {
+            let index = |slot| if share.contains(&slot) { CURSOR_NOW } else { 0 };
+            WatchPosition { ring, indexes: (0..count).map(index).collect(), progress: BTreeMap::new() }
+        };
+        Waiting {
+            id,
+            goal,
+            began: now,
+            prefixes: disjoint(&watch.prefixes),
+            position: watch.position.unwrap_or_else(start),
+            share,
+            events_max: watch.events_max.max(1),
+            behind: BTreeSet::new(),
+            doubts: BTreeMap::new(),
+            reading: BTreeSet::new(),
+            paused: BTreeMap::new(),
+            events: Vec::new(),
+            bytes: 0,
+            has_news: false,
+            lag: Duration::ZERO,
+        }
+    }
+
+    pub(super) fn is_current_in(&self, partition: PartitionId) -> bool {
+        self.goal == Goal::Changes
+            && self.share.contains(&partition.index())
+            && !self.behind.contains(&partition)
+    }
+
+    /// Makes it read a partition by itself, after this entry.
+    pub(super) fn fall_behind(&mut self, partition: PartitionId, index: Index) {
+        self.position.indexes[partition.index()] = index;
+        self.behind.insert(partition);
+    }
+
+    /// Whether the request can be answered before its time is up.
+    pub(super) fn is_ready(&self) -> bool {
+        match self.goal {
+            Goal::Changes => self.has_news && self.reading.is_empty() && self.doubts.is_empty(),
+            Goal::Start | Goal::Probe => self.behind.is_empty(),
+        }
+    }
+
+    /// Whether the reply has room for all these events.
+    pub(super) fn has_room(&self, events: &[&WatchEvent]) -> bool {
+        let bytes: usize = events.iter().map(|event| event.size_bytes()).sum();
+        events.is_empty()
+            || self.events.len() + events.len() <= self.events_max && self.bytes + bytes <= REPLY_BYTES_MAX
+    }
+
+    pub(super) fn take(&mut self, partition: PartitionId, events: &[&WatchEvent]) {
+        for event in events {
+            (self.bytes, self.has_news) = (self.bytes + event.size_bytes(), true);
+            self.events.push((partition, (*event).clone()));
+        }
+    }
+
+    /// Takes a report that answers one of its own reads. Returns whether its position has moved, or why the sender cannot move it.
+    pub(super) fn on_report(&mut self, read: &Read, report: &WatchReport) -> Result<bool, PositionLoss> {
+        let partition = report.partition;
+        let Some(&index) = self.position.indexes.get(partition.index()) else { return Ok(false) };
+        let progress = self.position.progress.get(&partition);
+        // The reply of another node may have moved the position since.
+        if !self.behind.contains(&partition)
+            || read.cursors.get(&partition) != Some(&index)
+            || read.progress.get(&partition) != progress
+        {
+            return Ok(false);
+        } else if let Some(loss) = report.loss {
+            return Err(loss);
+        } else if report.after != index {
+            return Err(PositionLoss::Forgotten);
+        }
+        self.lag = self.lag.max(Duration::from_millis(report.lag_ms));
+        let events = Vec::from_iter(&report.events);
+        let has_begun_work = index == CURSOR_UNLISTED || progress.is_some();
+        let has_moved = report.up_to != index || report.progress.as_deref() != progress || !events.is_empty();
+        // The first report is taken in any case, since its sender has kept to the limits as far as it could.
+        if !has_moved || report.up_to == CURSOR_NOW || !self.events.is_empty() && !self.has_room(&events) {
+            return Ok(false);
+        }
+        self.take(partition, &events);
+        self.has_news |= has_begun_work;
+        self.position.indexes[partition.index()] = report.up_to;
+        match &report.progress {
+            Some(progress) => self.position.progress.insert(partition, Progress::clone(progress)),
+            None => self.position.progress.remove(&partition),
+        };
+        self.doubts.remove(&partition);
+        Ok(true)
+    }
+}
+
+/// The position from which a request has asked one node to read.
+#[derive(Debug)]
+pub(super) struct Read {
+    pub(super) request: u64,
+    pub(super) cursors: BTreeMap<PartitionId, Index>,
+    pub(super) progress: BTreeMap<PartitionId, Progress>,
+}
