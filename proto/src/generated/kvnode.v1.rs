@@ -10092,6 +10092,10 @@ pub struct WatchChangesRequest {
     /// watch follows all partitions.
     #[prost(uint32, tag = "7")]
     pub shares: u32,
+    /// The maximum number of events in a response, at most 10,000; 0 means 1000.
+    /// The revision or log entry that reaches it stays whole.
+    #[prost(uint32, tag = "16")]
+    pub limit: u32,
 }
 /// Some changes, and the position after them. The first response is sent as soon
 /// as the watch has started. It has a whole position and no events. Responses
@@ -10166,7 +10170,7 @@ pub struct ChangeEvent {
     #[prost(string, tag = "16")]
     pub transaction: ::prost::alloc::string::String,
     /// Whether further events of the same revision follow in a later response. Only
-    /// a revision of more than 8192 events is split.
+    /// a revision of more than 8192 events, or of many megabytes, is split.
     #[prost(bool, tag = "17")]
     pub is_partial: bool,
 }
