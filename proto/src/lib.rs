@@ -16,6 +16,7 @@ pub mod stale;
 pub mod tokens;
 pub mod transaction_log;
 pub mod unary;
+pub mod watch_token;
 
 /// The header with which an agent names the only ring that may serve a request. A node that refuses it names its own ring in the response.
 pub const RING_HEADER: &str = "x-kvnode-ring";

@@ -121,9 +121,9 @@ impl Documents for GrpcApi {
 
     async fn watch_changes(
         &self,
-        _: Request<v1::WatchChangesRequest>,
+        r: Request<v1::WatchChangesRequest>,
     ) -> RpcResult<Self::WatchChangesStream> {
-        Err(Status::unimplemented("WatchChanges"))
+        self.open_change_watch(r.into_inner()).await
     }
 
     async fn history(&self, r: Request<v1::KeyHistoryRequest>) -> RpcResult<v1::KeyHistoryResponse> {

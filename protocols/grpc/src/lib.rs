@@ -5,6 +5,7 @@
 //! operation.
 
 mod backups;
+mod change_watch;
 mod channel_retries;
 mod cluster;
 mod collections;

@@ -2,6 +2,7 @@
 //!
 //! Source: `docs/design/documents.md`.
 
+mod change_watch;
 mod document_filter;
 mod find;
 mod history;
@@ -13,7 +14,9 @@ mod page;
 mod plain_history;
 mod shared_reads;
 mod undo;
+mod watch_errors;
 
+pub use change_watch::{ChangeBatch, ChangeQuery, ChangeWatcher, DeliveredEvent};
 pub use document_filter::DocumentFilter;
 pub use find::{Find, FindResult};
 pub use history_rules::no_history;

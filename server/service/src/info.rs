@@ -3,6 +3,7 @@
 use crate::drain::Drain;
 use crate::error::phase_text;
 use crate::virtual_nodes::VirtualNodes;
+use crate::watch_stats::ChangeWatchStats;
 use crate::watcher_count::WatcherCount;
 use auth::AccessControl;
 use config::Settings;
@@ -52,6 +53,8 @@ pub struct ServerInfo {
     pub recent: Arc<RecentActivity>,
     /// The open watches of plain keys.
     pub plain_watchers: Arc<WatcherCount>,
+    /// The watches of every change.
+    pub change_watches: Arc<ChangeWatchStats>,
     /// The transport, if there is one.
     pub peers: Option<Arc<Peers>>,
     /// The state of the data directory, if the node has one.
@@ -93,6 +96,7 @@ impl ServerInfo {
             budget: Arc::default(),
             recent: Arc::default(),
             plain_watchers: Arc::default(),
+            change_watches: Arc::default(),
             peers: None,
             disk: None,
             repair: None,

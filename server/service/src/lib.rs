@@ -46,6 +46,7 @@ mod transactions;
 pub mod users;
 mod verify;
 pub mod virtual_nodes;
+pub mod watch_stats;
 pub mod watcher_count;
 
 use auth::Caller;

@@ -41,6 +41,7 @@ impl Api {
         let watchers = self.watchers();
         page.count("kvnode_watchers", &["plain"], watchers.plain);
         page.count("kvnode_watchers", &["collection"], watchers.collections);
+        self.info.change_watches.scrape(&mut page);
         let dead_hosts = self.catalog.last_known().map_or(0, |view| failures::hosts(&view, scraper).count);
         page.count("kvnode_hosts_dead", &[], u64::from(dead_hosts));
         let memory = crate::memory::to_proto(&self.info.budget);

@@ -1,0 +1,123 @@
+//! `kvnode.v1.Documents/WatchChanges`.
+
+use crate::documents::{count, malformed};
+use crate::encoded_stream::{self, Encoded};
+use crate::{GrpcApi, RpcResult};
+use core::convert::Infallible;
+use messages::key_watch::{EventKind, Share, WatchEvent};
+use proto::client_api::wire_tree_bytes;
+use proto::error::ApiError;
+use proto::v1::change_event::{Action, Cause};
+use proto::{v1, watch_token};
+use runtime::handle::HandleError;
+use service::documents::{ChangeBatch, ChangeQuery, ChangeWatcher, DeliveredEvent};
+use service::error::closed;
+use store::Key;
+use store::history::{self, Scope};
+use tokio::sync::mpsc;
+use tokio_stream::Empty;
+use tonic::Status;
+
+/// A batch, with the patches that replace its position.
+type Patched = (ChangeBatch, Option<Vec<v1::PositionPatch>>);
+
+fn event_to_wire(delivered: DeliveredEvent) -> v1::ChangeEvent {
+    let WatchEvent { index, kind, name, item, version, value, ttl_ms } = delivered.event;
+    let text = |key: &Key| String::from_utf8_lossy(key.as_bytes()).into_owned();
+    let (cause, other_cause) = match kind {
+        EventKind::Applied(cause) => (cause, None),
+        EventKind::Named | EventKind::Revised { .. } | EventKind::Deleted => (history::Cause::Write, None),
+        EventKind::Listed => (history::Cause::Write, Some(Cause::Listing)),
+        EventKind::Gap => (history::Cause::Write, Some(Cause::Gap)),
+        EventKind::Restored => (history::Cause::Write, Some(Cause::Restore)),
+    };
+    let event = history::Event { index, key: name, version, value, ttl_ms, cause };
+    let mut wire = proto::history::event_to_wire(delivered.partition, &event);
+    if let Some(cause) = delivered.is_unmatched.then_some(Cause::Filter).or(other_cause) {
+        wire.set_cause(cause);
+    }
+    if let Some(item) = item {
+        wire.collection = core::mem::replace(&mut wire.key, text(&item));
+    } else if matches!(kind, EventKind::Gap | EventKind::Restored | EventKind::Deleted) {
+        wire.collection = core::mem::take(&mut wire.key);
+        wire.set_action(Action::Clear);
+    }
+    wire.is_partial = kind == EventKind::Revised { is_partial: true };
+    wire
+}
+
+fn batch_to_wire((batch, patches): Patched) -> v1::WatchChangesResponse {
+    v1::WatchChangesResponse {
+        events: batch.events.into_iter().map(event_to_wire).collect(),
+        position: (if patches.is_some() { Vec::new() } else { batch.position }).into(),
+        position_patches: patches.unwrap_or_default(),
+        is_listing: batch.is_listing,
+        partitions_unreachable: u32::try_from(batch.unreachable).unwrap_or(u32::MAX),
+        lag_milliseconds: u64::try_from(batch.lag.as_millis()).unwrap_or(u64::MAX),
+    }
+}
+
+impl GrpcApi {
+    pub(crate) async fn open_change_watch(
+        &self,
+        r: v1::WatchChangesRequest,
+    ) -> RpcResult<Empty<Result<v1::WatchChangesResponse, Status>>> {
+        if r.with_values && !r.positions.is_empty() {
+            let (message, cause) = ("the watch has two starts", "both 'positions' and 'with_values' are set");
+            return Err(malformed(message, cause, "set only one of them").into());
+        }
+        self.account().charge_to_plain_keys();
+        let waiter = self.account().reserve_waiter(r.prefix.len()).map_err(ApiError::from)?;
+        let query = ChangeQuery {
+            scope: if r.collections { Scope::Collections } else { Scope::Keys },
+            prefix: &r.prefix,
+            filter: r.filter.map(|filter| self.compile_filter(None, filter)).transpose()?,
+            share: if (r.share, r.shares) == (0, 0) {
+                Share::ALL
+            } else {
+                Share { part: r.share, parts: r.shares }
+            },
+            limit: count(r.limit),
+            positions: r.positions.iter().map(|token| &token[..]).collect(),
+            with_values: r.with_values,
+        };
+        let watcher = self.0.watch_changes(query).await?;
+        Ok(encoded_stream::spawn(self, waiter, |api, responses| async move {
+            let Err(end) = api.stream_changes(watcher, &responses).await;
+            end
+        }))
+    }
+
+    /// Sends the batches of a watch until it fails.
+    async fn stream_changes(
+        &self,
+        mut watcher: ChangeWatcher,
+        responses: &mpsc::Sender<Result<Encoded, Status>>,
+    ) -> Result<Infallible, ApiError> {
+        let (mut batch, mut sent_position) = (watcher.first(), Vec::new());
+        loop {
+            let place = responses.reserve().await.map_err(|_| closed(HandleError::NotSubmitted))?;
+            let patches = watch_token::patches(&sent_position, &batch.position);
+            sent_position.clone_from(&batch.position);
+            let bytes = batch
+                .events
+                .iter()
+                .map(|delivered| size_of::<v1::ChangeEvent>() + delivered.event.size_bytes())
+                .sum();
+            let grant = encoded_stream::wait_for_memory(self.account(), bytes).await;
+            let tree_bytes = |(batch, _): &Patched| {
+                batch.events.iter().flat_map(|delivered| &delivered.event.value).map(wire_tree_bytes).sum()
+            };
+            let encoded = encoded_stream::encode(
+                self.account(),
+                grant,
+                bytes,
+                (batch, patches),
+                tree_bytes,
+                batch_to_wire,
+            );
+            place.send(Ok(encoded.await?));
+            batch = watcher.next().await?;
+        }
+    }
+}

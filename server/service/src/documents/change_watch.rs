@@ -1,0 +1,249 @@
+//! A watch of every change of plain keys or of many collections. The core reads the history, and this filters and meters it.
+//!
+//! Invariants:
+//! 1. Each batch has the position after exactly its events, so a client that resumes from it gets every change once.
+//! 2. The position moves only when a batch is returned. After an error, the same changes are asked for again.
+//! 3. Each request is checked against the caller's current permissions. If they cover other keys, the watch ends.
+
+use super::DocumentFilter;
+use super::key_watch::{BUSY_PAUSE, BUSY_PAUSES_MAX, is_busy};
+use super::watch_errors;
+use crate::Api;
+use crate::error::failure;
+use crate::watch_stats::OpenWatch;
+use auth::Permission;
+use core::sync::atomic::Ordering;
+use core::time::Duration;
+use messages::Failure;
+use messages::key_watch::{
+    CURSOR_UNLISTED, EventKind, KeyChanges, KeyWatch, PositionLoss, Share, WatchEvent, WatchPosition,
+    WatchSource,
+};
+use proto::error::ApiError;
+use proto::watch_token;
+use ring::PartitionId;
+use runtime::budget::{Class, Grant};
+use std::sync::Arc;
+use store::Key;
+use store::history::Scope;
+use tokio::time::sleep;
+
+/// The default and the upper limit of the events in one batch.
+const EVENTS_DEFAULT: usize = 1000;
+const EVENTS_MAX: usize = 10_000;
+
+/// What a watch of every change follows, and from where.
+#[derive(Debug)]
+pub struct ChangeQuery<'a> {
+    /// Plain keys or collections.
+    pub scope: Scope,
+    /// The prefix of their names.
+    pub prefix: &'a str,
+    /// Selects values.
+    pub filter: Option<DocumentFilter>,
+    /// The partitions.
+    pub share: Share,
+    /// The most events in one batch; 0 for the default.
+    pub limit: usize,
+    /// The tokens from which it resumes. Without any, it starts now.
+    pub positions: Vec<&'a [u8]>,
+    /// Whether a watch without a position lists the current values first.
+    pub with_values: bool,
+}
+
+/// An event for a client.
+#[derive(Debug)]
+pub struct DeliveredEvent {
+    /// The partition of its key or collection.
+    pub partition: PartitionId,
+    /// The event.
+    pub event: WatchEvent,
+    /// Whether its value was removed, because it does not match the filter.
+    pub is_unmatched: bool,
+}
+
+/// What a watcher of every change gets at once.
+#[derive(Debug)]
+pub struct ChangeBatch {
+    /// The changes, in order.
+    pub events: Vec<DeliveredEvent>,
+    /// The token of the position after them.
+    pub position: Vec<u8>,
+    /// Whether more of the initial values follow.
+    pub is_listing: bool,
+    /// The number of partitions whose changes are delayed.
+    pub unreachable: usize,
+    /// A lower bound for the age of the oldest change after the position.
+    pub lag: Duration,
+}
+
+/// A watch of every change.
+#[derive(Debug)]
+pub struct ChangeWatcher {
+    api: Api,
+    scope: Scope,
+    prefix: String,
+    filter: Option<DocumentFilter>,
+    /// The request to the core, without its position.
+    watch: KeyWatch,
+    position: WatchPosition,
+    unreachable: usize,
+    lag: Duration,
+    busy_pauses: u32,
+    /// The memory of its positions, and of the last batch, which its client may take long to read.
+    memory: Grant,
+    open: OpenWatch,
+}
+
+/// The longest prefix that all of these have. They are in order.
+fn common_prefix(prefixes: &[Key]) -> Key {
+    let (Some(first), Some(last)) = (prefixes.first(), prefixes.last()) else { return Key::new(b"") };
+    let length = first.as_bytes().iter().zip(last.as_bytes()).take_while(|(a, b)| a == b).count();
+    Key::new(&first.as_bytes()[..length])
+}
+
+impl Api {
+    /// Starts a watch of every change. Unless it resumes, every write made after this returns is reported.
+    pub async fn watch_changes(&self, query: ChangeQuery<'_>) -> Result<ChangeWatcher, ApiError> {
+        let ChangeQuery { scope, prefix, filter, share, limit, positions, with_values } = query;
+        let (prefixes, partitions) =
+            (self.followed_prefixes(scope, prefix)?, self.info().settings.core.partitions);
+        if !(1..=share.parts).contains(&share.part) || share.parts > partitions {
+            return Err(watch_errors::unfit_share(share.part, share.parts, partitions));
+        }
+        let resumed =
+            (!positions.is_empty()).then(|| watch_token::merge(&positions, scope, &prefixes, share));
+        let resumed = resumed.transpose().map_err(watch_errors::unfit_position)?;
+        let events_max = if limit == 0 { EVENTS_DEFAULT } else { limit.min(EVENTS_MAX) };
+        let watch = KeyWatch {
+            share,
+            events_max,
+            ..KeyWatch::new(WatchSource::History(scope, common_prefix(&prefixes)), prefixes)
+        };
+        let start = KeyWatch { is_probe: resumed.is_some(), ..watch.clone() };
+        let current = self.poll_watch(start).await?.map_err(|loss| self.watch_lost(loss, scope, prefix))?;
+        let mut position = current.position;
+        if let Some(resumed) = resumed {
+            if resumed.ring != position.ring {
+                return Err(self.watch_lost(PositionLoss::OtherRing, scope, prefix));
+            }
+            position = resumed;
+        } else if with_values {
+            let range = share.range(position.indexes.len());
+            position.indexes[range].fill(CURSOR_UNLISTED);
+        }
+        let mut watcher = ChangeWatcher {
+            api: self.clone(),
+            scope,
+            prefix: prefix.to_owned(),
+            filter,
+            watch,
+            position,
+            unreachable: current.unreachable.len(),
+            lag: Duration::ZERO,
+            busy_pauses: 0,
+            memory: self.account().grant(Class::Events),
+            open: self.info.change_watches.open(scope),
+        };
+        watcher.memory.resize(watcher.positions_bytes())?;
+        Ok(watcher)
+    }
+
+    /// The prefixes of the names that the caller may follow now.
+    fn followed_prefixes(&self, scope: Scope, prefix: &str) -> Result<Arc<[Key]>, ApiError> {
+        match scope {
+            Scope::Keys => self.watched_prefixes(prefix),
+            Scope::Collections => {
+                // No other permission covers the collections that are created later.
+                self.handle.caller().authorize(Permission::Read(&[]))?;
+                Ok(Arc::from([Key::new(prefix.as_bytes())]))
+            }
+        }
+    }
+
+    fn watch_lost(&self, loss: PositionLoss, scope: Scope, prefix: &str) -> ApiError {
+        if loss != PositionLoss::NoRule {
+            self.info.change_watches.lost.fetch_add(1, Ordering::Relaxed);
+        }
+        watch_errors::lost(loss, scope, prefix)
+    }
+}
+
+impl ChangeWatcher {
+    /// Its position, the core's copy while it waits, and the tokens.
+    fn positions_bytes(&self) -> usize {
+        let progress_bytes: usize =
+            self.position.progress.values().map(|progress| progress.size_bytes()).sum();
+        3 * size_of_val(&self.position.indexes[..]) + 8 * progress_bytes
+    }
+
+    /// The batch that tells a client that the watch has started.
+    pub fn first(&self) -> ChangeBatch {
+        self.batch(Vec::new())
+    }
+
+    /// The next batch. It takes a few seconds at most, and may have no events. Its memory is held until the next call.
+    pub async fn next(&mut self) -> Result<ChangeBatch, ApiError> {
+        self.memory.force(self.positions_bytes());
+        if self.api.followed_prefixes(self.scope, &self.prefix)? != self.watch.prefixes {
+            return Err(watch_errors::permissions_changed(self.scope, &self.prefix));
+        } else if self.unreachable * 2 > self.watch.share.range(self.position.indexes.len()).len() {
+            // The last batch has said so. This node is probably cut off, and another would serve the client better.
+            let waited = self.api.info().settings.core.operation_deadline;
+            return Err(failure(&Failure::Unavailable { waited }, ""));
+        }
+        let events = match self.follow().await {
+            Err(error) if is_busy(&error) && self.busy_pauses < BUSY_PAUSES_MAX => {
+                self.busy_pauses += 1;
+                sleep(BUSY_PAUSE).await;
+                return Ok(self.batch(Vec::new()));
+            }
+            events => events?,
+        };
+        self.busy_pauses = 0;
+        let gaps = events.iter().filter(|delivered| delivered.event.kind == EventKind::Gap).count();
+        self.open.record(events.len(), gaps, self.lag);
+        Ok(self.batch(events))
+    }
+
+    fn batch(&self, events: Vec<DeliveredEvent>) -> ChangeBatch {
+        ChangeBatch {
+            events,
+            position: watch_token::encode(&self.position, self.scope, &self.watch.prefixes, self.watch.share),
+            is_listing: self.position.is_listing(),
+            unreachable: self.unreachable,
+            lag: self.lag,
+        }
+    }
+
+    async fn follow(&mut self) -> Result<Vec<DeliveredEvent>, ApiError> {
+        let watch = KeyWatch { position: Some(self.position.clone()), ..self.watch.clone() };
+        let polled = self.api.poll_watch(watch).await?;
+        let KeyChanges { events, position, unreachable, lag } =
+            polled.map_err(|loss| self.api.watch_lost(loss, self.scope, &self.prefix))?;
+        // The permissions may have changed while it waited.
+        if self.api.followed_prefixes(self.scope, &self.prefix)? != self.watch.prefixes {
+            return Err(watch_errors::permissions_changed(self.scope, &self.prefix));
+        }
+        let bytes: usize =
+            events.iter().map(|(_, event)| size_of::<DeliveredEvent>() + event.size_bytes()).sum();
+        self.memory.resize(self.positions_bytes() + bytes)?;
+        let mut delivered = Vec::with_capacity(events.len());
+        for (partition, mut event) in events {
+            let mut is_unmatched = false;
+            if let (Some(filter), Some(value)) = (&self.filter, &event.value) {
+                is_unmatched = !filter
+                    .matches(self.api.account(), event.item.as_ref().unwrap_or(&event.name), value)
+                    .await?;
+            }
+            if is_unmatched && event.kind == EventKind::Listed {
+                continue;
+            } else if is_unmatched {
+                (event.value, event.ttl_ms) = (None, None);
+            }
+            delivered.push(DeliveredEvent { partition, event, is_unmatched });
+        }
+        (self.position, self.unreachable, self.lag) = (position, unreachable.len(), lag);
+        Ok(delivered)
+    }
+}
