@@ -25,6 +25,7 @@ mod authorization;
 mod backup;
 mod batch;
 mod calls;
+mod change_watch;
 mod channel;
 mod collection;
 mod collection_admin;
@@ -58,6 +59,7 @@ mod users;
 
 pub use backup::Backup;
 pub use batch::{Answer, Operation};
+pub use change_watch::{ChangeAction, ChangeBatch, ChangeCause, ChangeEvent, ChangeWatch, WatchChanges};
 #[doc(hidden)]
 pub use channel::Channel;
 pub use collection::{

@@ -1,18 +1,19 @@
-//! `watch`: the changes to plain keys or to a collection.
+//! `watch`: the changes to plain keys, to a collection or to many collections.
+
+mod every_change;
+mod printer;
 
 use crate::client_error::{diagnose, diagnose_new_call};
 use crate::input::usage;
 use crate::keys::filter::FilterFlags;
 use crate::keys::selection::Selection;
-use crate::keys::show::{event_json, key_line, value_json, value_line};
 use crate::options::ClientOptions;
-use crate::output::{Format, print_now, print_stderr};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use clap::Args;
-use client::{Client, Entry, Error, Filter, Item, KeyChanges, Listed, Span, Start, Value};
-use errors::{Diagnostic, Exit, count_text};
-use serde_json::{Value as Json, json};
+use crate::output::{Format, print_stderr};
+use clap::{ArgGroup, Args};
+use client::{Client, Error, Filter, Listed, Span, Start};
+use errors::{Diagnostic, Exit};
+use every_change::{EveryChange, parse_share};
+use printer::{Printer, decode_position, keys_json, warn_of_reach};
 use std::time::Duration;
 
 /// The pause before a watch tries again to reach a node.
@@ -22,21 +23,35 @@ const UNANSWERED: [&errors::Code; 2] = [errors::NO_QUORUM, errors::NO_RESPONSE];
 const SHORT_OF_MEMORY: [&errors::Code; 2] =
     [errors::REQUEST_MEMORY_EXHAUSTED, errors::RESPONSE_MEMORY_EXHAUSTED];
 
-/// Stream the changes to plain keys or to a collection.
+/// Stream the changes to plain keys or to collections.
 #[derive(Debug, Args)]
+#[command(group(ArgGroup::new("history").args(["every_change", "collections"]).conflicts_with("collection")))]
 #[command(after_help = "In a collection, it prints each change once and in order. Of a plain key, it\n\
     prints the newest state after each change, and may skip or repeat one.\n\
+    With --every-change or --collections, it prints each change once, from the\n\
+    history that 'kvnode keep-history' keeps. With -o json, each line then has the\n\
+    position after its events.\n\
     With --where, a key that does not match any more is printed as deleted.\n\
     It fails over between the endpoints, and exits with 4 if it has missed changes.\n\n\
     Examples:\n  kvnode watch cfg/ --initial\n  kvnode watch job/ --where 'state == \"failed\"'\n  \
-    kvnode watch mail/ --collection jobs --from 17 -o json")]
+    kvnode watch mail/ --collection jobs --from 17 -o json\n  kvnode watch doc/ --every-change --initial -o json\n  \
+    kvnode watch --collections tenant/ --share 2/8")]
 pub(crate) struct Watch {
-    /// Only keys with this prefix
+    /// Only keys with this prefix, or with --collections only such collections
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
     /// Use this collection instead of the plain key space
     #[arg(long, value_name = "NAME")]
     collection: Option<String>,
+    /// Print every change of the plain keys exactly once
+    #[arg(long)]
+    every_change: bool,
+    /// Print every change of all collections whose names have the prefix
+    #[arg(long)]
+    collections: bool,
+    /// Follow only a part of the partitions, such as 2/8 for the second of eight consumers
+    #[arg(long, value_name = "N/M", requires = "history", value_parser = parse_share)]
+    share: Option<(u32, u32)>,
     #[command(flatten)]
     filter: FilterFlags,
     /// Print the current values first
@@ -45,9 +60,10 @@ pub(crate) struct Watch {
     /// Start at this revision of the collection instead of now
     #[arg(long, value_name = "N", requires = "collection")]
     from: Option<u64>,
-    /// Resume a watch of plain keys at a position that -o json has printed
+    /// Resume at a position that -o json has printed. To change the number of shares, repeat it for each
+    /// former share
     #[arg(long, value_name = "TOKEN", conflicts_with = "collection")]
-    position: Option<String>,
+    position: Vec<String>,
     /// Exit after this many revisions of the collection
     #[arg(long, value_name = "N", requires = "collection")]
     revisions: Option<u64>,
@@ -55,79 +71,6 @@ pub(crate) struct Watch {
     /// which you can resume
     #[arg(long, value_name = "N")]
     events: Option<u64>,
-}
-
-/// Prints events until their limit is reached or the reader has gone.
-struct Printer {
-    format: Format,
-    events_left: u64,
-    has_reader: bool,
-}
-
-impl Printer {
-    fn new(format: Format, events_max: Option<u64>, first_column: &str) -> Result<Printer, Diagnostic> {
-        if format == Format::Table {
-            print_now(&format!("{first_column:<10}  {:<3}  {:<30}  VALUE\n", "", "KEY"), format)?;
-        }
-        Ok(Printer { format, events_left: events_max.unwrap_or(u64::MAX), has_reader: true })
-    }
-
-    /// Each event is a version, a key and its value. As JSON, all of them are one line.
-    fn print(
-        &mut self,
-        events: &[(u64, &str, Option<&Value>)],
-        json: impl FnOnce() -> Json,
-    ) -> Result<(), Diagnostic> {
-        let line = |(version, key, value): &(u64, &str, Option<&Value>)| {
-            let (verb, value) =
-                value.map_or(("del", String::new()), |value| ("put", value_line(Some(value))));
-            let line = match (self.format, key_line(key)) {
-                (Format::Table, key) => format!("{version:<10}  {verb}  {key:<30}  {value}"),
-                (Format::Plain | Format::Json, key) => format!("{verb} {key} {value}"),
-            };
-            format!("{}\n", line.trim_end())
-        };
-        let text = if self.format == Format::Json {
-            format!("{}\n", json())
-        } else {
-            events.iter().map(line).collect()
-        };
-        self.has_reader = print_now(&text, self.format)?;
-        self.events_left =
-            if self.has_reader { self.events_left.saturating_sub(ring::to_u64(events.len())) } else { 0 };
-        Ok(())
-    }
-
-    fn print_items(&mut self, revision: u64, items: &[&Item]) -> Result<(), Diagnostic> {
-        let events: Vec<_> =
-            items.iter().map(|item| (item.changed, item.key.as_str(), item.value.as_ref())).collect();
-        self.print(&events, || json!({ "revision": revision, "events": items.iter().copied().map(event_json).collect::<Vec<_>>() }))
-    }
-
-    fn print_keys(&mut self, changes: &KeyChanges, position: Option<&[u8]>) -> Result<(), Diagnostic> {
-        let events: Vec<_> = (changes.events.iter())
-            .map(|(key, entry)| {
-                (entry.as_ref().map_or(0, |e| e.version), key.as_str(), entry.as_ref().map(|e| &e.value))
-            })
-            .collect();
-        let event = |(key, entry): &(String, Option<Entry>)| match entry {
-            Some(Entry { value, version }) => {
-                json!({ "key": key, "version": version, "type": value.type_name(), "value": value_json(Some(value)), "deleted": false })
-            }
-            None => json!({ "key": key, "deleted": true }),
-        };
-        self.print(&events, || {
-            let events: Vec<_> = changes.events.iter().map(event).collect();
-            keys_json(&events, changes.is_listing, position, changes.partitions_unreachable)
-        })
-    }
-}
-
-fn keys_json(events: &[Json], is_listing: bool, position: Option<&[u8]>, unreachable: u32) -> Json {
-    json!({
-        "events": events, "is_listing": is_listing,
-        "position": position.map(|position| STANDARD.encode(position)), "partitions_unreachable": unreachable,
-    })
 }
 
 fn has_any_code(error: &Error, codes: &[&errors::Code]) -> bool {
@@ -157,9 +100,24 @@ impl Watch {
         let (filter, kv) = (self.filter.filter(format)?, target.connect().await?);
         match &self.collection {
             Some(name) => self.follow_collection(&kv, name, filter, format).await?,
+            None if self.every_change || self.collections => {
+                self.every_change(&kv, filter).follow(format).await?
+            }
             None => self.follow_keys(&kv, filter, format).await?,
         }
         Ok(Exit::Done)
+    }
+
+    fn every_change(&self, kv: &Client, filter: Option<Filter>) -> EveryChange<'_> {
+        let (share, shares) = self.share.unwrap_or((1, 1));
+        let options = kv.watch_changes(&self.prefix).share(share, shares);
+        EveryChange {
+            options: filter.into_iter().fold(options, client::WatchChanges::filter),
+            is_of_collections: self.collections,
+            positions: &self.position,
+            is_initial: self.initial,
+            events_max: self.events,
+        }
     }
 
     async fn follow_collection(
@@ -208,13 +166,14 @@ impl Watch {
     }
 
     fn start(&self) -> Result<Start, Diagnostic> {
-        let Some(token) = &self.position else {
-            return Ok(if self.initial { Start::WithValues } else { Start::Now });
-        };
-        STANDARD.decode(token.trim()).ok().filter(|position| !position.is_empty()).map(Start::Position).ok_or_else(|| {
-            let fix = "pass the last \"position\" that 'kvnode watch -o json' has printed, or start again with --initial";
-            usage("the position is not valid", "it is empty, or not base64", fix)
-        })
+        match &self.position[..] {
+            [] => Ok(if self.initial { Start::WithValues } else { Start::Now }),
+            [token] => Ok(Start::Position(decode_position(token)?)),
+            _ => {
+                let cause = "only the positions of --every-change and --collections can be merged";
+                Err(usage("the watch has several positions", cause, "pass the last one"))
+            }
+        }
     }
 
     async fn follow_keys(
@@ -249,22 +208,13 @@ impl Watch {
             let position =
                 (changes.has_new_position && core::mem::take(&mut needs_position)).then(|| watch.position());
             owes_position = format == Format::Json
-                && self.position.is_some()
+                && !self.position.is_empty()
                 && needs_position
                 && !changes.is_listing
                 && changes.partitions_unreachable == 0;
-            let has_reach_changed =
-                core::mem::replace(&mut unreachable, changes.partitions_unreachable) != unreachable;
+            let has_reach_changed = warn_of_reach(&mut unreachable, changes.partitions_unreachable);
             if !changes.events.is_empty() || position.is_some() || has_reach_changed {
                 printer.print_keys(&changes, position)?;
-            }
-            match unreachable {
-                _ if !has_reach_changed => {}
-                0 => print_stderr("all partitions are reachable again"),
-                _ => print_stderr(format!(
-                    "warning: the changes in {} are delayed; see 'kvnode status'",
-                    count_text(unreachable, "unreachable partition")
-                )),
             }
         }
         Ok(())

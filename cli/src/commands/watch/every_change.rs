@@ -1,0 +1,131 @@
+//! `watch --every-change` and `watch --collections`.
+
+use super::printer::{Printer, decode_position, keys_json, warn_of_reach};
+use crate::client_error::diagnose_new_call;
+use crate::keys::show::value_json;
+use crate::output::{Format, print_stderr};
+use client::{ChangeAction, ChangeBatch, ChangeEvent, Error, WatchChanges};
+use errors::Diagnostic;
+use serde_json::{Value as Json, json};
+use std::time::Duration;
+
+/// The pause before the watch tries again to reach a node.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The node's default for the events of one batch.
+const BATCH_EVENTS: u32 = 1000;
+
+/// Parses a share such as `2/8`.
+pub(super) fn parse_share(text: &str) -> Result<(u32, u32), String> {
+    let numbers = text
+        .split_once('/')
+        .and_then(|(share, shares)| share.parse::<u32>().ok().zip(shares.parse::<u32>().ok()));
+    numbers
+        .filter(|(share, shares)| (1..=*shares).contains(share))
+        .ok_or_else(|| "write the second of eight shares as 2/8; the first is 1/8".to_owned())
+}
+
+fn event_json(event: &ChangeEvent) -> Json {
+    let mut json = json!({
+        "key": event.key, "version": event.version, "deleted": event.action != ChangeAction::Put,
+        "action": event.action.as_str_name().to_lowercase(), "cause": event.cause.as_str_name().to_lowercase(),
+    });
+    if let Some(value) = &event.value {
+        (json["type"], json["value"]) = (value.type_name().into(), value_json(Some(value)));
+    }
+    if !event.collection.is_empty() {
+        json["collection"] = event.collection.as_str().into();
+    }
+    if let Some(ttl) = event.ttl {
+        json["ttl_milliseconds"] = json!(ttl.as_millis());
+    }
+    if let Some(transaction) = &event.transaction {
+        json["transaction"] = transaction.as_str().into();
+    }
+    if event.is_partial {
+        json["is_partial"] = true.into();
+    }
+    json
+}
+
+fn batch_json(batch: &ChangeBatch, position: &[u8]) -> Json {
+    let events: Vec<Json> = batch.events.iter().map(event_json).collect();
+    let mut json = keys_json(&events, batch.is_listing, Some(position), batch.partitions_unreachable);
+    json["lag_milliseconds"] = json!(batch.lag.as_millis());
+    json
+}
+
+/// How a watch of every change starts and ends.
+pub(super) struct EveryChange<'a> {
+    pub(super) options: WatchChanges,
+    pub(super) is_of_collections: bool,
+    pub(super) positions: &'a [String],
+    pub(super) is_initial: bool,
+    pub(super) events_max: Option<u64>,
+}
+
+impl EveryChange<'_> {
+    pub(super) async fn follow(self, format: Format) -> Result<(), Diagnostic> {
+        let positions: Vec<Vec<u8>> =
+            self.positions.iter().map(|token| decode_position(token)).collect::<Result<_, _>>()?;
+        let limit = self
+            .events_max
+            .and_then(|max| u32::try_from(max).ok())
+            .map_or(BATCH_EVENTS, |max| max.clamp(1, BATCH_EVENTS));
+        let mut options = self.options.resume(positions).limit(limit);
+        if self.is_initial {
+            options = options.with_values();
+        }
+        if self.is_of_collections {
+            options = options.collections();
+        }
+        let mut watch = options.start().await.map_err(diagnose_new_call)?;
+        print_stderr(if self.is_of_collections { "watching collections" } else { "watching every change" });
+        let mut printer = Printer::new(
+            format,
+            self.events_max,
+            if self.is_of_collections { "REVISION" } else { "VERSION" },
+        )?;
+        // Only this line has a position if no change ever follows.
+        if format == Format::Json {
+            let mut first = keys_json(&[], self.is_initial, Some(watch.position()), 0);
+            first["lag_milliseconds"] = 0.into();
+            printer.print(&[], || first)?;
+        }
+        let (mut printed, mut unreachable) = (watch.position().to_vec(), 0);
+        while printer.events_left > 0 {
+            let batch = match watch.next().await {
+                Ok(batch) => batch,
+                // Its position stays valid during an outage, so it waits.
+                Err(error @ (Error::Unavailable(_) | Error::CannotConnect { .. })) => {
+                    print_stderr(format!("no node serves the watch; retrying: {error}"));
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                    continue;
+                }
+                Err(error) => return Err(diagnose_new_call(error)),
+            };
+            let has_reach_changed = warn_of_reach(&mut unreachable, batch.partitions_unreachable);
+            if !batch.events.is_empty()
+                || watch.position() != printed
+                || has_reach_changed
+                || !batch.lag.is_zero()
+            {
+                printer.print_changes(&batch.events, || batch_json(&batch, watch.position()))?;
+                printed = watch.position().to_vec();
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_share_is_numbered_from_one() {
+        assert_eq!(["2/8", "1/1"].map(parse_share), [Ok((2, 8)), Ok((1, 1))]);
+        for text in ["0/8", "9/8", "1/0", "2", "a/b", "-1/2", ""] {
+            assert!(parse_share(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! A watch of every change of plain keys, or of many collections, that fails over to another node.
+//!
+//! Invariant: the position covers exactly the events that have been returned, and a new stream starts there.
+
+use crate::attempts::Effect;
+use crate::find::{Filter, documents, optional_value};
+use crate::route::Target;
+use crate::stream::{HEDGE_DELAY, Stream};
+use crate::{Client, Error, Value};
+use proto::v1;
+pub use proto::v1::change_event::{Action as ChangeAction, Cause as ChangeCause};
+use std::time::Duration;
+use tonic::Status;
+
+/// One change; see [`Client::watch_changes`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ChangeEvent {
+    /// What a copy has to do.
+    pub action: ChangeAction,
+    /// Why the event is sent.
+    pub cause: ChangeCause,
+    /// The collection; empty for a plain key.
+    pub collection: String,
+    /// The key; empty for [`ChangeAction::Clear`].
+    pub key: String,
+    /// The value of a [`ChangeAction::Put`].
+    pub value: Option<Value>,
+    /// The version of a plain key, or the collection's revision.
+    pub version: u64,
+    /// The TTL that a change of a plain key has set or kept.
+    pub ttl: Option<Duration>,
+    /// Names the transaction that has written a plain key.
+    pub transaction: Option<String>,
+    /// Whether further events of the same revision follow in a later batch. Only a very large revision is split.
+    pub is_partial: bool,
+}
+
+/// Some changes. [`ChangeWatch::position`] is the position after them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ChangeBatch {
+    /// The changes, in order.
+    pub events: Vec<ChangeEvent>,
+    /// Whether more of the initial values follow.
+    pub is_listing: bool,
+    /// The number of partitions that the node cannot reach. Their changes follow when it can.
+    pub partitions_unreachable: u32,
+    /// A lower bound for the age of the oldest change that the watch has yet to pass.
+    pub lag: Duration,
+}
+
+/// The options of a watch of every change; see [`Client::watch_changes`].
+#[derive(Clone, Debug)]
+#[must_use = "the watch begins with `start`"]
+pub struct WatchChanges {
+    client: Client,
+    request: v1::WatchChangesRequest,
+}
+
+/// A watch of every change. Dropping it ends it.
+#[derive(Debug)]
+pub struct ChangeWatch {
+    client: Client,
+    /// The request for a new stream. Once the watch has started, `position` replaces its start.
+    request: v1::WatchChangesRequest,
+    position: Vec<u8>,
+    stream: Option<Stream<v1::WatchChangesResponse>>,
+}
+
+impl Client {
+    /// Watches every change of the plain keys with a prefix, exactly once. The ring must keep a history for the prefix.
+    ///
+    /// The changes of one key are in order, and so are those of one collection. Others have no common order.
+    ///
+    /// ```no_run
+    /// # async fn example(kv: client::Client) -> Result<(), client::Error> {
+    /// let mut watch = kv.watch_changes("doc/").with_values().start().await?;
+    /// loop {
+    ///     for event in watch.next().await?.events {
+    ///         println!("{:?} {} {:?}", event.action, event.key, event.value);
+    ///     }
+    ///     // Store `watch.position()` together with the effects of those events.
+    /// }
+    /// # }
+    /// ```
+    pub fn watch_changes(&self, prefix: &str) -> WatchChanges {
+        let request = v1::WatchChangesRequest { prefix: prefix.to_owned(), ..Default::default() };
+        WatchChanges { client: self.clone(), request }
+    }
+}
+
+impl WatchChanges {
+    /// Follows the collections whose names have the prefix, instead of plain keys.
+    pub fn collections(mut self) -> WatchChanges {
+        self.request.collections = true;
+        self
+    }
+
+    /// Reports a write of a value that does not match as a deletion, with [`ChangeCause::Filter`].
+    pub fn filter(mut self, filter: Filter) -> WatchChanges {
+        self.request.filter = Some(filter.0);
+        self
+    }
+
+    /// Follows only one of `shares` parts of the partitions. They are numbered from 1.
+    pub fn share(mut self, share: u32, shares: u32) -> WatchChanges {
+        (self.request.share, self.request.shares) = (share, shares);
+        self
+    }
+
+    /// Limits the events of a batch. The revision or log entry that reaches the limit stays whole. The default is 1000.
+    pub fn limit(mut self, events: u32) -> WatchChanges {
+        self.request.limit = events;
+        self
+    }
+
+    /// Delivers the current values first.
+    pub fn with_values(mut self) -> WatchChanges {
+        self.request.with_values = true;
+        self
+    }
+
+    /// Resumes at a [`ChangeWatch::position`]. To change the number of consumers, give each the positions of all former ones.
+    pub fn resume(mut self, positions: impl IntoIterator<Item = impl AsRef<[u8]>>) -> WatchChanges {
+        self.request.positions =
+            positions.into_iter().map(|position| position.as_ref().to_vec().into()).collect();
+        self
+    }
+
+    /// Starts the watch. Unless it resumes, it reports every write that is made after this returns.
+    pub async fn start(self) -> Result<ChangeWatch, Error> {
+        let mut watch =
+            ChangeWatch { client: self.client, request: self.request, position: Vec::new(), stream: None };
+        watch.connect().await?;
+        Ok(watch)
+    }
+}
+
+impl ChangeWatch {
+    /// The token from which another watch can continue this one, also during the initial values. It moves with batches without
+    /// events too, and must be stored outside the watched prefix.
+    pub fn position(&self) -> &[u8] {
+        &self.position
+    }
+
+    async fn connect(&mut self) -> Result<(), Error> {
+        if !self.position.is_empty() {
+            (self.request.positions, self.request.with_values) = (vec![self.position.clone().into()], false);
+        }
+        let request = &self.request;
+        let call = |channel| async move {
+            let mut messages = documents(channel).watch_changes(request.clone()).await?.into_inner();
+            let first = messages
+                .message()
+                .await?
+                .ok_or_else(|| Status::unavailable("the watch ended before it began"))?;
+            Ok((first, messages))
+        };
+        let ((first, messages), node) =
+            self.client.run_hedged(HEDGE_DELAY, Target::Near, Effect::Read, call).await?;
+        if first.position.is_empty() {
+            return Err(Error::malformed_response(&node.address, "a watch has begun without a position"));
+        }
+        self.position = first.position.to_vec();
+        self.stream = Some(Stream::new(&self.client, node, messages));
+        Ok(())
+    }
+
+    /// Waits for changes. Every few seconds it returns without any. It is cancel safe: dropping the future loses nothing.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Rejected`] with the code `KV-COL-001` if changes were missed. Discard what you have, and start again
+    /// [with the values](WatchChanges::with_values). After [`Error::Unavailable`] and [`Error::CannotConnect`], the next call
+    /// resumes the watch.
+    pub async fn next(&mut self) -> Result<ChangeBatch, Error> {
+        loop {
+            if self.stream.is_none() {
+                self.connect().await?;
+            }
+            let Some((message, node)) = Stream::next(&mut self.stream, &self.client).await? else { continue };
+            let accepted = self.accept(message, &node.address);
+            if accepted.is_err() {
+                // Later responses would continue from a position that this one has not reached.
+                self.stream = None;
+            }
+            return accepted;
+        }
+    }
+
+    fn accept(&mut self, message: v1::WatchChangesResponse, endpoint: &str) -> Result<ChangeBatch, Error> {
+        let malformed = |problem| Error::malformed_response(endpoint, problem);
+        let event = |event: v1::ChangeEvent| {
+            Ok(ChangeEvent {
+                action: ChangeAction::try_from(event.action)
+                    .map_err(|_| malformed("an event has an unknown action"))?,
+                cause: event.cause(),
+                value: optional_value(event.value, endpoint)?,
+                collection: event.collection,
+                key: event.key,
+                version: event.version,
+                ttl: event.ttl_milliseconds.map(Duration::from_millis),
+                transaction: Some(event.transaction).filter(|id| !id.is_empty()),
+                is_partial: event.is_partial,
+            })
+        };
+        let events: Vec<ChangeEvent> = message.events.into_iter().map(event).collect::<Result<_, Error>>()?;
+        let mut position =
+            if message.position.is_empty() { self.position.clone() } else { message.position.to_vec() };
+        for patch in &message.position_patches {
+            let rest = usize::try_from(patch.offset).ok().and_then(|offset| position.get_mut(offset..));
+            let patched = rest.and_then(|rest| rest.get_mut(..patch.data.len()));
+            patched
+                .ok_or_else(|| malformed("a patch lies outside the position"))?
+                .copy_from_slice(&patch.data);
+        }
+        self.position = position;
+        Ok(ChangeBatch {
+            events,
+            is_listing: message.is_listing,
+            partitions_unreachable: message.partitions_unreachable,
+            lag: Duration::from_millis(message.lag_milliseconds),
+        })
+    }
+}
