@@ -8,7 +8,6 @@
 //     KVNODE_TOKEN_FILE=app.credential java -cp "classes:$CLASSPATH" GrpcTransaction [HOST:PORT [TIMES]]
 //
 // HOST should resolve to all nodes, and be in their certificates. Leave out the variable if the ring requires no login.
-// The ring must be at feature level 6.
 
 import com.google.gson.Gson;
 import com.google.protobuf.ByteString;

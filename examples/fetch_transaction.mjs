@@ -3,7 +3,7 @@
 //     kvnode secret ca --token-file app.credential >ca.pem
 //     NODE_EXTRA_CA_CERTS=ca.pem KVNODE_TOKEN_FILE=app.credential node examples/fetch_transaction.mjs [URL[,URL...] [TIMES]]
 //
-// Leave out the variables if the ring requires no login. The ring must be at feature level 6.
+// Leave out the variables if the ring requires no login.
 /* eslint-env node */
 
 import { randomUUID } from "node:crypto";

@@ -6,7 +6,6 @@
     KVNODE_TOKEN_FILE=app.credential env/bin/python examples/grpc_transaction.py [HOST:PORT [TIMES]]
 
 HOST should resolve to all nodes, and be in their certificates. Leave out the variable if the ring requires no login.
-The ring must be at feature level 6.
 """
 
 import base64

@@ -140,7 +140,6 @@ func (t *transport) fetchRoutes(endpoints []*node, old *routes) *routes {
 // It asks for the members, because most users may not read the status.
 //
 // A discovered node also learns its ring's ID, from the refusal of a call that names an unknown ring.
-// A node before 0.6 does not refuse that, so its calls go on naming no real ring, and newer nodes refuse them.
 func (t *transport) hasID(n *node, id string) bool {
 	members, ring := t.membersAt(n)
 	if ring != "" && n.ring == unknownRing {

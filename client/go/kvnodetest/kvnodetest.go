@@ -53,7 +53,7 @@ func Endpoint(t testing.TB) string {
 	var ready struct{ Endpoint string }
 	if err := json.NewDecoder(output).Decode(&ready); err != nil || ready.Endpoint == "" {
 		stop()
-		t.Fatalf("'%s dev' did not print its endpoint; check that it is kvnode 0.7 or later\n%s", program, problems)
+		t.Fatalf("'%s dev' did not print its endpoint; check that it is kvnode\n%s", program, problems)
 	}
 	t.Cleanup(stop)
 	return ready.Endpoint

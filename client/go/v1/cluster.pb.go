@@ -93,7 +93,7 @@ func (Phase) EnumDescriptor() ([]byte, []int) {
 type NodeKind int32
 
 const (
-	// The responding node is too old to say. Its ring is memory-only.
+	// Never sent.
 	NodeKind_NODE_KIND_UNSPECIFIED NodeKind = 0
 	// In memory only.
 	NodeKind_NODE_KIND_MEMORY NodeKind = 1
@@ -150,7 +150,7 @@ func (NodeKind) EnumDescriptor() ([]byte, []int) {
 type Placement int32
 
 const (
-	// In a request, the rule stays. In a response, the node is too old to say.
+	// In a request, the rule stays.
 	Placement_PLACEMENT_UNSPECIFIED Placement = 0
 	// Any nodes, so that nearly all nodes share data.
 	Placement_PLACEMENT_SCATTERED Placement = 1
@@ -585,15 +585,15 @@ type StatusResponse struct {
 	Access string `protobuf:"bytes,19,opt,name=access,proto3" json:"access,omitempty"`
 	// Leases in this node's memory, all replicas counted.
 	Leases uint64 `protobuf:"varint,20,opt,name=leases,proto3" json:"leases,omitempty"`
-	// What the ring stores on disk. Unset if the node is too old to say.
+	// What the ring stores on disk.
 	Durability *Durability `protobuf:"bytes,21,opt,name=durability,proto3" json:"durability,omitempty"`
-	// The ring's failure domains. Unset if the node is too old to say.
+	// The ring's failure domains.
 	Zones *Zones `protobuf:"bytes,22,opt,name=zones,proto3" json:"zones,omitempty"`
-	// The ring's lasting faults. Unset if the node is too old to say.
+	// The ring's lasting faults.
 	Availability *Availability `protobuf:"bytes,23,opt,name=availability,proto3" json:"availability,omitempty"`
-	// The severity of each of `findings`. Empty if the node is too old to say.
+	// The severity of each of `findings`.
 	Severities []Severity `protobuf:"varint,24,rep,packed,name=severities,proto3,enum=kvnode.v1.Severity" json:"severities,omitempty"`
-	// Where this node's memory goes. Unset if the node is too old to say.
+	// Where this node's memory goes.
 	Memory *Memory `protobuf:"bytes,25,opt,name=memory,proto3" json:"memory,omitempty"`
 	// When this node's certificates expire. Unset without TLS.
 	Certificates *CertificateExpiry `protobuf:"bytes,26,opt,name=certificates,proto3" json:"certificates,omitempty"`
@@ -614,7 +614,7 @@ type StatusResponse struct {
 	RingName string `protobuf:"bytes,50,opt,name=ring_name,json=ringName,proto3" json:"ring_name,omitempty"`
 	// The rule that chooses the nodes of each key.
 	Placement Placement `protobuf:"varint,60,opt,name=placement,proto3,enum=kvnode.v1.Placement" json:"placement,omitempty"`
-	// The number of members that hold replicas; 0 if the node is too old to say.
+	// The number of members that hold replicas.
 	Holders uint32 `protobuf:"varint,61,opt,name=holders,proto3" json:"holders,omitempty"`
 	// If all nodes were lost now, the destination of --backup-to would lack at most
 	// the writes of this many seconds. Unset if the ring has saved nothing there.
@@ -2299,8 +2299,7 @@ type Member struct {
 	Stuck []uint32 `protobuf:"varint,19,rep,packed,name=stuck,proto3" json:"stuck,omitempty"`
 	// The first few of its replicas that have stopped.
 	Stopped []uint32 `protobuf:"varint,20,rep,packed,name=stopped,proto3" json:"stopped,omitempty"`
-	// The responding node's link to it. Unset if there is none, or if the node is
-	// too old to say.
+	// The responding node's link to it. Unset if there is none.
 	Link *Link `protobuf:"bytes,21,opt,name=link,proto3" json:"link,omitempty"`
 	// The snapshots that the responding node is sending to it, if there are any.
 	Transfer *Transfer `protobuf:"bytes,22,opt,name=transfer,proto3" json:"transfer,omitempty"`
@@ -2778,9 +2777,9 @@ type Piece struct {
 	Owner *Node `protobuf:"bytes,4,opt,name=owner,proto3" json:"owner,omitempty"`
 	// Whether the owner is alive.
 	Live bool `protobuf:"varint,5,opt,name=live,proto3" json:"live,omitempty"`
-	// The number of the range's first partition. Unset if the node is too old to say.
+	// The number of the range's first partition.
 	FirstPartition *uint32 `protobuf:"varint,6,opt,name=first_partition,json=firstPartition,proto3,oneof" json:"first_partition,omitempty"`
-	// The number of its last partition. Unset if the node is too old to say.
+	// The number of its last partition.
 	LastPartition *uint32 `protobuf:"varint,7,opt,name=last_partition,json=lastPartition,proto3,oneof" json:"last_partition,omitempty"`
 }
 
@@ -3040,9 +3039,9 @@ type LocateResponse struct {
 	HomeSlot uint32 `protobuf:"varint,1,opt,name=home_slot,json=homeSlot,proto3" json:"home_slot,omitempty"`
 	// Its replicas by slot.
 	Replicas []*Replica `protobuf:"bytes,2,rep,name=replicas,proto3" json:"replicas,omitempty"`
-	// Its partition. Nodes before release 0.4 leave it unset.
+	// Its partition.
 	Partition *uint32 `protobuf:"varint,3,opt,name=partition,proto3,oneof" json:"partition,omitempty"`
-	// The partition's position on the ring. Empty if the node is too old to say.
+	// The partition's position on the ring.
 	Position string `protobuf:"bytes,4,opt,name=position,proto3" json:"position,omitempty"`
 	// The rule that has chosen the replicas.
 	Placement Placement `protobuf:"varint,5,opt,name=placement,proto3,enum=kvnode.v1.Placement" json:"placement,omitempty"`
@@ -3963,8 +3962,7 @@ type VerifyResponse struct {
 	Equal uint32 `protobuf:"varint,4,opt,name=equal,proto3" json:"equal,omitempty"`
 	// Partitions with only one replica.
 	Unreplicated uint32 `protobuf:"varint,5,opt,name=unreplicated,proto3" json:"unreplicated,omitempty"`
-	// Partitions with a replica that is down, behind, being repaired or on an
-	// older release.
+	// Partitions with a replica that is down, behind or being repaired.
 	Incomplete uint32 `protobuf:"varint,6,opt,name=incomplete,proto3" json:"incomplete,omitempty"`
 	// Partitions for which no leader has answered.
 	Unreported uint32 `protobuf:"varint,7,opt,name=unreported,proto3" json:"unreported,omitempty"`
@@ -4960,7 +4958,7 @@ type HistoryResponse struct {
 	// The keys that this node's clients use most, and those on which transactions
 	// conflicted.
 	HotKeys []*HotKey `protobuf:"bytes,4,rep,name=hot_keys,json=hotKeys,proto3" json:"hot_keys,omitempty"`
-	// How it authenticates clients. Unset if the node is too old to say.
+	// How it authenticates clients.
 	Logins *LocalLogins `protobuf:"bytes,5,opt,name=logins,proto3" json:"logins,omitempty"`
 	// When its certificates expire. Unset without TLS.
 	Certificates *CertificateExpiry `protobuf:"bytes,6,opt,name=certificates,proto3" json:"certificates,omitempty"`
@@ -5691,7 +5689,7 @@ type Sample struct {
 	ToleratedFailures uint32 `protobuf:"varint,13,opt,name=tolerated_failures,json=toleratedFailures,proto3" json:"tolerated_failures,omitempty"`
 	// How long before this response the window ended. Unaffected by clock skew.
 	AgeMilliseconds *uint64 `protobuf:"varint,14,opt,name=age_milliseconds,json=ageMilliseconds,proto3,oneof" json:"age_milliseconds,omitempty"`
-	// Its use of CPU, memory and disk. Unset if the node is too old to say.
+	// Its use of CPU, memory and disk.
 	Resources *Resources `protobuf:"bytes,15,opt,name=resources,proto3" json:"resources,omitempty"`
 }
 

@@ -425,7 +425,7 @@ type DescribeCollectionResponse struct {
 
 	// The collection.
 	Collection *CollectionSummary `protobuf:"bytes,1,opt,name=collection,proto3" json:"collection,omitempty"`
-	// This node's --history-bytes-max. A node before release 0.8 leaves it 0.
+	// This node's --history-bytes-max.
 	HistoryBytesMax uint64 `protobuf:"varint,2,opt,name=history_bytes_max,json=historyBytesMax,proto3" json:"history_bytes_max,omitempty"`
 }
 
@@ -1127,8 +1127,7 @@ type RangeResponse struct {
 	Revision uint64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	// Set in the response to a stale read.
 	Stale *Staleness `protobuf:"bytes,5,opt,name=stale,proto3" json:"stale,omitempty"`
-	// True if the request had "reverse". A node before release 0.7 ignores that
-	// field, and leaves this one unset.
+	// True if the request had "reverse".
 	IsReversed *bool `protobuf:"varint,6,opt,name=is_reversed,json=isReversed,proto3,oneof" json:"is_reversed,omitempty"`
 }
 
@@ -1789,7 +1788,7 @@ type EditOperation_Edit struct {
 }
 
 type EditOperation_Update struct {
-	// Computes a key's new value from its current one. It needs feature level 3.
+	// Computes a key's new value from its current one.
 	Update *UpdateItem `protobuf:"bytes,5,opt,name=update,proto3,oneof"`
 }
 
@@ -2638,8 +2637,7 @@ type GrantRequest struct {
 	// The lease's ID; 0 lets the server choose a random one.
 	Lease int64 `protobuf:"varint,3,opt,name=lease,proto3" json:"lease,omitempty"`
 	// Whether the lease also ends when its last key is deleted or moves to another
-	// lease. Set it for a lease that only gives keys a TTL. Below feature level 6
-	// it has no effect.
+	// lease. Set it for a lease that only gives keys a TTL.
 	EndsWithKeys bool `protobuf:"varint,4,opt,name=ends_with_keys,json=endsWithKeys,proto3" json:"ends_with_keys,omitempty"`
 }
 
@@ -3504,10 +3502,9 @@ type WatchResponse struct {
 	Events []*Event `protobuf:"bytes,2,rep,name=events,proto3" json:"events,omitempty"`
 	// In the first message: the ID of the ring. A recreated ring has another ID
 	// and reuses revision numbers, so a client that resumes a watch must compare
-	// it, and read the keys again if it differs. Older nodes leave it empty.
+	// it, and read the keys again if it differs.
 	Ring string `protobuf:"bytes,3,opt,name=ring,proto3" json:"ring,omitempty"`
-	// In the first message: whether the filter applies. A node of a release before
-	// 0.5 ignores it.
+	// In the first message: whether the filter applies.
 	IsFiltered bool `protobuf:"varint,4,opt,name=is_filtered,json=isFiltered,proto3" json:"is_filtered,omitempty"`
 	// Set only by a node before release 0.9, which accepts words without quotes
 	// in a filter.

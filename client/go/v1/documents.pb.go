@@ -1690,8 +1690,7 @@ type UndoRequest struct {
 	SkipChanged bool `protobuf:"varint,4,opt,name=skip_changed,json=skipChanged,proto3" json:"skip_changed,omitempty"`
 	// Up to 1000 ranges whose revisions are undone as one change. Each key gets
 	// the value that it had before the first of them that changed it. It counts as
-	// changed if a revision outside the ranges has changed it after that. A node
-	// before release 0.8 ignores this field, and finds no revision 0.
+	// changed if a revision outside the ranges has changed it after that.
 	Ranges []*RevisionRange `protobuf:"bytes,5,rep,name=ranges,proto3" json:"ranges,omitempty"`
 	// Only the keys with this prefix. It needs "ranges".
 	Prefix string `protobuf:"bytes,6,opt,name=prefix,proto3" json:"prefix,omitempty"`

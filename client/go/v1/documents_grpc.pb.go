@@ -58,7 +58,7 @@ type DocumentsClient interface {
 	Undo(ctx context.Context, in *UndoRequest, opts ...grpc.CallOption) (*UndoResponse, error)
 	// Defines an index, which the replicas then build in the background. It makes
 	// Find faster, and never changes its result. It needs the administer
-	// permission, and feature level 3.
+	// permission.
 	AddIndex(ctx context.Context, in *AddIndexRequest, opts ...grpc.CallOption) (*AddIndexResponse, error)
 	// Removes an index. It needs the administer permission.
 	RemoveIndex(ctx context.Context, in *RemoveIndexRequest, opts ...grpc.CallOption) (*RemoveIndexResponse, error)
@@ -298,7 +298,7 @@ type DocumentsServer interface {
 	Undo(context.Context, *UndoRequest) (*UndoResponse, error)
 	// Defines an index, which the replicas then build in the background. It makes
 	// Find faster, and never changes its result. It needs the administer
-	// permission, and feature level 3.
+	// permission.
 	AddIndex(context.Context, *AddIndexRequest) (*AddIndexResponse, error)
 	// Removes an index. It needs the administer permission.
 	RemoveIndex(context.Context, *RemoveIndexRequest) (*RemoveIndexResponse, error)

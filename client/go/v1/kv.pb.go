@@ -349,7 +349,7 @@ type DescribeResponse struct {
 	Stale *Staleness `protobuf:"bytes,3,opt,name=stale,proto3" json:"stale,omitempty"`
 	// The remaining TTL, if the key has one. A stale read gives an upper bound.
 	TtlMilliseconds *uint64 `protobuf:"varint,4,opt,name=ttl_milliseconds,json=ttlMilliseconds,proto3,oneof" json:"ttl_milliseconds,omitempty"`
-	// Whether the TTL is unknown, because a member runs a release before 0.4.
+	// Always false.
 	IsTtlUnknown bool `protobuf:"varint,5,opt,name=is_ttl_unknown,json=isTtlUnknown,proto3" json:"is_ttl_unknown,omitempty"`
 }
 
@@ -542,8 +542,7 @@ type ListKeysResponse struct {
 	// In a stale or partial read, the number of partitions that could not be read.
 	// Their keys are missing.
 	PartitionsMissing uint32 `protobuf:"varint,4,opt,name=partitions_missing,json=partitionsMissing,proto3" json:"partitions_missing,omitempty"`
-	// True if the request had "reverse". A node before release 0.7 ignores that
-	// field, and leaves this one unset.
+	// True if the request had "reverse".
 	IsReversed *bool `protobuf:"varint,5,opt,name=is_reversed,json=isReversed,proto3,oneof" json:"is_reversed,omitempty"`
 	// The numbers of the partitions that could not be read.
 	MissingPartitions []uint32 `protobuf:"varint,6,rep,packed,name=missing_partitions,json=missingPartitions,proto3" json:"missing_partitions,omitempty"`
@@ -1822,9 +1821,9 @@ type Operation struct {
 	//	*Operation_AddOnNumber
 	//	*Operation_AddDelOnList
 	Kind isOperation_Kind `protobuf_oneof:"kind"`
-	// As Kv.Patch. In a transaction it needs feature level 4.
+	// As Kv.Patch.
 	Patch *PatchRequest `protobuf:"bytes,7,opt,name=patch,proto3" json:"patch,omitempty"`
-	// A put with a TTL. In a transaction it needs feature level 4.
+	// A put with a TTL.
 	PutFor *PutForOperation `protobuf:"bytes,8,opt,name=put_for,json=putFor,proto3" json:"put_for,omitempty"`
 	// As Kv.SetTtl.
 	SetTtl *SetTtlRequest `protobuf:"bytes,9,opt,name=set_ttl,json=setTtl,proto3" json:"set_ttl,omitempty"`

@@ -23,8 +23,7 @@ type KvClient interface {
 	Describe(ctx context.Context, in *GetRequest, opts ...grpc.CallOption) (*DescribeResponse, error)
 	// Lists the keys with a prefix that the caller may read, in byte order. A key
 	// that exists throughout the call is listed, but a page is no snapshot. Each
-	// call asks every node, however few keys match. Returns
-	// FAILED_PRECONDITION while a member runs a release before 0.4.
+	// call asks every node, however few keys match.
 	ListKeys(ctx context.Context, in *ListKeysRequest, opts ...grpc.CallOption) (*ListKeysResponse, error)
 	// Writes a key, if its condition holds.
 	Put(ctx context.Context, in *PutRequest, opts ...grpc.CallOption) (*PutResponse, error)
@@ -38,9 +37,8 @@ type KvClient interface {
 	// Adds to a number. A missing key counts as zero. From feature level 7 on, a
 	// sum that is not finite is FAILED_PRECONDITION.
 	AddOnNumber(ctx context.Context, in *AddOnNumberRequest, opts ...grpc.CallOption) (*AddOnNumberResponse, error)
-	// Like AddOnNumber, for a counter that expires. A TTL that is running is
-	// kept, and a key without one gets that of the request. Returns
-	// FAILED_PRECONDITION below feature level 4.
+	// Like AddOnNumber, for a counter that expires. A TTL that is running is kept,
+	// and a key without one gets that of the request.
 	AddOnNumberFor(ctx context.Context, in *AddOnNumberForRequest, opts ...grpc.CallOption) (*AddOnNumberResponse, error)
 	// Adds elements to a list and removes others. A missing key counts as the
 	// empty list.
@@ -48,15 +46,13 @@ type KvClient interface {
 	// Changes a part of a document, atomically and without a read by the client.
 	// Returns ABORTED if a JSON Patch fails a test or names a missing path; the
 	// metadata "operation" and "path" have the index and the path of that
-	// operation. Returns FAILED_PRECONDITION if the value is a string or bytes,
-	// or if the ring is at feature level 0.
+	// operation. Returns FAILED_PRECONDITION if the value is a string or bytes.
 	Patch(ctx context.Context, in *PatchRequest, opts ...grpc.CallOption) (*PatchResponse, error)
 	// Changes or removes a key's TTL. The value stays, and the key gets a new
-	// version. Returns NOT_FOUND if it does not exist, and FAILED_PRECONDITION
-	// below feature level 5.
+	// version. Returns NOT_FOUND if it does not exist.
 	SetTtl(ctx context.Context, in *SetTtlRequest, opts ...grpc.CallOption) (*PutResponse, error)
 	// Writes a key, and leaves its time of expiry as it is. A missing key is
-	// created without a TTL. Returns FAILED_PRECONDITION below feature level 5.
+	// created without a TTL.
 	KeepTtl(ctx context.Context, in *KeepTtlRequest, opts ...grpc.CallOption) (*KeepTtlResponse, error)
 	// Runs independent operations, each with its own result. A batch is not
 	// atomic, and its operations may run in any order.
@@ -240,8 +236,7 @@ type KvServer interface {
 	Describe(context.Context, *GetRequest) (*DescribeResponse, error)
 	// Lists the keys with a prefix that the caller may read, in byte order. A key
 	// that exists throughout the call is listed, but a page is no snapshot. Each
-	// call asks every node, however few keys match. Returns
-	// FAILED_PRECONDITION while a member runs a release before 0.4.
+	// call asks every node, however few keys match.
 	ListKeys(context.Context, *ListKeysRequest) (*ListKeysResponse, error)
 	// Writes a key, if its condition holds.
 	Put(context.Context, *PutRequest) (*PutResponse, error)
@@ -255,9 +250,8 @@ type KvServer interface {
 	// Adds to a number. A missing key counts as zero. From feature level 7 on, a
 	// sum that is not finite is FAILED_PRECONDITION.
 	AddOnNumber(context.Context, *AddOnNumberRequest) (*AddOnNumberResponse, error)
-	// Like AddOnNumber, for a counter that expires. A TTL that is running is
-	// kept, and a key without one gets that of the request. Returns
-	// FAILED_PRECONDITION below feature level 4.
+	// Like AddOnNumber, for a counter that expires. A TTL that is running is kept,
+	// and a key without one gets that of the request.
 	AddOnNumberFor(context.Context, *AddOnNumberForRequest) (*AddOnNumberResponse, error)
 	// Adds elements to a list and removes others. A missing key counts as the
 	// empty list.
@@ -265,15 +259,13 @@ type KvServer interface {
 	// Changes a part of a document, atomically and without a read by the client.
 	// Returns ABORTED if a JSON Patch fails a test or names a missing path; the
 	// metadata "operation" and "path" have the index and the path of that
-	// operation. Returns FAILED_PRECONDITION if the value is a string or bytes,
-	// or if the ring is at feature level 0.
+	// operation. Returns FAILED_PRECONDITION if the value is a string or bytes.
 	Patch(context.Context, *PatchRequest) (*PatchResponse, error)
 	// Changes or removes a key's TTL. The value stays, and the key gets a new
-	// version. Returns NOT_FOUND if it does not exist, and FAILED_PRECONDITION
-	// below feature level 5.
+	// version. Returns NOT_FOUND if it does not exist.
 	SetTtl(context.Context, *SetTtlRequest) (*PutResponse, error)
 	// Writes a key, and leaves its time of expiry as it is. A missing key is
-	// created without a TTL. Returns FAILED_PRECONDITION below feature level 5.
+	// created without a TTL.
 	KeepTtl(context.Context, *KeepTtlRequest) (*KeepTtlResponse, error)
 	// Runs independent operations, each with its own result. A batch is not
 	// atomic, and its operations may run in any order.

@@ -19,8 +19,7 @@ const _ = grpc.SupportPackageIsVersion7
 type SnapshotsClient interface {
 	// Opens a snapshot, which has every write that was acknowledged before this
 	// call. It needs a quorum of every partition, and may wait because snapshots
-	// hold back writes for at most 5 % of the time. Returns FAILED_PRECONDITION
-	// while a member runs a release before 0.6.
+	// hold back writes for at most 5 % of the time.
 	Open(ctx context.Context, in *OpenSnapshotRequest, opts ...grpc.CallOption) (*OpenSnapshotResponse, error)
 	// Reads many keys.
 	Get(ctx context.Context, in *SnapshotGetRequest, opts ...grpc.CallOption) (*SnapshotGetResponse, error)
@@ -106,8 +105,7 @@ func (c *snapshotsClient) Release(ctx context.Context, in *ReleaseSnapshotReques
 type SnapshotsServer interface {
 	// Opens a snapshot, which has every write that was acknowledged before this
 	// call. It needs a quorum of every partition, and may wait because snapshots
-	// hold back writes for at most 5 % of the time. Returns FAILED_PRECONDITION
-	// while a member runs a release before 0.6.
+	// hold back writes for at most 5 % of the time.
 	Open(context.Context, *OpenSnapshotRequest) (*OpenSnapshotResponse, error)
 	// Reads many keys.
 	Get(context.Context, *SnapshotGetRequest) (*SnapshotGetResponse, error)

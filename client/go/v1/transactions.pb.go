@@ -35,11 +35,9 @@ type ExecuteRequest struct {
 	// 16 random bytes that make this request idempotent. If a proxy or a retry
 	// policy sends it again within a minute, to any node, it is applied at most
 	// once, and a response or ABORTED holds for all of its sendings. Other errors
-	// speak only for the sending that they answer, and so does every answer of a
-	// node before release 0.7. Choose new bytes when the transaction starts again.
-	// Without them, the outcome of a commit whose response was lost cannot be
-	// queried. Below feature level 4, the log must already contain the keys of all
-	// operations. In JSON, it may also be a UUID.
+	// speak only for the sending that they answer. Choose new bytes when the
+	// transaction starts again. Without them, the outcome of a commit whose
+	// response was lost cannot be queried. In JSON, it may also be a UUID.
 	CommitId []byte `protobuf:"bytes,4,opt,name=commit_id,json=commitId,proto3" json:"commit_id,omitempty"`
 	// How often this transaction has been retried after ABORTED. If at least 1, its
 	// reads wait for transactions that are about to write their keys, and reserve
@@ -188,7 +186,7 @@ type ExecuteResponse struct {
 	// The key of the first operation that failed.
 	FailedKey *string `protobuf:"bytes,4,opt,name=failed_key,json=failedKey,proto3,oneof" json:"failed_key,omitempty"`
 	// The log can stand for the point of a Commit for this long after the first
-	// call of the transaction was sent. 0 below feature level 6.
+	// call of the transaction was sent.
 	PointLifetimeMilliseconds uint32 `protobuf:"varint,5,opt,name=point_lifetime_milliseconds,json=pointLifetimeMilliseconds,proto3" json:"point_lifetime_milliseconds,omitempty"`
 	// With "collection": the revision that the transaction reads, or 0 if it has
 	// not read yet. With "commit", that after the operation.

@@ -18,8 +18,8 @@ const _ = grpc.SupportPackageIsVersion7
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type TransactionsClient interface {
 	// Runs operations in order, each seeing the effects of those before it, and
-	// commits if requested. From feature level 6 on, commit with Commit instead:
-	// the protection of this call against repetitions lasts only for a minute.
+	// commits if requested. Prefer Commit for that: the protection of this call
+	// against repetitions lasts only for a minute.
 	//
 	// ABORTED: not committed, because other transactions changed or locked its
 	// keys. The details include a kvnode.v1.Conflict for at most 16 of them.
@@ -45,7 +45,7 @@ type TransactionsClient interface {
 	// that at once, as Collections.Edit would.
 	Execute(ctx context.Context, in *ExecuteRequest, opts ...grpc.CallOption) (*ExecuteResponse, error)
 	// Commits a transaction of plain keys and one collection at most once, however
-	// often and however late the request arrives. It needs feature level 6.
+	// often and however late the request arrives.
 	//
 	// A response holds for all sendings of the request. If it is not committed, no
 	// sending was or will be applied, so the transaction may start again with a new
@@ -99,8 +99,8 @@ func (c *transactionsClient) Point(ctx context.Context, in *PointRequest, opts .
 // for forward compatibility
 type TransactionsServer interface {
 	// Runs operations in order, each seeing the effects of those before it, and
-	// commits if requested. From feature level 6 on, commit with Commit instead:
-	// the protection of this call against repetitions lasts only for a minute.
+	// commits if requested. Prefer Commit for that: the protection of this call
+	// against repetitions lasts only for a minute.
 	//
 	// ABORTED: not committed, because other transactions changed or locked its
 	// keys. The details include a kvnode.v1.Conflict for at most 16 of them.
@@ -126,7 +126,7 @@ type TransactionsServer interface {
 	// that at once, as Collections.Edit would.
 	Execute(context.Context, *ExecuteRequest) (*ExecuteResponse, error)
 	// Commits a transaction of plain keys and one collection at most once, however
-	// often and however late the request arrives. It needs feature level 6.
+	// often and however late the request arrives.
 	//
 	// A response holds for all sendings of the request. If it is not committed, no
 	// sending was or will be applied, so the transaction may start again with a new

@@ -129,7 +129,7 @@ pub fn severity(s: &v1::StatusResponse) -> Severity {
     report(s).first().map_or(Severity::Good, |line| line.severity)
 }
 
-/// What the ring survives, in one sentence; `None` if the node is in no ring or too old to say.
+/// What the ring survives, in one sentence; `None` if the node is in no ring.
 pub fn durability_summary(s: &v1::StatusResponse) -> Option<String> {
     let d = s.durability.as_ref().filter(|_| !s.ring.is_empty() && s.phase() != v1::Phase::Probation)?;
     let durable = count_text(d.members_durable, "durable node");

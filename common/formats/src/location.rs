@@ -17,7 +17,7 @@ fn holders(l: &v1::LocateResponse) -> Vec<String> {
     replicas.iter().map(|r| address_of(r.owner.as_ref())).collect()
 }
 
-/// The sentences. There are none if the node is too old to report positions.
+/// The sentences. There are none if the response has no position.
 pub fn explanation(l: &v1::LocateResponse) -> Vec<String> {
     let (Some(partition), Some(position)) = (l.partition, l.position.get(..POSITION_DIGITS)) else {
         return Vec::new();

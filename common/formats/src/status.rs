@@ -235,7 +235,7 @@ pub fn copies(ring: &v1::RingResponse) -> &[v1::Piece] {
     if ring.copies.is_empty() { &ring.pieces } else { &ring.copies }
 }
 
-/// The name of a placement rule. Nodes that are too old to say have only one.
+/// The name of a placement rule.
 pub fn placement_name(placement: v1::Placement) -> &'static str {
     match placement {
         v1::Placement::Unspecified | v1::Placement::Scattered => "scattered",

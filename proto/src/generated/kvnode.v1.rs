@@ -34,8 +34,7 @@ pub struct CollectionPermissions {
     /// Those that may be read and written.
     #[prost(string, repeated, tag = "3")]
     pub write: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Single keys and ranges. They need feature level 4, and nodes before 0.6
-    /// ignore this field.
+    /// Single keys and ranges.
     #[prost(message, repeated, tag = "4")]
     pub ranges: ::prost::alloc::vec::Vec<RangePermission>,
 }
@@ -2503,19 +2502,19 @@ pub struct StatusResponse {
     /// Leases in this node's memory, all replicas counted.
     #[prost(uint64, tag = "20")]
     pub leases: u64,
-    /// What the ring stores on disk. Unset if the node is too old to say.
+    /// What the ring stores on disk.
     #[prost(message, optional, tag = "21")]
     pub durability: ::core::option::Option<Durability>,
-    /// The ring's failure domains. Unset if the node is too old to say.
+    /// The ring's failure domains.
     #[prost(message, optional, tag = "22")]
     pub zones: ::core::option::Option<Zones>,
-    /// The ring's lasting faults. Unset if the node is too old to say.
+    /// The ring's lasting faults.
     #[prost(message, optional, tag = "23")]
     pub availability: ::core::option::Option<Availability>,
-    /// The severity of each of `findings`. Empty if the node is too old to say.
+    /// The severity of each of `findings`.
     #[prost(enumeration = "Severity", repeated, tag = "24")]
     pub severities: ::prost::alloc::vec::Vec<i32>,
-    /// Where this node's memory goes. Unset if the node is too old to say.
+    /// Where this node's memory goes.
     #[prost(message, optional, tag = "25")]
     pub memory: ::core::option::Option<Memory>,
     /// When this node's certificates expire. Unset without TLS.
@@ -2545,7 +2544,7 @@ pub struct StatusResponse {
     /// The rule that chooses the nodes of each key.
     #[prost(enumeration = "Placement", tag = "60")]
     pub placement: i32,
-    /// The number of members that hold replicas; 0 if the node is too old to say.
+    /// The number of members that hold replicas.
     #[prost(uint32, tag = "61")]
     pub holders: u32,
     /// If all nodes were lost now, the destination of --backup-to would lack at most
@@ -2909,8 +2908,7 @@ pub struct Member {
     /// The first few of its replicas that have stopped.
     #[prost(uint32, repeated, tag = "20")]
     pub stopped: ::prost::alloc::vec::Vec<u32>,
-    /// The responding node's link to it. Unset if there is none, or if the node is
-    /// too old to say.
+    /// The responding node's link to it. Unset if there is none.
     #[prost(message, optional, tag = "21")]
     pub link: ::core::option::Option<Link>,
     /// The snapshots that the responding node is sending to it, if there are any.
@@ -3047,10 +3045,10 @@ pub struct Piece {
     /// Whether the owner is alive.
     #[prost(bool, tag = "5")]
     pub live: bool,
-    /// The number of the range's first partition. Unset if the node is too old to say.
+    /// The number of the range's first partition.
     #[prost(uint32, optional, tag = "6")]
     pub first_partition: ::core::option::Option<u32>,
-    /// The number of its last partition. Unset if the node is too old to say.
+    /// The number of its last partition.
     #[prost(uint32, optional, tag = "7")]
     pub last_partition: ::core::option::Option<u32>,
 }
@@ -3090,10 +3088,10 @@ pub struct LocateResponse {
     /// Its replicas by slot.
     #[prost(message, repeated, tag = "2")]
     pub replicas: ::prost::alloc::vec::Vec<Replica>,
-    /// Its partition. Nodes before release 0.4 leave it unset.
+    /// Its partition.
     #[prost(uint32, optional, tag = "3")]
     pub partition: ::core::option::Option<u32>,
-    /// The partition's position on the ring. Empty if the node is too old to say.
+    /// The partition's position on the ring.
     #[prost(string, tag = "4")]
     pub position: ::prost::alloc::string::String,
     /// The rule that has chosen the replicas.
@@ -3308,8 +3306,7 @@ pub struct VerifyResponse {
     /// Partitions with only one replica.
     #[prost(uint32, tag = "5")]
     pub unreplicated: u32,
-    /// Partitions with a replica that is down, behind, being repaired or on an
-    /// older release.
+    /// Partitions with a replica that is down, behind or being repaired.
     #[prost(uint32, tag = "6")]
     pub incomplete: u32,
     /// Partitions for which no leader has answered.
@@ -3512,7 +3509,7 @@ pub struct HistoryResponse {
     /// conflicted.
     #[prost(message, repeated, tag = "4")]
     pub hot_keys: ::prost::alloc::vec::Vec<HotKey>,
-    /// How it authenticates clients. Unset if the node is too old to say.
+    /// How it authenticates clients.
     #[prost(message, optional, tag = "5")]
     pub logins: ::core::option::Option<LocalLogins>,
     /// When its certificates expire. Unset without TLS.
@@ -3707,7 +3704,7 @@ pub struct Sample {
     /// How long before this response the window ended. Unaffected by clock skew.
     #[prost(uint64, optional, tag = "14")]
     pub age_milliseconds: ::core::option::Option<u64>,
-    /// Its use of CPU, memory and disk. Unset if the node is too old to say.
+    /// Its use of CPU, memory and disk.
     #[prost(message, optional, tag = "15")]
     pub resources: ::core::option::Option<Resources>,
 }
@@ -3832,7 +3829,7 @@ impl Phase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum NodeKind {
-    /// The responding node is too old to say. Its ring is memory-only.
+    /// Never sent.
     Unspecified = 0,
     /// In memory only.
     Memory = 1,
@@ -3869,7 +3866,7 @@ impl NodeKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Placement {
-    /// In a request, the rule stays. In a response, the node is too old to say.
+    /// In a request, the rule stays.
     Unspecified = 0,
     /// Any nodes, so that nearly all nodes share data.
     Scattered = 1,
@@ -5522,7 +5519,7 @@ pub struct DescribeResponse {
     /// The remaining TTL, if the key has one. A stale read gives an upper bound.
     #[prost(uint64, optional, tag = "4")]
     pub ttl_milliseconds: ::core::option::Option<u64>,
-    /// Whether the TTL is unknown, because a member runs a release before 0.4.
+    /// Always false.
     #[prost(bool, tag = "5")]
     pub is_ttl_unknown: bool,
 }
@@ -5571,8 +5568,7 @@ pub struct ListKeysResponse {
     /// Their keys are missing.
     #[prost(uint32, tag = "4")]
     pub partitions_missing: u32,
-    /// True if the request had "reverse". A node before release 0.7 ignores that
-    /// field, and leaves this one unset.
+    /// True if the request had "reverse".
     #[prost(bool, optional, tag = "5")]
     pub is_reversed: ::core::option::Option<bool>,
     /// The numbers of the partitions that could not be read.
@@ -5816,10 +5812,10 @@ pub struct KeepTtlResponse {
 /// One operation of a batch or transaction. Set exactly one field.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Operation {
-    /// As Kv.Patch. In a transaction it needs feature level 4.
+    /// As Kv.Patch.
     #[prost(message, optional, boxed, tag = "7")]
     pub patch: ::core::option::Option<::prost::alloc::boxed::Box<PatchRequest>>,
-    /// A put with a TTL. In a transaction it needs feature level 4.
+    /// A put with a TTL.
     #[prost(message, optional, boxed, tag = "8")]
     pub put_for: ::core::option::Option<::prost::alloc::boxed::Box<PutForOperation>>,
     /// As Kv.SetTtl.
@@ -6226,8 +6222,7 @@ pub mod kv_client {
         }
         /// Lists the keys with a prefix that the caller may read, in byte order. A key
         /// that exists throughout the call is listed, but a page is no snapshot. Each
-        /// call asks every node, however few keys match. Returns
-        /// FAILED_PRECONDITION while a member runs a release before 0.4.
+        /// call asks every node, however few keys match.
         pub async fn list_keys(
             &mut self,
             request: impl tonic::IntoRequest<super::ListKeysRequest>,
@@ -6335,9 +6330,8 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "AddOnNumber"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Like AddOnNumber, for a counter that expires. A TTL that is running is
-        /// kept, and a key without one gets that of the request. Returns
-        /// FAILED_PRECONDITION below feature level 4.
+        /// Like AddOnNumber, for a counter that expires. A TTL that is running is kept,
+        /// and a key without one gets that of the request.
         pub async fn add_on_number_for(
             &mut self,
             request: impl tonic::IntoRequest<super::AddOnNumberForRequest>,
@@ -6390,8 +6384,7 @@ pub mod kv_client {
         /// Changes a part of a document, atomically and without a read by the client.
         /// Returns ABORTED if a JSON Patch fails a test or names a missing path; the
         /// metadata "operation" and "path" have the index and the path of that
-        /// operation. Returns FAILED_PRECONDITION if the value is a string or bytes,
-        /// or if the ring is at feature level 0.
+        /// operation. Returns FAILED_PRECONDITION if the value is a string or bytes.
         pub async fn patch(
             &mut self,
             request: impl tonic::IntoRequest<super::PatchRequest>,
@@ -6411,8 +6404,7 @@ pub mod kv_client {
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Changes or removes a key's TTL. The value stays, and the key gets a new
-        /// version. Returns NOT_FOUND if it does not exist, and FAILED_PRECONDITION
-        /// below feature level 5.
+        /// version. Returns NOT_FOUND if it does not exist.
         pub async fn set_ttl(
             &mut self,
             request: impl tonic::IntoRequest<super::SetTtlRequest>,
@@ -6432,7 +6424,7 @@ pub mod kv_client {
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Writes a key, and leaves its time of expiry as it is. A missing key is
-        /// created without a TTL. Returns FAILED_PRECONDITION below feature level 5.
+        /// created without a TTL.
         pub async fn keep_ttl(
             &mut self,
             request: impl tonic::IntoRequest<super::KeepTtlRequest>,
@@ -6535,8 +6527,7 @@ pub mod kv_server {
         >;
         /// Lists the keys with a prefix that the caller may read, in byte order. A key
         /// that exists throughout the call is listed, but a page is no snapshot. Each
-        /// call asks every node, however few keys match. Returns
-        /// FAILED_PRECONDITION while a member runs a release before 0.4.
+        /// call asks every node, however few keys match.
         async fn list_keys(
             &self,
             request: tonic::Request<super::ListKeysRequest>,
@@ -6574,9 +6565,8 @@ pub mod kv_server {
             tonic::Response<super::AddOnNumberResponse>,
             tonic::Status,
         >;
-        /// Like AddOnNumber, for a counter that expires. A TTL that is running is
-        /// kept, and a key without one gets that of the request. Returns
-        /// FAILED_PRECONDITION below feature level 4.
+        /// Like AddOnNumber, for a counter that expires. A TTL that is running is kept,
+        /// and a key without one gets that of the request.
         async fn add_on_number_for(
             &self,
             request: tonic::Request<super::AddOnNumberForRequest>,
@@ -6596,21 +6586,19 @@ pub mod kv_server {
         /// Changes a part of a document, atomically and without a read by the client.
         /// Returns ABORTED if a JSON Patch fails a test or names a missing path; the
         /// metadata "operation" and "path" have the index and the path of that
-        /// operation. Returns FAILED_PRECONDITION if the value is a string or bytes,
-        /// or if the ring is at feature level 0.
+        /// operation. Returns FAILED_PRECONDITION if the value is a string or bytes.
         async fn patch(
             &self,
             request: tonic::Request<super::PatchRequest>,
         ) -> std::result::Result<tonic::Response<super::PatchResponse>, tonic::Status>;
         /// Changes or removes a key's TTL. The value stays, and the key gets a new
-        /// version. Returns NOT_FOUND if it does not exist, and FAILED_PRECONDITION
-        /// below feature level 5.
+        /// version. Returns NOT_FOUND if it does not exist.
         async fn set_ttl(
             &self,
             request: tonic::Request<super::SetTtlRequest>,
         ) -> std::result::Result<tonic::Response<super::PutResponse>, tonic::Status>;
         /// Writes a key, and leaves its time of expiry as it is. A missing key is
-        /// created without a TTL. Returns FAILED_PRECONDITION below feature level 5.
+        /// created without a TTL.
         async fn keep_ttl(
             &self,
             request: tonic::Request<super::KeepTtlRequest>,
@@ -7451,7 +7439,7 @@ pub struct DescribeCollectionResponse {
     /// The collection.
     #[prost(message, optional, tag = "1")]
     pub collection: ::core::option::Option<CollectionSummary>,
-    /// This node's --history-bytes-max. A node before release 0.8 leaves it 0.
+    /// This node's --history-bytes-max.
     #[prost(uint64, tag = "2")]
     pub history_bytes_max: u64,
 }
@@ -7613,8 +7601,7 @@ pub struct RangeResponse {
     /// Set in the response to a stale read.
     #[prost(message, optional, tag = "5")]
     pub stale: ::core::option::Option<Staleness>,
-    /// True if the request had "reverse". A node before release 0.7 ignores that
-    /// field, and leaves this one unset.
+    /// True if the request had "reverse".
     #[prost(bool, optional, tag = "6")]
     pub is_reversed: ::core::option::Option<bool>,
 }
@@ -7795,7 +7782,7 @@ pub mod edit_operation {
         /// A nested edit.
         #[prost(message, tag = "4")]
         Edit(super::EditRequest),
-        /// Computes a key's new value from its current one. It needs feature level 3.
+        /// Computes a key's new value from its current one.
         #[prost(message, tag = "5")]
         Update(super::UpdateItem),
     }
@@ -7981,8 +7968,7 @@ pub struct GrantRequest {
     #[prost(int64, tag = "3")]
     pub lease: i64,
     /// Whether the lease also ends when its last key is deleted or moves to another
-    /// lease. Set it for a lease that only gives keys a TTL. Below feature level 6
-    /// it has no effect.
+    /// lease. Set it for a lease that only gives keys a TTL.
     #[prost(bool, tag = "4")]
     pub ends_with_keys: bool,
 }
@@ -8144,11 +8130,10 @@ pub struct WatchResponse {
     pub events: ::prost::alloc::vec::Vec<Event>,
     /// In the first message: the ID of the ring. A recreated ring has another ID
     /// and reuses revision numbers, so a client that resumes a watch must compare
-    /// it, and read the keys again if it differs. Older nodes leave it empty.
+    /// it, and read the keys again if it differs.
     #[prost(string, tag = "3")]
     pub ring: ::prost::alloc::string::String,
-    /// In the first message: whether the filter applies. A node of a release before
-    /// 0.5 ignores it.
+    /// In the first message: whether the filter applies.
     #[prost(bool, tag = "4")]
     pub is_filtered: bool,
     /// Set only by a node before release 0.9, which accepts words without quotes
@@ -10333,8 +10318,7 @@ pub struct UndoRequest {
     pub skip_changed: bool,
     /// Up to 1000 ranges whose revisions are undone as one change. Each key gets
     /// the value that it had before the first of them that changed it. It counts as
-    /// changed if a revision outside the ranges has changed it after that. A node
-    /// before release 0.8 ignores this field, and finds no revision 0.
+    /// changed if a revision outside the ranges has changed it after that.
     #[prost(message, repeated, tag = "5")]
     pub ranges: ::prost::alloc::vec::Vec<RevisionRange>,
     /// Only the keys with this prefix. It needs "ranges".
@@ -10695,8 +10679,7 @@ pub mod documents_client {
     use tonic::codegen::http::Uri;
     /// Finds documents by their fields, watches plain keys, and undoes changes.
     ///
-    /// Errors are those of the services Kv and Collections. Each call returns
-    /// FAILED_PRECONDITION while a member runs a release before 0.5.
+    /// Errors are those of the services Kv and Collections.
     #[derive(Debug, Clone)]
     pub struct DocumentsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -10927,7 +10910,7 @@ pub mod documents_client {
         }
         /// Defines an index, which the replicas then build in the background. It makes
         /// Find faster, and never changes its result. It needs the administer
-        /// permission, and feature level 3.
+        /// permission.
         pub async fn add_index(
             &mut self,
             request: impl tonic::IntoRequest<super::AddIndexRequest>,
@@ -11203,7 +11186,7 @@ pub mod documents_server {
         ) -> std::result::Result<tonic::Response<super::UndoResponse>, tonic::Status>;
         /// Defines an index, which the replicas then build in the background. It makes
         /// Find faster, and never changes its result. It needs the administer
-        /// permission, and feature level 3.
+        /// permission.
         async fn add_index(
             &self,
             request: tonic::Request<super::AddIndexRequest>,
@@ -11270,8 +11253,7 @@ pub mod documents_server {
     }
     /// Finds documents by their fields, watches plain keys, and undoes changes.
     ///
-    /// Errors are those of the services Kv and Collections. Each call returns
-    /// FAILED_PRECONDITION while a member runs a release before 0.5.
+    /// Errors are those of the services Kv and Collections.
     #[derive(Debug)]
     pub struct DocumentsServer<T> {
         inner: Arc<T>,
@@ -12180,8 +12162,7 @@ pub mod snapshots_client {
         }
         /// Opens a snapshot, which has every write that was acknowledged before this
         /// call. It needs a quorum of every partition, and may wait because snapshots
-        /// hold back writes for at most 5 % of the time. Returns FAILED_PRECONDITION
-        /// while a member runs a release before 0.6.
+        /// hold back writes for at most 5 % of the time.
         pub async fn open(
             &mut self,
             request: impl tonic::IntoRequest<super::OpenSnapshotRequest>,
@@ -12341,8 +12322,7 @@ pub mod snapshots_server {
     pub trait Snapshots: std::marker::Send + std::marker::Sync + 'static {
         /// Opens a snapshot, which has every write that was acknowledged before this
         /// call. It needs a quorum of every partition, and may wait because snapshots
-        /// hold back writes for at most 5 % of the time. Returns FAILED_PRECONDITION
-        /// while a member runs a release before 0.6.
+        /// hold back writes for at most 5 % of the time.
         async fn open(
             &self,
             request: tonic::Request<super::OpenSnapshotRequest>,
@@ -12804,11 +12784,9 @@ pub struct ExecuteRequest {
     /// 16 random bytes that make this request idempotent. If a proxy or a retry
     /// policy sends it again within a minute, to any node, it is applied at most
     /// once, and a response or ABORTED holds for all of its sendings. Other errors
-    /// speak only for the sending that they answer, and so does every answer of a
-    /// node before release 0.7. Choose new bytes when the transaction starts again.
-    /// Without them, the outcome of a commit whose response was lost cannot be
-    /// queried. Below feature level 4, the log must already contain the keys of all
-    /// operations. In JSON, it may also be a UUID.
+    /// speak only for the sending that they answer. Choose new bytes when the
+    /// transaction starts again. Without them, the outcome of a commit whose
+    /// response was lost cannot be queried. In JSON, it may also be a UUID.
     #[prost(bytes = "bytes", tag = "4")]
     pub commit_id: ::prost::bytes::Bytes,
     /// How often this transaction has been retried after ABORTED. If at least 1, its
@@ -12862,7 +12840,7 @@ pub struct ExecuteResponse {
     #[prost(string, optional, tag = "4")]
     pub failed_key: ::core::option::Option<::prost::alloc::string::String>,
     /// The log can stand for the point of a Commit for this long after the first
-    /// call of the transaction was sent. 0 below feature level 6.
+    /// call of the transaction was sent.
     #[prost(uint32, tag = "5")]
     pub point_lifetime_milliseconds: u32,
     /// With "collection": the revision that the transaction reads, or 0 if it has
@@ -13138,8 +13116,8 @@ pub mod transactions_client {
             self
         }
         /// Runs operations in order, each seeing the effects of those before it, and
-        /// commits if requested. From feature level 6 on, commit with Commit instead:
-        /// the protection of this call against repetitions lasts only for a minute.
+        /// commits if requested. Prefer Commit for that: the protection of this call
+        /// against repetitions lasts only for a minute.
         ///
         /// ABORTED: not committed, because other transactions changed or locked its
         /// keys. The details include a kvnode.v1.Conflict for at most 16 of them.
@@ -13188,7 +13166,7 @@ pub mod transactions_client {
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Commits a transaction of plain keys and one collection at most once, however
-        /// often and however late the request arrives. It needs feature level 6.
+        /// often and however late the request arrives.
         ///
         /// A response holds for all sendings of the request. If it is not committed, no
         /// sending was or will be applied, so the transaction may start again with a new
@@ -13257,8 +13235,8 @@ pub mod transactions_server {
     #[async_trait]
     pub trait Transactions: std::marker::Send + std::marker::Sync + 'static {
         /// Runs operations in order, each seeing the effects of those before it, and
-        /// commits if requested. From feature level 6 on, commit with Commit instead:
-        /// the protection of this call against repetitions lasts only for a minute.
+        /// commits if requested. Prefer Commit for that: the protection of this call
+        /// against repetitions lasts only for a minute.
         ///
         /// ABORTED: not committed, because other transactions changed or locked its
         /// keys. The details include a kvnode.v1.Conflict for at most 16 of them.
@@ -13287,7 +13265,7 @@ pub mod transactions_server {
             request: tonic::Request<super::ExecuteRequest>,
         ) -> std::result::Result<tonic::Response<super::ExecuteResponse>, tonic::Status>;
         /// Commits a transaction of plain keys and one collection at most once, however
-        /// often and however late the request arrives. It needs feature level 6.
+        /// often and however late the request arrives.
         ///
         /// A response holds for all sendings of the request. If it is not committed, no
         /// sending was or will be applied, so the transaction may start again with a new

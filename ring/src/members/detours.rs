@@ -72,7 +72,6 @@ impl Members {
 
     fn is_better_relay(&self, id: NodeId, other: NodeId) -> bool {
         let cost = |id: NodeId| self.get(id)?.info.fitness().map(|f| (f.standing.is_slow, f.standing.is_far));
-        // A member without a report may be too old to relay.
         self.is_live(id) && cost(id).zip(cost(other)).is_some_and(|(own, other)| own < other)
     }
 

@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 
 /// The start of every name but those of deltas.
 pub(crate) const PREFIX: &str = "kvnode-";
-/// Release 0.7 lists all files with the other prefix, and fails if there are too many.
+/// It keeps the many deltas out of a listing of the full backups.
 const DELTA_PREFIX: &str = "delta-";
 
 /// The name of a scheduled backup, such as `kvnode-r-3f9a6c01d27be845-0000000042-20261226T030002Z.backup.age`.

@@ -65,7 +65,6 @@ pub trait Storage {
 
     /// Makes a finished upload count.
     fn publish(&self, name: &str) -> Result<(), Diagnostic> {
-        // This comes first, because a node of 0.6 would delete a backup that has this object.
         _ = self.delete(&partial(name));
         self.confirm(name)
     }

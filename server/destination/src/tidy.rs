@@ -53,7 +53,7 @@ pub(crate) fn thin_out(transfer: Transfer<'_>, newest: BackupName, is_base: bool
             Some(_) => Ok(()),
         }
     });
-    // These are empty, and mislead only readers of 0.6. So a bucket that keeps them has no fault.
+    // These are empty, so a bucket that keeps them has no fault.
     let stale = kept().map(|name| partial(&name)).filter(|marker| listing.contains(marker));
     let orphans =
         listing.orphaned_receipts().filter(|name| *name < newest).map(|name| receipt(&name.to_string()));

@@ -21,14 +21,14 @@ pub(crate) struct BackupFindings {
     pub(crate) of_ring: Vec<String>,
     /// Why that node cannot use the destination. Empty if it can.
     pub(crate) own: String,
-    /// Whether it has `--backup-continuous`. `None` if it has no `--backup-to`, or is too old to say.
+    /// Whether it has `--backup-continuous`. `None` if it has no `--backup-to`.
     pub(crate) is_continuous: Option<bool>,
 }
 
 /// What a member has answered.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MemberReport {
-    /// `None` if it is too old to say, or has refused the call.
+    /// `None` if it has refused the call.
     pub(crate) logins: Option<v1::LocalLogins>,
     pub(crate) certificates: Option<v1::CertificateExpiry>,
     /// Empty if there is none.

@@ -53,8 +53,8 @@ impl DataDir {
         Ok(dir)
     }
 
-    /// Takes two locks. The one on the directory excludes release 0.3, which takes no other, but on NFS only on this
-    /// machine. The one on a file is taken last, so that a directory which is refused does not get that file.
+    /// Takes two locks. On NFS, the one on the directory holds only on this machine. The one on a file is taken last, so that a
+    /// directory which is refused does not get that file.
     fn lock(folder: Folder, is_writable: bool) -> Result<DataDir, Error> {
         let path = folder.path.clone();
         let local_lock = match folder.disk.lock(&path) {

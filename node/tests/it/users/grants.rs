@@ -59,7 +59,7 @@ fn grant_revoke_and_set_change_single_permissions_and_say_which() {
     user("revoke shop --read carts/1 --write /shop/", 0, "still has --write carts/");
     let last =
         user("revoke shop --collection etcd --write /shop/", 0, "removed --collection etcd --write /shop/");
-    assert_eq!(last, first, "the file is readable by older nodes again");
+    assert_eq!(last, first, "the revocation has left a trace in the file");
     user("set shop --write carts/ --monitor", 0, "removed --read prices/");
     user("set shop --monitor -o json", 0, r#""removed":["--write carts/"]"#);
 }

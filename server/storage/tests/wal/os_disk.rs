@@ -74,7 +74,7 @@ fn the_lock_is_held_until_the_last_user_is_dropped() {
     assert_eq!(open(&scratch.0).unwrap().node_id().unwrap(), Some(NODE));
 }
 
-/// On NFS, another machine sees only the lock on the file. Release 0.3 takes only the one on the directory.
+/// On NFS, another machine sees only the lock on the file.
 #[test]
 fn the_lock_on_the_file_and_the_one_on_the_directory_each_exclude_in_both_directions() {
     let scratch = Scratch::new("two-locks");

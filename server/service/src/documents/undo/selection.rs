@@ -38,7 +38,6 @@ impl Selection {
                 accepts_partial,
             });
         } else if ranges.is_empty() || *revision != 0 {
-            // An older node would undo that revision for all keys.
             let cause = "'ranges' and 'prefix' cannot be combined with 'revision'";
             return Err(malformed(cause, "name all revisions in 'ranges'"));
         } else if ranges.len() > RANGES_MAX {

@@ -1,4 +1,4 @@
-//! Queries of plain keys: beside transactions, and in a ring with an older peer protocol.
+//! Queries of plain keys beside transactions.
 
 use messages::api::{TxOutcome, TxRequest};
 use messages::keys::{KeyInfo, KeyQuery};
