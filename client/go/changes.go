@@ -27,6 +27,8 @@ type ChangeQuery struct {
 	Positions [][]byte
 	// Share selects one of Shares parts of the keys or collections, and counts from 1. Without them, the watch has all.
 	Share, Shares uint32
+	// Limit is the most changes in a batch, which a revision can exceed. The default is 1000.
+	Limit uint32
 }
 
 // Change is one change of a plain key, or of a key in a collection. Its TTL is the one that the change has set or kept.
@@ -64,7 +66,9 @@ func (c *Client) WatchChanges(ctx context.Context, q ChangeQuery) (*ChangeWatch,
 	if err != nil {
 		return nil, err
 	}
-	request := &pb.WatchChangesRequest{Prefix: q.Prefix, Collections: q.Collections, Filter: filter, Share: q.Share, Shares: q.Shares}
+	request := &pb.WatchChangesRequest{
+		Prefix: q.Prefix, Collections: q.Collections, Filter: filter, Share: q.Share, Shares: q.Shares, Limit: q.Limit,
+	}
 	for _, position := range q.Positions {
 		if len(position) > 0 {
 			request.Positions = append(request.Positions, position)

@@ -4,6 +4,7 @@ package kvnode
 
 import (
 	"context"
+	"time"
 
 	pb "kvnode/v1"
 )
@@ -28,10 +29,16 @@ func (k KeySpace) doItem(ctx context.Context, op Op) (Result, error) {
 	if k.collection == "" {
 		return Result{}, unnamedCollection()
 	}
+	// Only a single addition can have a TTL.
+	var ttlIfNone uint64
+	if op.kind == opAdd && op.ttl > 0 {
+		ttlIfNone, op.ttl = roundUp(op.ttl, time.Millisecond), 0
+	}
 	wire, err := itemOps(k.collection, []Op{op})
 	if err != nil {
 		return Result{}, err
 	}
+	wire[0].Item.TtlIfNoneMilliseconds = ttlIfNone
 	response, err := k.transport.execute(ctx, &pb.ExecuteRequest{Collection: k.collection, Operations: wire, Commit: true}, write)
 	if err != nil {
 		return Result{}, err
@@ -46,6 +53,8 @@ type itemLog struct {
 	// 0 before the first read.
 	revision uint64
 	entries  map[string][]byte
+	// The entries of listings and counts.
+	ranges [][]byte
 }
 
 func newItemLog(keys KeySpace) *itemLog { return &itemLog{keys: keys, entries: map[string][]byte{}} }
@@ -67,6 +76,27 @@ func (l *itemLog) run(ctx context.Context, ops []Op) (results []*pb.OperationRes
 		results = append(results, response.Results...)
 	}
 	return results, nil
+}
+
+// readRange reads a range as it is after some writes, which it leaves out of the log.
+func (l *itemLog) readRange(ctx context.Context, writes []Op, wanted *pb.ItemRange) (*pb.ItemRangeResult, error) {
+	wire, err := itemOps(l.keys.collection, writes)
+	if err != nil {
+		return nil, err
+	}
+	response, err := l.evaluate(ctx, append(wire, &pb.Operation{Item: &pb.ItemOperation{Range: wanted}}))
+	if err != nil {
+		return nil, err
+	}
+	if len(response.Ranges) != 1 {
+		return nil, resultsMissing().ofRead()
+	}
+	for _, entry := range response.ItemLog {
+		if entry.Key == nil {
+			l.ranges = append(l.ranges, entry.Entry)
+		}
+	}
+	return response.Ranges[0], nil
 }
 
 // evaluate runs operations at the log's revision, and leaves its entries as they are.

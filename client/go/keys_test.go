@@ -157,12 +157,8 @@ func TestKeysExpire(t *testing.T) {
 			tx.Put(p+"tx", 1, WithTTL(time.Second))
 			return nil
 		}))
-		if _, err := keys.Add(ctx, p+"sum", 1, WithTTL(time.Second)); keys.isCollection {
-			fails(t, err, codeRequestMalformed)
-			fails(t, errorOf(keys.Put(ctx, p+"long", 2, IfAbsent(), WithTTL(time.Hour))), codeKeyExists)
-		} else {
-			ok(err)
-		}
+		must(keys.Add(ctx, p+"sum", 1, WithTTL(time.Second)))
+		fails(t, errorOf(keys.Put(ctx, p+"long", 2, IfAbsent(), WithTTL(time.Hour))), codeKeyExists)
 		until(t, "only one key and its lease are left", func() bool {
 			leases := &pb.LeasesRequest{Collection: t.Name()}
 			return len(listed(keys, Query{Prefix: p})) == 1 &&

@@ -68,7 +68,7 @@ func IfAbsent() Option {
 }
 
 // WithTTL makes the key of a put expire. In a collection, the time is rounded up to whole seconds.
-// [KeySpace.Add] accepts it for a plain key, and then keeps a TTL that is already running.
+// [KeySpace.Add] accepts it too, and then keeps a TTL that is already running.
 func WithTTL(ttl time.Duration) Option {
 	return func(op *Op) {
 		op.allow("WithTTL", ttl > 0 && op.lease == nil && !op.keepsTTL, opPut, opAdd)

@@ -50,3 +50,28 @@ func TestANodeOfThePreviousReleaseIsNamedAsTheCause(t *testing.T) {
 	p.answer("Collections/MovePrefix", status.Error(codes.Unimplemented, ""))
 	fails(t, errorOf(p.client(t).Collection(t.Name()).MovePrefix(ctx, "a", "b")), codeUpgradeUnfinished, ErrNotApplied)
 }
+
+func TestTransactionsThatCountAPrefixKeepTheirLimit(t *testing.T) {
+	tenant := sharedClient(t).Collection(t.Name())
+	concurrently(12, func(i int) {
+		ok(tenant.Transact(within(t, patience), func(tx *Tx) error {
+			count, err := tx.Count("seats/")
+			if count < 5 {
+				tx.Put(fmt.Sprint("seats/", i), i)
+			}
+			return err
+		}))
+	})
+	equal(t, must(tenant.Count(ctx, Query{})), uint64(5))
+
+	ok(tenant.Transact(ctx, func(tx *Tx) error {
+		for _, seat := range must(tx.List("seats/", 4)) {
+			tx.Delete(seat.Key)
+		}
+		tx.Put("seats/z", "own")
+		seats := must(tx.List("seats/", 0))
+		equal(t, []any{len(seats), seats[1].Value, must(tx.Count(""))}, []any{2, "own", uint64(2)})
+		return nil
+	}))
+	fails(t, sharedClient(t).Transact(ctx, func(tx *Tx) error { return errorOf(tx.Count("")) }), codeRequestMalformed)
+}

@@ -109,7 +109,7 @@ func (t *transport) fetchPoint(ctx context.Context, to decider, request *pb.Poin
 		return point{}, err
 	}
 	p := newPoint(response, sentAt)
-	if request.CommitBytes == 0 && len(request.ReservedKeys) == 0 {
+	if request.CommitBytes == 0 && request.Place == nil {
 		t.cachePoint(to, p)
 	}
 	return p, nil
@@ -125,7 +125,7 @@ type reservation struct {
 
 // reserve waits for a retry's turn at the keys of its last attempt.
 func (t *transport) reserve(ctx context.Context, last lastAttempt, turn turn) (*reservation, error) {
-	request := &pb.PointRequest{Conflicts: turn.conflicts, Place: &turn.place, ReservedKeys: last.itemKeys}
+	request := &pb.PointRequest{Conflicts: turn.conflicts, Place: &turn.place, ReservedKeys: last.itemKeys, ReservedPrefixes: last.prefixes}
 	if last.commitBytes >= largeCommitBytes {
 		request.CommitBytes = uint64(last.commitBytes)
 	}

@@ -110,7 +110,8 @@ type lastAttempt struct {
 
 	collection string
 	itemKeys   []string
-	// Whether to reserve those keys, so that smaller transactions cannot starve this one.
+	prefixes   []string
+	// Whether to reserve those keys and prefixes, so that smaller transactions cannot starve this one.
 	reserves    bool
 	commitBytes int
 }
@@ -229,6 +230,7 @@ func (r *txRun) commit(hasFailed bool) *commit {
 	}
 	// By themselves, the reads of a collection need no check, since they are of one revision.
 	if c.writes() || c.usesPlainKeys() {
+		c.itemReads = r.itemLog.ranges
 		for _, key := range sortedKeys(r.items.used) {
 			c.itemReads = append(c.itemReads, r.itemLog.entries[key])
 		}
@@ -266,8 +268,8 @@ func (r *txRun) finish(c *commit, bodyErr error) error {
 func (r *txRun) summary(c *commit) lastAttempt {
 	last := lastAttempt{plainKeys: sortedKeys(r.plain.used), readsTogether: !c.writes() && !c.usesCollection()}
 	if r.items != nil {
-		last.collection, last.itemKeys = c.collection, sortedKeys(r.items.used)
-		last.reserves, last.commitBytes = c.writes() && len(last.itemKeys) > 0, c.sizeBytes
+		last.collection, last.itemKeys, last.prefixes = c.collection, sortedKeys(r.items.used), sortedKeys(r.items.prefixes)
+		last.reserves, last.commitBytes = c.writes() && len(last.itemKeys)+len(last.prefixes) > 0, c.sizeBytes
 	}
 	return last
 }

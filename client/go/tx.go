@@ -20,6 +20,8 @@ type Tx struct {
 	fetched map[string]*pb.Value
 	// The keys that the function has asked the ring for.
 	used map[string]bool
+	// The prefixes that it has listed or counted.
+	prefixes map[string]bool
 	// The keys that the previous attempt has used. The first read fetches them too.
 	expected []string
 	written  map[string]keyWrites
@@ -36,7 +38,7 @@ type keyWrites struct {
 func newTx(run *txRun, keys KeySpace, expected []string) *Tx {
 	return &Tx{
 		run: run, keys: keys, expected: expected,
-		fetched: map[string]*pb.Value{}, used: map[string]bool{}, written: map[string]keyWrites{},
+		fetched: map[string]*pb.Value{}, used: map[string]bool{}, prefixes: map[string]bool{}, written: map[string]keyWrites{},
 	}
 }
 

@@ -16,7 +16,7 @@ func (t *transport) execute(ctx context.Context, request *pb.ExecuteRequest, eff
 		return nil, err
 	}
 	switch {
-	case len(response.Results) == len(request.Operations):
+	case len(response.Results)+len(response.Ranges) == len(request.Operations):
 		return response, nil
 	case effect == read:
 		return nil, resultsMissing().ofRead()
