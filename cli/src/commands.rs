@@ -19,6 +19,7 @@ mod healthcheck;
 mod history;
 mod import;
 mod index;
+mod keep_history;
 mod kv;
 mod layout;
 mod lease;
@@ -84,6 +85,8 @@ pub(super) enum Command {
     Index(index::Index),
     /// Show the recent revisions of a collection, or the earlier values of a key
     History(history::History),
+    /// Keep the changes of plain keys or collections, so that a watch misses none
+    KeepHistory(keep_history::KeepHistory),
     /// Put back what revisions of a collection replaced
     Undo(undo::Undo),
     /// List collections with their sizes, set a quota, or delete one
@@ -245,6 +248,7 @@ impl Command {
             Command::Find(c) => return block_on(false, c.run(target, format))?,
             Command::Index(c) => block_on(false, c.run(target))??,
             Command::History(c) => block_on(false, c.run(target))??,
+            Command::KeepHistory(c) => block_on(false, c.run(target))??,
             Command::Mv(c) => block_on(false, c.run(target))??,
             Command::Undo(c) => block_on(false, c.run(target))??,
             Command::Collection(c) => block_on(false, c.run(target))??,

@@ -19,6 +19,7 @@ pub(super) const TASKS: &[Task] = &[
             ("ttl", "Show or change the time that a key has left"),
             ("txn", "Run several operations as one transaction"),
             ("ls, watch", "List keys, or stream their changes"),
+            ("keep-history", "Keep changes, so that a watch misses none"),
             ("find, index", "Find documents by their fields, make that fast"),
         ],
     },

@@ -2,7 +2,7 @@
 
 use crate::output::{Format, Output, rows, size_phrase};
 use auth::ring_users::{Record, RingUser, Role};
-use backup::ring_records::INDEX_PREFIX;
+use backup::ring_records::{HISTORY_PREFIX, INDEX_PREFIX};
 use backup::{Counts, Summary};
 use errors::{abbreviate, count_text, key_text};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
@@ -103,6 +103,10 @@ pub(crate) fn output(headline: &str, path: &Path, summary: &Summary) -> Output {
         let counts = [(users, "user"), (roles, "role"), (indexes, "index definition")];
         fields.push(("also", counts.map(|(count, noun)| count_text(count, noun)).join(", ")));
     }
+    let history_rules = summary.ring_records(HISTORY_PREFIX);
+    if history_rules > 0 {
+        fields.push(("history", format!("{}, without their changes", count_text(history_rules, "rule"))));
+    }
     fields.push(("versions", format!("up to {}", summary.version_max)));
     fields.push(("size", size_phrase(summary.file_bytes)));
     fields.push(("sha256", sha256.clone()));
@@ -114,7 +118,7 @@ pub(crate) fn output(headline: &str, path: &Path, summary: &Summary) -> Output {
         "file": path.to_string_lossy(), "kind": if header.is_some() { "backup" } else { "etcd_snapshot" },
         "format": summary.format, "time": time, "ring": ring, "release": header.map(|h| &h.release),
         "keys": keys, "collection_keys": collection_keys, "leases": leases, "quotas": quotas,
-        "only_collection": only, "users": users, "roles": roles, "indexes": indexes,
+        "only_collection": only, "users": users, "roles": roles, "indexes": indexes, "history_rules": history_rules,
         "collections": collections, "collections_complete": !summary.has_more_collections,
         "version_max": summary.version_max, "bytes": summary.file_bytes, "sha256": sha256,
     });

@@ -1,5 +1,6 @@
-//! `history`: the retained versions of a key in a collection, or the collection's revisions.
+//! `history`: the retained versions of a key, or a collection's revisions.
 
+mod plain;
 mod revisions;
 
 use crate::client_error::{diagnose_new_call, not_found};
@@ -16,8 +17,8 @@ use serde_json::json;
 #[derive(Debug, Args)]
 #[command(after_help = "The newest comes first. 'kvnode undo' takes these revisions. Without a key, or\n\
     with --prefix, each line has a revision, its numbers of puts and deletes, and\n\
-    its first keys.\n\n\
-    Examples:\n  kvnode history --collection jobs\n  kvnode history --prefix job/ --collection jobs\n  \
+    its first keys. A plain key has a history only after 'kvnode keep-history'.\n\n\
+    Examples:\n  kvnode history user/7\n  kvnode history --collection jobs\n  kvnode history --prefix job/ --collection jobs\n  \
     kvnode history job/7 --collection jobs --limit 3 -o json")]
 pub(crate) struct History {
     /// The key whose values to show [default: list the revisions of all keys]
@@ -25,13 +26,13 @@ pub(crate) struct History {
     /// List the revisions of the keys that start with KEY
     #[arg(long)]
     prefix: bool,
-    /// The collection
+    /// Use this collection instead of the plain key space
     #[arg(long, value_name = "NAME")]
     collection: Option<String>,
     /// Maximum number of versions or revisions
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
-    /// Only those before this revision
+    /// Only those before this version or revision
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     before: Option<u64>,
 }
@@ -45,8 +46,15 @@ fn row(version: &Item) -> Vec<String> {
 impl History {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let Some(name) = &self.collection else {
-            let fix = "add --collection NAME; to get a plain key back from a backup, run 'kvnode import BACKUP --prefix KEY'";
-            return Err(usage("plain keys have no history", "no --collection was given", fix));
+            let (Some(key), false) = (&self.key, self.prefix) else {
+                let fix = "name one plain key, or add --collection NAME";
+                return Err(usage(
+                    "only a collection has revisions to list",
+                    "no --collection was given",
+                    fix,
+                ));
+            };
+            return plain::list(&target.connect().await?, key, self.before, self.limit).await;
         };
         let (collection, mut versions) = (target.connect().await?.collection(name), Vec::<Item>::new());
         let Some(key) = self.key.as_ref().filter(|_| !self.prefix) else {

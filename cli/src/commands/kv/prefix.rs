@@ -14,7 +14,7 @@ use serde_json::json;
 
 /// The question counts up to this many keys.
 const COUNTED_MAX: u64 = 10_000;
-const NO_HISTORY: &str = "plain keys have no history";
+const NO_UNDO: &str = "only a collection has an undo";
 
 fn cannot_be_undone(reason: &str) -> String {
     format!("this delete cannot be undone, and only a backup can bring the keys back: {reason}")
@@ -35,7 +35,7 @@ pub(super) async fn delete(
         // A delete must also work when its keys cannot be measured, as at a node that is short of memory.
         Some(name) => undo_limits::obstacle(&kv, name, prefix).await.unwrap_or_default(),
         // Scripts would get this warning every time.
-        None => (asks && has_terminal()).then(|| NO_HISTORY.to_owned()),
+        None => (asks && has_terminal()).then(|| NO_UNDO.to_owned()),
     };
     let warning = obstacle.as_deref().map(cannot_be_undone);
     if let Some(warning) = warning.as_ref().filter(|_| !asks && format != Format::Json) {
@@ -78,7 +78,7 @@ pub(super) async fn dry_run(
     }
     let obstacle = match collection {
         Some(name) => undo_limits::obstacle(&kv, name, prefix).await.map_err(diagnose)?,
-        None => (keys > 0).then(|| NO_HISTORY.to_owned()),
+        None => (keys > 0).then(|| NO_UNDO.to_owned()),
     };
     let warnings = Vec::from_iter(obstacle.as_deref().map(cannot_be_undone));
     let json = json!({

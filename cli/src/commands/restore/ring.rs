@@ -97,7 +97,7 @@ impl Job<'_> {
             };
             expired = self.load(None, send).await.map_err(unfinished)?;
         }
-        self.restore_indexes().await.map_err(unfinished)?;
+        self.restore_definitions().await.map_err(unfinished)?;
         let early_users =
             if is_awaited { self.load_awaited_users().await.map_err(unfinished)? } else { None };
         let finish = || self.client.finish_restore(v1::FinishRestoreRequest { restore });

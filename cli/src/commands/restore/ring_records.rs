@@ -1,4 +1,4 @@
-//! Restores the index definitions, users and roles in a backup's header.
+//! Restores the index definitions, rules of the history, users and roles in a backup's header.
 
 use super::load::retried;
 use super::{Job, prefixes};
@@ -11,7 +11,7 @@ use crate::output::Output;
 use crate::ring_name::ring_name;
 use crate::user_change::{report_converted, report_where_not_in_force};
 use auth::ring_users::{self, Record, RingUser};
-use backup::ring_records::{self, INDEX_PREFIX, SavedRecord};
+use backup::ring_records::{self, HISTORY_PREFIX, INDEX_PREFIX, SavedRecord};
 use errors::{Diagnostic, count_text};
 use proto::v1;
 use serde_json::json;
@@ -48,7 +48,9 @@ impl Job<'_> {
     }
 
     async fn load_records(&self, users: bool) -> Result<v1::LoadRingRecordsResponse, Diagnostic> {
-        let mut wanted = self.saved_records(if users { ring_users::PREFIX.as_bytes() } else { INDEX_PREFIX });
+        let kinds: &[&[u8]] =
+            if users { &[ring_users::PREFIX.as_bytes()] } else { &[INDEX_PREFIX, HISTORY_PREFIX] };
+        let mut wanted: Vec<_> = kinds.iter().flat_map(|prefix| self.saved_records(prefix)).collect();
         prefixes::convert(&self.summary, &mut wanted);
         if wanted.is_empty() {
             return Ok(v1::LoadRingRecordsResponse::default());
@@ -58,7 +60,7 @@ impl Job<'_> {
         retried(self.format, || self.client.load_ring_records(request.clone())).await
     }
 
-    pub(super) async fn restore_indexes(&self) -> Result<(), Diagnostic> {
+    pub(super) async fn restore_definitions(&self) -> Result<(), Diagnostic> {
         self.load_records(false).await.map(drop)
     }
 

@@ -214,7 +214,8 @@ async fn the_question_says_that_a_delete_cannot_be_undone() {
     fill(&c, 20, &Value::bytes(&[7; 2000])).await;
     expect_at(&node, &["collection", "quota", "c", "10KiB"], 0, "");
     expect_at(&node, &["put", "k/plain", "1"], 0, "");
-    for (flags, reason) in [("--collection c", "the collection's quota"), ("", "plain keys have no history")]
+    for (flags, reason) in
+        [("--collection c", "the collection's quota"), ("", "only a collection has an undo")]
     {
         let (code, text) = on_terminal(&format!("del --prefix k/ {flags} --endpoint {}", node.ip()), "no\n");
         assert!(code == Some(2) && text.contains("cannot be undone") && text.contains(reason), "{text}");

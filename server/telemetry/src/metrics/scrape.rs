@@ -9,11 +9,13 @@ use messages::api::{
     AvailabilityStatus, Impairment, LinkStatus, MemberView, NodeStats, NodeStatus, Phase, TransferStatus,
 };
 use messages::compat::Level;
+use messages::history::RuleUsage;
 use ring::members::MemberState;
 use ring::to_u64;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use store::history::Scope;
 
 /// The state that the event loop reported for a scrape.
 #[derive(Debug)]
@@ -73,6 +75,7 @@ pub fn scrape(
         links(&mut e, &core_state.status);
         transfers(&mut e, &core_state.status);
         node_stats(&mut e, &core_state.stats);
+        histories(&mut e, &core_state.stats.histories);
         for m in core_state.members.iter().filter(|m| m.info.state == MemberState::Alive) {
             let trip = m.round_trip.unwrap_or_default().as_secs_f64();
             e.sample("kvnode_peer_round_trip_seconds", &[&m.info.node.addr.to_string()], trip);
@@ -92,6 +95,20 @@ pub fn scrape(
     member_events(&mut e, traffic);
     peers(&mut e, traffic);
     e
+}
+
+/// The prefixes are no labels, because a scrape needs no login.
+fn histories(e: &mut Exposition, all: &[RuleUsage]) {
+    for (kind, scope) in [("plain", Scope::Keys), ("collection", Scope::Collections)] {
+        let usages = || all.iter().filter(|usage| usage.rule.scope == scope);
+        e.count("kvnode_history_rules", &[kind], to_u64(usages().count()));
+        e.count("kvnode_history_events", &[kind], usages().map(|usage| usage.events).sum());
+        e.count("kvnode_history_bytes", &[kind], usages().map(|usage| usage.bytes).sum());
+        let oldest = Duration::from_millis(usages().map(|usage| usage.oldest_age_ms).max().unwrap_or(0));
+        e.sample("kvnode_history_oldest_age_seconds", &[kind], oldest.as_secs_f64());
+    }
+    e.count("kvnode_histories_cut_short", &["bytes"], all.iter().map(|u| u64::from(u.cut_by_bytes)).sum());
+    e.count("kvnode_histories_cut_short", &["memory"], all.iter().map(|u| u64::from(u.cut_by_memory)).sum());
 }
 
 fn status(e: &mut Exposition, s: &NodeStatus) {

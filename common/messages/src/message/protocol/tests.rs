@@ -43,8 +43,8 @@ fn check<T: DeserializeOwned>(released: usize, added: &[&str]) {
 #[test]
 fn every_new_variant_of_a_message_is_classified() {
     check::<crate::message::Message>(49, &["JoinAcceptedWithVersion", "HistoryPoll", "HistoryPollReply"]);
-    check::<crate::message::PartitionOp>(17, &[]);
-    check::<crate::message::AttemptResult>(13, &[]);
+    check::<crate::message::PartitionOp>(17, &["History"]);
+    check::<crate::message::AttemptResult>(13, &["History"]);
     check::<crate::message::Rejection>(7, &[]);
     check::<crate::message::JoinRefusal>(5, &[]);
     check::<crate::message::ReplicaKeyState>(4, &[]);
