@@ -10,6 +10,7 @@ use messages::item_log::ItemLogEntry;
 pub fn encode(entry: &ItemLogEntry) -> v1::ItemLogEntry {
     let key = match entry {
         ItemLogEntry::Key(key, _) => Some(String::from_utf8_lossy(key.as_bytes()).into_owned()),
+        ItemLogEntry::Range(_) => None,
     };
     let bytes = postcard::to_extend(entry, Vec::new()).expect("an entry can be encoded");
     v1::ItemLogEntry { key, entry: bytes.into() }
@@ -31,6 +32,7 @@ mod tests {
     use super::*;
     use messages::item_log::{ItemExpiry, ItemWrite, KeyEntry};
     use store::Key;
+    use store::collection::{KeyRange, RangeGuard};
 
     #[test]
     fn an_entry_keeps_its_bytes_and_has_nothing_after_them() {
@@ -44,5 +46,11 @@ mod tests {
         let write = Some(ItemWrite::Put(store::Value::int(1), ItemExpiry::AfterSeconds(9)));
         let entry = ItemLogEntry::Key(Key::new(b"k"), KeyEntry { write, ..KeyEntry::default() });
         assert_eq!(decode(&encode(&entry).entry), Ok(entry));
+
+        let entry =
+            ItemLogEntry::Range(RangeGuard { span: KeyRange::prefix(b"a"), keys: 3, revision: Some(7) });
+        let wire = encode(&entry);
+        assert_eq!((wire.key.as_deref(), &wire.entry[..]), (None, &[1, 1, b'a', 1, 1, b'b', 3, 1, 7][..]));
+        assert_eq!(decode(&wire.entry), Ok(entry));
     }
 }

@@ -2015,8 +2015,9 @@ type ItemOperation struct {
 	// With "log", in Commit: ignores the writes and the failures in it. The commit
 	// then tells whether what the transaction has read still holds.
 	OnlyReads bool `protobuf:"varint,4,opt,name=only_reads,json=onlyReads,proto3" json:"only_reads,omitempty"`
-	// Lists or counts keys, in a call of Execute that does not commit. Its result is
-	// in ExecuteResponse.ranges, and not among the "results".
+	// Lists or counts keys, in a call of Execute that does not commit. Up to 16 such
+	// operations may follow all others. Their results are in ExecuteResponse.ranges,
+	// and not among the "results".
 	Range *ItemRange `protobuf:"bytes,5,opt,name=range,proto3" json:"range,omitempty"`
 	// For add_on_number, in a call of Execute that commits: the TTL that the key
 	// gets if it has no lease. Adding zero to an existing key changes nothing.
@@ -2100,7 +2101,8 @@ func (x *ItemOperation) GetTtlIfNoneMilliseconds() uint64 {
 // Lists or counts the keys of a collection with a prefix, as a transaction sees
 // them. The call needs the log entries and the unsent operations of all keys with
 // the prefix. The commit is denied with KV-TX-001 if another client has changed
-// the result, for example by creating or deleting a key. It needs feature level 7.
+// the result, for example by creating or deleting a key. That commit needs feature
+// level 7.
 type ItemRange struct {
 	state         protoimpl.MessageState
 	sizeCache     protoimpl.SizeCache

@@ -195,7 +195,8 @@ type ExecuteResponse struct {
 	// key of this call's operations.
 	ItemLog []*ItemLogEntry `protobuf:"bytes,7,rep,name=item_log,json=itemLog,proto3" json:"item_log,omitempty"`
 	// One for each ItemOperation with a "range", in request order. Each also adds an
-	// entry without a key to "item_log".
+	// entry without a key to "item_log", and a count may replace the entries of the
+	// keys with its prefix.
 	Ranges []*ItemRangeResult `protobuf:"bytes,8,rep,name=ranges,proto3" json:"ranges,omitempty"`
 }
 

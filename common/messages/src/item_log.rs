@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use store::collection::RangeGuard;
 use store::{Key, LeaseId, Value};
 
 /// When a written key of a collection expires.
@@ -43,6 +44,8 @@ pub struct KeyEntry {
 pub enum ItemLogEntry {
     /// The entry of a key.
     Key(Key, KeyEntry),
+    /// A range that was listed or counted. Only the commit needs it.
+    Range(RangeGuard),
 }
 
 /// The entries of one call.
@@ -50,6 +53,8 @@ pub enum ItemLogEntry {
 pub struct ItemLog {
     /// The entry of each key.
     pub keys: BTreeMap<Key, KeyEntry>,
+    /// The ranges that were read.
+    pub ranges: Vec<RangeGuard>,
 }
 
 impl ItemLog {
@@ -57,12 +62,14 @@ impl ItemLog {
     pub fn insert(&mut self, entry: ItemLogEntry) {
         match entry {
             ItemLogEntry::Key(key, entry) => _ = self.keys.insert(key, entry),
+            ItemLogEntry::Range(read) => self.ranges.push(read),
         }
     }
 
     /// Its entries.
     pub fn into_entries(self) -> impl Iterator<Item = ItemLogEntry> {
-        self.keys.into_iter().map(|(key, entry)| ItemLogEntry::Key(key, entry))
+        let keys = self.keys.into_iter().map(|(key, entry)| ItemLogEntry::Key(key, entry));
+        keys.chain(self.ranges.into_iter().map(ItemLogEntry::Range))
     }
 
     /// Drops its writes and its failures.

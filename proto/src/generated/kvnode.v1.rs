@@ -5877,8 +5877,9 @@ pub struct ItemOperation {
     /// then tells whether what the transaction has read still holds.
     #[prost(bool, tag = "4")]
     pub only_reads: bool,
-    /// Lists or counts keys, in a call of Execute that does not commit. Its result is
-    /// in ExecuteResponse.ranges, and not among the "results".
+    /// Lists or counts keys, in a call of Execute that does not commit. Up to 16 such
+    /// operations may follow all others. Their results are in ExecuteResponse.ranges,
+    /// and not among the "results".
     #[prost(message, optional, tag = "5")]
     pub range: ::core::option::Option<ItemRange>,
     /// For add_on_number, in a call of Execute that commits: the TTL that the key
@@ -5889,7 +5890,8 @@ pub struct ItemOperation {
 /// Lists or counts the keys of a collection with a prefix, as a transaction sees
 /// them. The call needs the log entries and the unsent operations of all keys with
 /// the prefix. The commit is denied with KV-TX-001 if another client has changed
-/// the result, for example by creating or deleting a key. It needs feature level 7.
+/// the result, for example by creating or deleting a key. That commit needs feature
+/// level 7.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ItemRange {
     /// Only keys with this prefix.
@@ -12852,7 +12854,8 @@ pub struct ExecuteResponse {
     #[prost(message, repeated, tag = "7")]
     pub item_log: ::prost::alloc::vec::Vec<ItemLogEntry>,
     /// One for each ItemOperation with a "range", in request order. Each also adds an
-    /// entry without a key to "item_log".
+    /// entry without a key to "item_log", and a count may replace the entries of the
+    /// keys with its prefix.
     #[prost(message, repeated, tag = "8")]
     pub ranges: ::prost::alloc::vec::Vec<ItemRangeResult>,
 }

@@ -151,14 +151,16 @@ impl GrpcApi {
             return Err(invalid("the commit is malformed", cause, "use only one of these two forms"));
         }
         let name = collection_key(&r.collection)?;
-        let (call, order) = self.take_items(&mut r.operations)?;
+        let (mut call, order) = self.take_items(&mut r.operations)?;
+        let ranges = call.take_guards();
         let (mut request, mut finisher) = self.prepare_commit(self.account(), r)?;
         let (ItemPlan { reads, edit, replies }, finishers) = self.plan_commit_items(&name, call).await?;
         let updates = edit.iter().flat_map(CollectionEdit::updates).cloned().collect();
         finisher.collection = Some((name.clone(), updates));
         finisher.items = Some(Box::new(ItemFinisher { order, finishers, replies }));
         if let Some(once) = &mut request.once {
-            let guards = once.collection.take().map(|part| part.guards).unwrap_or_default();
+            let mut guards = once.collection.take().map(|part| part.guards).unwrap_or_default();
+            guards.extend(ranges);
             once.collection = Some(CollectionPart { name, guards, reads, edit });
         }
         Ok((request, finisher))

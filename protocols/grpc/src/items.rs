@@ -4,6 +4,7 @@ use super::collections::collection_key;
 use super::kv::{BatchResults, Finisher, malformed};
 use super::transaction_fields::LOG_ENTRY_BYTES;
 use crate::GrpcApi;
+use crate::item_ranges::{RANGES_MAX, range_from_wire};
 use crate::limits::{COMMIT, EDIT, EXECUTE, check_operations};
 use errors::{Diagnostic, LOG_MALFORMED, REQUEST_MALFORMED};
 use messages::Reply;
@@ -17,8 +18,9 @@ use proto::{item_log, v1};
 use runtime::budget::Class;
 use runtime::offload::reply_bytes;
 use service::error::collection_error;
-use service::items::{ItemPlan, ItemStep};
+use service::items::{ItemPlan, ItemRange, ItemStep};
 use service::limits::VALUES_BYTES_MAX;
+use store::transaction::once::Guard;
 use store::{Change, Condition, Key, LeaseId};
 
 /// A call's operations in its collection.
@@ -27,6 +29,13 @@ pub(crate) struct ItemCall {
     log: ItemLog,
     steps: Vec<ItemStep>,
     finishers: Vec<Finisher>,
+}
+
+impl ItemCall {
+    /// Takes the ranges that the transaction has read, as guards of its commit.
+    pub(crate) fn take_guards(&mut self) -> Vec<Guard> {
+        self.log.ranges.drain(..).map(|read| Guard::Range(Box::new(read))).collect()
+    }
 }
 
 pub(crate) fn invalid(message: &str, cause: impl Into<String>, fix: &str) -> ApiError {
@@ -41,6 +50,10 @@ fn invalid_item(cause: &str) -> ApiError {
     )
 }
 
+fn misplaced_range() -> ApiError {
+    invalid_item("a 'range' must follow all other operations, in a call of Execute that does not commit")
+}
+
 /// Takes the operation of the kind `item` out of an operation, if it is one.
 fn take_item(operation: &mut v1::Operation) -> Result<Option<v1::ItemOperation>, ApiError> {
     let Some(item) = operation.item.take() else { return Ok(None) };
@@ -49,6 +62,23 @@ fn take_item(operation: &mut v1::Operation) -> Result<Option<v1::ItemOperation>,
     } else {
         Err(malformed(WireError::SeveralKinds))
     }
+}
+
+/// Takes the operations that read ranges off the end of a call's.
+fn take_ranges(operations: &mut Vec<v1::Operation>) -> Result<Vec<ItemRange>, ApiError> {
+    let is_range =
+        |operation: &mut v1::Operation| operation.item.as_ref().is_some_and(|item| item.range.is_some());
+    let mut ranges = Vec::new();
+    while let Some(mut operation) = operations.pop_if(is_range) {
+        let mut item = take_item(&mut operation)?.unwrap_or_default();
+        ranges.extend(item.range.take().as_ref().map(range_from_wire));
+        if item != v1::ItemOperation::default() {
+            return Err(invalid_item("it has 'range' together with other fields"));
+        }
+    }
+    check_operations(EXECUTE, ranges.len(), RANGES_MAX)?;
+    ranges.reverse();
+    Ok(ranges)
 }
 
 impl GrpcApi {
@@ -64,7 +94,9 @@ impl GrpcApi {
                 operations.push(operation);
                 continue;
             };
-            if item.operation.is_none() && is_first {
+            if item.range.is_some() {
+                return Err(misplaced_range());
+            } else if item.operation.is_none() && is_first {
                 call.log = self.decode_item_log(&item)?;
             } else if item.ttl_if_none_milliseconds != 0 {
                 return Err(invalid_item("'ttl_if_none_milliseconds' is set in a transaction"));
@@ -96,6 +128,9 @@ impl GrpcApi {
     }
 
     fn item_step(&self, item: v1::ItemOperation) -> Result<(Step, Finisher), ApiError> {
+        if item.range.is_some() {
+            return Err(misplaced_range());
+        }
         let (Some(mut operation), true) = (item.operation, item.log.is_empty() && !item.only_reads) else {
             return Err(invalid_item("it must have either 'operation', or as the first one 'log'"));
         };
@@ -122,9 +157,10 @@ impl GrpcApi {
         } else if r.commit {
             return self.apply_only_item(&name, r.operations).await;
         }
+        let ranges = take_ranges(&mut r.operations)?;
         let (ItemCall { log, steps, finishers }, _) = self.take_items(&mut r.operations)?;
         check_operations(EXECUTE, steps.len(), self.info().batch_operations_max)?;
-        let done = self.evaluate_items(&name, r.revision, log, &steps).await?;
+        let done = self.evaluate_items(&name, r.revision, log, &steps, &ranges).await?;
         let read_bytes: usize = done.replies.iter().map(reply_bytes).sum();
         self.hold_response(read_bytes.min(VALUES_BYTES_MAX) + done.log.value_bytes())?;
         let (mut batch, mut replies) = (BatchResults::new(finishers.len()), done.replies.into_iter());
@@ -134,6 +170,10 @@ impl GrpcApi {
                 None => batch.omit(),
             }
         }
+        let mut ranges = Vec::with_capacity(done.ranges.len());
+        for view in done.ranges {
+            ranges.push(self.range_to_wire(view).await?);
+        }
         let failed = done.log.keys.iter().find(|(_, entry)| entry.has_failed);
         let failed_key = failed.map(|(key, _)| String::from_utf8_lossy(key.as_bytes()).into_owned());
         let item_log = done.log.into_entries().map(|entry| item_log::encode(&entry)).collect();
@@ -142,6 +182,7 @@ impl GrpcApi {
             failed_key,
             revision: done.revision,
             item_log,
+            ranges,
             ..Default::default()
         })
     }

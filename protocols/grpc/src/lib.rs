@@ -16,6 +16,7 @@ mod encoded_stream;
 mod endpoint;
 mod fast_path;
 mod get_response;
+mod item_ranges;
 mod items;
 mod json;
 mod kv;

@@ -14,9 +14,11 @@
 //! 3. Only the partition denies a commit, because another sending of it may have been applied.
 
 mod plan;
+mod range;
 mod step;
 
 pub use plan::ItemReplies;
+pub use range::{ItemRange, RangeView};
 pub use step::ItemStep;
 
 use crate::Api;
@@ -27,6 +29,7 @@ use messages::item_log::{ItemLog, ItemWrite};
 use messages::{Failure, Reply};
 use plan::{EditBuilder, Source};
 use proto::error::ApiError;
+use range::RangeReader;
 use runtime::handle::HandleError;
 use std::collections::{BTreeMap, BTreeSet};
 use step::{Action, Requirement};
@@ -50,6 +53,8 @@ pub struct EvaluatedItems {
     pub log: ItemLog,
     /// The replies to the operations. Those to the last gets are missing if their values would be too large.
     pub replies: Vec<Reply>,
+    /// The results of the ranges.
+    pub ranges: Vec<RangeView>,
 }
 
 /// Why a commit cannot be applied, if no other sending of it was and its reads still hold.
@@ -166,18 +171,29 @@ fn revision_gone() -> ApiError {
     Diagnostic::new(errors::TRANSACTION_CONFLICT, message, cause, "retry it from the start").into()
 }
 
+/// The error of a read at a transaction's revision, which lies in the future if the ring was restored.
+fn read_error(name: &Key, error: CollectionError) -> ApiError {
+    if matches!(error, CollectionError::Store(StoreError::Compacted(_) | StoreError::FutureRevision(_))) {
+        revision_gone()
+    } else {
+        collection_error(name, error)
+    }
+}
+
 impl Api {
     fn evaluator(&self, log: ItemLog, stored: Stored) -> Evaluator {
         Evaluator { log, stored, value_bytes_max: self.info().settings.core.value_bytes_max, edited_bytes: 0 }
     }
 
     /// Runs one call of a transaction in a collection, which changes nothing. `revision` is that of its earlier reads, or 0.
+    /// The ranges are read after the steps.
     pub async fn evaluate_items(
         &self,
         name: &Key,
         revision: u64,
         log: ItemLog,
         mut steps: &[ItemStep],
+        ranges: &[ItemRange],
     ) -> Result<EvaluatedItems, ApiError> {
         let (revision, stored) = loop {
             let (first, last) = steps.split_at(steps.len() / 2);
@@ -193,11 +209,7 @@ impl Api {
                 ) if may_shorten => {
                     steps = first;
                 }
-                // The revision lies in the future if the ring was restored.
-                Err(CollectionError::Store(StoreError::Compacted(_) | StoreError::FutureRevision(_))) => {
-                    return Err(revision_gone());
-                }
-                Err(error) => return Err(collection_error(name, error)),
+                Err(error) => return Err(read_error(name, error)),
             }
         };
         let (mut evaluator, mut replies) = (self.evaluator(log, stored), Vec::with_capacity(steps.len()));
@@ -205,9 +217,17 @@ impl Api {
         for step in steps {
             replies.push(evaluator.run(step).map_err(|error| collection_error(name, error))?.0);
         }
-        let keys: BTreeSet<&Key> = steps.iter().map(|step| &step.key).collect();
+        let mut reader =
+            RangeReader { collections: self.collections(), name, revision, counted_keys: Vec::new() };
+        let mut views = Vec::with_capacity(ranges.len());
+        evaluator.log.ranges.clear();
+        for range in ranges {
+            views
+                .push(reader.read(range, &mut evaluator.log).await.map_err(|error| read_error(name, error))?);
+        }
+        let keys: BTreeSet<&Key> = steps.iter().map(|step| &step.key).chain(&reader.counted_keys).collect();
         evaluator.log.keys.retain(|key, _| keys.contains(key));
-        Ok(EvaluatedItems { revision, log: evaluator.log, replies })
+        Ok(EvaluatedItems { revision: reader.revision, log: evaluator.log, replies, ranges: views })
     }
 
     /// Plans the commit of a transaction's log and its last operations.
