@@ -21,13 +21,11 @@ pub struct Operation {
     pub(crate) collection: Option<String>,
     /// The lease of a put.
     pub(crate) lease: Option<LeaseRef>,
-    /// Whether the reads of its commit prove that its key exists.
-    pub(crate) is_key_present: bool,
 }
 
 impl Operation {
     pub(crate) fn of(kind: Op) -> Operation {
-        Operation { kind, collection: None, lease: None, is_key_present: false }
+        Operation { kind, collection: None, lease: None }
     }
 
     /// Whether this is a get or a delete, for which a missing key is a result rather than a failure.
@@ -44,6 +42,18 @@ impl Operation {
             return false;
         };
         put.condition == condition_to_wire(Condition::Always)
+    }
+
+    /// Its form as an operation in a collection.
+    pub(crate) fn to_item(&self) -> v1::ItemOperation {
+        let (operation, lease) =
+            (Some(Box::new(self.kind.clone().into())), self.lease.as_ref().map_or(0, |l| l.id));
+        v1::ItemOperation { operation, lease, ..Default::default() }
+    }
+
+    /// Its form in a transaction.
+    pub(crate) fn to_wire(&self) -> v1::Operation {
+        if self.collection.is_some() { self.to_item().into() } else { self.kind.clone().into() }
     }
 
     pub(crate) fn key(&self) -> &str {
@@ -135,6 +145,9 @@ impl Operation {
         Operation::of(Op::AddDelOnList(v1::AddDelOnListRequest { key: key.to_owned(), add, remove }))
     }
 }
+
+/// The result of each operation.
+pub(crate) type Answers = Vec<Result<Answer, Error>>;
 
 /// The result of one operation of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]

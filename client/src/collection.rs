@@ -1,11 +1,10 @@
 //! Collections: ordered keys with leases and an MVCC history.
 
-mod counter;
 mod edit;
 mod history;
 mod lease;
 mod lock;
-pub(crate) mod operations;
+mod operations;
 mod range;
 mod revisions;
 mod watch;
@@ -234,21 +233,13 @@ impl Collection {
         self.edit_as(edit, Effect::Write).await
     }
 
-    pub(crate) async fn edit_as(&self, edit: Edit, effect: Effect) -> Result<Edited, Error> {
-        let (answer, node) = self.send_edit(edit, effect).await?;
-        Edited::of(answer, &node.address)
-    }
-
-    pub(crate) async fn send_edit(
-        &self,
-        edit: Edit,
-        effect: Effect,
-    ) -> Result<(v1::EditResponse, Arc<Node>), Error> {
+    async fn edit_as(&self, edit: Edit, effect: Effect) -> Result<Edited, Error> {
         let request = &v1::EditRequest { collection: self.name.to_string(), ..edit.0 };
         let call = |channel| async move {
             CollectionsClient::new(channel).max_decoding_message_size(usize::MAX).edit(request.clone()).await
         };
-        self.run_as(effect, call).await.map(|(answer, node)| (answer.into_inner(), node))
+        let (answer, node) = self.run_as(effect, call).await.map_err(Error::of_item_call)?;
+        Edited::of(answer.into_inner(), &node.address)
     }
 
     /// Watches `span` from revision `from`, which may be in the past, or from now if it is `None`. The watch is
@@ -297,7 +288,7 @@ impl Collection {
     }
 
     async fn grant_as(&self, ttl: Duration, ends_with_keys: bool) -> Result<i64, Error> {
-        let ttl_seconds = u32::try_from(ttl.as_millis().div_ceil(1000)).unwrap_or(u32::MAX).max(1);
+        let ttl_seconds = edit::ttl_seconds(ttl);
         let request =
             v1::GrantRequest { collection: self.name.to_string(), ttl_seconds, lease: 0, ends_with_keys };
         // Safe to retry: a surplus lease expires.

@@ -134,6 +134,7 @@ impl Keys {
         let (collection, put) = match (&self.0, ttl) {
             (Kind::Plain(client), None) => return client.put_if(key, value, condition).await,
             (Kind::Plain(client), Some(ttl)) => return client.put_for(key, value, condition, ttl).await,
+            (Kind::Collection(c), None) if condition == Condition::Always => return c.put(key, &value).await,
             (Kind::Collection(c), None) => (c, Operation::put(key, &value, condition)),
             (Kind::Collection(c), Some(ttl)) => (c, Operation::put_for(key, &value, condition, ttl)),
         };

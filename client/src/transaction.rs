@@ -1,33 +1,32 @@
 //! Optimistic transactions on plain keys and one collection, written as closures or as lists of operations.
 //!
-//! `fenced` has the loop that retries all of them, and `commit` the function that commits all of them.
+//! `holding` has the loop that retries all of them, and `commit` the function that commits all of them.
 
-mod attempt;
 mod commit;
 mod draft;
 mod failure;
-mod fenced;
 mod guard;
 mod handle;
-mod item_changes;
+mod holding;
 mod items;
-mod legacy;
 mod log;
 mod plain;
 mod points;
 mod retries;
+mod run;
 
-pub use fenced::Fenced;
 pub use guard::Guard;
 pub use handle::Transaction;
+pub use holding::Holding;
+/// The name of [`Holding`] in release 0.8.
+pub use holding::Holding as Fenced;
 pub(crate) use points::Points;
 
-use crate::batch::Operation;
+use crate::batch::{Answers, Operation};
 use crate::collection::Collection;
 use crate::error::Error;
 use crate::{Client, Entry};
 use handle::gets_of;
-use log::Answers;
 
 impl Client {
     /// Runs `body` as a transaction and commits it: strictly serializable over all keys that it touches.
@@ -55,7 +54,7 @@ impl Client {
         F: Fn(Transaction) -> A,
         A: Future<Output = Result<T, Error>>,
     {
-        self.unfenced().transaction(body).await
+        self.holding_nothing().transaction(body).await
     }
 
     /// Returns the entries that `keys` had at one instant, in their order, with `None` for a missing key.
@@ -66,30 +65,28 @@ impl Client {
         keys: impl IntoIterator<Item = impl AsRef<str>>,
     ) -> Result<Vec<Option<Entry>>, Error> {
         let gets = gets_of(keys);
-        self.unfenced().get_many(&gets).await
+        self.holding_nothing().get_many(&gets).await
     }
 
     /// Runs `operations` in order as one transaction, at most once. If one fails, nothing is written, and that error is returned.
-    /// From feature level 6 on, some of them may be in one collection; see [`Operation::in_collection`].
+    /// Some of them may be in one collection; see [`Operation::in_collection`].
     ///
-    /// Up to 1000 operations take one call, which the server retries after a conflict, so it suits contended keys. Before feature
-    /// level 4, the client may need more calls and retries itself.
+    /// Up to 1000 operations take one call, which the server retries after a conflict, so it suits contended keys.
     ///
     /// `Ok` means committed. Among the results, a get of a missing key is [`Error::NotFound`]. They are `None` if the response was
     /// lost and a node has confirmed the commit, or if their values exceed 64 MiB. If the request was lost, it runs again. The error is
     /// [`Error::Unknown`] only if no node can tell the outcome in time.
     pub async fn commit(&self, operations: &[Operation]) -> Result<Option<Answers>, Error> {
-        self.unfenced().commit(operations).await
+        self.holding_nothing().commit(operations).await
     }
 
-    /// Like [`Client::commit`], but the first attempt runs the operations in one call and commits them in another. Its results
+    /// Like [`Client::commit`], but at first it runs the operations in one call and commits them in another. Its results
     /// then survive a lost response. Only after a conflict does the server take over the retries.
     pub async fn prepare_and_commit(&self, operations: &[Operation]) -> Result<Option<Answers>, Error> {
-        self.unfenced().commit_operations(operations, true).await
+        self.holding_nothing().commit_operations(operations, true).await
     }
 
-    /// Returns a way to run transactions that commit only while a lock, a leadership or a lease is held. For plain keys, that
-    /// needs feature level 6.
+    /// Returns a way to run transactions that commit only while a lock, a leadership or a lease is held.
     ///
     /// ```no_run
     /// # use client::{Client, Error, Value};
@@ -104,24 +101,23 @@ impl Client {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn holding(&self, guard: impl Into<Guard>) -> Fenced {
-        self.unfenced().holding(guard)
+    pub fn holding(&self, guard: impl Into<Guard>) -> Holding {
+        self.holding_nothing().holding(guard)
     }
 
-    fn unfenced(&self) -> Fenced {
-        Fenced::new(self, None)
+    fn holding_nothing(&self) -> Holding {
+        Holding::new(self, None)
     }
 }
 
 impl Collection {
-    /// As [`Client::transaction`], for the keys of this collection. Its reads all have one revision. Below feature level 6, a
-    /// lost response is [`Error::Unknown`].
+    /// As [`Client::transaction`], for the keys of this collection. Its reads all have one revision.
     pub async fn transaction<T, F, A>(&self, body: F) -> Result<T, Error>
     where
         F: Fn(Transaction) -> A,
         A: Future<Output = Result<T, Error>>,
     {
-        self.unfenced().transaction(body).await
+        self.holding_nothing().transaction(body).await
     }
 
     /// Returns the entries that `keys` had at one revision, in their order, with `None` for a missing key. Up to 1000 keys take
@@ -131,21 +127,20 @@ impl Collection {
         keys: impl IntoIterator<Item = impl AsRef<str>>,
     ) -> Result<Vec<Option<Entry>>, Error> {
         let gets = gets_of(keys);
-        self.unfenced().get_many(&gets).await
+        self.holding_nothing().get_many(&gets).await
     }
 
-    /// As [`Client::commit`], for the keys of this collection. All changes get one revision. If a key is written twice, the
-    /// client reads the keys first. Below feature level 6, a lost response is [`Error::Unknown`].
+    /// As [`Client::commit`], for the keys of this collection. All changes get one revision.
     pub async fn commit(&self, operations: &[Operation]) -> Result<Option<Answers>, Error> {
-        self.unfenced().commit(operations).await
+        self.holding_nothing().commit(operations).await
     }
 
     /// As [`Client::holding`], for transactions on the keys of this collection.
-    pub fn holding(&self, guard: impl Into<Guard>) -> Fenced {
-        self.unfenced().holding(guard)
+    pub fn holding(&self, guard: impl Into<Guard>) -> Holding {
+        self.holding_nothing().holding(guard)
     }
 
-    fn unfenced(&self) -> Fenced {
-        Fenced::new(&self.client, Some(self.name()))
+    fn holding_nothing(&self) -> Holding {
+        Holding::new(&self.client, Some(self.name()))
     }
 }

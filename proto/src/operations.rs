@@ -79,6 +79,12 @@ impl From<Kind> for v1::Operation {
     }
 }
 
+impl From<v1::ItemOperation> for v1::Operation {
+    fn from(item: v1::ItemOperation) -> v1::Operation {
+        v1::Operation { item: Some(Box::new(item)), ..Default::default() }
+    }
+}
+
 impl From<OperationKind> for v1::Operation {
     fn from(kind: OperationKind) -> v1::Operation {
         match kind {

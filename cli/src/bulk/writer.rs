@@ -8,6 +8,7 @@ use errors::Diagnostic;
 use proto::etcd::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use proto::etcd::etcdserverpb::request_op::Request;
 use proto::etcd::etcdserverpb::{self as etcd, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The TTL of the lease by which the destination's etcd collection is recognized.
@@ -20,6 +21,8 @@ pub(crate) struct Write {
     pub(crate) is_delete: bool,
     /// The revision that last changed the key at the destination; 0 if it is absent. Nothing is written if it has changed since.
     pub(crate) expected: u64,
+    /// The TTL that the key gets instead of the item's lease.
+    pub(crate) ttl: Option<Duration>,
 }
 
 /// Writes to one collection.
@@ -27,13 +30,11 @@ pub(crate) struct Writer<'a> {
     client: &'a Client,
     name: &'a str,
     is_served_to_etcd: bool,
-    /// Whether a batch was applied, or has an unknown outcome.
-    pub(crate) may_have_written: bool,
 }
 
 impl<'a> Writer<'a> {
     pub(crate) fn new(client: &'a Client, name: &'a str) -> Writer<'a> {
-        Writer { client, name, is_served_to_etcd: false, may_have_written: false }
+        Writer { client, name, is_served_to_etcd: false }
     }
 
     /// Applies writes whose keys are either all UTF-8 or all binary, and returns their revision. None if they conflicted with a
@@ -46,7 +47,6 @@ impl<'a> Writer<'a> {
         } else {
             return Err(not_served_to_etcd(self.name));
         };
-        self.may_have_written |= matches!(applied, Ok(Some(_)) | Err(Error::Unknown(_)));
         match applied {
             // NotFound: the lease has expired.
             Err(Error::NotFound(_) | Error::Unknown(_)) => Ok(None),
@@ -56,11 +56,13 @@ impl<'a> Writer<'a> {
 
     async fn by_edit(&self, writes: &[Write]) -> Result<Option<u64>, Error> {
         let mut edit = Edit::new();
-        for Write { item, is_delete, expected } in writes {
+        for Write { item, is_delete, expected, ttl } in writes {
             let key = String::from_utf8_lossy(&item.key);
             edit = edit.when(Compare::changed(&key, *expected));
             edit = if *is_delete {
                 edit.delete(Span::key(&key))
+            } else if let Some(ttl) = ttl {
+                edit.put_for(&key, &item.value, *ttl)
             } else {
                 edit.put_with(&key, &item.value, item.lease)
             };
@@ -70,8 +72,12 @@ impl<'a> Writer<'a> {
     }
 
     async fn by_etcd_txn(&self, writes: &[Write]) -> Result<Option<u64>, Error> {
-        let mut txn = TxnRequest::default();
-        for Write { item, is_delete, expected } in writes {
+        // The API of etcd has no TTLs. A lease that gets no key expires.
+        let (mut txn, mut leases) = (TxnRequest::default(), BTreeMap::new());
+        for ttl in writes.iter().filter_map(|write| write.ttl).collect::<BTreeSet<_>>() {
+            leases.insert(ttl, self.client.collection(self.name).grant_for_keys(ttl).await?);
+        }
+        for Write { item, is_delete, expected, ttl } in writes {
             let key = || item.key.clone().into();
             txn.compare.push(etcd::Compare {
                 key: key(),
@@ -89,7 +95,7 @@ impl<'a> Writer<'a> {
                 Request::RequestPut(PutRequest {
                     key: key(),
                     value,
-                    lease: item.lease,
+                    lease: ttl.and_then(|ttl| leases.get(&ttl).copied()).unwrap_or(item.lease),
                     ..PutRequest::default()
                 })
             };

@@ -9,7 +9,7 @@ use crate::options::ClientOptions;
 use crate::output::{Output, rows};
 use crate::value_types::with_type_hint;
 use clap::Args;
-use client::{Answer, Client, Error, Fenced, Guard, Operation};
+use client::{Answer, Client, Error, Guard, Holding, Operation};
 use errors::{Diagnostic, count_text, key_text};
 use formats::json;
 use serde_json::{Value as Json, json};
@@ -179,8 +179,8 @@ impl TxnCommand {
         let Some((first, others)) = guards.split_first() else {
             return kv.prepare_and_commit(&operations).await;
         };
-        let fenced = others.iter().cloned().fold(kv.holding(first.clone()), Fenced::holding);
-        fenced.commit(&operations).await
+        let holding = others.iter().cloned().fold(kv.holding(first.clone()), Holding::holding);
+        holding.commit(&operations).await
     }
 
     pub(super) async fn run(

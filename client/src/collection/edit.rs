@@ -9,6 +9,7 @@ use proto::v1::compare::{Relation, Target};
 use proto::v1::edit_operation::Kind;
 use proto::v1::edit_result::Kind as Done;
 use proto::v1::update_item::Kind as Update;
+use std::time::Duration;
 
 /// A condition on a key.
 #[derive(Clone, Debug, PartialEq)]
@@ -61,7 +62,7 @@ impl Edit {
         Edit::default()
     }
 
-    pub(super) fn and(mut self, kind: Kind) -> Edit {
+    fn and(mut self, kind: Kind) -> Edit {
         self.0.then.push(kind.into());
         self
     }
@@ -90,7 +91,19 @@ impl Edit {
         self.and(Kind::Put(v1::PutItem { key, value, lease, ..Default::default() }))
     }
 
-    pub(super) fn update(self, key: &str, update: Update) -> Edit {
+    /// Writes a key that is deleted after `ttl` (at least one second). The puts of an edit with the same TTL share a new lease.
+    pub fn put_for(mut self, key: &str, value: &Value, ttl: Duration) -> Edit {
+        let put = Some(v1::PutItem {
+            key: key.to_owned(),
+            value: Some(value_to_wire(value)),
+            ..Default::default()
+        });
+        let put_for = Some(v1::PutItemFor { put, ttl_seconds: ttl_seconds(ttl) });
+        self.0.then.push(v1::EditOperation { kind: None, put_for });
+        self
+    }
+
+    fn update(self, key: &str, update: Update) -> Edit {
         self.and(Kind::Update(v1::UpdateItem { key: key.to_owned(), kind: Some(update) }))
     }
 
@@ -125,6 +138,11 @@ impl Edit {
     pub fn edit(self, edit: Edit) -> Edit {
         self.and(Kind::Edit(edit.0))
     }
+}
+
+/// The TTL of a lease that lasts at least this long.
+pub(super) fn ttl_seconds(ttl: Duration) -> u32 {
+    u32::try_from(ttl.as_millis().div_ceil(1000)).unwrap_or(u32::MAX).max(1)
 }
 
 /// The result of an [`Edit`].

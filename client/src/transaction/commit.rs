@@ -7,84 +7,68 @@
 //!
 //! Source: `docs/design/commits.md`.
 
-use super::draft::{Committed, Draft, REPEAT_PAUSE, Turn};
+use super::draft::{Draft, Turn};
 use super::failure::{Failure, not_committed, operation_failed};
 use super::guard::Guard;
-use super::legacy;
 use super::log::{Log, check_answers};
 use super::points::{LARGE_COMMIT_BYTES, new_commit_id};
 use crate::Client;
 use crate::attempts::{Effect, jittered};
-use crate::batch::decode_results;
-use crate::collection::Edit;
-use crate::collection::operations::{TtlLeases, answers};
+use crate::batch::{Answers, Operation, decode_results};
 use crate::error::Error;
 use crate::route::Target;
 use bytes::Bytes;
 use prost::Message;
 use proto::v1;
 use proto::v1::transactions_client::TransactionsClient;
+use std::time::Duration;
 use tokio::time::{Instant, sleep};
+
+/// The pause before a commit is repeated.
+const REPEAT_PAUSE: Duration = Duration::from_millis(50);
 
 /// A response, and the endpoint that sent it.
 type Response = (v1::CommitResponse, String);
 
-/// Succeeds if the commit was applied.
-pub(super) async fn commit(draft: &Draft<'_>, turn: &mut Turn) -> Result<Committed, Failure> {
-    let Some(part) = &draft.collection else { return commit_with(draft, Edit::new(), turn).await };
-    let mut leases = TtlLeases::default();
-    let result = match leases.prepare_edit(part.collection, part.operations).await {
-        Ok(edit) => commit_with(draft, edit, turn).await,
-        Err(error) => Err(Failure::Transaction(error)),
-    };
-    if let Err(failure) = &result {
-        leases.revoke_after(part.collection, failure.error()).await;
-    }
-    result
-}
-
-async fn commit_with(draft: &Draft<'_>, edit: Edit, turn: &mut Turn) -> Result<Committed, Failure> {
-    let mut request = request(draft, edit);
+/// Succeeds if the commit was applied. Returns the results of its further operations, unless they were lost.
+pub(super) async fn commit(mut draft: Draft<'_>, turn: &mut Turn) -> Result<Option<Answers>, Failure> {
+    let mut request = request(&mut draft);
     turn.commit_bytes = request.encoded_len();
-    let Some(point) = choose_point(draft, turn).await.map_err(Failure::Transaction)? else {
-        return legacy::commit(draft, Edit(request.edit.unwrap_or_default())).await.map_err(Failure::Attempt);
-    };
-    request.point = point;
+    request.point = choose_point(&draft, turn).await.map_err(Failure::Transaction)?;
     let sent = Instant::now();
     let (mut response, endpoint) =
-        send(draft, &request).await.map_err(|error| without_verdict(draft, error))?;
+        send(&draft, &request).await.map_err(|error| without_verdict(&draft, error))?;
     // If the log has stood for the point, the next one belongs to an unknown partition.
     if !request.point.is_empty()
         && let Some(next) = response.next_point.take()
     {
         draft.decider().remember(next, sent);
     }
-    verdict(draft, response, &endpoint).map_err(Failure::Attempt)
+    verdict(&draft, response, &endpoint).map_err(Failure::Run)
 }
 
-fn request(draft: &Draft<'_>, edit: Edit) -> v1::CommitRequest {
+fn request(draft: &mut Draft<'_>) -> v1::CommitRequest {
     let mut request = v1::CommitRequest {
         commit_id: new_commit_id(),
         log: draft.log.map(Log::encoded).unwrap_or_default(),
-        operations: draft.operations.iter().map(|o| o.kind.clone().into()).collect(),
         conflicts: draft.conflicts,
         ..Default::default()
     };
-    if let Some(part) = &draft.collection {
+    if let Some(part) = &mut draft.collection {
         part.collection.name().clone_into(&mut request.collection);
-        request.reads.clone_from(&part.reads);
-        request.edit = (!part.operations.is_empty()).then_some(edit.0);
+        request.operations.append(&mut part.items);
         request.holding = part.guards.iter().map(Guard::to_wire).collect();
     }
+    request.operations.extend(draft.operations.iter().map(Operation::to_wire));
     request
 }
 
-/// Returns an empty point if the log stands for it, and `None` if the ring or the collection lacks `Commit`.
-async fn choose_point(draft: &Draft<'_>, turn: &mut Turn) -> Result<Option<Bytes>, Error> {
+/// Returns an empty point if the log stands for it.
+async fn choose_point(draft: &Draft<'_>, turn: &mut Turn) -> Result<Bytes, Error> {
     let (decider, size_bytes) = (draft.decider(), turn.commit_bytes);
     if let Some(reservation) = turn.reservation.take() {
         if reservation.serves(size_bytes) {
-            return Ok(Some(reservation.point));
+            return Ok(reservation.point);
         }
         decider.release(reservation).await;
     }
@@ -92,10 +76,7 @@ async fn choose_point(draft: &Draft<'_>, turn: &mut Turn) -> Result<Option<Bytes
         && draft.collection.is_none()
         && draft.log.is_some_and(Log::stands_for_point)
     {
-        return Ok(Some(Bytes::new()));
-    }
-    if decider.lacks_commit() && !draft.needs_commit_call() {
-        return Ok(None);
+        return Ok(Bytes::new());
     }
     decider.point(size_bytes).await
 }
@@ -135,32 +116,31 @@ fn without_verdict(draft: &Draft<'_>, error: Error) -> Failure {
     if is_point_refused {
         draft.client.0.points.clear();
     }
+    let error = error.of_item_call();
     if draft.has_writes {
         Failure::Transaction(error)
     } else if is_point_refused {
-        Failure::Attempt(not_committed("the ring no longer accepts its point"))
+        Failure::Run(not_committed("the ring no longer accepts its point"))
     } else {
         Failure::Transaction(error.of_read())
     }
 }
 
-fn verdict(draft: &Draft<'_>, response: v1::CommitResponse, endpoint: &str) -> Result<Committed, Error> {
-    let plain = decode_results(response.results, draft.operations.len(), endpoint).ok();
-    let edited = response.edit.filter(|edited| !edited.results.is_empty());
-    let items = edited.map(|edited| answers(draft.item_operations(), edited, endpoint));
+fn verdict(
+    draft: &Draft<'_>,
+    response: v1::CommitResponse,
+    endpoint: &str,
+) -> Result<Option<Answers>, Error> {
     if response.committed {
-        let items =
-            if draft.item_operations().is_empty() { Some(Vec::new()) } else { items.and_then(Result::ok) };
-        return Ok(Committed { plain, items });
+        let answers = decode_results(response.results, draft.operations.len(), endpoint);
+        return Ok(answers.ok().filter(|answers| check_answers(draft.operations, answers).is_ok()));
     }
     let Some(denial) = response.denial.map(|denial| Error::from_result(denial, endpoint)) else {
         return Err(Error::malformed_response(endpoint, "a commit is neither applied nor denied"));
     };
     if denial.has_code(errors::TRANSACTION_OPERATION_FAILED) {
-        check_answers(draft.operations, &plain.unwrap_or_default())?;
         let key = denial.detail().and_then(|detail| detail.metadata.get("key").cloned());
         return Err(operation_failed(key.unwrap_or_default(), endpoint.to_owned()));
     }
-    // The reads of a failed edit tell which of its conditions does not hold.
-    Err(items.and_then(Result::err).unwrap_or(denial))
+    Err(denial)
 }

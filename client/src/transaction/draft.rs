@@ -1,17 +1,14 @@
-//! What one attempt of a transaction commits, and what it gets back.
+//! What one run of a transaction commits.
 
 use super::guard::Guard;
-use super::log::{Answers, Log};
+use super::log::Log;
 use super::points::{Decider, Reservation};
 use crate::Client;
 use crate::batch::Operation;
 use crate::collection::Collection;
 use proto::v1;
-use std::time::Duration;
 use tokio::time::Instant;
 
-/// The pause before a commit is repeated.
-pub(super) const REPEAT_PAUSE: Duration = Duration::from_millis(50);
 /// The decider of a commit whose operations have all failed. Any key is safe.
 const ANY_KEY: &str = "-";
 
@@ -20,9 +17,9 @@ pub(super) struct Draft<'a> {
     pub(super) client: &'a Client,
     pub(super) conflicts: u32,
     pub(super) deadline: Instant,
-    /// The log of the plain keys, if the attempt has used any.
+    /// The log of the plain keys, if the run has used any.
     pub(super) log: Option<&'a Log>,
-    /// Further operations on plain keys.
+    /// Further operations of either kind, whose results it returns.
     pub(super) operations: &'a [Operation],
     pub(super) collection: Option<CollectionDraft<'a>>,
     pub(super) has_writes: bool,
@@ -32,12 +29,11 @@ pub(super) struct Draft<'a> {
 pub(super) struct CollectionDraft<'a> {
     pub(super) collection: &'a Collection,
     pub(super) guards: &'a [Guard],
-    pub(super) reads: Vec<v1::ItemRead>,
-    /// They write each key at most once.
-    pub(super) operations: &'a [Operation],
+    /// What the run has done there.
+    pub(super) items: Vec<v1::Operation>,
 }
 
-/// What the commits of one attempt tell the next attempt, and what they take over from its reads.
+/// What the commits of one run tell the next run, and what they take over from its reads.
 #[derive(Debug, Default)]
 pub(super) struct Turn {
     /// The reserved keys of the collection, until a commit takes their point.
@@ -54,30 +50,5 @@ impl<'a> Draft<'a> {
         let written = self.operations.iter().find(|o| !o.is_get()).map(Operation::key);
         let name = written.or_else(|| self.log?.decider()).unwrap_or(ANY_KEY);
         Decider { client: self.client, name, is_collection: false }
-    }
-
-    /// Whether neither `Execute` nor `Edit` can commit it.
-    pub(super) fn needs_commit_call(&self) -> bool {
-        let holds_lease =
-            |part: &CollectionDraft<'_>| part.guards.iter().any(|guard| guard.as_lock().is_none());
-        self.collection.as_ref().is_some_and(|part| self.log.is_some() || holds_lease(part))
-    }
-
-    pub(super) fn item_operations(&self) -> &'a [Operation] {
-        self.collection.as_ref().map_or(&[], |part| part.operations)
-    }
-}
-
-/// The results of a draft's operations on plain keys and in its collection. After a lost response, they may be missing.
-#[derive(Debug)]
-pub(super) struct Committed {
-    pub(super) plain: Option<Answers>,
-    pub(super) items: Option<Answers>,
-}
-
-impl Committed {
-    /// Those of a commit without operations.
-    pub(super) fn empty() -> Committed {
-        Committed { plain: Some(Vec::new()), items: Some(Vec::new()) }
     }
 }

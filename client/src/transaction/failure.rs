@@ -1,4 +1,4 @@
-//! Why an attempt of a transaction has not committed.
+//! Why a run of a transaction has not committed.
 
 use crate::error::{Detail, Error, THE_CLIENT};
 use std::collections::BTreeMap;
@@ -7,17 +7,10 @@ use tonic::Code;
 /// An error, and what it ends.
 #[derive(Debug)]
 pub(super) enum Failure {
-    /// The attempt has failed. After a conflict, no sending of its commit was or will be applied, so another attempt may follow.
-    Attempt(Error),
+    /// The run has failed. After a conflict, no sending of its commit was or will be applied, so another run may follow.
+    Run(Error),
     /// The transaction has failed, whatever the error's code is.
     Transaction(Error),
-}
-
-impl Failure {
-    pub(super) fn error(&self) -> &Error {
-        let (Failure::Attempt(error) | Failure::Transaction(error)) = self;
-        error
-    }
 }
 
 /// A conflict that the client has found by itself. The transaction runs again.

@@ -1,9 +1,9 @@
 //! The locks and leases that must still be held when a transaction commits.
 
-use crate::collection::{Compare, Edit, Edited, Leadership, Lease, Lock, Range, Span};
+use crate::collection::{Leadership, Lease, Lock};
 use crate::error::Error;
 use crate::lease_ref::LeaseRef;
-use errors::{Diagnostic, key_text};
+use errors::key_text;
 use proto::v1;
 use proto::v1::guard::Kind;
 
@@ -33,13 +33,6 @@ impl Guard {
         Guard { collection, kind: Kind::Lock(v1::HeldLock { key: key.to_owned(), token }) }
     }
 
-    pub(super) fn as_lock(&self) -> Option<&v1::HeldLock> {
-        match &self.kind {
-            Kind::Lock(lock) => Some(lock),
-            Kind::Lease(_) => None,
-        }
-    }
-
     pub(super) fn to_wire(&self) -> v1::Guard {
         v1::Guard { kind: Some(self.kind.clone()) }
     }
@@ -48,12 +41,14 @@ impl Guard {
     pub(super) fn check_collection(&self, wanted: &str) -> Result<(), Error> {
         let Some(own) = self.collection.as_ref().filter(|own| *own != wanted) else { return Ok(()) };
         let (own, wanted) = (key_text(own), key_text(wanted));
-        let (what, fix) = match self.as_lock() {
-            Some(lock) => {
+        let (what, fix) = match &self.kind {
+            Kind::Lock(lock) => {
                 let name = key_text(lock.key.rsplit_once('/').map_or(&lock.key, |(name, _)| name));
                 ("lock", format!("take the lock with kv.collection(\"{wanted}\").lock(\"{name}\", ttl)"))
             }
-            None => ("lease", format!("grant the lease with kv.collection(\"{wanted}\").lease(ttl)")),
+            Kind::Lease(_) => {
+                ("lease", format!("grant the lease with kv.collection(\"{wanted}\").lease(ttl)"))
+            }
         };
         Err(second_collection(format!("the {what} is in the collection \"{own}\", not in \"{wanted}\""), fix))
     }
@@ -91,29 +86,4 @@ impl From<i64> for Guard {
 
 pub(super) fn second_collection(cause: String, fix: String) -> Error {
     Error::misuse("a transaction can use only one collection; nothing was applied", cause, fix)
-}
-
-/// The conditions of an edit that hold while the locks are held.
-pub(super) fn lock_conditions(guards: &[Guard]) -> impl Iterator<Item = Compare> {
-    guards.iter().filter_map(Guard::as_lock).map(|lock| Compare::created(&lock.key, lock.token))
-}
-
-/// The edit whose result [`check_locks`] takes.
-pub(super) fn lock_reads(guards: &[Guard]) -> Edit {
-    let reads =
-        guards.iter().filter_map(Guard::as_lock).map(|lock| Range::of(Span::key(&lock.key)).keys_only());
-    reads.fold(Edit::new(), Edit::read)
-}
-
-/// Fails as a node denies a commit whose lock is lost.
-pub(super) fn check_locks(guards: &[Guard], read: &Edited) -> Result<(), Error> {
-    for lock in guards.iter().filter_map(Guard::as_lock) {
-        if !read.items().any(|item| item.key == lock.key && item.created == lock.token) {
-            let (key, message) = (key_text(&lock.key), "the transaction was not committed");
-            let cause = format!("the lock with the key \"{key}\" is no longer held");
-            let report = Diagnostic::new(errors::VERSION_DIFFERS, message, cause, "acquire the lock again");
-            return Err(Error::of_client(report.with("key", key)));
-        }
-    }
-    Ok(())
 }

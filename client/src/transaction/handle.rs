@@ -1,7 +1,7 @@
 //! The operations that a transaction's closure can use.
 
-use super::attempt::Attempt;
 use super::log::OPERATIONS_PER_CALL_MAX;
+use super::run::Run;
 use crate::batch::{Answer, Operation};
 use crate::error::Error;
 use crate::lease_ref::LeaseRef;
@@ -20,27 +20,27 @@ use tokio::sync::Mutex;
 /// It keeps the values that it has read and written until then.
 #[derive(Clone, Debug)]
 pub struct Transaction {
-    attempt: Arc<Mutex<Option<Attempt>>>,
+    run: Arc<Mutex<Option<Run>>>,
     /// The collection of this handle's keys.
     collection: Option<String>,
 }
 
 impl Transaction {
-    pub(super) fn begin(attempt: Attempt, collection: Option<String>) -> Transaction {
-        Transaction { attempt: Arc::new(Mutex::new(Some(attempt))), collection }
+    pub(super) fn begin(run: Run, collection: Option<String>) -> Transaction {
+        Transaction { run: Arc::new(Mutex::new(Some(run))), collection }
     }
 
-    /// Takes the attempt away from all handles.
-    pub(super) async fn end(&self) -> Result<Attempt, Error> {
-        self.attempt.lock().await.take().ok_or_else(has_ended)
+    /// Takes the run away from all handles.
+    pub(super) async fn end(&self) -> Result<Run, Error> {
+        self.run.lock().await.take().ok_or_else(has_ended)
     }
 
     /// Returns a handle to the same transaction, whose keys are those of the collection `name`. A transaction can use plain
-    /// keys and one collection, which needs feature level 6. An operation in a second collection fails, and so does the commit.
+    /// keys and one collection. An operation in a second collection fails, and so does the commit.
     ///
     /// The reads of the collection all have one revision. [`crate::Keys`] lists how its keys differ from plain keys.
     pub fn collection(&self, name: &str) -> Transaction {
-        Transaction { attempt: Arc::clone(&self.attempt), collection: Some(name.to_owned()) }
+        Transaction { run: Arc::clone(&self.run), collection: Some(name.to_owned()) }
     }
 
     /// Returns the value and version of `key`, or `None`. The transaction's own writes have version 0.
@@ -66,7 +66,7 @@ impl Transaction {
         self.one(put).await.map(drop)
     }
 
-    /// Like [`Transaction::put`], for a key that expires `ttl` after the commit. It needs feature level 4.
+    /// Like [`Transaction::put`], for a key that expires `ttl` after the commit.
     pub async fn put_for(&self, key: &str, value: &Value, ttl: Duration) -> Result<(), Error> {
         let put = Operation::put_for(key, value, Condition::Always, ttl);
         self.one(put).await.map(drop)
@@ -78,18 +78,18 @@ impl Transaction {
         self.one(put).await.map(drop)
     }
 
-    /// Like [`Transaction::put`], but the key keeps its time of expiry. It needs feature level 5.
+    /// Like [`Transaction::put`], but the key keeps its time of expiry.
     pub async fn put_keeping_ttl(&self, key: &str, value: &Value) -> Result<(), Error> {
         self.one(Operation::put(key, value, Condition::Always).keeping_ttl()).await.map(drop)
     }
 
     /// Makes `key` expire `ttl` after the commit, or with `None` never. If the key does not exist, the transaction can no longer
-    /// commit. It needs feature level 5.
+    /// commit.
     pub async fn set_ttl(&self, key: &str, ttl: Option<Duration>) -> Result<(), Error> {
         self.one(Operation::set_ttl(key, ttl, Condition::Always)).await.map(drop)
     }
 
-    /// Changes a part of the document at `key`. If that fails, the transaction can no longer commit. It needs feature level 4.
+    /// Changes a part of the document at `key`. If that fails, the transaction can no longer commit.
     pub async fn patch(&self, key: &str, patch: &Patch) -> Result<(), Error> {
         self.one(Operation::patch(key, patch, Condition::Always)).await.map(drop)
     }
@@ -117,13 +117,13 @@ impl Transaction {
     /// Runs several operations in order, in one call.
     pub async fn run(&self, operations: &[Operation]) -> Result<Vec<Result<Answer, Error>>, Error> {
         let operations = self.own(operations);
-        self.attempt.lock().await.as_mut().ok_or_else(has_ended)?.run(&operations).await
+        self.run.lock().await.as_mut().ok_or_else(has_ended)?.execute(&operations).await
     }
 
-    /// As [`Attempt::stage`].
+    /// As [`Run::stage`].
     pub(super) async fn stage(&self, operations: &[Operation], prepares: bool) -> Result<(), Error> {
         let operations = self.own(operations);
-        self.attempt.lock().await.as_mut().ok_or_else(has_ended)?.stage(&operations, prepares).await
+        self.run.lock().await.as_mut().ok_or_else(has_ended)?.stage(&operations, prepares).await
     }
 
     /// Puts the operations that name no collection into that of this handle.

@@ -1,32 +1,26 @@
-//! What one attempt of a transaction has read and written in its collection. Writes stay in the client until the commit.
+//! What one run of a transaction has done in its collection. The node evaluates the operations, and returns a log entry for each key.
 //!
 //! Invariants:
 //! 1. All reads have one revision, which the first one chooses.
 //! 2. A retry reserves its keys before it chooses that revision.
+//! 3. A call carries only the entries of its own keys, so it does not grow with the transaction.
 
 use super::draft::Turn;
-use super::failure::{not_committed, operation_failed};
-use super::item_changes::{Written, apply, is_blind};
-use super::log::{Answers, OPERATIONS_PER_CALL_MAX};
+use super::log::{OPERATIONS_PER_CALL_MAX, Reads, keep_reads};
 use super::points::Decider;
+use super::retries::Retry;
 use crate::attempts::Effect;
-use crate::batch::{Answer, Operation};
-use crate::collection::{Collection, Edit, Range, Span};
-use crate::error::{Error, THE_CLIENT};
+use crate::batch::{Answer, Answers, Operation};
+use crate::collection::Collection;
+use crate::error::Error;
+use bytes::Bytes;
 use proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
-use store::Record;
 
-/// The revision is compacted, or lies in the future because the collection was deleted or the ring restored.
-const REVISION_GONE: [&errors::Code; 2] = [errors::REVISION_COMPACTED, errors::REVISION_FUTURE];
-/// The request or the response of a read is too large.
-const TOO_LARGE: [&errors::Code; 3] =
-    [errors::CHANGE_TOO_LARGE, errors::TOO_MANY_OPERATIONS, errors::VALUE_TOO_LONG];
-
-/// What the last attempt has read in a collection. The first read there fetches those keys too.
-#[derive(Debug)]
+/// What the last run has read in a collection. The first read there fetches those keys too.
+#[derive(Clone, Debug)]
 pub(super) struct ExpectedItems {
-    pub(super) collection: String,
+    collection: String,
     keys: BTreeSet<String>,
     /// The size of its commit, if it has written. The keys are then reserved.
     commit_bytes: Option<usize>,
@@ -35,33 +29,40 @@ pub(super) struct ExpectedItems {
 #[derive(Debug)]
 pub(super) struct CollectionPart {
     pub(super) collection: Collection,
-    conflicts: u32,
+    retry: Retry,
     expected: Option<ExpectedItems>,
     /// The revision of its reads, or 0 before the first.
     revision: u64,
-    fetched: BTreeMap<String, Record>,
+    /// The latest entry of each key, and the entries without a key.
+    log: BTreeMap<String, Bytes>,
+    further_entries: Vec<Bytes>,
+    /// The unconditional puts, which wait for the commit or for the next operation on their keys.
+    unsent: BTreeMap<String, Operation>,
+    reads: Reads,
     /// The keys on whose stored state some result depends.
     used: BTreeSet<String>,
-    written: BTreeMap<String, Written>,
-    /// The key of the first write that has failed.
-    failed_key: Option<String>,
+    written: BTreeSet<String>,
 }
 
 impl CollectionPart {
     pub(super) fn new(
         collection: Collection,
-        conflicts: u32,
+        retry: Retry,
         expected: Option<ExpectedItems>,
     ) -> CollectionPart {
+        let (log, further_entries, unsent, reads, used, written) = Default::default();
+        let expected = expected.filter(|expected| expected.collection == collection.name());
         CollectionPart {
-            expected: expected.filter(|expected| expected.collection == collection.name()),
             collection,
-            conflicts,
+            retry,
+            expected,
             revision: 0,
-            fetched: BTreeMap::new(),
-            used: BTreeSet::new(),
-            written: BTreeMap::new(),
-            failed_key: None,
+            log,
+            further_entries,
+            unsent,
+            reads,
+            used,
+            written,
         }
     }
 
@@ -69,79 +70,74 @@ impl CollectionPart {
         Decider { client: &self.collection.client, name: self.collection.name(), is_collection: true }
     }
 
-    /// Runs operations in order, after one read of all keys that they need.
+    /// Runs operations in order.
     pub(super) async fn run(&mut self, operations: &[Operation], turn: &mut Turn) -> Result<Answers, Error> {
-        let (mut seen, mut needed) = (BTreeSet::new(), BTreeSet::new());
-        for operation in operations {
-            let key = operation.key();
-            if seen.insert(key) && !is_blind(operation) && !self.written.contains_key(key) {
-                needed.insert(key.to_owned());
-            }
-        }
-        self.fetch(needed.clone(), turn).await?;
-        self.used.append(&mut needed);
-        Ok(operations.iter().map(|operation| self.apply(operation)).collect())
-    }
-
-    fn apply(&mut self, operation: &Operation) -> Result<Answer, Error> {
-        let (key, earlier) = (operation.key(), self.written.get(operation.key()));
-        let record = match earlier {
-            Some(written) => Record { version: 0, value: written.value.clone() },
-            None => self.fetched.get(key).cloned().unwrap_or_default(),
+        let answers = if operations.iter().all(Operation::is_unconditional_put) {
+            self.unsent.extend(operations.iter().map(|put| (put.key().to_owned(), put.clone())));
+            vec![Ok(Answer { version: 0, value: None, existed: true }); operations.len()]
+        } else if operations.iter().all(|o| o.is_get() && !self.written.contains(o.key())) {
+            self.fetch(operations.iter().map(|get| get.key().to_owned()).collect(), turn).await?;
+            operations.iter().filter_map(|get| self.reads.get(get.key()).cloned()).collect()
+        } else {
+            self.fetch(BTreeSet::new(), turn).await?;
+            self.send(operations).await?
         };
-        let (answer, written) = apply(operation, &record, earlier).inspect_err(|_| {
+        for operation in operations {
+            if !operation.is_unconditional_put() && !self.written.contains(operation.key()) {
+                self.used.insert(operation.key().to_owned());
+            }
             if !operation.is_get() {
-                self.failed_key.get_or_insert_with(|| key.to_owned());
+                self.written.insert(operation.key().to_owned());
             }
-        })?;
-        self.written.extend(written.map(|written| (key.to_owned(), written)));
-        Ok(answer)
+        }
+        Ok(answers)
     }
 
+    /// Adds the keys to `reads`. The first call of a retry waits for its turn, and also reads the expected keys.
     async fn fetch(&mut self, mut keys: BTreeSet<String>, turn: &mut Turn) -> Result<(), Error> {
-        keys.retain(|key| !self.fetched.contains_key(key));
-        if !keys.is_empty()
-            && let Some(mut expected) = self.expected.take()
-        {
-            if let Some(size_bytes) = expected.commit_bytes {
-                let reserved = expected.keys.iter().cloned().collect();
-                turn.reservation = self.decider().reserve(reserved, self.conflicts, size_bytes).await?;
-            }
-            keys.append(&mut expected.keys);
+        if let Some(ExpectedItems { keys: reserved, commit_bytes: Some(size_bytes), .. }) = &self.expected {
+            let reserved = reserved.iter().cloned().collect();
+            turn.reservation = Some(self.decider().reserve(reserved, self.retry, *size_bytes).await?);
         }
-        let keys = Vec::from_iter(keys);
-        let (mut rest, mut batch_keys) = (keys.as_slice(), OPERATIONS_PER_CALL_MAX);
-        while !rest.is_empty() {
-            let (batch, later) = rest.split_at(batch_keys.min(rest.len()));
-            match self.read(batch).await {
-                Ok(()) => rest = later,
-                Err(e) if e.detail().is_some_and(|d| d.is_any_of(&REVISION_GONE)) => {
-                    return Err(not_committed("the revision that it was reading is no longer kept"));
-                }
-                Err(e) if batch.len() > 1 && e.detail().is_some_and(|d| d.is_any_of(&TOO_LARGE)) => {
-                    batch_keys = batch.len() / 2;
-                }
-                Err(e) => return Err(e),
-            }
+        keys.extend(self.expected.take().into_iter().flat_map(|expected| expected.keys));
+        keys.retain(|key| !self.reads.contains_key(key) && !self.written.contains(key));
+        while !keys.is_empty() {
+            let gets: Vec<_> =
+                keys.iter().take(OPERATIONS_PER_CALL_MAX).map(|key| Operation::get(key)).collect();
+            let answers = self.send(&gets).await?;
+            keep_reads(&mut self.reads, &gets, answers);
+            keys.retain(|key| !self.reads.contains_key(key));
         }
         Ok(())
     }
 
-    async fn read(&mut self, keys: &[String]) -> Result<(), Error> {
-        let mut edit = Edit::new();
-        for key in keys {
-            edit = edit.read(Range::of(Span::key(key)).at(self.revision));
+    /// Has the node evaluate operations, after the unsent puts of their keys.
+    async fn send(&mut self, operations: &[Operation]) -> Result<Answers, Error> {
+        let keys: BTreeSet<&str> = operations.iter().map(Operation::key).collect();
+        let unsent: Vec<Operation> =
+            keys.into_iter().filter_map(|key| self.unsent.get(key).cloned()).collect();
+        let (all, mut answers) = (Vec::from_iter(unsent.iter().chain(operations)), Vec::new());
+        for part in all.chunks(OPERATIONS_PER_CALL_MAX) {
+            let keys: BTreeSet<&str> = part.iter().map(|operation| operation.key()).collect();
+            let log = keys.iter().filter_map(|key| self.log.get(*key).cloned()).collect();
+            let mut items = vec![v1::Operation::from(v1::ItemOperation { log, ..Default::default() })];
+            items.extend(part.iter().map(|operation| v1::Operation::from(operation.to_item())));
+            let request =
+                v1::ExecuteRequest { operations: items, revision: self.revision, ..Default::default() };
+            let (results, response) = self.collection.execute(request, part.len(), Effect::Read).await?;
+            keys.into_iter().for_each(|key| drop(self.unsent.remove(key)));
+            self.revision = response.revision;
+            for v1::ItemLogEntry { key, entry } in response.item_log {
+                // The decoded bytes would keep the whole response in memory.
+                let entry = Bytes::copy_from_slice(&entry);
+                match key {
+                    Some(key) => drop(self.log.insert(key, entry)),
+                    None => self.further_entries.push(entry),
+                }
+            }
+            answers.extend(results);
         }
-        let read = self.collection.edit_as(edit, Effect::Read).await?;
-        if self.revision == 0 {
-            self.revision = read.revision;
-        }
-        self.fetched.extend(keys.iter().map(|key| (key.clone(), Record::default())));
-        for item in read.items() {
-            self.fetched
-                .insert(item.key.clone(), Record { version: item.changed, value: item.value.clone() });
-        }
-        Ok(())
+        Ok(answers.split_off(unsent.len()))
     }
 
     pub(super) fn has_reads(&self) -> bool {
@@ -152,21 +148,23 @@ impl CollectionPart {
         !self.written.is_empty()
     }
 
-    pub(super) fn reads(&self) -> Vec<v1::ItemRead> {
-        let read = self.fetched.iter().filter(|(key, _)| self.used.contains(*key));
-        read.map(|(key, record)| v1::ItemRead { key: key.clone(), changed: record.version }).collect()
-    }
-
-    /// One write for each key, or an error if a write has failed.
-    pub(super) fn writes(&self) -> Result<Vec<Operation>, Error> {
-        if let Some(key) = &self.failed_key {
-            return Err(operation_failed(key.clone(), THE_CLIENT.to_owned()));
+    /// What a commit needs to check its reads, and unless it `only_reads`, to apply its writes.
+    pub(super) fn to_commit(&self, only_reads: bool) -> Vec<v1::Operation> {
+        // A key that was fetched only because the last run has read it must cause no conflict.
+        let needed =
+            self.log.iter().filter(|(key, _)| self.used.contains(*key) || self.written.contains(*key));
+        let log: Vec<Bytes> = needed.map(|(_, entry)| entry).chain(&self.further_entries).cloned().collect();
+        let mut items = Vec::new();
+        if !log.is_empty() {
+            items.push(v1::ItemOperation { log, only_reads, ..Default::default() }.into());
         }
-        let read = |key: &String| if self.used.contains(key) { self.fetched.get(key) } else { None };
-        Ok(self.written.iter().map(|(key, written)| written.to_operation(key, read(key))).collect())
+        if !only_reads {
+            items.extend(self.unsent.values().map(Operation::to_wire));
+        }
+        items
     }
 
-    /// What the next attempt should fetch. `commit_bytes` is the size of this attempt's commit, if it has written.
+    /// What the next run should fetch. `commit_bytes` is the size of this run's commit, if it has written.
     pub(super) fn into_expected(self, commit_bytes: Option<usize>) -> Option<ExpectedItems> {
         if self.used.is_empty() {
             return self.expected;

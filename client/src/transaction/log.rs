@@ -1,8 +1,9 @@
 //! The calls of `Transactions.Execute`, and the transaction log that they carry.
 
+use super::retries::Retry;
 use crate::Client;
 use crate::attempts::Effect;
-use crate::batch::{Answer, Operation, decode_results};
+use crate::batch::{Answer, Answers, Operation, decode_results};
 use crate::error::Error;
 use crate::route::Target;
 use bytes::Bytes;
@@ -16,18 +17,16 @@ use tokio::time::Instant;
 /// The server's limit. A transaction can span several calls.
 pub(super) const OPERATIONS_PER_CALL_MAX: usize = 1000;
 
-/// The result of each operation.
-pub(super) type Answers = Vec<Result<Answer, Error>>;
 /// The result of a get of each key.
 pub(super) type Reads = BTreeMap<String, Result<Answer, Error>>;
 /// A response, and the endpoint that sent it.
-pub(super) type Response = (v1::ExecuteResponse, String);
+type Response = (v1::ExecuteResponse, String);
 
-/// What the ring has read and prepared for one attempt of a transaction.
+/// What the ring has read and prepared for one run of a transaction.
 #[derive(Clone, Debug)]
 pub(super) struct Log {
     client: Client,
-    conflicts: u32,
+    retry: Retry,
     encoded: Bytes,
     /// Its calls go to the leader of this key.
     first_key: OnceLock<String>,
@@ -38,10 +37,10 @@ pub(super) struct Log {
 }
 
 impl Log {
-    pub(super) fn new(client: &Client, conflicts: u32) -> Log {
+    pub(super) fn new(client: &Client, retry: Retry) -> Log {
         Log {
             client: client.clone(),
-            conflicts,
+            retry,
             encoded: Bytes::new(),
             first_key: OnceLock::new(),
             decider: None,
@@ -51,17 +50,17 @@ impl Log {
 
     /// An empty log for a separate transaction.
     pub(super) fn separate(&self) -> Log {
-        Log::new(&self.client, self.conflicts)
+        Log::new(&self.client, Retry { place: 0, ..self.retry })
     }
 
     /// The same for reads that are no snapshot. They reserve nothing, because no commit would end that.
     pub(super) fn separate_for_reads(&self) -> Log {
-        Log::new(&self.client, 0)
+        Log::new(&self.client, Retry::default())
     }
 
     /// Whether its reads reserve their keys, unless they are of one state.
     pub(super) fn is_retried(&self) -> bool {
-        self.conflicts > 0
+        self.retry.conflicts > 0
     }
 
     pub(super) fn encoded(&self) -> Bytes {
@@ -83,38 +82,34 @@ impl Log {
         self.encoded.len()
     }
 
-    pub(super) fn request(&self, operations: &[Operation]) -> v1::ExecuteRequest {
+    fn request(&self, operations: &[Operation]) -> v1::ExecuteRequest {
         if let Some(first) = operations.first() {
             self.first_key.get_or_init(|| first.key().to_owned());
         }
         v1::ExecuteRequest {
             log: self.encoded.clone(),
             operations: operations.iter().map(|o| o.kind.clone().into()).collect(),
-            conflicts: self.conflicts,
+            conflicts: self.retry.conflicts,
+            place: self.retry.place,
             ..v1::ExecuteRequest::default()
         }
     }
 
-    pub(super) async fn call(&self, request: &v1::ExecuteRequest, effect: Effect) -> Result<Response, Error> {
+    async fn call(&self, request: &v1::ExecuteRequest) -> Result<Response, Error> {
         let call = |channel| {
             let mut service = TransactionsClient::new(channel).max_decoding_message_size(usize::MAX);
             let request = request.clone();
             async move { service.execute(request).await }
         };
-        // The leader may be the node that has lost the first response.
-        let target = if request.repeated_commit {
-            Target::Endpoint
-        } else {
-            Target::of(self.first_key.get().map(String::as_str))
-        };
-        let sent = self.client.run_within(self.client.attempt_timeout(), target, effect, call).await;
+        let target = Target::of(self.first_key.get().map(String::as_str));
+        let sent = self.client.run_within(self.client.attempt_timeout(), target, Effect::Read, call).await;
         let (response, node) = sent?;
         Ok((response.into_inner(), node.address.clone()))
     }
 
     async fn extend(&mut self, operations: &[Operation], only_reads: bool) -> Result<Answers, Error> {
         let (request, sent) = (v1::ExecuteRequest { only_reads, ..self.request(operations) }, Instant::now());
-        let (response, endpoint) = self.call(&request, Effect::Read).await?;
+        let (response, endpoint) = self.call(&request).await?;
         self.encoded = response.log;
         let lifetime = Duration::from_millis(response.point_lifetime_milliseconds.into());
         let (_, shortest) = self.point_lifetime.get_or_insert((sent, lifetime));
@@ -142,12 +137,7 @@ impl Log {
         while !keys.is_empty() {
             let gets: Vec<_> = keys.iter().take(OPERATIONS_PER_CALL_MAX).map(|k| Operation::get(k)).collect();
             let answers = self.extend(&gets, together).await?;
-            for (index, (key, answer)) in keys.iter().zip(answers).enumerate() {
-                // A value that did not fit in the response is requested again.
-                if index == 0 || !answer.as_ref().is_err_and(|e| e.has_code(errors::TOO_MANY_OPERATIONS)) {
-                    reads.insert(key.clone(), answer);
-                }
-            }
+            keep_reads(&mut reads, &gets, answers);
             keys.retain(|key| !reads.contains_key(key));
         }
         Ok(reads)
@@ -155,7 +145,16 @@ impl Log {
 
     /// Fails with a conflict unless all reads have held at one instant. The log must have no writes.
     pub(super) async fn validate(&self) -> Result<(), Error> {
-        self.call(&v1::ExecuteRequest { commit: true, ..self.request(&[]) }, Effect::Read).await.map(drop)
+        self.call(&v1::ExecuteRequest { commit: true, ..self.request(&[]) }).await.map(drop)
+    }
+}
+
+/// Keeps the results of gets, except of those whose values did not fit in the response. They have to be requested again.
+pub(super) fn keep_reads(reads: &mut Reads, gets: &[Operation], answers: Answers) {
+    for (index, (get, answer)) in gets.iter().zip(answers).enumerate() {
+        if index == 0 || !answer.as_ref().is_err_and(|e| e.has_code(errors::TOO_MANY_OPERATIONS)) {
+            reads.insert(get.key().to_owned(), answer);
+        }
     }
 }
 

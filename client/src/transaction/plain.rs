@@ -1,21 +1,21 @@
-//! What one attempt of a transaction has done with plain keys, and what it has seen.
+//! What one run of a transaction has done with plain keys, and what it has seen.
 //!
 //! Invariant: every read that the closure has seen is in the log before any write is, and before the commit.
 
 use super::failure::not_committed;
-use super::log::{Answers, Log, OPERATIONS_PER_CALL_MAX, Reads, check_answers};
-use crate::batch::{Answer, Operation};
+use super::log::{Log, OPERATIONS_PER_CALL_MAX, Reads, check_answers};
+use crate::batch::{Answer, Answers, Operation};
 use crate::error::Error;
 use std::collections::BTreeSet;
 
 /// A longer log is not sent with further reads, because their traffic would grow quadratically.
 const CARRIED_LOG_BYTES_MAX: usize = 2048;
 
-/// The keys that an attempt is expected to need. They are fetched in one call.
-#[derive(Debug, Default)]
+/// The keys that a run is expected to need. They are fetched in one call.
+#[derive(Clone, Debug, Default)]
 pub(super) struct Prefetch {
     pub(super) keys: BTreeSet<String>,
-    /// Whether to read them from one state. An attempt that needs no other keys and commits no write then cannot conflict.
+    /// Whether to read them from one state. A run that needs no other keys and commits no write then cannot conflict.
     pub(super) together: bool,
 }
 
@@ -192,7 +192,7 @@ impl PlainPart {
         Ok(())
     }
 
-    /// What the next attempt should fetch. With `together`, it is expected to end without a commit.
+    /// What the next run should fetch. With `together`, it is expected to end without a commit.
     pub(super) fn into_prefetch(mut self, together: bool) -> Prefetch {
         self.used.retain(|key| together || self.reads.contains_key(key));
         Prefetch { keys: self.used, together }

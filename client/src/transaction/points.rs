@@ -4,6 +4,7 @@
 //! 1. The clock decides only when a point is replaced. Any point is safe for a commit that has not been sent yet.
 //! 2. A point that has reserved keys or postponed forgetting serves one commit, and is not cached.
 
+use super::retries::Retry;
 use crate::Client;
 use crate::attempts::Effect;
 use crate::error::Error;
@@ -17,41 +18,13 @@ use ring::PartitionId;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
-use tonic::Code;
 
-/// The most entries of each cache.
+/// The most points that a client keeps.
 const CACHED_MAX: usize = 4096;
 /// A commit of this size may take long to send, so it asks for a point that lasts longer.
 pub(super) const LARGE_COMMIT_BYTES: usize = 256 << 10;
-/// For how long the client remembers that a ring or a collection lacks `Commit`.
-const LACK_REMEMBERED: Duration = Duration::from_secs(10);
 /// A reservation also expires by itself, so releasing it must not delay the caller for long.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// A bounded map whose entries expire.
-#[derive(Debug)]
-struct Cache<K, V>(Mutex<BTreeMap<K, (V, Instant)>>);
-
-impl<K, V> Default for Cache<K, V> {
-    fn default() -> Self {
-        Cache(Mutex::default())
-    }
-}
-
-impl<K: Ord, V: Clone> Cache<K, V> {
-    fn get(&self, key: &K) -> Option<V> {
-        self.0.lock().get(key).filter(|(_, until)| Instant::now() < *until).map(|(value, _)| value.clone())
-    }
-
-    fn insert(&self, key: K, value: V, until: Instant) {
-        let mut entries = self.0.lock();
-        // A missing entry costs one read, so the choice of what to drop deserves no search.
-        if entries.len() >= CACHED_MAX && !entries.contains_key(&key) {
-            entries.clear();
-        }
-        entries.insert(key, (value, until));
-    }
-}
 
 /// What the commits that can share a point have in common.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,18 +34,31 @@ enum Sharing {
     Key(String),
 }
 
-/// What a client remembers about points.
+/// The recent points of a client, each with the time until which it should be used.
 #[derive(Debug, Default)]
-pub(crate) struct Points {
-    recent: Cache<Sharing, Bytes>,
-    /// The collections that lack `Commit`, and `None` for the plain keys.
-    lacking: Cache<Option<String>, ()>,
-}
+pub(crate) struct Points(Mutex<BTreeMap<Sharing, (Bytes, Instant)>>);
 
 impl Points {
+    fn get(&self, sharing: &Sharing) -> Option<Bytes> {
+        self.0
+            .lock()
+            .get(sharing)
+            .filter(|(_, until)| Instant::now() < *until)
+            .map(|(point, _)| point.clone())
+    }
+
+    fn insert(&self, sharing: Sharing, point: Bytes, until: Instant) {
+        let mut entries = self.0.lock();
+        // A missing entry costs one read, so the choice of what to drop deserves no search.
+        if entries.len() >= CACHED_MAX && !entries.contains_key(&sharing) {
+            entries.clear();
+        }
+        entries.insert(sharing, (point, until));
+    }
+
     /// Forgets all points, because the ring may have been restored.
     pub(super) fn clear(&self) {
-        self.recent.0.lock().clear();
+        self.0.lock().clear();
     }
 }
 
@@ -97,57 +83,42 @@ impl<'a> Decider<'a> {
         partition.map_or_else(|| Sharing::Key(self.name.to_owned()), Sharing::Partition)
     }
 
-    fn collection(self) -> Option<String> {
-        self.is_collection.then(|| self.name.to_owned())
-    }
-
-    /// Whether a node has recently answered that there are no points for it.
-    pub(super) fn lacks_commit(self) -> bool {
-        self.client.0.points.lacking.get(&self.collection()).is_some()
-    }
-
     /// Caches a point whose request was `sent` then.
     pub(super) fn remember(self, point: v1::CommitPoint, sent: Instant) {
         let until = usable_until(&point, sent);
         // The decoded bytes would keep the whole response in memory.
-        self.client.0.points.recent.insert(self.sharing(), Bytes::copy_from_slice(&point.point), until);
+        self.client.0.points.insert(self.sharing(), Bytes::copy_from_slice(&point.point), until);
     }
 
-    /// Returns a point for a commit of this size, or `None` if the ring or the collection lacks `Commit`.
-    pub(super) async fn point(self, size_bytes: usize) -> Result<Option<Bytes>, Error> {
+    /// Returns a point for a commit of this size.
+    pub(super) async fn point(self, size_bytes: usize) -> Result<Bytes, Error> {
         let is_small = size_bytes < LARGE_COMMIT_BYTES;
-        if is_small && let Some(point) = self.client.0.points.recent.get(&self.sharing()) {
-            return Ok(Some(point));
+        if is_small && let Some(point) = self.client.0.points.get(&self.sharing()) {
+            return Ok(point);
         }
         let sent = Instant::now();
-        let Some(point) = self.read(self.request(size_bytes)).await? else { return Ok(None) };
+        let point = self.read(self.request(size_bytes)).await?;
         if is_small {
             self.remember(point.clone(), sent);
         }
-        Ok(Some(point.point))
+        Ok(point.point)
     }
 
     /// Reserves keys of the collection for a retry whose last commit had `size_bytes`, and waits for its turn.
     pub(super) async fn reserve(
         self,
         reserved_keys: Vec<String>,
-        conflicts: u32,
+        retry: Retry,
         size_bytes: usize,
-    ) -> Result<Option<Reservation>, Error> {
-        if self.lacks_commit() {
-            return Ok(None);
-        }
-        let sent = Instant::now();
-        let point =
-            self.read(v1::PointRequest { reserved_keys, conflicts, ..self.request(size_bytes) }).await?;
+    ) -> Result<Reservation, Error> {
+        let (sent, Retry { conflicts, place }) = (Instant::now(), retry);
+        let request =
+            v1::PointRequest { reserved_keys, conflicts, place: Some(place), ..self.request(size_bytes) };
+        let point = self.read(request).await?;
         // The ring allows for twice the announced size.
         let size_bytes_max =
             if size_bytes < LARGE_COMMIT_BYTES { LARGE_COMMIT_BYTES } else { 2 * size_bytes };
-        Ok(point.map(|point| Reservation {
-            until: usable_until(&point, sent),
-            point: point.point,
-            size_bytes_max,
-        }))
+        Ok(Reservation { until: usable_until(&point, sent), point: point.point, size_bytes_max })
     }
 
     /// Ends a reservation with an empty commit, which logs nothing.
@@ -165,17 +136,10 @@ impl<'a> Decider<'a> {
         v1::PointRequest { decider: Some(decider(self.name.to_owned())), commit_bytes, ..Default::default() }
     }
 
-    async fn read(self, request: v1::PointRequest) -> Result<Option<v1::CommitPoint>, Error> {
+    async fn read(self, request: v1::PointRequest) -> Result<v1::CommitPoint, Error> {
         let request = &request;
         let call = |channel| async move { TransactionsClient::new(channel).point(request.clone()).await };
-        match self.client.run_as(self.target(), Effect::Read, call).await {
-            Ok((point, _)) => Ok(Some(point.into_inner())),
-            Err(e) if is_lack_of_commit(&e) => {
-                self.client.0.points.lacking.insert(self.collection(), (), Instant::now() + LACK_REMEMBERED);
-                Ok(None)
-            }
-            Err(e) => Err(e),
-        }
+        Ok(self.client.run_as(self.target(), Effect::Read, call).await?.0.into_inner())
     }
 }
 
@@ -200,9 +164,4 @@ pub(super) fn new_commit_id() -> Bytes {
 
 fn usable_until(point: &v1::CommitPoint, sent: Instant) -> Instant {
     sent + Duration::from_millis(point.lifetime_milliseconds.into())
-}
-
-fn is_lack_of_commit(error: &Error) -> bool {
-    error.has_code(errors::UPGRADE_UNFINISHED)
-        || error.detail().is_some_and(|d| d.status == Code::Unimplemented)
 }

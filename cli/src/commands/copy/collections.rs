@@ -74,7 +74,7 @@ impl CollectionLedger {
         let Some(item) = source else {
             let item = destination?;
             if written_revision == Some(expected) {
-                return Some(Write { item, is_delete: true, expected });
+                return Some(Write { item, is_delete: true, expected, ttl: None });
             }
             self.keys.remove(&item.key);
             self.has_extra_keys = true;
@@ -89,7 +89,7 @@ impl CollectionLedger {
             Some(_) if !overwrites && written_revision != Some(expected) => KeyState::Differs,
             // A leased key may have expired at the destination while its holder was still renewing it at the source.
             None if !overwrites && state.is_some() && item.lease == 0 => KeyState::Differs,
-            Some(_) | None => return Some(Write { item, is_delete: false, expected }),
+            Some(_) | None => return Some(Write { item, is_delete: false, expected, ttl: None }),
         };
         self.keys.insert(item.key, state);
         None

@@ -181,7 +181,7 @@ async fn delete_plain(to: &Client, keys: &[Found]) -> Result<Vec<Found>, Error> 
 async fn delete_items(to: &Client, name: &str, keys: &[Found]) -> Result<Vec<Found>, Diagnostic> {
     let deletion = |(key, expected): &Found| {
         let item = Item { key: key.clone(), value: Value::string(""), lease: 0, created: 0, changed: 0 };
-        Write { item, is_delete: true, expected: *expected }
+        Write { item, is_delete: true, expected: *expected, ttl: None }
     };
     let (mut writer, mut left) = (Writer::new(to, name), Vec::new());
     if writer.apply(&Vec::from_iter(keys.iter().map(deletion))).await?.is_none() {

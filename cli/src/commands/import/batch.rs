@@ -12,13 +12,11 @@ use crate::bulk::reader::Item;
 use crate::bulk::writer::{Write, Writer};
 use crate::client_error::diagnose;
 use crate::transfer::Record;
-use client::v1::RevokeRequest;
 use client::{Client, Condition, Edit, EditOutcome, Entry, Error, Operation, Outcome, Range, Span, Value};
 use errors::Diagnostic;
 use futures_util::future::{join, join_all};
 use proto::etcd::etcdserverpb::RangeRequest;
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -318,34 +316,20 @@ async fn write_collection(
     tasks: Vec<Task>,
     counts: &mut Counts,
 ) -> Result<Vec<Task>, Diagnostic> {
-    // Keys with the same TTL in seconds share a lease.
-    let (mut leases, mut writes) = (BTreeMap::from([(0, 0)]), Vec::new());
+    let mut writes = Vec::new();
     for task in &tasks {
         let Record { key, value, ttl, flags, .. } = task.record.clone();
+        // Keys with the same TTL in seconds share a lease.
         let seconds = ttl.map_or(0, |ttl| ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0));
-        let lease = match leases.get(&seconds) {
-            Some(lease) => *lease,
-            None => {
-                let granted = client.collection(name).grant_for_keys(Duration::from_secs(seconds)).await;
-                granted.map_err(|e| task.failed(diagnose(e)))?
-            }
+        let (lease, ttl) = match task.side_records.held_lease() {
+            Some(held) => (held, None),
+            None => (0, (seconds > 0).then(|| Duration::from_secs(seconds))),
         };
-        leases.insert(seconds, lease);
-        let lease = task.side_records.held_lease().unwrap_or(lease);
-        writes.extend(flags.into_iter().flat_map(|flags| task.side_records.writes(&key, flags, lease)));
+        writes.extend(flags.into_iter().flat_map(|flags| task.side_records.writes(&key, flags, lease, ttl)));
         let item = Item { key, value, lease, created: 0, changed: 0 };
-        writes.push(Write { item, is_delete: false, expected: task.replaces.unwrap_or(0) });
+        writes.push(Write { item, is_delete: false, expected: task.replaces.unwrap_or(0), ttl });
     }
-    let mut writer = Writer::new(client, name);
-    let applied = writer.apply(&writes).await;
-    if !writer.may_have_written {
-        for lease in leases.into_values().filter(|lease| *lease != 0) {
-            // A lease that is left expires.
-            if client.revoke_lease(RevokeRequest { collection: name.to_owned(), lease }).await.is_err() {
-                break;
-            }
-        }
-    }
+    let applied = Writer::new(client, name).apply(&writes).await;
     let applied = applied.map_err(|report| {
         let culprit = match report.code {
             code if code == errors::KEY_TOO_LONG => tasks.iter().max_by_key(|t| t.record.key.len()),

@@ -7,6 +7,7 @@ use crate::bulk::writer::Write;
 use client::{Collection, Edit, Error, Range, Span};
 use consul_keys::layout::{self, Kind, MetaRecord};
 use std::collections::BTreeMap;
+use std::time::Duration;
 use store::Key;
 
 /// The records that the ring has beside one key.
@@ -48,8 +49,8 @@ impl SideRecords {
         self.lock.as_ref().and(self.meta.as_ref()).map(|meta| meta.lease)
     }
 
-    /// The writes that accompany the value of `key`, which gets `lease`.
-    pub(super) fn writes(&self, key: &[u8], flags: u64, lease: i64) -> Vec<Write> {
+    /// The writes that accompany the value of `key`, which gets `lease` or `ttl`.
+    pub(super) fn writes(&self, key: &[u8], flags: u64, lease: i64, ttl: Option<Duration>) -> Vec<Write> {
         let item = |kind, value, lease| Item {
             key: record_name(kind, key).into(),
             value,
@@ -61,10 +62,15 @@ impl SideRecords {
         let (is_delete, expected) =
             (meta == MetaRecord::default(), self.meta.as_ref().map_or(0, |meta| meta.changed));
         let mut writes =
-            vec![Write { item: item(Kind::Meta, layout::encode(&meta), lease), is_delete, expected }];
+            vec![Write { item: item(Kind::Meta, layout::encode(&meta), lease), is_delete, expected, ttl }];
         // Writing the lock again makes the batch conflict with the end of its session.
         if let Some(client::Item { value: Some(value), lease, changed, .. }) = self.lock.clone() {
-            writes.push(Write { item: item(Kind::Lock, value, lease), is_delete: false, expected: changed });
+            writes.push(Write {
+                item: item(Kind::Lock, value, lease),
+                is_delete: false,
+                expected: changed,
+                ttl: None,
+            });
         }
         writes
     }

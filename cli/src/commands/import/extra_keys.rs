@@ -285,7 +285,7 @@ impl<'a> ExtraKeys<'a> {
         records.into_iter().take(count).map(move |(kind, expected)| {
             let key = kind.of(&name).as_bytes().to_vec();
             let item = Item { key, value: Value::string(""), lease: 0, created: 0, changed: 0 };
-            Write { item, is_delete: true, expected }
+            Write { item, is_delete: true, expected, ttl: None }
         })
     }
 }

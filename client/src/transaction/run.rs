@@ -1,46 +1,35 @@
 //! One run of a transaction: its plain keys, its collection and its guards.
 //!
 //! Invariants:
-//! 1. An operation that would add a second collection sends nothing, and the attempt can no longer commit.
-//! 2. An attempt with plain keys and a collection ends with a commit even if it writes nothing, because only that proves that
+//! 1. An operation that would add a second collection sends nothing, and the run can no longer commit.
+//! 2. A run with plain keys and a collection ends with a commit even if it writes nothing, because only that proves that
 //!    its reads held at one instant.
 
 use super::commit::commit;
-use super::draft::{CollectionDraft, Committed, Draft, Turn};
+use super::draft::{CollectionDraft, Draft, Turn};
 use super::failure::Failure;
-use super::guard::{Guard, check_locks, lock_reads, second_collection};
+use super::guard::{Guard, second_collection};
 use super::items::{CollectionPart, ExpectedItems};
-use super::log::{Answers, Log, OPERATIONS_PER_CALL_MAX, check_answers};
+use super::log::{Log, OPERATIONS_PER_CALL_MAX};
 use super::plain::{PlainPart, Prefetch};
-use super::retries::Retries;
+use super::retries::{Retries, Retry};
 use crate::Client;
-use crate::attempts::Effect;
-use crate::batch::Operation;
+use crate::batch::{Answers, Operation};
 use crate::error::Error;
 use errors::key_text;
-use std::collections::BTreeSet;
 use tokio::time::Instant;
 
-/// The keys that an attempt is expected to read.
-#[derive(Debug, Default)]
+/// The keys that a run is expected to read.
+#[derive(Clone, Debug, Default)]
 pub(super) struct Expected {
     pub(super) plain: Prefetch,
     pub(super) items: Option<ExpectedItems>,
 }
 
-/// The operations of one kind of keys, in a transaction that is a list of operations.
-#[derive(Debug, Default)]
-struct Staged {
-    /// Those that the commit runs.
-    operations: Vec<Operation>,
-    /// The results, if they have run before the commit.
-    answers: Option<Answers>,
-}
-
 #[derive(Debug)]
-pub(super) struct Attempt {
+pub(super) struct Run {
     client: Client,
-    conflicts: u32,
+    retry: Retry,
     deadline: Instant,
     guards: Vec<Guard>,
     plain: PlainPart,
@@ -49,17 +38,17 @@ pub(super) struct Attempt {
     items: Option<CollectionPart>,
     expected_items: Option<ExpectedItems>,
     turn: Turn,
-    staged_plain: Staged,
-    staged_items: Staged,
-    /// For each staged operation, whether it is in the collection.
-    staged_order: Vec<bool>,
+    /// The operations that the commit runs, in a transaction that is a list of operations.
+    staged: Vec<Operation>,
+    /// If those on plain keys have run before: for each operation whether it is in the collection, and their results.
+    prepared: Option<(Vec<bool>, Answers)>,
     /// The error of an operation that does not fit into this transaction.
     misuse: Option<Error>,
     /// Whether it has ended with an error that had to be validated.
     has_failed: bool,
 }
 
-impl Attempt {
+impl Run {
     /// Fails if the transaction's own `collection` and its guards name several collections.
     pub(super) fn new(
         client: &Client,
@@ -67,34 +56,33 @@ impl Attempt {
         guards: &[Guard],
         retries: &Retries,
         expected: Expected,
-    ) -> Result<Attempt, Error> {
-        let mut attempt = Attempt {
+    ) -> Result<Run, Error> {
+        let mut run = Run {
             client: client.clone(),
-            conflicts: retries.conflicts,
+            retry: retries.next,
             deadline: retries.deadline,
             guards: guards.to_vec(),
-            plain: PlainPart::new(Log::new(client, retries.conflicts), expected.plain),
+            plain: PlainPart::new(Log::new(client, retries.next), expected.plain),
             uses_plain_keys: false,
             items: None,
             expected_items: expected.items,
             turn: Turn::default(),
-            staged_plain: Staged::default(),
-            staged_items: Staged::default(),
-            staged_order: Vec::new(),
+            staged: Vec::new(),
+            prepared: None,
             misuse: None,
             has_failed: false,
         };
         if let Some(name) = collection.or_else(|| guards.iter().find_map(|guard| guard.collection.as_deref()))
         {
-            attempt.choose_collection(name)?;
+            run.choose_collection(name)?;
         }
-        Ok(attempt)
+        Ok(run)
     }
 
     fn choose_collection(&mut self, name: &str) -> Result<(), Error> {
         self.guards.iter().try_for_each(|guard| guard.check_collection(name))?;
         let part = self.items.get_or_insert_with(|| {
-            CollectionPart::new(self.client.collection(name), self.conflicts, self.expected_items.take())
+            CollectionPart::new(self.client.collection(name), self.retry, self.expected_items.take())
         });
         if part.collection.name() == name {
             return Ok(());
@@ -131,7 +119,7 @@ impl Attempt {
         admitted.inspect_err(|error| self.misuse = Some(error.clone()))
     }
 
-    pub(super) async fn run(&mut self, operations: &[Operation]) -> Result<Answers, Error> {
+    pub(super) async fn execute(&mut self, operations: &[Operation]) -> Result<Answers, Error> {
         self.admit_all(operations)?;
         let order = order_of(operations);
         let Some(part) = self.items.as_mut().filter(|_| order.contains(&true)) else {
@@ -147,37 +135,29 @@ impl Attempt {
     /// run before it, unless the transaction has had a conflict.
     pub(super) async fn stage(&mut self, operations: &[Operation], prepares: bool) -> Result<(), Error> {
         self.admit_all(operations)?;
-        self.staged_order = order_of(operations);
-        let (in_collection, plain) = split(operations);
-        if let Some(part) = &mut self.items
-            && writes_a_key_twice(&in_collection)
-        {
-            let answers = part.run(&in_collection, &mut self.turn).await?;
-            check_answers(&in_collection, &answers)?;
-            self.staged_items.answers = Some(answers);
+        let order = order_of(operations);
+        let plain_len = order.iter().filter(|is_item| !**is_item).count();
+        if plain_len > OPERATIONS_PER_CALL_MAX || (prepares && self.retry.conflicts == 0) {
+            let (in_collection, plain) = split(operations);
+            self.prepared = Some((order, self.plain.prepare(&plain).await?));
+            self.staged = in_collection;
         } else {
-            self.staged_items.operations = in_collection;
-        }
-        if plain.len() > OPERATIONS_PER_CALL_MAX || (prepares && self.conflicts == 0) {
-            self.staged_plain.answers = Some(self.plain.prepare(&plain).await?);
-        } else {
-            self.staged_plain.operations = plain;
+            self.staged = operations.to_vec();
         }
         Ok(())
     }
 
     fn has_writes(&self) -> bool {
-        let mut staged = self.staged_plain.operations.iter().chain(&self.staged_items.operations);
         self.plain.has_writes()
             || self.items.as_ref().is_some_and(CollectionPart::has_writes)
-            || staged.any(|o| !o.is_get())
+            || self.staged.iter().any(|o| !o.is_get())
     }
 
     fn is_mixed(&self) -> bool {
         self.uses_plain_keys && self.items.is_some()
     }
 
-    /// Ends the attempt after its closure has returned `result`. Also returns the results of the staged operations, unless they
+    /// Ends the run after its closure has returned `result`. Also returns the results of the staged operations, unless they
     /// were lost.
     pub(super) async fn finish<T>(
         &mut self,
@@ -189,7 +169,7 @@ impl Attempt {
             (Ok(out), None) => match self.commit().await {
                 Ok(committed) => Ok((out, self.staged_answers(committed))),
                 // The closure has ignored an error, which may follow from inconsistent reads.
-                Err(Failure::Attempt(error)) if error.has_code(errors::TRANSACTION_OPERATION_FAILED) => {
+                Err(Failure::Run(error)) if error.has_code(errors::TRANSACTION_OPERATION_FAILED) => {
                     Err(self.validated(error).await)
                 }
                 Err(failure) => Err(failure),
@@ -199,7 +179,7 @@ impl Attempt {
         ended
     }
 
-    async fn commit(&mut self) -> Result<Committed, Failure> {
+    async fn commit(&mut self) -> Result<Option<Answers>, Failure> {
         if self.items.is_none() && !self.guards.is_empty() {
             return Err(Failure::Transaction(Error::misuse(
                 "the collection of the lease is unknown; nothing was applied",
@@ -207,57 +187,40 @@ impl Attempt {
                 "hold kv.collection(name).lease_by_id(id)",
             )));
         }
-        let writes = self.items.as_ref().map(CollectionPart::writes).transpose().map_err(Failure::Attempt)?;
-        self.plain.complete_log().await.map_err(Failure::Attempt)?;
+        self.plain.complete_log().await.map_err(Failure::Run)?;
         let has_writes = self.has_writes();
-        let is_staged = !self.staged_plain.operations.is_empty() || !self.staged_items.operations.is_empty();
-        if !has_writes && !is_staged && !self.is_mixed() && self.guards.iter().all(|g| g.as_lock().is_some())
-        {
-            return self.end_read_only().await.map(|()| Committed::empty()).map_err(Failure::Attempt);
+        let only_reads_one_kind = !has_writes && self.staged.is_empty() && !self.is_mixed();
+        if only_reads_one_kind && self.guards.is_empty() {
+            // The reads of a collection have one revision, so they need no check.
+            if !self.plain.is_known_consistent() {
+                self.plain.leave_release_to_commit();
+                self.plain.log().validate().await.map_err(Failure::Run)?;
+            }
+            return Ok(Some(Vec::new()));
         }
         self.plain.leave_release_to_commit();
-        let writes = writes.unwrap_or_default();
-        let operations = if writes.is_empty() { &self.staged_items.operations } else { &writes };
         let collection = self.items.as_ref().map(|part| CollectionDraft {
             collection: &part.collection,
             guards: &self.guards,
-            reads: part.reads(),
-            operations,
+            // What was held before the reads and still is, was also held at their revision.
+            items: if only_reads_one_kind { Vec::new() } else { part.to_commit(false) },
         });
         let draft = Draft {
             client: &self.client,
-            conflicts: self.conflicts,
+            conflicts: self.retry.conflicts,
             deadline: self.deadline,
             log: self.uses_plain_keys.then_some(self.plain.log()),
-            operations: &self.staged_plain.operations,
+            operations: &self.staged,
             collection,
             has_writes,
         };
-        commit(&draft, &mut self.turn).await
+        commit(draft, &mut self.turn).await
     }
 
-    /// Ends an attempt that has only read one kind of keys, which logs nothing.
-    async fn end_read_only(&mut self) -> Result<(), Error> {
-        match &self.items {
-            // A lock that was held before the reads and still is, was also held at their revision.
-            Some(part) if !self.guards.is_empty() => check_locks(
-                &self.guards,
-                &part.collection.edit_as(lock_reads(&self.guards), Effect::Read).await?,
-            ),
-            None if !self.plain.is_known_consistent() => {
-                self.plain.leave_release_to_commit();
-                self.plain.log().validate().await
-            }
-            Some(_) | None => Ok(()),
-        }
-    }
-
-    fn staged_answers(&mut self, committed: Committed) -> Option<Answers> {
-        let complete = |staged: &mut Staged, answers: Option<Answers>| {
-            staged.answers.take().or(answers.filter(|all| check_answers(&staged.operations, all).is_ok()))
-        };
-        let plain = complete(&mut self.staged_plain, committed.plain)?;
-        Some(merge(&self.staged_order, plain, complete(&mut self.staged_items, committed.items)?))
+    /// The results of all operations that were staged, given those of the commit.
+    fn staged_answers(&mut self, committed: Option<Answers>) -> Option<Answers> {
+        let Some((order, plain)) = self.prepared.take() else { return committed };
+        Some(merge(&order, plain, if self.staged.is_empty() { Vec::new() } else { committed? }))
     }
 
     /// Returns `error` if one state explains every result that the closure has seen, and otherwise a conflict.
@@ -268,32 +231,28 @@ impl Attempt {
         {
             return failure;
         }
-        Failure::Attempt(error)
+        Failure::Run(error)
     }
 
     async fn validate(&mut self) -> Result<(), Failure> {
         let Some(part) = self.items.as_ref().filter(|part| part.has_reads() && self.plain.has_reads()) else {
             // The reads of a collection have one revision. Those of plain keys must not wait for their own reservations.
             self.plain.release().await;
-            return self.plain.validate().await.map_err(Failure::Attempt);
+            return self.plain.validate().await.map_err(Failure::Run);
         };
-        let log = self.plain.log_of_reads().await.map_err(Failure::Attempt)?;
-        let collection = CollectionDraft {
-            collection: &part.collection,
-            guards: &[],
-            reads: part.reads(),
-            operations: &[],
-        };
+        let log = self.plain.log_of_reads().await.map_err(Failure::Run)?;
+        let collection =
+            CollectionDraft { collection: &part.collection, guards: &[], items: part.to_commit(true) };
         let draft = Draft {
             client: &self.client,
-            conflicts: self.conflicts,
+            conflicts: self.retry.conflicts,
             deadline: self.deadline,
             log: Some(&log),
             operations: &[],
             collection: Some(collection),
             has_writes: false,
         };
-        commit(&draft, &mut self.turn).await.map(drop)
+        commit(draft, &mut self.turn).await.map(drop)
     }
 
     /// Releases the keys that a retry has reserved, unless a commit has.
@@ -304,10 +263,10 @@ impl Attempt {
         }
     }
 
-    /// What the next attempt should fetch.
+    /// What the next run should fetch.
     pub(super) fn into_expected(self) -> Expected {
         let commit_bytes = self.has_writes().then_some(self.turn.commit_bytes);
-        // One state of the plain keys would not spare a mixed attempt its commit, so that reserves them instead.
+        // One state of the plain keys would not spare a mixed run its commit, so that reserves them instead.
         let together = !self.is_mixed() && (self.has_failed || !self.plain.has_writes());
         let items = self.items.map_or(self.expected_items, |part| part.into_expected(commit_bytes));
         Expected { plain: self.plain.into_prefetch(together), items }
@@ -318,11 +277,6 @@ impl Attempt {
 fn needs_validation(error: &Error) -> bool {
     !matches!(error, Error::Unavailable(_) | Error::CannotConnect { .. } | Error::Unknown(_))
         && !error.has_code(errors::TRANSACTION_CONFLICT)
-}
-
-fn writes_a_key_twice(operations: &[Operation]) -> bool {
-    let mut written = BTreeSet::new();
-    operations.iter().any(|operation| !operation.is_get() && !written.insert(operation.key()))
 }
 
 /// For each operation, whether it is in a collection.

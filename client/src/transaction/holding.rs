@@ -4,14 +4,13 @@
 //! 1. The closure runs again only if its last commit was certainly not applied.
 //! 2. Its result or error reaches the caller only if its reads have held at one instant.
 
-use super::attempt::{Attempt, Expected};
 use super::failure::Failure;
 use super::guard::Guard;
 use super::handle::{Transaction, entry_of};
-use super::log::Answers;
 use super::plain::Prefetch;
-use super::retries::Retries;
-use crate::batch::Operation;
+use super::retries::{Retries, place_after};
+use super::run::{Expected, Run};
+use crate::batch::{Answers, Operation};
 use crate::error::Error;
 use crate::{Client, Entry};
 
@@ -20,20 +19,20 @@ use crate::{Client, Entry};
 /// The guards and the transaction's other keys must be in one collection, or else be plain keys. A lost lock is
 /// [`Error::Conflict`] with the code `KV-CON-002`, and a lost lease [`Error::NotFound`] with `KV-COL-003`. Neither is retried.
 #[derive(Clone, Debug)]
-pub struct Fenced {
+pub struct Holding {
     client: Client,
     /// The collection of the operations that name none.
     collection: Option<String>,
     guards: Vec<Guard>,
 }
 
-impl Fenced {
-    pub(super) fn new(client: &Client, collection: Option<&str>) -> Fenced {
-        Fenced { client: client.clone(), collection: collection.map(str::to_owned), guards: Vec::new() }
+impl Holding {
+    pub(super) fn new(client: &Client, collection: Option<&str>) -> Holding {
+        Holding { client: client.clone(), collection: collection.map(str::to_owned), guards: Vec::new() }
     }
 
     /// Requires one more lock or lease.
-    pub fn holding(mut self, guard: impl Into<Guard>) -> Fenced {
+    pub fn holding(mut self, guard: impl Into<Guard>) -> Holding {
         self.guards.push(guard.into());
         self
     }
@@ -44,7 +43,7 @@ impl Fenced {
         F: Fn(Transaction) -> A,
         A: Future<Output = Result<T, Error>>,
     {
-        Ok(self.run_attempts(Expected::default(), body).await?.0)
+        Ok(self.run_until_committed(Expected::default(), body).await?.0)
     }
 
     /// As [`Client::commit`].
@@ -61,7 +60,7 @@ impl Fenced {
             return self.read_together(operations).await.map(Some);
         }
         let stage = |tx: Transaction| async move { tx.stage(operations, prepares).await };
-        Ok(self.run_attempts(Expected::default(), stage).await?.1)
+        Ok(self.run_until_committed(Expected::default(), stage).await?.1)
     }
 
     pub(super) async fn get_many(&self, gets: &[Operation]) -> Result<Vec<Option<Entry>>, Error> {
@@ -71,11 +70,11 @@ impl Fenced {
     async fn read_together(&self, gets: &[Operation]) -> Result<Answers, Error> {
         let together = self.guards.is_empty() && gets.iter().all(|get| get.collection.is_none());
         let expected = Expected { plain: Prefetch { together, ..Prefetch::default() }, items: None };
-        Ok(self.run_attempts(expected, |tx| async move { tx.run(gets).await }).await?.0)
+        Ok(self.run_until_committed(expected, |tx| async move { tx.run(gets).await }).await?.0)
     }
 
     /// Returns the closure's result, and those of the operations that it has staged.
-    async fn run_attempts<T, F, A>(
+    async fn run_until_committed<T, F, A>(
         &self,
         mut expected: Expected,
         body: F,
@@ -86,17 +85,21 @@ impl Fenced {
     {
         let mut retries = Retries::new(&self.client);
         loop {
-            let attempt =
-                Attempt::new(&self.client, self.collection.as_deref(), &self.guards, &retries, expected)?;
-            let tx = Transaction::begin(attempt, self.collection.clone());
+            let run =
+                Run::new(&self.client, self.collection.as_deref(), &self.guards, &retries, expected.clone())?;
+            let tx = Transaction::begin(run, self.collection.clone());
             let result = body(tx.clone()).await;
-            let mut attempt = tx.end().await?;
-            match attempt.finish(result).await {
+            // A run that was still waiting for its turn has not shown what the transaction does.
+            let was_queued = result.as_ref().is_err_and(|error| place_after(error).is_some());
+            let mut run = tx.end().await?;
+            match run.finish(result).await {
                 Ok(done) => return Ok(done),
                 Err(Failure::Transaction(error)) => return Err(error),
-                Err(Failure::Attempt(error)) => retries.back_off(error).await?,
+                Err(Failure::Run(error)) => retries.back_off(error).await?,
             }
-            expected = attempt.into_expected();
+            if !was_queued {
+                expected = run.into_expected();
+            }
         }
     }
 }
