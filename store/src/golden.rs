@@ -10,6 +10,7 @@ mod level_5;
 mod level_6;
 mod named_sessions;
 mod standby;
+mod tenants;
 
 use crate::admin::AdminStep;
 use crate::backup::BackupEntry;

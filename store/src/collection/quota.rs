@@ -146,3 +146,93 @@ impl Collection {
         count
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::AdminStep;
+    use crate::collection::{Txn, Update};
+    use crate::testing::{TestLog, key, put_op, txn};
+    use crate::{Action, Change, CommandResult, Condition, Value};
+    use proptest::prelude::*;
+
+    fn name(number: u8) -> String {
+        format!("k{number:02}")
+    }
+
+    fn op((kind, a, b): (u8, u8, u8)) -> Op {
+        let update = |change| Op::Update(Box::new(Update::new(key(&name(a)), change)));
+        let delete =
+            |until| Op::Delete { span: KeyRange { from: key(&name(a)), until }, include_previous: false };
+        match kind {
+            0 => delete(RangeEnd::SingleKey),
+            1 => delete(RangeEnd::Before(key(&name(b)))),
+            2 if b < 8 => delete(RangeEnd::Unbounded),
+            3 => update(Change::Delete { condition: Condition::Always }),
+            4 => update(Change::AddOnNumber { by: Value::int(1) }),
+            5 => Op::Txn(Box::new(Txn::unconditional(put_op(&name(a), Value::int(1))))),
+            _ => put_op(&name(a), Value::int(1)),
+        }
+    }
+
+    fn set_quota(log: &mut TestLog, quota_keys: Option<u64>) {
+        log.execute(Action::Administer { collection: key("c"), step: AdminStep::SetKeyQuota { quota_keys } });
+    }
+
+    fn len(log: &TestLog) -> u64 {
+        to_u64(log.records.collections().get(&key("c")).len())
+    }
+
+    #[test]
+    fn a_quota_in_bytes_alone_is_encoded_as_an_option() {
+        for bytes in [None, Some(0), Some(1 << 40)] {
+            let quota = CollectionQuota { bytes, keys: None };
+            assert_eq!(postcard::to_allocvec(&quota), postcard::to_allocvec(&bytes));
+            let with_keys = CollectionQuota { keys: Some(3), ..quota };
+            assert_eq!(postcard::from_bytes(&postcard::to_allocvec(&with_keys).unwrap()), Ok(with_keys));
+        }
+    }
+
+    #[test]
+    fn overlapping_deletions_free_each_place_once() {
+        let mut log = TestLog::new();
+        log.execute(txn(vec![op((9, 1, 0)), op((9, 2, 0))]));
+        set_quota(&mut log, Some(2));
+        let twice = vec![op((0, 1, 0)), op((1, 0, 2)), op((9, 8, 0)), op((9, 9, 0))];
+        let refused = CommandResult::Edited(Box::new(Err(StoreError::KeyQuotaReached(2))));
+        assert_eq!(log.execute(txn(twice)), refused);
+    }
+
+    proptest! {
+        /// A second log without a quota shows how many keys each transaction would leave.
+        #[test]
+        fn exactly_the_transactions_that_grow_beyond_the_quota_are_refused(
+            filled in 0..30_u8,
+            steps in prop::collection::vec((0..4_u64, prop::collection::vec((0..12_u8, 0..40_u8, 0..40_u8), 1..6)), 1..12),
+        ) {
+            let (mut log, mut applied) = (TestLog::new(), vec![txn((0..filled).map(|n| op((9, n, 0))).collect())]);
+            log.execute(applied[0].clone());
+            for (slack, ops) in steps {
+                let edit = Txn { success: ops.into_iter().map(op).collect(), ..Txn::default() };
+                if !edit.has_disjoint_writes() {
+                    continue;
+                }
+                let (action, mut unlimited) = (txn(edit.success), TestLog::new());
+                for action in applied.iter().chain([&action]) {
+                    unlimited.execute(action.clone());
+                }
+                let (before, wanted) = (len(&log), len(&unlimited));
+                let quota = (before + slack).saturating_sub(1).max(1);
+                set_quota(&mut log, Some(quota));
+                let result = log.execute(action.clone());
+                let is_refused = result == CommandResult::Edited(Box::new(Err(StoreError::KeyQuotaReached(quota))));
+                prop_assert_eq!(is_refused, wanted > quota.max(before));
+                prop_assert_eq!(len(&log), if is_refused { before } else { wanted });
+                prop_assert_eq!(log.records.violation(), None);
+                if !is_refused {
+                    applied.push(action);
+                }
+            }
+        }
+    }
+}

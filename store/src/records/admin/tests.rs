@@ -92,6 +92,20 @@ fn a_collection_keeps_its_own_quota_until_it_is_deleted() {
     assert_eq!(quota(&log), Some(9));
 }
 
+#[test]
+fn a_restore_is_exempt_from_a_quota_in_keys_and_brings_the_quotas_that_are_missing() {
+    let mut log = TestLog::new();
+    done(&mut log, AdminStep::SetKeyQuota { quota_keys: Some(1) });
+    let saved = BackupEntry::KeyQuota { collection: key("source"), quota_keys: 7, quota_bytes: Some(9000) };
+    for quota_keys in [1, 7] {
+        let restore = stage(&mut log, 0, vec![entry("a", 0), entry("b", 0), saved.clone()]);
+        done(&mut log, finish(restore, false));
+        let quota = log.records.collections().get(&key("c")).quota();
+        assert_eq!((items(&log.records).len(), quota.keys, quota.bytes), (2, Some(quota_keys), Some(9000)));
+        done(&mut log, AdminStep::Delete);
+    }
+}
+
 /// Applies one of ten kinds of action, some of which use the last restore.
 fn apply(log: &mut TestLog, restore: &mut u64, (kind, n): (u8, u8)) {
     let name = format!("k{n}");
@@ -100,6 +114,7 @@ fn apply(log: &mut TestLog, restore: &mut u64, (kind, n): (u8, u8)) {
         1..=3 => admin(AdminStep::Load { restore: *restore, entries: vec![entry(&name, i64::from(n % 2))] }),
         4 => admin(finish(*restore, n > 0)),
         5 if n == 0 => admin(AdminStep::Delete),
+        5 if n % 2 == 0 => admin(AdminStep::SetKeyQuota { quota_keys: (n > 2).then_some(u64::from(n)) }),
         5 => admin(AdminStep::SetQuota { quota_bytes: (n > 2).then_some(u64::from(n)) }),
         _ => txn(vec![put_op(&name, blob(usize::from(kind)))]),
     };
@@ -133,7 +148,7 @@ proptest! {
         let state = log.records.collections().get(&collection).into_owned();
         let leases = state.leases().map(|(lease, l)| BackupEntry::Lease { collection: key("c"), lease, ttl_s: l.ttl_s });
         let keys = items(&log.records).into_iter().map(|item| BackupEntry::Item { collection: key("c"), item });
-        let quota = state.quota_bytes().map(|quota_bytes| BackupEntry::Quota { collection, quota_bytes });
+        let quota = BackupEntry::of_quota(&collection, state.quota());
         let expected: Vec<_> = leases.chain(keys).chain(quota).collect();
         prop_assert_eq!(log.records.pin(id, index).unwrap().entries, ring::to_u64(expected.len()));
 

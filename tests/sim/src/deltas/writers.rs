@@ -173,6 +173,8 @@ impl Writers {
         let collection = key("c", self.draw.below(COLLECTIONS));
         let above = self.revisions.get(&collection).copied().unwrap_or(0) + self.draw.below(1000);
         let step = match self.draw.below(8) {
+            1 if above.is_multiple_of(2) => AdminStep::SetKeyQuota { quota_keys: Some(1 + above % 50) },
+            2 if above.is_multiple_of(2) => AdminStep::SetKeyQuota { quota_keys: None },
             0 | 1 => AdminStep::SetQuota { quota_bytes: Some(self.draw.between(500, 5000)) },
             2 => AdminStep::SetQuota { quota_bytes: None },
             3 | 4 => AdminStep::Delete,

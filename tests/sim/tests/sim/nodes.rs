@@ -54,6 +54,7 @@ mod start;
 mod status;
 mod sweeps;
 mod syncs;
+mod tenants;
 mod thrifty_checks;
 mod totals;
 mod ttl_changes;

@@ -161,6 +161,10 @@ fn step(log: &mut TestLog, (kind, a, b): (u8, u8, u8)) {
         13 if lease != LeaseId::NONE => edit(CollectionEdit::Grant { lease, ttl_s: ttl_ms }),
         13 | 14 => edit(CollectionEdit::Revoke { lease }),
         15 => return drop(log.apply(&Command::Compact { collection, first: u64::MAX })),
+        16 if a % 2 == 0 => Action::Administer {
+            collection,
+            step: AdminStep::SetKeyQuota { quota_keys: (a > 9).then_some(ttl_ms) },
+        },
         16 => Action::Administer {
             collection,
             step: AdminStep::SetQuota { quota_bytes: (a > 9).then_some(ttl_ms) },
