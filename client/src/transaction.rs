@@ -12,6 +12,7 @@ mod items;
 mod log;
 mod plain;
 mod points;
+mod ranges;
 mod retries;
 mod run;
 

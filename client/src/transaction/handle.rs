@@ -6,6 +6,7 @@ use crate::batch::{Answer, Operation};
 use crate::error::Error;
 use crate::lease_ref::LeaseRef;
 use crate::{Condition, Entry, Patch, Value};
+use proto::v1::{ItemRange, ItemRangeResult};
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -118,6 +119,12 @@ impl Transaction {
     pub async fn run(&self, operations: &[Operation]) -> Result<Vec<Result<Answer, Error>>, Error> {
         let operations = self.own(operations);
         self.run.lock().await.as_mut().ok_or_else(has_ended)?.execute(&operations).await
+    }
+
+    /// As [`Run::read_range`].
+    pub(super) async fn read_range(&self, range: ItemRange) -> Result<ItemRangeResult, Error> {
+        let mut run = self.run.lock().await;
+        run.as_mut().ok_or_else(has_ended)?.read_range(self.collection.as_deref(), range).await
     }
 
     /// As [`Run::stage`].

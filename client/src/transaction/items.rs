@@ -22,7 +22,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) struct ExpectedItems {
     collection: String,
     keys: BTreeSet<String>,
-    /// The size of its commit, if it has written. The keys are then reserved.
+    prefixes: BTreeSet<String>,
+    /// The size of its commit, if it has written. The keys and prefixes are then reserved.
     commit_bytes: Option<usize>,
 }
 
@@ -42,6 +43,8 @@ pub(super) struct CollectionPart {
     /// The keys on whose stored state some result depends.
     used: BTreeSet<String>,
     written: BTreeSet<String>,
+    /// The prefixes that were listed or counted.
+    prefixes: BTreeSet<String>,
 }
 
 impl CollectionPart {
@@ -63,6 +66,7 @@ impl CollectionPart {
             reads,
             used,
             written,
+            prefixes: BTreeSet::new(),
         }
     }
 
@@ -95,9 +99,9 @@ impl CollectionPart {
 
     /// Adds the keys to `reads`. The first call of a retry waits for its turn, and also reads the expected keys.
     async fn fetch(&mut self, mut keys: BTreeSet<String>, turn: &mut Turn) -> Result<(), Error> {
-        if let Some(ExpectedItems { keys: reserved, commit_bytes: Some(size_bytes), .. }) = &self.expected {
-            let reserved = reserved.iter().cloned().collect();
-            turn.reservation = Some(self.decider().reserve(reserved, self.retry, *size_bytes).await?);
+        if let Some(ExpectedItems { keys, prefixes, commit_bytes: Some(size_bytes), .. }) = &self.expected {
+            let (keys, prefixes) = (keys.iter().cloned().collect(), prefixes.iter().cloned().collect());
+            turn.reservation = Some(self.decider().reserve(keys, prefixes, self.retry, *size_bytes).await?);
         }
         keys.extend(self.expected.take().into_iter().flat_map(|expected| expected.keys));
         keys.retain(|key| !self.reads.contains_key(key) && !self.written.contains(key));
@@ -116,32 +120,66 @@ impl CollectionPart {
         let keys: BTreeSet<&str> = operations.iter().map(Operation::key).collect();
         let unsent: Vec<Operation> =
             keys.into_iter().filter_map(|key| self.unsent.get(key).cloned()).collect();
-        let (all, mut answers) = (Vec::from_iter(unsent.iter().chain(operations)), Vec::new());
-        for part in all.chunks(OPERATIONS_PER_CALL_MAX) {
+        let all = Vec::from_iter(unsent.iter().chain(operations));
+        Ok(self.evaluate(&all).await?.split_off(unsent.len()))
+    }
+
+    async fn evaluate(&mut self, operations: &[&Operation]) -> Result<Answers, Error> {
+        let mut answers = Vec::new();
+        for part in operations.chunks(OPERATIONS_PER_CALL_MAX) {
             let keys: BTreeSet<&str> = part.iter().map(|operation| operation.key()).collect();
             let log = keys.iter().filter_map(|key| self.log.get(*key).cloned()).collect();
-            let mut items = vec![v1::Operation::from(v1::ItemOperation { log, ..Default::default() })];
-            items.extend(part.iter().map(|operation| v1::Operation::from(operation.to_item())));
-            let request =
-                v1::ExecuteRequest { operations: items, revision: self.revision, ..Default::default() };
-            let (results, response) = self.collection.execute(request, part.len(), Effect::Read).await?;
+            let items = part.iter().map(|operation| operation.to_item()).collect();
+            answers.extend(self.call(log, items).await?.0);
             keys.into_iter().for_each(|key| drop(self.unsent.remove(key)));
-            self.revision = response.revision;
-            for v1::ItemLogEntry { key, entry } in response.item_log {
-                // The decoded bytes would keep the whole response in memory.
-                let entry = Bytes::copy_from_slice(&entry);
-                match key {
-                    Some(key) => drop(self.log.insert(key, entry)),
-                    None => self.further_entries.push(entry),
-                }
-            }
-            answers.extend(results);
         }
-        Ok(answers.split_off(unsent.len()))
+        Ok(answers)
+    }
+
+    /// Lists one page of keys, or counts them.
+    pub(super) async fn read_range(
+        &mut self,
+        range: v1::ItemRange,
+        turn: &mut Turn,
+    ) -> Result<v1::ItemRangeResult, Error> {
+        self.fetch(BTreeSet::new(), turn).await?;
+        let following = self.written.range(range.prefix.clone()..);
+        let written: Vec<String> =
+            following.take_while(|key| key.starts_with(&range.prefix)).cloned().collect();
+        let unsent: Vec<Operation> = written.iter().filter_map(|key| self.unsent.get(key).cloned()).collect();
+        self.evaluate(&Vec::from_iter(&unsent)).await?;
+        self.prefixes.insert(range.prefix.clone());
+        let log = written.iter().filter_map(|key| self.log.get(key).cloned()).collect();
+        let (_, mut ranges) =
+            self.call(log, vec![v1::ItemOperation { range: Some(range), ..Default::default() }]).await?;
+        ranges.pop().ok_or_else(|| Error::malformed_response("the server", "no result of a range"))
+    }
+
+    /// Sends operations with entries of the log, and keeps the new entries.
+    async fn call(
+        &mut self,
+        log: Vec<Bytes>,
+        items: Vec<v1::ItemOperation>,
+    ) -> Result<(Answers, Vec<v1::ItemRangeResult>), Error> {
+        let results = items.iter().filter(|item| item.range.is_none()).count();
+        let mut operations = vec![v1::Operation::from(v1::ItemOperation { log, ..Default::default() })];
+        operations.extend(items.into_iter().map(v1::Operation::from));
+        let request = v1::ExecuteRequest { operations, revision: self.revision, ..Default::default() };
+        let (results, response) = self.collection.execute(request, results, Effect::Read).await?;
+        self.revision = response.revision;
+        for v1::ItemLogEntry { key, entry } in response.item_log {
+            // The decoded bytes would keep the whole response in memory.
+            let entry = Bytes::copy_from_slice(&entry);
+            match key {
+                Some(key) => drop(self.log.insert(key, entry)),
+                None => self.further_entries.push(entry),
+            }
+        }
+        Ok((results, response.ranges))
     }
 
     pub(super) fn has_reads(&self) -> bool {
-        !self.used.is_empty()
+        !self.used.is_empty() || !self.prefixes.is_empty()
     }
 
     pub(super) fn has_writes(&self) -> bool {
@@ -166,9 +204,14 @@ impl CollectionPart {
 
     /// What the next run should fetch. `commit_bytes` is the size of this run's commit, if it has written.
     pub(super) fn into_expected(self, commit_bytes: Option<usize>) -> Option<ExpectedItems> {
-        if self.used.is_empty() {
+        if !self.has_reads() {
             return self.expected;
         }
-        Some(ExpectedItems { collection: self.collection.name().to_owned(), keys: self.used, commit_bytes })
+        Some(ExpectedItems {
+            collection: self.collection.name().to_owned(),
+            keys: self.used,
+            prefixes: self.prefixes,
+            commit_bytes,
+        })
     }
 }

@@ -108,12 +108,18 @@ impl<'a> Decider<'a> {
     pub(super) async fn reserve(
         self,
         reserved_keys: Vec<String>,
+        reserved_prefixes: Vec<String>,
         retry: Retry,
         size_bytes: usize,
     ) -> Result<Reservation, Error> {
         let (sent, Retry { conflicts, place }) = (Instant::now(), retry);
-        let request =
-            v1::PointRequest { reserved_keys, conflicts, place: Some(place), ..self.request(size_bytes) };
+        let request = v1::PointRequest {
+            reserved_keys,
+            reserved_prefixes,
+            conflicts,
+            place: Some(place),
+            ..self.request(size_bytes)
+        };
         let point = self.read(request).await?;
         // The ring allows for twice the announced size.
         let size_bytes_max =

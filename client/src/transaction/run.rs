@@ -17,6 +17,7 @@ use crate::Client;
 use crate::batch::{Answers, Operation};
 use crate::error::Error;
 use errors::key_text;
+use proto::v1::{ItemRange, ItemRangeResult};
 use tokio::time::Instant;
 
 /// The keys that a run is expected to read.
@@ -129,6 +130,17 @@ impl Run {
         let items = part.run(&in_collection, &mut self.turn).await?;
         let plain = if plain.is_empty() { Vec::new() } else { self.plain.run(&plain).await? };
         Ok(merge(&order, plain, items))
+    }
+
+    /// Lists one page of keys, or counts them.
+    pub(super) async fn read_range(
+        &mut self,
+        collection: Option<&str>,
+        range: ItemRange,
+    ) -> Result<ItemRangeResult, Error> {
+        let chosen = collection.ok_or_else(plain_range).and_then(|name| self.choose_collection(name));
+        chosen.inspect_err(|error| self.misuse = Some(error.clone()))?;
+        self.items.as_mut().ok_or_else(plain_range)?.read_range(range, &mut self.turn).await
     }
 
     /// Takes all operations of a transaction, and leaves as many as possible to the commit. With `prepares`, those on plain keys
@@ -271,6 +283,14 @@ impl Run {
         let items = self.items.map_or(self.expected_items, |part| part.into_expected(commit_bytes));
         Expected { plain: self.plain.into_prefetch(together), items }
     }
+}
+
+fn plain_range() -> Error {
+    Error::misuse(
+        "plain keys cannot be listed or counted in a transaction; nothing was applied",
+        "they are spread over all partitions, so no commit could notice a new one",
+        "keep those keys in a collection, and use tx.collection(name)",
+    )
 }
 
 /// An outage does not follow from what was read, and an unknown outcome must never lead to a retry.

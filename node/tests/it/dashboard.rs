@@ -333,8 +333,10 @@ fn only_an_administrator_changes_a_collection_and_only_a_monitor_scrapes_its_nam
     for bad in [json!({ "collection": "blue" }), json!({ "collection": "blue", "quota_bytes": -1 })] {
         assert_eq!(root.ask("collections/quota", bad).0, 400);
     }
+    root.ok("collections/quota", json!({ "collection": "blue", "quota_keys": 5 }));
     for (page, is_admin) in [(&root, true), (&tenant, false)] {
         let chosen = &page.ok("collections", blue.clone())["chosen"];
+        assert_eq!(chosen["summary"]["quota_keys"], 5);
         assert_eq!(chosen["summary"]["is_at_quota"], true);
         assert_eq!(chosen["may_administer"], is_admin);
         assert_eq!(chosen["summary"]["leader"].is_object(), is_admin);

@@ -61,16 +61,14 @@ pub(super) async fn deposit(kv: &Client, request: &str, account: &str, amount: i
     }
 }
 
-pub(super) async fn book(kv: &Client, guest: &str, seats: i64) -> Result<bool, Error> {
+pub(super) async fn book(kv: &Client, guest: &str, seats: u64) -> Result<bool, Error> {
     let booking = &format!("booking/{guest}");
     kv.transaction(|tx| async move {
-        let read = tx.get_many(["bookings", booking]).await?;
-        let count = number(value(&read[0]));
-        if count >= seats || read[1].is_some() {
+        let concert = tx.collection("concert");
+        if concert.count("booking/").await? >= seats || concert.get(booking).await?.is_some() {
             return Ok(false);
         }
-        tx.put("bookings", &Value::int(count + 1)).await?;
-        tx.put(booking, &Value::string("confirmed")).await?;
+        concert.put(booking, &Value::string("confirmed")).await?;
         Ok(true)
     })
     .await

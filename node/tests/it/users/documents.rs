@@ -87,3 +87,48 @@ async fn a_snapshot_needs_and_enforces_the_ordinary_read_permissions() {
     let (code, exported) = ring.client(&ring.shop, &["export", "--snapshot", "--prefix", "r/"]);
     assert!(code == Some(0) && exported.contains("exported 1") && !exported.contains("hidden"), "{exported}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pages_counts_ranges_and_moves_stay_within_the_permissions() {
+    let ring = NodeWithUsers::start();
+    let root = ring.connect(&ring.root).await;
+    for key in ["app/a/1", "hidden/1", "r/1", "s/hidden", "w/1"] {
+        root.put(key, Value::int(1)).await.unwrap();
+        root.collection("jobs").put(key, &Value::int(1)).await.unwrap();
+    }
+    for (args, printed) in [
+        (&["--delimiter", "/"][..], "r/\nw/"),
+        (&["--delimiter=/", "--reverse"], "w/\nr/"),
+        (&["--count"], "2"),
+    ] {
+        assert_eq!(ring.client(&ring.shop, &[&["ls", ""], args].concat()), (Some(0), printed.to_owned()));
+    }
+    let app = ring.add_user(&["app", "--collection", "jobs", "--write", "app/", "--read", "r/"]);
+    let run =
+        |line: &str| ring.client(&app, &Vec::from_iter(line.split(' ').chain(["--collection", "jobs"])));
+    for denied in [
+        "ls --count",
+        "ls --delimiter /",
+        "ls h --delimiter / --reverse",
+        "mv --prefix hidden/ app/b/",
+        "mv --prefix r/ app/b/",
+        "mv --prefix app/a/ hidden/",
+    ] {
+        let (code, printed) = run(denied);
+        assert!(code == Some(7) && !printed.contains("hidden/1"), "{denied}: {printed}");
+    }
+    assert_eq!(run("mv --prefix app/a/ app/b/").0, Some(0));
+    assert_eq!([run("ls app/ --count").1, run("ls app/ --count --after z").1], ["1", "0"]);
+    assert_eq!(ring.client(&app, &["collection", "quota", "jobs", "--keys", "9"]).0, Some(7));
+
+    let app = ring.connect(&app).await;
+    for (prefix, expected) in [("r/", Some(1)), ("", None)] {
+        let counted = app.transaction(|tx| async move {
+            let jobs = tx.collection("jobs");
+            let count = jobs.count(prefix).await?;
+            jobs.put("app/count", &Value::int(1)).await?;
+            Ok(count)
+        });
+        assert_eq!(counted.await.ok(), expected, "{prefix}");
+    }
+}
