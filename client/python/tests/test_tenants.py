@@ -111,3 +111,68 @@ class Tenants(Case):
         self.assertEqual([self.keys.move_prefix("old/", "new/") for _ in range(2)], [2, 0])
         self.assertEqual({each.key: each.value for each in self.keys.find()}, {"new/a": 1, "new/b": 2, "used/a": 3})
         self.assertGreater(self.keys.ttl("new/b"), 500)
+
+    def test_a_listing_and_a_count_see_the_writes_of_their_transaction(self):
+        self.keys.commit(Operation.put(key, {}) for key in ("a/1", "a/2", "a/3", "b"))
+
+        def body(tx):
+            tx.delete("a/1")
+            tx.put("a/2", 0)
+            tx.patch("a/4", {"n": 1})
+            tx.put("c", 0)
+            return tx.ls("a/"), tx.ls("a/", after="a/2", limit=1), tx.ls(limit=0), tx.count("a/"), tx.count()
+
+        self.assertEqual(self.keys.transaction(body), (["a/2", "a/3", "a/4"], ["a/3"], [], 3, 5))
+        self.assertEqual(list(self.keys.ls()), ["a/2", "a/3", "a/4", "b", "c"])
+        self.assertRaises(RuntimeError, self.keys.transaction(lambda tx: tx).count)
+
+    def test_a_long_listing_is_paged_at_one_revision(self):
+        names = [f"{number:04}" for number in range(1500)]
+        for part in (names[:1000], names[1000:]):
+            self.keys.commit(Operation.put(key, 0) for key in part)
+
+        def body(tx):
+            count = tx.count()
+            self.other.delete(names[1100])
+            return count, tx.ls(), tx.ls(limit=1200)
+
+        self.assertEqual(self.keys.transaction(body), (1500, names, names[:1200]))
+
+    def test_only_a_change_that_alters_the_result_makes_the_function_run_again(self):
+        def replace_written_key():
+            self.other.commit([Operation.delete("p/1"), Operation.put("p/new", 0)])
+
+        cases = [
+            (lambda tx: tx.count("p/"), lambda: self.other.put("p/3", 0), [2, 3]),
+            (lambda tx: tx.count("p/"), lambda: self.other.delete("p/1"), [2, 1]),
+            (lambda tx: tx.count("p/"), lambda: self.other.put("p/1", 1), [2]),
+            (lambda tx: (tx.put("p/1", 1), tx.count("p/"))[1], replace_written_key, [2, 3]),
+            (lambda tx: len(tx.ls("p/")), lambda: self.other.put("p/3", 0), [2, 3]),
+            (lambda tx: tx.ls("p/", limit=1), lambda: self.other.put("p/0", 0), [["p/1"], ["p/0"]]),
+            (lambda tx: tx.ls("p/", limit=1), lambda: self.other.put("p/3", 0), [["p/1"]]),
+        ]
+        for number, (read, disturb, expected) in enumerate(cases):
+            self.keys.delete_prefix("p/")
+            self.keys.commit([Operation.put("p/1", 0), Operation.put("p/2", 0)])
+            seen = []
+
+            def body(tx, seen=seen, read=read, disturb=disturb):
+                seen.append(read(tx.collection(self.name)))
+                if len(seen) == 1:
+                    disturb()
+                tx.put(self.name, seen[-1])
+
+            self.kv.transaction(body)
+            self.assertEqual((seen, self.kv.get(self.name)), (expected, expected[-1]), number)
+
+    def test_concurrent_transactions_that_count_never_exceed_their_limit(self):
+        def create(number):
+            def body(tx):
+                if has_room := tx.count("seat/") < 25:
+                    tx.put(f"seat/{number}", 1)
+                return has_room
+
+            return self.keys.transaction(body)
+
+        with ThreadPoolExecutor(16) as pool:
+            self.assertEqual((sum(pool.map(create, range(40))), self.keys.count()), (25, 25))

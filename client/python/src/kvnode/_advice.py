@@ -22,6 +22,7 @@ PHRASES = {
     "--skip-changed": "skip_changed=True",
     "--partial to undo": "partial=True to undo",
 }
+NEW_WATCH = re.compile(r"kvnode watch --(every-change|collections) .* --initial", re.DOTALL)
 PERMISSION_DENIED = "KV-ACC-003"
 OWN_COLLECTION = re.compile(r"""^(the user's keys are in a collection, so) add --collection=("[^"]*"|[^\s";]+);""")
 
@@ -31,6 +32,7 @@ def for_python(code: str, fix: str) -> str:
     if code == PERMISSION_DENIED:
         # The rest is a command with the user's own text.
         return OWN_COLLECTION.sub(lambda found: f"{found[1]} use collection({_unquote(found[2])!r});", fix)
+    fix = NEW_WATCH.sub("watch_changes(prefix, with_values=True)", fix)
     for phrase, replacement in PHRASES.items():
         fix = fix.replace(phrase, replacement)
     return BY_CODE.get(code, fix)

@@ -144,22 +144,50 @@ class ItemLog(Log):
         super().__init__(transport, turn)
         self.collection = collection
         self.revision = 0
-        self.entries: dict[str, str] = {}
+        # The entries of listings and counts, and those of single keys.
+        self.ranges: dict[str, None] = {}
+        self._entries: dict[str, str] = {}
 
-    def operation(self, keys: Iterable[str], **flags: bool) -> list[Message]:
-        """Returns the operation that stands for what has been done with these keys, if there is anything."""
-        entries = [self.entries[key] for key in dict.fromkeys(keys) if key in self.entries]
-        return [{"item": {"log": entries, **flags}}] if entries else []
+    def fork(self) -> "ItemLog":
+        """Returns an empty log at the same revision, in which a node can apply writes that stay uncommitted."""
+        fork = ItemLog(self._transport, self._turn, self.collection)
+        fork.revision = self.revision
+        return fork
 
-    async def _execute(self, operations: Sequence[Operation]) -> list[Message]:
-        listed = self.operation(operation._key for operation in operations)
-        listed += (operation._encode(self.collection) for operation in operations)
-        request = {"collection": self.collection, "revision": self.revision, "operations": listed}
+    def for_commit(self, keys: Iterable[str], only_reads: bool = False) -> list[Message]:
+        """Returns the operation that stands for the ranges and these keys, unless there are none."""
+        entries = [*self._entries_of(keys), *self.ranges]
+        return [{"item": {"log": entries, "only_reads": only_reads}}] if entries else []
+
+    def _entries_of(self, keys: Iterable[str]) -> list[str]:
+        return [self._entries[key] for key in dict.fromkeys(keys) if key in self._entries]
+
+    async def _call(self, keys: Iterable[str], operations: list[Message]) -> Message:
+        if entries := self._entries_of(keys):
+            operations = [{"item": {"log": entries}}, *operations]
+        request = {"collection": self.collection, "revision": self.revision, "operations": operations}
         response = await self._transport.call(METHOD, request, Effect.READ, None, self._turn.lane())
         self.revision = int(response["revision"])
-        self.entries.update((each["key"], each["entry"]) for each in response["item_log"])
-        results: list[Message] = response["results"]
+        for each in response["item_log"]:
+            if "key" in each:
+                self._entries[each["key"]] = each["entry"]
+            else:
+                self.ranges[each["entry"]] = None
+        return response
+
+    async def _execute(self, operations: Sequence[Operation]) -> list[Message]:
+        keys, encoded = [each._key for each in operations], [each._encode(self.collection) for each in operations]
+        results: list[Message] = (await self._call(keys, encoded))["results"]
         return results
+
+    async def read_range(self, fields: Message, writes: Sequence[Operation]) -> Message:
+        """Lists or counts keys as they would be after these writes, and logs only the read."""
+        fork = self.fork()
+        await fork.prepare(writes)
+        result: Message = (await fork._call(fork._entries, [{"item": {"range": fields}}]))["ranges"][0]
+        self.revision = fork.revision
+        self.ranges.update(fork.ranges)
+        return result
 
 
 def error_code(result: Message) -> str | None:

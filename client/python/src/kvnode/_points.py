@@ -16,6 +16,7 @@ METHOD = "transactions/point"
 # Sending a commit of this size may take long, so it asks for a point that lasts longer.
 LARGE_COMMIT_BYTES = 256 << 10
 RESERVED_KEYS_MAX = 10_000
+RESERVED_PREFIXES_MAX = 1000
 
 
 @dataclass(frozen=True)
@@ -65,7 +66,7 @@ class Decider:
             self.remember(point, age)
         return str(point["point"])
 
-    async def reserve(self, keys: Sequence[str], turn: Turn, commit_bytes: int) -> Reservation:
+    async def reserve(self, keys: Sequence[str], prefixes: Sequence[str], turn: Turn, commit_bytes: int) -> Reservation:
         """Waits for the turn of a retry in a collection. `commit_bytes` is the size of the last attempt's commit."""
         age, commit_bytes = Stopwatch(), commit_bytes if commit_bytes >= LARGE_COMMIT_BYTES else 0
         request = {
@@ -73,6 +74,7 @@ class Decider:
             "conflicts": turn.conflicts,
             "place": turn.place,
             "reserved_keys": list(keys[:RESERVED_KEYS_MAX]),
+            "reserved_prefixes": list(prefixes[:RESERVED_PREFIXES_MAX]),
             "commit_bytes": commit_bytes,
         }
         point = await turn.wait(self._transport, METHOD, request)

@@ -8,8 +8,7 @@ Invariants:
 
 import inspect
 import time
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, TypeVar
 
 from . import _wire
@@ -19,7 +18,7 @@ from ._holding import Guards, Holding
 from ._log import Turn
 from ._operation import Operation, operation_list
 from ._plain_transaction import PlainTransaction
-from ._transaction import Buffered
+from ._transaction import Buffered, Forecast
 from ._transport import Transport, jittered
 from ._wire import Message
 from .errors import ConflictError, Error, OutcomeUnknownError, RejectedError, UnavailableError
@@ -30,26 +29,11 @@ T = TypeVar("T")
 CONFLICT_PAUSE_S = 0.003
 
 
-@dataclass(frozen=True)
-class Forecast:
-    """What an attempt expects to do, because the last one did.
-
-    Attributes:
-        commit_bytes: The size of the commit, or None if the attempt has written nothing.
-        reads_together: Whether to read the plain keys in one state. An attempt that only does that cannot conflict.
-    """
-
-    plain_keys: Sequence[str] = ()
-    item_keys: Sequence[str] = ()
-    commit_bytes: int | None = None
-    reads_together: bool = False
-
-
 class TransactionAttempt:
     """One run of a transaction's function, with its part on plain keys and its part in a collection."""
 
     def __init__(self, transport: Transport, holding: Holding, turn: Turn, forecast: Forecast) -> None:
-        self.collection = CollectionTransaction(transport, turn, holding, forecast.item_keys, forecast.commit_bytes)
+        self.collection = CollectionTransaction(transport, turn, holding, forecast)
         self.plain = PlainTransaction(transport, turn, self.collection, forecast.plain_keys, forecast.reads_together)
         self.results: list[Message] = []
         self._transport, self._holding, self._turn, self._forecast = transport, holding, turn, forecast
@@ -64,6 +48,7 @@ class TransactionAttempt:
             forecast = Forecast(
                 list(self.plain._used),
                 list(self.collection._used),
+                list(self.collection._prefixes),
                 self._commit_bytes if has_written else None,
                 (self._has_failed or not has_written) and not self._uses_collection,
             )
@@ -142,7 +127,7 @@ class TransactionAttempt:
     async def _validate_failed(self) -> None:
         """Raises `ConflictError` unless the reads have held at one instant. Those of a collection alone always have."""
         self._has_failed = True
-        if self.plain._is_used and self.collection._used:
+        if self.plain._is_used and self.collection._has_read:
             draft = Draft(self._turn, Holding(None, self.collection._name))
             await self.plain._add_reads(draft, is_mixed=True)
             self.collection._add_reads(draft)

@@ -6,12 +6,30 @@ Writes wait in the client until the commit, so they cost no round trip of their 
 import abc
 import copy
 from collections.abc import Generator, Iterable, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 from ._log import VALUE_OMITTED, Turn, error_code
 from ._operation import Operation, Patch
 from ._transport import Transport
 from ._wire import Message, Value, key_list
+
+
+@dataclass(frozen=True)
+class Forecast:
+    """What an attempt expects to do, because the last one did.
+
+    Attributes:
+        prefixes: Those that it has listed or counted in its collection.
+        commit_bytes: The size of the commit, or None if the attempt has written nothing.
+        reads_together: Whether to read the plain keys in one state. An attempt that only does that cannot conflict.
+    """
+
+    plain_keys: Sequence[str] = ()
+    item_keys: Sequence[str] = ()
+    prefixes: Sequence[str] = ()
+    commit_bytes: int | None = None
+    reads_together: bool = False
 
 
 class Buffered:

@@ -78,6 +78,18 @@ class CollectionTransaction(Transaction):
         """
         self._inner.put(key, value, ttl=ttl, lease=lease, keep_ttl=keep_ttl)
 
+    def ls(self, prefix: str = "", *, after: str = "", limit: int | None = None) -> list[str]:
+        """Returns the keys with a prefix, in order. It starts behind the key `after`.
+
+        The function runs again if another client adds, changes or deletes one of them before the commit. If the listing
+        has ended at `limit`, later keys do not matter.
+        """
+        return run(self._inner.ls(prefix, after=after, limit=limit))
+
+    def count(self, prefix: str = "") -> int:
+        """Returns the number of keys with a prefix. The function runs again if that changes before the commit."""
+        return run(self._inner.count(prefix))
+
 
 async def call_body(body: Callable[[Attempt], T], transaction: Attempt) -> T:
     result = call_back(body, transaction)
