@@ -19,6 +19,7 @@ mod commands {
     pub(crate) mod scale;
     pub(crate) mod scheduled_backup;
     pub(crate) mod size;
+    pub(crate) mod standby;
     pub(crate) mod threads;
     pub(crate) mod train;
     pub(crate) mod transactions;
@@ -27,7 +28,7 @@ mod commands {
 use clap::Parser;
 use commands::{
     agents, calls, churn, compare, contention, continuous_backup, costs, documents, echo, extremes, memory,
-    network, ring_sizes, scale, scheduled_backup, size, threads, transactions,
+    network, ring_sizes, scale, scheduled_backup, size, standby, threads, transactions,
 };
 use std::process::ExitCode;
 
@@ -52,6 +53,8 @@ enum Command {
     ScheduledBackup(scheduled_backup::Settings),
     /// The loss in a disaster with continuous backups, and what its deltas cost
     ContinuousBackup(continuous_backup::Settings),
+    /// A standby's lag, its memory while it moves on to a new base, and the time of its promotion
+    Standby(standby::Settings),
     /// Idle CPU time with a thousand agents, the time from a failure to DNS, and an agent's memory compared with Consul's; needs `ulimit -n 20000`
     Agents(agents::Settings),
     /// Finds with and without an index, compared with listing from etcd, and their cost for writes and other clients
@@ -86,6 +89,7 @@ fn main() -> ExitCode {
         Command::Network(settings) => network::run(&settings),
         Command::ScheduledBackup(settings) => scheduled_backup::run(&settings),
         Command::ContinuousBackup(settings) => continuous_backup::run(&settings),
+        Command::Standby(settings) => standby::run(&settings),
         Command::Agents(settings) => agents::run(&settings),
         Command::Documents(settings) => documents::run(&settings),
         Command::Transactions(settings) => transactions::run(&settings),

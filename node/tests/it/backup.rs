@@ -12,6 +12,7 @@ mod released;
 mod retention;
 mod scheduled;
 mod secured;
+mod standby;
 
 use crate::common::folder::Folder;
 use crate::common::launch::{self, wait};

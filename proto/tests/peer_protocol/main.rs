@@ -14,6 +14,7 @@ mod patch;
 mod released;
 mod samples;
 mod stale;
+mod standby;
 mod sweep;
 mod update;
 mod version_4;

@@ -85,6 +85,8 @@ enum Need {
     S3,
     /// MinIO, and its client `mc`.
     Minio,
+    /// The same in a private network.
+    MinioAndNetwork,
     /// SeaweedFS, `curl`, and something else.
     Bucket(&'static Need),
     /// A private network.
@@ -512,6 +514,8 @@ const CASES: &[Case] = &[
         Need::Minio,
     ),
     concurrent("backup::a_locked_bucket_gets_every_backup", backup::protected::locked, Need::Minio),
+    concurrent("standby::it_needs_only_to_read_its_bucket", backup::standby::read_only, Need::Minio),
+    concurrent("standby::the_drill_runs_as_written", manual::examples::standby, Need::MinioAndNetwork),
     concurrent("backup::s3_refuses_a_wrong_key_or_bucket", backup::scheduled::wrong_settings, Need::S3),
     concurrent("backup::s3_faults_are_reported_and_leave_no_parts", backup::scheduled::faults, Need::S3),
     concurrent("backup::s3_keeps_the_order_despite_wrong_clocks", backup::scheduled::wrong_clocks, Need::S3),
@@ -711,6 +715,7 @@ fn unmet(need: Need) -> Option<String> {
         Need::Clocks => clocks::missing(),
         Need::S3 => backup::scheduled::missing(),
         Need::Minio => backup::protected::missing(),
+        Need::MinioAndNetwork => unmet(Need::Minio).or_else(machines::network_missing),
         Need::Bucket(need) => harness::s3::missing().or_else(|| unmet(*need)),
         Need::Network => machines::network_missing(),
         Need::Haproxy => {

@@ -13,21 +13,21 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::Command;
 
-const ROOT: &str = "test-root";
-const PASSWORD: &str = "test-secret-key";
+pub(super) const ROOT: &str = "test-root";
+pub(super) const PASSWORD: &str = "test-secret-key";
 
 pub(crate) fn missing() -> Option<String> {
     ["minio", "mc"].into_iter().find_map(|program| output(Command::new(program).arg("--help")).err())
 }
 
-struct Minio {
+pub(super) struct Minio {
     _daemon: Daemon,
     url: String,
-    folder: PathBuf,
+    pub(super) folder: PathBuf,
 }
 
 impl Minio {
-    fn start() -> Res<Minio> {
+    pub(super) fn start() -> Res<Minio> {
         let (folder, address) = (empty_scratch("minio")?, format!("{}:9000", address()));
         let mut server = Command::new("minio");
         server
@@ -51,14 +51,14 @@ impl Minio {
     }
 
     /// Runs MinIO's client, which knows this server as `test`. Returns the lines of its output.
-    fn mc(&self, line: &str) -> Res<Vec<Json>> {
+    pub(super) fn mc(&self, line: &str) -> Res<Vec<Json>> {
         let mut mc = Command::new("mc");
         mc.current_dir(&self.folder).args(["--config-dir", "mc", "--quiet", "--json"]).args(line.split(' '));
         let printed = output(mc.env("MC_HOST_test", self.url_with_login()).env("MC_UPDATE", "off"))?;
         Ok(printed.lines().filter_map(|line| serde_json::from_str(line).ok()).collect())
     }
 
-    fn env<'a>(&'a self, user: &'a str) -> [(&'a str, &'a str); 3] {
+    pub(super) fn env<'a>(&'a self, user: &'a str) -> [(&'a str, &'a str); 3] {
         [("AWS_ENDPOINT_URL", &self.url), ("AWS_ACCESS_KEY_ID", user), ("AWS_SECRET_ACCESS_KEY", PASSWORD)]
     }
 

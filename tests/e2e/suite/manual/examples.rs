@@ -29,6 +29,8 @@ use std::time::{Duration, Instant};
 const OTHER_LANGUAGES: [&str; 7] = ["text", "toml", "yaml", "nginx", "rust", "python", "go"];
 /// The page that needs machines with engines, and is a test of its own.
 const PRODUCTION: &str = "docs/guide/production.md";
+/// The page that needs MinIO.
+const STANDBY: &str = "docs/guide/standby.md";
 /// How long a command is repeated.
 const AGREES_WITHIN: Duration = Duration::from_secs(60);
 /// The pause before a command is repeated.
@@ -172,7 +174,11 @@ pub(crate) fn are_marked() -> Res<()> {
 }
 
 pub(crate) fn guides() -> Res<()> {
-    for_pages(|path| path != Path::new(PRODUCTION), run_page)
+    for_pages(|path| path != Path::new(PRODUCTION) && path != Path::new(STANDBY), run_page)
+}
+
+pub(crate) fn standby() -> Res<()> {
+    for_pages(|path| path == Path::new(STANDBY), run_page)
 }
 
 /// Three engines get a ring, and are destroyed. An application and an agent carry on with the restored ring.

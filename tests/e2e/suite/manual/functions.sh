@@ -19,6 +19,17 @@ start_ring() {
   until kvnode status --endpoint "$1"; do sleep 0.2; done
 }
 
+# Starts MinIO with the bucket "backups", and exports the variables with which kvnode uses it.
+start_bucket() {
+  export AWS_ENDPOINT_URL=http://127.0.0.1:9000 AWS_ACCESS_KEY_ID=test-root AWS_SECRET_ACCESS_KEY=test-secret-key
+  MINIO_ROOT_USER=$AWS_ACCESS_KEY_ID MINIO_ROOT_PASSWORD=$AWS_SECRET_ACCESS_KEY MINIO_BROWSER=off MINIO_UPDATE=off \
+    minio server --quiet --address 127.0.0.1:9000 minio &
+  until MC_HOST_test=http://$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY@127.0.0.1:9000 MC_UPDATE=off mc mb test/backups; do
+    kill -0 $!
+    sleep 0.2
+  done
+}
+
 # Kills everything that the page runs in the background.
 kill_jobs() {
   jobs -p | xargs kill -KILL

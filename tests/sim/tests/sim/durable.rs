@@ -30,6 +30,7 @@ mod returning;
 mod rot;
 mod sick_nodes;
 mod slow_disks;
+mod standbys;
 mod support;
 mod transfers;
 mod upgrades;

@@ -1,0 +1,178 @@
+//! A standby's nodes are killed or paused at each step, while its source changes.
+
+use super::{Sites, connect};
+use crate::common::launch::{TIMEOUT, wait};
+use client::Value;
+use harness::address::addresses;
+use harness::process::Node;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+/// What a node logs before each step.
+const STEPS: [&str; 9] = [
+    "reads a full backup",
+    "begins a stage",
+    "stages a link",
+    "commits a link",
+    "applies a link",
+    "has applied a link",
+    "step=NotAsked",
+    "step=Stopping",
+    "step=Opening",
+];
+const KEYS: u32 = 300;
+
+struct SetOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for SetOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Changes keys in all partitions, collections, quotas, users, indexes and rules.
+fn keep_changing(sites: &Sites, source: &Node, is_over: &AtomicBool) {
+    harness::poll::block_on(async {
+        let kv = connect(source).await;
+        for number in (0_u32..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+            let (key, value) = (format!("k{}", number * 7 % KEYS), Value::int(number.into()));
+            let (key, value, collection) = (&key, &value, &format!("c{}", number % 5));
+            let change = kv.transaction(|tx| async move {
+                tx.delete(&format!("k{}", number * 11 % KEYS)).await?;
+                tx.put(key, value).await?;
+                tx.collection(collection).put(key, value).await
+            });
+            change.await.unwrap();
+            let round = number / 40;
+            if number % 40 == 0 {
+                sites.run(
+                    source,
+                    &[
+                        &format!("user role set r{round} --read k{round}"),
+                        &format!("user add u{round} --role r{round}"),
+                    ],
+                );
+                sites.run(
+                    source,
+                    &[
+                        &format!("index add f{round} --prefix k"),
+                        &format!("keep-history doc/ --for {}m", round + 1),
+                    ],
+                );
+                sites.run(source, &[&format!("collection quota c{} --keys {}", round % 5, 1000 + round)]);
+            } else if number % 40 == 20 && round > 0 {
+                sites.run(
+                    source,
+                    &[
+                        &format!("user remove u{}", round - 1),
+                        &format!("index remove f{} --prefix k", round - 1),
+                    ],
+                );
+                sites.run(source, &[&format!("collection delete c{} --yes", round % 5)]);
+            }
+            tokio::time::sleep(Duration::from_millis(25)).await;
+        }
+    });
+}
+
+/// Returns the node that logs a step next, without any delay.
+fn next_to_log(nodes: &[Node], before: &[usize], step: &str) -> usize {
+    let began = Instant::now();
+    loop {
+        if let Some(index) =
+            (0..nodes.len()).find(|index| nodes[*index].log().matches(step).count() > before[*index])
+        {
+            return index;
+        }
+        assert!(
+            began.elapsed() < TIMEOUT,
+            "no node logs {step:?}: {:#?}",
+            nodes.iter().map(Node::log).collect::<Vec<_>>()
+        );
+        std::thread::sleep(Duration::from_micros(200));
+    }
+}
+
+/// Starts a standby, and strikes at a step. With `is_killed`, all nodes are killed. Otherwise the acting node is paused until the others
+/// have promoted the ring, so all that it was about to send arrives late.
+fn strike(sites: &Sites, source: &Node, step: &str, is_killed: bool) {
+    let plan = sites.standby_nodes(&addresses::<3>(), "saved").flags(&["--data-dir", "data-{ip}"]).seeds(3);
+    let mut nodes = plan.spawn_nodes().unwrap();
+    let has_point = |status: &serde_json::Value| {
+        status["standby"]["lag_ms"].is_u64() && status["tolerated_failures"] == 1
+    };
+    let is_first_load = step == STEPS[0];
+    if !is_first_load || !is_killed {
+        sites.wait_status(&nodes[0], "the standby has a point", has_point);
+    }
+    let before: Vec<_> = nodes
+        .iter()
+        .map(|node| if is_first_load && is_killed { 0 } else { node.log().matches(step).count() })
+        .collect();
+    let mut promotion = step.starts_with("step=").then(|| {
+        let mut promote = sites.0.kvnode();
+        promote
+            .args(["promote", "--yes", "--endpoint", &nodes[0].endpoint()])
+            .env("KVNODE_TOKEN", super::ROOT_TOKEN);
+        promote.stdout(std::process::Stdio::null()).stderr(std::process::Stdio::null()).spawn().unwrap()
+    });
+    if is_first_load && !is_killed {
+        // The standby is behind the new base, so it compares its data with it.
+        nodes.iter().for_each(|node| node.signal("STOP").unwrap());
+        std::thread::sleep(Duration::from_secs(1));
+        sites.run(source, &["backup --now"]);
+        nodes.iter().for_each(|node| node.signal("CONT").unwrap());
+    }
+    let acting = next_to_log(&nodes, &before, step);
+    let paused = if is_killed {
+        nodes.swap(0, acting);
+        nodes.drain(..).for_each(|node| node.kill().unwrap());
+        nodes = plan.spawn_nodes().unwrap();
+        None
+    } else {
+        nodes[acting].signal("STOP").unwrap();
+        Some(nodes.remove(acting))
+    };
+    if let Some(promotion) = &mut promotion {
+        _ = promotion.kill();
+        promotion.wait().unwrap();
+    } else if is_first_load || !is_killed {
+        // Another node takes over, and moves on.
+        sites.wait_current(&nodes[0]);
+    }
+    let mut point = String::new();
+    wait(&format!("the standby is promoted after {step:?}"), || {
+        let promoted =
+            serde_json::from_str::<serde_json::Value>(&sites.0.root(&nodes[0], "promote --yes -o json").out);
+        point = promoted.unwrap_or_default()["point"].as_str().unwrap_or_default().to_owned();
+        !point.is_empty()
+    });
+    if let Some(paused) = &paused {
+        paused.signal("CONT").unwrap();
+        paused.wait_log("the ring was promoted", TIMEOUT).unwrap();
+    }
+    println!("{step:?}, killed: {is_killed}: {point}");
+    sites.assert_equals_point(&nodes[0], &point);
+}
+
+fn strike_at_each_step(is_killed: bool) {
+    let (sites, is_over) = (Sites::new(), AtomicBool::new(false));
+    let source = sites.source();
+    std::thread::scope(|scope| {
+        let _ends_changes = SetOnDrop(&is_over);
+        scope.spawn(|| keep_changing(&sites, &source, &is_over));
+        STEPS.into_iter().for_each(|step| strike(&sites, &source, step, is_killed));
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_standby_that_is_killed_at_any_step_is_promoted_to_one_saved_point() {
+    strike_at_each_step(true);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_node_that_is_paused_at_any_step_changes_nothing_when_it_goes_on() {
+    strike_at_each_step(false);
+}
