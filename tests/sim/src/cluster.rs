@@ -21,6 +21,7 @@ pub use faults::Outage;
 pub use holds::{Held, HoldId};
 pub use residue::Residue;
 
+use crate::consumer::applied::AppliedStates;
 use crate::coverage::Coverage;
 use crate::invariants::{InvariantChecker, Violation, violated};
 use crate::levels::LevelChecker;
@@ -57,6 +58,8 @@ pub enum SimTimer {
     StaleRead,
     /// The next request of a watcher of plain keys.
     Watcher(usize),
+    /// The next request of a consumer of every change, or of their operator.
+    Consumer(usize),
     /// The proxy repeats a request.
     Proxy,
     /// The next fault.
@@ -135,6 +138,7 @@ pub struct Cluster<M> {
     holds: LinkHolds,
     invariants: InvariantChecker,
     levels: LevelChecker,
+    applied_states: AppliedStates,
     coverage: Coverage,
     transcript: Transcript,
     draw: SimRng,
@@ -196,6 +200,7 @@ impl<M: Machine> Cluster<M> {
             holds: LinkHolds::default(),
             invariants: InvariantChecker::default(),
             levels: LevelChecker::default(),
+            applied_states: AppliedStates::default(),
             coverage: Coverage::default(),
             transcript: Transcript::new(is_printed),
             draw: SimRng::new(seed, RngStream::Nodes),
@@ -578,6 +583,9 @@ impl<M: Machine> Cluster<M> {
         self.invariants.check_node(node, ring, p.machine.partitions())?;
         if let Some((ring, core)) = ring.zip(p.machine.core()) {
             self.levels.check(ring, core.feature_level(), core.partitions())?;
+            if self.settings.has_consumers() {
+                self.applied_states.observe(ring, core.partitions());
+            }
         }
         if !self.volumes.is_empty() {
             p.machine.partitions().try_for_each(|p| self.sync_rules.check_decided(node, p))?;

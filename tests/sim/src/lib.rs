@@ -11,6 +11,7 @@
 pub mod cluster;
 pub mod collections;
 pub mod consul_locks;
+pub mod consumer;
 pub mod coverage;
 pub mod deltas;
 pub mod fault;

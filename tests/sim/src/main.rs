@@ -29,6 +29,8 @@ const USAGE: &str = "kvnode-sim: deterministic cluster simulation with fault inj
   --rounds N         rounds of lasting faults; implies --liveness (4)
   --resources        model frames, memory and CPU time, and overload the ring with large and expensive requests
   --watchers         add watchers of the plain keys, whose copies must converge
+  --consumers        add consumers of every change, whose events must be the applied writes; the profiles all and swarm
+                     have them in every fifth seed
   --break NAME       mutation testing: violate a rule, by default in runs that detect it; see --break list
   --harsh            more frequent faults and shorter failure detection timeouts
   --replicas N       replication factor (random)
@@ -49,6 +51,7 @@ struct Options {
     liveness_rounds: u32,
     has_resources: bool,
     has_watchers: bool,
+    adds_consumers: bool,
     broken: Option<&'static mutation::Mutation>,
     replicas: Option<u8>,
     threads: usize,
@@ -70,6 +73,7 @@ fn parse(args: impl Iterator<Item = String>) -> Result<Options, String> {
         liveness_rounds: 0,
         has_resources: false,
         has_watchers: false,
+        adds_consumers: false,
         broken: None,
         replicas: None,
         threads: 2,
@@ -147,6 +151,7 @@ fn set_switch(o: &mut Options, flag: &str) -> bool {
         "--digests" => o.prints_digests = true,
         "--harsh" => o.is_harsh = true,
         "--resources" => o.has_resources = true,
+        "--consumers" => o.adds_consumers = true,
         "--watchers" => o.has_watchers = true,
         "--liveness" if o.liveness_rounds == 0 => o.liveness_rounds = liveness::ROUNDS_DEFAULT,
         "--liveness" => {}
@@ -281,7 +286,12 @@ fn settings(options: &Options, seed: u64) -> Settings {
     let s = Settings::draw(seed, profile, scenario, nodes, options.ops);
     let s = s.with_replicas(options.replicas).with_harshness(options.is_harsh).with_storage(storage);
     let s = s.with_resources(options.has_resources).with_liveness(options.liveness_rounds);
-    Settings { mutation: options.broken, has_watchers: options.has_watchers || s.has_watchers, ..s }
+    Settings {
+        mutation: options.broken,
+        has_watchers: options.has_watchers || s.has_watchers,
+        adds_consumers: options.adds_consumers,
+        ..s
+    }
 }
 
 fn main() -> ExitCode {

@@ -10,6 +10,7 @@
 
 mod announcements;
 mod availability;
+mod changes;
 mod collections;
 mod cuts;
 mod deltas;
@@ -166,6 +167,7 @@ impl MutantNode {
         self.status_checks.mutate_inbound(&mut message);
         self.mutate_once_ticket(&mut message);
         self.mutate_delta_request(&mut message);
+        self.mutate_history_poll(&mut message);
         match &mut message {
             Message::Log { partition, message } => self.mutate_inbound_paxos(from, *partition, message),
             Message::LeadershipCheckReply { check_id, promise_count } => {
@@ -300,6 +302,7 @@ impl MutantNode {
         self.collections.mutate_outbound(self.rule, to, &mut message);
         self.forge_confirmation(to, &message);
         self.mutate_delta_page(&mut message);
+        self.mutate_history_reports(&mut message);
         if !self.mutate_for_transactions(to, &mut message) {
             return None;
         }

@@ -106,6 +106,14 @@ pub enum Rule {
     WatermarkBelowLocks,
     LockedKeysSent,
     NamesListed,
+    ChangesComplete,
+    ChangesOnce,
+    ChangesOrdered,
+    ExpiriesDelivered,
+    GapsReported,
+    LossesReported,
+    ListingContinued,
+    RelistedSkipped,
 }
 
 /// The checks that a run needs in order to detect a mutation.
@@ -140,6 +148,8 @@ pub struct Mutation {
     pub storage: Storage,
     /// The checks that detect it.
     pub mode: Mode,
+    /// Whether only a consumer of every change can detect it.
+    pub needs_consumers: bool,
 }
 
 const fn mutation(rule: Rule, name: &'static str, how: &'static str, profile: Profile) -> Mutation {
@@ -153,6 +163,7 @@ const fn mutation(rule: Rule, name: &'static str, how: &'static str, profile: Pr
         is_harsh: false,
         storage: Storage::Memory,
         mode: Mode::Safety,
+        needs_consumers: false,
     }
 }
 
@@ -189,6 +200,10 @@ const fn delta_mutation(rule: Rule, name: &'static str, how: &'static str, profi
     in_scenario(Scenario::Deltas, mutation(rule, name, how, profile))
 }
 
+const fn change_mutation(rule: Rule, name: &'static str, how: &'static str, scenario: Scenario) -> Mutation {
+    Mutation { scenario, needs_consumers: true, ..mutation(rule, name, how, Profile::Steady) }
+}
+
 const fn sync_mutation(rule: Rule, name: &'static str, how: &'static str, profile: Profile) -> Mutation {
     Mutation { storage: Storage::Durable, replicas: Some(3), ..mutation(rule, name, how, profile) }
 }
@@ -203,7 +218,7 @@ const fn resource_mutation(rule: Rule, name: &'static str, how: &'static str) ->
 }
 
 /// All mutations.
-pub const RULES: [Mutation; 100] = [
+pub const RULES: [Mutation; 108] = [
     under_harsh_faults(
         3,
         mutation(Rule::PromiseKept, "promise-kept", "a nacked proposal gets a vote", Profile::Crash),
@@ -629,6 +644,49 @@ pub const RULES: [Mutation; 100] = [
         "names-listed",
         "a delta ignores a gap in the change log",
         Profile::Churn,
+    ),
+    change_mutation(
+        Rule::ChangesComplete,
+        "changes-complete",
+        "a watch skips a value that was overwritten",
+        Scenario::Hot,
+    ),
+    change_mutation(
+        Rule::ChangesOnce,
+        "changes-once",
+        "a watch repeats the last event of a report",
+        Scenario::Hot,
+    ),
+    change_mutation(
+        Rule::ChangesOrdered,
+        "changes-ordered",
+        "a watch gets the events of a report in reverse",
+        Scenario::Hot,
+    ),
+    change_mutation(
+        Rule::ExpiriesDelivered,
+        "expiries-delivered",
+        "a watch omits expiries",
+        Scenario::Deltas,
+    ),
+    change_mutation(
+        Rule::GapsReported,
+        "gaps-reported",
+        "a collection is listed again without a word",
+        Scenario::Deltas,
+    ),
+    change_mutation(Rule::LossesReported, "losses-reported", "a watch skips what was trimmed", Scenario::Hot),
+    change_mutation(
+        Rule::ListingContinued,
+        "listing-continued",
+        "a listing ends after its first page",
+        Scenario::Load,
+    ),
+    change_mutation(
+        Rule::RelistedSkipped,
+        "relisted-skipped",
+        "a watch delivers the changes that a new listing includes",
+        Scenario::Deltas,
     ),
 ];
 

@@ -53,6 +53,8 @@ pub enum RngStream {
     Autoscaler,
     /// The chains of backups, and the clients whose writes they follow.
     Deltas,
+    /// The consumers of every change, and the rules of the history.
+    Consumers,
 }
 
 /// A seeded random number generator.
@@ -85,6 +87,7 @@ impl SimRng {
             RngStream::AutoscalerSettings => 19,
             RngStream::Autoscaler => 20,
             RngStream::Deltas => 21,
+            RngStream::Consumers => 22,
         });
         SimRng(rng)
     }

@@ -10,6 +10,7 @@
 mod autoscaler;
 mod chains;
 mod clients;
+mod consumers;
 mod healed;
 mod lasting;
 mod limits;
@@ -26,6 +27,7 @@ mod watchers;
 use crate::cluster::{Cluster, Residue, SimTimer};
 use crate::collections;
 use crate::consul_locks::LockClients;
+use crate::consumer::ConsumerCounts;
 use crate::coverage::Coverage;
 use crate::history::{self, ClientAction, History};
 use crate::invariants::{Violation, violated};
@@ -45,6 +47,7 @@ use crate::watcher::WatchCounts;
 use crate::workload::Workload;
 use autoscaler::Survival;
 use chains::ChainClients;
+use consumers::Consumers;
 use core::time::Duration;
 use dht::DhtNode;
 use limits::Limit;
@@ -87,6 +90,8 @@ pub struct SimOutcome {
     pub stale_reads: StaleCounts,
     /// What the watchers of plain keys have seen.
     pub watches: WatchCounts,
+    /// What the consumers of every change have seen.
+    pub consumed: ConsumerCounts,
     /// Operations outside outage windows: (total, answered).
     pub undisturbed: (u64, u64),
     /// Faults of the nemesis that took effect.
@@ -161,6 +166,7 @@ struct Run<M> {
     chains: ChainClients,
     stale_reader: StaleReader,
     watchers: Watchers,
+    consumers: Consumers,
     /// The requests of a script, each with its completion once there is one.
     awaited: BTreeMap<RequestId, Option<Option<Reply>>>,
     issued: usize,
@@ -208,6 +214,7 @@ impl<M: Machine> Run<M> {
             chains: ChainClients::new(seed),
             stale_reader: StaleReader::new(seed),
             watchers: Watchers::new(settings),
+            consumers: Consumers::new(settings, M::IS_REPLICATED),
             awaited: BTreeMap::new(),
             issued: 0,
             issued_extra: 0,
@@ -277,6 +284,7 @@ impl<M: Machine> Run<M> {
         self.require_success(&keys, |w, k| ClientAction::Change(w.plain(k)))?;
         self.require_success(&keys, |_, _| ClientAction::Get)?;
         self.check_watchers()?;
+        self.check_consumers()?;
         self.final_transaction_reads()?;
         self.tenant.check().or_else(|text| violated("key spaces", text))?;
         self.check_collections()?;
@@ -324,6 +332,7 @@ impl<M: Machine> Run<M> {
         }
         self.schedule_stale_read();
         self.start_watchers();
+        self.start_consumers();
         self.cluster.schedule(self.settings.fault_interval, SimTimer::Nemesis);
     }
 
@@ -455,6 +464,7 @@ impl<M: Machine> Run<M> {
             Some(SimTimer::Proxy) => self.send_due_copies()?,
             Some(SimTimer::StaleRead) => self.issue_stale_read()?,
             Some(SimTimer::Watcher(number)) => self.continue_watcher(number)?,
+            Some(SimTimer::Consumer(number)) => self.continue_consumer(number)?,
             Some(SimTimer::Nemesis) if self.is_loading => {
                 if self.operate(Operator::act)? != Some(true) {
                     self.nemesis.act(&mut self.cluster)?;
@@ -515,6 +525,7 @@ impl<M: Machine> Run<M> {
             tenant_events: self.tenant.events(),
             stale_reads: self.cluster.stale_checker().counts,
             watches: self.watchers.counts(),
+            consumed: self.consumers.counts(),
             undisturbed: self.fault_free_operations(),
             faults,
             network: self.cluster.network().tally(),

@@ -86,6 +86,8 @@ pub struct Settings {
     pub has_resources: bool,
     /// Whether watchers keep copies of the plain keys: see [`crate::watcher`].
     pub has_watchers: bool,
+    /// Whether it has consumers of every change in any case: see [`Settings::has_consumers`].
+    pub adds_consumers: bool,
     /// Whether the nodes are full at times, or a collection is at its quota.
     pub reaches_limits: bool,
     /// The mutation that all nodes run with, if any.
@@ -141,6 +143,7 @@ impl Settings {
             liveness_rounds: 0,
             has_resources: false,
             has_watchers: false,
+            adds_consumers: false,
             reaches_limits: false,
             mutation: None,
         };
@@ -182,6 +185,17 @@ impl Settings {
     /// The settings of the process at an address.
     pub fn at(&self, addr: SocketAddr) -> Settings {
         Settings { config: self.topology.config_at(addr, &self.config), ..self.clone() }
+    }
+
+    /// Whether the ring keeps a history, and [consumers](crate::consumer) follow it.
+    pub fn has_consumers(&self) -> bool {
+        if let Some(mutation) = self.mutation {
+            return self.adds_consumers || mutation.needs_consumers;
+        }
+        let is_random = matches!(self.requested_profile, Profile::All | Profile::Swarm);
+        // The limits of the other modes are set for their own clients.
+        let has_other_mode = self.has_resources || self.liveness_rounds > 0;
+        self.adds_consumers || is_random && !has_other_mode && self.seed.is_multiple_of(5)
     }
 
     /// Overrides the replication factor.
@@ -294,12 +308,13 @@ impl Settings {
         let harsh = if self.is_harsh { " --harsh" } else { "" };
         let resources = if self.has_resources { " --resources" } else { "" };
         let watchers = if self.has_watchers { " --watchers" } else { "" };
+        let consumers = if self.adds_consumers { " --consumers" } else { "" };
         let liveness = match self.liveness_rounds {
             0 => String::new(),
             rounds => format!(" --liveness --rounds {rounds}"),
         };
         format!(
-            "cargo run --release -p kvnode-sim -- --seed {} --profile {} --nodes {} --ops {}{scenario}{storage}{replicas}{harsh}{resources}{watchers}{liveness}{broken} --trace",
+            "cargo run --release -p kvnode-sim -- --seed {} --profile {} --nodes {} --ops {}{scenario}{storage}{replicas}{harsh}{resources}{watchers}{consumers}{liveness}{broken} --trace",
             self.seed,
             self.requested_profile.name(),
             self.nodes,

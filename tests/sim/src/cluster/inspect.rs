@@ -1,6 +1,7 @@
 //! Read-only views of the cluster for the driver.
 
 use super::Cluster;
+use crate::consumer::applied::AppliedStates;
 use crate::health::ReplicationHealth;
 use crate::machine::Machine;
 use crate::process::{Process, ProcessKind};
@@ -32,6 +33,11 @@ impl<M: Machine> Cluster<M> {
         self.processes.values().filter(|p| p.is_serving()).map(|p| p.me).collect()
     }
 
+    /// The states in which replicas were seen. They are recorded only in runs with consumers.
+    pub(crate) fn applied_states(&self) -> &AppliedStates {
+        &self.applied_states
+    }
+
     /// The summed uptime of all processes, past and present.
     pub fn total_uptime(&self) -> Duration {
         self.processes.values().fold(self.uptime, |sum, p| sum + p.age(self.now))
@@ -39,10 +45,17 @@ impl<M: Machine> Cluster<M> {
 
     /// The oldest request to a running process that has been pending for longer than `deadline`.
     pub fn overdue(&self, deadline: Duration) -> Option<(RequestId, NodeId)> {
-        let is_running = |n: &NodeId| self.processes.get(n).is_some_and(|p| !p.is_paused);
+        self.all_overdue(deadline).next()
+    }
+
+    /// All such requests, oldest first.
+    pub(crate) fn all_overdue(&self, deadline: Duration) -> impl Iterator<Item = (RequestId, NodeId)> {
+        let is_running = move |n: &NodeId| self.processes.get(n).is_some_and(|p| !p.is_paused);
         self.requests
             .iter()
-            .find(|(_, (node, submitted_at))| self.now.since(*submitted_at) > deadline && is_running(node))
+            .filter(move |(_, (node, submitted_at))| {
+                self.now.since(*submitted_at) > deadline && is_running(node)
+            })
             .map(|(id, (node, _))| (*id, *node))
     }
 

@@ -221,6 +221,10 @@ impl<M: Machine> Run<M> {
                 self.on_watcher_reply(done.id, done.reply);
                 continue;
             }
+            if self.is_consumer_request(done.id) {
+                self.on_consumer_reply(done.id, done.reply);
+                continue;
+            }
             let now = self.cluster.now();
             self.repetitions.ledger.on_reply(now, done.id, done.reply.as_ref(), self.cluster.coverage());
             self.open_quota_calls.remove(&done.id);

@@ -139,7 +139,8 @@ impl<M: Machine> Run<M> {
                 return Ok(());
             }
             self.advance()?;
-            if let Some((id, _)) = self.cluster.overdue(limit)
+            if let Some((id, _)) =
+                self.cluster.all_overdue(limit).find(|(id, _)| !self.is_consumer_request(*id))
                 && self.roles() == roles
             {
                 return violated("large transactions", format!("request {} took more than {limit:?}", id.0));

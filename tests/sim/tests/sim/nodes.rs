@@ -5,6 +5,7 @@
 mod balancing;
 mod bandwidth;
 mod bounded_state;
+mod change_watches;
 mod collections;
 mod congestion;
 mod coordinator;

@@ -5,6 +5,7 @@ mod availability;
 mod collections;
 mod commits;
 mod consul_locks;
+mod consumers;
 mod deltas;
 mod durable;
 mod key_spaces;

@@ -55,6 +55,8 @@ fn invariants_of(name: &str) -> &'static [&'static str] {
         "locks-compared" | "lock-delay-kept" => &["locks"],
         "quota-enforced" | "restore-whole" | "watchers-list-again" => &["key spaces"],
         "watermark-below-locks" | "locked-keys-sent" | "names-listed" => &["deltas"],
+        "changes-complete" | "changes-once" | "changes-ordered" | "expiries-delivered" => &["changes"],
+        "gaps-reported" | "losses-reported" | "listing-continued" | "relisted-skipped" => &["changes"],
         "ages-true" | "freshness-by-quorum" => &["stale reads"],
         "batch-synced" | "own-vote-synced" => &["synced quorum"],
         "prepare-synced"
@@ -140,6 +142,14 @@ fn each_broken_rule_of_transactions_is_detected_by_the_check_for_it() {
     let rules = RULES.iter().filter(|rule| rule.scenario.uses_transactions() && !RARE.contains(&rule.name));
     let rules = rules.filter(|rule| rule.scenario != Scenario::Autoscaler);
     assert_detected(&rules.map(|rule| (rule.name, 1)).collect::<Vec<_>>());
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn each_broken_rule_of_watches_makes_the_events_differ_from_the_applied_writes() {
+    let rules = RULES.iter().filter(|rule| rule.needs_consumers);
+    let first_seed = |name| if name == "losses-reported" { 48 } else { 1 };
+    assert_detected(&rules.map(|rule| (rule.name, first_seed(rule.name))).collect::<Vec<_>>());
 }
 
 #[test]

@@ -1,0 +1,58 @@
+//! The mutations of watches of every change. Each alters what a leader reads from its history.
+
+use super::{MutantNode, Rule};
+use messages::Message;
+use messages::key_watch::{CURSOR_NOW, CURSOR_UNLISTED, EventKind, PositionLoss, WatchReport};
+use store::history::Cause;
+
+impl MutantNode {
+    pub(super) fn mutate_history_poll(&self, message: &mut Message) {
+        let Message::HistoryPoll(poll) = message else { return };
+        for progress in poll.progress.values_mut() {
+            match self.rule {
+                Rule::ListingContinued => progress.unlisted_from = None,
+                Rule::RelistedSkipped => progress.relisted.clear(),
+                _ => {}
+            }
+        }
+    }
+
+    pub(super) fn mutate_history_reports(&self, message: &mut Message) {
+        let Message::HistoryPollReply(reply) = message else { return };
+        reply.reports.iter_mut().for_each(|report| self.mutate_history_report(report));
+    }
+
+    fn mutate_history_report(&self, report: &mut WatchReport) {
+        let events = &mut report.events;
+        match self.rule {
+            // The copy still converges, as that of a watch of the latest values does.
+            Rule::ChangesComplete
+                if events.len() > 1
+                    && events[0].name == events[1].name
+                    && events[0].item == events[1].item =>
+            {
+                events.remove(0);
+            }
+            Rule::ChangesOnce => {
+                let last = events.last().cloned();
+                events.extend(last);
+            }
+            Rule::ChangesOrdered if events.iter().all(|event| event.kind != EventKind::Listed) => {
+                events.reverse()
+            }
+            Rule::ExpiriesDelivered => events.retain(|event| event.kind != EventKind::Applied(Cause::Expiry)),
+            Rule::GapsReported => {
+                events.retain(|event| !matches!(event.kind, EventKind::Gap | EventKind::Restored))
+            }
+            Rule::LossesReported if !matches!(report.after, CURSOR_NOW | CURSOR_UNLISTED) => {
+                let head = self.partition(report.partition).map(|p| p.log.chosen());
+                if let (Some(PositionLoss::History(_) | PositionLoss::Salvaged), Some(head)) =
+                    (report.loss, head)
+                {
+                    (report.loss, report.up_to) = (None, head);
+                }
+            }
+            _ => {}
+        }
+    }
+}
