@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //! 1. Each call of a transaction gets exactly one reply.
-//! 2. All attempts of a call have the age of its first one, so that it eventually is the oldest.
+//! 2. All runs of a call have the age of its first one, so that it eventually is the oldest.
 //! 3. A commit with an id is not applied if it may have waited here during a long stall. Its client has
 //!    turned to another node meanwhile, where the id was committed or fenced, and may be forgotten by now.
 //!    A read point does not help, because it protects only a commit that is declared as a repetition. A commit
@@ -60,20 +60,20 @@ struct TxClient {
     recorder: Option<Box<TxRecorder>>,
 }
 
-/// An attempt that has not started yet.
+/// A run that has not started yet.
 #[derive(Debug)]
-struct Attempt {
+struct Run {
     call: TxCall,
     client: TxClient,
     trace: Option<Trace>,
     charge: Charge,
 }
 
-/// One attempt of a call.
+/// One run of a call.
 #[derive(Debug)]
 struct TxJob {
     coordinator: Box<Coordinator>,
-    /// `None` once it has been answered or passed on to the next attempt.
+    /// `None` once it has been answered or passed on to the next run.
     client: Option<TxClient>,
     /// The reply that waits for a partition. The coordinator releases its locks meanwhile.
     inquiry: Option<Box<Inquiry>>,
@@ -87,8 +87,8 @@ struct TxJob {
 
 #[derive(Debug)]
 enum TxWakeup {
-    /// Starts the next attempt of a call.
-    Attempt(Box<Attempt>),
+    /// Starts the next run of a call.
+    Run(Box<Run>),
     /// Checks the sessions of this job again.
     AllocateId(u64),
     /// Checks the large operations of this job.
@@ -101,8 +101,8 @@ pub(crate) struct Transactions {
     jobs: BTreeMap<u64, TxJob>,
     last_job: u64,
     quota: Quota,
-    /// The large attempts that wait for room, by the time at which they are refused.
-    waiting: BTreeMap<(Time, RequestId), Attempt>,
+    /// The large runs that wait for room, by the time at which they are refused.
+    waiting: BTreeMap<(Time, RequestId), Run>,
     /// A call that began before this time may have arrived before a long stall.
     stalled_until: Option<Time>,
     wakes: BTreeMap<(Time, u64), TxWakeup>,
@@ -116,7 +116,7 @@ impl Transactions {
         self.jobs.is_empty() && self.waiting.is_empty() && self.wakes.is_empty()
     }
 
-    /// The number of attempts in progress.
+    /// The number of runs in progress.
     pub(crate) fn count(&self) -> usize {
         self.jobs.len()
     }
@@ -177,12 +177,12 @@ impl Transactions {
         let recorder = ctx.config.reports_transactions.then(Box::default);
         let client = TxClient { request: id, began: ctx.now, waited: ctx.waited, recorder };
         let charge = Charge::of(&call.request);
-        self.admit(ctx, gateway, Attempt { call, client, trace: ctx.trace, charge });
+        self.admit(ctx, gateway, Run { call, client, trace: ctx.trace, charge });
     }
 
-    /// Starts an attempt whose charge is in the quota.
-    fn start(&mut self, ctx: &mut Context, gateway: &mut Gateway, attempt: Attempt) {
-        let Attempt { call, client, trace, charge } = attempt;
+    /// Starts a run whose charge is in the quota.
+    fn start(&mut self, ctx: &mut Context, gateway: &mut Gateway, run: Run) {
+        let Run { call, client, trace, charge } = run;
         self.last_job += 1;
         let coordinator = Coordinator::begin(ctx, call);
         let sessions = coordinator.sessions();
@@ -261,7 +261,7 @@ impl Transactions {
                 CoordinatorOutput::AllocateId => self.allocate_id(ctx, gateway, id),
                 CoordinatorOutput::Reply(reply) => self.reply(ctx, gateway, id, reply),
                 CoordinatorOutput::Retry(keys) => self.retry(ctx, id, keys),
-                CoordinatorOutput::Restart => self.schedule_attempt(ctx, id, ctx.now, 0),
+                CoordinatorOutput::Restart => self.schedule_run(ctx, id, ctx.now, 0),
                 CoordinatorOutput::ReleaseId(tx) => gateway.release_decision(ctx, &tx),
             }
         }
@@ -332,7 +332,7 @@ impl Transactions {
         ctx.reply(request, reply);
     }
 
-    /// Makes another attempt after a backoff, or reports the conflict after the retry timeout.
+    /// Starts another run after a backoff, or reports the conflict after the retry timeout.
     fn retry(&mut self, ctx: &mut Context, id: u64, keys: Vec<Key>) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
         if let Some(recorder) = job.recorder() {
@@ -343,27 +343,27 @@ impl Transactions {
             let factor = job.coordinator.call().request.conflicts.min(15) + 1;
             // The pause is random, so that two contenders do not meet again in the same order.
             let pause = ctx.random_wait(CONFLICT_BACKOFF.max(ctx.distance() / 2) * factor);
-            self.schedule_attempt(ctx, id, ctx.now + pause, 1);
+            self.schedule_run(ctx, id, ctx.now + pause, 1);
         } else {
             job.coordinator.give_up(keys);
         }
     }
 
-    /// Passes the call on to its next attempt, which needs no admission.
-    fn schedule_attempt(&mut self, ctx: &mut Context, id: u64, at: Time, new_conflicts: u32) {
+    /// Passes the call on to its next run, which needs no admission.
+    fn schedule_run(&mut self, ctx: &mut Context, id: u64, at: Time, new_conflicts: u32) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
         let Some(client) = job.client.take() else { return };
         let (mut call, trace, charge) = (job.coordinator.call().clone(), job.trace, job.charge);
         call.request.conflicts = call.request.conflicts.saturating_add(new_conflicts);
         // The old job keeps its own charge until it has released its locks.
         self.quota.add(ctx, charge);
-        self.wake(at, TxWakeup::Attempt(Box::new(Attempt { call, client, trace, charge })));
+        self.wake(at, TxWakeup::Run(Box::new(Run { call, client, trace, charge })));
     }
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, gateway: &mut Gateway) {
         while let Some(wake) = self.wakes.first_entry().filter(|wake| wake.key().0 <= ctx.now) {
             match wake.remove() {
-                TxWakeup::Attempt(attempt) => self.start(ctx, gateway, *attempt),
+                TxWakeup::Run(run) => self.start(ctx, gateway, *run),
                 TxWakeup::Progress(id) => {
                     let Some(job) = self.jobs.get_mut(&id) else { continue };
                     job.progress.check_transfers(ctx, gateway, &job.coordinator);

@@ -1,9 +1,9 @@
-//! The coordinator of one attempt at one call of a transaction.
+//! The coordinator of one run at one call of a transaction.
 //!
 //! It works in rounds: it submits operations, and takes its next step when all of them have a result. It knows nothing
 //! of nodes or time. `fetching` runs a round of reads, `reading` reads without locks, `plan` says what to ask of each
-//! partition, `locking` and `deciding` are the two phases of the commit, and `once` and `resolving` deal with the other sendings of a
-//! commit with and without a point.
+//! partition, `locking` and `deciding` are the two phases of the commit. `kind` says how a call commits, and `once` and `resolving`
+//! deal with the other sendings of a commit with and without a point.
 //!
 //! For example, one call adds to `a` in partition 3 and to `b` in partition 9, and commits:
 //!
@@ -26,6 +26,7 @@
 
 mod deciding;
 mod fetching;
+mod kind;
 mod locking;
 mod once;
 mod plan;
@@ -39,6 +40,7 @@ use crate::context::Context;
 use crate::gateway::{GatewayOp, OperationResult};
 use core::time::Duration;
 use fetching::{Fetch, Fetched};
+use kind::CommitKind;
 use messages::api::{Failure, Reply, TxOutcome, TxRequest, TxResponse};
 use messages::commit::CommitPoint;
 use messages::compat::Level;
@@ -65,9 +67,9 @@ pub(super) enum CoordinatorOutput {
     Reply(Reply),
     /// Reply that the commit was not applied, unless another sending of it was.
     Inquire(Box<Inquiry>),
-    /// Make another attempt, or report a conflict on these keys if there is no time for one.
+    /// Start another run, or report a conflict on these keys if there is no time for one.
     Retry(Vec<Key>),
-    /// Make another attempt at once. There was no conflict.
+    /// Start another run at once. There was no conflict.
     Restart,
     /// The transaction's id and decision are no longer needed.
     ReleaseId(TxId),
@@ -104,7 +106,7 @@ type Operations = SmallVec<[(usize, PartitionId, GatewayOp); 2]>;
 /// The results of a round, each with the index of its operation.
 type Round = SmallVec<[(usize, OperationResult); 2]>;
 
-/// A call, with what its attempts pass on to each other.
+/// A call, with what its runs pass on to each other.
 #[derive(Clone, Debug)]
 pub(super) struct TxCall {
     pub(super) request: TxRequest,
@@ -112,7 +114,7 @@ pub(super) struct TxCall {
     pub(super) started_us: u64,
     /// Its turn, if it reserves keys.
     pub(super) turn: Option<Turn>,
-    /// The round trip to half of the ring at that time. It sets the head start, which must be the same in every attempt.
+    /// The round trip to half of the ring at that time. It sets the head start, which must be the same in every run.
     pub(super) round_trip: Duration,
     /// Whether the decision partition must be locked too, because the coordinator has to compute its writes.
     pub(super) locks_decider: bool,
@@ -122,10 +124,11 @@ pub(super) struct TxCall {
     pub(super) is_contended: bool,
 }
 
-/// The state of one attempt.
+/// The state of one run.
 #[derive(Debug)]
 pub(super) struct Coordinator {
     call: TxCall,
+    kind: CommitKind,
     partitions: Partitions,
     ring: Option<RingId>,
     level: Level,
@@ -161,10 +164,11 @@ pub(super) struct Coordinator {
 }
 
 impl Coordinator {
-    /// Starts an attempt.
+    /// Starts a run.
     pub(super) fn begin(ctx: &Context, call: TxCall) -> Box<Coordinator> {
         let mut coordinator = Box::new(Coordinator {
             log: call.request.log.clone(),
+            kind: CommitKind::of(&call.request),
             call,
             partitions: ctx.partitions,
             ring: ctx.ring,
@@ -194,7 +198,7 @@ impl Coordinator {
     }
 
     fn start(&mut self) {
-        if let Some(point) = self.point() {
+        if let Some(point) = self.kind.point() {
             self.decider = point.partition;
         }
         let request = &self.call.request;
@@ -217,10 +221,10 @@ impl Coordinator {
         }
     }
 
-    /// Whether the attempt begins with locks, so that the keys which it reads under them cannot conflict.
+    /// Whether the run begins with locks, so that the keys which it reads under them cannot conflict.
     fn locks_before_reading(&self) -> bool {
         let request = &self.call.request;
-        if request.once.is_some() {
+        if self.kind.always_concludes() {
             return request.log.failed.is_none() && request.has_new_keys();
         } else if self.needs_consistent_reads() {
             // Locks are log entries, which pay only where two rounds of reads would hardly agree. A single
@@ -254,7 +258,7 @@ impl Coordinator {
         self.stage == Stage::Deciding
     }
 
-    /// The phase to report. `None` once the attempt has an outcome.
+    /// The phase to report. `None` once the run has an outcome.
     pub(super) fn phase(&self) -> Option<TxPhase> {
         Some(match self.stage {
             Stage::Reading => TxPhase::Read,
@@ -336,7 +340,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Ends an attempt because keys have changed since they were read.
+    /// Ends a run because keys have changed since they were read.
     fn on_changed(&mut self, keys: Vec<Key>) {
         // A version never recurs, so no sending can commit once a key has lost the version in the log. A key
         // that was read as absent proves less, because it can be deleted again.
@@ -362,7 +366,7 @@ impl Coordinator {
         }
     }
 
-    /// Ends an attempt that was aborted, or that has waited too long for these keys.
+    /// Ends a run that was aborted, or that has waited too long for these keys.
     fn on_interrupted(&mut self, keys: Vec<Key>) {
         if self.is_repetition() {
             self.on_conflict(keys, OtherSendings::MayStillCommit)
@@ -377,7 +381,7 @@ impl Coordinator {
         self.unlock();
     }
 
-    /// Reports the conflict of an attempt for whose retry there is no time.
+    /// Reports the conflict of a run for whose retry there is no time.
     pub(super) fn give_up(&mut self, keys: Vec<Key>) {
         self.deny(conflict(keys), OtherSendings::MayStillCommit);
     }
@@ -409,8 +413,8 @@ impl Coordinator {
         // A condition on a key of the log fails in every sending alike. A condition on any other key may have
         // failed only because another sending has written that key, or may hold for a later sending.
         let may_differ = matches!(outcome, TxOutcome::Failed(_)) && self.call.request.has_new_keys();
-        let needs_proof = self.call.request.once.is_some() && !matches!(outcome, TxOutcome::Committed(_));
-        let next = self.point().zip(self.next_position);
+        let needs_proof = self.kind.always_concludes() && !matches!(outcome, TxOutcome::Committed(_));
+        let next = self.kind.point().zip(self.next_position);
         let next_point = next.map(|(point, position)| CommitPoint { position, started_us: None, ..point });
         let (edited, point_lifetime) = (self.edited.take(), self.point_lifetime);
         let level = (outcome == TxOutcome::Open).then_some(self.level);
@@ -423,7 +427,7 @@ impl Coordinator {
         self.unlock();
     }
 
-    /// Ends an attempt that has proposed no decision, or whose decision was not applied.
+    /// Ends a run that has proposed no decision, or whose decision was not applied.
     pub(super) fn fail(&mut self, failure: Failure) {
         // Another sending may have caused these failures, for example by filling the ring. They would also
         // meet every further sending, so the client could never find out that its commit was applied.

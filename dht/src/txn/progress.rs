@@ -28,7 +28,7 @@ pub(super) fn is_transfer(operation: &GatewayOp) -> bool {
     operation.size_bytes().max(result_bytes) >= TRANSFER_BYTES_MIN
 }
 
-/// The progress of one attempt.
+/// The progress of one run.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     /// When it got its first lock, or last reported progress.

@@ -3,26 +3,26 @@
 //! A small call starts at once or is refused. Large calls wait in the order of their arrival, and are refused as overload
 //! after half of the operation's deadline. With less time left, a healthy ring would seem to have no quorum.
 
-use super::{Attempt, Transactions};
+use super::{Run, Transactions};
 use crate::context::Context;
 use crate::gateway::Gateway;
 use messages::api::{Failure, Reply};
 
 impl Transactions {
-    /// Starts, queues or refuses the first attempt of a call.
-    pub(super) fn admit(&mut self, ctx: &mut Context, gateway: &mut Gateway, attempt: Attempt) {
+    /// Starts, queues or refuses the first run of a call.
+    pub(super) fn admit(&mut self, ctx: &mut Context, gateway: &mut Gateway, run: Run) {
         if self.jobs.len() + self.waiting.len() >= ctx.config.transactions_max {
-            ctx.reply(attempt.client.request, Reply::Failed(Failure::Busy));
-        } else if attempt.charge.is_large() {
-            let until = ctx.now + (ctx.config.operation_deadline / 2).saturating_sub(attempt.client.waited);
+            ctx.reply(run.client.request, Reply::Failed(Failure::Busy));
+        } else if run.charge.is_large() {
+            let until = ctx.now + (ctx.config.operation_deadline / 2).saturating_sub(run.client.waited);
             // It joins the queue even if there is room, so that it overtakes no larger call that waits.
-            self.waiting.insert((until, attempt.client.request), attempt);
+            self.waiting.insert((until, run.client.request), run);
             self.start_waiting(ctx, gateway);
-        } else if let Err(failure) = self.quota.check(ctx, attempt.charge) {
-            ctx.reply(attempt.client.request, Reply::Failed(failure));
+        } else if let Err(failure) = self.quota.check(ctx, run.charge) {
+            ctx.reply(run.client.request, Reply::Failed(failure));
         } else {
-            self.quota.add(ctx, attempt.charge);
-            self.start(ctx, gateway, attempt);
+            self.quota.add(ctx, run.charge);
+            self.start(ctx, gateway, run);
         }
     }
 
@@ -31,13 +31,13 @@ impl Transactions {
         while let Some(first) = self.waiting.first_entry() {
             match self.quota.check(ctx, first.get().charge) {
                 Ok(()) => {
-                    let attempt = first.remove();
-                    let waited = attempt.client.waited + ctx.now.since(attempt.client.began);
+                    let run = first.remove();
+                    let waited = run.client.waited + ctx.now.since(run.client.began);
                     // The gateway shortens the deadlines of new operations by `ctx.waited`. That value
                     // belongs to the input that has freed the room, which gets it back afterwards.
                     let of_caller = core::mem::replace(&mut ctx.waited, waited);
-                    self.quota.add(ctx, attempt.charge);
-                    self.start(ctx, gateway, attempt);
+                    self.quota.add(ctx, run.charge);
+                    self.start(ctx, gateway, run);
                     ctx.waited = of_caller;
                 }
                 // Only room that other calls have taken is worth waiting for.

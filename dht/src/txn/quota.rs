@@ -28,7 +28,7 @@ const UNCOUNTED_BYTES: usize = 4 << 20;
 /// The large calls share this fraction of the gateway's operations.
 const LARGE_OPERATIONS_DIVISOR: usize = 8;
 
-/// What one attempt of a call uses, or several together.
+/// What one run of a call uses, or several together.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Charge {
     bytes: usize,
@@ -57,7 +57,7 @@ impl Charge {
     }
 }
 
-/// The charges of all attempts in progress.
+/// The charges of all runs in progress.
 #[derive(Debug, Default)]
 pub(super) struct Quota {
     small: Charge,

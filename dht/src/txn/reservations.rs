@@ -1,6 +1,6 @@
 //! A coordinator's part in reservations: it gives a retried transaction its turn, and tells the leaders when that ends.
 //!
-//! Invariant: all calls of one attempt have the age of its first reservation, which the client's log carries.
+//! Invariant: all calls of one run have the age of its first reservation, which the client's log carries.
 
 use crate::context::Context;
 use crate::gateway::Gateway;

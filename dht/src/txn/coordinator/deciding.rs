@@ -7,8 +7,7 @@ use crate::gateway::{GatewayOp, OperationResult};
 use messages::api::{Failure, Reply, TxOutcome};
 use messages::message::{AttemptResult, Rejection};
 use smallvec::smallvec;
-use store::transaction::access::{Conclusion, Evaluated, Evaluation};
-use store::transaction::commit_id::CommitTicket;
+use store::transaction::access::{Evaluated, Evaluation};
 use store::{Action, CommandResult, SessionSeq, TxStatus};
 
 impl Coordinator {
@@ -36,16 +35,8 @@ impl Coordinator {
     }
 
     pub(super) fn decide(&mut self) {
-        let (op, is_repeated) = (self.call.request.op, self.call.request.is_retry);
         let keys = self.participants[self.decider_index()].keys.clone();
-        let participants = self.participants.iter().map(|p| p.id).collect();
-        let accesses = self.accesses(keys);
-        let action = if let Some(ticket) = self.ticket() {
-            self.conclusion_once(ticket, participants, accesses)
-        } else {
-            let ticket = op.map(|id| CommitTicket { id, read: self.read_point(self.decider), is_repeated });
-            Action::Conclude(Box::new(Conclusion { tx: self.tx, participants, ticket, accesses }))
-        };
+        let action = self.conclusion(self.accesses(keys));
         let operation = match self.tx {
             // The transaction's id is the sequence number of its decision. The gateway fills in
             // `acked_up_to`.
@@ -121,7 +112,7 @@ impl Coordinator {
                 self.end(TxOutcome::Failed(key));
             }
             Evaluation::TooLarge => {
-                // The partition has written nothing. The next attempt reads those values under locks, and
+                // The partition has written nothing. The next run reads those values under locks, and
                 // computes the writes itself.
                 self.call.locks_decider = true;
                 self.outputs.push_back(CoordinatorOutput::Restart);

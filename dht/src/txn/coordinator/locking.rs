@@ -146,7 +146,7 @@ impl Coordinator {
             // The coordinator executes the steps itself, and every key is now locked.
             let unread = self.participants.iter().flat_map(|p| &p.keys).filter(|k| k.wants_value);
             self.read(Stage::ReadingLocked, unread.map(|k| k.key.clone()).collect());
-        } else if self.versions.is_empty() && self.call.locks_decider && self.call.request.once.is_none() {
+        } else if self.versions.is_empty() && self.call.locks_decider && !self.kind.always_concludes() {
             // No key is written, so there is no decision to log.
             self.confirm();
         } else {
@@ -161,7 +161,7 @@ impl Coordinator {
         self.execute()?;
         // Nothing will be written. But the reads held together only if no lock was taken away meanwhile.
         let request = &self.call.request;
-        if self.log.failed.is_some() || !request.may_write() && request.once.is_none() {
+        if self.log.failed.is_some() || !request.may_write() && !self.kind.always_concludes() {
             self.confirm();
             return Ok(());
         }

@@ -13,39 +13,9 @@
 use super::{Coordinator, CoordinatorOutput};
 use crate::txn::inquiry::{Inquiry, Question};
 use messages::api::{Denial, Failure, Reply, TxOutcome, TxResponse};
-use messages::commit::CommitPoint;
-use ring::PartitionId;
-use store::Action;
-use store::transaction::access::Accesses;
-use store::transaction::once::{CollectionPart, Concluded, OnceConclusion, OnceTicket};
+use store::transaction::once::{CollectionPart, Concluded, OnceTicket};
 
 impl Coordinator {
-    /// The point of the commit, if it has one.
-    pub(super) fn point(&self) -> Option<CommitPoint> {
-        self.call.request.once.as_ref()?.point
-    }
-
-    pub(super) fn ticket(&self) -> Option<OnceTicket> {
-        let once = self.call.request.once.as_ref()?;
-        Some(OnceTicket { id: once.id, point: once.point?.position })
-    }
-
-    pub(super) fn conclusion_once(
-        &self,
-        ticket: OnceTicket,
-        participants: Vec<PartitionId>,
-        accesses: Accesses,
-    ) -> Action {
-        let collection = self.call.request.collection().cloned();
-        Action::ConcludeOnce(Box::new(OnceConclusion {
-            ticket,
-            tx: self.tx,
-            participants,
-            accesses,
-            collection,
-        }))
-    }
-
     /// The bytes that the conclusion carries besides the plain keys.
     pub(super) fn collection_bytes(&self) -> usize {
         self.call.request.collection().map_or(0, CollectionPart::size_bytes)

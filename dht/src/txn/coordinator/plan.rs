@@ -15,7 +15,7 @@ use store::transaction::access::{Access, Accesses, EVALUATED_BYTES_MAX, Evaluati
 use store::{Change, Condition, Intent, Key, ObservedState};
 
 /// A transaction counts as older by this time and a round trip for each of its partitions. Otherwise the small
-/// transactions that began just before a large one would always abort its first attempt.
+/// transactions that began just before a large one would always abort its first run.
 const HEAD_START: Duration = Duration::from_millis(3);
 /// Further partitions add nothing, since a stream of large transactions delays small ones by that head start.
 const HEAD_START_PARTITIONS_MAX: usize = 12;
@@ -44,7 +44,7 @@ impl Coordinator {
         // A transaction whose writes the coordinator computes has to read the decision partition's keys under locks.
         self.call.locks_decider |= keys.iter().any(|k| k.access == Access::Reserve);
         let mut by_partition: BTreeMap<PartitionId, Vec<KeyAccess>> = BTreeMap::new();
-        if self.call.request.once.is_some() {
+        if self.kind.point().is_some() {
             // Its point has chosen the decision partition, which may have none of its plain keys.
             by_partition.insert(self.decider, Vec::new());
         } else {
@@ -120,7 +120,7 @@ impl Coordinator {
         let head_start_us = u64::try_from((HEAD_START + self.call.round_trip).as_micros()).unwrap_or(0)
             * ring::to_u64(self.participants.len().min(HEAD_START_PARTITIONS_MAX));
         // A client can forge the age in its log, and must not gain priority without the permission to write.
-        let ages = [self.log.trailer.started_us, self.point().and_then(|point| point.started_us)];
+        let ages = [self.log.trailer.started_us, self.kind.point().and_then(|point| point.started_us)];
         let reserved_us =
             if self.call.request.may_write_any_key() { ages.into_iter().flatten().min() } else { None };
         Accesses {
@@ -144,7 +144,7 @@ impl Coordinator {
             return SmallVec::new();
         }
         let of_first_write = || Some(self.partition(request.possible_writes().min()?));
-        let Some(decider) = self.point().map(|point| point.partition).or_else(of_first_write) else {
+        let Some(decider) = self.kind.point().map(|point| point.partition).or_else(of_first_write) else {
             return SmallVec::new();
         };
         let partitions: BTreeSet<PartitionId> =

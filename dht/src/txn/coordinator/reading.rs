@@ -14,7 +14,7 @@ impl Coordinator {
         request.log.entries.is_empty()
             && (request.commit || request.is_read_only)
             && !request.may_write()
-            && request.once.is_none()
+            && !self.kind.always_concludes()
     }
 
     pub(super) fn on_read(&mut self, reads: Fetched) -> Result<(), Failure> {
@@ -46,7 +46,7 @@ impl Coordinator {
         let has_failed_earlier = self.log.failed.is_some() && !request.log.entries.is_empty();
         if !request.commit || has_failed_earlier {
             self.end_without_writes();
-        } else if request.once.is_some() {
+        } else if self.kind.always_concludes() {
             // Even without writes, only the conclusion can compare both kinds of keys at one instant.
             if self.log.failed.is_some() { self.end_without_writes() } else { self.lock() }
         } else if self.log.failed.is_none() && self.log.written_keys().next().is_some() {

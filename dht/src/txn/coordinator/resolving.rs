@@ -25,7 +25,7 @@ use messages::tx::KeyState;
 use ring::PartitionId;
 use std::collections::BTreeSet;
 use store::transaction::commit_id::ReadPoint;
-use store::{Action, CommandResult, Key, ObservedState};
+use store::{Action, CommandResult, CommitId, Key, ObservedState};
 
 /// What the reason for which a commit has failed says about other sendings of the same request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,18 +39,12 @@ pub(super) enum OtherSendings {
 }
 
 impl Coordinator {
-    /// Replies that the call has applied nothing, once that is certain for all of its sendings.
-    pub(super) fn deny(&mut self, denial: Reply, sendings: OtherSendings) {
-        if let Some(ticket) = self.ticket() {
-            return self.deny_once(ticket, denial);
-        }
+    /// Replies with a denial once the partitions that may have the commit's id have shown that no other sending was applied.
+    pub(super) fn deny_with_id(&mut self, id: CommitId, denial: Reply, sendings: OtherSendings) {
         let request = &self.call.request;
-        let can_commit = request.commit && request.log.failed.is_none() && request.may_write();
-        // A declared repetition asks in its own way, see `resolve`.
-        let is_open = can_commit && !request.is_retry && sendings != OtherSendings::NotApplied;
-        let (Some(id), true) = (request.op, is_open) else {
+        if request.log.failed.is_some() || !request.may_write() || sendings == OtherSendings::NotApplied {
             return self.outputs.push_back(CoordinatorOutput::Reply(denial));
-        };
+        }
         let deciders = self.possible_deciders();
         if deciders.is_empty() {
             // Its steps write nothing, in any sending.
@@ -78,7 +72,7 @@ impl Coordinator {
         } else {
             request.may_write()
         };
-        request.is_retry && request.commit && request.op.is_some() && writes
+        self.kind.repeated_id().is_some() && writes
     }
 
     /// Where the transaction has read in a partition before this call.
@@ -119,7 +113,7 @@ impl Coordinator {
 
     /// Fences the id of a declared repetition, which also finds out whether it has committed.
     pub(super) fn resolve(&mut self) {
-        let id = self.call.request.op.expect("a repetition has an id");
+        let id = self.kind.repeated_id().expect("a repetition has an id");
         let fence = |partition| {
             let read = self.read_point(partition);
             (0, partition, GatewayOp::Execute(Action::Fence { id, read }))

@@ -1,4 +1,4 @@
-//! The writes and lock requests that wait at a leader for transaction locks.
+//! The writes and lock requests that wait at a leader for key locks.
 //!
 //! The queue only provides fairness and saves log entries. Safety rests on the records, which refuse an entry that
 //! meets a lock.

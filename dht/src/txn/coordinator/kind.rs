@@ -1,0 +1,90 @@
+//! The kinds of commits. They differ in how they keep a repeated request from being applied twice, so each has its own conclusion
+//! and its own denial.
+
+use super::resolving::OtherSendings;
+use super::{Coordinator, CoordinatorOutput};
+use messages::api::{Reply, TxRequest};
+use messages::commit::CommitPoint;
+use store::transaction::access::{Accesses, Conclusion};
+use store::transaction::commit_id::CommitTicket;
+use store::transaction::once::{OnceConclusion, OnceTicket};
+use store::{Action, CommitId};
+
+/// How a call commits. The request alone decides that, so it is the same for all sendings.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum CommitKind {
+    /// The decision partition judges every sending by the point, however late it is. See `once`.
+    WithPoint { id: CommitId, point: CommitPoint },
+    /// The decision partition keeps the id for a minute. The client may declare that it has sent the commit before. See `resolving`.
+    WithId { id: CommitId, is_repeated: bool },
+    /// Nothing identifies the commit, or the call does not commit.
+    WithoutId,
+}
+
+impl CommitKind {
+    /// The kind of a call that has been admitted, which gives every commit of `Transactions.Commit` its point.
+    pub(super) fn of(request: &TxRequest) -> CommitKind {
+        if let Some(once) = &request.once
+            && let Some(point) = once.point
+        {
+            return CommitKind::WithPoint { id: once.id, point };
+        }
+        match request.op {
+            Some(id) if request.commit => CommitKind::WithId { id, is_repeated: request.is_retry },
+            Some(_) | None => CommitKind::WithoutId,
+        }
+    }
+
+    pub(super) fn point(self) -> Option<CommitPoint> {
+        if let CommitKind::WithPoint { point, .. } = self { Some(point) } else { None }
+    }
+
+    /// Whether the decision partition has to record the outcome even if nothing is written.
+    pub(super) fn always_concludes(self) -> bool {
+        self.point().is_some()
+    }
+
+    /// The id, if the client has declared a repetition.
+    pub(super) fn repeated_id(self) -> Option<CommitId> {
+        if let CommitKind::WithId { id, is_repeated: true } = self { Some(id) } else { None }
+    }
+}
+
+impl Coordinator {
+    /// The action that decides the commit. `accesses` are those in the decision partition.
+    pub(super) fn conclusion(&self, accesses: Accesses) -> Action {
+        let (tx, participants) = (self.tx, self.participants.iter().map(|p| p.id).collect());
+        let ticket = match self.kind {
+            CommitKind::WithPoint { id, point } => {
+                let (ticket, collection) =
+                    (OnceTicket { id, point: point.position }, self.call.request.collection().cloned());
+                return Action::ConcludeOnce(Box::new(OnceConclusion {
+                    ticket,
+                    tx,
+                    participants,
+                    accesses,
+                    collection,
+                }));
+            }
+            CommitKind::WithId { id, is_repeated } => {
+                Some(CommitTicket { id, read: self.read_point(self.decider), is_repeated })
+            }
+            CommitKind::WithoutId => None,
+        };
+        Action::Conclude(Box::new(Conclusion { tx, participants, ticket, accesses }))
+    }
+
+    /// Replies that the call has applied nothing, once that is certain for all of its sendings.
+    pub(super) fn deny(&mut self, denial: Reply, sendings: OtherSendings) {
+        match self.kind {
+            CommitKind::WithPoint { id, point } => {
+                self.deny_once(OnceTicket { id, point: point.position }, denial)
+            }
+            CommitKind::WithId { id, is_repeated: false } => self.deny_with_id(id, denial, sendings),
+            // A declared repetition has asked in its own way, see `resolve`.
+            CommitKind::WithId { is_repeated: true, .. } | CommitKind::WithoutId => {
+                self.outputs.push_back(CoordinatorOutput::Reply(denial));
+            }
+        }
+    }
+}
