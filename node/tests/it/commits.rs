@@ -144,7 +144,7 @@ async fn a_commit_without_a_fitting_point_is_refused() {
     let own = point(addr, json!({ "collection": "c" })).await;
     let foreign = point(other.client_addr(), json!({ "collection": "c" })).await;
     let put = json!([{ "put": { "key": "k", "value": 1 } }]);
-    let malformed = (400, "KV-REQ-001");
+    let (malformed, item) = ((400, "KV-REQ-001"), json!({ "item": { "operation": add("a") } }));
     for (mut commit, expected) in [
         (json!({ "operations": [add("a")] }), malformed),
         (json!({ "point": "AAAA", "operations": [add("a")] }), malformed),
@@ -152,9 +152,26 @@ async fn a_commit_without_a_fitting_point_is_refused() {
         (json!({ "point": own, "collection": "c", "edit": { "collection": "d", "then": put } }), malformed),
         (json!({ "point": own, "collection": "c", "edit": { "otherwise": put } }), malformed),
         (json!({ "point": own, "holding": [{ "lease": 5 }] }), malformed),
+        (json!({ "point": own, "operations": [item] }), malformed),
         (
-            json!({ "point": own, "collection": "kvnode/registry", "edit": { "then": put } }),
-            (501, "KV-REQ-003"),
+            json!({ "point": own, "collection": "c", "operations": [item], "edit": { "then": put } }),
+            malformed,
+        ),
+        (
+            json!({ "point": own, "collection": "c", "operations": [item, { "item": { "log": [] } }] }),
+            malformed,
+        ),
+        (
+            json!({ "point": own, "collection": "c", "operations": [{ "item": { "operation": add("a"), "lease": 5 } }] }),
+            malformed,
+        ),
+        (
+            json!({ "point": own, "collection": "c", "operations": [{ "item": { "log": ["AAAA"] } }] }),
+            (400, "KV-TX-002"),
+        ),
+        (
+            json!({ "point": own, "collection": "c", "operations": [{ "item": { "operation": item } }] }),
+            (400, "KV-VAL-002"),
         ),
         (json!({ "point": foreign, "operations": [add("a")] }), (504, "KV-TX-005")),
     ] {

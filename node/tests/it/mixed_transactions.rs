@@ -303,7 +303,7 @@ async fn more_keys_of_a_collection_than_fit_in_one_call_are_read() {
 }
 
 #[tokio::test]
-async fn the_client_computes_in_a_collection_what_a_node_would() {
+async fn a_call_computes_in_a_collection_what_its_partition_would() {
     let (_node, kv) = start().await;
     let c = kv.collection("c");
     let test = Patch::Operations(json(r#"[{"op": "test", "path": "/x", "value": 2}]"#));
@@ -400,6 +400,96 @@ async fn only_a_lease_for_a_ttl_ends_with_its_keys() {
     }
     c.delete(Span::all()).await.unwrap();
     assert_eq!(leases(&kv).await, 2);
+}
+
+#[tokio::test]
+async fn a_ttl_takes_no_entry_of_its_own_and_no_failure_takes_its_lease_away() {
+    let (node, kv) = &start().await;
+    let (keys, seen) = (kv.keys(Some("c")), Seen::at(node, [Fault::LoseReply, failing(Failure::PointUnfit)]));
+    keys.put("single", int(1), Condition::Always, Some(TTL)).await.unwrap();
+    kv.collection("c").edit(client::Edit::new().put_for("edited", &int(1), TTL)).await.unwrap();
+    let both_kinds = kv.transaction(|tx| async move {
+        tx.put("n", &int(1)).await?;
+        tx.collection("c").put_for("n", &int(1), TTL).await
+    });
+    both_kinds.await.unwrap();
+    let is_on_lease = |r: &&Request| matches!(r, Request::Edit { edit, .. } if edit.txn().is_none());
+    let on_leases = seen.0.lock().iter().filter(is_on_lease).count();
+    assert_eq!((on_leases, seen.commits().len()), (0, 3));
+    assert_eq!((both(kv).await, leases(kv).await), ([1, 1], 3));
+
+    keys.put("brief", int(1), Condition::Always, Some(Duration::from_millis(1))).await.unwrap();
+    launch::eventually("the key expires", async || keys.get("brief").await.unwrap().is_none()).await;
+}
+
+#[tokio::test]
+async fn a_lease_id_that_is_in_use_is_replaced() {
+    let (node, kv) = &start().await;
+    let mut has_collided = [false; 2];
+    node.inject(move |request| {
+        let (kind, edit) = match request {
+            Request::Edit { edit, .. } => (0, edit),
+            Request::Transact(call) => (1, call.collection()?.edit.as_ref()?),
+            _ => return None,
+        };
+        let (lease, ttl_s) = edit.granted_leases().next()?;
+        let grant = Request::Edit {
+            collection: store::Key::new(b"c"),
+            edit: store::CollectionEdit::Grant { lease, ttl_s },
+        };
+        (!std::mem::replace(&mut has_collided[kind], true)).then_some(Fault::After(grant))
+    });
+    kv.keys(Some("c")).put("a", int(1), Condition::Always, Some(TTL)).await.unwrap();
+    kv.collection("c").commit(&[Operation::put_for("b", &int(1), Condition::Always, TTL)]).await.unwrap();
+    assert_eq!((kv.collection("c").list(Span::all()).await.unwrap().count, leases(kv).await), (2, 4));
+}
+
+#[tokio::test]
+async fn a_call_in_a_collection_reads_only_its_own_keys() {
+    let (node, kv) = &start().await;
+    let seen = Seen::at(node, []);
+    let c = kv.collection("c");
+    let written = c.transaction(|tx| async move {
+        for n in 0..50 {
+            tx.put(&n.to_string(), &int(number(tx.get(&n.to_string()).await?) + 1)).await?;
+            tx.add_on_number("n", &int(1)).await?;
+        }
+        Ok(())
+    });
+    written.await.unwrap();
+    let keys_read =
+        |r: &Request| if let Request::Edit { edit, .. } = r { edit.txn().unwrap().success.len() } else { 0 };
+    assert_eq!(seen.0.lock().iter().map(keys_read).sum::<usize>(), 51);
+    assert_eq!(both(kv).await, [0, 50]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow, but in the gate"]
+async fn a_node_of_the_previous_release_refuses_what_it_cannot_evaluate() {
+    let program = match harness::release::previous_program() {
+        Ok(program) => program,
+        Err(reason) => return crate::common::report_skip(&reason),
+    };
+    let nodes = launch::new_ring_at(&[harness::address::address()]).command(move || {
+        let mut command = std::process::Command::new(&program);
+        command.env_clear();
+        command
+    });
+    let node = launch::ready(nodes.spawn_node(0).unwrap());
+    let kv = &Client::builder([node.endpoint()]).connect().await.unwrap();
+    let c = kv.collection("c");
+    for refused in [
+        kv.keys(Some("c")).put("n", int(1), Condition::Always, Some(TTL)).await.map(drop),
+        c.edit(client::Edit::new().put_for("n", &int(1), TTL)).await.map(drop),
+        kv.commit(&add_to_both()).await.map(drop),
+        kv.transaction(add_to_both_in_closure).await,
+    ] {
+        assert_eq!(code(refused), "KV-BAK-013");
+    }
+    assert_eq!(both(kv).await, [0, 0]);
+    kv.transaction(add_in_closure).await.unwrap();
+    kv.keys(Some("c")).put("n", int(5), Condition::Always, None).await.unwrap();
+    assert_eq!(both(kv).await, [1, 5]);
 }
 
 #[tokio::test]

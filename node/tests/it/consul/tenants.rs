@@ -58,6 +58,25 @@ impl Site {
         self.native(user, "edit", json!({ "collection": "kvnode/registry", "then": [{ "put": put }] }))
     }
 
+    /// Like [`Site::report`], in a commit.
+    fn commit_report(&self, user: &str, port: usize, value: &str) -> Response {
+        let registry = "kvnode/registry";
+        let point = ok(self.call(
+            user,
+            "POST",
+            "/kvnode/v1/transactions/point",
+            json!({ "collection": registry }),
+        ))["point"]
+            .take();
+        let put =
+            json!({ "put": { "key": format!("catalog/report/{user}/10.2.1.7:{port}"), "value": value } });
+        let (id, operations) =
+            (crate::commits::id(port.try_into().unwrap()), json!([{ "item": { "operation": put } }]));
+        let commit =
+            json!({ "commit_id": id, "point": point, "collection": registry, "operations": operations });
+        self.call(user, "POST", "/kvnode/v1/transactions/commit", commit)
+    }
+
     fn session(&self, settings: Json) -> String {
         ok(self.put("web", "session/create", settings))["ID"].as_str().unwrap().to_owned()
     }
@@ -165,7 +184,9 @@ fn the_quota_of_the_registry_is_shared_and_refuses_no_change_of_health() {
     site.set_quota("kvnode/registry", 1);
     for user in ["db", "root"] {
         assert_eq!((site.register(user, 0, 2).status, site.report(user, 1, "{}").status), (507, 507));
+        assert_eq!(site.commit_report(user, 1, "{}").status, 507);
     }
+    assert_eq!(ok(site.commit_report("db", 0, &report("warning")))["committed"], true);
     ok(site.register("db", 0, 0));
     ok(site.report("db", 0, &report("critical")));
     for route in [

@@ -1,4 +1,4 @@
-use crate::collection::{Compare, CompareOperand, KeyRange, Op, Put, Relation, Txn};
+use crate::collection::{Compare, CompareOperand, GrantingTxn, KeyRange, Op, Put, Relation, Txn};
 use crate::recovery::RECOVERY_ID_SHIFT;
 use crate::restore::{RestoreId, RestoreStep};
 use crate::testing::{TestLog, conclude, conclude_once, edit, key, part, put, put_op, ticket, txn};
@@ -198,6 +198,30 @@ fn a_lease_for_keys_ends_with_its_last_key() {
     assert_eq!(leases(&log), [1, 3, 4]);
     log.execute(txn(vec![delete(KeyRange::all())]));
     assert_eq!((leases(&log), log.records.violation()), (vec![1], None));
+}
+
+#[test]
+fn a_transaction_grants_only_the_leases_of_the_puts_that_it_applies() {
+    let granting = |success, failure, ids: &[i64]| {
+        let (txn, leases) = (
+            Txn { compares: Vec::new(), success, failure },
+            ids.iter().map(|id| (LeaseId(*id), 60)).collect(),
+        );
+        CollectionEdit::GrantingTxn(Box::new(GrantingTxn { txn, leases, is_joint: false }))
+    };
+    let mut log = TestLog::new();
+    log.execute(edit(granting(vec![leased("a", 1), leased("b", 1)], vec![leased("c", 2)], &[1, 2])));
+    assert_eq!(leases(&log), [1]);
+    // The first has an ID that is in use, and the second a put with a lease that does not exist.
+    log.execute(edit(granting(vec![leased("c", 3), leased("d", 1)], Vec::new(), &[3, 1])));
+    log.execute(edit(granting(vec![leased("c", 3), leased("d", 4)], Vec::new(), &[3])));
+    assert_eq!((leases(&log), log.records.collections().get(&key("c")).len()), (vec![1], 2));
+    log.execute(edit(granting(vec![leased("a", 5), leased("b", 5)], Vec::new(), &[5])));
+    assert_eq!((leases(&log), log.records.violation()), (vec![5], None));
+
+    let put = Op::Put(Put { key: key("a"), value: None, lease: Some(LeaseId(5)), include_previous: false });
+    let bytes = postcard::to_allocvec(&granting(vec![put], Vec::new(), &[5])).unwrap();
+    assert_eq!(bytes, [7, 0, 1, 1, 1, b'a', 0, 1, 10, 0, 0, 1, 10, 60, 0], "logs store it like this");
 }
 
 #[test]

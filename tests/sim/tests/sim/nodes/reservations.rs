@@ -5,7 +5,7 @@ use core::time::Duration;
 use dht::Config;
 use messages::api::TxRequest;
 use messages::tx::TxLog;
-use messages::{Reply, Request, RequestId};
+use messages::{Failure, Reply, Request, RequestId};
 use sim::hosts::Hosts;
 use store::Value;
 
@@ -20,8 +20,13 @@ fn ring() -> Hosts {
 }
 
 fn retry(h: &mut Hosts, host: u16, keys: &[&str]) -> RequestId {
+    retry_from(h, host, keys, None)
+}
+
+fn retry_from(h: &mut Hosts, host: u16, keys: &[&str], place: Option<u64>) -> RequestId {
     let mut request =
         TxRequest { steps: keys.iter().map(|k| get(k)).collect(), conflicts: 1, ..TxRequest::default() };
+    request.log.trailer.started_us = place;
     request.reserve(|_| true);
     h.submit(host, Request::Transact(Box::new(request)))
 }
@@ -150,4 +155,66 @@ fn a_younger_commit_that_holds_one_key_and_waits_for_the_other_gives_way() {
     );
     assert!(h.reply(younger).is_some_and(|reply| is_committed(&reply)));
     assert_eq!(value(&mut h, "b"), Some(Value::int(11)));
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn a_queue_that_takes_longer_than_any_call_serves_its_waiters_in_order() {
+    let mut h = ring();
+    let host_of = |client: u16| client % 3 + 1;
+    let mut waiting = std::collections::BTreeMap::new();
+    for client in 0..100 {
+        waiting.insert(client, retry(&mut h, host_of(client), &["a"]));
+        h.advance_ms(1);
+    }
+    let (began, mut served, mut returns) = (h.cluster.now(), Vec::new(), 0);
+    while !waiting.is_empty() {
+        assert!(h.cluster.now().since(began) < Duration::from_secs(60), "only {served:?} were served");
+        h.advance_ms(10);
+        let mut turns = Vec::new();
+        for (client, id) in waiting.clone() {
+            match h.take(id) {
+                None => {}
+                Some(Some(Reply::Transacted(response))) => turns.push((client, response.log)),
+                Some(Some(Reply::Failed(Failure::Queued { place }))) => {
+                    returns += 1;
+                    waiting.insert(client, retry_from(&mut h, host_of(client + 1), &["a"], Some(place)));
+                }
+                Some(other) => panic!("client {client}: {other:?}"),
+            }
+        }
+        for (client, log) in turns {
+            h.advance_ms(MOMENT_MS);
+            let place = log.trailer.started_us;
+            // A client that has returned after its turn had come overtakes the next one, which keeps its place.
+            if is_committed(&call(&mut h, host_of(client), TxRequest { log, ..one_call(vec![add("a", 1)]) }))
+            {
+                served.push(client);
+                waiting.remove(&client);
+            } else {
+                waiting.insert(client, retry_from(&mut h, host_of(client), &["a"], place));
+            }
+        }
+    }
+    assert!(returns >= 30, "only {returns} calls have outlasted their wait");
+    let overtaken_by =
+        served.iter().zip(0_u16..).map(|(client, position)| position.saturating_sub(*client)).max();
+    assert!(overtaken_by <= Some(10), "{served:?}");
+    assert_eq!(value(&mut h, "a"), Some(Value::int(100)));
+}
+
+#[test]
+fn a_turn_that_expires_does_not_release_a_whole_crowd() {
+    let mut h = ring();
+    reserve(&mut h, 1, &["a"]);
+    let waiting: Vec<_> = (0..100).map(|_| retry(&mut h, 2, &["a"])).collect();
+    let mut answered = 0;
+    for _ in 0..20 {
+        h.advance_ms(MOMENT_MS);
+        answered += waiting.iter().filter(|id| h.take(**id).is_some()).count();
+        if answered > 0 {
+            break;
+        }
+    }
+    assert!((2..=32).contains(&answered), "{answered} reads were answered");
 }
