@@ -254,6 +254,14 @@ groups:
         annotations:
           summary: 'A disaster would lose the writes of the last {{ $value | humanizeDuration }}'
           description: 'Run kvnode status, which says why. A delta needs the destination, and a quorum in every partition.'
+      # An idle source shows once a minute that it is alive. A node that is cut off does not hear of new points, so the lowest figure counts.
+      - alert: KvnodeStandbyBehind
+        expr: 'min by (namespace, job) (kvnode_standby_lag_seconds and kvnode_standby == 1) > 180'
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A promotion of the standby would lose the writes of the last {{ $value | humanizeDuration }}'
+          description: 'Run kvnode status at the standby, which says why.'
       # The time is 0 on a node without TLS.
       - alert: KvnodeCertificateExpiresSoon
         expr: '(kvnode_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400'

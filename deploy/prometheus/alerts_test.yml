@@ -603,6 +603,32 @@ tests:
             exp_annotations:
               summary: 'A disaster would lose the writes of the last 4m 8s'
               description: 'Run kvnode status, which says why. A delta needs the destination, and a quorum in every partition.'
+  - name: KvnodeStandbyBehind fires only for a standby that is behind at every node
+    interval: 1m
+    input_series:
+      - series: 'kvnode_standby_lag_seconds{instance="a",job="kvnode"}'
+        values: '60 60 60 60 60+60x10'
+      - series: 'kvnode_standby{instance="a",job="kvnode"}'
+        values: '1x14'
+      - series: 'kvnode_standby_lag_seconds{instance="cut off",job="kvnode"}'
+        values: '60+60x14'
+      - series: 'kvnode_standby{instance="cut off",job="kvnode"}'
+        values: '1x14'
+      - series: 'kvnode_standby_lag_seconds{instance="starting",job="kvnode"}'
+        values: '0x14'
+      - series: 'kvnode_standby{instance="starting",job="kvnode"}'
+        values: '0x14'
+    alert_rule_test:
+      - eval_time: 11m
+        alertname: KvnodeStandbyBehind
+        exp_alerts: []
+      - eval_time: 12m
+        alertname: KvnodeStandbyBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kvnode}
+            exp_annotations:
+              summary: 'A promotion of the standby would lose the writes of the last 9m 0s'
+              description: 'Run kvnode status at the standby, which says why.'
   - name: KvnodePartitionStuck fires
     interval: 1m
     input_series:

@@ -51,6 +51,8 @@ backup:
   region: ""
   # A new ring keeps clients out until `kvnode restore` has run.
   awaitRestore: false
+  # The destination of another ring. A new ring then follows those backups, and keeps clients out until `kvnode promote` has run.
+  standbyOf: ""
 
 # Objects for the Prometheus Operator.
 monitoring:

@@ -8,7 +8,7 @@
   {{- $tlsNames = concat $tlsNames (list . (printf "%s.$(NAMESPACE)" .) (printf "%s.$(NAMESPACE).svc" .) (printf "%s.$(NAMESPACE).svc.%s" . $.Values.clusterDomain)) }}
 {{- end }}
 {{- range $variable, $_ := .Values.env }}
-  {{- if regexMatch "^(LISTEN_ADDRESS|JOIN_IP|NAMESPACE|AWS_REGION|KVNODE_(LISTEN|JOIN|JOIN_TIMEOUT|CREATE|DATA_DIR|ZONE|SECRET|SECRET_FILE|TLS_NAMES|BACKUP_TO|BACKUP_CONTINUOUS|AWAIT_RESTORE))$" $variable }}
+  {{- if regexMatch "^(LISTEN_ADDRESS|JOIN_IP|NAMESPACE|AWS_REGION|KVNODE_(LISTEN|JOIN|JOIN_TIMEOUT|CREATE|DATA_DIR|ZONE|SECRET|SECRET_FILE|TLS_NAMES|BACKUP_TO|BACKUP_CONTINUOUS|AWAIT_RESTORE|STANDBY_OF))$" $variable }}
     {{- fail (printf "Remove env.%s, because the chart decides that setting. 'helm show values' lists what you can choose." $variable) }}
   {{- end }}
 {{- end }}
@@ -114,6 +114,9 @@ spec:
             # For a pod with a role, EKS sets its own region unless this list has the variable. That would override envFrom.
             - name: AWS_REGION
               valueFrom: { secretKeyRef: { name: {{ quote .envSecret }}, key: AWS_REGION, optional: true } }
+            {{- end }}
+            {{- if .standbyOf }}
+            - { name: KVNODE_STANDBY_OF, value: {{ quote .standbyOf }} }
             {{- end }}
             {{- if .awaitRestore }}
             - { name: KVNODE_AWAIT_RESTORE, value: "true" }

@@ -18,6 +18,7 @@ EVERYTHING = [
     "--set=replicas=5,shrinkFrom=7,zones.required=true,zones.source=label,storage.className=fast,secret.name=own",
     "--set=image.repository=mirror/kvnode,image.tag=next,image.pullSecrets={pull},resources.limits.memory=8Gi",
     "--set=backup.destination=s3://backups/ring,backup.envSecret=bucket,backup.region=eu-west-1,backup.awaitRestore=true",
+    "--set=backup.standbyOf=s3://backups/source",
     "--set=monitoring.enabled=true,monitoring.labels.release=prometheus,monitoring.ca=-----BEGIN CERTIFICATE-----",
     f"--set-file=monitoring.rules={RULES}",
     "--set=agents.enabled=true,agents.credentialSecret=agent,agents.args={--meta=rack=7},agents.tolerations[0].operator=Exists",
@@ -82,6 +83,7 @@ def values_reach_the_objects():
     env = variables(parts, "shop-kvnode")
     assert (env["KVNODE_REQUESTS_MAX"], env["KVNODE_ALLOW_BENCH"], env["KVNODE_LOG"]) == ("2000000", "true", "debug"), env
     assert (env["AWS_REGION"], env["KVNODE_BACKUP_CONTINUOUS"], env["KVNODE_AWAIT_RESTORE"]) == ("eu-west-1", "true", "true"), env
+    assert env["KVNODE_STANDBY_OF"] == "s3://backups/source", env
     assert env["KVNODE_TLS_NAMES"].endswith(",shop-kvnode-ring.$(NAMESPACE).svc.example.internal,kv.example.com"), env
     assert container(parts, "shop-kvnode")["resources"]["requests"] == {"cpu": "250m", "memory": "8Gi"}
     assert {"name": "ca", "configMap": {"name": "bucket"}} in parts["StatefulSet", "shop-kvnode"]["spec"]["template"]["spec"]["volumes"]
@@ -163,6 +165,7 @@ def it_refuses_wrong_values():
         ("replica=5", "replica"),
         ("replicas=5,shrinkFrom=5", "Remove shrinkFrom"),
         ("backup.destination=/backups", "destination"),
+        ("backup.standbyOf=/backups", "standbyOf"),
         ("resources.limits=null", "limits"),
         ("env.KVNODE_SECRET=x", "Remove env.KVNODE_SECRET"),
         ("agents.enabled=true", "agents.credentialSecret"),
