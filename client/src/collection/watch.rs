@@ -13,11 +13,9 @@ use crate::error::Error;
 use crate::find::Filter;
 use crate::route::Target;
 use crate::stream::{HEDGE_DELAY, Stream};
-use proto::etcd::etcdserverpb as etcd;
 use proto::v1;
-use proto::v1::cluster_client::ClusterClient;
 use ring::RingId;
-use tonic::{Code, Status};
+use tonic::Status;
 
 /// What one revision has changed in the span of a watch.
 #[derive(Clone, Debug, PartialEq)]
@@ -97,21 +95,12 @@ impl Watch {
         let call = |channel: Channel| {
             let request = request.clone();
             async move {
-                let mut service =
-                    CollectionsClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
-                let needs_filter = request.filter.is_some();
+                let mut service = CollectionsClient::new(channel).max_decoding_message_size(usize::MAX);
                 let mut messages = service.watch(request).await?.into_inner();
                 let Some(first) = messages.message().await? else {
                     return Err(Status::unavailable("the watch ended before it began"));
                 };
-                if needs_filter && !first.is_filtered {
-                    return Err(Status::unimplemented("this node runs a release that cannot filter a watch"));
-                }
-                let ring = match first.ring.parse() {
-                    Ok(ring) => Some(ring),
-                    Err(_) => ring_of_older_node(channel).await?,
-                };
-                Ok((first.revision, ring, messages))
+                Ok((first.revision, first.ring.parse::<RingId>().ok(), messages))
             }
         };
         let opened = client
@@ -186,20 +175,6 @@ impl Watch {
             }
         }
         Ok(None)
-    }
-}
-
-/// The ring of a node that does not name it in a watch's first message.
-async fn ring_of_older_node(channel: Channel) -> Result<Option<RingId>, Status> {
-    match ClusterClient::new(channel.clone()).status(v1::StatusRequest {}).await {
-        Ok(status) => Ok(status.get_ref().ring.parse().ok()),
-        // Not every user may read the status, but etcd's member list gives all of them the ID.
-        Err(status) if status.code() == Code::PermissionDenied => {
-            let mut cluster = etcd::cluster_client::ClusterClient::new(channel);
-            let members = cluster.member_list(etcd::MemberListRequest::default()).await?;
-            Ok(members.into_inner().header.map(|header| RingId(header.cluster_id)))
-        }
-        Err(status) => Err(status),
     }
 }
 

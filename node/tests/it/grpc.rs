@@ -474,9 +474,7 @@ async fn a_retried_commit_at_a_stopped_node_has_an_unknown_outcome() {
 }
 
 #[test]
-fn a_watch_request_can_be_hashed_and_a_value_reallocated() {
-    let request = |from| client::v1::WatchRequest { from, ..Default::default() };
-    assert_eq!(std::collections::HashSet::from([1, 2, 1].map(request)).len(), 2);
+fn a_value_can_be_reallocated() {
     let original = Value::string("text");
     let mut copy = original.clone();
     copy.reallocate();

@@ -55,7 +55,7 @@ export function conflict({ present, wanted, error }, load, retry) {
 export function editor(target, found, { saved, load, cancel }) {
   const name = textInput("add-key", { required: true, value: target.key ?? "" });
   const fields = valueFields(found?.value.type ?? "string", found?.value.text ?? "");
-  const canExpire = found && (found.lease || found.is_ttl_unknown || found.ttl_milliseconds !== null);
+  const canExpire = found && (found.lease || found.ttl_milliseconds !== null);
   const expiry = expiryFields(canExpire && (found.lease ? "Keep its lease" : "Keep its remaining TTL"));
   const out = h("div", { "aria-live": "polite" });
 

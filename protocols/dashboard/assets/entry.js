@@ -39,7 +39,7 @@ async function hint({ collection, key }, signal) {
 function expiry(found) {
   if (typeof found.ttl_milliseconds === "number") return `expires in ${found.stale ? "at most " : ""}${timeLeft(found.ttl_milliseconds)}`;
   if (found.lease) return "that of its lease";
-  return found.is_ttl_unknown ? "unknown until all nodes are upgraded" : "never expires";
+  return "never expires";
 }
 
 function facts({ collection }, found) {

@@ -12,7 +12,6 @@ use serde_json::{Value as Json, json};
 use service::Api;
 use service::error::{closed, explain};
 use service::keys::Expiry;
-use service::plain_keys::Ttl;
 use store::{Condition, Key, Value};
 
 fn key_of(body: &Json) -> Result<(String, Key), JsonResponse> {
@@ -73,7 +72,7 @@ async fn get(api: &Api, key: &str, body: &Json) -> Result<JsonResponse, JsonResp
         None => json!({ "key": key, "version": "0", "value": null }),
         Some(entry) => json!({
             "key": key, "version": entry.version.to_string(), "value": value_json(&entry.value),
-            "ttl_milliseconds": entry.ttl.remaining_ms(), "is_ttl_unknown": entry.ttl == Ttl::Unknown,
+            "ttl_milliseconds": entry.ttl.remaining_ms(),
         }),
     };
     Ok((200, fallback.label(json)))

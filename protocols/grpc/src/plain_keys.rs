@@ -8,7 +8,7 @@ use proto::stale::{AGE_METADATA, STALE_METADATA};
 use proto::v1;
 use ring::{PartitionId, Partitions};
 use service::error::not_found;
-use service::plain_keys::{PlainKey, PlainListing, Ttl, milliseconds};
+use service::plain_keys::{PlainKey, PlainListing, milliseconds};
 
 fn staleness(stale: v1::StaleRead) -> Staleness {
     Staleness { age_max: stale.age_max(), prefers_current: false }
@@ -32,7 +32,7 @@ impl GrpcApi {
             version: entry.version,
             stale,
             ttl_milliseconds: entry.ttl.remaining_ms(),
-            is_ttl_unknown: entry.ttl == Ttl::Unknown,
+            is_ttl_unknown: false,
         })
     }
 

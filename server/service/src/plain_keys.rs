@@ -38,7 +38,7 @@ pub enum Ttl {
     Never,
     /// It expires after this time. A stale read gives an upper bound.
     Remaining(Duration),
-    /// A member of the ring runs a release that does not report it.
+    /// It was not read.
     Unknown,
 }
 
