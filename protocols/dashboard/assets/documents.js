@@ -29,8 +29,17 @@ export async function find({ collection, prefix, where, from }, limit, signal) {
   return found;
 }
 
-/** Versions of a key before a revision, newest first. @type {(request: object, signal: AbortSignal) => Promise<object>} */
-export const history = (request, signal) => ask("history", request, signal, { routes: ROUTES, parse: withExactValues });
+/** Versions of a key before one of them, newest first. @type {(request: object, signal: AbortSignal) => Promise<object>} */
+export async function history({ collection, ...request }, signal) {
+  const options = { routes: ROUTES, parse: withExactValues };
+  if (collection) return ask("history", { collection, ...request }, signal, options);
+  const page = await ask("plain_history", request, signal, options);
+  const version = ({ event }) => ({ changed: event.version, value: event.action === "PUT" && event.value, cause: event.cause });
+  return page.error ? page : { ...page, versions: page.changes.map(version) };
+}
+
+/** The rules of the history, with their sizes. @type {(signal: AbortSignal) => Promise<object>} */
+export const historyRules = (signal) => ask("list_history_rules", {}, signal, { routes: ROUTES });
 
 /**
  * Watches plain keys until an event `matters`. `started` tells whether the watch runs. `ended` settles

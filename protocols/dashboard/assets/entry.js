@@ -136,7 +136,7 @@ export function entry() {
     note.replaceChildren(nextNote);
     nextNote = "";
     versions?.close();
-    versions = collection && key && !params.new ? historyOf({ collection, key }) : null;
+    versions = key && !params.new ? historyOf({ collection, key }) : null;
     past.replaceChildren(versions?.element ?? "");
     close.href = href("keys", list);
     element.hidden = !params.new && key === undefined && !hex;

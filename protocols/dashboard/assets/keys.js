@@ -5,6 +5,7 @@ import { collectionPicker, collectionTable, followCollections } from "./collecti
 import { h } from "./dom.js";
 import { entry } from "./entry.js";
 import { go } from "./route.js";
+import { rules } from "./rules.js";
 import { labelled, submitted, task, textInput } from "./view.js";
 
 export function keys() {
@@ -13,7 +14,7 @@ export function keys() {
   const folders = h("input", { id: "folders", type: "checkbox", onchange: () => search() });
   const grouping = h("label", { class: "check" }, folders, "Folders");
   const space = collectionPicker("Key space", "Plain keys", (collection) => go("keys", { collection }));
-  const list = browse(), chosen = entry(), collections = collectionTable("keys");
+  const list = browse(), chosen = entry(), collections = collectionTable("keys"), kept = rules();
   const following = task();
   let params = {};
 
@@ -43,7 +44,7 @@ export function keys() {
       h("div", { class: "row" }, space.elements, labelled("Key or prefix", key, "grow"), labelled("Filter by field", where, "grow"),
         h("button", { class: "main", type: "submit" }, "Search"),
         h("button", { type: "button", onclick: () => select({ key: key.value }) }, "Look up"), grouping)),
-    h("div", { class: "grid two split" }, list.element, chosen.element, collections.element));
-  return { element, show, close: () => { following.stop(); list.close(); chosen.close(); } };
+    h("div", { class: "grid two split" }, list.element, chosen.element, collections.element), kept.element);
+  return { element, show, close: () => { following.stop(); list.close(); chosen.close(); kept.close(); } };
 }
 keys.title = "Keys";
