@@ -13,6 +13,7 @@ mod commands {
     pub(crate) mod documents;
     pub(crate) mod echo;
     pub(crate) mod extremes;
+    pub(crate) mod history_writes;
     pub(crate) mod memory;
     pub(crate) mod network;
     pub(crate) mod ring_sizes;
@@ -27,8 +28,9 @@ mod commands {
 
 use clap::Parser;
 use commands::{
-    agents, calls, churn, compare, contention, continuous_backup, costs, documents, echo, extremes, memory,
-    network, ring_sizes, scale, scheduled_backup, size, standby, threads, transactions,
+    agents, calls, churn, compare, contention, continuous_backup, costs, documents, echo, extremes,
+    history_writes, memory, network, ring_sizes, scale, scheduled_backup, size, standby, threads,
+    transactions,
 };
 use std::process::ExitCode;
 
@@ -59,6 +61,8 @@ enum Command {
     Agents(agents::Settings),
     /// Finds with and without an index, compared with listing from etcd, and their cost for writes and other clients
     Documents(documents::Settings),
+    /// The CPU time of a write with a history and a consumer, and of one without a history
+    HistoryWrites(history_writes::Settings),
     /// Transfers, shared reads, large transactions and listings on a durable ring, compared with etcd on the same disk
     Transactions(transactions::Settings),
     /// Conflicting transactions, and sums over all accounts during transfers
@@ -92,6 +96,7 @@ fn main() -> ExitCode {
         Command::Standby(settings) => standby::run(&settings),
         Command::Agents(settings) => agents::run(&settings),
         Command::Documents(settings) => documents::run(&settings),
+        Command::HistoryWrites(settings) => history_writes::run(&settings),
         Command::Transactions(settings) => transactions::run(&settings),
         Command::Contention(settings) => contention::run(&settings),
         Command::Train => commands::train::run(),
