@@ -2,6 +2,7 @@
 //! data directories hold them. Once released, `golden/level-2.txt` is never regenerated.
 
 mod clock_versions;
+mod history;
 mod increments;
 mod joint_revisions;
 mod level_3;

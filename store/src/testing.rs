@@ -1,6 +1,7 @@
 //! A log with one client session, for unit tests.
 
 use crate::collection::{KeyRange, Op, Put, RangeQuery, Txn};
+use crate::history::{Rule, Scope};
 use crate::transaction::access::{Access, Accesses, Conclusion, KeyAccess};
 use crate::transaction::commit_id::CommitTicket;
 use crate::transaction::once::{CollectionPart, OnceConclusion, OnceTicket};
@@ -117,4 +118,9 @@ pub(crate) fn conclude_once(
 ) -> Action {
     let (participants, accesses) = (vec![ring::PartitionId(8)], accesses(name, access));
     Action::ConcludeOnce(Box::new(OnceConclusion { ticket, tx: None, participants, accesses, collection }))
+}
+
+/// A rule of the history whose limits are not reached.
+pub(crate) fn rule(scope: Scope, prefix: &str) -> Rule {
+    Rule { scope, prefix: key(prefix), created: 1, changed: 2, retention_ms: 3000, bytes_max: 1 << 30 }
 }

@@ -3,6 +3,7 @@
 
 mod collections;
 mod find;
+mod history;
 mod moving;
 mod revisions;
 mod undo;

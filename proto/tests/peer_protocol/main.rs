@@ -7,6 +7,7 @@
 mod backup;
 mod clock_versions;
 mod expiry_and_undo;
+mod history;
 mod layouts;
 mod limits;
 mod log;

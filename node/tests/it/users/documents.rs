@@ -67,6 +67,24 @@ fn updates_history_and_undo_need_permission_for_each_key() {
     assert!(run(&app, &["del", "--prefix", "app/"]).1.contains("to undo it"));
 }
 
+#[test]
+fn only_an_administrator_sees_the_rules_and_a_key_s_history_needs_permission_to_read_it() {
+    let ring = NodeWithUsers::start();
+    for args in [&["keep-history", ""][..], &["put", "r/1", "shown"], &["put", "s/1", "hidden"]] {
+        assert_eq!(ring.client(&ring.root, args).0, Some(0), "{args:?}");
+    }
+    assert!(ring.client(&ring.shop, &["history", "r/1"]).1.contains("put\tshown"));
+    for denied in [
+        &["keep-history"][..],
+        &["keep-history", "w/"],
+        &["keep-history", "", "--remove"],
+        &["history", "s/1"],
+    ] {
+        let (code, printed) = ring.client(&ring.shop, denied);
+        assert!(code == Some(7) && !printed.contains("hidden"), "{denied:?}: {printed}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_needs_and_enforces_the_ordinary_read_permissions() {
     let ring = NodeWithUsers::start();

@@ -16,6 +16,7 @@ mod distance;
 mod divergence;
 mod full_disks;
 mod held;
+mod histories;
 mod identity;
 mod leaving;
 mod mixed_rings;
