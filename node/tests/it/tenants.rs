@@ -189,6 +189,7 @@ async fn a_quota_in_keys_refuses_only_growth() {
     assert_eq!(command(&node, "collection list").1["collections"][0]["quota_keys"], 1);
     let metrics = node.http("GET", "/metrics", &[], "").body;
     assert!(metrics.contains("kvnode_collection_quota_keys{collection=\"acme\"} 1\n"), "{metrics}");
+    assert!(metrics.contains("kvnode_failures_total{reason=\"quota\"} 4\n"), "{metrics}");
     assert_eq!(command(&node, "collection quota acme --keys none").1["quota_bytes"], 1 << 20);
     assert_eq!(acme.undo(deletion).await.unwrap().restored, 2);
     for (line, exit) in

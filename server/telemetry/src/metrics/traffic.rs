@@ -146,8 +146,18 @@ fn failure(reply: &Reply) -> Option<&Failure> {
     {
         Some(failure)
     } else {
-        None
+        exceeds_key_quota(reply).then_some(&Failure::QuotaExceeded)
     }
+}
+
+/// Whether a reply is that to an edit or a commit which a quota in keys has refused.
+fn exceeds_key_quota(reply: &Reply) -> bool {
+    if let Reply::Transacted(t) = reply
+        && let TxOutcome::Denied(Denial::Collection(CollectionDenial::Refused(error))) = &t.outcome
+    {
+        return matches!(error, StoreError::KeyQuotaReached(_));
+    }
+    matches!(reply, Reply::Edited(edited) if matches!(**edited, Err(StoreError::KeyQuotaReached(_))))
 }
 
 /// Whether a reply is that to an edit whose comparisons did not hold.
@@ -178,7 +188,7 @@ fn abort_reason(kind: OperationKind, reply: &Reply) -> Option<&'static str> {
     }
 }
 
-/// The outcome under which a reply is counted. An edit that a collection has evaluated is done, whatever the result.
+/// The outcome under which a reply is counted. An edit that a collection has evaluated is done, unless a quota refuses it.
 pub fn outcome(reply: &Reply) -> OutcomeKind {
     if let Some(failure) = failure(reply) {
         let is_unknown = matches!(failure, Failure::Unknown { .. } | Failure::CommitUnknown);
