@@ -24,13 +24,14 @@ mod commands {
     pub(crate) mod threads;
     pub(crate) mod train;
     pub(crate) mod transactions;
+    pub(crate) mod watches;
 }
 
 use clap::Parser;
 use commands::{
     agents, calls, churn, compare, contention, continuous_backup, costs, documents, echo, extremes,
     history_writes, memory, network, ring_sizes, scale, scheduled_backup, size, standby, threads,
-    transactions,
+    transactions, watches,
 };
 use std::process::ExitCode;
 
@@ -63,6 +64,8 @@ enum Command {
     Documents(documents::Settings),
     /// The CPU time of a write with a history and a consumer, and of one without a history
     HistoryWrites(history_writes::Settings),
+    /// The delay of a watch of every change compared with etcd's, its catching up, and the cost of idle watchers and collections
+    Watches(watches::Settings),
     /// Transfers, shared reads, large transactions and listings on a durable ring, compared with etcd on the same disk
     Transactions(transactions::Settings),
     /// Conflicting transactions, and sums over all accounts during transfers
@@ -98,6 +101,7 @@ fn main() -> ExitCode {
         Command::Documents(settings) => documents::run(&settings),
         Command::HistoryWrites(settings) => history_writes::run(&settings),
         Command::Transactions(settings) => transactions::run(&settings),
+        Command::Watches(settings) => watches::run(&settings),
         Command::Contention(settings) => contention::run(&settings),
         Command::Train => commands::train::run(),
         Command::RingSizes(settings) => ring_sizes::run(&settings),
