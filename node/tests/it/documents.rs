@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod collections;
+mod every_change;
 mod find;
 mod history;
 mod moving;

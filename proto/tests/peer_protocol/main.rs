@@ -8,6 +8,7 @@ mod backup;
 mod clock_versions;
 mod expiry_and_undo;
 mod history;
+mod history_polls;
 mod layouts;
 mod limits;
 mod log;
@@ -164,7 +165,9 @@ fn the_handshake_keeps_its_bytes() {
         ("refused-busy", Err(HandshakeRejection::Busy)),
     ] {
         let welcome = Welcome { protocol: (1, 2), ring: RING, sender: samples::node(4), result: answer };
-        assert_eq!(Welcome::decode(welcome.encode().into()), Ok(welcome));
+        // The sample accepts a protocol that this release does not speak.
+        let result = answer.and(Err(HandshakeRejection::Version));
+        assert_eq!(Welcome::decode(welcome.encode().into()), Ok(Welcome { result, ..welcome }));
         encoded.push((label.to_owned(), welcome.encode()));
     }
     assert_golden("handshake", encoded);

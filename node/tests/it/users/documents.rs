@@ -33,6 +33,36 @@ async fn a_find_and_a_watch_see_only_what_ls_does() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_of_every_change_has_only_the_keys_that_its_user_may_read() {
+    let ring = NodeWithUsers::start();
+    let (root, shop) = (ring.connect(&ring.root).await, ring.connect(&ring.shop).await);
+    for rule in
+        [&["keep-history", "", "--for", "1h"][..], &["keep-history", "--collections", "r/", "--for", "1h"]]
+    {
+        assert_eq!(ring.client(&ring.root, rule).0, Some(0));
+    }
+    root.put("hidden", Value::int(1)).await.unwrap();
+    let mut watch = shop.watch_changes("").with_values().start().await.unwrap();
+    for key in ["s/hidden", "r/1", "w/1"] {
+        root.put(key, Value::int(1)).await.unwrap();
+    }
+    let (mut keys, mut is_listing) = (Vec::new(), true);
+    while keys.len() < 2 || is_listing {
+        let batch = watch.next().await.unwrap();
+        is_listing = batch.is_listing;
+        keys.extend(batch.events.into_iter().map(|event| event.key));
+    }
+    keys.sort();
+    assert_eq!(keys, ["r/1", "w/1"]);
+    let position = root.watch_changes("").start().await.unwrap().position().to_vec();
+    assert!(shop.watch_changes("").resume([position]).start().await.is_err());
+    // A prefix of plain keys grants no collection.
+    for denied in [["watch", "s/", "--every-change"], ["watch", "r/", "--collections"]] {
+        assert_eq!(ring.client(&ring.shop, &denied).0, Some(7), "{denied:?}");
+    }
+}
+
 #[test]
 fn updates_history_and_undo_need_permission_for_each_key() {
     let ring = NodeWithUsers::start();
