@@ -10,7 +10,7 @@
 //! 3. The caller needs permission to write every key of the revision, and learns none of them otherwise.
 //! 4. All keys are checked before the first edit, and no error after that edit says that nothing was applied.
 //! 5. After its first edit, an undo skips keys that change and waits out refusals, because it may hold the last copy of the values.
-//! 6. A revision whose transaction also wrote plain keys is undone only at the caller's request, because those have no history.
+//! 6. A revision whose transaction also wrote plain keys is undone only at the caller's request, because those have no undo.
 
 mod net_change;
 mod plan;

@@ -95,7 +95,7 @@ pub(super) fn partial(selection: &Selection, joint: u64) -> ApiError {
     Diagnostic::new(
         errors::UNDO_PARTIAL,
         format!("{selection} cannot be undone as a whole; nothing was applied"),
-        format!("the transaction of revision {joint} also wrote plain keys, which have no history"),
+        format!("the transaction of revision {joint} also wrote plain keys, which have no undo"),
         "reverse it with another transaction, or add --partial to undo only the collection's keys",
     )
     .with("revision", joint)
