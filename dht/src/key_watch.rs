@@ -3,7 +3,7 @@
 //! At a gateway, the `subscriber` has one `feed` for each source, with one long poll at each leading node for all partitions and
 //! watchers together. At those nodes, the `publisher` answers the polls.
 //!
-//! Source: `docs/design/documents.md`, `docs/design/history.md`.
+//! Source: `docs/design/watches.md`.
 
 mod feed;
 mod history_reader;

@@ -3,7 +3,7 @@
 //! A watch of [`WatchSource::Latest`] learns only which keys have changed. Its owner reads them, and those reads are linearizable,
 //! so no key goes back in time. A watch of a history gets the changes themselves.
 //!
-//! Source: `docs/design/documents.md`, `docs/design/history.md`.
+//! Source: `docs/design/watches.md`.
 
 use core::ops::Range;
 use core::time::Duration;
