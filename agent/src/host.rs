@@ -123,6 +123,7 @@ impl Host {
         budget.set_limits(Limits {
             memory_bytes,
             is_memory_shared: false,
+            saves_backups: false,
             message_bytes_max: BODY_BYTES_MAX,
             operation_deadline: patience,
         });

@@ -40,8 +40,12 @@ const SMALL_HOLDER_BYTES: usize = 256 << 10;
 /// The overdraft of all of them is this fraction of the limit, up to [`OVERDRAFT_BYTES_MAX`].
 const OVERDRAFT_DIVISOR: usize = 64;
 const OVERDRAFT_BYTES_MAX: usize = 4 << 20;
-/// The buffers of backups count for at most this fraction of the reserve.
+/// The buffers of backups take at most this fraction of the reserve.
 const BACKUPS_DIVISOR: usize = 4;
+/// The buffers of a full backup and of a delta beside it.
+const BACKUPS_BYTES: usize = 16 << 20;
+/// Data leaves them at most this fraction of the limit.
+const BACKUPS_ROOM_DIVISOR: usize = 6;
 /// The program and the allocator's overhead. A small node counts only this fraction of its limit.
 pub(crate) const PROGRAM_BYTES: usize = 40 << 20;
 const PROGRAM_DIVISOR: usize = 6;
@@ -55,6 +59,8 @@ pub struct Limits {
     pub memory_bytes: usize,
     /// Whether that limit is a share of memory that other processes may use too, so that it gives way to them.
     pub is_memory_shared: bool,
+    /// Whether the node takes scheduled backups, so that data has to leave room for their buffers.
+    pub saves_backups: bool,
     /// The largest request.
     pub message_bytes_max: usize,
     /// The time that an operation may take, including its wait for slots.
@@ -65,6 +71,7 @@ impl Limits {
     const NONE: Limits = Limits {
         memory_bytes: usize::MAX,
         is_memory_shared: false,
+        saves_backups: false,
         message_bytes_max: 0,
         operation_deadline: Duration::from_secs(5),
     };
@@ -76,9 +83,18 @@ impl Limits {
         message_bytes_max.min(memory_bytes / 3).max((memory_bytes / 4).min(3 * message_bytes_max))
     }
 
+    /// Further bytes that data may not use, because the share of backups in the reserve does not hold their buffers.
+    fn backups_room_bytes(&self) -> usize {
+        if !self.saves_backups {
+            return 0;
+        }
+        let lacking_bytes = BACKUPS_BYTES.saturating_sub(self.reserve_bytes() / BACKUPS_DIVISOR);
+        lacking_bytes.min(self.memory_bytes / BACKUPS_ROOM_DIVISOR)
+    }
+
     /// Bytes that data may use.
     pub fn data_bytes_max(&self) -> usize {
-        self.memory_bytes - self.reserve_bytes()
+        self.memory_bytes - self.reserve_bytes() - self.backups_room_bytes()
     }
 }
 
@@ -170,7 +186,7 @@ impl Budget {
     pub(crate) fn exchange_usage(&self, core: MemoryUsage) -> ExternalMemory {
         *self.core.lock() = core;
         ExternalMemory {
-            reserve_bytes: self.limits().reserve_bytes(),
+            reserve_bytes: self.limits().reserve_bytes() + self.limits().backups_room_bytes(),
             withheld_bytes: self.withheld_bytes(),
             // A third of a request's grant is the value that it writes. Writes would otherwise wait for their own memory.
             granted_bytes: self.held().saturating_sub(self.held_by(Class::Requests) / 3),
@@ -207,7 +223,8 @@ impl Budget {
         let counted = |class| {
             let bytes = self.held_by(class);
             if class == Class::Backups && bytes > 0 {
-                bytes.min(self.limits().reserve_bytes() / BACKUPS_DIVISOR)
+                bytes
+                    .min(self.limits().reserve_bytes() / BACKUPS_DIVISOR + self.limits().backups_room_bytes())
             } else {
                 bytes
             }

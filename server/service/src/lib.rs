@@ -91,6 +91,7 @@ impl Api {
         info.budget.set_limits(Limits {
             memory_bytes: core.memory_bytes_max,
             is_memory_shared: info.settings.is_memory_shared,
+            saves_backups: info.settings.backup.is_some(),
             message_bytes_max: info.message_bytes_max(),
             operation_deadline: core.operation_deadline,
         });

@@ -44,9 +44,12 @@ fn a_connection_and_a_tenant_leave_memory_for_the_others_and_release_all() {
 }
 
 #[test]
-fn backups_leave_a_full_node_the_memory_for_a_batch_of_deletes_and_borrow_none_from_data() {
+fn backups_leave_a_full_node_the_memory_for_a_batch_of_deletes() {
     let budget = Arc::<Budget>::default();
-    budget.set_limits(Limits { memory_bytes: 64 * MIB, message_bytes_max: 16 * MIB, ..Limits::NONE });
+    let limits =
+        Limits { memory_bytes: 64 * MIB, message_bytes_max: 16 * MIB, saves_backups: true, ..Limits::NONE };
+    assert!(limits.data_bytes_max() + limits.reserve_bytes() <= 54 * MIB, "data leaves room for the buffers");
+    budget.set_limits(limits);
     let _base_and_delta = [(); 2].map(|()| Account::of_node(&budget).force(Class::Backups, 13 * MIB));
     let full = MemoryUsage { live_bytes: budget.limits().data_bytes_max(), ..MemoryUsage::default() };
     let external = budget.exchange_usage(full);
