@@ -156,6 +156,14 @@ impl Writers {
         let txn = |op| CollectionEdit::Txn(Txn::unconditional(op));
         let edit = match self.draw.below(16) {
             0..=3 => txn(put(item, value, LeaseId::NONE)),
+            6 if ttl_s > 2 => {
+                let txn = Txn::unconditional(put(item, value, lease));
+                CollectionEdit::GrantingTxn(Box::new(store::collection::GrantingTxn {
+                    txn,
+                    leases: vec![(lease, ttl_s)],
+                    is_joint: false,
+                }))
+            }
             4..=6 => txn(put(item, value, lease)),
             7 | 8 => txn(delete(KeyRange::one(item))),
             9 => txn(delete(KeyRange::all())),
