@@ -47,6 +47,11 @@ def administered(browser, context):
     at_quota(browser)
     card.get_by_role("button", name="Remove quota").click()
     expect(row).to_contain_text("none")
+    card.get_by_label("Most keys").fill("50")
+    card.get_by_role("button", name="Limit keys").click()
+    expect(row).to_contain_text("of 50 keys")
+    card.get_by_role("button", name="Remove limit").click()
+    expect(row).to_contain_text("none")
 
     with tab.expect_download() as download:
         card.get_by_role("button", name="Download its backup").click()
