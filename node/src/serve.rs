@@ -89,6 +89,9 @@ pub fn serve(settings: Settings) -> Result<(), Diagnostic> {
     if let Some(retention) = test_hooks::commit_id_retention() {
         setup.settings.core.commit_id_retention = retention;
     }
+    if let Some(standby) = &mut setup.settings.standby {
+        standby.step_pause = test_hooks::standby_step_pause();
+    }
     let audit_log = setup.access.audit_log().cloned();
     loop {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();

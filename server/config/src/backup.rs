@@ -127,6 +127,8 @@ pub struct StandbySettings {
     pub location: Location,
     /// The source, if the user has named it.
     pub ring: Option<RingId>,
+    /// The wait before each step, in which a test can strike. No flag sets this.
+    pub step_pause: Option<Duration>,
 }
 
 impl StandbySettings {
@@ -141,7 +143,7 @@ impl StandbySettings {
                 .map(Some)
                 .map_err(|_| format!("\"{text}\" is not an id like r-3f9a6c01d27be845")),
         })?;
-        Ok(location.map(|location| StandbySettings { location, ring }))
+        Ok(location.map(|location| StandbySettings { location, ring, step_pause: None }))
     }
 }
 

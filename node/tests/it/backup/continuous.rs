@@ -100,12 +100,13 @@ fn the_newest_point_has_the_writes_deletions_and_users_since_the_base() {
 
 #[test]
 #[ignore = "slow, but in the gate"]
-fn an_idle_ring_writes_no_file_and_counts_as_saved() {
+fn an_idle_ring_writes_only_its_sign_of_life_and_counts_as_saved() {
     let site = Site::new();
     let node = launch::node_with(&site.flags());
     assert_eq!(done(&node, &["status"])["unsaved_seconds"], Json::Null);
     for key in ["in the base", "in a delta"] {
         put_and_wait(&node, key);
+        wait("the ring has a sign of life", || site.files(".json").len() == 1);
         let before = site.files("");
         wait_saved(&node);
         wait_saved(&node);

@@ -16,9 +16,9 @@ const STEPS: [&str; 9] = [
     "commits a link",
     "applies a link",
     "has applied a link",
-    "step=NotAsked",
-    "step=Stopping",
-    "step=Opening",
+    r#""step":"NotAsked""#,
+    r#""step":"Stopping""#,
+    r#""step":"Opening""#,
 ];
 const KEYS: u32 = 300;
 
@@ -75,7 +75,7 @@ fn keep_changing(sites: &Sites, source: &Node, is_over: &AtomicBool) {
     });
 }
 
-/// Returns the node that logs a step next, without any delay.
+/// Returns the node that logs a step next.
 fn next_to_log(nodes: &[Node], before: &[usize], step: &str) -> usize {
     let began = Instant::now();
     loop {
@@ -89,7 +89,7 @@ fn next_to_log(nodes: &[Node], before: &[usize], step: &str) -> usize {
             "no node logs {step:?}: {:#?}",
             nodes.iter().map(Node::log).collect::<Vec<_>>()
         );
-        std::thread::sleep(Duration::from_micros(200));
+        std::thread::sleep(Duration::from_millis(5));
     }
 }
 
@@ -97,6 +97,7 @@ fn next_to_log(nodes: &[Node], before: &[usize], step: &str) -> usize {
 /// have promoted the ring, so all that it was about to send arrives late.
 fn strike(sites: &Sites, source: &Node, step: &str, is_killed: bool) {
     let plan = sites.standby_nodes(&addresses::<3>(), "saved").flags(&["--data-dir", "data-{ip}"]).seeds(3);
+    let plan = plan.env(&[("WIRE_TEST_STANDBY_PAUSE_MS", "100")]);
     let mut nodes = plan.spawn_nodes().unwrap();
     let has_point = |status: &serde_json::Value| {
         status["standby"]["lag_ms"].is_u64() && status["tolerated_failures"] == 1
@@ -109,7 +110,7 @@ fn strike(sites: &Sites, source: &Node, step: &str, is_killed: bool) {
         .iter()
         .map(|node| if is_first_load && is_killed { 0 } else { node.log().matches(step).count() })
         .collect();
-    let mut promotion = step.starts_with("step=").then(|| {
+    let mut promotion = step.contains(r#""step":"#).then(|| {
         let mut promote = sites.0.kvnode();
         promote
             .args(["promote", "--yes", "--endpoint", &nodes[0].endpoint()])
@@ -121,9 +122,11 @@ fn strike(sites: &Sites, source: &Node, step: &str, is_killed: bool) {
         nodes.iter().for_each(|node| node.signal("STOP").unwrap());
         std::thread::sleep(Duration::from_secs(1));
         sites.run(source, &["backup --now"]);
+        std::thread::sleep(Duration::from_secs(3));
         nodes.iter().for_each(|node| node.signal("CONT").unwrap());
     }
-    let acting = next_to_log(&nodes, &before, step);
+    // The first load is cut off when all its data is in the partitions.
+    let acting = next_to_log(&nodes, &before, if is_first_load && is_killed { STEPS[3] } else { step });
     let paused = if is_killed {
         nodes.swap(0, acting);
         nodes.drain(..).for_each(|node| node.kill().unwrap());
@@ -175,4 +178,37 @@ fn a_standby_that_is_killed_at_any_step_is_promoted_to_one_saved_point() {
 #[ignore = "slow"]
 fn a_node_that_is_paused_at_any_step_changes_nothing_when_it_goes_on() {
     strike_at_each_step(false);
+}
+
+/// The ballast makes a base take longer than an interval, so the old chain goes on beyond its cut.
+#[test]
+#[ignore = "slow"]
+fn a_standby_that_is_past_a_new_base_goes_on_with_its_deltas() {
+    let (sites, is_over) = (Sites::new(), AtomicBool::new(false));
+    let source = sites.source();
+    harness::poll::block_on(async {
+        let kv = connect(&source).await;
+        for number in 0..100 {
+            let ballast: Vec<u8> = (0..1 << 17).flat_map(|_| rand::random::<u64>().to_le_bytes()).collect();
+            kv.put(&format!("ballast/{number}"), Value::bytes(&ballast)).await.unwrap();
+        }
+    });
+    let standby = sites.standby("saved");
+    std::thread::scope(|scope| {
+        let _ends_changes = SetOnDrop(&is_over);
+        scope.spawn(|| keep_changing(&sites, &source, &is_over));
+        let has_skipped = (0..5).any(|_| {
+            sites.wait_current(&standby);
+            sites.run(&source, &["backup --now --timeout 60s"]);
+            std::thread::sleep(Duration::from_secs(3));
+            sites.wait_current(&standby);
+            standby.log().contains("without reading its full backup")
+        });
+        assert!(has_skipped, "{}", standby.log());
+    });
+    let ballast: Vec<_> = (0..100).map(|number| format!("del ballast/{number}")).collect();
+    sites.run(&source, &ballast.iter().map(String::as_str).collect::<Vec<_>>());
+    assert_eq!(sites.wait_current(&standby)["standby"]["damage"], "");
+    sites.promote(&standby);
+    super::assert_same(&sites.content(&standby), &sites.content(&source));
 }

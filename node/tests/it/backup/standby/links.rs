@@ -83,7 +83,7 @@ fn only_the_difference_of_a_new_base_and_the_omissions_of_a_list_change_a_standb
     }
     standby.signal("CONT").unwrap();
     sites.wait_current(&standby);
-    assert!(standby.log().contains("is_compared=true"), "{}", standby.log());
+    assert!(standby.log().contains(r#""is_compared":true"#), "{}", standby.log());
 
     // A compaction loses the deletions of a collection, and a restart without a last delta those of plain keys.
     sites

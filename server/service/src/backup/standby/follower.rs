@@ -397,6 +397,13 @@ impl<'a> Follower<'a> {
         Ok(true)
     }
 
+    fn announce(&self, stage: u64, step: &str) {
+        debug!(stage, "the standby {step}");
+        if let Some(pause) = self.settings.step_pause {
+            std::thread::sleep(pause);
+        }
+    }
+
     /// Takes the next stage's number, which ends every earlier stage, and begins it in all partitions.
     fn begin(&self, round: &Round, header: &Header) -> Result<u64, Diagnostic> {
         let stage = round.stage_max + 1;
@@ -412,7 +419,7 @@ impl<'a> Follower<'a> {
         {
             return Err(superseded());
         }
-        debug!(stage, "the standby begins a stage");
+        self.announce(stage, "begins a stage");
         let first_version = header.version_max.saturating_add(1);
         let step = match &round.held {
             Some(point) => StandbyStep::Begin { point: point.stage, first_version },
@@ -421,7 +428,7 @@ impl<'a> Follower<'a> {
         if self.ring.step(stage, step)? > 0 {
             return Err(superseded());
         }
-        debug!(stage, "the standby stages a link");
+        self.announce(stage, "stages a link");
         Ok(stage)
     }
 
@@ -433,7 +440,7 @@ impl<'a> Follower<'a> {
         header: &Header,
         saved: Option<Bytes>,
     ) -> Result<(), Diagnostic> {
-        debug!(stage, "the standby commits a link");
+        self.announce(stage, "commits a link");
         let (record, read) = self.ring.call(|api| async move { StandbyRecord::sync(&api).await })?;
         let is_open =
             |record: &StandbyRecord| record.stage == stage && record.promotion == Promotion::NotAsked;
@@ -448,11 +455,11 @@ impl<'a> Follower<'a> {
         if !self.ring.call(move |api| async move { record.replace(&api, &read, writes).await })? {
             return Err(superseded());
         }
-        debug!(stage, "the standby applies a link");
+        self.announce(stage, "applies a link");
         if self.ring.step(stage, StandbyStep::Apply)? > 0 {
             return Err(superseded());
         }
-        debug!(stage, file, "the standby has applied a link");
+        self.announce(stage, "has applied a link");
         if let Some(checked) = &mut self.checked {
             (checked.stage, checked.is_whole, checked.at) = (Some(stage), true, Instant::now());
         }

@@ -44,6 +44,10 @@ impl Api {
             let record = record.unwrap_or_default();
             let Some(point) = record.point.clone() else { return Err(self.without_point().await) };
             debug!(step = ?record.promotion, "the standby is being promoted");
+            if let Some(pause) = self.info.settings.standby.as_ref().and_then(|settings| settings.step_pause)
+            {
+                tokio::time::sleep(pause).await;
+            }
             let (promotion, lost) = match record.promotion {
                 Promotion::NotAsked if may_begin => (Promotion::Stopping, 0),
                 Promotion::Stopping => match self.take_standby_step(point.stage, StandbyStep::Apply).await? {
