@@ -93,6 +93,11 @@ impl Collection {
         Ok(among.iter().copied().filter(is_joint).collect())
     }
 
+    /// Whether its last events are those of this revision.
+    pub(crate) fn ends_with(&self, revision: Index) -> bool {
+        self.changes.last().is_some_and(|last| last.revision == revision)
+    }
+
     fn is_large(&self, revision: Index) -> bool {
         self.histories.unstored_at(revision) > 0 || self.changes.count(revision) > EVENTS_MAX
     }

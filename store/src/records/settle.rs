@@ -102,11 +102,8 @@ impl Records {
             collections.change(name, &mut dependents, |collection, observer| {
                 let before = collection.revision();
                 let done = change(collection, observer);
-                // A collection that is raised to this revision is compacted there, and has no events.
-                (
-                    done,
-                    before < version && collection.revision() == version && collection.compacted() < version,
-                )
+                // A collection that is only raised to this revision has no events.
+                (done, before < version && collection.ends_with(version))
             });
         if has_events {
             self.record_collection(name, version, Cause::CollectionChanged);

@@ -285,6 +285,16 @@ fn a_collection_has_one_event_for_each_revision_and_for_its_deletion_and_restore
 }
 
 #[test]
+fn a_collection_that_is_created_right_after_a_deletion_has_an_event() {
+    let mut log = keeping();
+    log.execute(txn(vec![put_op("k", blob(1))]));
+    log.execute(administer(AdminStep::Delete));
+    log.execute(txn(vec![put_op("k", blob(1))]));
+    let causes: Vec<Cause> = events(&log, "c").iter().map(|event| event.cause).collect();
+    assert_eq!(causes, [Cause::CollectionChanged, Cause::CollectionDeleted, Cause::CollectionChanged]);
+}
+
+#[test]
 fn a_rule_for_all_collections_leaves_out_the_ring_s_own() {
     let mut log = TestLog::new();
     set_rules(&mut log, 1, vec![rule(Scope::Collections, "")]);
