@@ -12,6 +12,7 @@ use store::{Data, Key, LeaseId, Value};
 
 /// Never rewrite this. A new format gets a new file.
 const FORMAT_1: &[u8] = include_bytes!("data/format-1.backup");
+const KEY_QUOTA: &[u8] = include_bytes!("data/format-2-key-quota.backup");
 const FORMAT_2: &[u8] = include_bytes!("data/format-2.backup");
 const FORMAT_3: &[u8] = include_bytes!("data/format-3.backup");
 /// What `etcdctl snapshot save` wrote from a node of that release.
@@ -154,6 +155,16 @@ fn the_golden_file_of_format_2_is_read_and_written() {
     let quota = store::collection::CollectionQuota { bytes: Some(64 << 20), keys: None };
     assert_eq!(summary.quotas, [(Key::new(b"etcd"), quota)].into());
     assert_eq!(write_as(&header, 2, &entries), FORMAT_2);
+}
+
+#[test]
+fn the_golden_file_with_a_quota_in_keys_is_read_and_written() {
+    let (collection, quota_bytes) = (Key::new(b"etcd"), Some(64 << 20));
+    let entries = [BackupEntry::KeyQuota { collection, quota_keys: 50_000, quota_bytes }];
+    assert_eq!(blocks(KEY_QUOTA).concat(), entries);
+    let summary = check(KEY_QUOTA).unwrap();
+    assert_eq!((summary.counts.quotas, summary.quotas.into_values().next()), (1, entries[0].quota()));
+    assert_eq!(write_as(&summary.header.unwrap(), 2, &entries), KEY_QUOTA);
 }
 
 #[test]

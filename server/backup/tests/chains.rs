@@ -56,7 +56,7 @@ fn entry(position: &BackupPosition, version: u64) -> BackupEntry {
             BackupEntry::Item { collection, item }
         }
         BackupPosition::Lease(collection, lease) => BackupEntry::Lease { collection, lease, ttl_s: version },
-        BackupPosition::Quota(collection) if version % 3 == 2 => BackupEntry::KeyQuota {
+        BackupPosition::Quota(collection) if version > 2 => BackupEntry::KeyQuota {
             collection,
             quota_keys: version,
             quota_bytes: (version % 2 == 1).then_some(version),
