@@ -2,10 +2,23 @@
 
 use crate::attempts::Effect;
 use crate::route::Target;
-use crate::{Client, Collection, Error};
+use crate::{Client, Collection, Detail, Error};
+use errors::Diagnostic;
 use proto::v1;
 use proto::v1::collections_client::CollectionsClient;
 use proto::v1::set_quota_request::Quota;
+
+/// The error for a quota in keys. A node before release 0.9 does not see it in the request.
+fn of_key_quota(error: Error) -> Error {
+    let Some(detail) = error.detail().filter(|detail| detail.message == "no quota was given") else {
+        return error;
+    };
+    let (message, cause) =
+        ("the node has no quotas in keys; nothing was applied", "it runs a release before 0.9");
+    let report =
+        Diagnostic::new(errors::UPGRADE_UNFINISHED, message, cause, "upgrade all nodes before their clients");
+    Error::Rejected(Detail::of(report, &detail.endpoint))
+}
 
 impl Client {
     /// Like [`Client::collections`], with the quota, rate and leader of each.
@@ -42,7 +55,8 @@ impl Client {
     /// The same for the limit on the number of its keys. An edit that would exceed it changes nothing, and fails with
     /// `KV-COL-008`. It needs feature level 7.
     pub async fn set_key_quota(&self, collection: &str, quota_keys: Option<u64>) -> Result<(), Error> {
-        self.send_quota(collection, quota_keys.map_or(Quota::NoKeyQuota(true), Quota::QuotaKeys)).await
+        let quota = quota_keys.map_or(Quota::NoKeyQuota(true), Quota::QuotaKeys);
+        self.send_quota(collection, quota).await.map_err(of_key_quota)
     }
 
     async fn send_quota(&self, collection: &str, quota: Quota) -> Result<(), Error> {
