@@ -18,6 +18,7 @@ use telemetry::logging::SERVING_TARGET;
 use tracing::{info, warn};
 
 impl NodeProcess {
+    #[allow(clippy::too_many_lines, reason = "it has one arm per event")]
     pub(super) fn on_event(&mut self, event: Event) -> Result<(), RunError> {
         self.feed.record(&event);
         match event {
@@ -188,7 +189,8 @@ impl NodeProcess {
             fix,
             "not serving before the ring's feature level is raised: waiting for its members"
         );
-        self.denied = Some(format!("that is {level}, and these members have not answered: {silent} ({fix})"));
+        self.denied =
+            Some(format!("the level is {level}, and these members have not answered: {silent} ({fix})"));
     }
 
     fn on_denied(&mut self, by: NodeRef, refusal: JoinRefusal) -> Result<(), RunError> {

@@ -189,6 +189,10 @@ impl Api {
                 return Err(refusal.into());
             }
         }
+        if own.phase == Phase::Held {
+            let (cause, fix) = (self.info.phase_sentence(own.phase), "try again when the node serves");
+            return Err(Diagnostic::new(errors::LEAVE_REFUSED, "the node did not leave", cause, fix).into());
+        }
         let reply = self.info.drain.leave(&self.handle).await.map_err(closed)?;
         let Reply::Left { is_clean } = reply else {
             return Err(internal_error("the node did not leave", &reply).into());

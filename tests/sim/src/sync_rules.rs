@@ -18,6 +18,7 @@
 use crate::invariants::{Violation, violated};
 use dht::partition::Partition;
 use messages::Message;
+use messages::compat::Level;
 use messages::storage::{NodeRecord, WalRecord, WriteBatch};
 use paxos::{Index, PaxosBody, Replica};
 use ring::{NodeId, PartitionId};
@@ -71,6 +72,13 @@ impl SyncChecker {
     /// Notes that the files of a node were deleted.
     pub fn on_files_lost(&mut self, node: NodeId) {
         self.nodes.entry(node).or_default().has_lost_files = true;
+    }
+
+    /// Notes that a test has stored another feature level in a stopped node's directory. The node must not fall below that one.
+    pub fn on_level_stored(&mut self, node: NodeId, level: Level) {
+        if let Some(record) = self.nodes.get_mut(&node).and_then(|synced| synced.record.as_mut()) {
+            record.feature_level = level;
+        }
     }
 
     /// Adds a synced batch to the model.

@@ -65,6 +65,8 @@ fn a_lone_survivor_names_the_silent_members_and_can_be_salvaged() {
     });
     assert!(page.contains("127.255.255.61:14195") && page.contains("kvnode remove"), "{page}");
     assert_eq!(node.feature_level(), LEVEL);
+    let (code, refusal) = node.cli(&["leave"]);
+    assert!(code != Some(0) && refusal.contains("the node is held"), "{refusal}");
     for lost in ["127.255.255.61:14195", "127.255.255.63:14195"] {
         node.ok(&["remove", lost, "--yes"]);
     }
