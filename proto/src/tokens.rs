@@ -38,6 +38,18 @@ impl PageToken {
     }
 }
 
+/// Ties the bytes of a [`PageToken`] to what identifies its listing. Web applications hand such tokens to browsers.
+pub fn seal_page(mut token: Vec<u8>, listing: &[Key]) -> Vec<u8> {
+    token.extend(checksum(&token, listing));
+    token
+}
+
+/// The bytes that [`seal_page`] was given, unless they are damaged or belong to another listing.
+pub fn unseal_page<'a>(sealed: &'a [u8], listing: &[Key]) -> Option<&'a [u8]> {
+    let (token, sum) = sealed.split_last_chunk::<8>()?;
+    (checksum(token, listing) == *sum).then_some(token)
+}
+
 /// The 64-bit FNV-1a hash of a token's content, and of the prefixes for which it holds.
 pub(crate) fn checksum(content: &[u8], prefixes: &[Key]) -> [u8; 8] {
     let bytes =

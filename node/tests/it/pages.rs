@@ -184,7 +184,12 @@ async fn the_command_line_and_json_page_and_count() {
     let first = call(addr, "documents/page", request.clone()).await;
     assert_eq!(first["folders"], json!(["p/big/"]));
     request["page"] = first["next_page"].clone();
-    assert_eq!(call(addr, "documents/page", request).await["documents"][0]["key"], "p/big0");
+    assert_eq!(call(addr, "documents/page", request.clone()).await["documents"][0]["key"], "p/big0");
+    for (field, other) in [("collection", json!("c")), ("prefix", json!("p/")), ("reverse", json!(true))] {
+        let mut foreign = request.clone();
+        foreign[field] = other;
+        assert_error(call_with(addr, "documents/page", &[], &foreign.to_string()).await, (400, "KV-REQ-001"));
+    }
     for malformed in [
         json!({ "shows": "SHOWS_COUNT", "delimiter": "/" }),
         json!({ "reverse": true, "filter": { "expression": "len > 1" } }),

@@ -42,7 +42,7 @@ pub(crate) fn page_token(page: &[u8]) -> Result<Option<PageToken>, ApiError> {
 }
 
 /// The token of the page that starts at `next`, which is empty if there is none.
-pub(crate) fn next_page(next: Option<Key>, revision: u64) -> Vec<u8> {
+fn next_page(next: Option<Key>, revision: u64) -> Vec<u8> {
     next.map(|from| PageToken { revision, from }.encode()).unwrap_or_default()
 }
 

@@ -1,12 +1,14 @@
 //! `Page` of `kvnode.v1.Documents`.
 
 use crate::GrpcApi;
-use crate::documents::{document_to_wire, malformed, next_page, plan_to_wire};
+use crate::documents::{document_to_wire, malformed, plan_to_wire};
 use crate::snapshots::id_from_wire;
 use proto::client_api::WireError;
 use proto::error::ApiError;
+use proto::tokens::{PageToken, seal_page, unseal_page};
 use proto::v1;
 use service::documents::PageQuery;
+use store::Key;
 
 /// Refuses the options that exclude each other.
 fn check_options(r: &v1::PageRequest, shows: v1::Shows) -> Result<(), ApiError> {
@@ -27,13 +29,36 @@ fn check_options(r: &v1::PageRequest, shows: v1::Shows) -> Result<(), ApiError> 
     Err(malformed(message, cause, fix))
 }
 
+/// The fields that give a token its meaning.
+fn listing_of(r: &v1::PageRequest) -> [Key; 5] {
+    let order = if r.reverse { "descending" } else { "ascending" };
+    [r.collection.as_str(), &r.snapshot, &r.prefix, &r.delimiter, order]
+        .map(|field| Key::new(field.as_bytes()))
+}
+
+fn foreign_token() -> ApiError {
+    let cause = "it is damaged, or belongs to another collection, snapshot, prefix, delimiter or order";
+    malformed(
+        "the page is not valid",
+        cause,
+        "pass the 'next_page' of the last response, with the same request",
+    )
+}
+
 impl GrpcApi {
     pub(crate) async fn fill_page(&self, r: v1::PageRequest) -> Result<v1::PageResponse, ApiError> {
         let shows =
             v1::Shows::try_from(r.shows).map_err(|_| crate::kv::malformed(WireError::NoKind("Shows")))?;
         check_options(&r, shows)?;
         let snapshot = if r.snapshot.is_empty() { None } else { Some(id_from_wire(&r.snapshot)?) };
-        let v1::PageRequest { collection, prefix, filter, limit, page, after, delimiter, revision, .. } = r;
+        let listing = listing_of(&r);
+        let page = if r.page.is_empty() {
+            &[][..]
+        } else {
+            unseal_page(&r.page, &listing).ok_or_else(foreign_token)?
+        };
+        let page = page.to_vec().into();
+        let v1::PageRequest { collection, prefix, filter, limit, after, delimiter, revision, .. } = r;
         let keys_only = shows != v1::Shows::All;
         let find = v1::FindRequest { collection, prefix, filter, limit, page, keys_only, revision };
         let query = PageQuery {
@@ -49,12 +74,14 @@ impl GrpcApi {
         };
         self.hold_items(page.found.iter().map(|found| &found.item)).await?;
         let folders = page.folders.iter().map(|name| String::from_utf8_lossy(name.as_bytes()).into_owned());
+        let revision = page.revision;
+        let next_page = page.next.map(|from| seal_page(PageToken { revision, from }.encode(), &listing));
         Ok(v1::PageResponse {
             documents: page.found.iter().map(document_to_wire).collect(),
             folders: folders.collect(),
-            next_page: next_page(page.next, page.revision).into(),
+            next_page: next_page.unwrap_or_default().into(),
             count: page.count,
-            revision: page.revision,
+            revision,
             plan: Some(plan_to_wire(page.plan)),
         })
     }

@@ -26,7 +26,7 @@ async fn one_collection_is_restored_and_its_neighbour_notices_nothing() {
     let saved = done(node, &["backup", &single, "--collection", "jobs"]);
     assert_eq!(
         saved["collections"],
-        json!([{ "name": "jobs", "keys": 2, "leases": 1, "quota_bytes": 1 << 20 }])
+        json!([{ "name": "jobs", "keys": 2, "leases": 1, "quota_bytes": 1 << 20, "quota_keys": null }])
     );
     assert!(saved["only_collection"] == "jobs" && saved["keys"] == 0 && saved["format"] == 2, "{saved}");
 
