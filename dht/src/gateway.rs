@@ -178,6 +178,7 @@ impl Gateway {
             target: None,
             backoffs: 0,
             is_overloaded: false,
+            is_queued: false,
             redirects: 0,
             distrusts_hints: false,
             began: ctx.now,
@@ -446,14 +447,14 @@ impl Gateway {
         }
     }
 
-    /// Handles the notice that a read waits for its turn. It ends after half of its time, well before its client gives up.
+    /// Handles the notice that a read waits for its turn. It is not repeated, and ends well before its client gives up.
     fn on_queued(&mut self, ctx: &mut Context, op_id: u64) {
         let Some(o) = self.get(op_id) else { return };
-        let until = o.began + o.timeout / 2;
-        if ctx.now >= until {
-            return self.complete(ctx, op_id, OperationResult::Rejected(Rejection::Locked));
+        if !o.is_queued {
+            // The time is random, so that a crowd which has arrived together does not return together.
+            (o.is_queued, o.timeout) = (true, o.timeout / 2 + ctx.random_wait(o.timeout * 2 / 5));
         }
-        // The leader still answers this attempt when the turn comes. Only a further one shows that it is alive.
+        let until = (o.began + o.timeout).max(ctx.now);
         o.wake_at = until;
         self.wakeups.insert((until, op_id));
     }

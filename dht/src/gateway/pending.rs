@@ -40,6 +40,8 @@ pub(super) struct PendingOperation {
     pub(super) backoffs: u32,
     /// Whether it last had to wait because its partition was overloaded.
     pub(super) is_overloaded: bool,
+    /// Whether a leader has reported that it waits for its transaction's turn.
+    pub(super) is_queued: bool,
     /// How often a node has named another as the leader.
     pub(super) redirects: usize,
     /// Whether the next attempt ignores the cached leader.
@@ -57,6 +59,9 @@ pub(super) struct PendingOperation {
 impl PendingOperation {
     /// The result if the gateway stops waiting now.
     pub(super) fn timeout_result(&self, ctx: &Context, waited: Duration) -> OperationResult {
+        if self.is_queued {
+            return OperationResult::Rejected(Rejection::Locked);
+        }
         let is_reading = matches!(
             self.operation,
             GatewayOp::Read(_)

@@ -2,6 +2,7 @@
 //!
 //! A postponement is only a hint in the leader's memory. If it is lost, a late commit gets an unknown outcome.
 
+use super::blocked::KeyRead;
 use super::{AttemptCaller, Partition};
 use crate::context::Context;
 use core::time::Duration;
@@ -23,6 +24,30 @@ pub(super) struct ItemTurn {
     pub(super) names: Vec<Key>,
     pub(super) started_us: u64,
     pub(super) extra_retention: Duration,
+}
+
+/// A read that has passed its leadership check, and is answered when its transaction has its turn.
+#[derive(Debug)]
+pub(super) enum TurnRead {
+    Key(KeyRead),
+    Items(Box<ItemTurn>),
+}
+
+impl TurnRead {
+    /// The names of its reservations.
+    pub(super) fn names(&self) -> &[Key] {
+        match self {
+            TurnRead::Key(read) => core::slice::from_ref(&read.key),
+            TurnRead::Items(turn) => &turn.names,
+        }
+    }
+
+    pub(super) fn started_us(&self) -> u64 {
+        match self {
+            TurnRead::Key(read) => read.started_us.unwrap_or_default(),
+            TurnRead::Items(turn) => turn.started_us,
+        }
+    }
 }
 
 /// Until when (in running time) the ids after each version are kept. Both ascend.

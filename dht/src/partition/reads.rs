@@ -4,8 +4,7 @@
 //! once the records include every entry that another member may have known as decided at that time.
 
 use super::blocked::KeyRead;
-use super::points::ItemTurn;
-use super::reservations::TurnRead;
+use super::points::{ItemTurn, TurnRead};
 use super::{AttemptCaller, AttemptEffect, Partition};
 use crate::context::Context;
 use core::time::Duration;

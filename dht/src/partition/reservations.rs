@@ -12,7 +12,7 @@
 //! Source: `docs/design/transactions.md`, "Reservations".
 
 use super::blocked::KeyRead;
-use super::points::ItemTurn;
+use super::points::TurnRead;
 use super::reserved_prefixes::{ReservedPrefixes, prefix_of};
 use super::{AttemptCaller, AttemptEffect, Partition, ReadTarget};
 use crate::context::Context;
@@ -35,6 +35,8 @@ const RESERVATION_BYTES: usize = 256;
 const TURNS_AFTER_READER: usize = 4;
 /// A turn that has expired is followed by this many. More would overload clients that are merely slow, and let more turns expire.
 const TURNS_AFTER_EXPIRY: usize = 32;
+/// A read behind this many others will wait for long, so its gateway should not repeat it.
+const LONG_QUEUE_MIN: usize = 32;
 
 #[derive(Debug)]
 struct Reservation {
@@ -52,30 +54,10 @@ struct Queue {
     all: BTreeMap<u64, Reservation>,
     /// How many of the oldest may have their turns together.
     turns_max: usize,
-}
-
-/// A read that has passed its leadership check, and is answered when its transaction has its turn.
-#[derive(Debug)]
-pub(super) enum TurnRead {
-    Key(KeyRead),
-    Items(Box<ItemTurn>),
-}
-
-impl TurnRead {
-    /// The names of its reservations.
-    fn names(&self) -> &[Key] {
-        match self {
-            TurnRead::Key(read) => core::slice::from_ref(&read.key),
-            TurnRead::Items(turn) => &turn.names,
-        }
-    }
-
-    fn started_us(&self) -> u64 {
-        match self {
-            TurnRead::Key(read) => read.started_us.unwrap_or_default(),
-            TurnRead::Items(turn) => turn.started_us,
-        }
-    }
+    /// The oldest and the youngest transaction whose turns have expired.
+    expired_us: Option<(u64, u64)>,
+    /// Whether one of those has sent its commit after all. Its clients are slow and have not vanished, so their turns last longer.
+    is_slow: bool,
 }
 
 #[derive(Debug, Default)]
@@ -95,6 +77,40 @@ fn size_bytes(key: &Key) -> usize {
 }
 
 impl Queue {
+    fn new() -> Queue {
+        Queue { all: BTreeMap::new(), turns_max: 1, expired_us: None, is_slow: false }
+    }
+
+    /// Removes the reservation of a transaction that has ended, if it has one.
+    fn end(&mut self, started_us: u64, end: TurnEnd) {
+        let has_expired =
+            self.expired_us.is_some_and(|(oldest, youngest)| (oldest..=youngest).contains(&started_us));
+        match (self.all.remove(&started_us).map(|own| own.has_turn), end) {
+            (Some(true), TurnEnd::Writer) => self.turns_max = 1,
+            (Some(true), TurnEnd::Reader) => {
+                self.turns_max = self.turns_max.saturating_add(TURNS_AFTER_READER - 1)
+            }
+            (None, TurnEnd::Writer) if has_expired => (self.turns_max, self.is_slow) = (1, true),
+            (Some(false) | None, _) => {}
+        }
+    }
+
+    /// Removes the reservations whose time is over, and adds their transactions to `expired`.
+    fn expire(&mut self, ctx: &Context, expired: &mut BTreeSet<u64>) {
+        for (started_us, ended) in self.all.extract_if(.., |_, reservation| reservation.until <= ctx.now) {
+            expired.insert(started_us);
+            if !ended.has_turn {
+                continue;
+            }
+            let (oldest, youngest) = self.expired_us.unwrap_or((started_us, started_us));
+            self.expired_us = Some((oldest.min(started_us), youngest.max(started_us)));
+            // Among slow clients, the expiry of a short turn is no news.
+            if !self.is_slow || ended.duration >= ctx.config.lock_age_max {
+                (self.turns_max, self.is_slow) = (self.turns_max.max(TURNS_AFTER_EXPIRY), false);
+            }
+        }
+    }
+
     fn has_older(&self, started_us: u64) -> bool {
         self.all.first_key_value().is_some_and(|(oldest_us, _)| *oldest_us < started_us)
     }
@@ -137,6 +153,10 @@ impl Reservations {
         self.overlapping(&span).any(|queue| queue.all.range(..started_us).nth(queue.turns_max - 1).is_some())
     }
 
+    fn is_far_behind(&self, key: &Key, started_us: u64) -> bool {
+        self.queues.get(key).is_some_and(|queue| queue.all.range(..started_us).nth(LONG_QUEUE_MIN).is_some())
+    }
+
     /// Reserves a key, unless there are too many reservations. Returns whether the transaction has reserved it.
     pub(super) fn add(&mut self, ctx: &Context, caller: AttemptCaller, key: &Key, turn: &Turn) -> bool {
         if self.queues.get(key).is_some_and(|queue| queue.all.contains_key(&turn.started_us)) {
@@ -148,7 +168,7 @@ impl Reservations {
         // A gateway of release 0.8 would report a long wait as a missing quorum.
         let wait_max = if waits_long(ctx, caller) { config.operation_deadline } else { config.lock_age_max };
         let duration = Duration::from_millis(turn.duration_ms).min(config.lock_age_max);
-        let queue = self.queues.entry(key.clone()).or_insert(Queue { all: BTreeMap::new(), turns_max: 1 });
+        let queue = self.queues.entry(key.clone()).or_insert_with(Queue::new);
         queue
             .all
             .insert(turn.started_us, Reservation { duration, until: ctx.now + wait_max, has_turn: false });
@@ -159,8 +179,11 @@ impl Reservations {
     }
 
     fn begin_turn(&mut self, ctx: &Context, key: &Key, started_us: u64) {
-        let own = self.queues.get_mut(key).and_then(|queue| queue.all.get_mut(&started_us));
-        if let Some(own) = own.filter(|own| !own.has_turn) {
+        let Some(queue) = self.queues.get_mut(key) else { return };
+        if let Some(own) = queue.all.get_mut(&started_us).filter(|own| !own.has_turn) {
+            if queue.is_slow {
+                own.duration = ctx.config.lock_age_max;
+            }
             (own.has_turn, own.until) = (true, ctx.now + own.duration);
         }
     }
@@ -236,12 +259,15 @@ impl Partition {
 
     /// Answers a read that has just passed its leadership check, now or when its transaction has its turn.
     pub(super) fn read_in_turn(&mut self, ctx: &mut Context, caller: AttemptCaller, read: TurnRead) {
-        if caller.attempt > 1 {
-            self.pending.reservations.drop_earlier_attempt(caller, read.started_us());
-            if waits_long(ctx, caller) && self.awaits_turn(&read) {
-                // The gateway has repeated the read for lack of an answer. This tells it that the read is queued.
-                caller.respond(ctx, AttemptResult::Rejected(Rejection::Locked));
-            }
+        let (started_us, is_repeated) = (read.started_us(), caller.attempt > 1);
+        if is_repeated {
+            self.pending.reservations.drop_earlier_attempt(caller, started_us);
+        }
+        let is_long = is_repeated
+            || read.names().iter().any(|name| self.pending.reservations.is_far_behind(name, started_us));
+        if is_long && waits_long(ctx, caller) && self.awaits_turn(&read) {
+            // This tells the gateway that the read is queued. It is still answered when its turn comes.
+            caller.respond(ctx, AttemptResult::Rejected(Rejection::Locked));
         }
         self.wait_for_turn(ctx, caller, read);
     }
@@ -310,29 +336,15 @@ impl Partition {
 
     /// Ends the reservations of a transaction that has its outcome, or that no longer waits.
     pub(crate) fn end_turn(&mut self, ctx: &mut Context, started_us: u64, end: TurnEnd) {
-        self.pending.reservations.remove_from_queues(|queue| {
-            if queue.all.remove(&started_us).is_some_and(|own| own.has_turn) {
-                queue.turns_max = match end {
-                    TurnEnd::Writer => 1,
-                    TurnEnd::Reader => queue.turns_max.saturating_add(TURNS_AFTER_READER - 1),
-                };
-            }
-        });
+        self.pending.reservations.remove_from_queues(|queue| queue.end(started_us, end));
         self.review_waiting(ctx, [started_us].into());
         self.grant_locks(ctx);
     }
 
     /// Ends the reservations and the waits that have taken too long.
     pub(crate) fn expire_reservations(&mut self, ctx: &mut Context) {
-        let (now, mut expired) = (ctx.now, BTreeSet::new());
-        self.pending.reservations.remove_from_queues(|queue| {
-            for (started_us, ended) in queue.all.extract_if(.., |_, reservation| reservation.until <= now) {
-                expired.insert(started_us);
-                if ended.has_turn {
-                    queue.turns_max = queue.turns_max.max(TURNS_AFTER_EXPIRY);
-                }
-            }
-        });
+        let mut expired = BTreeSet::new();
+        self.pending.reservations.remove_from_queues(|queue| queue.expire(ctx, &mut expired));
         if !expired.is_empty() || self.pending.locks.has_overdue_request(ctx) {
             self.review_waiting(ctx, expired);
             self.grant_locks(ctx);

@@ -157,50 +157,83 @@ fn a_younger_commit_that_holds_one_key_and_waits_for_the_other_gives_way() {
     assert_eq!(value(&mut h, "b"), Some(Value::int(11)));
 }
 
+/// A client that increments the key "a" once.
+enum Contender {
+    Reading(RequestId),
+    /// It commits this log after so many further ticks.
+    Thinking(TxLog, u32),
+    /// With its place.
+    Committing(RequestId, Option<u64>),
+}
+
+/// Lets clients that think for so many ticks of 10 ms take their turns. Returns the order of their commits, how often a call has
+/// outlasted its wait, and how often a commit has conflicted.
+fn serve_crowd(clients: u16, think_ticks: u32) -> (Vec<u16>, u32, u32) {
+    let (mut h, mut crowd) = (ring(), std::collections::BTreeMap::new());
+    for client in 0..clients {
+        crowd.insert(client, Contender::Reading(retry(&mut h, client % 3 + 1, &["a"])));
+        h.advance_ms(1);
+    }
+    let (began, mut served, mut returns, mut conflicts) = (h.cluster.now(), Vec::new(), 0, 0);
+    while !crowd.is_empty() {
+        assert!(h.cluster.now().since(began) < Duration::from_secs(120), "only {served:?} were served");
+        h.advance_ms(10);
+        for (client, state) in core::mem::take(&mut crowd) {
+            let host = client % 3 + 1;
+            let next = match state {
+                Contender::Thinking(log, 0) => {
+                    let (place, request) =
+                        (log.trailer.started_us, TxRequest { log, ..one_call(vec![add("a", 1)]) });
+                    Contender::Committing(h.submit(host, Request::Transact(Box::new(request))), place)
+                }
+                Contender::Thinking(log, ticks) => Contender::Thinking(log, ticks - 1),
+                Contender::Reading(id) => match h.take(id).flatten() {
+                    None => Contender::Reading(id),
+                    Some(Reply::Transacted(response)) => Contender::Thinking(response.log, think_ticks),
+                    Some(Reply::Failed(Failure::Queued { place })) => {
+                        returns += 1;
+                        Contender::Reading(retry_from(&mut h, host, &["a"], Some(place)))
+                    }
+                    Some(other) => panic!("client {client}: {other:?}"),
+                },
+                Contender::Committing(id, place) => match h.take(id).flatten() {
+                    None => Contender::Committing(id, place),
+                    Some(reply) if is_committed(&reply) => {
+                        served.push(client);
+                        continue;
+                    }
+                    Some(reply) => {
+                        assert!(is_conflict(&reply), "client {client}: {reply:?}");
+                        conflicts += 1;
+                        Contender::Reading(retry_from(&mut h, host, &["a"], place))
+                    }
+                },
+            };
+            crowd.insert(client, next);
+        }
+    }
+    assert_eq!(value(&mut h, "a"), Some(Value::int(clients.into())));
+    (served, returns, conflicts)
+}
+
 #[test]
 #[ignore = "slow, but in the gate"]
 fn a_queue_that_takes_longer_than_any_call_serves_its_waiters_in_order() {
-    let mut h = ring();
-    let host_of = |client: u16| client % 3 + 1;
-    let mut waiting = std::collections::BTreeMap::new();
-    for client in 0..100 {
-        waiting.insert(client, retry(&mut h, host_of(client), &["a"]));
-        h.advance_ms(1);
-    }
-    let (began, mut served, mut returns) = (h.cluster.now(), Vec::new(), 0);
-    while !waiting.is_empty() {
-        assert!(h.cluster.now().since(began) < Duration::from_secs(60), "only {served:?} were served");
-        h.advance_ms(10);
-        let mut turns = Vec::new();
-        for (client, id) in waiting.clone() {
-            match h.take(id) {
-                None => {}
-                Some(Some(Reply::Transacted(response))) => turns.push((client, response.log)),
-                Some(Some(Reply::Failed(Failure::Queued { place }))) => {
-                    returns += 1;
-                    waiting.insert(client, retry_from(&mut h, host_of(client + 1), &["a"], Some(place)));
-                }
-                Some(other) => panic!("client {client}: {other:?}"),
-            }
-        }
-        for (client, log) in turns {
-            h.advance_ms(MOMENT_MS);
-            let place = log.trailer.started_us;
-            // A client that has returned after its turn had come overtakes the next one, which keeps its place.
-            if is_committed(&call(&mut h, host_of(client), TxRequest { log, ..one_call(vec![add("a", 1)]) }))
-            {
-                served.push(client);
-                waiting.remove(&client);
-            } else {
-                waiting.insert(client, retry_from(&mut h, host_of(client), &["a"], place));
-            }
-        }
-    }
-    assert!(returns >= 30, "only {returns} calls have outlasted their wait");
+    let (served, returns, conflicts) = serve_crowd(100, 5);
+    assert!(
+        returns >= 30 && conflicts <= 10,
+        "{returns} calls have outlasted their waits, {conflicts} commits conflicted"
+    );
     let overtaken_by =
         served.iter().zip(0_u16..).map(|(client, position)| position.saturating_sub(*client)).max();
     assert!(overtaken_by <= Some(10), "{served:?}");
-    assert_eq!(value(&mut h, "a"), Some(Value::int(100)));
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn a_crowd_of_clients_that_are_slower_than_a_turn_stops_conflicting() {
+    let (served, _, conflicts) = serve_crowd(60, 50);
+    assert!(conflicts <= 120, "{conflicts} conflicts, and the order {served:?}");
 }
 
 #[test]
@@ -217,4 +250,29 @@ fn a_turn_that_expires_does_not_release_a_whole_crowd() {
         }
     }
     assert!((2..=32).contains(&answered), "{answered} reads were answered");
+}
+
+#[test]
+fn a_client_that_is_slower_than_a_turn_gets_a_longer_one() {
+    let mut h = ring();
+    let log = reserve(&mut h, 1, &["a"]);
+    let waiting: Vec<_> = (0..100).map(|_| retry(&mut h, 2, &["a"])).collect();
+    let answered = |h: &mut Hosts| {
+        let replies = waiting.iter().filter_map(|id| h.take(*id)?);
+        Vec::from_iter(
+            replies.filter_map(|r| if let Reply::Transacted(done) = r { Some(done.log) } else { None }),
+        )
+    };
+    let mut hurried = Vec::new();
+    while hurried.is_empty() {
+        h.advance_ms(10);
+        hurried = answered(&mut h);
+    }
+    // The first turn has expired, and its commit comes late.
+    commit(&mut h, 1, TxRequest { log, ..one_call(vec![add("a", 1)]) });
+    answered(&mut h);
+    h.advance_ms(900);
+    let [log] = answered(&mut h).try_into().expect("one turn follows those that have expired");
+    commit(&mut h, 2, TxRequest { log, ..one_call(vec![add("a", 1)]) });
+    assert_eq!(value(&mut h, "a"), Some(Value::int(2)));
 }
