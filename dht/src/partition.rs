@@ -328,8 +328,8 @@ impl Partition {
         let log_bytes = self.log_bytes();
         ReplicaUsage {
             keys: self.records.len(),
-            bytes: self.records.bytes() + self.proposed_bytes,
-            history_bytes: self.records.history_bytes(),
+            bytes: self.records.bytes() + self.proposed_bytes + self.undecided.recorded_bytes,
+            history_bytes: self.records.history_bytes() + self.undecided.recorded_bytes,
             event_bytes: self.records.history().bytes(),
             history_queues: self.records.history().queues().len(),
             log_bytes,
@@ -448,8 +448,11 @@ impl Partition {
         if name.is_some_and(|name| self.pending.proposals.join(name, caller)) {
             return AttemptEffect::Nothing;
         }
-        let work_bytes =
-            if let Command::Execute { action, .. } = &command { self.expected_work_bytes(action) } else { 0 };
+        let (work_bytes, recorded_bytes) = if let Command::Execute { action, .. } = &command {
+            (self.expected_work_bytes(action), self.records.recorded_bytes(action))
+        } else {
+            (0, 0)
+        };
         // The gateway can take these results from its own replica, see `own_entry`.
         let is_awaited = matches!(name, Some(ProposalKey::Seq(..) | ProposalKey::OpenSession(..)));
         let Some(index) = self.log.propose(command) else {
@@ -463,6 +466,7 @@ impl Partition {
         self.proposed_bytes += bytes;
         self.write_credit_bytes = self.write_credit_bytes.map(|credit| credit.saturating_sub(bytes));
         self.undecided.on_proposed(index, bytes, work_bytes);
+        self.undecided.expect_events(index, recorded_bytes);
         if work_bytes > 0 {
             self.log.set_work(index, work_bytes);
         }

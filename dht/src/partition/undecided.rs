@@ -21,6 +21,10 @@ pub(super) struct UndecidedWork {
     total_bytes: usize,
     /// The entries that are larger than all later ones, with their sizes.
     largest: VecDeque<(Index, usize)>,
+    /// The entries whose events will be larger than they are, with the difference.
+    recording: VecDeque<(Index, usize)>,
+    /// The sum of those. It counts as history, so that a burst of small changes of large values waits for trims.
+    pub(super) recorded_bytes: usize,
 }
 
 impl UndecidedWork {
@@ -35,12 +39,22 @@ impl UndecidedWork {
         }
     }
 
+    pub(super) fn expect_events(&mut self, index: Index, bytes: usize) {
+        if bytes > 0 {
+            self.recording.push_back((index, bytes));
+            self.recorded_bytes += bytes;
+        }
+    }
+
     #[inline]
     pub(super) fn on_decided(&mut self, index: Index) {
         while let Some((_, bytes)) = self.entries.pop_front_if(|(entry_index, _)| *entry_index <= index) {
             self.total_bytes -= bytes;
         }
         while self.largest.pop_front_if(|(entry_index, _)| *entry_index <= index).is_some() {}
+        while let Some((_, bytes)) = self.recording.pop_front_if(|(entry_index, _)| *entry_index <= index) {
+            self.recorded_bytes -= bytes;
+        }
     }
 }
 

@@ -108,7 +108,7 @@ fn plain_keys_are_listed_and_read_by_prefix_and_a_bare_ls_sorts_the_collections(
     let (key, collection) =
         (sh.run("locate jobs -o json").json(), sh.run("locate k --collection jobs -o json").json());
     assert!(key["partition"].is_u64() && key["partition"] == collection["partition"], "{collection}");
-    sh.run("history k").says(2, "--collection NAME");
+    sh.run("history k").says(4, "--collection NAME");
     let mistyped = sh.run("leas list");
     assert!(mistyped.err.contains("'lease'") && !mistyped.err.contains("leave"), "{mistyped:?}");
 }

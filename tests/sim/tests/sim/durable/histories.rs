@@ -219,6 +219,28 @@ fn small_changes_of_a_large_value_cost_history_and_no_write() {
 }
 
 #[test]
+fn a_burst_of_such_changes_waits_for_trims_although_none_is_applied_yet() {
+    let config = Config { partitions: 1, memory_bytes_max: MEMORY_BYTES, ..Config::default() };
+    let mut h = Hosts::with(1, config).formed(3);
+    keep(&mut h, &ALL, &rules(5, HOUR_MS, 1 << 30));
+    write(&mut h, "h/large", MEMORY_BYTES / 32);
+    let change = Change::SetTtl { ttl_ms: Some(HOUR_MS), condition: Condition::Always };
+    let request = Request::Change { key: Key::new(b"h/large"), change };
+    // Their events would take twice the memory.
+    let burst: Vec<_> = (0..64).map(|_| h.submit(1, request.clone())).collect();
+    for id in burst {
+        let reply = loop {
+            assert_within_memory(&h);
+            match h.take(id) {
+                Some(reply) => break reply,
+                None => h.step(),
+            }
+        };
+        assert!(matches!(reply, Some(Reply::Changed { .. })), "{reply:?}");
+    }
+}
+
+#[test]
 fn a_follower_with_less_memory_than_its_leader_asks_for_trims() {
     let mut h = Hosts::with(1, Config { partitions: 1, ..Config::default() }).formed(3);
     keep(&mut h, &ALL, &rules(5, HOUR_MS, 1 << 30));
