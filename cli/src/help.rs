@@ -16,10 +16,9 @@ pub(super) const TASKS: &[Task] = &[
         lines: &[
             ("get, put, del", "Read, write or delete a key"),
             ("cas, incr, patch", "Swap a value, add to a number, edit a document"),
-            ("ttl", "Show or change the time that a key has left"),
-            ("txn", "Run several operations as one transaction"),
-            ("ls, watch", "List keys, or stream their changes"),
-            ("keep-history", "Keep changes, so that a watch misses none"),
+            ("ttl, txn", "Show or change a key's TTL, or run a transaction"),
+            ("ls, mv", "List keys, or rename a prefix in a collection"),
+            ("watch, keep-history", "Stream changes, and keep them so none is missed"),
             ("find, index", "Find documents by their fields, make that fast"),
         ],
     },
@@ -70,8 +69,7 @@ pub(super) const TASKS: &[Task] = &[
         title: "This program",
         lines: &[
             ("dev", "Run a throw-away node for an application's tests"),
-            ("help, version", "Explain a command, or print the version"),
-            ("completions", "Print a completion script for a shell"),
+            ("help, version, completions", "Print help, the version, or a shell's completions"),
         ],
     },
 ];

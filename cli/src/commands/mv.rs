@@ -15,7 +15,8 @@ use serde_json::json;
 #[derive(Debug, Args)]
 #[command(after_help = "All keys move in one revision, and keep their values and leases. It changes\n\
     nothing, and exits with 4, if a key already has the new prefix.\n\n\
-    Examples:\n  kvnode mv --prefix docs/draft/ docs/final/ --collection acme")]
+    Examples:\n  kvnode mv --prefix docs/draft/ docs/final/ --collection acme\n  \
+    kvnode mv --prefix user/ann/ former/ann/ --collection acme -o json")]
 pub(crate) struct Mv {
     /// The prefix that the keys have
     from: String,
