@@ -41,6 +41,8 @@ const NEWER_VARIABLES: &[&str] = &[
     "KVNODE_ROOT_TOKEN_FILE",
     "KVNODE_SECRET",
     "KVNODE_SECRET_FILE",
+    "KVNODE_STANDBY_OF",
+    "KVNODE_STANDBY_RING",
     "KVNODE_TLS_NAMES",
 ];
 /// Defaults set by a container image. They apply only if no flag, variable or file key sets the value.

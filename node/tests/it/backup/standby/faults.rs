@@ -212,3 +212,31 @@ fn a_standby_that_is_past_a_new_base_goes_on_with_its_deltas() {
     sites.promote(&standby);
     super::assert_same(&sites.content(&standby), &sites.content(&source));
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_standby_that_has_lost_partitions_is_promoted_only_after_it_is_loaded_again() {
+    let sites = Sites::new();
+    let source = sites.source();
+    (0..40).for_each(|number| sites.run(&source, &[&format!("put k{number} v")]));
+    let expected = sites.content(&source);
+    // Depending on the victim, the record of the point is lost too, or survives.
+    for victim in 0..2 {
+        let plan = sites.standby_nodes(&addresses::<2>(), "saved").flags(&["--replication-factor", "1"]);
+        let mut nodes = plan.spawn_nodes().unwrap();
+        sites.wait_current(&nodes[1]);
+        sites.0.wait_healthy(super::ROOT_TOKEN, &nodes);
+        sites.wait_status(&nodes[1], "the second node has keys", |status| status["keys"].as_u64() > Some(0));
+        nodes.remove(victim).kill().unwrap();
+        std::fs::rename(sites.0.path("saved"), sites.0.path("hidden")).unwrap();
+        sites.wait_status(&nodes[0], "the loss is noticed", |status| status["members_alive"] == 1);
+        wait("the ring is salvaged", || sites.0.root(&nodes[0], "salvage --yes").code == Some(0));
+        sites.0.root(&nodes[0], "promote --yes").fails(4, "KV-BAK-018");
+        sites.wait_status(&nodes[0], "no point is shown", |status| status["standby"]["point"] == "");
+
+        std::fs::rename(sites.0.path("hidden"), sites.0.path("saved")).unwrap();
+        sites.wait_current(&nodes[0]);
+        sites.promote(&nodes[0]);
+        super::assert_same(&sites.content(&nodes[0]), &expected);
+    }
+}

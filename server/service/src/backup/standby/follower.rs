@@ -152,6 +152,12 @@ impl<'a> Follower<'a> {
             return Ok(None);
         }
         let round = self.check_partitions(record, records)?;
+        if round.held.is_none() && round.record.point.is_some() {
+            // The status must not show a point that is lost, even if the destination is gone too.
+            let (record, read) = (StandbyRecord { point: None, ..round.record }, round.records);
+            self.ring.call(move |api| async move { record.replace(&api, &read, Vec::new()).await })?;
+            return Ok(Some(Duration::ZERO));
+        }
         let (source, opened) = match self.source.take() {
             Some((source, opened)) if opened.elapsed() < LISTING_INTERVAL => (source, opened),
             // Credentials and secrets are read again from time to time.
