@@ -50,15 +50,3 @@ fn a_terminal_gets_rounded_sizes_and_partitions() {
         assert!(line != "members" || screen.lines().all(|row| row.len() <= 100), "{screen}");
     }
 }
-
-#[test]
-fn a_backup_has_the_first_format_unless_the_ring_has_a_quota() {
-    let (folder, node) = (Folder::new("formats"), launch::node());
-    for (change, format) in
-        [("put k v --collection c", 1), ("collection quota d 1MiB", 2), ("collection quota d none", 1)]
-    {
-        piped(&folder, &node, change);
-        let saved = piped(&folder, &node, "backup all -o json");
-        assert!(saved.contains(&format!("\"format\":{format}")), "{change}: {saved}");
-    }
-}

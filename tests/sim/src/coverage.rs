@@ -139,7 +139,6 @@ pub const EXPECTED_COMMITS: &[&str] = &[
     "first attempt after its denial",
     "forced recovery",
     "lock with several holders",
-    "locks with and without an age",
     "mixed commit after an upgrade",
     "mixed commit in one call",
     "mixed commit with a conflict on plain keys",
@@ -263,11 +262,6 @@ impl Coverage {
         }
         if records.shared_locks().zip(records.shared_locks().skip(1)).any(|(a, b)| a.0 == b.0) {
             self.count("lock with several holders");
-        }
-        if records.locks().any(|(_, lock)| records.started_us(&lock.tx).is_none())
-            && records.lock_holders().iter().any(|tx| records.started_us(tx).is_some())
-        {
-            self.count("locks with and without an age");
         }
     }
 

@@ -39,12 +39,11 @@ pub(super) struct PermissionFlags {
     /// etcd's keys are in the collection 'etcd'
     #[arg(long, value_name = "NAME", requires = "prefixes", value_parser = NonEmptyStringValueParser::new())]
     collection: Option<String>,
-    /// Make --read and --write name single keys instead of prefixes. It needs --collection, and does not
-    /// work with a users file
+    /// Make --read and --write name single keys instead of prefixes. It needs --collection
     #[arg(long, requires = "collection")]
     exact: bool,
     /// Make --read and --write name the start of a range that ends before this key; '' for no end. It needs
-    /// --collection, and does not work with a users file
+    /// --collection
     #[arg(long, value_name = "KEY", requires = "collection", conflicts_with = "exact")]
     until: Option<String>,
     /// Viewing nodes, load, settings and the dashboard
