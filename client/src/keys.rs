@@ -183,6 +183,13 @@ impl Keys {
     pub async fn delete(&self, key: &str, condition: Condition) -> Result<Deleted, Error> {
         match &self.0 {
             Kind::Plain(client) => client.delete_if(key, condition).await,
+            Kind::Collection(collection) if condition == Condition::Always => {
+                let edited = collection.edit(crate::Edit::new().delete(crate::Span::key(key))).await?;
+                Ok(Deleted {
+                    existed: edited.results == [crate::EditOutcome::Deleted(1)],
+                    version: edited.revision,
+                })
+            }
             Kind::Collection(collection) => {
                 let Answer { existed, version, .. } =
                     collection.apply_one(Operation::delete(key, condition)).await?;

@@ -427,10 +427,12 @@ async fn a_lease_id_that_is_in_use_is_replaced() {
     let (node, kv) = &start().await;
     let mut has_collided = [false; 2];
     node.inject(move |request| {
-        let (kind, edit) = match request {
-            Request::Edit { edit, .. } => (0, edit),
-            Request::Transact(call) => (1, call.collection()?.edit.as_ref()?),
-            _ => return None,
+        let (kind, edit) = if let Request::Edit { edit, .. } = request {
+            (0, edit)
+        } else if let Request::Transact(call) = request {
+            (1, call.collection()?.edit.as_ref()?)
+        } else {
+            return None;
         };
         let (lease, ttl_s) = edit.granted_leases().next()?;
         let grant = Request::Edit {

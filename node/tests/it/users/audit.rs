@@ -192,8 +192,7 @@ fn a_line_has_a_revision_only_if_its_operation_wrote_it() {
     let applied =
         lines(&folder).into_iter().filter(|line| line["collection"] == "c" && line["outcome"] == "applied");
     let has_revision: Vec<_> = applied.map(|line| line["revision"].is_u64()).collect();
-    // The fifth line is the grant of the lease.
-    assert_eq!(has_revision, [true, false, true, false, false, true, true]);
+    assert_eq!(has_revision, [true, false, true, false, true, true]);
 }
 
 #[test]
