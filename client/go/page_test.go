@@ -75,3 +75,18 @@ func TestTransactionsThatCountAPrefixKeepTheirLimit(t *testing.T) {
 	}))
 	fails(t, sharedClient(t).Transact(ctx, func(tx *Tx) error { return errorOf(tx.Count("")) }), codeRequestMalformed)
 }
+
+// The other client leaves the number of stored keys as it is, but not what the transaction's put adds to it.
+func TestACountDependsOnWhetherTheWrittenKeysExist(t *testing.T) {
+	tenant := sharedClient(t).Collection(t.Name())
+	must(tenant.Put(ctx, "seats/a", 1))
+	var counts []uint64
+	ok(tenant.Transact(ctx, func(tx *Tx) error {
+		tx.Put("seats/a", 2)
+		if counts = append(counts, must(tx.Count("seats/"))); len(counts) == 1 {
+			must(tenant.Commit(ctx, OpDelete("seats/a"), OpPut("seats/b", 1)))
+		}
+		return nil
+	}))
+	equal(t, counts, []uint64{1, 2})
+}

@@ -35,7 +35,22 @@ func (tx *Tx) List(prefix string, limit int) (entries []Entry, err error) {
 // The transaction runs again if another client changes that number. It works only in a collection.
 func (tx *Tx) Count(prefix string) (uint64, error) {
 	page, err := tx.readRange(&pb.ItemRange{Prefix: prefix, CountOnly: true})
-	return page.GetCount(), err
+	if err != nil {
+		return 0, err
+	}
+	// Whether a write changes the count depends on whether its key exists, so the commit must check that too.
+	var unread []string
+	for _, key := range tx.order {
+		if !strings.HasPrefix(key, prefix) {
+			continue
+		}
+		tx.used[key] = true
+		if _, isFetched := tx.fetched[key]; !isFetched {
+			unread = append(unread, key)
+		}
+	}
+	tx.run.fail(readAll(unread, tx.fetched, tx.run.readItems))
+	return page.Count, tx.run.err
 }
 
 func (tx *Tx) readRange(wanted *pb.ItemRange) (page *pb.ItemRangeResult, err error) {
