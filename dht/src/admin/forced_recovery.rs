@@ -102,7 +102,9 @@ impl ForcedRecovery {
             if is_dry_run {
                 continue;
             }
-            let to = best.map(|(n, _)| *n).or_else(|| ctx.target_members(id).first().copied());
+            // A member that has just failed is still in the placement, and would never get the command.
+            let replacement = || ctx.target_members(id).into_iter().find(|n| !s.awaited.contains(&n.id));
+            let to = best.map(|(n, _)| *n).or_else(replacement);
             let Some(to) = to else {
                 report.failed += 1;
                 continue;

@@ -1,6 +1,7 @@
 use super::*;
 use crate::collection::{KeyRange, Op};
-use crate::testing::{TestLog, blob, change, conclude, edit, key, prepare, put, put_op, tx, txn};
+use crate::history::{HistoryStep, Rules, Scope};
+use crate::testing::{TestLog, blob, change, conclude, edit, key, prepare, put, put_op, rule, tx, txn};
 use crate::transaction::access::Access;
 use crate::transaction::commit_id::CommitTicket;
 use crate::{Change, CollectionEdit, Command, Condition, IncomingSnapshot, LeaseId, SnapshotChunk, Value};
@@ -20,7 +21,7 @@ fn copy(records: &mut Records) -> Records {
     IncomingSnapshot::default().receive(chunk(records)).unwrap()
 }
 
-/// A state with items in every section.
+/// A state with items in every section but that of histories, whose hashes release 0.8 does not know.
 fn sample() -> TestLog {
     let mut log = TestLog::new();
     log.execute(put("plain key", Value::string("plain value")));
@@ -116,7 +117,10 @@ fn replicas_agree_while_they_purge_at_different_times() {
 
 #[test]
 fn listings_have_each_item_once_and_in_the_order_of_their_names() {
-    let log = sample();
+    let mut log = sample();
+    let rules = Rules { revision: 1, all: vec![rule(Scope::Keys, "kept")] };
+    log.apply(&Command::History(HistoryStep::SetRules(rules)));
+    log.execute(put("kept", blob(1)));
     let whole = log.records.list(None, usize::MAX).unwrap();
     assert!(whole.items.is_sorted_by(|a, b| a.0 < b.0));
     let kinds: BTreeSet<&str> = whole.items.iter().map(|(name, _)| name.kind()).collect();

@@ -229,7 +229,7 @@ fn a_standby_that_has_lost_partitions_is_promoted_only_after_it_is_loaded_again(
         sites.wait_status(&nodes[1], "the second node has keys", |status| status["keys"].as_u64() > Some(0));
         nodes.remove(victim).kill().unwrap();
         std::fs::rename(sites.0.path("saved"), sites.0.path("hidden")).unwrap();
-        sites.wait_status(&nodes[0], "the loss is noticed", |status| status["members_alive"] == 1);
+        // Before the loss is noticed, a salvage must either recover the partitions or fail.
         wait("the ring is salvaged", || sites.0.root(&nodes[0], "salvage --yes").code == Some(0));
         sites.0.root(&nodes[0], "promote --yes").fails(4, "KV-BAK-018");
         sites.wait_status(&nodes[0], "no point is shown", |status| status["standby"]["point"] == "");
