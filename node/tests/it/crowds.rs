@@ -2,8 +2,11 @@
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+use crate::commits::id;
 use crate::common::launch;
+use crate::json_api::call;
 use client::{Client, Value};
+use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -41,6 +44,33 @@ async fn crowd(connections: &[Client], collection: Option<&'static str>, clients
 
 fn number(value: &Value) -> i64 {
     formats::json::to_json(&value.decode()).as_i64().unwrap()
+}
+
+/// The node reads such a key itself, so no client knows that it has to be reserved.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow, but in the gate"]
+async fn a_retried_commit_that_writes_a_hot_key_twice_gets_a_turn() {
+    let node = launch::node();
+    let kv = Client::builder([node.endpoint()]).connect().await.unwrap();
+    let mut writers = tokio::task::JoinSet::new();
+    for _ in 0..64 {
+        let keys = kv.keys(Some("c"));
+        writers.spawn(async move {
+            while keys.transaction(|tx| async move { tx.put("hot", &Value::int(0)).await }).await.is_ok() {}
+        });
+    }
+    let add = json!({ "item": { "operation": { "add_on_number": { "key": "hot", "by": 1 } } } });
+    let (addr, mut commits) = (node.client_addr(), 0);
+    for number in 0..20 {
+        let point = call(addr, "transactions/point", json!({ "collection": "c" })).await["point"].take();
+        let commit = json!({
+            "commit_id": id(number), "point": point, "collection": "c", "conflicts": 3, "operations": [add, add],
+        });
+        commits += u32::from(call(addr, "transactions/commit", commit).await["committed"] == true);
+    }
+    assert!(writers.try_join_next().is_none(), "a writer has failed");
+    // A turn can expire on a busy machine.
+    assert!(commits >= 15, "only {commits} of 20 retries have committed");
 }
 
 #[tokio::test(flavor = "multi_thread")]

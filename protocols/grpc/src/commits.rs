@@ -154,7 +154,8 @@ impl GrpcApi {
         let (mut call, order) = self.take_items(&mut r.operations)?;
         let ranges = call.take_guards();
         let (mut request, mut finisher) = self.prepare_commit(self.account(), r)?;
-        let (ItemPlan { reads, edit, replies }, finishers) = self.plan_commit_items(&name, call).await?;
+        let (ItemPlan { reads, edit, replies }, finishers) =
+            self.plan_commit_items(&name, call, &mut request).await?;
         let updates = edit.iter().flat_map(CollectionEdit::updates).cloned().collect();
         finisher.collection = Some((name.clone(), updates));
         finisher.items = Some(Box::new(ItemFinisher { order, finishers, replies }));

@@ -8,6 +8,7 @@ use crate::item_ranges::{RANGES_MAX, range_from_wire};
 use crate::limits::{COMMIT, EDIT, EXECUTE, check_operations};
 use errors::{Diagnostic, LOG_MALFORMED, REQUEST_MALFORMED};
 use messages::Reply;
+use messages::api::TxRequest;
 use messages::item_log::ItemLog;
 use messages::tx::Step;
 use proto::client_api::{WireError, condition_to_wire};
@@ -225,9 +226,11 @@ impl GrpcApi {
         &self,
         name: &Key,
         call: ItemCall,
+        commit: &mut TxRequest,
     ) -> Result<(ItemPlan, Vec<Finisher>), ApiError> {
         let operations_max = self.info().batch_operations_max;
         check_operations(COMMIT, call.steps.len(), operations_max)?;
+        self.reserve_items(name, &call.log, &call.steps, commit).await?;
         let plan = self.plan_items(name, call.log, call.steps).await?;
         let edited = plan.edit.as_ref().and_then(|edit| edit.txn()).map_or(0, |txn| txn.success.len());
         check_operations(EDIT, edited, operations_max)?;

@@ -170,6 +170,7 @@ impl Transactions for GrpcApi {
         {
             // A client of release 0.8 expects no conflict here, so it goes on without a turn.
             request.reserved_keys.clear();
+            request.reserved_prefixes.clear();
             read = self.commit_point(parent, request).await;
         }
         let (point, lifetime) = read?;

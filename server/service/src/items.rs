@@ -25,6 +25,8 @@ use crate::Api;
 use crate::collections::{CollectionError, Collections};
 use crate::error::collection_error;
 use errors::Diagnostic;
+use messages::api::TxRequest;
+use messages::commit::PointRequest;
 use messages::item_log::{ItemLog, ItemWrite};
 use messages::{Failure, Reply};
 use plan::{EditBuilder, Source};
@@ -90,6 +92,27 @@ fn keys_to_read<'a>(log: &ItemLog, steps: impl Iterator<Item = &'a ItemStep>) ->
         }
     }
     keys
+}
+
+/// The keys whose writes the node computes for a commit: those that the log has written, and those that are written twice.
+fn computed_keys(log: &ItemLog, steps: &[ItemStep]) -> BTreeSet<Key> {
+    let mut written: BTreeSet<Key> =
+        log.keys.iter().filter(|(_, entry)| entry.write.is_some()).map(|(key, _)| key.clone()).collect();
+    let mut computed = written.clone();
+    for step in steps.iter().filter(|step| !step.is_get()) {
+        if !written.insert(step.key.clone()) {
+            computed.insert(step.key.clone());
+        }
+    }
+    computed
+}
+
+/// The keys that the node has to read for a commit, and that no earlier call has read.
+fn keys_first_read_by_commit(log: &ItemLog, steps: &[ItemStep]) -> Vec<Key> {
+    let computed = computed_keys(log, steps);
+    let mut keys = keys_to_read(log, steps.iter().filter(|step| computed.contains(&step.key)));
+    keys.retain(|key| log.keys.get(*key).is_none_or(|entry| entry.read.is_none()));
+    keys.into_iter().cloned().collect()
 }
 
 /// Reads keys at a revision, or with 0 at the latest, which it returns.
@@ -230,6 +253,37 @@ impl Api {
         Ok(EvaluatedItems { revision: reader.revision, log: evaluator.log, replies, ranges: views })
     }
 
+    /// Waits for a retried commit's turn at the keys that [`Api::plan_items`] will read. The client reserves only those that it has
+    /// read itself, so other writers could starve the commit.
+    pub async fn reserve_items(
+        &self,
+        name: &Key,
+        log: &ItemLog,
+        steps: &[ItemStep],
+        commit: &mut TxRequest,
+    ) -> Result<(), ApiError> {
+        let (conflicts, plain_place) = (commit.conflicts, commit.log.trailer.started_us);
+        if conflicts == 0 {
+            return Ok(());
+        }
+        let Some(point) = commit.once.as_mut().and_then(|once| once.point.as_mut()) else { return Ok(()) };
+        let reserved_keys = keys_first_read_by_commit(log, steps);
+        if reserved_keys.is_empty() {
+            return Ok(());
+        }
+        let place = point.started_us.or(plain_place);
+        let request =
+            PointRequest { conflicts, reserved_keys, place, ..PointRequest::new(name.clone(), true) };
+        match self.commit_point(None, request).await {
+            // The position must stay the same for all sendings.
+            Ok((reserved, _)) => point.started_us = point.started_us.or(reserved.started_us),
+            // The queue is long. Only the partition can deny the commit, so it goes on without a turn.
+            Err(error) if error.diagnostic().code == errors::TRANSACTION_CONFLICT => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
     /// Plans the commit of a transaction's log and its last operations.
     ///
     /// The partition runs the operations on a key that is written once, so they cannot conflict. The node computes the others.
@@ -239,14 +293,7 @@ impl Api {
         log: ItemLog,
         steps: Vec<ItemStep>,
     ) -> Result<ItemPlan, ApiError> {
-        let mut written: BTreeSet<Key> =
-            log.keys.iter().filter(|(_, entry)| entry.write.is_some()).map(|(key, _)| key.clone()).collect();
-        let mut computed = written.clone();
-        for step in steps.iter().filter(|step| !step.is_get()) {
-            if !written.insert(step.key.clone()) {
-                computed.insert(step.key.clone());
-            }
-        }
+        let computed = computed_keys(&log, &steps);
         let keys = keys_to_read(&log, steps.iter().filter(|step| computed.contains(&step.key)));
         let read = read_keys(self.collections(), name, 0, keys).await;
         let mut evaluator = self.evaluator(log, read.map_err(|error| collection_error(name, error))?.1);
