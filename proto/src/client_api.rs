@@ -97,10 +97,31 @@ fn of_container(e: WireError) -> WireError {
     if e == WireError::Encoded(ValueError::TooDeep) { WireError::TooDeep } else { e }
 }
 
+/// How a response carries its values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ValueForm {
+    /// As [`value_to_wire`] converts them, for a client.
+    Tree,
+    /// As `encoded_value`, for the node's own transcoder, which writes JSON from the stored bytes.
+    Stored,
+}
+
+impl ValueForm {
+    /// Converts a stored value to this form.
+    pub fn convert(self, value: &Value) -> v1::Value {
+        match self {
+            ValueForm::Tree => value_to_wire(value),
+            ValueForm::Stored => {
+                v1::Value { kind: Some(Kind::EncodedValue(Bytes::copy_from_slice(value.as_bytes()))) }
+            }
+        }
+    }
+}
+
 /// Converts a stored value to its protobuf form.
 pub fn value_to_wire(value: &Value) -> v1::Value {
     if value.shape().depth > INLINE_DEPTH_MAX {
-        return v1::Value { kind: Some(Kind::EncodedValue(Bytes::copy_from_slice(value.as_bytes()))) };
+        return ValueForm::Stored.convert(value);
     }
     view_to_wire(value.view())
 }
@@ -237,6 +258,15 @@ mod tests {
             for v in [nested(levels, |d| Data::List(vec![d])), nested(levels, object)] {
                 assert_eq!(through_bytes(&v), v, "{levels} levels");
             }
+        }
+    }
+
+    #[test]
+    fn the_stored_form_of_a_value_has_no_tree() {
+        for value in [Value::int(1), Value::string(""), nested(3, |d| Data::List(vec![d]))] {
+            let wire = ValueForm::Stored.convert(&value);
+            assert_eq!(wire.kind, Some(Kind::EncodedValue(Bytes::copy_from_slice(value.as_bytes()))));
+            assert_eq!(value_from_wire(Some(wire)), Ok(value));
         }
     }
 

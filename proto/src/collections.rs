@@ -4,7 +4,7 @@
 //! 1. Every request converts to a core query or edit, or to an error.
 //! 2. etcd clients can write keys that are not UTF-8. Their invalid bytes are returned as U+FFFD.
 
-use crate::client_api::{WireError, list_from_wire, value_from_wire, value_to_wire};
+use crate::client_api::{ValueForm, WireError, list_from_wire, value_from_wire};
 use crate::v1;
 use crate::v1::compare::{Relation as Wire, Target as Other};
 use crate::v1::edit_operation::Kind as Operation;
@@ -151,10 +151,10 @@ pub fn edit_from_wire(edit: v1::EditRequest, lease_for: LeaseForTtl<'_>) -> Resu
 }
 
 /// Converts an item to its protobuf form.
-pub fn item_to_wire(item: &CollectionItem) -> v1::Item {
+pub fn item_to_wire(item: &CollectionItem, form: ValueForm) -> v1::Item {
     v1::Item {
         key: text(&item.key),
-        value: item.value.as_ref().map(value_to_wire),
+        value: item.value.as_ref().map(|value| form.convert(value)),
         created: item.create_revision,
         changed: item.mod_revision,
         puts: item.version,
@@ -162,9 +162,9 @@ pub fn item_to_wire(item: &CollectionItem) -> v1::Item {
     }
 }
 
-fn range_to_wire(ranged: &RangeResult) -> v1::RangeResponse {
+fn range_to_wire(ranged: &RangeResult, form: ValueForm) -> v1::RangeResponse {
     v1::RangeResponse {
-        items: ranged.items.iter().map(item_to_wire).collect(),
+        items: ranged.items.iter().map(|item| item_to_wire(item, form)).collect(),
         count: ranged.count,
         is_more: ranged.has_more,
         revision: ranged.revision,
@@ -174,24 +174,24 @@ fn range_to_wire(ranged: &RangeResult) -> v1::RangeResponse {
 }
 
 /// Converts a transaction's result to its protobuf form.
-pub fn edited_to_wire(done: &TxnResult, revision: u64) -> v1::EditResponse {
+pub fn edited_to_wire(done: &TxnResult, revision: u64, form: ValueForm) -> v1::EditResponse {
     let result = |done: &TxnOpResult| {
         let kind = match done {
-            TxnOpResult::Range(r) => Outcome::Range(range_to_wire(r)),
+            TxnOpResult::Range(r) => Outcome::Range(range_to_wire(r, form)),
             TxnOpResult::Put { previous: before } => Outcome::Put(v1::PutItemResult {
-                before: before.as_ref().map(item_to_wire),
+                before: before.as_ref().map(|item| item_to_wire(item, form)),
                 ..Default::default()
             }),
             TxnOpResult::Updated { mod_revision, value } => Outcome::Put(v1::PutItemResult {
                 before: None,
                 changed: *mod_revision,
-                sum: value.as_ref().map(value_to_wire),
+                sum: value.as_ref().map(|value| form.convert(value)),
             }),
             TxnOpResult::Deleted { count, previous: before } => Outcome::Delete(v1::DeleteItemsResult {
                 count: *count,
-                before: before.iter().map(item_to_wire).collect(),
+                before: before.iter().map(|item| item_to_wire(item, form)).collect(),
             }),
-            TxnOpResult::Txn(t) => Outcome::Edit(edited_to_wire(t, revision)),
+            TxnOpResult::Txn(t) => Outcome::Edit(edited_to_wire(t, revision, form)),
         };
         v1::EditResult { kind: Some(kind) }
     };
@@ -203,10 +203,10 @@ pub fn edited_to_wire(done: &TxnResult, revision: u64) -> v1::EditResponse {
 }
 
 /// Converts the events of one revision to a watch response.
-pub fn revision_to_wire(revision: &RevisionEvents) -> v1::WatchResponse {
+pub fn revision_to_wire(revision: &RevisionEvents, form: ValueForm) -> v1::WatchResponse {
     let event = |e: &store::collection::KeyEvent| v1::Event {
-        item: Some(item_to_wire(&e.current)),
-        before: e.previous.as_ref().map(item_to_wire),
+        item: Some(item_to_wire(&e.current, form)),
+        before: e.previous.as_ref().map(|item| item_to_wire(item, form)),
     };
     let events = revision.events.iter().map(event).collect();
     v1::WatchResponse { revision: revision.revision, events, ..Default::default() }

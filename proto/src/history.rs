@@ -1,6 +1,6 @@
 //! The rules and the events of the history, as the client API has them.
 
-use crate::client_api::value_to_wire;
+use crate::client_api::ValueForm;
 use crate::v1;
 use crate::v1::change_event::{Action, Cause as WireCause};
 use crate::v1::plain_history_response::Start;
@@ -29,7 +29,7 @@ pub fn loss_to_wire(loss: Loss) -> Start {
 }
 
 /// Converts the event of a plain key in this partition.
-pub fn event_to_wire(partition: PartitionId, event: &Event) -> v1::ChangeEvent {
+pub fn event_to_wire(partition: PartitionId, event: &Event, form: ValueForm) -> v1::ChangeEvent {
     let (cause, transaction) = match event.cause {
         Cause::Expiry => (WireCause::Expiry, String::new()),
         Cause::TtlChange => (WireCause::Ttl, String::new()),
@@ -44,7 +44,7 @@ pub fn event_to_wire(partition: PartitionId, event: &Event) -> v1::ChangeEvent {
         action: if event.value.is_some() { Action::Put } else { Action::Delete }.into(),
         cause: cause.into(),
         key: String::from_utf8_lossy(event.key.as_bytes()).into_owned(),
-        value: event.value.as_ref().map(value_to_wire),
+        value: event.value.as_ref().map(|value| form.convert(value)),
         version: event.version,
         ttl_milliseconds: event.ttl_ms,
         transaction,

@@ -342,3 +342,28 @@ async fn a_watch_that_is_not_read_buffers_little_and_misses_nothing() {
         assert_eq!(watches[0].next_change().await["revision"], revision);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_transcoder_gets_the_stored_form_of_a_document() {
+    use client::v1::{GetRequest, kv_client::KvClient, value::Kind};
+    let node = launch::node();
+    let addr = node.client_addr();
+    let document = json!({ "list": [1, -2.5, null, true, "\u{e9}\n"], "empty": {} });
+    call(addr, "kv/put", json!({ "key": "k", "value": document })).await;
+    let get = json!({ "key": "k" });
+    for (method, request, pointer) in [
+        ("kv/get", get.clone(), "/value"),
+        ("kv/describe", get.clone(), "/value"),
+        ("kv/batch", json!({ "operations": [{ "get": get }] }), "/results/0/get/value"),
+        ("documents/find", json!({ "prefix": "k" }), "/documents/0/value"),
+        ("documents/page", json!({ "prefix": "k" }), "/documents/0/value"),
+    ] {
+        let response = call(addr, method, request).await;
+        assert_eq!(response.pointer(pointer), Some(&document), "{method}: {response}");
+    }
+
+    let channel = tonic::transport::Endpoint::from_shared(format!("http://{addr}")).unwrap().connect_lazy();
+    let described = KvClient::new(channel).describe(GetRequest { key: "k".to_owned(), stale: None }).await;
+    let kind = described.unwrap().into_inner().value.unwrap().kind;
+    assert!(matches!(kind, Some(Kind::ObjectValue(_))), "{kind:?}");
+}

@@ -5,7 +5,7 @@ use crate::encoded_stream::{self, Encoded};
 use crate::{GrpcApi, RpcResult};
 use core::convert::Infallible;
 use messages::key_watch::{EventKind, Share, WatchEvent};
-use proto::client_api::wire_tree_bytes;
+use proto::client_api::{ValueForm, wire_tree_bytes};
 use proto::error::ApiError;
 use proto::v1::change_event::{Action, Cause};
 use proto::{v1, watch_token};
@@ -21,7 +21,7 @@ use tonic::Status;
 /// A batch, with the patches that replace its position.
 type Patched = (ChangeBatch, Option<Vec<v1::PositionPatch>>);
 
-fn event_to_wire(delivered: DeliveredEvent) -> v1::ChangeEvent {
+fn event_to_wire(delivered: DeliveredEvent, form: ValueForm) -> v1::ChangeEvent {
     let WatchEvent { index, kind, name, item, version, value, ttl_ms } = delivered.event;
     let text = |key: &Key| String::from_utf8_lossy(key.as_bytes()).into_owned();
     let (cause, other_cause) = match kind {
@@ -32,7 +32,7 @@ fn event_to_wire(delivered: DeliveredEvent) -> v1::ChangeEvent {
         EventKind::Restored => (history::Cause::Write, Some(Cause::Restore)),
     };
     let event = history::Event { index, key: name, version, value, ttl_ms, cause };
-    let mut wire = proto::history::event_to_wire(delivered.partition, &event);
+    let mut wire = proto::history::event_to_wire(delivered.partition, &event, form);
     if let Some(cause) = delivered.is_unmatched.then_some(Cause::Filter).or(other_cause) {
         wire.set_cause(cause);
     }
@@ -46,9 +46,9 @@ fn event_to_wire(delivered: DeliveredEvent) -> v1::ChangeEvent {
     wire
 }
 
-fn batch_to_wire((batch, patches): Patched) -> v1::WatchChangesResponse {
+fn batch_to_wire((batch, patches): Patched, form: ValueForm) -> v1::WatchChangesResponse {
     v1::WatchChangesResponse {
-        events: batch.events.into_iter().map(event_to_wire).collect(),
+        events: batch.events.into_iter().map(|event| event_to_wire(event, form)).collect(),
         position: (if patches.is_some() { Vec::new() } else { batch.position }).into(),
         position_patches: patches.unwrap_or_default(),
         is_listing: batch.is_listing,
@@ -108,14 +108,10 @@ impl GrpcApi {
             let tree_bytes = |(batch, _): &Patched| {
                 batch.events.iter().flat_map(|delivered| &delivered.event.value).map(wire_tree_bytes).sum()
             };
-            let encoded = encoded_stream::encode(
-                self.account(),
-                grant,
-                bytes,
-                (batch, patches),
-                tree_bytes,
-                batch_to_wire,
-            );
+            let form = self.value_form();
+            let to_wire = move |patched| batch_to_wire(patched, form);
+            let encoded =
+                encoded_stream::encode(self.account(), grant, bytes, (batch, patches), tree_bytes, to_wire);
             place.send(Ok(encoded.await?));
             batch = watcher.next().await?;
         }

@@ -105,7 +105,7 @@ impl Service for GrpcApi {
         let (listed, stale) = read.map_err(|t| collection_error(&name, t))?;
         self.hold_response(listed.items.iter().map(CollectionItem::size_bytes).sum())?;
         Ok(Response::new(v1::RangeResponse {
-            items: listed.items.iter().map(item_to_wire).collect(),
+            items: listed.items.iter().map(|item| item_to_wire(item, self.value_form())).collect(),
             count: listed.count,
             is_more: listed.has_more,
             revision: listed.revision,
@@ -124,7 +124,10 @@ impl Service for GrpcApi {
         let found = found.map_err(|t| collection_error(&name, t))?;
         let (item, ttl_milliseconds) = found.ok_or_else(|| ApiError::from(not_found(&key, 0)))?;
         self.hold_response(item.size_bytes())?;
-        Ok(Response::new(v1::DescribeItemResponse { item: Some(item_to_wire(&item)), ttl_milliseconds }))
+        Ok(Response::new(v1::DescribeItemResponse {
+            item: Some(item_to_wire(&item, self.value_form())),
+            ttl_milliseconds,
+        }))
     }
 
     async fn set_item_ttl(&self, r: Request<v1::SetItemTtlRequest>) -> RpcResult<v1::PutResponse> {
@@ -149,7 +152,7 @@ impl Service for GrpcApi {
         let EditResult { revision, txn } = edited.map_err(|t| edit_error(&name, &updates, t))?;
         let done = txn.ok_or_else(|| collection_error(&name, CollectionError::UnexpectedReply))?;
         self.hold_response(done.size_bytes())?;
-        Ok(Response::new(edited_to_wire(&done, revision)))
+        Ok(Response::new(edited_to_wire(&done, revision, self.value_form())))
     }
 
     async fn move_prefix(&self, r: Request<v1::MovePrefixRequest>) -> RpcResult<v1::MovePrefixResponse> {
@@ -373,7 +376,8 @@ impl GrpcApi {
                     // Otherwise the largest value would need its memory twice.
                     watch.release_batch();
                 }
-                let to_wire = |revision| revision_to_wire(&revision);
+                let form = self.value_form();
+                let to_wire = move |revision| revision_to_wire(&revision, form);
                 match encoded_stream::encode(
                     self.account(),
                     grant,

@@ -12,7 +12,7 @@ use core::time::Duration;
 use errors::{Diagnostic, key_text};
 use messages::api::{Denial, Reply, TxOutcome, TxRequest, TxResponse};
 use messages::commit::{CommitPoint, OnceCommit, PointRequest};
-use proto::client_api::WireError;
+use proto::client_api::{ValueForm, WireError};
 use proto::collections::edited_to_wire;
 use proto::error::ApiError;
 use proto::tokens::{decode_point, encode_point};
@@ -29,6 +29,7 @@ use store::{CollectionEdit, CommitId, CommitSessionId, EditResult, Key, LeaseId}
 
 /// What builds the response to a commit.
 pub(crate) struct CommitFinisher {
+    value_form: ValueForm,
     /// Each operation, and whether its refusal fails the transaction.
     operations: Vec<(Finisher, bool)>,
     /// The collection, and the updates of its edit, which errors refer to.
@@ -124,6 +125,7 @@ impl GrpcApi {
         let updates =
             |part: &CollectionPart| part.edit.iter().flat_map(CollectionEdit::updates).cloned().collect();
         let finisher = CommitFinisher {
+            value_form: self.value_form(),
             operations,
             collection: collection.as_ref().map(|part| (part.name.clone(), updates(part))),
             has_edit: collection.as_ref().is_some_and(|part| part.edit.is_some()),
@@ -211,7 +213,7 @@ impl CommitFinisher {
     fn respond(self, done: TxResponse) -> CommitResponse {
         let edit = done.edit_result().filter(|_| self.has_edit).map(|edited| {
             let without_results = TxnResult { succeeded: done.edited.is_some(), results: Vec::new() };
-            edited_to_wire(edited.txn.as_ref().unwrap_or(&without_results), edited.revision)
+            edited_to_wire(edited.txn.as_ref().unwrap_or(&without_results), edited.revision, self.value_form)
         });
         let is_conflict = done.outcome.is_conflict();
         let next_point = done.next_point.filter(|_| self.wants_point);

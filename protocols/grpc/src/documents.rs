@@ -9,7 +9,7 @@ use messages::cut::ClientSnapshotId;
 use messages::find::Found;
 use messages::history::SearchEnd;
 use messages::sweep::SweepPlan;
-use proto::client_api::{value_to_wire, wire_tree_bytes};
+use proto::client_api::{ValueForm, wire_tree_bytes};
 use proto::collections::item_to_wire;
 use proto::error::ApiError;
 use proto::history::{event_to_wire, loss_to_wire, rule_to_wire};
@@ -56,8 +56,8 @@ pub(crate) fn count(limit: u32) -> usize {
     usize::try_from(limit).unwrap_or(usize::MAX)
 }
 
-pub(crate) fn document_to_wire(found: &Found) -> v1::Document {
-    let v1::Item { key, value, created, changed, puts, lease } = item_to_wire(&found.item);
+pub(crate) fn document_to_wire(found: &Found, form: ValueForm) -> v1::Document {
+    let v1::Item { key, value, created, changed, puts, lease } = item_to_wire(&found.item, form);
     let (value_bytes, ttl_milliseconds) = (found.value_bytes, found.ttl.map(milliseconds));
     v1::Document { key, value, version: changed, value_bytes, ttl_milliseconds, created, puts, lease }
 }
@@ -68,10 +68,10 @@ fn event_bytes((key, state): &KeyState) -> usize {
         + state.as_ref().map_or(0, |(value, _)| value.as_bytes().len())
 }
 
-fn batch_to_wire(batch: KeyWatchBatch) -> v1::WatchKeysResponse {
+fn batch_to_wire(batch: KeyWatchBatch, form: ValueForm) -> v1::WatchKeysResponse {
     let event = |(key, state): &KeyState| v1::KeyEvent {
         key: String::from_utf8_lossy(key.as_bytes()).into_owned(),
-        value: state.as_ref().map(|(value, _)| value_to_wire(value)),
+        value: state.as_ref().map(|(value, _)| form.convert(value)),
         version: state.as_ref().map_or(0, |(_, version)| *version),
     };
     v1::WatchKeysResponse {
@@ -131,7 +131,7 @@ impl Documents for GrpcApi {
         let (name, key) = (collection_key(&r.collection)?, Key::new(r.key.as_bytes()));
         let (page, revision) = self.key_history(&name, key, r.before, count(r.limit)).await?;
         self.hold_items(page.versions.iter()).await?;
-        let versions = page.versions.iter().map(item_to_wire).collect();
+        let versions = page.versions.iter().map(|item| item_to_wire(item, self.value_form())).collect();
         Ok(Response::new(v1::KeyHistoryResponse {
             versions,
             is_more: page.has_more,
@@ -196,7 +196,7 @@ impl Documents for GrpcApi {
         self.hold_response(events().map(Event::size_bytes).sum())?;
         offload::charge(tree_bytes).await;
         let change = |(event, age_milliseconds): &(Event, u64)| v1::PlainChange {
-            event: Some(event_to_wire(partition, event)),
+            event: Some(event_to_wire(partition, event, self.value_form())),
             age_milliseconds: *age_milliseconds,
         };
         Ok(Response::new(v1::PlainHistoryResponse {
@@ -242,7 +242,7 @@ impl GrpcApi {
         let FindResult { found, next, revision, plan, .. } = self.0.find(&find).await?;
         self.hold_items(found.iter().map(|found| &found.item)).await?;
         Ok(Response::new(v1::FindResponse {
-            documents: found.iter().map(document_to_wire).collect(),
+            documents: found.iter().map(|found| document_to_wire(found, self.value_form())).collect(),
             next_page: next_page(next, revision).into(),
             revision,
             plan: Some(plan_to_wire(plan)),
@@ -294,15 +294,11 @@ impl GrpcApi {
         let tree_bytes = |batch: &KeyWatchBatch| {
             batch.events.iter().flat_map(|(_, state)| state).map(|(value, _)| wire_tree_bytes(value)).sum()
         };
-        place.send(Ok(encoded_stream::encode(
-            self.account(),
-            grant,
-            bytes,
-            batch,
-            tree_bytes,
-            batch_to_wire,
-        )
-        .await?));
+        let form = self.value_form();
+        let to_wire = move |batch| batch_to_wire(batch, form);
+        place.send(Ok(
+            encoded_stream::encode(self.account(), grant, bytes, batch, tree_bytes, to_wire).await?
+        ));
         Ok(())
     }
 }

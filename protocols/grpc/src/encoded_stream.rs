@@ -92,7 +92,7 @@ pub(crate) async fn encode<E: Send + 'static, M: prost::Message + 'static>(
     bytes: usize,
     events: E,
     tree_bytes: fn(&E) -> usize,
-    to_wire: fn(E) -> M,
+    to_wire: impl FnOnce(E) -> M + Send + 'static,
 ) -> Result<Encoded, Diagnostic> {
     grant.resize(bytes)?;
     offload::convert_if_large(account, bytes, move || {

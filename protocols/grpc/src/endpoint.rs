@@ -15,6 +15,7 @@ use http_server::grpc_body::GrpcRequestBody;
 use http_server::pages::{self, unknown_method};
 use http_server::protocol::{Draining, FastPath, Protocol, ProtocolSetup, ResponseFuture, Route};
 use http_server::unary::FastCall;
+use proto::client_api::ValueForm;
 use proto::error::ApiError;
 use proto::scan::Schema;
 use proto::v1::backups_server::BackupsServer;
@@ -139,7 +140,7 @@ pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
     ];
     // Built now, so that no call waits for it.
     Schema::get();
-    let api = GrpcApi(setup.api.on_behalf_of(Caller::UNAUTHENTICATED));
+    let api = GrpcApi(setup.api.on_behalf_of(Caller::UNAUTHENTICATED), ValueForm::Tree);
     Ok(Box::new(GrpcEndpoint { api, services, json }))
 }
 
@@ -182,15 +183,15 @@ impl Protocol for GrpcEndpoint {
 
     fn call(&self, api: Api, mut request: Request<ClientBody>) -> ResponseFuture {
         request.extensions_mut().insert(request_check(&api));
+        // A JSON call builds no trees, but its text takes over the memory that is held for them.
         api.account().expect_value_trees();
-        let api = GrpcApi(api);
         if request.uri().path().starts_with(json::PREFIX) {
-            return self.call_json(api, request);
+            return self.call_json(GrpcApi(api, ValueForm::Stored), request);
         }
         let Some(service) = self.service(request.uri().path()) else {
             return Box::pin(core::future::ready(Ok(unknown_method(request.uri().path()))));
         };
-        service.call(api, request.map(|body| Body::new(GrpcRequestBody::new(body))))
+        service.call(GrpcApi(api, ValueForm::Tree), request.map(|body| Body::new(GrpcRequestBody::new(body))))
     }
 
     fn error_response(&self, path: &str, report: &Diagnostic) -> Response<Body> {

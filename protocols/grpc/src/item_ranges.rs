@@ -3,7 +3,7 @@
 use crate::GrpcApi;
 use crate::documents::count;
 use errors::Diagnostic;
-use proto::client_api::{value_to_wire, wire_tree_bytes};
+use proto::client_api::wire_tree_bytes;
 use proto::error::ApiError;
 use proto::v1;
 use runtime::budget::Class;
@@ -45,7 +45,7 @@ impl GrpcApi {
         offload::charge(tree_bytes).await;
         let items = view.items.iter().map(|(key, record)| v1::RangeItem {
             key: String::from_utf8_lossy(key.as_bytes()).into_owned(),
-            value: record.value.as_ref().map(value_to_wire),
+            value: record.value.as_ref().map(|value| self.value_form().convert(value)),
             version: record.version,
         });
         Ok(v1::ItemRangeResult { items: items.collect(), count: view.count, is_more: view.has_more })

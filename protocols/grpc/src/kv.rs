@@ -9,7 +9,7 @@ use crate::{GrpcApi, RpcResult};
 use errors::{Diagnostic, size_text};
 use messages::stale::{StaleTarget, Staleness};
 use messages::{Reply, Request as CoreRequest};
-use proto::client_api::{self, WireError, condition_from_wire, value_from_wire, value_to_wire};
+use proto::client_api::{self, ValueForm, WireError, condition_from_wire, value_from_wire, value_to_wire};
 use proto::error::ApiError;
 use proto::operations::OperationKind as Op;
 use proto::v1::kv_server::Kv;
@@ -102,7 +102,11 @@ impl GrpcApi {
                 staleness: Staleness { age_max: stale.age_max(), prefers_current: false },
             },
         };
-        Ok(Prepared { request, finish: Finish { key, patch: None, make: finish_get } })
+        let make: fn(&str, Reply) -> Result<v1::GetResponse, ApiError> = match self.value_form() {
+            ValueForm::Tree => |key, reply| finish_get(key, reply, ValueForm::Tree),
+            ValueForm::Stored => |key, reply| finish_get(key, reply, ValueForm::Stored),
+        };
+        Ok(Prepared { request, finish: Finish { key, patch: None, make } })
     }
 
     pub(super) fn prepare_put(&self, r: v1::PutRequest) -> Result<Prepared<v1::PutResponse>, ApiError> {
@@ -418,10 +422,10 @@ pub(super) fn no_ttl(field: &str) -> ApiError {
 }
 
 #[allow(clippy::wildcard_enum_match_arm, reason = "the core sends no other reply to this request")]
-fn finish_get(key: &str, reply: Reply) -> Result<v1::GetResponse, ApiError> {
+fn finish_get(key: &str, reply: Reply, form: ValueForm) -> Result<v1::GetResponse, ApiError> {
     match reply {
         Reply::Value { value: Some(v), version } => {
-            Ok(v1::GetResponse { value: Some(value_to_wire(&v)), version, stale: None })
+            Ok(v1::GetResponse { value: Some(form.convert(&v)), version, stale: None })
         }
         Reply::Value { value: None, version } => Err(not_found(key, version).into()),
         Reply::Stale { age, read } => {
@@ -429,7 +433,7 @@ fn finish_get(key: &str, reply: Reply) -> Result<v1::GetResponse, ApiError> {
             if matches!(*read, Reply::Value { value: None, .. }) {
                 return Err(missing_key(key, Some(stale)));
             }
-            Ok(v1::GetResponse { stale: Some(stale), ..finish_get(key, *read)? })
+            Ok(v1::GetResponse { stale: Some(stale), ..finish_get(key, *read, form)? })
         }
         other => Err(explain(key, &other)),
     }

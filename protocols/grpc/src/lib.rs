@@ -34,6 +34,7 @@ pub use json::{JsonMethod, JsonMethods};
 pub use limits::admit;
 
 use core::ops::Deref;
+use proto::client_api::ValueForm;
 use service::Api;
 use telemetry::traces::{TraceParent, parent_from_metadata};
 
@@ -42,7 +43,7 @@ type RpcResult<T> = tonic::Result<tonic::Response<T>>;
 
 /// Implements all `kvnode.v1` services. Clones share their state.
 #[derive(Clone, Debug)]
-struct GrpcApi(Api);
+struct GrpcApi(Api, ValueForm);
 
 impl Deref for GrpcApi {
     type Target = Api;
@@ -53,6 +54,11 @@ impl Deref for GrpcApi {
 }
 
 impl GrpcApi {
+    /// How the response to this call carries its values.
+    fn value_form(&self) -> ValueForm {
+        self.1
+    }
+
     /// The client's trace span, if the call has one and tracing is enabled.
     fn parent<T>(&self, call: &tonic::Request<T>) -> Option<TraceParent> {
         self.info().is_tracing().then(|| parent_from_metadata(call.metadata())).flatten()

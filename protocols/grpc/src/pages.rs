@@ -77,7 +77,7 @@ impl GrpcApi {
         let revision = page.revision;
         let next_page = page.next.map(|from| seal_page(PageToken { revision, from }.encode(), &listing));
         Ok(v1::PageResponse {
-            documents: page.found.iter().map(document_to_wire).collect(),
+            documents: page.found.iter().map(|found| document_to_wire(found, self.value_form())).collect(),
             folders: folders.collect(),
             next_page: next_page.unwrap_or_default().into(),
             count: page.count,

@@ -2,7 +2,6 @@
 
 use crate::GrpcApi;
 use messages::stale::Staleness;
-use proto::client_api::value_to_wire;
 use proto::error::ApiError;
 use proto::stale::{AGE_METADATA, STALE_METADATA};
 use proto::v1;
@@ -28,7 +27,7 @@ impl GrpcApi {
         let entry = read.value.ok_or_else(|| missing_key(&r.key, stale))?;
         self.hold_response(entry.value.as_bytes().len())?;
         Ok(v1::DescribeResponse {
-            value: Some(value_to_wire(&entry.value)),
+            value: Some(self.value_form().convert(&entry.value)),
             version: entry.version,
             stale,
             ttl_milliseconds: entry.ttl.remaining_ms(),

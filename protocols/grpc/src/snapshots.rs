@@ -44,7 +44,7 @@ impl Snapshots for GrpcApi {
         let page = self.snapshot_get(id_from_wire(&snapshot)?, names).await?;
         self.hold_items(page.found.iter().map(|found| &found.item)).await?;
         keys.retain(|key| page.next.as_ref().is_some_and(|next| key.as_bytes() >= next.as_bytes()));
-        let documents = page.found.iter().map(document_to_wire).collect();
+        let documents = page.found.iter().map(|found| document_to_wire(found, self.value_form())).collect();
         Ok(Response::new(v1::SnapshotGetResponse { documents, unread_keys: keys }))
     }
 
@@ -58,7 +58,8 @@ impl Snapshots for GrpcApi {
             value_bytes,
             ttl_milliseconds,
         };
-        let keys = page.found.iter().map(document_to_wire).map(listed).collect();
+        let keys =
+            page.found.iter().map(|found| document_to_wire(found, self.value_form())).map(listed).collect();
         Ok(Response::new(v1::ListKeysResponse { keys, is_more: page.next.is_some(), ..Default::default() }))
     }
 
