@@ -3,9 +3,11 @@
 use crate::attempts::Effect;
 use crate::calls::{kv, patch_request, set_ttl_request, ttl_milliseconds};
 use crate::error::Error;
+use crate::hedge::Retry;
 use crate::lease_ref::LeaseRef;
 use crate::route::Target;
-use crate::{Client, Condition, Patch, Value};
+use crate::stale::HEDGE_DELAY;
+use crate::{Client, Condition, Entry, Patch, Stale, Value};
 use proto::client_api::{condition_to_wire, value_from_wire, value_to_wire};
 use proto::operations::OperationKind as Op;
 use proto::v1;
@@ -184,6 +186,43 @@ impl Client {
         let (answer, node) = self.run_within(self.0.config.deadline, target, effect, call).await?;
         decode_results(answer.into_inner().results, operations.len(), &node.address)
     }
+
+    /// Reads plain keys in one call. The result is `None`, or ends early, where a key must be read on its own.
+    pub(crate) async fn get_together(
+        &self,
+        keys: &[&str],
+        stale: Option<v1::StaleRead>,
+    ) -> Result<Vec<Option<Stale<Entry>>>, Error> {
+        let mut request = v1::BatchRequest::default();
+        for key in keys {
+            request.operations.push(Op::Get(v1::GetRequest { key: (*key).to_owned(), stale }).into());
+        }
+        let target = Target::of(keys.first().copied());
+        let call = |c| {
+            let request = request.clone();
+            async move { kv(c).batch(request).await }
+        };
+        let answer = if stale.is_some() {
+            self.hedge(HEDGE_DELAY, Retry::UntilResponse, target, Effect::Read, call)
+                .await
+                .map(|(answer, _)| answer)
+        } else {
+            self.run_within(self.0.config.deadline, target, Effect::Read, call)
+                .await
+                .map(|(answer, _)| answer)
+        };
+        match answer {
+            Ok(answer) => Ok(answer.into_inner().results.into_iter().map(entry_of).collect()),
+            // The node may allow fewer operations in a batch.
+            Err(Error::Rejected(_)) => Ok(Vec::new()),
+            Err(e) => Err(e),
+        }
+    }
+}
+
+fn entry_of(result: v1::OperationResult) -> Option<Stale<Entry>> {
+    let Some(Done::Get(v1::GetResponse { value, version, stale })) = result.kind else { return None };
+    Some(Stale::of(Entry { value: value_from_wire(value).ok()?, version }, stale))
 }
 
 /// Converts the wire results, of which there must be exactly `expected`.

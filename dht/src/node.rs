@@ -60,7 +60,7 @@ use crate::reclaim::Reclaim;
 use crate::replication::Replicas;
 use crate::stale::freshness::FreshnessChecks;
 use crate::stale::{Components, StaleReads};
-use crate::sweep::Sweeps;
+use crate::sweep::{self, Sweeps};
 use crate::txn::recovery::TxRecovery;
 use crate::txn::{Transactions, points};
 use crate::verify::Verifier;
@@ -78,7 +78,7 @@ use messages::keys::KeyQuery;
 use messages::link::LinkEvent;
 use messages::message::Message;
 use messages::stale::{StaleTarget, Staleness};
-use messages::sweep::SweepQuery;
+use messages::sweep::{LocalSweep, SweepQuery};
 use messages::trace::Trace;
 use messages::tx_report::TxReport;
 use rand_chacha::ChaCha8Rng;
@@ -90,7 +90,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use store::collection::Txn;
-use store::{Action, CollectionEdit, Key, StoreError};
+use store::{Action, Change, CollectionEdit, Key, StoreError};
 
 /// The sans-IO core of one node.
 #[derive(Debug)]
@@ -367,24 +367,13 @@ impl DhtNode {
                 let partition = ctx.partition(&key);
                 self.begin_operation(id, invalid, partition, GatewayOp::Read(key));
             }
-            Request::Change { key, change } => {
-                let change = limits::adapt_change(ctx, change);
-                let invalid = limits::check(&ctx.config, &key, Some(&change))
-                    .or_else(|| limits::check_feature_level(ctx.peers.feature_level, &change));
-                let partition = ctx.partition(&key);
-                let value_bytes_max = u64::try_from(ctx.config.value_bytes_max).unwrap_or(u64::MAX);
-                self.begin_operation(
-                    id,
-                    invalid,
-                    partition,
-                    GatewayOp::Execute(Action::Change { key, change, value_bytes_max }),
-                );
-            }
+            Request::Change { key, change } => self.begin_change(id, key, change),
             Request::Edit { collection, edit } => self.begin_edit(id, collection, edit),
             Request::Query { collection, query } => self.begin_query(id, collection, query),
             Request::Keys(query) => self.begin_key_query(id, query),
             Request::Find(query) => self.begin_find(id, query),
             Request::Sweep(query) => self.begin_sweep(id, *query),
+            Request::LocalSweep(request) => self.sweep_locally(id, &request),
             Request::ClientSnapshot(request) => self.begin_snapshot_step(id, request),
             Request::SetIndexes(definitions) => {
                 self.finds.set_definitions(ctx, &mut self.replicas, definitions);
@@ -648,6 +637,21 @@ impl DhtNode {
         self.begin_operation(id, invalid, partition, GatewayOp::Execute(Action::Edit { collection, edit }));
     }
 
+    fn begin_change(&mut self, id: RequestId, key: Key, change: Change) {
+        let ctx = &mut self.ctx;
+        let change = limits::adapt_change(ctx, change);
+        let invalid = limits::check(&ctx.config, &key, Some(&change))
+            .or_else(|| limits::check_feature_level(ctx.peers.feature_level, &change));
+        let partition = ctx.partition(&key);
+        let value_bytes_max = u64::try_from(ctx.config.value_bytes_max).unwrap_or(u64::MAX);
+        self.begin_operation(
+            id,
+            invalid,
+            partition,
+            GatewayOp::Execute(Action::Change { key, change, value_bytes_max }),
+        );
+    }
+
     fn begin_query(&mut self, id: RequestId, collection: Key, query: Query) {
         let invalid = limits::check_query(&self.ctx, &collection, &query);
         let partition = self.ctx.partition(&collection);
@@ -697,6 +701,14 @@ impl DhtNode {
             None => self.sweeps.begin(&mut self.ctx, id, query, |id| self.gateway.cached_leader(id)),
             Some(failure) => self.ctx.reply(id, Reply::Failed(failure)),
         }
+    }
+
+    fn sweep_locally(&mut self, id: RequestId, request: &LocalSweep) {
+        let reply = match self.not_ready().or_else(|| limits::check_sweep(&self.ctx, &request.query.target)) {
+            None => sweep::local::read(&mut self.ctx, &mut self.replicas, request),
+            Some(failure) => Reply::Failed(failure),
+        };
+        self.ctx.reply(id, reply);
     }
 
     fn begin_snapshot_step(&mut self, id: RequestId, request: ClientSnapshotRequest) {

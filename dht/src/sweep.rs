@@ -8,6 +8,7 @@
 //!
 //! Source: `docs/design/reads.md`, "Listing plain keys".
 
+pub(crate) mod local;
 mod lookup;
 pub(crate) mod scan;
 
@@ -17,6 +18,7 @@ use core::time::Duration;
 use messages::api::{Failure, Reply, RequestId};
 use messages::cut::ClientSnapshotReply;
 use messages::find::Found;
+use messages::keys::KeyInfo;
 use messages::link::Lane;
 use messages::message::Message;
 use messages::page_merge::PageMerge;
@@ -46,6 +48,11 @@ fn share_of(ctx: &Context, budget: PageBudget, part: usize, whole: usize) -> Pag
         keys_max: share(budget.keys_max.min(PAGE_MAX.keys_max), 32),
         bytes_max: share(budget.bytes_max.min(bytes_max), 8 << 10),
     }
+}
+
+/// A listed key as an entry of a page.
+fn found_of(KeyInfo { key, version, value_bytes, ttl, is_locked, .. }: KeyInfo) -> Found {
+    Found { item: Found::plain_item(key, version, None), value_bytes, ttl, is_unresolved: is_locked }
 }
 
 /// A page under construction.

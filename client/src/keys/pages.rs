@@ -5,7 +5,8 @@
 use super::{Keys, Kind};
 use crate::v1::{self, FindPlan};
 use crate::{
-    Client, Collection, Detail, Error, Filter, Find, Item, ListedKey, Range, Snapshot, Span, Stale, Value,
+    Client, Collection, Detail, Entry, Error, Filter, Find, Item, ListedKey, Range, Snapshot, Span, Stale,
+    Value,
 };
 use errors::Diagnostic;
 use futures_util::future::try_join_all;
@@ -71,7 +72,7 @@ enum Source {
 
 impl Source {
     fn of(keys: &Keys, listing: &Listing<'_>) -> Source {
-        // A find returns plain keys with their values, which would otherwise take a call each.
+        // A find returns plain keys with their values, which would otherwise take further calls.
         let finds_values = matches!(keys.0, Kind::Plain(_))
             && listing.has_values
             && !(listing.is_stale || listing.is_partial || listing.is_reversed);
@@ -170,8 +171,9 @@ impl Keys {
 impl Pages<'_> {
     /// The next keys, which may be none, or `None` at the end. After an error, the next call tries the same page again.
     pub async fn next(&mut self) -> Result<Option<Vec<Listed>>, Error> {
-        if !self.without_values.is_empty() {
-            return self.read_values().await.map(Some);
+        if let (Kind::Plain(client), false) = (&self.keys.0, self.without_values.is_empty()) {
+            let client = client.clone();
+            return self.read_values(&client).await.map(Some);
         }
         if !self.is_more || self.keys_left == 0 {
             return Ok(None);
@@ -187,7 +189,7 @@ impl Pages<'_> {
             }
             Kind::Plain(client) if self.listing.has_values => {
                 self.without_values = self.read_plain_keys(&client).await?.into();
-                self.read_values().await?
+                self.read_values(&client).await?
             }
             Kind::Plain(client) => {
                 self.read_plain_keys(&client).await?.into_iter().map(|key| Listed::Plain(key, None)).collect()
@@ -310,31 +312,52 @@ impl Pages<'_> {
     }
 
     /// Reads the next values. A key that has been deleted since it was listed is left out.
-    async fn read_values(&mut self) -> Result<Vec<Listed>, Error> {
-        let (keys, Listing { is_stale, age_max, .. }) = (&self.keys, self.listing);
-        let (mut reads, mut bytes) = (Vec::new(), 0);
+    async fn read_values(&mut self, client: &Client) -> Result<Vec<Listed>, Error> {
+        let Listing { is_stale, age_max, .. } = self.listing;
+        let (mut keys, mut bytes) = (Vec::new(), 0);
         for listed in self.without_values.iter().take(VALUES_MAX) {
-            reads.push(async move {
-                match is_stale {
-                    true => keys.describe_stale(&listed.key, age_max).await,
-                    false => keys.describe(&listed.key).await.map(|value| Stale { value, age: None }),
-                }
-            });
+            keys.push(listed.key.as_str());
             bytes += listed.value_bytes;
             if bytes >= VALUES_BYTES_MAX {
                 break;
             }
         }
+        if keys.is_empty() {
+            return Ok(Vec::new());
+        }
+        let stale = is_stale.then(|| v1::StaleRead::within(age_max));
+        let mut entries = client.get_together(&keys, stale).await?.into_iter();
+        let mut reads = Vec::new();
+        for listed in self.without_values.iter().take(keys.len()) {
+            reads.push(with_value(&self.keys, self.listing, listed.clone(), entries.next().flatten()));
+        }
         let reads = try_join_all(reads).await?;
-        let keys: Vec<ListedKey> = self.without_values.drain(..reads.len()).collect();
+        self.without_values.drain(..reads.len());
         let mut page = Vec::new();
-        for (mut listed, read) in keys.into_iter().zip(reads) {
+        for read in reads {
             self.record_age(read.age);
-            let Some(current) = read.value else { continue };
-            (listed.version, listed.ttl) = (current.version, current.ttl);
-            listed.value_bytes = ring::to_u64(current.value.as_bytes().len());
-            page.push(Listed::Plain(listed, Some(current.value)));
+            page.extend(read.value);
         }
         Ok(page)
     }
+}
+
+/// Adds its value to a listed key. A batch returns no TTLs, so its `entry` is used only if it has the listed version.
+async fn with_value(
+    keys: &Keys,
+    listing: Listing<'_>,
+    mut listed: ListedKey,
+    entry: Option<Stale<Entry>>,
+) -> Result<Stale<Option<Listed>>, Error> {
+    if let Some(read) = entry.filter(|read| read.value.version == listed.version) {
+        return Ok(read.map(|entry| Some(Listed::Plain(listed, Some(entry.value)))));
+    }
+    let read = match listing.is_stale {
+        true => keys.describe_stale(&listed.key, listing.age_max).await?,
+        false => Stale { value: keys.describe(&listed.key).await?, age: None },
+    };
+    let Some(current) = read.value else { return Ok(Stale { value: None, age: read.age }) };
+    (listed.version, listed.ttl) = (current.version, current.ttl);
+    listed.value_bytes = ring::to_u64(current.value.as_bytes().len());
+    Ok(Stale { value: Some(Listed::Plain(listed, Some(current.value))), age: read.age })
 }

@@ -34,7 +34,7 @@ use crate::key_watch::{KeyChanges, KeyWatch, PositionLoss};
 use crate::keys::{KeyPage, KeyQuery};
 use crate::message::{JoinRefusal, Message};
 use crate::stale::{StaleData, StaleTarget, Staleness};
-use crate::sweep::{SweepQuery, Swept};
+use crate::sweep::{LocalSweep, SweepQuery, Swept};
 use crate::trace::Trace;
 use crate::verify::{KeptReport, VerifyReport};
 use backup::{BackupError, BackupReply, BackupRequest};
@@ -100,6 +100,8 @@ pub enum Request {
     Find(Box<FindQuery>),
     /// A read of all partitions, with one request to each node.
     Sweep(Box<SweepQuery>),
+    /// A stale listing of the partitions that this node has replicas of.
+    LocalSweep(Box<LocalSweep>),
     /// Opens or releases a snapshot of the plain keys.
     ClientSnapshot(ClientSnapshotRequest),
     /// Replaces the definitions of this node's indexes.
@@ -255,7 +257,7 @@ pub enum Reply {
     Stale {
         /// The age of the data, if it is known: see [`crate::stale`].
         age: Option<Duration>,
-        /// `Value`, `Queried` or `Keys`.
+        /// `Value`, `Queried` or `Keys`, or `Swept` for a `LocalSweep`.
         read: Box<Reply>,
     },
     /// To a read, a write, `Transact` or `FinishUpgrade`: the request failed without a result.

@@ -5,6 +5,7 @@
 use crate::cut::ClientSnapshotId;
 use crate::find::{FindPage, Found};
 use crate::partition_set::PartitionSet;
+use core::time::Duration;
 use filter::FilterSource;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -79,6 +80,20 @@ impl SweepQuery {
             SweepTarget::Collections(from) => bytes(from),
         }
     }
+}
+
+/// A stale listing sweeps the gateway's replicas in this many parts, so that each holds up its other work only briefly.
+pub const LOCAL_SWEEP_PARTS: u32 = 4;
+
+/// Asks for the first keys of a listing from this node's own replicas, as stale reads. No other node takes part.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LocalSweep {
+    /// The listing, without a snapshot. With any other query, all partitions of the part are missing.
+    pub query: SweepQuery,
+    /// It reads the partitions whose numbers leave this remainder when divided by [`LOCAL_SWEEP_PARTS`].
+    pub part: u32,
+    /// An older replica is not read.
+    pub age_max: Option<Duration>,
 }
 
 /// The work that the replicas have done for a page.

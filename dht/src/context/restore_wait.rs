@@ -90,6 +90,7 @@ pub(crate) fn refusal(request: &Request, has_data: bool) -> Option<Reply> {
         | Request::Keys(_)
         | Request::Find(_)
         | Request::Sweep(_)
+        | Request::LocalSweep(_)
         | Request::ClientSnapshot(_)
         | Request::WatchKeys(_)
         | Request::ReadStale { .. }

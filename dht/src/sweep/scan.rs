@@ -5,7 +5,7 @@
 //! 2. The current state of a partition is read only after this node's leadership has been proved.
 //! 3. The work in one partition is bounded, and the later partitions read no further than the earlier ones did.
 
-use super::{PageDraft, lookup, share_of, to_usize};
+use super::{PageDraft, found_of, lookup, share_of, to_usize};
 use crate::context::Context;
 use crate::partition::Partition;
 use crate::partition::find::{HELD_BYTES_MAX, RunningFind, STEP_WORK_BYTES, TIME_MAX};
@@ -13,7 +13,6 @@ use crate::replication::Replicas;
 use crate::replication::proofs::LeadershipProofs;
 use filter::{Filter, FilterSource};
 use messages::find::{FindQuery, FindScope, Found};
-use messages::keys::KeyInfo;
 use messages::message::Message;
 use messages::partition_set::PartitionSet;
 use messages::sweep::{SweepPlan, SweepReply, SweepRequest, SweepTarget};
@@ -163,14 +162,7 @@ impl Scan {
         let page = p.last_keys(ctx, &self.span, self.budget);
         *work_left = work_left.saturating_sub(STEP_WORK_BYTES * page.keys.len() + page.size_bytes());
         let end = page.end(true);
-        let found =
-            page.keys.into_iter().map(|KeyInfo { key, version, value_bytes, ttl, is_locked, .. }| Found {
-                item: Found::plain_item(key, version, None),
-                value_bytes,
-                ttl,
-                is_unresolved: is_locked,
-            });
-        self.add(p.id, found.collect(), end);
+        self.add(p.id, page.keys.into_iter().map(found_of).collect(), end);
     }
 
     fn list_collections(&mut self, p: &Partition, work_left: &mut usize) {

@@ -5,7 +5,7 @@ use crate::common::launch;
 use client::v1::kv_client::KvClient;
 use client::v1::transactions_client::TransactionsClient;
 use client::v1::{self, operation, operation_result};
-use client::{Client, Data, Edit, Span, Value};
+use client::{Client, Condition, Data, Edit, Listed, Listing, Operation, Span, Ttl, Value};
 use harness::process::Node;
 use std::time::Duration;
 use tonic::Code;
@@ -48,4 +48,36 @@ async fn every_form_of_a_stale_read_has_an_age_within_its_limit() {
     let transaction = v1::ExecuteRequest { operations, ..Default::default() };
     let refused = TransactionsClient::new(channel).execute(transaction).await.unwrap_err();
     assert!(refused.code() == Code::InvalidArgument && refused.message().contains("stale"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stale_listing_with_values_shows_the_keys_that_changed_after_they_were_listed() {
+    let node = launch::node();
+    let kv = Client::connect([node.endpoint()]).await.unwrap();
+    let (hour, key) = (Duration::from_secs(3600), |n: i64| format!("k/{n:03}"));
+    for is_reversed in [false, true] {
+        let put = |n| Operation::put_for(&key(n), &Value::int(n), Condition::Always, hour);
+        let puts: Vec<Operation> = (0..300).map(put).collect();
+        assert!(kv.batch(&puts).await.unwrap().iter().all(Result::is_ok));
+        let mut listing = Listing::prefix("k/");
+        (listing.has_values, listing.is_stale, listing.is_reversed) = (true, true, is_reversed);
+        let mut pages = kv.keys(None).pages(listing);
+        let mut all = pages.next().await.unwrap().unwrap();
+        assert!(all.len() < 149, "the values in the middle have been read already");
+        kv.put(&key(149), Value::int(-1)).await.unwrap();
+        kv.delete_if(&key(150), Condition::Always).await.unwrap();
+        while let Some(page) = pages.next().await.unwrap() {
+            all.extend(page);
+        }
+        if is_reversed {
+            all.reverse();
+        }
+        assert_eq!(all.len(), 299);
+        for (n, listed) in (0..300).filter(|n| *n != 150).zip(all) {
+            let Listed::Plain(listed, value) = listed else { panic!("{listed:?}") };
+            assert_eq!(listed.key, key(n));
+            assert_eq!(value, Some(Value::int(if n == 149 { -1 } else { n })));
+            assert_eq!(matches!(listed.ttl, Ttl::Remaining(_)), n != 149, "{listed:?}");
+        }
+    }
 }

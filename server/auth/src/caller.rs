@@ -320,6 +320,21 @@ impl Caller {
         Ok(())
     }
 
+    fn authorize_sweep(&self, target: &SweepTarget) -> Result<(), Diagnostic> {
+        match target {
+            SweepTarget::Listing { prefix, .. } | SweepTarget::ReverseListing { prefix, .. } => {
+                self.authorize_in_request(Permission::Read(prefix.as_bytes()))
+            }
+            SweepTarget::Range { span, .. } => {
+                self.authorize_in_request(Permission::Read(Scope::Range(span).common_prefix()))
+            }
+            SweepTarget::Keys(keys) => {
+                keys.iter().try_for_each(|key| self.authorize(Permission::Read(key.as_bytes())))
+            }
+            SweepTarget::Collections(_) => self.authorize_in_request(Permission::Read(&[])),
+        }
+    }
+
     /// Checks that the caller may submit this request to the core. A request does not show the keys of a lease, so one that uses a
     /// lease needs permission for the whole collection here.
     pub fn authorize_request(&self, request: &Request) -> Result<(), Diagnostic> {
@@ -355,16 +370,8 @@ impl Caller {
                 Some(collection) => Permission::ReadIn(collection, Scope::Range(&query.span)),
                 None => Permission::Read(Scope::Range(&query.span).common_prefix()),
             },
-            Request::Sweep(query) => match &query.target {
-                SweepTarget::Listing { prefix, .. } | SweepTarget::ReverseListing { prefix, .. } => {
-                    Permission::Read(prefix.as_bytes())
-                }
-                SweepTarget::Range { span, .. } => Permission::Read(Scope::Range(span).common_prefix()),
-                SweepTarget::Keys(keys) => {
-                    return keys.iter().try_for_each(|key| self.authorize(Permission::Read(key.as_bytes())));
-                }
-                SweepTarget::Collections(_) => Permission::Read(&[]),
-            },
+            Request::Sweep(query) => return self.authorize_sweep(&query.target),
+            Request::LocalSweep(sweep) => return self.authorize_sweep(&sweep.query.target),
             // A snapshot grants nothing, because each of its reads is checked.
             Request::ClientSnapshot(_) => {
                 let prefix = self.readable_prefixes("").pop().unwrap_or_default();

@@ -29,19 +29,24 @@ pub(super) fn listing(request: &Request) -> Option<Entry<'_>> {
         Request::Find(query) if !matches!(query.scope, FindScope::Plain(PartitionId(1..))) => {
             range_listing(query.collection(), &query.span)
         }
-        Request::Sweep(query) => match &query.target {
-            SweepTarget::Listing { prefix, .. } | SweepTarget::ReverseListing { prefix, .. } => {
-                Some(Entry::of_prefix("list", prefix.as_bytes()))
-            }
-            SweepTarget::Range { span, .. } => range_listing(None, span),
-            SweepTarget::Keys(_) | SweepTarget::Collections(_) => None,
-        },
+        Request::Sweep(query) => swept_listing(&query.target),
+        Request::LocalSweep(sweep) if sweep.part == 0 => swept_listing(&sweep.query.target),
         Request::ReadStale { target, .. } => match &**target {
             StaleTarget::Page(collection, range, _) => range_listing(Some(collection), &range.span),
             StaleTarget::Keys(query) => plain_listing(query),
             StaleTarget::Key(_) | StaleTarget::Leases(_) | StaleTarget::LeasesAfter(..) => None,
         },
         _ => None,
+    }
+}
+
+fn swept_listing(target: &SweepTarget) -> Option<Entry<'_>> {
+    match target {
+        SweepTarget::Listing { prefix, .. } | SweepTarget::ReverseListing { prefix, .. } => {
+            Some(Entry::of_prefix("list", prefix.as_bytes()))
+        }
+        SweepTarget::Range { span, .. } => range_listing(None, span),
+        SweepTarget::Keys(_) | SweepTarget::Collections(_) => None,
     }
 }
 
@@ -129,6 +134,7 @@ pub(super) fn describe(request: &Request, reply: Option<&Reply>, record: Record<
         | Request::Find(_)
         | Request::History(_)
         | Request::Sweep(_)
+        | Request::LocalSweep(_)
         | Request::ClientSnapshot(_)
         | Request::WatchKeys(_)
         | Request::ReadStale { .. }

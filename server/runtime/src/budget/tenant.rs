@@ -50,6 +50,7 @@ pub(super) fn key_space_of(request: &Request) -> Option<u64> {
         | Request::Point(_)
         | Request::Keys(_)
         | Request::Sweep(_)
+        | Request::LocalSweep(_)
         | Request::ClientSnapshot(_)
         | Request::Scan { .. } => PLAIN_KEYS,
         _ => return None,

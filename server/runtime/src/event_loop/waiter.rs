@@ -137,7 +137,7 @@ pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
         Request::Query { collection, .. } if collection.is_ring_collection() => Some(OperationKind::Probe),
         Request::Query { query: Query::Summary, .. } => Some(OperationKind::Probe),
         // A listing or a find reads every partition, and would look like a burst of reads.
-        Request::Find(_) | Request::Sweep(_) | Request::ClientSnapshot(_) => None,
+        Request::Find(_) | Request::Sweep(_) | Request::LocalSweep(_) | Request::ClientSnapshot(_) => None,
         Request::Keys(query) if !matches!(**query, KeyQuery::One(_)) => None,
         Request::ReadStale { target, .. }
             if matches!(

@@ -1,7 +1,7 @@
 //! Lists plain keys in order.
 //!
 //! Plain keys are spread over all partitions by their hash. A page therefore merges the first few keys of each partition.
-//! A sweep reads most of them with one request to each node. The others, and those of a stale read, are read one by one.
+//! A sweep reads most of them with one request to each node. A stale read sweeps this node's replicas instead. The others are read one by one.
 //!
 //! Invariants:
 //! 1. A key that exists throughout a linearizable listing is listed exactly once, and one that is absent throughout is not.
@@ -24,10 +24,9 @@ use messages::keys::{KeyInfo, KeyPage, KeyQuery};
 use messages::page_merge::PageMerge;
 use messages::partition_set::PartitionSet;
 use messages::stale::Staleness;
-use messages::sweep::{SweepQuery, SweepTarget};
+use messages::sweep::{LOCAL_SWEEP_PARTS, LocalSweep, SweepPage, SweepQuery, SweepTarget};
 use messages::{Failure, Reply, Request};
 use proto::error::ApiError;
-use ring::PartitionId;
 use std::collections::BTreeMap;
 use store::Key;
 use store::collection::PageBudget;
@@ -104,6 +103,19 @@ async fn until<T>(deadline: Option<Instant>, read: impl Future<Output = T>) -> O
         Some(deadline) => timeout_at(deadline, read).await.ok(),
         None => Some(read.await),
     }
+}
+
+fn add_swept(merge: &mut PageMerge<KeyInfo>, page: SweepPage) {
+    // Without a filter and values, only a lock leaves a key unresolved.
+    let keys = page.found.into_iter().map(|Found { item, value_bytes, ttl, is_unresolved }| KeyInfo {
+        key: item.key,
+        version: item.mod_revision,
+        value_bytes,
+        value: None,
+        ttl,
+        is_locked: is_unresolved,
+    });
+    merge.add(keys.map(|info| (info.key.clone(), info.size_bytes(), info)), page.next);
 }
 
 /// Where the partitions are read from.
@@ -187,26 +199,31 @@ impl Api {
         listing: &PlainListing<'_>,
         at: &Position,
         merge: &mut PageMerge<KeyInfo>,
-    ) -> Result<(PartitionSet, usize), ApiError> {
+    ) -> Result<Stale<(PartitionSet, usize)>, ApiError> {
         let (prefix, after) = (at.prefix.clone(), at.after.clone());
         let target = match listing.is_reversed {
             true => SweepTarget::ReverseListing { prefix, after },
             false => SweepTarget::Listing { prefix, after },
         };
-        let swept =
-            self.sweep(SweepQuery { snapshot: None, target, budget: merge.budget() }, listing.prefix).await?;
-        // Without a filter and values, only a lock leaves a key unresolved.
-        let keys =
-            swept.page.found.into_iter().map(|Found { item, value_bytes, ttl, is_unresolved }| KeyInfo {
-                key: item.key,
-                version: item.mod_revision,
-                value_bytes,
-                value: None,
-                ttl,
-                is_locked: is_unresolved,
-            });
-        merge.add(keys.map(|info| (info.key.clone(), info.size_bytes(), info)), swept.page.next);
-        Ok((swept.missing, swept.partitions))
+        let query = SweepQuery { snapshot: None, target, budget: merge.budget() };
+        let Some(Staleness { age_max, .. }) = listing.staleness else {
+            let swept = self.sweep(query, listing.prefix).await?;
+            add_swept(merge, swept.page);
+            return Ok(Stale { value: (swept.missing, swept.partitions), age: Some(Duration::ZERO) });
+        };
+        let (mut unread, mut partitions, mut age) = (PartitionSet::default(), 0, Some(Duration::ZERO));
+        for part in 0..LOCAL_SWEEP_PARTS {
+            let request = Request::LocalSweep(Box::new(LocalSweep { query: query.clone(), part, age_max }));
+            let read = self.request_with_age(request).await?;
+            if let Reply::Failed(f) = &read.value {
+                return Err(listing_failure(f, listing.prefix));
+            }
+            let Reply::Swept(swept) = read.value else { return Err(unexpected(&read.value)) };
+            swept.missing.iter().for_each(|id| unread.insert(id));
+            (partitions, age) = (swept.partitions, older(age, read.age));
+            add_swept(merge, swept.page);
+        }
+        Ok(Stale { value: (unread, partitions), age })
     }
 
     /// The first keys of all partitions. Those that a stale or partial read cannot reach are added to `missing`.
@@ -218,12 +235,8 @@ impl Api {
         missing: &mut PartitionSet,
     ) -> Result<Stale<KeyPage>, ApiError> {
         let (began, staleness) = (Instant::now(), listing.staleness);
-        let (mut unread, partitions) = if staleness.is_some() {
-            let partitions = self.on_behalf_of(Caller::default()).node_status().await?.partitions;
-            ((0..to_u32(partitions)).map(PartitionId).collect(), partitions)
-        } else {
-            self.merge_sweep(listing, at, &mut merge).await?
-        };
+        let Stale { value: (mut unread, partitions), mut age } =
+            self.merge_sweep(listing, at, &mut merge).await?;
         let skipped = listing.skipped.as_ref().filter(|_| staleness.is_none() && !unread.is_empty());
         if let Some(skipped) = skipped {
             let lost = self.lost_partitions().await?;
@@ -249,7 +262,6 @@ impl Api {
         let mut reads = stream::iter(unread.iter().collect::<Vec<_>>()).map(read).buffer_unordered(reads_max);
         // A limit on the age is a promise about every key, which a missing partition would break.
         let may_miss = skipped.is_some() || staleness.is_some_and(|s| s.age_max.is_none());
-        let mut age = Some(Duration::ZERO);
         while let Some((partition, read)) = reads.next().await {
             match read.transpose()? {
                 Some(Ok(read)) => {

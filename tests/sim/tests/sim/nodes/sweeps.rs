@@ -3,7 +3,7 @@
 use core::time::Duration;
 use dht::Config;
 use messages::cut::ClientSnapshotId;
-use messages::sweep::{SweepQuery, SweepTarget, Swept};
+use messages::sweep::{LOCAL_SWEEP_PARTS, LocalSweep, SweepQuery, SweepTarget, Swept};
 use messages::{Reply, Request};
 use sim::hosts::Hosts;
 use sim::network::NetworkConditions;
@@ -48,6 +48,30 @@ fn a_listing_sends_one_request_to_each_node() {
     assert_eq!((swept.page.found.len(), swept.page.next, swept.missing.is_empty()), (11, None, true));
     let new: Vec<u64> = sent(&mut h).iter().zip(before).map(|(after, before)| after - before).collect();
     assert!(matches!(new[..], [2, ..=6, 0, 0]), "{new:?}");
+}
+
+#[test]
+fn a_node_that_is_cut_off_sweeps_its_own_replicas_unless_they_are_too_old() {
+    let mut h = Hosts::durable_ring(1, 3);
+    write_keys(&mut h, 1, 11);
+    h.advance_ms(5000);
+    h.isolate(2);
+    h.advance_ms(5000);
+    for age_max in [None, Some(Duration::from_secs(1))] {
+        let (mut keys, mut missing, mut partitions) = (0, 0, 0);
+        for part in 0..LOCAL_SWEEP_PARTS {
+            let Request::Sweep(query) = listing() else { panic!("a listing is a sweep") };
+            let reply = h.call(2, Request::LocalSweep(Box::new(LocalSweep { query: *query, part, age_max })));
+            let (Reply::Stale { age, .. }, Reply::Swept(swept)) = (&reply, reply.without_age()) else {
+                panic!("a local sweep was answered {reply:?}")
+            };
+            assert!(swept.page.found.is_empty() || *age >= Some(Duration::from_secs(5)), "{reply:?}");
+            keys += swept.page.found.len();
+            missing += swept.missing.iter().count();
+            partitions = swept.partitions;
+        }
+        assert_eq!((keys, missing), if age_max.is_none() { (11, 0) } else { (0, partitions) });
+    }
 }
 
 #[test]
