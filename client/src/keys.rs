@@ -68,7 +68,7 @@ fn description(item: Item, lease_ttl: Ttl) -> Option<Description> {
 
 /// The value has been read by now, so a failure here does not fail the read.
 async fn lease_ttl(collection: &Collection, lease: i64) -> Ttl {
-    let request = v1::LeasesRequest { collection: collection.name().to_owned(), lease };
+    let request = v1::LeasesRequest { collection: collection.name().to_owned(), lease, ..Default::default() };
     match collection.client.leases(request).await {
         Ok(found) => found.leases.first().map_or(Ttl::Unknown, |l| Ttl::of(Some(l.left_milliseconds))),
         Err(Error::NotFound(_)) => Ttl::Remaining(Duration::ZERO),

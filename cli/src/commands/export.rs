@@ -402,7 +402,10 @@ async fn remaining_ttl(
     collection: &str,
     lease: i64,
 ) -> Result<Option<Duration>, Diagnostic> {
-    match client.leases(LeasesRequest { collection: collection.to_owned(), lease }).await {
+    match client
+        .leases(LeasesRequest { collection: collection.to_owned(), lease, ..Default::default() })
+        .await
+    {
         Ok(found) => Ok(found.leases.first().map(|lease| Duration::from_millis(lease.left_milliseconds))),
         Err(Error::NotFound(_)) => Ok(None),
         Err(e) => Err(diagnose(e)),

@@ -15,7 +15,9 @@ use futures_util::stream::{self, StreamExt};
 use serde_json::{Value as Json, json};
 use std::time::Duration;
 
-/// How many leases are read at once.
+/// How many leases one call summarizes.
+const SUMMARIES_MAX: usize = 1000;
+/// How many leases are read at once from a node that cannot summarize them.
 const READS_MAX: usize = 16;
 const NAME_COLLECTION: &str = "name the collection with --collection NAME";
 
@@ -75,11 +77,39 @@ fn unlisted(message: String) -> Diagnostic {
 
 /// Reads a lease. `None` if it has ended.
 async fn read(kv: &Client, collection: &str, lease: i64) -> Result<Option<v1::Lease>, Diagnostic> {
-    match kv.leases(LeasesRequest { collection: collection.to_owned(), lease }).await {
+    match kv.leases(LeasesRequest { collection: collection.to_owned(), lease, ..Default::default() }).await {
         Ok(mut found) => Ok(found.leases.pop()),
         Err(Error::NotFound(_)) => Ok(None),
         Err(e) => Err(diagnose(e)),
     }
+}
+
+/// The leases of a collection, each with at least its first key.
+async fn summaries(kv: &Client, collection: &str) -> Result<Vec<v1::Lease>, Diagnostic> {
+    let request =
+        |summaries_of: Vec<i64>| LeasesRequest { collection: collection.to_owned(), lease: 0, summaries_of };
+    let listed = kv.leases(request(Vec::new())).await.map_err(diagnose)?;
+    let ids: Vec<i64> = listed.leases.iter().map(|lease| lease.lease).collect();
+    let (mut leases, mut unread) = (Vec::new(), ids.as_slice());
+    while !unread.is_empty() {
+        let (chunk, rest) = unread.split_at(unread.len().min(SUMMARIES_MAX));
+        let found = kv.leases(request(chunk.to_vec())).await.map_err(diagnose)?.leases;
+        // A node of release 0.8 has listed the IDs again.
+        if found.iter().any(|lease| lease.key_count.is_none()) {
+            break;
+        }
+        leases.extend(found);
+        unread = rest;
+    }
+    let mut reads = stream::iter(unread.to_vec()).map(|id| read(kv, collection, id)).buffered(READS_MAX);
+    while let Some(lease) = reads.next().await {
+        leases.extend(lease?);
+    }
+    Ok(leases)
+}
+
+fn key_count(lease: &v1::Lease) -> u64 {
+    lease.key_count.unwrap_or_else(|| u64::try_from(lease.keys.len()).unwrap_or(u64::MAX))
 }
 
 const HEAD: [&str; 6] = ["LEASE", "COLLECTION", "TTL", "REMAINING", "KEYS", "FIRST KEY"];
@@ -90,7 +120,7 @@ fn row(collection: &str, lease: &v1::Lease) -> Vec<String> {
         key_line(collection),
         time_text(Duration::from_secs(lease.ttl_seconds.into())),
         time_text(Duration::from_millis(lease.left_milliseconds)),
-        lease.keys.len().to_string(),
+        key_count(lease).to_string(),
         lease.keys.first().map(|key| key_text(key)).unwrap_or_default(),
     ]
 }
@@ -98,7 +128,7 @@ fn row(collection: &str, lease: &v1::Lease) -> Vec<String> {
 fn to_json(collection: &str, lease: &v1::Lease) -> Json {
     json!({
         "lease_id": lease_text(lease.lease), "collection": collection, "ttl_seconds": lease.ttl_seconds,
-        "left_milliseconds": lease.left_milliseconds, "key_count": lease.keys.len(),
+        "left_milliseconds": lease.left_milliseconds, "key_count": key_count(lease),
     })
 }
 
@@ -146,12 +176,7 @@ impl Lease {
         let (collections, is_complete) = self.collections(kv).await?;
         let (mut table, mut leases) = (Vec::new(), Vec::new());
         for name in &collections {
-            let all =
-                kv.leases(LeasesRequest { collection: name.clone(), lease: 0 }).await.map_err(diagnose)?;
-            let mut reads =
-                stream::iter(all.leases).map(|listed| read(kv, name, listed.lease)).buffered(READS_MAX);
-            while let Some(lease) = reads.next().await {
-                let Some(lease) = lease? else { continue };
+            for lease in summaries(kv, name).await? {
                 table.push(row(name, &lease));
                 leases.push(to_json(name, &lease));
             }

@@ -82,7 +82,7 @@ async fn assert_compacted(kv: &Client, collection: &str, from: u64) {
 async fn lease(node: &Node, collection: &str, lease: i64) -> v1::Lease {
     let address = tonic::transport::Endpoint::from_shared(format!("http://{}:8000", node.ip())).unwrap();
     let mut collections = CollectionsClient::new(address.connect().await.unwrap());
-    let request = v1::LeasesRequest { collection: collection.to_owned(), lease };
+    let request = v1::LeasesRequest { collection: collection.to_owned(), lease, ..Default::default() };
     collections.leases(request).await.unwrap().into_inner().leases.remove(0)
 }
 

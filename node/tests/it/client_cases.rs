@@ -156,8 +156,11 @@ async fn run_cases(node: &FaultyNode, collection: Option<&str>) {
     }
     let Some(name) = collection else { return };
     let items = kv.collection(name).list(client::Span::all()).await.unwrap().items;
-    let leases =
-        kv.leases(client::v1::LeasesRequest { collection: name.to_owned(), lease: 0 }).await.unwrap().leases;
+    let leases = kv
+        .leases(client::v1::LeasesRequest { collection: name.to_owned(), lease: 0, ..Default::default() })
+        .await
+        .unwrap()
+        .leases;
     let is_used = |lease: &client::v1::Lease| items.iter().any(|item| item.lease == lease.lease);
     assert!(!leases.is_empty() && leases.iter().all(is_used), "a lease has no key: {leases:?}, {items:?}");
 }

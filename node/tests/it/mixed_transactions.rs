@@ -125,7 +125,11 @@ async fn revoke(kv: &Client, lease: i64) {
 }
 
 async fn leases(kv: &Client) -> usize {
-    kv.leases(v1::LeasesRequest { collection: "c".into(), lease: 0 }).await.unwrap().leases.len()
+    kv.leases(v1::LeasesRequest { collection: "c".into(), lease: 0, ..Default::default() })
+        .await
+        .unwrap()
+        .leases
+        .len()
 }
 
 #[tokio::test]

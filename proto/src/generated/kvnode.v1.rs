@@ -8024,6 +8024,11 @@ pub struct LeasesRequest {
     /// The lease's ID; 0 lists all leases, without their keys and TTLs.
     #[prost(int64, tag = "2")]
     pub lease: i64,
+    /// Up to 1000 IDs, instead of `lease`. The response then has those that exist,
+    /// each with its TTLs, its `key_count` and only its first key. This needs read
+    /// permission for the whole collection. Nodes before 0.9 ignore the field.
+    #[prost(int64, repeated, tag = "3")]
+    pub summaries_of: ::prost::alloc::vec::Vec<i64>,
 }
 /// Leases.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -8047,6 +8052,9 @@ pub struct Lease {
     /// The keys attached to the lease.
     #[prost(string, repeated, tag = "4")]
     pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The number of its keys. It is set only in the response to `summaries_of`.
+    #[prost(uint64, optional, tag = "5")]
+    pub key_count: ::core::option::Option<u64>,
 }
 /// Waits for a lock.
 #[derive(Clone, PartialEq, ::prost::Message)]

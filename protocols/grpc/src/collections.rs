@@ -80,6 +80,31 @@ fn lease_to_wire(lease: LeaseId, view: Option<LeaseView>) -> v1::Lease {
         ttl_seconds: u32::try_from(view.ttl_s).unwrap_or(u32::MAX),
         left_milliseconds: view.remaining_ms,
         keys: view.keys.iter().map(text).collect(),
+        key_count: None,
+    }
+}
+
+/// The most IDs in `summaries_of`.
+const SUMMARIES_MAX: usize = 1000;
+
+impl GrpcApi {
+    async fn lease_summaries(&self, name: &Key, r: &v1::LeasesRequest) -> RpcResult<v1::LeasesResponse> {
+        if r.lease != 0 || r.summaries_of.len() > SUMMARIES_MAX {
+            let cause = format!("'summaries_of' has more than {SUMMARIES_MAX} IDs, or 'lease' is set too");
+            let fix = "split the IDs among several calls, and omit 'lease'";
+            let report =
+                Diagnostic::new(errors::REQUEST_MALFORMED, "the leases cannot be summarized", cause, fix);
+            return Err(ApiError::from(report).into());
+        }
+        let summaries = self.collections().summarize_leases(name, &r.summaries_of).await;
+        let summaries = summaries.map_err(|t| collection_error(name, t))?;
+        self.hold_response(
+            summaries.iter().flat_map(|(_, _, view)| &view.keys).map(|key| key.as_bytes().len()).sum(),
+        )?;
+        let leases = summaries
+            .into_iter()
+            .map(|(id, count, view)| v1::Lease { key_count: Some(count), ..lease_to_wire(id, Some(view)) });
+        Ok(Response::new(v1::LeasesResponse { leases: leases.collect() }))
     }
 }
 
@@ -201,6 +226,9 @@ impl Service for GrpcApi {
     async fn leases(&self, r: Request<v1::LeasesRequest>) -> RpcResult<v1::LeasesResponse> {
         let r = r.into_inner();
         let name = collection_key(&r.collection)?;
+        if !r.summaries_of.is_empty() {
+            return self.lease_summaries(&name, &r).await;
+        }
         let id = LeaseId(r.lease);
         let query = if id == LeaseId::NONE { Query::Leases } else { Query::Lease(id) };
         let result = self.collections().query(&name, query).await.map_err(|t| collection_error(&name, t))?;

@@ -66,7 +66,11 @@ impl Leases {
             return Ok(true);
         }
         let collection = collection.to_owned();
-        let source = match self.from.leases(LeasesRequest { collection: collection.clone(), lease }).await {
+        let source = match self
+            .from
+            .leases(LeasesRequest { collection: collection.clone(), lease, ..Default::default() })
+            .await
+        {
             Err(Error::NotFound(_)) => return Ok(false),
             answer => answer?,
         };
@@ -88,7 +92,9 @@ impl Leases {
 }
 
 pub(super) async fn ids(ring: &Client, collection: &str) -> Result<BTreeSet<i64>, Error> {
-    let all = ring.leases(LeasesRequest { collection: collection.to_owned(), lease: 0 }).await?;
+    let all = ring
+        .leases(LeasesRequest { collection: collection.to_owned(), lease: 0, ..Default::default() })
+        .await?;
     Ok(all.leases.iter().map(|l| l.lease).collect())
 }
 

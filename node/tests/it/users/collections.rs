@@ -42,9 +42,18 @@ async fn reads_watches_locks_and_leases_stay_within_the_prefix() {
 
     own.lock("app/lock", TTL).await.unwrap().unlock().await.unwrap();
     assert_denied(own.lock("other", TTL).await);
-    let leases = async |lease| app.leases(LeasesRequest { collection: "jobs".into(), lease }).await;
+    let leases = async |lease| {
+        app.leases(LeasesRequest { collection: "jobs".into(), lease, ..Default::default() }).await
+    };
     assert_eq!(leases(shared).await.unwrap().leases[0].keys, ["app/2"]);
     assert_denied(leases(0).await);
+    let summaries = LeasesRequest { collection: "jobs".into(), lease: 0, summaries_of: vec![shared, 1] };
+    assert_denied(app.leases(summaries.clone()).await);
+    let found = root.leases(summaries.clone()).await.unwrap().leases;
+    let [only] = &found[..] else { panic!("{found:?}") };
+    assert!(only.lease == shared && only.key_count == Some(2) && only.keys == ["app/2"], "{only:?}");
+    assert!(u64::from(only.ttl_seconds) == TTL.as_secs() && only.left_milliseconds > 0, "{only:?}");
+    assert!(root.leases(LeasesRequest { summaries_of: vec![shared; 1001], ..summaries }).await.is_err());
     assert_denied(own.edit(Edit::new().put_with("app/3", &v, shared)).await);
     let lease = own.lease(TTL).await.unwrap();
     all.edit(Edit::new().put_with("hidden-too", &v, lease.id())).await.unwrap();

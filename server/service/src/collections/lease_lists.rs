@@ -4,11 +4,15 @@
 //! the pages fall short of the length that the first one announced, and the list is read again in one step.
 
 use super::{CollectionError, Collections, RANGE_BYTES_MAX};
-use messages::collections::{Query, QueryData, QueryResult};
+use futures_util::future::try_join_all;
+use messages::collections::{LeaseView, Query, QueryData, QueryResult};
 use ring::to_u64;
 use runtime::budget::Class;
 use runtime::handle::HandleError;
 use store::{Key, LeaseId, StoreError};
+
+/// How many leases are summarized at once. Each read returns a page of keys.
+const SUMMARY_READS_MAX: usize = 32;
 
 /// The query for the next page of a list that is still incomplete.
 fn next_query(list: &QueryResult, lease: Option<LeaseId>) -> Option<Query> {
@@ -53,6 +57,36 @@ fn complete(list: QueryData) -> Option<QueryData> {
 }
 
 impl Collections {
+    /// Those of these leases that exist, each with the number of its keys and only the first of them.
+    pub async fn summarize_leases(
+        &self,
+        collection: &Key,
+        leases: &[i64],
+    ) -> Result<Vec<(LeaseId, u64, LeaseView)>, CollectionError> {
+        let mut summaries = Vec::new();
+        for chunk in leases.chunks(SUMMARY_READS_MAX) {
+            let mut reads = Vec::new();
+            for id in chunk {
+                reads.push(self.summarize_lease(collection, LeaseId(*id)));
+            }
+            let read = try_join_all(reads).await?;
+            summaries.extend(read.into_iter().flatten());
+        }
+        Ok(summaries)
+    }
+
+    async fn summarize_lease(
+        &self,
+        collection: &Key,
+        id: LeaseId,
+    ) -> Result<Option<(LeaseId, u64, LeaseView)>, CollectionError> {
+        // The count includes every key, so the handle demands the permission for the whole collection.
+        let page = self.query_once(collection, Query::LeaseKeysAfter(id, None)).await?;
+        let QueryData::LeaseKeyPage { total, view } = page.data else { return Ok(None) };
+        let keys = Vec::from_iter(view.keys.first().cloned());
+        Ok(Some((id, total, LeaseView { keys, ..view })))
+    }
+
     /// Lists the keys of a lease, or else all leases.
     pub(super) async fn list_leases(
         &self,

@@ -75,7 +75,8 @@ async fn collection_of(ring: &Client, lease: i64, likely: &str) -> Result<Option
 }
 
 async fn has_lease(ring: &Client, collection: &str, lease: i64) -> Result<bool, Diagnostic> {
-    match ring.leases(LeasesRequest { collection: collection.to_owned(), lease }).await {
+    match ring.leases(LeasesRequest { collection: collection.to_owned(), lease, ..Default::default() }).await
+    {
         Ok(_) => Ok(true),
         Err(Error::NotFound(_)) => Ok(false),
         Err(e) if e.detail().is_some_and(|d| d.status == tonic::Code::PermissionDenied) => Ok(false),
