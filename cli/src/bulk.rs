@@ -3,5 +3,6 @@
 pub(crate) mod collections;
 pub(crate) mod lister;
 pub(crate) mod listing;
+pub(crate) mod plain;
 pub(crate) mod reader;
 pub(crate) mod writer;

@@ -1,17 +1,18 @@
 //! Copies a batch of plain keys from one ring to another.
 
 use crate::bulk::listing::Expiry;
+use crate::bulk::plain::{self, PAUSE, TRIES_MAX};
 use crate::client_error::diagnose;
 use client::{Client, Condition, Entry, Error, Operation, Value};
 use errors::Diagnostic;
+use futures_util::future::try_join_all;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Attempts per key, and the pause after each.
-const TRIES_MAX: u32 = 20;
-const PAUSE: Duration = Duration::from_millis(100);
+/// How many keys of a batch are completed at once after it has been written.
+const SINGLES_MAX: usize = 16;
 
 /// A key to copy or delete.
 #[derive(Clone, Debug)]
@@ -26,6 +27,15 @@ pub(super) struct KeyTask {
     pub(super) handled_version: u64,
     /// The destination version that an earlier pass wrote or verified.
     pub(super) destination_version: Option<u64>,
+}
+
+impl KeyTask {
+    /// The TTL with which the copy expires when the source does.
+    fn ttl(&self) -> Option<Duration> {
+        let Expiry::At(at) = self.expiry else { return None };
+        // The TTL is sent in whole milliseconds, and must not be rounded down.
+        Some(at.saturating_duration_since(Instant::now()) + Duration::from_millis(1))
+    }
 }
 
 /// The result of copying a key.
@@ -77,13 +87,7 @@ impl KeyCopier {
                 Some(mut entry) => {
                     // A newer version than the listed one may have another TTL, so the next pass has to copy it again.
                     entry.version = entry.version.min(work.listed_version);
-                    if let Expiry::At(_) = work.expiry {
-                        // A batch cannot carry a TTL.
-                        let outcome = self.copy_one(&work, &entry, false).await?;
-                        outcomes.push((work, outcome));
-                    } else {
-                        writes.push((work, entry));
-                    }
+                    writes.push((work, entry));
                 }
                 None => {
                     self.remove(&work).await?;
@@ -91,25 +95,39 @@ impl KeyCopier {
                 }
             }
         }
-        let condition = |w: &KeyTask| w.destination_version.map_or(Condition::Absent, Condition::Version);
-        let puts: Vec<Operation> =
-            writes.iter().map(|(w, e)| Operation::put(&w.key, &e.value, condition(w))).collect();
+        let puts: Vec<Operation> = writes
+            .iter()
+            .map(|(w, e)| plain::put(&w.key, &e.value, w.destination_version.unwrap_or(0), w.ttl()))
+            .collect();
         // If the batch fails as a whole, each key is checked individually.
-        let answers = if puts.is_empty() { Ok(Vec::new()) } else { self.to.batch(&puts).await };
-        let mut answers = answers.unwrap_or_default().into_iter();
-        for (work, entry) in writes {
-            let outcome = match answers.next() {
-                Some(Ok(a)) => copied(&entry, a.version),
-                Some(Err(Error::Rejected(d))) => return Err(diagnose(Error::Rejected(d))),
-                Some(Err(Error::Conflict { .. })) => self.copy_one(&work, &entry, false).await?,
-                Some(Err(_)) | None => self.copy_one(&work, &entry, true).await?,
-            };
-            outcomes.push((work, outcome));
+        let mut answers = plain::write(&self.to, &puts).await.unwrap_or_default().into_iter();
+        for chunk in writes.chunks(SINGLES_MAX) {
+            let mut completions = Vec::new();
+            for (work, entry) in chunk {
+                completions.push(self.complete(work, entry, answers.next()));
+            }
+            outcomes.extend(try_join_all(completions).await?);
         }
         Ok(outcomes)
     }
 
-    /// Copies one key that has a TTL, or whose batched write failed or has an unknown outcome.
+    /// Completes the copy of a key after the batch has given this answer for it.
+    async fn complete(
+        &self,
+        work: &KeyTask,
+        entry: &Entry,
+        answer: Option<Result<u64, Error>>,
+    ) -> Result<(KeyTask, KeyOutcome), Diagnostic> {
+        let outcome = match answer {
+            Some(Ok(version)) => copied(entry, version),
+            Some(Err(Error::Rejected(d))) => return Err(diagnose(Error::Rejected(d))),
+            Some(Err(Error::Conflict { .. })) => self.copy_one(work, entry, false).await?,
+            Some(Err(_)) | None => self.copy_one(work, entry, true).await?,
+        };
+        Ok((work.clone(), outcome))
+    }
+
+    /// Copies one key whose batched write failed or has an unknown outcome.
     async fn copy_one(
         &self,
         work: &KeyTask,
@@ -160,10 +178,7 @@ impl KeyCopier {
 
     /// Writes a key that expires when it does at the source.
     async fn put(&self, work: &KeyTask, value: Value, condition: Condition) -> Result<u64, Error> {
-        let Expiry::At(at) = work.expiry else { return self.to.put_if(&work.key, value, condition).await };
-        // The TTL is sent in whole milliseconds, and must not be rounded down.
-        let ttl = at.saturating_duration_since(Instant::now()) + Duration::from_millis(1);
-        self.to.put_for(&work.key, value, condition, ttl).await
+        self.to.keys(None).put(&work.key, value, condition, work.ttl()).await
     }
 
     /// Deletes the copy of a key that was deleted at the source.

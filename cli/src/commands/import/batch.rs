@@ -8,21 +8,17 @@ use super::consul_flags::{self, SideRecords};
 use super::counts::Counts;
 use super::key_versions::KeyVersions;
 use super::live_ttls::LiveTtls;
+use crate::bulk::plain::{self, PAUSE, TRIES_MAX};
 use crate::bulk::reader::Item;
 use crate::bulk::writer::{Write, Writer};
 use crate::client_error::diagnose;
 use crate::transfer::Record;
-use client::{Client, Condition, Edit, EditOutcome, Entry, Error, Operation, Outcome, Range, Span, Value};
+use client::{Client, Edit, EditOutcome, Entry, Error, Operation, Outcome, Range, Span, Value};
 use errors::Diagnostic;
-use futures_util::future::{join, join_all};
 use proto::etcd::etcdserverpb::RangeRequest;
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Attempts in which no record of a batch is completed, and the pause after each attempt.
-pub(super) const TRIES_MAX: usize = 20;
-pub(super) const PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
 pub(super) struct Policy {
@@ -252,26 +248,13 @@ pub(super) async fn read_one(
 }
 
 /// Writes each plain key on the condition that it has the version to replace, or else that it is absent.
-async fn put_plain(client: &Client, tasks: Vec<Task>) -> impl Iterator<Item = (Task, Result<(), Error>)> {
-    let condition =
-        |task: &Task| task.replaces.filter(|v| *v != 0).map_or(Condition::Absent, Condition::Version);
-    // A batch cannot carry a TTL.
-    let (lasting, expiring): (Vec<Task>, Vec<Task>) = tasks.into_iter().partition(|t| t.record.ttl.is_none());
-    let puts: Vec<Operation> =
-        lasting.iter().map(|t| Operation::put(&t.key(), &t.record.value, condition(t))).collect();
-    let batch = async { if puts.is_empty() { Ok(Vec::new()) } else { client.batch(&puts).await } };
-    let mut singles = Vec::new();
-    for task in &expiring {
-        let (value, condition, ttl) =
-            (task.record.value.clone(), condition(task), task.record.ttl.unwrap_or_default());
-        singles.push(async move { client.put_for(&task.key(), value, condition, ttl).await.map(drop) });
-    }
-    let (batched, singles) = join(batch, join_all(singles)).await;
-    let batched: Vec<Result<(), Error>> = match batched {
-        Ok(answers) => answers.into_iter().map(|answer| answer.map(drop)).collect(),
-        Err(e) => vec![Err(e); lasting.len()],
-    };
-    lasting.into_iter().chain(expiring).zip(batched.into_iter().chain(singles))
+async fn put_plain(client: &Client, tasks: Vec<Task>) -> impl Iterator<Item = (Task, Result<u64, Error>)> {
+    let puts: Vec<Operation> = tasks
+        .iter()
+        .map(|task| plain::put(&task.key(), &task.record.value, task.replaces.unwrap_or(0), task.record.ttl))
+        .collect();
+    let results = plain::write(client, &puts).await.unwrap_or_else(|e| vec![Err(e); puts.len()]);
+    tasks.into_iter().zip(results)
 }
 
 /// Creates plain keys that have not been read, and returns the others. No error is final, since the key may need no write.
@@ -279,7 +262,7 @@ async fn create_plain(client: &Client, tasks: Vec<Task>, counts: &mut Counts) ->
     let mut others = Vec::new();
     for (task, result) in put_plain(client, tasks).await {
         match result {
-            Ok(()) => counts.created += 1,
+            Ok(_) => counts.created += 1,
             Err(e) => others.push(Task { replaces: (e.outcome() == Outcome::Unknown).then_some(0), ..task }),
         }
     }
@@ -295,7 +278,7 @@ async fn write_plain(
     let (mut again, mut failure) = (Vec::new(), None);
     for (task, result) in put_plain(client, tasks).await {
         match result {
-            Ok(()) => counts.count_written(task.replaces.unwrap_or(0)),
+            Ok(_) => counts.count_written(task.replaces.unwrap_or(0)),
             // The conflict may be with an earlier attempt whose outcome was unknown.
             Err(Error::Conflict { .. } | Error::NotFound(_) | Error::Unknown(_)) => again.push(task),
             Err(Error::Unavailable(d))

@@ -5,7 +5,7 @@
 //! 2. A key with a lease is never deleted, because that could take a lock from its holder.
 //! 3. A Consul key is deleted together with its flags, and not while a session holds it.
 
-use super::batch::{PAUSE, TRIES_MAX, read_one};
+use super::batch::read_one;
 use super::consul_flags::is_valid_key;
 use super::counts::Counts;
 use super::key_versions::{KeyVersions, KeyVersionsBuilder};
@@ -13,6 +13,7 @@ use super::live_ttls::LiveTtlsBuilder;
 use super::prefixes::Prefixes;
 use crate::bulk::lister::Lister;
 use crate::bulk::listing::Expiry;
+use crate::bulk::plain::{PAUSE, TRIES_MAX};
 use crate::bulk::reader::{Item, Reader};
 use crate::bulk::writer::{Write, Writer};
 use crate::client_error::diagnose;

@@ -2,7 +2,7 @@
 
 use super::HOUR;
 use super::site::{Site, numbers};
-use client::{Edit, Value};
+use client::{Condition, Edit, Operation, Ttl, Value};
 
 const KEY_SPACES: [Option<&str>; 3] = [None, Some("c"), Some("emptied")];
 
@@ -62,4 +62,31 @@ async fn a_lock_of_the_destination_is_not_deleted_but_a_key_with_a_ttl_or_a_copi
     let done = source.json(&copy, 8);
     assert!(done["deleted"] == 2 && done["extra"] == 1, "{done}");
     assert_eq!(target.state(Some("jobs")).await, numbers(&[("lock", 1)]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_with_and_without_a_ttl_share_the_batches_of_a_copy_and_an_import() {
+    let (source, copied, imported) = (Site::new().await, Site::new().await, Site::new().await);
+    let put = |n: i64| match n % 2 {
+        0 => Operation::put_for(&n.to_string(), &Value::int(n), Condition::Always, HOUR),
+        _ => Operation::put(&n.to_string(), &Value::int(n), Condition::Always),
+    };
+    source.kv.batch(&(0..40).map(put).collect::<Vec<_>>()).await.unwrap();
+    let copy = format!("copy --from {} --to {}", source.node.endpoint(), copied.node.endpoint());
+    source.expect(&copy, 0, "copied 40");
+    let file = imported.folder.path("keys.jsonl");
+    source.expect(&format!("export {}", file.display()), 0, "exported 40");
+    imported.expect(&format!("import {}", file.display()), 0, "");
+    for site in [&copied, &imported] {
+        for n in 0..40 {
+            let found = site.kv.keys(None).describe(&n.to_string()).await.unwrap().unwrap();
+            let expires = matches!(found.ttl, Ttl::Remaining(left) if left > HOUR / 2);
+            assert_eq!((found.value, expires), (Value::int(n), n % 2 == 0));
+        }
+    }
+
+    source.expect(&copy, 0, "skipped 40");
+    copied.change(None, -1, &["2"], &[]).await;
+    assert_ne!(source.run(&copy).code, 0);
+    assert_eq!(copied.state(None).await["2"], Value::int(-1), "another client's value is kept");
 }
