@@ -138,9 +138,11 @@ impl NodeProcess {
             return welcome::print_address(self.client_addr);
         } else if self.setup.settings.is_rehearsal {
             return;
-        } else if self.setup.settings.core.awaits_restore && !is_creator && self.mode != StartMode::Restored {
-            let flag = if self.setup.settings.standby.is_some() { "--standby-of" } else { "--await-restore" };
-            self.tasks.spawn(warn_if_ring_is_open(self.handle.clone(), ring, self.client_addr, flag));
+        }
+        // A standby has data, so it looks open to a node that joins it. It has a warning of its own.
+        let awaits_restore = self.setup.settings.core.awaits_restore && self.setup.settings.standby.is_none();
+        if awaits_restore && !is_creator && self.mode != StartMode::Restored {
+            self.tasks.spawn(warn_if_ring_is_open(self.handle.clone(), ring, self.client_addr));
         }
         if is_creator {
             self.tasks.spawn(self.former_backups.settle(self.api.clone()));
@@ -253,14 +255,14 @@ impl NodeProcess {
 }
 
 /// The operator may think that this node is in a new ring, and can simply be deleted.
-async fn warn_if_ring_is_open(handle: NodeHandle, ring: RingId, client: SocketAddr, flag: &str) {
+async fn warn_if_ring_is_open(handle: NodeHandle, ring: RingId, client: SocketAddr) {
     if let Ok(Reply::Status(status)) = handle.request(Request::Status).await
         && !status.availability.awaits_restore
     {
         let fix = format!(
             "if it was meant for another ring, run 'kvnode leave --endpoint {client}' before you delete it, and correct --join"
         );
-        warn!(ring = %ring, fix, "{flag} has no effect: this node has joined a running ring, and takes over some of its replicas");
+        warn!(ring = %ring, fix, "--await-restore has no effect: this node has joined a running ring, and takes over some of its replicas");
     }
 }
 

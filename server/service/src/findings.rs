@@ -26,6 +26,7 @@ pub(crate) fn all(
         out.retain(|finding| finding.kind != FindingKind::AwaitingRestore);
         out.extend(crate::backup::standby::report::findings(&standby));
     }
+    out.extend(api.not_a_standby_finding(s));
     out.extend(info.disk.iter().flat_map(|disk| durability::disk_findings(disk)));
     out.extend(memory::findings(s, members, info));
     out.extend(

@@ -195,7 +195,8 @@ fn a_standby_of_another_size_equals_its_source_and_is_promoted_without_it() {
     );
     assert!(metric(standby, "kvnode_standby") > 0.5 && metric(standby, "kvnode_standby_lag_seconds") < 30.0);
     folder.root(standby, "get changed --timeout 1s").fails(5, "kvnode promote");
-    for line in ["open", "restore saved"] {
+    for line in ["open", "restore saved", "user add local", "index add local", "keep-history local/ --for 1h"]
+    {
         folder.root(standby, line).fails(4, "KV-BAK-017");
     }
 
@@ -211,6 +212,24 @@ fn a_standby_of_another_size_equals_its_source_and_is_promoted_without_it() {
     sites.run(&nodes[0], &["put after promotion"]);
     assert!(folder.root(&nodes[0], "promote --yes").ok().contains("nothing was changed"));
     assert!(sites.status(standby)["standby"].is_null() && metric(standby, "kvnode_standby") < 0.5);
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn only_an_old_site_that_has_kept_its_disks_reports_that_it_is_no_standby() {
+    let (sites, warning) = (Sites::new(), "was not created as a standby");
+    let old_nodes = sites.0.rooted_nodes(&[address()]).flags(&SOURCE_FLAGS).flags(&["--data-dir", "old"]);
+    let old = old_nodes.start_node().unwrap();
+    sites.run(&old, &["put k v"]);
+    let promoted = sites.standby("saved");
+    sites.wait_current(&promoted);
+    sites.promote(&promoted);
+
+    old.kill().unwrap();
+    let old = launch::ready(old_nodes.flags(&["--standby-of", "saved"]).spawn_node(0).unwrap());
+    sites.wait_status(&old, "a finding says so", |status| status["findings"].to_string().contains(warning));
+    old.wait_log(warning, launch::TIMEOUT).unwrap();
+    assert!(!promoted.log().contains(warning) && !sites.status(&promoted).to_string().contains(warning));
 }
 
 #[test]

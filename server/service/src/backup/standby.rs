@@ -32,6 +32,7 @@ use follower::Follower;
 use messages::api::backup::{BackupReply, BackupRequest};
 use messages::api::standby::{StandbyReply, StandbyRequest};
 use messages::api::{NodeStatus, Phase};
+use proto::error::ApiError;
 use record::{Progress, Promotion, StandbyRecord, Turn};
 use report::sentence;
 use source::Source;
@@ -48,12 +49,30 @@ const PROMOTION_TAKEOVER_AFTER: Duration = Duration::from_secs(2);
 /// A node that has failed leaves the turn to the others for this long.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(2);
 const STEP_ATTEMPTS_MAX: u32 = 4;
+/// A node that has just joined a standby takes it for open at first, so it warns only after so many polls.
+const OPEN_POLLS_BEFORE_WARNING: u64 = 8;
 /// The errors of a ring that is electing leaders, or is overloaded.
 const PASSING: [&Code; 4] =
     [errors::NO_QUORUM, errors::OUTCOME_UNKNOWN, errors::NODE_BUSY, errors::NODE_NOT_READY];
 
 fn now_ms() -> u64 {
     Moment::now().unix_ms()
+}
+
+impl RingRecords {
+    /// Refuses a change of users, indexes or history rules in a standby, whose promotion must give exactly a saved point.
+    pub(crate) fn check_not_following(&self) -> Result<(), ApiError> {
+        match StandbyRecord::stored(self).map(|record| record.promotion) {
+            Some(Promotion::NotAsked | Promotion::Stopping) => Err(Diagnostic::new(
+                errors::RING_IS_STANDBY,
+                "the ring is a standby; nothing was changed",
+                "it takes its users, indexes and history rules from its source",
+                "make the change at the source, or after 'kvnode promote'",
+            )
+            .into()),
+            Some(Promotion::Opening | Promotion::Done) | None => Ok(()),
+        }
+    }
 }
 
 /// Since when this node has seen the same revision of a record.
@@ -92,6 +111,7 @@ impl StandbyNode<'_> {
     async fn take_part(mut self) {
         let [mut turn_seen, mut record_seen] =
             [(); 2].map(|()| Unchanged { revision: None, since: Instant::now() });
+        let mut open_polls: u64 = 0;
         loop {
             sleep(POLL_INTERVAL).await;
             let Ok(status) = self.api.node_status().await else { continue };
@@ -109,7 +129,13 @@ impl StandbyNode<'_> {
                     }
                     self.api.complete_promotion(false).await.map(drop)
                 }
-                None if !status.availability.awaits_restore => continue,
+                None if !status.availability.awaits_restore => {
+                    open_polls += 1;
+                    if open_polls == OPEN_POLLS_BEFORE_WARNING {
+                        warn!("{}", report::NOT_A_STANDBY);
+                    }
+                    continue;
+                }
                 None if !status.availability.is_restore_begun => self.close_partitions().await,
                 None | Some(Promotion::NotAsked) => self.try_turn(&status, &records, &mut turn_seen).await,
             };

@@ -269,6 +269,7 @@ impl Api {
         // An attempt fails only because another change has succeeded.
         loop {
             let records = self.ring_collection().sync().await?;
+            records.check_not_following()?;
             let rules = rules_in(&records);
             let mut writes = plan(&rules)?;
             if writes.is_empty() {

@@ -173,6 +173,7 @@ impl Api {
             if !self.may_manage_users() {
                 self.authorize_user_management(what).map_err(ApiError::from)?;
             }
+            records.0.check_not_following()?;
             let changes = edit(&records)?;
             let names: Vec<String> = changes.users.keys().cloned().collect();
             if self.store_changes(&records, changes).await? {

@@ -17,6 +17,9 @@ use tracing::{info, warn};
 
 /// An idle source shows that it is alive once a minute, so a lag of up to that is normal.
 const LAG_MAX_MS: u64 = 120_000;
+pub(super) const NOT_A_STANDBY: &str = "--standby-of has no effect: this ring was not created as a standby, follows nothing, and \
+    serves clients; a standby's nodes need empty data directories, and a --join that names only each other; if this node has joined \
+    the wrong ring, run 'kvnode leave' at it before you delete it";
 
 /// What this node has found out itself.
 #[derive(Debug, Default)]
@@ -129,6 +132,15 @@ impl Api {
             damage,
             is_promoting: record.promotion != Promotion::NotAsked,
         })
+    }
+
+    /// The finding of an ordinary ring that was meant to be a standby, such as an old site that has kept its disks.
+    pub(crate) fn not_a_standby_finding(&self, status: &NodeStatus) -> Option<Finding> {
+        if self.info.settings.standby.is_none() || status.availability.awaits_restore {
+            return None;
+        }
+        let records = self.ring_collection.copy()?;
+        StandbyRecord::stored(&records).is_none().then(|| FindingKind::Standby.with(NOT_A_STANDBY.to_owned()))
     }
 
     pub(crate) fn scrape_standby(&self, status: &NodeStatus, page: &mut Exposition) {
