@@ -105,7 +105,7 @@ impl Records {
             metadata_bytes_max,
             parts: PartSender::default(),
             leases: None,
-            events: SentEvents::default(),
+            events: SentEvents::new(&self.history),
         });
     }
 
@@ -145,6 +145,12 @@ impl Records {
             });
         }
         Some(chunk)
+    }
+
+    /// The size of the events that were added to an outgoing snapshot's remainder since the last call.
+    pub fn take_new_event_bytes(&mut self, id: u64) -> usize {
+        let Some(out) = self.outgoing.iter_mut().find(|o| o.id == id) else { return 0 };
+        out.events.take_new_bytes(&self.history)
     }
 
     /// The size of the keys and values that an outgoing snapshot has yet to send. `None` if there are more than `keys_max`.

@@ -33,6 +33,7 @@ pub(super) fn rewrite_oldest(
         u64::try_from(live_bytes + live_bytes / 2 + ctx.config.wal_slack_bytes).unwrap_or(u64::MAX);
     // Checkpoints must outpace the writes, and should add little to the latency of a small batch.
     let mut budget = BUDGET_BYTES_MIN.max(ctx.config.snapshot_chunk_bytes_max / 2) + 2 * written_bytes;
+    budget += budget_for_events(ctx, replicas);
     while budget > 0 {
         let Some(stream) = next_stream(ctx, replicas, last_change, intact_from, length_max) else { return };
         let Some(journal) = &mut ctx.journal else { return };
@@ -55,6 +56,16 @@ pub(super) fn rewrite_oldest(
         }
         budget = budget.saturating_sub(bytes);
     }
+}
+
+/// What the open checkpoint needs to outpace its replica's history, whose events can be far larger than their entries. Each new
+/// event adds itself and its key's value to the checkpoint, and as much again goes to the older ones.
+fn budget_for_events(ctx: &Context, replicas: &mut Replicas) -> usize {
+    let Some(stream) = ctx.journal.as_ref().and_then(|journal| journal.rewrite) else { return 0 };
+    let Some(p) = replicas.get_mut(stream.partition) else { return 0 };
+    let bytes = p.records.take_new_event_bytes(snapshot_id(stream));
+    // A replica that catches up can apply any number of entries at once.
+    bytes.saturating_mul(3).min(ctx.config.wal_batch_bytes_max.saturating_mul(2))
 }
 
 /// The open stream, or a new one if the WAL is damaged, too long or too slow to replay.

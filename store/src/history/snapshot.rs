@@ -53,13 +53,34 @@ impl EventRun {
     }
 }
 
-/// For each queue, the number of the next event that an outgoing snapshot sends.
-#[derive(Debug, Default)]
-pub(crate) struct SentEvents(BTreeMap<u64, u64>);
+/// The progress of an outgoing snapshot, by the queues' IDs.
+#[derive(Debug)]
+pub(crate) struct SentEvents {
+    /// The number of the next event to send.
+    next: BTreeMap<u64, u64>,
+    /// The number of the first event that [`SentEvents::take_new_bytes`] has not counted.
+    uncounted: BTreeMap<u64, u64>,
+}
 
 impl SentEvents {
+    /// The progress of a snapshot that begins now.
+    pub(crate) fn new(history: &History) -> SentEvents {
+        let uncounted = history.queues.iter().map(|queue| (queue.id, queue.events.end())).collect();
+        SentEvents { next: BTreeMap::new(), uncounted }
+    }
+
     fn next(&self, queue: &Queue) -> u64 {
-        self.0.get(&queue.id).copied().unwrap_or(0).max(queue.events.first())
+        self.next.get(&queue.id).copied().unwrap_or(0).max(queue.events.first())
+    }
+
+    /// The size of the kept events that were recorded since the last call, or since the snapshot began.
+    pub(crate) fn take_new_bytes(&mut self, history: &History) -> usize {
+        let mut bytes = 0;
+        for queue in &history.queues {
+            let from = self.uncounted.insert(queue.id, queue.events.end()).unwrap_or(0);
+            bytes += queue.events.bytes_from(from);
+        }
+        bytes
     }
 }
 
@@ -102,7 +123,7 @@ impl History {
             }
             let next = from.saturating_add(ring::to_u64(events.len()));
             if !events.is_empty() {
-                sent.0.insert(queue.id, next);
+                sent.next.insert(queue.id, next);
                 send(queue.id, EventRun { kept_from: queue.events.first(), from, events });
             }
             if next < queue.events.end() {

@@ -241,6 +241,26 @@ fn a_burst_of_such_changes_waits_for_trims_although_none_is_applied_yet() {
 }
 
 #[test]
+#[ignore = "slow, but in the gate"]
+fn checkpoints_outpace_small_changes_of_a_large_value_so_the_disk_does_not_fill() {
+    const LIMIT: u64 = 64 << 10;
+    let mut h = Hosts::with(1, Config { replay_work_bytes_max: 64 << 10, ..config() }).formed_durable(3);
+    keep(&mut h, &ALL, &rules(5, HOUR_MS, LIMIT));
+    write(&mut h, "h/large", 4000);
+    let change = Change::SetTtl { ttl_ms: Some(HOUR_MS), condition: Condition::Always };
+    let request = Request::Change { key: Key::new(b"h/large"), change };
+    for round in 0..300 {
+        let burst: Vec<_> = (0..8).map(|_| h.submit(1, request.clone())).collect();
+        for id in burst {
+            let reply = h.reply(id);
+            assert!(matches!(reply, Some(Reply::Changed { .. })), "{round}: {reply:?}");
+        }
+        let used = ALL.map(|host| h.volume(host).disk().used_bytes());
+        assert!(used.iter().all(|bytes| *bytes < 12 * LIMIT), "round {round}: {used:?} bytes on disk");
+    }
+}
+
+#[test]
 fn a_follower_with_less_memory_than_its_leader_asks_for_trims() {
     let mut h = Hosts::with(1, Config { partitions: 1, ..Config::default() }).formed(3);
     keep(&mut h, &ALL, &rules(5, HOUR_MS, 1 << 30));
