@@ -182,6 +182,8 @@ impl Records {
             Some(Decision::Aborted) => TxStatus::Aborted,
             None => match self.sessions.get(tx.session) {
                 Some(t) if tx.seq > t.acked_up_to => TxStatus::Pending,
+                // The session applies this sequence number no more, so the transaction cannot commit now. A
+                // finished commit whose decision was dropped gets the same answer.
                 Some(_) | None => TxStatus::Aborted,
             },
         }
@@ -274,6 +276,7 @@ impl Records {
             + (ID_OVERHEAD_BYTES * self.commit_ids_len()).saturating_sub(IDLE_BYTES)
     }
 
+    /// Records a broken invariant. Only the first is kept, because later ones may be its consequences.
     pub(crate) fn violate(&mut self, invariant: &'static str) {
         self.violation.get_or_insert(invariant);
     }
@@ -323,6 +326,7 @@ impl Records {
             let (locked_key, lock) = lock.unzip();
             Some((stored_key.or(locked_key)?, KeyView { record, lock, removed: self.removed }))
         });
+        // A lock on a missing key is listed only if its transaction would create that key.
         merged.filter(|(_, view)| {
             view.record.is_some() || view.lock.is_some_and(|l| l.intent.value().is_some())
         })
@@ -375,6 +379,7 @@ impl Records {
             Command::OpenNamedSession { gateway, name } => self.sessions.open_named(*gateway, *name),
             Command::CloseSession { session } => {
                 self.sessions.close(*session);
+                // A missing decision now counts as an abort. Commits stay until recovery has delivered them.
                 let is_kept = |t: Index, d: &Decision| t != *session || matches!(d, Decision::Committed(_));
                 self.decisions.retain(|(t, _), d| is_kept(*t, d));
                 CommandResult::Closed
@@ -393,6 +398,7 @@ impl Records {
             }
             Command::Expire { keys } => {
                 for (key, version) in keys {
+                    // A write since the proposal may have restarted or removed the TTL.
                     if self.expiring.get(key).is_some_and(|(v, _)| v == version) {
                         self.expire(index, key);
                     }
@@ -443,6 +449,7 @@ impl Records {
         }
     }
 
+    /// Applies an action unless its session is closed or has applied it already (invariant 3).
     fn apply_once(&mut self, index: Index, seq: &SessionSeq, action: &Action) -> CommandResult {
         match self.sessions.lookup(seq) {
             SeqStatus::Stale => return CommandResult::Closed,
@@ -457,12 +464,14 @@ impl Records {
                 .for_each(drop);
         }
         let answer = self.execute(index, seq, action);
+        // An action that met a lock has changed nothing, and is retried with the same sequence number.
         if !matches!(answer, CommandResult::Locked(_)) && !self.sessions.record_result(seq, &answer) {
             self.violate("a sequence number was applied twice");
         }
         answer
     }
 
+    /// Runs an action whose sequence number is new. One that needs a locked key has no effect (invariant 4).
     fn execute(&mut self, index: Index, seq: &SessionSeq, action: &Action) -> CommandResult {
         match action {
             Action::Restore { id, step } => self.restore(index, *id, step),
@@ -475,6 +484,7 @@ impl Records {
                     return locked;
                 }
                 let limit = usize::try_from(*value_bytes_max).unwrap_or(usize::MAX);
+                // An unconditional put does not depend on the stored record, so it saves the lookup.
                 if let Some(value) = change.blind_write(limit) {
                     self.with_event(key, Cause::Write, |r| r.write(index, key, Some(value.clone())));
                     return CommandResult::Done { version: index, value: None };
@@ -482,12 +492,12 @@ impl Records {
                 let record = self.record(key).map_or_else(Record::default, RecordRef::to_record);
                 match change.apply(&record, limit) {
                     ChangeOutcome::Write(new) => {
-                        let value = new.as_ref().filter(|_| change.returns_value()).cloned();
+                        let value = if change.returns_value() { new.clone() } else { None };
                         self.with_event(key, Cause::of(change), |r| r.write_changed(index, key, new, change));
                         CommandResult::Done { version: index, value }
                     }
                     ChangeOutcome::Unchanged => {
-                        let value = record.value.filter(|_| change.returns_value());
+                        let value = if change.returns_value() { record.value } else { None };
                         CommandResult::Done { version: record.version, value }
                     }
                     ChangeOutcome::Refused(refusal) => {
@@ -524,6 +534,7 @@ impl Records {
             Action::Abort { tx } => match self.tx_status(tx) {
                 TxStatus::Committed => CommandResult::Committed,
                 TxStatus::Aborted => CommandResult::Aborted,
+                // Only the first decision counts, so this refuses a conclusion that is still on its way.
                 TxStatus::Pending => {
                     self.decisions.insert((tx.session, tx.seq), Decision::Aborted);
                     CommandResult::Aborted
@@ -556,14 +567,18 @@ impl Records {
         self.expiring.get(key).map(|(_, ttl_ms)| *ttl_ms)
     }
 
+    /// Writes or deletes a plain key, and removes its TTL.
     pub(crate) fn write(&mut self, version: Index, key: &Key, value: Option<crate::Value>) {
         self.write_keeping_ttl(version, key, value);
+        // The logged ages describe only keys with a TTL, so they go with the last of those keys.
         if !self.expiring.is_empty() && self.expiring.remove(key).is_some() && self.expiring.is_empty() {
             self.key_ages = Vec::new();
         }
     }
 
+    /// Writes or deletes a plain key, and keeps pins, outgoing snapshots and the change log in step.
     fn write_keeping_ttl(&mut self, version: Index, key: &Key, value: Option<crate::Value>) {
+        // A pin must save the former state before it is overwritten.
         if !self.pins.is_empty() {
             self.save_key(key);
         }
@@ -580,6 +595,8 @@ impl Records {
         if value.is_some() {
             self.records.update(key, |_| (version, value));
         } else {
+            // A plain key leaves no tombstone. This version is all that shows a reader that a key was
+            // removed.
             self.removed = self.removed.max(version);
             self.records.remove(key);
         }

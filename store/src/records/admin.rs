@@ -26,6 +26,7 @@ use crate::record::Index;
 use crate::restore::RESTORED_VERSION_MAX;
 
 impl Records {
+    /// Applies one step of a quota change, a deletion or a restore of one collection.
     pub(super) fn administer(&mut self, mut version: Index, name: &Key, step: &AdminStep) -> CommandResult {
         match step {
             AdminStep::SetQuota { quota_bytes } => {
@@ -44,12 +45,15 @@ impl Records {
                 if is_event {
                     self.record_collection(name, version, Cause::CollectionDeleted);
                 }
+                // A collection that is created with this name again starts above all earlier revisions
+                // (invariant 2).
                 self.collections.record_drop(version);
             }
             AdminStep::BeginRestore { first_version } => {
                 version = self.raise_version(version, RESTORED_VERSION_MAX.min(*first_version));
                 self.replace_collection(&staged_name(name), Some(Collection::new(version)));
             }
+            // The restore has ended or expired, or a later one has replaced its staged copy.
             AdminStep::Load { restore, .. }
             | AdminStep::FinishRestore { restore, .. }
             | AdminStep::FinishKeepingLocks { restore, .. }
@@ -59,6 +63,7 @@ impl Records {
             }
             AdminStep::Load { entries, .. } => {
                 let staged = staged_name(name);
+                // A plain key belongs to no collection, and would be written under the staged copy's name.
                 for entry in entries.iter().filter(|entry| !matches!(entry, BackupEntry::Key { .. })) {
                     self.load(&staged, entry);
                 }
@@ -75,6 +80,7 @@ impl Records {
         CommandResult::Done { version, value: None }
     }
 
+    /// Discards the staged copy of this restore. That of a later restore stays.
     pub(super) fn cancel_restore(&mut self, name: &Key, restore: Index) {
         if self.collections.is_staged(name, restore) {
             self.replace_collection(&staged_name(name), None);
@@ -89,8 +95,11 @@ impl Records {
         self.collections.replace(&staged, Some(restored));
     }
 
+    /// Puts the staged copy in the collection's place, in one entry (invariant 1).
     fn finish_restore(&mut self, version: Index, name: &Key, may_overwrite: bool) -> CommandResult {
         let former = self.collections.get(name);
+        // Clients can write while the copy is loaded, so this is checked in the entry that replaces their
+        // data.
         if !may_overwrite && (!former.is_empty() || former.lease_count() > 0) {
             self.replace_collection(&staged_name(name), None);
             return CommandResult::Conflict(vec![name.clone()]);

@@ -49,10 +49,12 @@ pub(crate) struct Pin {
 }
 
 impl Pin {
+    /// Whether this is the pin that a reader asks for. That of a link must have its locks resolved first.
     fn is_readable(&self, id: PinId, index: Index) -> bool {
         self.id == id && self.summary.index == index && self.link.as_ref().is_none_or(|link| link.is_resolved)
     }
 
+    /// Saves the pinned state of an entry. Only the first call counts, because later ones see changed states.
     fn save(&mut self, position: BackupPosition, entry: Option<BackupEntry>) {
         // The entry has the size of the key, but a key that was absent has no entry.
         let key_bytes = if let BackupPosition::Key(key) = &position { key.heap_bytes() } else { 0 };
@@ -84,6 +86,7 @@ impl Pin {
         revision: Index,
         before: Option<VersionRef<'_>>,
     ) {
+        // A deferred deletion may store a tombstone from before the pin, which is part of the pinned state.
         if self.follows(name) && revision > self.summary.version_max {
             let (position, entry) = item_entry(name, key, before.map(|version| version.item(key)));
             self.save(position, entry);
@@ -97,6 +100,7 @@ impl Pin {
         }
     }
 
+    /// Keeps a collection that is replaced as a whole. The pin reads that copy from then on.
     pub(super) fn keep_collection(&mut self, name: &Key, former: &Arc<Collection>) {
         if self.follows(name) {
             self.saved_bytes += former.memory_bytes() + former.overhead_bytes();
@@ -138,7 +142,8 @@ impl Records {
     /// if the backup has a pin of a later round, or there are too many backups.
     pub fn pin(&mut self, id: PinId, index: Index) -> Option<PinSummary> {
         if let Some(pin) = self.pins.iter().find(|p| p.id.backup == id.backup && p.id.round >= id.round) {
-            return (pin.id == id).then(|| pin.summary.clone());
+            // A late request of an earlier round must not replace the pin of a later one.
+            return if pin.id == id { Some(pin.summary.clone()) } else { None };
         }
         self.unpin(id.backup);
         if !self.has_room_for_backup() {
@@ -163,6 +168,7 @@ impl Records {
         self.pins.iter().filter(|pin| pin.is_of_backup).count() < PINS_MAX
     }
 
+    /// Builds a pin with the locks that have a write intent, and the current state of their keys.
     fn pin_plain_keys(&self, id: PinId, index: Index) -> Pin {
         let writes = self.locks.iter().filter(|(_, lock)| lock.intent != Intent::Keep);
         let locks: BTreeMap<Key, Lock> = writes.map(|(key, lock)| (key.clone(), lock.clone())).collect();
@@ -234,6 +240,7 @@ impl Records {
         loop {
             let is_first = |s: &&BackupPosition| current.peek().is_none_or(|(c, _)| *s <= c);
             let (position, entry) = if let Some(position) = saved.next_if(is_first) {
+                // The saved state takes the place of the current one (invariant 1).
                 current.next_if(|(c, _)| c == position);
                 (position.clone(), pin.resolve(position, committed))
             } else if let Some(next) = current.next() {
@@ -265,8 +272,11 @@ impl Records {
             Some(BackupPosition::Quota(_)) => (None, None, None),
         };
         let leases = self.pinned_collections(pin, leases_from).flat_map(move |(name, collection)| {
-            let after = if let Some(BackupPosition::Lease(first, id)) = after {
-                (first == name).then_some(*id)
+            // Only the collection in which the last page ended is read from its middle.
+            let after = if let Some(BackupPosition::Lease(first, id)) = after
+                && first == name
+            {
+                Some(*id)
             } else {
                 None
             };
@@ -275,8 +285,10 @@ impl Records {
         let records = keys_from.into_iter().flat_map(|from| self.records_from(from));
         let keys = records.map(|(key, record)| (BackupPosition::Key(key.clone()), self.entry(key, record)));
         let items = self.pinned_collections(pin, items_from).flat_map(move |(name, collection)| {
-            let after = if let Some(BackupPosition::Item(first, key)) = after {
-                (first == name).then_some(key)
+            let after = if let Some(BackupPosition::Item(first, key)) = after
+                && first == name
+            {
+                Some(key)
             } else {
                 None
             };
@@ -308,6 +320,7 @@ impl Records {
         let names = (from, Bound::Unbounded);
         let kept = pin.kept.range::<Key, _>(names).next().map(|(name, kept)| (name, &**kept));
         let current = self.collections.all.range::<Key, _>(names).find(|(name, _)| is_of_clients(name));
+        // For equal names, `min_by_key` returns the first, which is the kept collection.
         kept.into_iter().chain(current).min_by_key(|(name, _)| *name)
     }
 

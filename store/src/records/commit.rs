@@ -38,6 +38,7 @@ impl Records {
     /// The keys because of which an action can only ever end in a conflict, unless it has been applied already.
     /// `chosen` is the index of the last decided entry.
     pub fn overwritten_keys(&self, action: &Action, chosen: Index) -> Vec<Key> {
+        // An earlier sending may have overwritten the keys itself, so its recorded outcome is the answer.
         if let Action::Conclude(conclusion) = action
             && conclusion.ticket.is_some_and(|ticket| self.commits.was_committed(&ticket.id).is_some())
         {
@@ -64,6 +65,7 @@ impl Records {
         self.decisions.len()
     }
 
+    /// Validates a participant's keys, and locks them with their write intents. A conflict locks nothing.
     pub(super) fn prepare(&mut self, index: Index, tx: TxId, accesses: &Accesses) -> CommandResult {
         let (evaluated, intents) = match self.evaluate(accesses) {
             Ok(evaluated) => evaluated,
@@ -81,6 +83,7 @@ impl Records {
         CommandResult::Evaluated(evaluated)
     }
 
+    /// Whether this transaction has a decision here, which no conclusion may replace.
     pub(super) fn is_decided(&self, tx: Option<TxId>) -> bool {
         tx.is_some_and(|tx| self.decisions.contains_key(&(tx.session, tx.seq)))
     }
@@ -101,6 +104,7 @@ impl Records {
         }
     }
 
+    /// Validates the keys of the decision partition, and commits if all of them evaluate (invariant 1).
     pub(super) fn conclude(&mut self, index: Index, conclusion: &Conclusion) -> CommandResult {
         let Conclusion { tx, participants, ticket, accesses } = conclusion;
         let (evaluated, intents) = match self.evaluate(accesses) {
@@ -112,6 +116,7 @@ impl Records {
             if let Some(ticket) = ticket {
                 self.commits.record(index, ticket.id, true);
             }
+            // The first sending may still be on its way, and must not count as new once this ID is forgotten.
             if ticket.is_some_and(|ticket| ticket.is_repeated) {
                 self.tx_state.get_or_insert_default().horizon.last_repetition = index;
             }
@@ -130,6 +135,8 @@ impl Records {
     ) {
         if let Some(tx) = tx {
             self.decisions.insert((tx.session, tx.seq), Decision::Committed(participants.to_vec()));
+            // The transaction has also locked keys here. The conclusion has their final writes, so the locks
+            // are released without their intents.
             if self.started_us(&tx).is_some() {
                 self.finish_tx(index, &tx, false);
             }
@@ -154,13 +161,16 @@ impl Records {
         }
         let wanted =
             keys.iter().filter(|(k, _)| k.wants_value).filter_map(|(_, record)| record.as_ref()?.value);
+        // The result is cached whole in the session, so its values are limited.
         let fits = wanted.map(|value| value.as_bytes().len()).sum::<usize>() <= EVALUATED_BYTES_MAX;
         let mut evaluation = if fits { Evaluation::Complete } else { Evaluation::TooLarge };
         let (mut reads, mut intents) = (Vec::new(), PerKey::with_capacity(keys.len()));
         for (k, record) in keys {
             let missing = Record { version: self.removed, value: None };
-            let read = (fits && k.wants_value).then(|| record.map_or(missing, RecordRef::to_record));
+            let read =
+                if fits && k.wants_value { Some(record.map_or(missing, RecordRef::to_record)) } else { None };
             let intent = match (&k.access, &read) {
+                // An update whose value was not read here is left to the coordinator.
                 (Access::Read | Access::Reserve, _) | (Access::Update(_), None) => Some(Intent::Keep),
                 (Access::Write(intent), _) => Some(intent.clone()),
                 (Access::Rewrite(value), _) => Some(Intent::put(value.clone(), self.full_ttl_ms(&k.key))),
@@ -193,10 +203,13 @@ impl Records {
             }),
             ChangeOutcome::Write(None) => Some(Intent::Delete),
             ChangeOutcome::Unchanged => Some(Intent::Keep),
-            ChangeOutcome::Refused(_) => change.is_optional().then_some(Intent::Keep),
+            // Deleting a missing key does not fail a transaction.
+            ChangeOutcome::Refused(_) if change.is_optional() => Some(Intent::Keep),
+            ChangeOutcome::Refused(_) => None,
         }
     }
 
+    /// Makes sure that the commit with this ID is not applied from now on, and tells whether it was before.
     pub(super) fn fence(&mut self, index: Index, id: CommitId, read: Option<ReadPoint>) -> CommandResult {
         let horizon = &mut self.tx_state.get_or_insert_default().horizon;
         horizon.last_repetition = index;
@@ -206,10 +219,12 @@ impl Records {
         } else if read.is_some_and(|read| self.was_read_after(read, forgotten)) {
             CommandResult::Aborted
         } else {
+            // The ID may have been recorded and then forgotten (invariant 2).
             CommandResult::Forgotten
         }
     }
 
+    /// Whether a read saw at least this version, in the same history. A forced recovery may have lost IDs.
     fn was_read_after(&self, read: ReadPoint, version: Index) -> bool {
         read.recovery_id == recovery_id(self.applied) && read.version >= version
     }

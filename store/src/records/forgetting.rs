@@ -31,6 +31,7 @@ impl Records {
         self.id_tables().map(|ids| ids.count_up_to(up_to)).sum()
     }
 
+    /// Forgets the IDs that were recorded up to a version, and raises the horizon to the newest of them.
     pub(super) fn forget_commits(&mut self, up_to: Index) {
         let forget = |ids: &mut CommitIds| ids.forget_oldest(ids.count_up_to(up_to));
         let forgotten = forget(&mut self.commits);

@@ -64,6 +64,8 @@ impl Records {
 
     /// The transactions that keep another one from locking this key.
     pub fn blockers(&self, key: &Key, mode: LockMode) -> impl Iterator<Item = TxId> + use<'_> {
+        // Shared locks block a writer. They block a reader only after the key has expired, because a stream
+        // of readers could otherwise delay its deletion forever (invariant 3).
         let tx_state = self
             .tx_state
             .as_ref()
@@ -83,13 +85,16 @@ impl Records {
             .map(CommandResult::Locked)
     }
 
+    /// Whether any transaction holds a lock on this key, shared or exclusive.
     #[inline]
     pub(super) fn is_locked(&self, key: &Key) -> bool {
         !self.has_no_locks() && self.blockers(key, LockMode::Exclusive).next().is_some()
     }
 
+    /// Takes or replaces an exclusive lock. The caller has checked that no other transaction holds the key.
     pub(super) fn lock_exclusively(&mut self, key: &Key, lock: Lock) {
         self.locks_bytes += exclusive_bytes(key, &lock);
+        // A transaction locks a key again in order to replace its write intent.
         if let Some(before) = self.locks.insert(key.clone(), lock) {
             self.release_bytes(exclusive_bytes(key, &before));
         }
@@ -125,6 +130,7 @@ impl Records {
         for key in holder.into_iter().flat_map(|holder| holder.shared) {
             self.release_bytes(shared_bytes(&key));
             let shared = &mut self.tx_state.get_or_insert_default().shared;
+            // The key stays locked until its last holder has finished.
             if shared.get_mut(&key).is_some_and(|holders| holders.remove(tx) && holders.is_empty()) {
                 shared.remove(&key);
                 self.on_unlocked(index, &key, true);
@@ -141,16 +147,21 @@ impl Records {
         }
     }
 
+    /// Whether the key's TTL has run out while the key was locked.
     fn has_expired(&self, key: &Key) -> bool {
         self.tx_state.as_ref().is_some_and(|tx_state| tx_state.expired.contains(key))
     }
 
+    /// Carries out an expiry that waited for the key's last lock, unless the holder writes the key (invariant
+    /// 3).
     fn on_unlocked(&mut self, index: Index, key: &Key, is_unchanged: bool) {
         if self.tx_state.as_mut().is_some_and(|tx_state| tx_state.expired.remove(key)) && is_unchanged {
             self.with_event(key, Cause::Expiry, |records| records.write(index, key, None));
         }
     }
 
+    /// Applies a write intent in the entry at `index`. A new value gets `version`, which is that of its lock
+    /// if it had one.
     pub(super) fn install(&mut self, index: Index, version: Index, key: &Key, intent: &Intent, cause: Cause) {
         if *intent != Intent::Keep {
             self.with_event(key, cause, |records| records.write_intent(index, version, key, intent));
@@ -160,6 +171,7 @@ impl Records {
     fn write_intent(&mut self, index: Index, version: Index, key: &Key, intent: &Intent) {
         match intent {
             Intent::Keep => {}
+            // A removal counts from this entry, not from the one that took the lock.
             Intent::Delete => self.write(index, key, None),
             Intent::Put(value) => self.write(version, key, Some(value.clone())),
             Intent::PutKeepingTtl(value) => self.write_keeping_ttl(version, key, Some(value.clone())),

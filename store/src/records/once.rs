@@ -45,6 +45,7 @@ impl Records {
         match tx_state.and_then(|tx_state| tx_state.once_ids.was_committed(&ticket.id)) {
             Some(true) => Some(CommandResult::Committed),
             Some(false) => Some(CommandResult::Conflict(Vec::new())),
+            // Nothing after the point is forgotten, so a missing ID was never recorded.
             None if is_covered => None,
             None => Some(CommandResult::Forgotten),
         }
@@ -66,10 +67,12 @@ impl Records {
         self.find_verdict(&conclusion.ticket, self.applied.saturating_sub(1))
     }
 
+    /// Runs a commit that has no outcome yet. Nothing is written until all checks have passed (invariant 3).
     pub(super) fn conclude_once(&mut self, index: Index, conclusion: &OnceConclusion) -> CommandResult {
         let OnceConclusion { ticket, tx, participants, accesses, collection } = conclusion;
         let (evaluated, intents) = match self.evaluate(accesses) {
             Ok(evaluated) => evaluated,
+            // A denial is recorded too, so that a later sending cannot commit (invariant 1).
             Err(changed) => {
                 self.record_verdict(index, ticket, false);
                 return CommandResult::Conflict(changed);
@@ -78,6 +81,7 @@ impl Records {
         // A failed operation may rest on an outdated read of the collection, so that is reported first.
         let in_collection = match collection.as_ref().map(|part| (part, self.check_collection(part))) {
             Some((_, Err(denial))) => Some(Err(denial)),
+            // The edit cannot be undone, so it runs only when nothing else can deny the commit.
             Some((part, Ok(()))) if evaluated.evaluation == Evaluation::Complete => {
                 Some(self.edit_collection(index, part))
             }
@@ -97,12 +101,15 @@ impl Records {
         }
     }
 
+    /// Checks that the guards are held, and that the keys and ranges that were read are unchanged.
     fn check_collection(&self, part: &CollectionPart) -> Result<(), CollectionDenial> {
         let collection = self.collections.get(&part.name);
         let is_held = |guard: &&Guard| match guard {
+            // A key that was deleted and created again has another revision, so it is not the same hold.
             Guard::Lock { key, token } => {
                 collection.live_version(key).is_some_and(|version| version.create_revision == *token)
             }
+            // A lease that a restore has brought back had ended before, so its holder must not pass.
             Guard::Lease(id) => collection.lease(*id).is_some_and(|lease| !lease.is_revived()),
             // A retry can succeed after a changed range, so that is a conflict.
             Guard::Range(_) => true,
@@ -118,6 +125,7 @@ impl Records {
         if changed.is_empty() { Ok(()) } else { Err(CollectionDenial::Changed(changed)) }
     }
 
+    /// Runs the commit's edit of the collection, if it has one. A failed comparison denies the commit.
     fn edit_collection(
         &mut self,
         index: Index,
@@ -133,10 +141,12 @@ impl Records {
         }
     }
 
+    /// Records the outcome of a commit for its later sendings.
     fn record_verdict(&mut self, index: Index, ticket: &OnceTicket, is_committed: bool) {
         let tx_state = self.tx_state.get_or_insert_default();
         tx_state.once_ids.record(index, ticket.id, is_committed);
         if tx_state.once_ids.len() > ONCE_IDS_MAX {
+            // The horizon must pass the displaced ID, or its commit would count as new (invariant 2).
             let displaced = tx_state.once_ids.forget_oldest(1);
             tx_state.horizon.ids = tx_state.horizon.ids.max(displaced.unwrap_or(0));
         }

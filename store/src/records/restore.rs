@@ -85,6 +85,7 @@ impl Records {
         CommandResult::Done { version, value: None }
     }
 
+    /// Applies one step of a restore. A step that does not fit the partition's state is refused as aborted.
     pub(crate) fn restore(&mut self, mut version: Index, id: RestoreId, step: &RestoreStep) -> CommandResult {
         let is_own = self.versioning.restore == RestoreState::Loading(id);
         let was_open = !self.is_restoring();
@@ -98,6 +99,7 @@ impl Records {
                 }
                 version = raised;
             }
+            // Beginning clears the partition, so it must hold nothing of clients (invariant 3).
             RestoreStep::Begin { first_version } | RestoreStep::BeginHigh { first_version }
                 if !self.is_in_use() && self.standby_state().is_none() =>
             {
@@ -110,6 +112,7 @@ impl Records {
             RestoreStep::Load(entries) if is_own => {
                 entries.iter().for_each(|entry| self.load(entry.routing_key(), entry))
             }
+            // A repeated `Finish` succeeds too, because the result of the first may have been lost.
             RestoreStep::Finish if is_own || self.versioning.restore == RestoreState::Finished(id) => {
                 self.versioning.restore = RestoreState::Finished(id);
             }
@@ -134,6 +137,7 @@ impl Records {
         CommandResult::Done { version, value: None }
     }
 
+    /// Removes all pins, all plain keys, and all collections except the ring's own (invariant 4).
     pub(super) fn clear(&mut self, version: Index) {
         self.pins.drain(..).for_each(|pin| pin.discard(&mut self.garbage));
         for key in self.iter().map(|(key, _)| key.clone()).collect::<Vec<_>>() {
@@ -176,6 +180,7 @@ impl Records {
         }
     }
 
+    /// Makes outgoing snapshots send a lease again.
     pub(super) fn resend_lease(&mut self, name: &Key, id: LeaseId) {
         self.outgoing.iter_mut().for_each(|snapshot| snapshot.mark_lease(name, id));
     }

@@ -29,6 +29,7 @@ struct Dependents<'a> {
 }
 
 impl Dependents<'_> {
+    /// Makes the outgoing snapshots send a key's versions from revision `since` on again.
     fn resend(&mut self, key: &Key, since: Index) {
         for snapshot in &mut *self.outgoing {
             snapshot.mark_changed(SnapshotCursor::CollectionKey(self.name.clone(), key.clone()), since);
@@ -77,6 +78,7 @@ impl Records {
         self.settle(&mut steps);
     }
 
+    /// Works on each unsettled collection, with an observer that keeps its dependents in step.
     pub(crate) fn for_each_unsettled(&mut self, mut work: impl FnMut(&mut Collection, &mut dyn Observer)) {
         for name in self.collections.unsettled().cloned().collect::<Vec<_>>() {
             let (collections, mut dependents) = self.with_dependents(&name);
@@ -84,6 +86,7 @@ impl Records {
         }
     }
 
+    /// Borrows the collections together with the local state that follows one of them.
     fn with_dependents<'a>(&'a mut self, name: &'a Key) -> (&'a mut Collections, Dependents<'a>) {
         let (outgoing, pins, replaced) = (&mut self.outgoing, &mut self.pins, self.replaced.as_mut());
         let (change_log, applied) = (is_of_clients(name).then_some(&mut self.change_log), self.applied);
@@ -114,10 +117,13 @@ impl Records {
         done
     }
 
+    /// Takes a collection that a log entry has left empty, and that was therefore dropped.
     fn on_dropped(&mut self, name: &Key, dropped: Collection) {
         if is_of_clients(name) {
             self.change_log.record_drop(self.applied, name);
         }
+        // It may still store deleted keys, which outgoing snapshots may have sent and which are freed in
+        // slices.
         if dropped.item_count() > 0 {
             self.retire(name, dropped);
         } else if !self.pins.is_empty() {
@@ -138,6 +144,7 @@ impl Records {
         self.resend_collection(name, &former);
         let former = Arc::new(former);
         self.pins.iter_mut().for_each(|pin| pin.keep_collection(name, &former));
+        // If a pin has kept the collection, the last such pin discards it.
         if let Some(unused) = Arc::into_inner(former) {
             unused.discard(&mut self.garbage);
         }

@@ -20,10 +20,11 @@ impl Records {
         Some(if was_committed { CommandResult::Committed } else { CommandResult::Aborted })
     }
 
+    /// The conflict, if any of the keys is not in the state that the transaction has read.
     fn find_changed(&self, keys: &Keys) -> Option<CommandResult> {
         let changed = keys.iter().filter(|(key, seen, _)| !seen.matches(self.record(key)));
         let changed: Vec<Key> = changed.map(|(key, _, _)| key.clone()).collect();
-        (!changed.is_empty()).then_some(CommandResult::Conflict(changed))
+        if changed.is_empty() { None } else { Some(CommandResult::Conflict(changed)) }
     }
 
     pub(super) fn commit(&mut self, index: Index, keys: &Keys, op: Option<CommitId>) -> CommandResult {
@@ -57,9 +58,11 @@ impl Records {
         op: Option<CommitId>,
     ) -> CommandResult {
         let name = (seq.session, seq.seq);
+        // The sequence number is new, so an existing decision can only be an abort.
         if self.decisions.contains_key(&name) {
             return CommandResult::Aborted;
         }
+        // Another sending of the commit has an outcome, so this transaction must not apply its writes.
         if let Some(outcome) = self.recorded_outcome(op) {
             self.decisions.insert(name, Decision::Aborted);
             return outcome;
@@ -71,6 +74,8 @@ impl Records {
         CommandResult::Done { version: index, value: None }
     }
 
+    /// Records that the commit with this ID is aborted, unless it has an outcome. Returns the outcome that
+    /// counts.
     pub(super) fn resolve(&mut self, index: Index, op: CommitId) -> CommandResult {
         if self.commits.record(index, op, false) { CommandResult::Committed } else { CommandResult::Aborted }
     }

@@ -86,6 +86,7 @@ impl<'a> CutView<'a> {
     pub fn get(self, key: &Key) -> Option<RecordRef<'a>> {
         match self.pin.saved.get(&BackupPosition::Key(key.clone())) {
             Some(entry) => saved_record(entry.as_ref()),
+            // The first change of a key saves it, so this key is unchanged since the cut.
             None => self.records.record(key),
         }
     }
@@ -129,9 +130,13 @@ impl<'a> CutView<'a> {
     ) -> Option<impl Iterator<Item = (&'a Key, Option<Index>)> + use<'a>> {
         let (collections, pinned) = (&self.records.collections, self.pin.summary.version_max);
         let of_clients = collections.all.range(start.clone()..).filter(|(name, _)| is_of_clients(name));
-        (collections.dropped <= pinned).then_some(of_clients.map(move |(name, collection)| {
+        // A dropped collection leaves no name behind, so the list could lack one that existed at the cut.
+        if collections.dropped > pinned {
+            return None;
+        }
+        Some(of_clients.map(move |(name, collection)| {
             let was_empty = collection.is_empty() && collection.revision() <= pinned;
-            (name, (!was_empty).then_some(collection.revision().min(pinned)))
+            (name, if was_empty { None } else { Some(collection.revision().min(pinned)) })
         }))
     }
 }

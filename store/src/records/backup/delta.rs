@@ -106,6 +106,8 @@ impl Records {
         let pin = &self.pins[place];
         let plan = pin.link.as_ref()?.plan.as_ref()?;
         let mut reader = DeltaReader { records: self, pin, plan, since, page };
+        // The earlier pages relied on tombstones that may have been compacted since, so deletions could be
+        // missed.
         if let DeltaCursor::Item { collection, is_listed: false, .. } = cursor
             && reader.lists_items(collection, self.pinned_collection(pin, collection)?)
         {
@@ -185,7 +187,9 @@ impl<'a> DeltaReader<'a> {
             let BackupPosition::Key(key) = position else { return None };
             Some((key, EntryState::of_saved_key(entry.as_ref(), watermark)))
         });
-        let current = records.records.iter_newer(after, (!is_listed).then_some(watermark)).map(|stored| {
+        // A list has to name the unchanged keys too.
+        let floor = if is_listed { None } else { Some(watermark) };
+        let current = records.records.iter_newer(after, floor).map(|stored| {
             let (key, record) = (stored.key, RecordRef::of(stored));
             let is_written = record.version > watermark;
             (key, if is_written { EntryState::of(records.entry(key, record)) } else { EntryState::Unchanged })
@@ -220,6 +224,7 @@ impl<'a> DeltaReader<'a> {
             let BackupPosition::Lease(owner, id) = position else { return None };
             (owner == name).then(|| (*id, EntryState::of(entry.clone())))
         });
+        // The pin has saved every lease that has changed, so only a list needs the current ones.
         let current = is_listed.then(|| collection.leases_after(after)).into_iter().flatten();
         let current = current.map(|(id, lease)| (id, EntryState::of(lease_entry(name, id, Some(lease)).1)));
         self.add(overlay(saved, current), is_listed, |id| BackupPosition::Lease(name.clone(), id))
@@ -256,7 +261,8 @@ impl<'a> DeltaReader<'a> {
             let BackupPosition::Item(owner, key) = position else { return None };
             (owner == name).then(|| (key, EntryState::of_saved_key(entry.as_ref(), since)))
         });
-        let versions = collection.versions_newer(after, (!is_listed).then_some(since), pinned);
+        let floor = if is_listed { None } else { Some(since) };
+        let versions = collection.versions_newer(after, floor, pinned);
         let current = versions.map(|(key, version)| {
             let state = match version {
                 Some(version) if version.mod_revision > since => EntryState::of(
@@ -292,6 +298,8 @@ impl<'a> DeltaReader<'a> {
         for (name, state) in states {
             match state {
                 EntryState::Written(entry) => self.page.push(BackupChange::Put(*entry)),
+                // A list deletes whatever it does not name. So it names what is unchanged, and needs no
+                // deletions.
                 EntryState::Unchanged if is_listed => self.page.push(BackupChange::Keep(position(name))),
                 EntryState::Deleted if !is_listed => self.page.push(BackupChange::Delete(position(name))),
                 EntryState::Unchanged | EntryState::Deleted | EntryState::Absent => {
