@@ -372,6 +372,7 @@ impl Collection {
         self.live().keys
     }
 
+    /// The totals of the live keys, without those that a deferred deletion has yet to store as deleted.
     fn live(&self) -> KeyTotals {
         self.stored.without(self.histories.unstored())
     }
@@ -447,6 +448,7 @@ impl Collection {
             }
             CollectionEdit::GrantingTxn(granting) => {
                 let GrantingTxn { txn: t, leases: new_leases, is_joint } = &**granting;
+                // The puts grant these leases, and must not fail once the transaction has begun to write.
                 if new_leases.iter().any(|(id, _)| *id == LeaseId::NONE || self.leases.contains_key(id)) {
                     return Err(StoreError::LeaseExists);
                 }
@@ -489,6 +491,7 @@ impl Collection {
         Ok(EditResult { revision: self.revision(), txn })
     }
 
+    /// Records a broken invariant. Only the first is kept, because later ones may be its consequences.
     fn violate(&mut self, invariant: &'static str) {
         self.violation.get_or_insert(invariant);
     }

@@ -50,6 +50,7 @@ struct Totals {
 }
 
 impl Totals {
+    /// Counts a collection. Whatever changes one subtracts it before, and adds it again afterwards.
     fn add(&mut self, name: &Key, collection: &Collection) {
         if is_of_clients(name) {
             self.keys += collection.len();
@@ -127,7 +128,7 @@ impl Collections {
 
     /// The highest revision of any dropped collection, if there is no collection with this name.
     pub fn revision_if_missing(&self, name: &Key) -> Option<Index> {
-        (!self.all.contains_key(name)).then_some(self.dropped)
+        if self.all.contains_key(name) { None } else { Some(self.dropped) }
     }
 
     pub(crate) fn keep_first_revision(&mut self) {
@@ -279,10 +280,14 @@ impl Collections {
         let done = change(collection, observer);
         collection.purge(observer);
         self.violation = self.violation.or(collection.violation);
+        // A staged copy stays although it is empty, because its revision identifies the restore.
         if collection.is_droppable() && !name.is_reserved() {
             let revision = collection.revision();
+            // If the collection is created again, it continues from this revision (invariant 1).
             self.record_drop(revision);
-            return (done, self.all.remove(name).filter(|_| has_existed));
+            let removed = self.all.remove(name);
+            // A collection that this entry has created and left empty was never visible.
+            return (done, if has_existed { removed } else { None });
         }
         self.totals.add(name, collection);
         (done, None)

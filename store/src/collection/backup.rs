@@ -92,8 +92,9 @@ impl Collection {
     /// Makes the first revision readable, and returns a lease, which is created if it is missing.
     fn loaded_lease(&mut self, lease: LeaseId) -> Option<&mut Lease> {
         self.compacted = self.revision;
-        (lease != LeaseId::NONE).then(|| {
-            self.leases.entry(lease).or_insert_with(|| Lease::new(self.revision, UNKNOWN_LEASE_TTL_S, None))
-        })
+        if lease == LeaseId::NONE {
+            return None;
+        }
+        Some(self.leases.entry(lease).or_insert_with(|| Lease::new(self.revision, UNKNOWN_LEASE_TTL_S, None)))
     }
 }

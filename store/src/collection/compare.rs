@@ -92,6 +92,7 @@ pub struct Compare {
 }
 
 impl Compare {
+    /// Whether it holds for one key, which is missing if there is no version.
     pub(super) fn holds_for(&self, v: Option<VersionRef<'_>>) -> bool {
         let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         let stored = v.and_then(|v| v.value);
@@ -113,7 +114,10 @@ impl Compare {
     /// The first revision that violates it, if it asks that nothing has changed. Clients do so for prefixes of any size.
     fn unchanged_since(&self) -> Option<Index> {
         let CompareOperand::ModRevision(bound) = self.target else { return None };
-        (self.relation == Relation::Less).then(|| Index::try_from(bound).unwrap_or(0))
+        if self.relation != Relation::Less {
+            return None;
+        }
+        Some(Index::try_from(bound).unwrap_or(0))
     }
 
     /// Whether it may have to visit every key of a range.
@@ -123,14 +127,17 @@ impl Compare {
 }
 
 impl Collection {
+    /// Whether a comparison holds for all live keys of its range. A note only saves work.
     pub(super) fn holds(&self, compare: &Compare, note: Option<&CompareNote>) -> bool {
         let (span, holds) = (&compare.span, |version| compare.holds_for(Some(version)));
         let mut live = self.live_versions(span).map(|(_, version)| version).peekable();
         if live.peek().is_none() {
             compare.holds_for(None)
         } else if let Some(revision) = compare.unchanged_since() {
+            // Older keys satisfy this comparison, so they need no visit.
             self.modified_since(span, revision).all(holds)
         } else if let Some(CompareNote { revision, rest }) = note {
+            // The note covers the keys before `rest`, unless they have changed since its revision.
             let rest = rest.clone().map(|from| KeyRange { from, ..span.clone() });
             rest.is_none_or(|rest| self.live_versions(&rest).all(|(_, version)| holds(version)))
                 && self.modified_since(span, revision.saturating_add(1)).all(holds)

@@ -9,6 +9,14 @@ use super::{Collection, Compare, CompareNote, CompareOperand, KeyRange, Op, Rela
 use crate::key::Key;
 use crate::record::Index;
 
+/// What is known about the comparisons that a slice has passed so far.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CompareProgress {
+    AllHold,
+    OneFailed,
+    OutOfWork,
+}
+
 impl Txn {
     /// Its own comparisons, each with the note that precedes it.
     pub(super) fn noted_compares(&self) -> impl Iterator<Item = (&Compare, Option<&CompareNote>)> {
@@ -42,20 +50,27 @@ impl Collection {
     /// Checks a transaction's comparisons of ranges until the work is used up, and notes how far they hold. Returns whether
     /// the branches that it would take now are known.
     pub fn check_compares(&self, txn: &mut Txn, work_bytes: &mut usize) -> bool {
-        // `None` once the work is used up.
-        let (mut compares, mut all_hold) = (Vec::new(), Some(true));
+        let (mut compares, mut progress) = (Vec::new(), CompareProgress::AllHold);
         for (compare, note) in txn.noted_compares() {
             let first = || CompareNote { revision: self.revision, rest: Some(compare.span.from.clone()) };
             let begun = note.filter(|note| note.rest.as_ref() != Some(&compare.span.from));
-            let mut note = compare.scans().then(|| begun.cloned().unwrap_or_else(first));
-            if all_hold == Some(true) {
+            let mut note = if compare.scans() { Some(begun.cloned().unwrap_or_else(first)) } else { None };
+            // After a failure or the end of the work, the remaining comparisons are only copied with their notes.
+            if progress == CompareProgress::AllHold {
                 let is_known = note.as_mut().is_none_or(|note| self.advance(compare, note, work_bytes));
-                all_hold = is_known.then(|| self.holds(compare, note.as_ref()));
+                if !is_known {
+                    progress = CompareProgress::OutOfWork;
+                } else if !self.holds(compare, note.as_ref()) {
+                    progress = CompareProgress::OneFailed;
+                }
             }
             // Otherwise each slice would visit all keys that have changed since the first one.
-            if let Some(note) = note.as_mut().filter(|_| all_hold == Some(true)) {
+            if progress == CompareProgress::AllHold
+                && let Some(note) = &mut note
+            {
                 note.revision = self.revision;
             }
+            // A note is encoded as a comparison, whose range and relation mean nothing.
             let span = KeyRange::one(Key::new(b""));
             compares.extend(note.map(|note| Compare {
                 span,
@@ -65,8 +80,11 @@ impl Collection {
             compares.push(compare.clone());
         }
         txn.compares = compares;
-        let Some(all_hold) = all_hold else { return false };
-        let mut ops = if all_hold { &mut txn.success } else { &mut txn.failure }.iter_mut();
+        let mut ops = match progress {
+            CompareProgress::AllHold => txn.success.iter_mut(),
+            CompareProgress::OneFailed => txn.failure.iter_mut(),
+            CompareProgress::OutOfWork => return false,
+        };
         ops.all(|op| if let Op::Txn(nested) = op { self.check_compares(nested, work_bytes) } else { true })
     }
 

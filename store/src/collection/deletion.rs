@@ -62,6 +62,7 @@ impl Collection {
         totals: KeyTotals,
     ) {
         let before = self.stored;
+        // This puts the revision into the log of revisions (invariant 2).
         self.delete(pending, &first);
         let left = totals.without(before.without(self.stored));
         if left.keys > 0 {
@@ -81,6 +82,7 @@ impl Collection {
         {
             let (tombstone, from, count) =
                 (oldest.tombstone, oldest.next.clone(), IMMEDIATE_KEYS_MAX.min(*steps));
+            // One key more than the slice shows where the next slice starts.
             let mut keys: Vec<Key> = match &oldest.keys {
                 DeletedKeys::Lease(id) => self.attached_keys(*id, from).take(count + 1).cloned().collect(),
                 DeletedKeys::Range(span) => {
@@ -92,6 +94,7 @@ impl Collection {
             *steps -= keys.len();
             keys.iter().for_each(|key| self.store_tombstone(key, observer));
             match (self.histories.deletions.first_mut().filter(|d| d.tombstone == tombstone), next) {
+                // Storing its last tombstone has removed the deletion.
                 (None, _) => {}
                 (Some(unfinished), Some(next)) => unfinished.next = next,
                 (Some(_), None) => {

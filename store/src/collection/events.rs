@@ -43,6 +43,7 @@ impl Collection {
         for change in self.changes.iter_from(&first).take_while(|change| change.revision == revision) {
             let item = self.event(change, false)?.current;
             bytes += item.size_bytes();
+            // A part has at least one key, however large, so that the reader advances.
             if items.len() == EVENTS_MAX || bytes > bytes_max && !items.is_empty() {
                 return Some((items, Some((change.sub_revision, change.key.clone()))));
             }
@@ -67,6 +68,7 @@ impl Collection {
             && let Some(first) = changes.next()
         {
             let revision = first.revision;
+            // A revision with one change cannot be large, which saves counting its changes.
             let is_single = !self.is_deleting() && changes.peek().is_none_or(|next| next.revision > revision);
             if !is_single && self.is_large(revision) {
                 break;
@@ -98,6 +100,8 @@ impl Collection {
         self.changes.last().is_some_and(|last| last.revision == revision)
     }
 
+    /// Whether a revision has to be read in slices: it has many events, or tombstones that are not stored
+    /// yet.
     fn is_large(&self, revision: Index) -> bool {
         self.histories.unstored_at(revision) > 0 || self.changes.count(revision) > EVENTS_MAX
     }
@@ -111,7 +115,11 @@ impl Collection {
     /// Begins to read the first revision after `after`, if it is too large for [`Collection::changes`].
     pub fn large_revision_after(&self, after: Index) -> Option<LargeRevision> {
         let first = self.changes.since(after.saturating_add(1)).next()?;
-        (after + 1 >= self.compacted && self.is_large(first.revision)).then(|| LargeRevision {
+        // `changes` reports a compacted start as an error, and reads a small revision itself.
+        if after + 1 < self.compacted || !self.is_large(first.revision) {
+            return None;
+        }
+        Some(LargeRevision {
             next: first.clone(),
             read: RevisionEvents { revision: first.revision, events: Vec::new() },
             size_bytes: 0,

@@ -399,8 +399,12 @@ impl Histories {
         self.map.discard(garbage);
     }
 
+    /// Drops this many of a key's oldest versions, and returns the bytes that they counted.
     fn drop_oldest(&mut self, key: &Key, count: usize) -> usize {
-        let Some(history) = (count > 0).then(|| self.get(key)).flatten() else { return 0 };
+        if count == 0 {
+            return 0;
+        }
+        let Some(history) = self.get(key) else { return 0 };
         let freed = history.since(0).take(count).map(VersionRef::size_bytes).sum();
         self.map.retain_versions(key, count..history.len());
         freed

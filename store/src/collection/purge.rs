@@ -39,6 +39,7 @@ impl Collection {
         let over = if !self.is_settled() {
             return None;
         } else if len > max.revisions {
+            // A tenth of the limit is left free, so that the next write does not need another compaction.
             len - max.revisions / 10 * 9
         } else if self.bytes().saturating_sub(self.data_bytes() + CHANGE_BYTES * self.len()) > max.bytes {
             // Half of the revisions could include the start of that deletion, although it fits and must stay undoable.
@@ -67,9 +68,11 @@ impl Collection {
         }
     }
 
+    /// The first revision after the next batch.
     fn end_of_batch(&self) -> Index {
         let mut count = 0;
         for change in self.changes.since(self.purged).take_while(|change| change.revision < self.compacted) {
+            // Tombstones that are not stored yet count too, so that the batch is the same at every replica.
             count +=
                 1 + if change.sub_revision == 0 { self.histories.unstored_at(change.revision) } else { 0 };
             if count >= PURGE_BATCH_MAX {
@@ -79,6 +82,7 @@ impl Collection {
         self.compacted
     }
 
+    /// Purges the revisions before `before`. A settled collection frees the first of their changes at once.
     pub(super) fn purge_before(&mut self, before: Index, observer: &mut dyn Observer) {
         let mut steps = if self.is_settled() { IMMEDIATE_KEYS_MAX } else { 0 };
         self.purged = before;
@@ -87,6 +91,7 @@ impl Collection {
         self.continue_purges(&mut steps, observer);
     }
 
+    /// Frees purged changes, the oldest first, until the steps are used up.
     pub(super) fn continue_purges(&mut self, steps: &mut usize, observer: &mut dyn Observer) {
         while *steps > 0
             && let Some(purge) = self.purges.front()

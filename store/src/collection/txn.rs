@@ -274,6 +274,7 @@ impl TxnCheck<'_> {
         }
     }
 
+    /// Counts keys and bytes towards the limits, and fails when either limit is reached.
     fn spend(&mut self, keys: u64, result_bytes: usize) -> Result<(), StoreError> {
         let left = &mut self.left;
         left.keys_max = left.keys_max.saturating_sub(keys);
@@ -283,6 +284,8 @@ impl TxnCheck<'_> {
 }
 
 impl Collection {
+    /// Plans, checks and then runs a transaction. Only the last step writes, and it cannot fail (invariant
+    /// 2).
     pub(super) fn txn(
         &mut self,
         mut pending: PendingRevision<'_>,
@@ -316,6 +319,7 @@ impl Collection {
         self.read(&plan)
     }
 
+    /// Runs a plan that only reads.
     fn read(&self, plan: &TxnPlan<'_>) -> Result<TxnResult, StoreError> {
         let mut results = Vec::with_capacity(plan.steps.len());
         for (op, nested) in &plan.steps {
@@ -328,6 +332,7 @@ impl Collection {
         Ok(TxnResult { succeeded: plan.succeeded, results })
     }
 
+    /// Chooses the branches, including nested ones, before any operation has run (invariant 1).
     fn plan<'a>(&self, txn: &'a Txn) -> TxnPlan<'a> {
         let succeeded = txn.noted_compares().all(|(compare, note)| self.holds(compare, note));
         let ops = if succeeded { &txn.success } else { &txn.failure };
@@ -342,6 +347,7 @@ impl Collection {
                 Op::Range(r) => self.check_range(r, check)?,
                 Op::Put(p) => {
                     let exists = || self.histories.get(&p.key).is_some_and(|h| h.live().is_some());
+                    // A put that keeps the value or the lease needs a key to take it from.
                     if (p.value.is_none() || p.lease.is_none()) && !exists() {
                         return Err(StoreError::KeyNotFound);
                     }
@@ -353,6 +359,7 @@ impl Collection {
                     }
                 }
                 Op::Delete { span, include_previous } => {
+                    // A deletion counts towards the limits like a read of what it returns.
                     let projection = if *include_previous { Projection::All } else { Projection::Count };
                     let range = RangeQuery { projection, ..RangeQuery::of(span.clone()) };
                     self.check_range(&range, check)?;
@@ -361,7 +368,7 @@ impl Collection {
                     let position =
                         || check.txn.updates().iter().take_while(|u| !core::ptr::eq(**u, &**update)).count();
                     let planned = self.plan_update(update, &mut check.updates, position)?;
-                    let returned = planned.value.as_ref().filter(|_| update.change.returns_value());
+                    let returned = if update.change.returns_value() { planned.value.as_ref() } else { None };
                     let result_bytes = returned.map_or(0, |value| value.as_bytes().len());
                     check.spend(1, result_bytes)?;
                 }
@@ -385,6 +392,7 @@ impl Collection {
             return Err(StoreError::TooLarge);
         }
         check.spend(ring::to_u64(scan.count(keys_max)), 0)?;
+        // A count returns no items, so it spends no bytes.
         if range.projection == Projection::Count {
             return Ok(());
         }
@@ -397,6 +405,7 @@ impl Collection {
         check.spend(0, bytes)
     }
 
+    /// Runs a plan that has passed its check. `updates` has the values that the check has computed, in order.
     fn run(
         &mut self,
         plan: &TxnPlan<'_>,
@@ -408,6 +417,8 @@ impl Collection {
             results.push(match op {
                 Op::Range(r) => {
                     let mut ranged = self.range(r)?;
+                    // The read sees the transaction's earlier writes, whose revision is not the latest until
+                    // the end.
                     if pending.changes > 0 {
                         ranged.revision = pending.index;
                     }
@@ -441,8 +452,9 @@ impl Collection {
         planned: PlannedUpdate,
     ) -> TxnOpResult {
         let (key, PlannedUpdate { value, unchanged_since }) = (update.key.clone(), planned);
-        let result = value.clone().filter(|_| update.change.returns_value());
+        let result = if update.change.returns_value() { value.clone() } else { None };
         match (unchanged_since, value) {
+            // An update that leaves the value as it is makes no version and no event.
             (Some(_), _) => {}
             (None, None) => _ = self.delete_range(pending, &KeyRange::one(key)),
             (None, value) => _ = self.put(pending, &Put { key, value, lease: None, include_previous: false }),
@@ -452,6 +464,7 @@ impl Collection {
 
     /// Returns the previous item, if there is one and the put asks for it.
     fn put(&mut self, pending: &mut PendingRevision<'_>, put: &Put) -> Option<CollectionItem> {
+        // The first put that names a new lease grants it, so a branch that does not run leaves no lease.
         if let Some(&(id, ttl_s)) = pending.new_leases.iter().find(|(id, _)| put.lease == Some(*id))
             && !self.leases.contains_key(&id)
         {
@@ -460,7 +473,9 @@ impl Collection {
         }
         let mut previous = None;
         self.write(pending, &put.key, |tombstone, before| {
-            previous = before.filter(|_| put.include_previous).map(|b| b.item(&put.key));
+            if put.include_previous {
+                previous = before.map(|b| b.item(&put.key));
+            }
             KeyVersion {
                 create_revision: before.map_or(tombstone.mod_revision, |b| b.create_revision),
                 version: before.map_or(0, |b| b.version).saturating_add(1),

@@ -98,7 +98,7 @@ impl Collection {
                     return Err(StoreError::Refused { update: position(), refusal, version: record.version });
                 }
             };
-        let unchanged_since = (value == record.value).then_some(record.version);
+        let unchanged_since = if value == record.value { Some(record.version) } else { None };
         Ok(planned.all.push_mut(PlannedUpdate { value, unchanged_since }))
     }
 }

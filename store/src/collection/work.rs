@@ -84,7 +84,10 @@ impl Estimate<'_> {
         let mut bytes = 0_usize;
         for (compare, note) in txn.noted_compares() {
             let mut keys = self.keys(&compare.span);
-            if let Some(note) = note.filter(|_| !self.collection.is_deleting()) {
+            // A note limits the scan to the keys that have changed. While a deletion is deferred, the log of revisions lacks some of them.
+            if let Some(note) = note
+                && !self.collection.is_deleting()
+            {
                 let changed = self.collection.changes.since(note.revision.saturating_add(1));
                 // The key that violates the comparison may change.
                 let rest =
@@ -93,6 +96,7 @@ impl Estimate<'_> {
             }
             bytes = bytes.saturating_add(keys.saturating_mul(compare.key_work_bytes()));
         }
+        // Only one branch runs, but it is not known yet which.
         bytes.saturating_add(self.branch(&txn.success).max(self.branch(&txn.failure)))
     }
 

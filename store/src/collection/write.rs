@@ -78,6 +78,7 @@ impl Collection {
         key: &Key,
         build: impl FnOnce(KeyVersion, Option<VersionRef<'_>>) -> KeyVersion,
     ) {
+        // A deferred deletion may owe this key a tombstone, which must come before the new version.
         if self.is_deleting() {
             self.store_tombstone(key, pending.observer);
         }
@@ -88,6 +89,7 @@ impl Collection {
             left = live.map(|live| live.lease).filter(|lease| *lease != version.lease).unwrap_or_default();
             version
         });
+        // A later operation of this revision may attach another key, so the lease is not ended yet.
         if left != LeaseId::NONE && self.leases.get(&left).is_some_and(|lease| lease.ends_with_keys) {
             pending.left_leases.insert(left);
         }
@@ -112,6 +114,8 @@ impl Collection {
         }
     }
 
+    /// Appends the version that `build` makes from the key's live one, and updates all that is derived from
+    /// it.
     fn store(
         &mut self,
         key: &Key,
@@ -147,11 +151,13 @@ impl Collection {
             if version.value.is_some() {
                 let totals = KeyTotals::of(key, version.borrowed());
                 self.stored = self.stored.and(totals);
-                if let Some(new) = self.leases.get_mut(&lease).filter(|_| lease != LeaseId::NONE) {
-                    new.attached = new.attached.and(totals);
-                    self.attachments.insert((lease, key.clone()));
-                } else if lease != LeaseId::NONE {
-                    self.violation.get_or_insert("a key was attached to a lease that does not exist");
+                if lease != LeaseId::NONE {
+                    if let Some(new) = self.leases.get_mut(&lease) {
+                        new.attached = new.attached.and(totals);
+                        self.attachments.insert((lease, key.clone()));
+                    } else {
+                        self.violation.get_or_insert("a key was attached to a lease that does not exist");
+                    }
                 }
             }
             version
