@@ -110,10 +110,12 @@ impl ClientSessions {
     /// Opens a named session, or finds it open.
     pub(crate) fn open_named(&mut self, gateway: NodeId, name: SessionName) -> CommandResult {
         let (spent, nonce) = (self.spent_names.get_or_insert_default(), name.nonce);
+        // A late copy of the opening must not reopen a closed session (invariant 3).
         if !self.open.contains_key(&name.session) && spent.admit(gateway, name) {
             self.open
                 .insert(name.session, ClientSession { gateway, nonce, acked_up_to: 0, results: Vec::new() });
         }
+        // A retry finds its own session. One with this ID but another gateway or nonce is not the caller's.
         if self.open.get(&name.session).is_some_and(|open| (open.gateway, open.nonce) == (gateway, nonce)) {
             CommandResult::Done { version: name.session, value: None }
         } else {
@@ -179,10 +181,12 @@ impl ClientSessions {
             let gone = session.results.partition_point(|(n, _)| *n <= seq.acked_up_to);
             self.results_bytes -= total_bytes(&session.results[..gone]);
             session.results.drain(..gone);
+            // A burst of operations must not leave its memory with the session.
             if session.results.capacity() > 4 * session.results.len().max(SPARE_SLOTS) {
                 session.results.shrink_to(2 * session.results.len());
             }
         }
+        // Its result is gone, so a late copy could not be told from a new operation (invariant 2).
         if seq.seq <= session.acked_up_to {
             return SeqStatus::Stale;
         }
@@ -199,6 +203,8 @@ impl ClientSessions {
         let Err(i) = session.results.binary_search_by_key(&seq.seq, |(n, _)| *n) else { return false };
         let bytes = cached_bytes(answer);
         let fits = bytes <= SMALL_RESULT_BYTES || self.results_bytes + bytes <= RESULTS_BYTES_MAX;
+        // A result that does not fit is still cached, truncated, because it proves that the operation was
+        // applied.
         let cached = if fits && !is_large_refusal(answer) { answer.clone() } else { answer.truncated() };
         self.results_bytes += cached_bytes(&cached);
         session.results.insert(i, (seq.seq, cached));

@@ -127,6 +127,7 @@ impl Records {
         let has_all_keys = self.add_changed(&mut out, &mut chunk, &mut budget)
             && self.add_keys(&mut out, &mut chunk, &mut budget)
             && self.add_collections(&mut out, &mut chunk, &mut budget);
+        // A snapshot carries only stored versions, so it cannot end while a deletion is deferred.
         let awaits_tombstones = has_all_keys && self.collections.is_deleting();
         let metadata = if has_all_keys && !awaits_tombstones {
             Some(self.next_leases_and_metadata(&mut out, &mut budget))
@@ -134,6 +135,7 @@ impl Records {
             self.announcement(&mut out, &chunk).map(Form::Part)
         };
         chunk.metadata = metadata.map(|form| Box::new(SnapshotMetadata(form)));
+        // The snapshot was taken out of the list above, and stays out once it is complete.
         if !chunk.is_last() {
             self.outgoing.push(out);
         }
@@ -178,7 +180,7 @@ impl Records {
         let mut sizes =
             plain.map(|(key, record)| record_wire_bytes(key, record.value)).chain(changed).chain(histories);
         let bytes = sizes.by_ref().take(keys_max).sum::<usize>() + self.history.unsent_bytes(&out.events);
-        sizes.next().is_none().then_some(bytes)
+        if sizes.next().is_some() { None } else { Some(bytes) }
     }
 
     /// Announces a large collection, so that the receiver knows which of the versions that follow have events.
@@ -188,7 +190,10 @@ impl Records {
         out.parts.announce(large.metadata(name, false))
     }
 
+    /// The metadata of a chunk after all keys are sent: first the events and the leases, then the rest.
     fn next_leases_and_metadata(&self, out: &mut OutgoingSnapshot, budget: &mut ChunkBudget) -> Form {
+        // Many leases are sent like keys, with a cursor, instead of being copied with the metadata in each
+        // round.
         if out.parts.rounds == 0 && self.collections.leases_after(None).nth(IMMEDIATE_KEYS_MAX).is_some() {
             out.leases.get_or_insert_default();
         }
@@ -234,6 +239,7 @@ impl Records {
         progress.changed.is_empty()
     }
 
+    /// The whole metadata if it fits into one chunk, and otherwise its next part.
     fn next_metadata(&self, out: &mut OutgoingSnapshot, bytes_max: usize) -> Form {
         if !out.parts.has_unsent() {
             let (mut whole, limit, rounds) =
@@ -287,6 +293,7 @@ impl Records {
         let from = match &out.sent_up_to {
             None => Bound::Unbounded,
             Some(SnapshotCursor::Key(last)) => Bound::Excluded(last),
+            // Collections are sent after all plain keys.
             Some(SnapshotCursor::CollectionKey(..)) => return true,
         };
         for (key, record) in self.records_from(from) {
@@ -322,6 +329,7 @@ impl Records {
                 add_history(collection, (name, key), 0, out, chunk, budget);
             }
         }
+        // The versions of the last key that did not fit were marked as changed.
         out.changed.is_empty()
     }
 

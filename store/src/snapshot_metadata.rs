@@ -300,7 +300,10 @@ impl Whole {
 
     /// `None` if the table is not that of any state. A receiver keeps leases out of its table.
     pub(crate) fn from_table(table: Table) -> Option<Whole> {
-        let mut whole = table.contains_key(&ItemName::Partition).then(Whole::default)?;
+        if !table.contains_key(&ItemName::Partition) {
+            return None;
+        }
+        let mut whole = Whole::default();
         let mut once_ids = Vec::new();
         for named in table {
             match named {

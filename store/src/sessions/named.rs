@@ -35,9 +35,11 @@ impl SpentNames {
         is_new
     }
 
+    /// Spends the name of a closed session, and those of its gateway with lower nonces.
     pub(super) fn record_closed(&mut self, gateway: NodeId, nonce: u64) {
         let closed = self.closed.entry(gateway).or_default();
         *closed = nonce.max(*closed);
+        // The floor refuses every name that was admitted so far, so it can take the place of the list.
         if self.closed.len() > CLOSED_GATEWAYS_MAX {
             self.closed.clear();
             self.generation_floor = self.generation_max;

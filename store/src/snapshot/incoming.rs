@@ -29,6 +29,7 @@ impl IncomingSnapshot {
 
     /// Applies a chunk, and returns the complete state after the last one. Ignores chunks out of sequence.
     pub fn receive(&mut self, chunk: SnapshotChunk) -> Option<Records> {
+        // A late duplicate would bring back old data, and a gap would lose keys.
         if chunk.number != self.next {
             return None;
         }
@@ -46,7 +47,10 @@ impl IncomingSnapshot {
             Form::Whole(whole) => Some(*whole),
             Form::Part(part) => {
                 part.changes.into_iter().for_each(|change| self.install_item(change));
-                Whole::from_table(part.is_last.then(|| core::mem::take(&mut self.table))?)
+                if !part.is_last {
+                    return None;
+                }
+                Whole::from_table(core::mem::take(&mut self.table))
             }
         };
         let mut records = core::mem::take(&mut self.records);
@@ -65,6 +69,8 @@ impl IncomingSnapshot {
         Some(records)
     }
 
+    /// Applies one change of the metadata. Leases and events go to their owners at once, and the rest into
+    /// the table.
     fn install_item(&mut self, change: ItemChange) {
         if let (ItemName::Collection(name), Some(Item::Collection { compacted, .. })) = &change {
             self.collections.entry(name.clone()).or_default().set_compacted(*compacted);
@@ -99,6 +105,8 @@ impl IncomingSnapshot {
 }
 
 impl Records {
+    /// Completes the state from the metadata, which says which of the collections that have arrived still
+    /// exist.
     fn install_metadata(&mut self, metadata: Whole, mut arrived: BTreeMap<Key, IncomingCollection>) {
         match ClientSessions::from_snapshot(metadata.sessions) {
             Some(sessions) => self.sessions = sessions,
@@ -119,6 +127,7 @@ impl Records {
             let collection = arrived.remove(&listed.name).unwrap_or_default().finish(listed);
             self.collections.replace(&listed.name, Some(collection));
         }
+        // The sender has dropped these collections after it had sent some of their keys or leases.
         arrived.into_values().for_each(|dropped| dropped.discard(&mut self.garbage));
         self.check_snapshot();
     }
