@@ -61,7 +61,7 @@ impl ItemState {
             hash: crc.finalize(),
             first_field: fields.first().copied().unwrap_or(0),
             value_bytes: value.len(),
-            value: is_listed.then(|| Value::try_from_bytes(value).ok()).flatten(),
+            value: if is_listed { Value::try_from_bytes(value).ok() } else { None },
         }
     }
 

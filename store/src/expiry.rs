@@ -173,8 +173,10 @@ impl ExpiryTimers {
         self.sweep(records, &mut steps);
     }
 
+    /// Starts or restarts a timer that has `left` of its `ttl` to run.
     fn run(&mut self, now: Time, expiring: Expiring, ttl: Duration, left: Duration) -> &mut ExpiryTimer {
         let deadline = now + left;
+        // A new leader restarts a TTL from its last logged time, so a long one has to be logged as it runs.
         if ttl > self.checkpoint_interval {
             self.next_checkpoint.get_or_insert(now + self.checkpoint_interval);
             if matches!(expiring, Expiring::Key(..)) {
@@ -194,7 +196,9 @@ impl ExpiryTimers {
     /// The remaining TTL of a key or lease. `None` if its expiry has been proposed.
     pub fn remaining(&self, now: Time, records: &Records, expiring: &Expiring) -> Option<Duration> {
         match self.timers.get(expiring) {
-            Some(timer) => (!timer.is_proposed).then(|| timer.deadline.since(now)),
+            Some(timer) if timer.is_proposed => None,
+            Some(timer) => Some(timer.deadline.since(now)),
+            // A new leader starts its timers in slices, and may not have reached this one.
             None => logged_times(records, expiring).map(|(ttl, left)| left.unwrap_or(ttl)),
         }
     }
@@ -260,14 +264,18 @@ impl ExpiryTimers {
         while *skipped < SKIPPED_CHECKS_MAX
             && let Some((_, expiring)) = self.checks.first().filter(|check| check.0 <= now)
         {
-            let deadline =
-                self.timers.get(expiring).filter(|_| still_exists(records, expiring)).map(|t| t.deadline);
+            let deadline = match self.timers.get(expiring) {
+                Some(timer) if still_exists(records, expiring) => Some(timer.deadline),
+                Some(_) | None => None,
+            };
             if deadline.is_some_and(|deadline| deadline <= now) {
                 return true;
             }
             *skipped += 1;
             match (self.checks.pop_first(), deadline) {
+                // The timer was renewed, which does not move its check.
                 (Some((_, expiring)), Some(deadline)) => _ = self.checks.insert((deadline, expiring)),
+                // What the timer was for has been overwritten or has ended.
                 (Some((_, expiring)), None) => _ = self.timers.remove(&expiring),
                 (None, _) => {}
             }
@@ -283,6 +291,7 @@ impl ExpiryTimers {
             && let Some((_, expiring)) = self.checks.pop_first()
             && let Some(timer) = self.timers.get_mut(&expiring)
         {
+            // The proposal can be lost, so the timer stays and fires again.
             (timer.is_proposed, timer.deadline) = (true, at + RETRY_INTERVAL);
             self.checks.insert((timer.deadline, expiring.clone()));
             let command = match expiring {
@@ -312,7 +321,7 @@ impl ExpiryTimers {
         }
         let has_long = self.has_long_keys(at, records)
             || self.long_leases_until > at && records.collections().leases_after(None).next().is_some();
-        self.next_checkpoint = has_long.then(|| at + self.checkpoint_interval);
+        self.next_checkpoint = if has_long { Some(at + self.checkpoint_interval) } else { None };
         true
     }
 
@@ -332,7 +341,9 @@ impl ExpiryTimers {
         let mut commands = Vec::new();
         if self.has_long_keys(at, records) || !only_long && !records.expiring().is_empty() {
             let ages = self.key_starts.ages(at, bytes_max / KeyAge::BYTES);
-            commands.extend((!ages.is_empty()).then_some(Command::CheckpointKeyAges { ages }));
+            if !ages.is_empty() {
+                commands.push(Command::CheckpointKeyAges { ages });
+            }
         }
         let pass = self.lease_pass.get_or_insert(LeasePass { at, only_long, after: None });
         (pass.at, pass.only_long) = (at, only_long && pass.only_long);
@@ -353,13 +364,16 @@ impl ExpiryTimers {
         for (name, id, lease) in leases.by_ref().take(bytes_max.div_ceil(LeaseCheckpoint::BYTES).max(1)) {
             after = Some((name.clone(), id));
             let ttl = Duration::from_secs(lease.ttl_s);
-            let timer = self.timers.get_mut(&Expiring::Lease(name.clone(), id, lease.granted));
-            let Some(timer) = timer.filter(|_| !only_long || ttl > self.checkpoint_interval) else {
+            if only_long && ttl <= self.checkpoint_interval {
+                continue;
+            }
+            let Some(timer) = self.timers.get_mut(&Expiring::Lease(name.clone(), id, lease.granted)) else {
                 continue;
             };
             let left = if timer.is_proposed { Duration::ZERO } else { timer.deadline.since(at) };
             if left < ttl {
                 timer.is_checkpointed = true;
+                // Rounding up keeps the lease from expiring early (invariant 1).
                 let remaining_ms = Some(u64::try_from(left.as_micros().div_ceil(1000)).unwrap_or(u64::MAX));
                 round.entry(name).or_default().push(LeaseCheckpoint {
                     lease: id,
@@ -408,6 +422,7 @@ pub fn lease_checkpoints(collection: &Key, leases: &[LeaseCheckpoint], bytes_max
         .collect()
 }
 
+/// Whether this very key, lease or restore exists, and not only a later one with its name.
 fn still_exists(records: &Records, expiring: &Expiring) -> bool {
     match expiring {
         Expiring::Key(key, version) => records.expiring().get(key).is_some_and(|(v, _)| v == version),

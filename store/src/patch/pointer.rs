@@ -29,7 +29,8 @@ pub(super) struct Place<'d> {
 impl<'a> Pointer<'a> {
     pub(super) fn parse(text: &'a str) -> Option<Pointer<'a>> {
         let are_escapes_valid = text.split('~').skip(1).all(|rest| rest.starts_with(['0', '1']));
-        (are_escapes_valid && (text.is_empty() || text.starts_with('/'))).then_some(Pointer(text))
+        let is_start_valid = text.is_empty() || text.starts_with('/');
+        if are_escapes_valid && is_start_valid { Some(Pointer(text)) } else { None }
     }
 
     pub(super) fn is_root(self) -> bool {
@@ -60,16 +61,18 @@ impl<'a> Pointer<'a> {
 /// An index without a sign or leading zeros.
 fn index(token: &str) -> Option<usize> {
     let is_canonical = token.bytes().all(|b| b.is_ascii_digit()) && (token == "0" || !token.starts_with('0'));
-    token.parse().ok().filter(|_| is_canonical)
+    if is_canonical { token.parse().ok() } else { None }
 }
 
 /// The entry that `token` names in a list or an object.
 fn child(document: &[u8], container: Range<usize>, token: &str) -> Option<Entry> {
     let end = container.end;
     let (kind, mut rest) = document.get(container)?.split_first()?;
-    let name = (*kind == OBJECT).then(|| token.replace("~1", "/").replace("~0", "~"));
+    // The order matters: `~01` stands for `~1`, not for `/`.
+    let name = if *kind == OBJECT { Some(token.replace("~1", "/").replace("~0", "~")) } else { None };
     match (&name, token) {
         (Some(name), _) => {
+            // Members are sorted by name, so the search ends where this one is or would be inserted.
             let mut after = rest;
             while take_slice(&mut after).is_ok_and(|other| other < name.as_bytes()) {
                 take_slice(&mut after).ok()?;
@@ -77,13 +80,17 @@ fn child(document: &[u8], container: Range<usize>, token: &str) -> Option<Entry>
             }
         }
         (None, _) if *kind != LIST => return None,
+        // This token names the place after the last element.
         (None, "-") => rest = &[],
         (None, _) => (0..index(token)?).try_for_each(|_| take_slice(&mut rest).map(drop)).ok()?,
     }
     let start = end - rest.len();
     let has_name = name.as_ref().is_none_or(|name| take_slice(&mut rest) == Ok(name.as_bytes()));
+    if !has_name {
+        return Some(Entry { name, start, found: None });
+    }
     let prefix_start = end - rest.len();
-    let found = take_slice(&mut rest).ok().filter(|_| has_name).map(|value| {
+    let found = take_slice(&mut rest).ok().map(|value| {
         let value_end = end - rest.len();
         (prefix_start..value_end - value.len(), value_end - value.len()..value_end)
     });
@@ -111,7 +118,11 @@ impl<'d> Place<'d> {
 
     fn write(&self, replaces: bool, value: Option<&[u8]>) -> Vec<u8> {
         let Some(entry) = &self.entry else { return value.unwrap_or_default().to_vec() };
-        let old_end = entry.found.as_ref().filter(|_| replaces).map_or(entry.start, |(_, value)| value.end);
+        let old_end = match &entry.found {
+            Some((_, old)) if replaces => old.end,
+            // An insertion removes nothing.
+            Some(_) | None => entry.start,
+        };
         let mut new = Vec::new();
         if let Some(value) = value {
             entry.name.iter().for_each(|name| put_slice(&mut new, name.as_bytes()));
