@@ -16,6 +16,7 @@ use crate::record::{Index, Record, RecordRef};
 use crate::recovery::recovery_id;
 use crate::transaction::access::{Access, Accesses, Conclusion, EVALUATED_BYTES_MAX, Evaluated, Evaluation};
 use crate::transaction::commit_id::{CommitTicket, ReadPoint};
+use crate::transaction::commit_ids::IdStatus;
 use crate::transaction::{CommitId, Decision, Intent, Lock, ObservedState, TxId};
 use ring::PartitionId;
 use smallvec::SmallVec;
@@ -40,7 +41,7 @@ impl Records {
     pub fn overwritten_keys(&self, action: &Action, chosen: Index) -> Vec<Key> {
         // An earlier sending may have overwritten the keys itself, so its recorded outcome is the answer.
         if let Action::Conclude(conclusion) = action
-            && conclusion.ticket.is_some_and(|ticket| self.commits.was_committed(&ticket.id).is_some())
+            && conclusion.ticket.is_some_and(|ticket| self.commits.status(&ticket.id) != IdStatus::Missing)
         {
             return Vec::new();
         }
@@ -57,7 +58,7 @@ impl Records {
 
     /// Whether a commit with this ID was applied, and is not forgotten yet.
     pub fn has_committed(&self, id: &CommitId) -> bool {
-        self.commits.was_committed(id) == Some(true)
+        self.commits.status(id) == IdStatus::Committed
     }
 
     /// The number of retained decisions.
@@ -97,10 +98,10 @@ impl Records {
         let horizon = self.tx_state.as_ref().map(|tx_state| tx_state.horizon).unwrap_or_default();
         // A transaction may take any time before its first sending, unless a repetition can have overtaken that.
         let forgotten = if is_repeated { horizon.ids } else { horizon.repeated_ids };
-        match self.commits.was_committed(&id) {
-            Some(true) => Some(CommandResult::Committed),
-            None if read.is_none_or(|read| self.was_read_after(read, forgotten)) => None,
-            Some(false) | None => Some(CommandResult::Conflict(Vec::new())),
+        match self.commits.status(&id) {
+            IdStatus::Committed => Some(CommandResult::Committed),
+            IdStatus::Missing if read.is_none_or(|read| self.was_read_after(read, forgotten)) => None,
+            IdStatus::Denied | IdStatus::Missing => Some(CommandResult::Conflict(Vec::new())),
         }
     }
 
@@ -170,7 +171,7 @@ impl Records {
             let read =
                 if fits && k.wants_value { Some(record.map_or(missing, RecordRef::to_record)) } else { None };
             let intent = match (&k.access, &read) {
-                // An update whose value was not read here is left to the coordinator.
+                // If the values do not fit into the result, no update is evaluated.
                 (Access::Read | Access::Reserve, _) | (Access::Update(_), None) => Some(Intent::Keep),
                 (Access::Write(intent), _) => Some(intent.clone()),
                 (Access::Rewrite(value), _) => Some(Intent::put(value.clone(), self.full_ttl_ms(&k.key))),

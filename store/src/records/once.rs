@@ -27,6 +27,7 @@ use crate::command::CommandResult;
 use crate::record::Index;
 use crate::recovery::recovery_id;
 use crate::transaction::access::Evaluation;
+use crate::transaction::commit_ids::IdStatus;
 use crate::transaction::once::{
     CHANGED_KEYS_MAX, CollectionDenial, CollectionPart, Concluded, Guard, ONCE_IDS_MAX, OnceConclusion,
     OnceTicket,
@@ -42,12 +43,12 @@ impl Records {
         // A point that this log has not reached is from another history, such as that of a later copy of the disks.
         let is_covered = ticket.point.recovery_id == recovery_id(reached)
             && (horizon..=self.version_at(reached)).contains(&ticket.point.version);
-        match tx_state.and_then(|tx_state| tx_state.once_ids.was_committed(&ticket.id)) {
-            Some(true) => Some(CommandResult::Committed),
-            Some(false) => Some(CommandResult::Conflict(Vec::new())),
+        match tx_state.map_or(IdStatus::Missing, |tx_state| tx_state.once_ids.status(&ticket.id)) {
+            IdStatus::Committed => Some(CommandResult::Committed),
+            IdStatus::Denied => Some(CommandResult::Conflict(Vec::new())),
             // Nothing after the point is forgotten, so a missing ID was never recorded.
-            None if is_covered => None,
-            None => Some(CommandResult::Forgotten),
+            IdStatus::Missing if is_covered => None,
+            IdStatus::Missing => Some(CommandResult::Forgotten),
         }
     }
 

@@ -8,6 +8,7 @@ use crate::command::{CommandResult, SessionSeq};
 use crate::history::Cause;
 use crate::key::Key;
 use crate::record::Index;
+use crate::transaction::commit_ids::IdStatus;
 use crate::transaction::{CommitId, Decision, Intent, Lock, ObservedState, TxId};
 use ring::PartitionId;
 
@@ -16,8 +17,11 @@ type Keys = [(Key, ObservedState, Intent)];
 impl Records {
     /// The outcome that is recorded for a commit ID.
     pub(super) fn recorded_outcome(&self, op: Option<CommitId>) -> Option<CommandResult> {
-        let was_committed = self.commits.was_committed(&op?)?;
-        Some(if was_committed { CommandResult::Committed } else { CommandResult::Aborted })
+        match self.commits.status(&op?) {
+            IdStatus::Committed => Some(CommandResult::Committed),
+            IdStatus::Denied => Some(CommandResult::Aborted),
+            IdStatus::Missing => None,
+        }
     }
 
     /// The conflict, if any of the keys is not in the state that the transaction has read.

@@ -14,14 +14,28 @@ pub(crate) struct CommitIds {
     by_age: VecDeque<(Index, CommitId)>,
 }
 
+/// What a table knows about a commit ID.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum IdStatus {
+    /// Its commit was applied.
+    Committed,
+    /// Its commit was not applied, and must not be.
+    Denied,
+    /// It was never recorded, or it is forgotten.
+    Missing,
+}
+
 impl CommitIds {
     pub(crate) fn len(&self) -> usize {
         self.by_id.len()
     }
 
-    /// Whether the commit with this ID was applied. `None` if the table lacks the ID.
-    pub(crate) fn was_committed(&self, id: &CommitId) -> Option<bool> {
-        self.by_id.get(id).map(|(_, was_committed)| *was_committed)
+    pub(crate) fn status(&self, id: &CommitId) -> IdStatus {
+        match self.by_id.get(id) {
+            Some((_, true)) => IdStatus::Committed,
+            Some((_, false)) => IdStatus::Denied,
+            None => IdStatus::Missing,
+        }
     }
 
     /// Records an outcome, unless the ID has one. Returns the outcome that counts.
