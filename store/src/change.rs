@@ -366,7 +366,8 @@ impl Change {
     /// The value that it writes, if it succeeds and has the same effect whatever the key's record is.
     pub(crate) fn blind_write(&self, value_max_bytes: usize) -> Option<&Value> {
         let Change::Put { value, condition: Condition::Always } = self else { return None };
-        (value.as_bytes().len() <= value_max_bytes).then_some(value)
+        // A value that is too large is left to `apply`, which refuses it.
+        if value.as_bytes().len() > value_max_bytes { None } else { Some(value) }
     }
 
     /// Whether a transaction commits although this change is refused. That holds for the deletion of a missing key.
@@ -469,7 +470,8 @@ fn check_condition(condition: Condition, record: &Record) -> Option<ChangeRefusa
         (Condition::Always, _) | (Condition::Absent, None) => None,
         (Condition::Absent, Some(_)) => Some(ChangeRefusal::Exists),
         (Condition::Version(_), None) => Some(ChangeRefusal::NotFound),
-        (Condition::Version(v), Some(_)) => (v != record.version).then_some(ChangeRefusal::VersionDiffers),
+        (Condition::Version(v), Some(_)) if v == record.version => None,
+        (Condition::Version(_), Some(_)) => Some(ChangeRefusal::VersionDiffers),
     }
 }
 

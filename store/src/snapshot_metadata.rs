@@ -422,6 +422,8 @@ impl PartSender {
         let changed = self.table.iter().filter(|(name, item)| sent.get(name) != Some(item));
         let changes: Vec<ItemChange> =
             removed.chain(changed.map(|(name, item)| (name.clone(), Some(item.clone())))).collect();
+        // A round of several parts is outdated when it ends, so only one that fits into a chunk can be the
+        // last.
         if changes.iter().map(change_bytes).sum::<usize>() <= last_bytes_max {
             return Some(Part { changes, is_last: true });
         }

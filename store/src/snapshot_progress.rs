@@ -67,6 +67,7 @@ impl OutgoingSnapshot {
     pub(crate) fn mark_collection(&mut self, name: &Key, collection: &Collection) -> bool {
         let cursor = |key: &Key| SnapshotCursor::CollectionKey(name.clone(), key.clone());
         if collection.item_count() > MARKED_ITEMS_MAX {
+            // The snapshot can continue only if it has certainly sent nothing of this collection.
             return self.sent_up_to < Some(cursor(&Key::new(b"")))
                 && self.leases.is_none()
                 && self.parts.rounds == 0;

@@ -146,6 +146,7 @@ pub(super) struct Deletion {
 }
 
 impl Deletion {
+    /// Whether it may have deleted keys of this range. The keys of a lease can be anywhere.
     pub(super) fn may_touch(&self, span: &KeyRange) -> bool {
         match &self.keys {
             DeletedKeys::Range(own) => own.contains(&span.from) || span.contains(&own.from),
@@ -153,6 +154,7 @@ impl Deletion {
         }
     }
 
+    /// Whether it still owes this key a tombstone. A key that was written again after the deletion is spared.
     fn selects(&self, stored: Stored<'_, KeyVersion<()>>) -> bool {
         let (last, value) = stored.last();
         value.is_some()
@@ -184,6 +186,7 @@ impl<'a> KeyHistory<'a> {
         1 + self.stored.newer.len() + usize::from(self.unstored.is_some())
     }
 
+    /// The version with this many older ones, as reads see it.
     #[inline]
     fn version(self, number: usize) -> VersionRef<'a> {
         if let Some(tombstone) = self.unstored
@@ -193,6 +196,7 @@ impl<'a> KeyHistory<'a> {
         }
         let (fields, value) = self.stored.version(number);
         let mut version = fields.with_value(value);
+        // A restore gives all its keys one revision, without rewriting each of them.
         if version.mod_revision < self.restored_at {
             version.mod_revision = self.restored_at;
             version.create_revision = version.create_revision.min(self.restored_at);
@@ -382,6 +386,7 @@ impl Histories {
         // Most calls find the key purged already, so a binary search of a long history would be wasted.
         let reached = history.since(0).take_while(|v| v.mod_revision <= revision);
         let Some((number, current)) = reached.enumerate().last() else { return (0, false) };
+        // A tombstone of exactly this revision stays, because its event can still be read.
         let is_visible = current.value.is_some() || current.mod_revision == revision;
         let count = number + usize::from(!is_visible);
         let is_last = count == history.len();

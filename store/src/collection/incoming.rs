@@ -29,6 +29,7 @@ fn change_of(key: &Key, version: VersionRef<'_>) -> ChangedKey {
 impl IncomingCollection {
     /// Replaces a key's versions at or after `since`.
     pub(crate) fn install_history(&mut self, key: &Key, since: Index, versions: Vec<KeyVersion>) {
+        // A key can arrive several times. It is taken out of the counters here, and counted again below.
         if self.count_key(key, false) {
             let c = &mut self.collection;
             for version in c.histories.get(key).into_iter().flat_map(|history| history.since(since)) {
@@ -44,6 +45,8 @@ impl IncomingCollection {
                     c.violation.get_or_insert(OUT_OF_ORDER);
                 }
                 c.versions_bytes += version.borrowed().size_bytes();
+                // A later version or a tombstone leaves something to purge. A first value is logged only if its
+                // event can still be read.
                 if last.is_some()
                     || version.value.is_none()
                     || self.logged_from.is_some_and(|first| version.mod_revision >= first)
@@ -71,6 +74,7 @@ impl IncomingCollection {
         if live.lease != LeaseId::NONE {
             count(match c.leases.get_mut(&live.lease) {
                 Some(lease) => &mut lease.attached,
+                // Leases arrive after the keys, and take these totals over then.
                 None => self.unclaimed.entry(live.lease).or_default(),
             });
             if is_added {
@@ -92,6 +96,7 @@ impl IncomingCollection {
         if let Some(lease) = lease {
             self.collection.leases.insert(id, Lease { attached, ..lease });
         } else if attached.keys > 0 {
+            // Its keys have yet to arrive again without the lease. `finish` checks that they do.
             self.unclaimed.insert(id, attached);
         }
     }
@@ -109,6 +114,7 @@ impl IncomingCollection {
         }
     }
 
+    /// Completes the collection from its metadata, and checks that its keys fit that.
     pub(crate) fn finish(mut self, metadata: &CollectionMetadata) -> Collection {
         for &(id, granted, ttl_s) in &metadata.leases {
             self.install_lease(id, Some(Lease::new(granted, ttl_s, metadata.remaining_ms.get(&id).copied())));

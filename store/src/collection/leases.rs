@@ -73,6 +73,7 @@ impl Collection {
         }
     }
 
+    /// Ends a lease without touching its keys.
     fn remove_lease(&mut self, index: Index, id: LeaseId, observer: &mut dyn Observer) -> Option<Lease> {
         let lease = self.leases.remove(&id)?;
         observer.on_lease_changed(id, Some(&lease));
@@ -80,6 +81,7 @@ impl Collection {
         Some(lease)
     }
 
+    /// Ends a lease, and deletes its keys in one revision. Returns whether the lease existed.
     pub(super) fn revoke_lease(&mut self, index: Index, id: LeaseId, observer: &mut dyn Observer) -> bool {
         let Some(lease) = self.remove_lease(index, id, observer) else { return false };
         let mut pending = PendingRevision::new(index, observer);
@@ -90,6 +92,8 @@ impl Collection {
         } else {
             let first = self.lease_keys(id, Key::new(b"")).next().cloned();
             if let Some(first) = first {
+                // Keys that a deferred deletion of a range has taken still count as attached, but are gone
+                // already.
                 let totals = lease.attached.without(self.histories.in_deleted_ranges(id, lease.granted));
                 self.defer_deletion(&mut pending, DeletedKeys::Lease(id), first, totals);
             }

@@ -237,6 +237,7 @@ impl Collection {
     /// Reads a whole range. Of a sorted one, it copies only the items within the limit.
     pub(super) fn range(&self, range: &RangeQuery) -> Result<RangeResult, StoreError> {
         let all = PageBudget { keys_max: u64::MAX, bytes_max: u64::MAX };
+        // In key order the scan applies the limit itself, and without a limit every item is needed.
         let (false, Ok(limit @ 1..)) = (range.order.is_key_order(), usize::try_from(range.limit)) else {
             return Ok(range.sort_and_limit(self.page(range, all)?));
         };
@@ -247,6 +248,7 @@ impl Collection {
         let mut first = Vec::new();
         let page = self.visit_page(range, all, &mut |found| {
             first.push(found);
+            // Sorting whenever the list has doubled bounds its memory at twice the limit.
             if first.len() / 2 >= limit {
                 keep_first(&mut first);
             }
@@ -265,11 +267,14 @@ impl Collection {
     ) -> Result<RangePage, StoreError> {
         self.check_revision(range.revision)?;
         let mut page = RangePage { revision: self.revision(), ..RangePage::default() };
+        // In any other order, the first items are known only after sorting.
         let limit = if range.order.is_key_order() && range.limit > 0 { range.limit } else { u64::MAX };
         let needs_value = range.projection == Projection::All || range.order.by == OrderBy::Value;
         let (mut bytes, mut visits) = (0, 0);
         let mut rest = self.scan(&range.span, range.read_revision());
+        // A descending read with a limit returns the last keys, so those before them are only counted.
         let counted = rest.split_to(range.keys_beyond_limit(&rest, budget.keys_max));
+        // A filter has to see each key, so no run of present keys can be counted in one step.
         let run_keys_max = if range.has_filters() { 0 } else { usize::MAX };
         for (mut scan, may_return) in [(counted, false), (rest, range.projection != Projection::Count)] {
             while scan.cursor.len() > 0 {
@@ -289,7 +294,9 @@ impl Collection {
                         page.count += 1;
                         page.matches += u64::from(is_match);
                         if is_match && is_returned {
-                            version.value.take_if(|_| !needs_value);
+                            if !needs_value {
+                                version.value = None;
+                            }
                             bytes += to_u64(version.item_bytes(key));
                             visit((key, version));
                         }

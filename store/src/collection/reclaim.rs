@@ -25,6 +25,7 @@ impl Collection {
         let mut freed = 0;
         for (examined, change) in self.changes.since(self.purged).enumerate() {
             if freed >= bytes || examined >= EXAMINED_MAX || change.revision == self.revision {
+                // A revision is compacted as a whole, so one that is partly counted is included.
                 let first = (change.revision + u64::from(change.sub_revision > 0)).max(self.compacted + 1);
                 return self.changes.since(first).next().map(|next| next.revision);
             }
@@ -47,6 +48,7 @@ impl Collection {
         self.continue_release(&mut steps);
     }
 
+    /// Continues [`Collection::release`] until the steps are used up.
     pub(super) fn continue_release(&mut self, steps: &mut usize) {
         let Some(first) = self.releasing.take() else { return };
         let mut freed = 0;

@@ -104,6 +104,7 @@ impl RevisionLog {
 
     /// Adds a change, unless it is there already.
     pub(super) fn insert(&mut self, change: ChangedKey) {
+        // Writes append, which needs no search and leaves the earlier chunks full.
         let (at, position) = if self.last() < Some(&change) {
             if self.chunks.back().is_none_or(|last| last.changes.len() == CHUNK_LEN_MAX) {
                 self.chunks.push_back(Chunk::default());

@@ -28,6 +28,7 @@ impl<'a> Scan<'a> {
     #[inline]
     pub(super) fn step(&mut self, direction: Direction, run_keys_max: usize) -> Option<Scanned<'a>> {
         let (revision, live_max) = (self.revision, if self.has_exact_counts { run_keys_max } else { 0 });
+        // A summary counts the last versions, so it says nothing about a subtree that has changed since.
         let skips = |summary: Summary| summary.newest <= revision && summary.live <= live_max;
         Some(match self.cursor.step(direction, &skips)? {
             Passed::Entry(stored) => {
@@ -58,6 +59,7 @@ impl<'a> Scan<'a> {
 }
 
 impl Collection {
+    /// Begins a scan of a range as it was at `revision`.
     pub(super) fn scan(&self, span: &KeyRange, revision: Index) -> Scan<'_> {
         let has_exact_counts = !self
             .histories

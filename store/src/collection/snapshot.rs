@@ -69,6 +69,7 @@ impl Collection {
             KeyHistoryChunk { collection: name.clone(), key: key.clone(), since, versions: Vec::new() };
         let mut bytes = 0;
         for version in history.into_iter().flat_map(|h| h.since(since)) {
+            // A chunk has at least one version, however large, so that the snapshot advances.
             if bytes >= bytes_max && !chunk.versions.is_empty() {
                 return (chunk, Some(version.mod_revision));
             }

@@ -43,6 +43,7 @@ impl KeyStarts {
 
     /// Records that the key with the latest version begins now.
     pub(super) fn record(&mut self, now: Time, version: Index) {
+        // Rounding up makes a key seem younger, so it never expires early (invariant 1).
         let began_ms = signed(now.0.div_ceil(1000).next_multiple_of(STEP_MS));
         match self.0.last_mut() {
             Some(last) if last.up_to >= version => {}

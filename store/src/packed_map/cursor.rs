@@ -76,9 +76,12 @@ impl<'a, F: Fields> Cursor<'a, F> {
         Some(passed)
     }
 
+    /// Finds the entry with this rank from the root, unless a subtree on the way can be skipped.
     fn descend(&mut self, rank: usize, skips: &dyn Fn(Summary) -> bool) -> Passed<'a, F> {
         let (mut tree, mut first) = (self.root, 0);
         loop {
+            // A subtree that reaches beyond the scan cannot be skipped, because its summary counts other keys
+            // too.
             if self.ranks.start <= first && first + tree.summary.len <= self.ranks.end && skips(tree.summary)
             {
                 return Passed::Subtree(tree.summary);

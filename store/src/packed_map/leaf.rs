@@ -197,11 +197,13 @@ impl<F: Copy + Default> Leaf<F> {
         all.remove(gap.into());
         shrink(all);
         self.newer.take_if(|all| all.is_empty());
+        // The lists after the removed one have moved down by one place.
         for number in self.slots.iter_mut().filter_map(|slot| slot.newer.as_mut()) {
             *number -= u8::from(*number > gap);
         }
     }
 
+    /// Replaces the version in a slot. A value that fits the place of the former one moves no other value.
     fn set_oldest(&mut self, position: usize, (fields, value): Version<F>) {
         self.slots[position].fields = fields;
         match (self.slots[position].value, value.as_ref().map(ValueRef::from)) {
@@ -284,6 +286,7 @@ impl<F: Copy + Default> Leaf<F> {
         ValuePlace::Packed { start: narrow(start), len: narrow(bytes.len()) }
     }
 
+    /// Removes a value, and closes its gap (invariant 1).
     fn remove_value(&mut self, removed: ValuePlace) {
         match removed {
             ValuePlace::None => return,

@@ -130,6 +130,8 @@ impl<F: Fields> Tree<F> {
         [before, after]
     }
 
+    /// Splits a full root, or replaces one that has a single child. Only this changes the depth (invariant
+    /// 1).
     fn adjust_height(&mut self) {
         if let Some((bound, upper)) = self.split_if_full() {
             *self =
@@ -144,6 +146,8 @@ impl<F: Fields> Tree<F> {
     /// Restores invariant 2 for one child.
     fn rebalance(bounds: &mut Vec<Key>, children: &mut Vec<Tree<F>>, mut at: usize) {
         if children[at].is_too_small() {
+            // It merges with its lower neighbour, or the first child with its upper one. A full result is
+            // split below.
             at = at.saturating_sub(1);
             let upper = children.remove(at + 1);
             children[at].append(bounds.remove(at), upper);

@@ -16,6 +16,7 @@ fn put_member(out: &mut Vec<u8>, (name, value): (&[u8], &[u8])) {
 
 /// The encoding of `target` with `patch` merged into it. It recurses as deep as the patch is nested.
 pub(super) fn apply(target: Option<&[u8]>, patch: &[u8], work: &mut Budget) -> Result<Vec<u8>, PatchError> {
+    // Only objects are merged. Anything else, including a list, replaces the target.
     if patch.first() != Some(&OBJECT) {
         return Ok(patch.to_vec());
     }
@@ -27,6 +28,7 @@ pub(super) fn apply(target: Option<&[u8]>, patch: &[u8], work: &mut Budget) -> R
             put_member(&mut out, kept);
         }
         let replaced = old.next_if(|(other, _)| *other == name).map(|(_, value)| value);
+        // A null in the patch removes the member.
         if change != [NULL] {
             put_member(&mut out, (name, &apply(replaced, change, work)?));
         }

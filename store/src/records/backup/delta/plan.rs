@@ -29,6 +29,7 @@ impl LogProgress {
         mut take: impl FnMut(&T),
     ) -> ControlFlow<()> {
         let LogProgress::After(start) = *self else { return ControlFlow::Continue(()) };
+        // The log has forgotten some of the entries that are still to be read.
         if start < end && start < log.floor() {
             *self = LogProgress::Gap;
             return ControlFlow::Continue(());
@@ -94,6 +95,7 @@ impl Records {
         if link.plan.as_ref().is_some_and(|plan| plan.since != since) {
             return None;
         }
+        // The log of plain keys is needed only for removals, since writes are found by their versions.
         let keys = if link.removed > since.version { start } else { LogProgress::Complete };
         let mut plan = link.plan.take().unwrap_or(DeltaPlan {
             since,
