@@ -93,7 +93,8 @@ impl ChainPosition {
         let marks = stored.marks.into_iter().map(|(index_step, offset_step, locked)| {
             (index, offset) =
                 (index.wrapping_add_signed(index_step), offset.wrapping_add_signed(offset_step));
-            let version = index.checked_add(offset)?;
+            // The offset is negative after a forced recovery, which raises the index above the version.
+            let version = index.wrapping_add(offset);
             Some(PartitionMark { index, version, watermark: version.checked_sub(locked)? })
         });
         let (marks, repairs) = (marks.collect::<Option<_>>()?, stored.repairs.into_iter().collect());
@@ -211,6 +212,14 @@ mod tests {
         let encoded = position(&partitions()).encode();
         assert_eq!(encoded.iter().map(|byte| format!("{byte:02x}")).collect::<String>(), GOLDEN);
         assert_eq!(ChainPosition::decode(&encoded), Some(position(&partitions())));
+    }
+
+    #[test]
+    fn the_position_of_a_salvaged_partition_can_be_decoded() {
+        let mut partitions = partitions();
+        partitions[1].mark = PartitionMark { index: 1 << RECOVERY_EPOCH_SHIFT, version: 9, watermark: 7 };
+        let salvaged = position(&partitions);
+        assert_eq!(ChainPosition::decode(&salvaged.encode()), Some(salvaged));
     }
 
     #[test]
