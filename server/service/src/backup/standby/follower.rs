@@ -153,7 +153,8 @@ impl<'a> Follower<'a> {
         }
         let round = self.check_partitions(record, records)?;
         if round.held.is_none() && round.record.point.is_some() {
-            // The status must not show a point that is lost, even if the destination is gone too.
+            // The status must not show a point that is lost, even if the destination is gone too. The next may be older.
+            self.note(|progress| progress.current_ms = 0);
             let (record, read) = (StandbyRecord { point: None, ..round.record }, round.records);
             self.ring.call(move |api| async move { record.replace(&api, &read, Vec::new()).await })?;
             return Ok(Some(Duration::ZERO));
