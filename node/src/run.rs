@@ -29,7 +29,7 @@ use futures_util::FutureExt;
 use http_server::ClientServer;
 use load::Loaded;
 use messages::Event;
-use ring::{NodeKind, NodeRef};
+use ring::{NodeKind, NodeRef, RingId};
 use runtime::budget::{Account, Class};
 use runtime::event_loop::{self, Clock, LoopSetup, LoopThread};
 use runtime::handle::NodeHandle;
@@ -99,6 +99,8 @@ struct NodeProcess {
     shutdown: CancellationToken,
     drain: Drain,
     joined: watch::Sender<bool>,
+    /// The ring of a node that is held, and has yet to announce that it serves.
+    held_in: Option<RingId>,
     lookup: Arc<Lookup>,
     /// What `--backup-to` held when the node started.
     former_backups: FormerBackups,
@@ -244,6 +246,7 @@ impl NodeProcess {
             joined,
             lookup,
             former_backups,
+            held_in: None,
             denied: None,
             join_obstacle,
             restart: None,

@@ -484,12 +484,14 @@ pub enum Effect {
 /// Something an operator may want to know.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
-    /// The node has become a member and serves clients.
+    /// The node has become a member.
     Joined {
         /// The ring.
         ring: RingId,
         /// Whether this node bootstrapped the ring.
         is_founder: bool,
+        /// Whether it serves clients only once the ring is raised to the oldest feature level.
+        is_held: bool,
     },
     /// This node replaced its ring, which had no acknowledged write, by bootstrapping a new one.
     Rebootstrapped {

@@ -185,7 +185,8 @@ impl Joining {
         ctx.phase = if ctx.peers.feature_level.includes(Level::OLDEST) { Phase::Member } else { Phase::Held };
         ctx.refresh_placement();
         let Some(ring) = ctx.ring else { return };
-        ctx.emit(Event::Joined { ring, is_founder });
+        let is_held = ctx.phase == Phase::Held;
+        ctx.emit(Event::Joined { ring, is_founder, is_held });
     }
 
     /// No ring has reclaimed this node, so it bootstraps one with all nodes that are waiting to join.

@@ -22,7 +22,7 @@ impl NodeProcess {
     pub(super) fn on_event(&mut self, event: Event) -> Result<(), RunError> {
         self.feed.record(&event);
         match event {
-            Event::Joined { ring, is_founder } => self.on_joined(ring, is_founder),
+            Event::Joined { ring, is_founder, is_held } => self.on_joined(ring, is_founder, is_held),
             Event::Rebootstrapped { ring, nodes } => {
                 let members = nodes.len() + 1;
                 info!(ring = %ring, members, "no node had any of the ring's data: bootstrapped it again with the nodes present");
@@ -80,13 +80,7 @@ impl NodeProcess {
             Event::FeatureLevelUnsupported { level } => return Err(load::unsupported_level(level)),
             Event::Held { level, silent } => self.on_held(level, &silent),
             Event::MemberTooOld(member) => return Err(too_old(member)),
-            Event::FeatureLevelRaised { level } => {
-                let level = level.number();
-                info!(
-                    level,
-                    "the ring's feature level was raised: its nodes can no longer run a release without it"
-                )
-            }
+            Event::FeatureLevelRaised { level } => self.on_level_raised(level),
             Event::LayoutChanged(layout) => {
                 info!(replicas = layout.copies.get(), placement = %layout.rule, "the ring's layout has changed")
             }
@@ -127,10 +121,31 @@ impl NodeProcess {
         Ok(())
     }
 
-    fn on_joined(&mut self, ring: RingId, is_creator: bool) {
+    fn on_joined(&mut self, ring: RingId, is_creator: bool, is_held: bool) {
         self.denied = None;
         self.joined.send_replace(true);
+        // A held node reports this too. Otherwise systemd would keep restarting it while it waits for the other members.
         notify::send_state(&notify::ready(self.client_addr_here));
+        self.held_in = is_held.then_some(ring);
+        if !is_held {
+            self.on_serving(ring, is_creator);
+        }
+    }
+
+    fn on_level_raised(&mut self, level: Level) {
+        info!(
+            level = level.number(),
+            "the ring's feature level was raised: its nodes can no longer run a release without it"
+        );
+        if level.includes(Level::OLDEST)
+            && let Some(ring) = self.held_in.take()
+        {
+            self.denied = None;
+            self.on_serving(ring, false);
+        }
+    }
+
+    fn on_serving(&mut self, ring: RingId, is_creator: bool) {
         if self.mode == StartMode::JoinOnly {
             return info!(ring = %ring, "joined the ring as a gateway");
         }

@@ -46,8 +46,8 @@ impl EventFeed {
     /// Records an event of the core.
     pub fn record(&self, event: &Event) {
         let (tone, text) = match event {
-            Event::Joined { ring, is_founder: true } => ("good", format!("created ring {ring}")),
-            Event::Joined { ring, is_founder: false } => ("good", format!("joined ring {ring}")),
+            Event::Joined { ring, is_founder: true, .. } => ("good", format!("created ring {ring}")),
+            Event::Joined { ring, is_founder: false, .. } => ("good", format!("joined ring {ring}")),
             Event::Rebootstrapped { ring, nodes } => (
                 "good",
                 format!("bootstrapped the empty ring again as {ring}, together with {} others", nodes.len()),

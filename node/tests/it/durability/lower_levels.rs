@@ -67,10 +67,12 @@ fn a_lone_survivor_names_the_silent_members_and_can_be_salvaged() {
     assert_eq!(node.feature_level(), LEVEL);
     let (code, refusal) = node.cli(&["leave"]);
     assert!(code != Some(0) && refusal.contains("the node is held"), "{refusal}");
+    assert!(!node.log().contains("and serving"), "{}", node.log());
     for lost in ["127.255.255.61:14195", "127.255.255.63:14195"] {
         node.ok(&["remove", lost, "--yes"]);
     }
     wait("the level is raised", || node.feature_level() == Level::OLDEST.number());
+    node.wait_log("joined the ring and serving");
     node.ok(&["salvage", "--yes"]);
     assert_eq!(node.ok(&["get", "rate"]), "1\n");
 }

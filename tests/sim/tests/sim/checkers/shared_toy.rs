@@ -77,7 +77,11 @@ impl Core for Shared {
                 MEMORY.set((0, BTreeMap::new()));
             }
             self.effects.push_back(Effect::Reply { id, reply: Reply::Ok });
-            self.effects.push_back(Effect::Emit(Event::Joined { ring: RingId(1), is_founder: false }));
+            self.effects.push_back(Effect::Emit(Event::Joined {
+                ring: RingId(1),
+                is_founder: false,
+                is_held: false,
+            }));
             return;
         }
         if self.is_leaving {

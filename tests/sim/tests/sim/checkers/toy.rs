@@ -133,7 +133,11 @@ impl Core for Toy {
                 self.effects.push_back(Effect::Reply { id, reply: Reply::Ok });
                 let ring = RingId(1);
                 let is_creator = self.me.addr == address(1);
-                self.effects.push_back(Effect::Emit(Event::Joined { ring, is_founder: is_creator }));
+                self.effects.push_back(Effect::Emit(Event::Joined {
+                    ring,
+                    is_founder: is_creator,
+                    is_held: false,
+                }));
                 return;
             }
             Request::Leave => return self.reply(id, Reply::Left { is_clean: true }),
