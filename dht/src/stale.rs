@@ -81,7 +81,7 @@ pub(crate) struct Components<'a> {
     pub(crate) gateway: &'a mut Gateway,
 }
 
-/// Whether a node is a live peer .
+/// Whether a node is a live peer.
 fn can_ask(ctx: &Context, id: NodeId) -> bool {
     id != ctx.me.id && ctx.member(id).is_live()
 }

@@ -2280,7 +2280,7 @@ type Member struct {
 	Kind NodeKind `protobuf:"varint,10,opt,name=kind,proto3,enum=kvnode.v1.NodeKind" json:"kind,omitempty"`
 	// Its program version; empty if it has not reported one.
 	Version string `protobuf:"bytes,11,opt,name=version,proto3" json:"version,omitempty"`
-	// Whether its release predates feature levels, and so reports no version.
+	// Always false.
 	IsOld bool `protobuf:"varint,12,opt,name=is_old,json=isOld,proto3" json:"is_old,omitempty"`
 	// Whether it is a durable member that is down, and was neither removed nor replaced by other nodes.
 	IsAbsent bool `protobuf:"varint,13,opt,name=is_absent,json=isAbsent,proto3" json:"is_absent,omitempty"`
@@ -3979,7 +3979,7 @@ type VerifyResponse struct {
 	DisksDamaged []*Node `protobuf:"bytes,12,rep,name=disks_damaged,json=disksDamaged,proto3" json:"disks_damaged,omitempty"`
 	// The durable members that have not answered, or whose disk is stalled or gone.
 	DisksUnchecked []*Node `protobuf:"bytes,13,rep,name=disks_unchecked,json=disksUnchecked,proto3" json:"disks_unchecked,omitempty"`
-	// Durable members of a release that checks its files only in the background.
+	// Always zero.
 	DisksUnsupported uint32 `protobuf:"varint,14,opt,name=disks_unsupported,json=disksUnsupported,proto3" json:"disks_unsupported,omitempty"`
 }
 

@@ -165,8 +165,7 @@ func (x *GetRequest) GetStale() *StaleRead {
 }
 
 // Asks for a stale read: any reachable replica answers, without a quorum.
-// The error is UNAVAILABLE if no replica is reachable or young enough. A node of
-// an earlier release ignores this, and makes a linearizable read.
+// The error is UNAVAILABLE if no replica is reachable or young enough.
 type StaleRead struct {
 	state         protoimpl.MessageState
 	sizeCache     protoimpl.SizeCache

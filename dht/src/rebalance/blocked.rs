@@ -22,7 +22,7 @@ pub(super) const CALL_OFF_AFTER: Duration = Duration::from_secs(5);
 pub(super) fn substitute(ctx: &Context, p: &Partition, transfers: &SnapshotSender, targets: &mut [NodeRef]) {
     let placement = ctx.placement.computed();
     let staying = p.log.members().nodes.iter().filter(|n| placement.holder(n.id).is_some());
-    //  A complete partition loses nothing by waiting, and saves a second move.
+    // A complete partition loses nothing by waiting, and saves a second move.
     if staying.count() >= targets.len() {
         return;
     }

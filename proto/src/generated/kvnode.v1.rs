@@ -2880,7 +2880,7 @@ pub struct Member {
     /// Its program version; empty if it has not reported one.
     #[prost(string, tag = "11")]
     pub version: ::prost::alloc::string::String,
-    /// Whether its release predates feature levels, and so reports no version.
+    /// Always false.
     #[prost(bool, tag = "12")]
     pub is_old: bool,
     /// Whether it is a durable member that is down, and was neither removed nor replaced by other nodes.
@@ -3331,7 +3331,7 @@ pub struct VerifyResponse {
     /// The durable members that have not answered, or whose disk is stalled or gone.
     #[prost(message, repeated, tag = "13")]
     pub disks_unchecked: ::prost::alloc::vec::Vec<Node>,
-    /// Durable members of a release that checks its files only in the background.
+    /// Always zero.
     #[prost(uint32, tag = "14")]
     pub disks_unsupported: u32,
 }
@@ -5472,8 +5472,7 @@ pub struct GetRequest {
     pub stale: ::core::option::Option<StaleRead>,
 }
 /// Asks for a stale read: any reachable replica answers, without a quorum.
-/// The error is UNAVAILABLE if no replica is reachable or young enough. A node of
-/// an earlier release ignores this, and makes a linearizable read.
+/// The error is UNAVAILABLE if no replica is reachable or young enough.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StaleRead {
     /// The limit on the age of the answer. If unset, any age is accepted, even an

@@ -297,7 +297,7 @@ impl Api {
             transactions: activity.transactions,
             hot_keys: activity.hot_keys,
             collection_hot_keys: activity.collection_hot_keys,
-            watchers: activity.watchers,
+            watchers: Some(activity.watchers),
             logins,
             certificates,
             audit_problem,

@@ -132,7 +132,7 @@ impl SamplePoller {
                         transactions: answer.transactions,
                         hot_keys: answer.hot_keys,
                         collection_hot_keys: answer.collection_hot_keys,
-                        watchers: answer.watchers,
+                        watchers: answer.watchers.unwrap_or_default(),
                     };
                     info.recent.add(node, activity);
                     info.history.add(node, with_local_times(answer.samples));

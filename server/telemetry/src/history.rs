@@ -48,12 +48,10 @@ impl NodeSamples {
     }
 }
 
-/// Assigns local times to samples just received from another node. If that node reports no ages, its latest
-/// sample counts as taken now.
+/// Assigns local times to samples just received from another node.
 pub fn with_local_times(samples: Vec<Sample>) -> Vec<(Moment, Sample)> {
-    let (now, latest) = (Moment::now(), samples.iter().map(|s| s.at_milliseconds).max().unwrap_or(0));
-    let age = |s: &Sample| s.age_milliseconds.unwrap_or(latest - s.at_milliseconds);
-    samples.into_iter().map(|s| (now.before(age(&s)), s)).collect()
+    let now = Moment::now();
+    samples.into_iter().map(|s| (now.before(s.age_milliseconds.unwrap_or(0)), s)).collect()
 }
 
 /// The samples of the last hour, by node id. Clones share the state.
@@ -355,7 +353,7 @@ mod tests {
             keys,
             ..Sample::default()
         };
-        // One clock is an hour ahead. The other is two hours behind, and its node reports no ages.
+        // One clock is an hour ahead. The other is two hours behind.
         h.add(
             &node("ahead"),
             with_local_times(vec![
@@ -364,7 +362,10 @@ mod tests {
             ]),
         );
         let behind = now.stable_unix_ms() - 2 * hour;
-        h.add(&node("older"), with_local_times(vec![sent(behind, None, 3), sent(behind + 5000, None, 4)]));
+        h.add(
+            &node("behind"),
+            with_local_times(vec![sent(behind, Some(5000), 3), sent(behind + 5000, Some(0), 4)]),
+        );
         let keys: Vec<u64> = h.loads().values().map(|l| l.keys).collect();
         assert_eq!(keys, [2, 4]);
         let points = h.json(Some("ahead"));

@@ -42,8 +42,8 @@ pub struct ActivityReport {
     pub hot_keys: Vec<HotKey>,
     /// The hot keys of collections.
     pub collection_hot_keys: Vec<CollectionHotKeys>,
-    /// Its open watches. `None` if the node is too old to report them, or collections.
-    pub watchers: Option<Watchers>,
+    /// Its open watches.
+    pub watchers: Watchers,
 }
 
 /// The last report of another node, without its transactions.
@@ -114,17 +114,15 @@ impl RecentActivity {
             .filter(|(_, t)| t.at_milliseconds > after_ms && is_visible(t, may_see))
             .map(|(ended, t)| RecentTransaction { age_milliseconds: Some(ended.age()), ..t.clone() })
             .collect();
-        ActivityReport { transactions, hot_keys, collection_hot_keys, watchers: Some(watchers) }
+        ActivityReport { transactions, hot_keys, collection_hot_keys, watchers }
     }
 
     /// Merges what another node reported.
     pub fn add(&self, node: &Node, mut report: ActivityReport) {
         let mut inner = self.inner.lock();
         let (now, transactions) = (Moment::now(), core::mem::take(&mut report.transactions));
-        let latest = transactions.iter().map(|t| t.at_milliseconds).max().unwrap_or(0);
         for t in transactions.into_iter().take(SHARED_TRANSACTIONS_MAX) {
-            // If the node reports no ages, its latest transaction counts as just finished.
-            let ended = now.before(t.age_milliseconds.unwrap_or(latest - t.at_milliseconds));
+            let ended = now.before(t.age_milliseconds.unwrap_or(0));
             let one = (ended, node.overlay_address.clone(), t);
             inner.others.entry((node.id.clone(), one.2.number)).or_insert(one);
         }
@@ -154,7 +152,7 @@ impl RecentActivity {
         let current = inner.reports.values().filter(|remote| remote.received_at.age() < REPORT_TTL_MS);
         let mut reports = vec![(me.overlay_address.as_str(), &own_report)];
         reports.extend(current.map(|remote| (remote.address.as_str(), &remote.report)));
-        let watchers: Vec<Watchers> = reports.iter().filter_map(|(_, report)| report.watchers).collect();
+        let watchers: Vec<Watchers> = reports.iter().map(|(_, report)| report.watchers).collect();
         let sum = |count: fn(&Watchers) -> u64| watchers.iter().map(count).fold(0, u64::saturating_add);
         json!({
             "transactions": transactions, "hot_keys": hottest(&reports, may_see),

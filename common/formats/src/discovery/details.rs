@@ -1,7 +1,6 @@
 //! The value of an instance's key: its health check, tags and metadata.
 //!
-//! The value is an object `{"check": URL, "tags": [..], "meta": {..}}`. Empty `tags` and `meta` are left out, so an instance without
-//! them has the value that release 0.2 writes. That release ignores members other than `check`.
+//! The value is an object `{"check": URL, "tags": [..], "meta": {..}}`. Empty `tags` and `meta` are left out.
 
 use super::records::REGISTRY;
 use std::collections::BTreeMap;

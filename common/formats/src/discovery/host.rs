@@ -73,7 +73,7 @@ pub struct HeartbeatReply {
     /// Whether a check of the host itself is critical, such as maintenance mode. It is valid only with `checks`.
     #[serde(default)]
     pub is_out_of_service: bool,
-    /// They come with `checks`, unless they are too large .
+    /// They come with `checks`, unless they are too large.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub records: Option<HostRecords>,
 }
