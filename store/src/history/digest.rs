@@ -36,6 +36,8 @@ fn loss_field(loss: Loss) -> u64 {
 impl History {
     /// Writes the revision of the rules, and then each rule with the bounds of its queue.
     pub(crate) fn digest_rules(&self, from: &DigestCursor, to: &mut DigestWriter) -> Result<(), SliceEnd> {
+        // The writer still has the name of the last collection.
+        to.collection = Key::new(b"");
         if self.revision > 0 && from.id[0] == 0 {
             to.item(b"", [0; 3], &[self.revision, self.started], b"")?;
         }

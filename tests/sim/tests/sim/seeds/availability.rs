@@ -48,7 +48,7 @@ fn a_healthy_core_serves_beside_lasting_faults() {
 #[test]
 #[ignore = "slow, but in the gate"]
 fn a_crash_loop_does_not_move_leadership_between_the_other_members() {
-    let run = Settings::draw(372, Profile::All, Scenario::Load, 4, 400).with_storage(Storage::Upgrade);
+    let run = Settings::draw(376, Profile::All, Scenario::Load, 4, 400).with_storage(Storage::Upgrade);
     assert_pass_and_reach([run.with_liveness(4)].into_iter(), &["lasting CrashLoop"]);
 }
 
