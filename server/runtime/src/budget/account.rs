@@ -128,6 +128,8 @@ pub struct Account(Arc<Call>);
 #[derive(Debug, Default)]
 struct Call {
     origin: Arc<Origin>,
+    /// It changes only under the lock of `state`.
+    responds_with_events: AtomicBool,
     state: Mutex<CallState>,
 }
 
@@ -153,12 +155,10 @@ struct CallState {
 impl Call {
     fn holders(&self, tenant: Tenant, class: Class) -> Holders {
         let connection = Holder::Connection(Arc::as_ptr(&self.origin).addr(), class);
+        let is_event = class == Class::Events
+            || class == Class::Responses && self.responds_with_events.load(Ordering::Relaxed);
         [
-            self.origin.is_client.then_some(if class == Class::Events {
-                Holder::Watchers(tenant)
-            } else {
-                connection
-            }),
+            self.origin.is_client.then_some(if is_event { Holder::Watchers(tenant) } else { connection }),
             (tenant.key_space != 0).then_some(Holder::Tenant(tenant)),
             (tenant.user != 0).then_some(Holder::User(tenant.user)),
         ]
@@ -218,7 +218,11 @@ impl Drop for Call {
 impl Account {
     #[inline]
     fn new(origin: Arc<Origin>) -> Account {
-        Account(Arc::new(Call { origin, state: Mutex::default() }))
+        Account(Arc::new(Call {
+            origin,
+            responds_with_events: AtomicBool::new(false),
+            state: Mutex::default(),
+        }))
     }
 
     /// An account for the node's own work, which belongs to no tenant.
@@ -265,6 +269,16 @@ impl Account {
             }
         }
         Some(state.tenant)
+    }
+
+    /// Counts the call's responses in the one share of its tenant's watchers. Otherwise consumers that stop reading, each on a
+    /// connection of its own, would take the memory that writes need.
+    pub fn charge_responses_to_watchers(&self) {
+        let state = self.0.state.lock();
+        // Bytes must be released from the holder that has taken them.
+        if state.counted[Class::Responses.index()] == 0 {
+            self.0.responds_with_events.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Makes an authenticated client the owner of the call, who pays for it and is named in the audit log.

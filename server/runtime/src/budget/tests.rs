@@ -44,6 +44,20 @@ fn a_connection_and_a_tenant_leave_memory_for_the_others_and_release_all() {
 }
 
 #[test]
+fn consumers_that_stop_reading_leave_memory_for_the_writes_of_their_keys() {
+    let budget = budget_of(64 * MIB);
+    let stall = |_| {
+        let consumer = call(&budget, "jobs");
+        consumer.charge_responses_to_watchers();
+        fill(consumer)
+    };
+    let stalled: Vec<_> = (0..100).map(stall).collect();
+    assert!(call(&budget, "jobs").reserve(Class::Requests, 3 * MIB).is_ok());
+    drop(stalled);
+    assert!(budget.held() == 0 && budget.holders.lock().is_empty());
+}
+
+#[test]
 fn backups_leave_a_full_node_the_memory_for_a_batch_of_deletes() {
     let budget = Arc::<Budget>::default();
     let limits =
