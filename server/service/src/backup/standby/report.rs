@@ -19,7 +19,7 @@ use tracing::{info, warn};
 const LAG_MAX_MS: u64 = 120_000;
 pub(super) const NOT_A_STANDBY: &str = "--standby-of has no effect: this ring was not created as a standby, follows nothing, and \
     serves clients; a standby's nodes need empty data directories, and a --join that names only each other; if this node has joined \
-    the wrong ring, run 'kvnode leave' at it before you delete it";
+    the wrong ring, run 'kvnode leave --endpoint HOST:PORT' with its address before you delete it";
 
 /// What this node has found out itself.
 #[derive(Debug, Default)]
