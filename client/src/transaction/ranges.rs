@@ -15,7 +15,8 @@ impl Transaction {
     ///
     /// ```no_run
     /// # async fn example(kv: client::Client) -> Result<(), client::Error> {
-    /// let is_booked = kv.collection("concert").transaction(|tx| async move {
+    /// let concert = kv.collection("concert");
+    /// let is_booked = concert.transaction(|tx| async move {
     ///     let has_room = tx.count("booking/").await? < 100;
     ///     if has_room {
     ///         tx.put("booking/ann", &client::Value::string("confirmed")).await?;
