@@ -165,7 +165,7 @@ async fn cost_beside_watchers(
     count: u32,
     is_lossless: bool,
 ) -> Res<f64> {
-    let prefix = |number: u32| format!("h/work/{number:04}/");
+    let prefix = |number: u32| format!("h/user/{number:04}/");
     let ((woken, mut wakes), mut watchers) = (mpsc::unbounded_channel(), JoinSet::<Res<()>>::new());
     let mut client = kv.clone();
     for number in 0..count {

@@ -66,7 +66,7 @@ fn head_bytes(addr: SocketAddr) -> u16 {
 }
 
 /// Connects to the node `expected` at `addr`. `mtu_limit` is the limit previously found for that path.
-/// `report` is told at once when the address accepts a connection, and if its node is in another ring or too old.
+/// Calls `report` as soon as the address accepts a connection, and again if its node is in another ring or too old.
 pub(super) async fn connect(
     addr: SocketAddr,
     peers: &Arc<Peers>,
