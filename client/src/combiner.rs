@@ -137,7 +137,7 @@ impl Combiner {
         operation: &OperationKind,
         bytes: usize,
     ) -> Option<oneshot::Receiver<Answer>> {
-        let call = CombinedCall { operation: Some(operation.clone().into()), timeout_milliseconds: 0 };
+        let call = CombinedCall { operation: Some(operation.clone().into()), ..CombinedCall::default() };
         let (caller, answer) = oneshot::channel();
         let mut state = self.state.lock();
         if state.paused_until.is_some_and(|until| Instant::now() < until) {

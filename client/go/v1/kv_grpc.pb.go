@@ -60,7 +60,8 @@ type KvClient interface {
 	// Runs concurrent calls that a client has put into one request. Unlike Batch,
 	// it sends each result when it is ready, so no call waits for another. An
 	// error before the first response applies to every call. If the stream ends
-	// later, the outcome of each unanswered call is unknown.
+	// later, the outcome of each unanswered call is unknown. With gRPC, prefer
+	// service Calls.
 	//
 	// Send the calls on their own after UNIMPLEMENTED, which a node before release
 	// 0.8 returns, after a proxy's PERMISSION_DENIED, and after RESOURCE_EXHAUSTED
@@ -273,7 +274,8 @@ type KvServer interface {
 	// Runs concurrent calls that a client has put into one request. Unlike Batch,
 	// it sends each result when it is ready, so no call waits for another. An
 	// error before the first response applies to every call. If the stream ends
-	// later, the outcome of each unanswered call is unknown.
+	// later, the outcome of each unanswered call is unknown. With gRPC, prefer
+	// service Calls.
 	//
 	// Send the calls on their own after UNIMPLEMENTED, which a node before release
 	// 0.8 returns, after a proxy's PERMISSION_DENIED, and after RESOURCE_EXHAUSTED

@@ -26,7 +26,7 @@ use tonic::{Code, Status, Streaming};
 const SLOW_PATH_BYTES: usize = 100_000;
 
 fn call(operation: Op) -> CombinedCall {
-    CombinedCall { operation: Some(operation.into()), timeout_milliseconds: 0 }
+    CombinedCall { operation: Some(operation.into()), ..CombinedCall::default() }
 }
 
 fn get(key: &str) -> CombinedCall {

@@ -2331,6 +2331,420 @@ pub mod backups_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// The calls that have gathered since the last request.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CallsRequest {
+    /// Keep a request within 64 KiB. A larger one must have exactly one call. It
+    /// delays the calls behind it, so give it a stream of its own.
+    #[prost(message, repeated, tag = "1")]
+    pub calls: ::prost::alloc::vec::Vec<Call>,
+}
+/// A unary call.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Call {
+    /// The gRPC path, such as "/kvnode.v1.Kv/Get", of a unary method of Kv,
+    /// Transactions, Collections, Documents or Snapshots. Collections.Lock is
+    /// excluded, because a call on a stream cannot be cancelled. Any other method
+    /// gets the result UNIMPLEMENTED.
+    #[prost(string, tag = "1")]
+    pub method: ::prost::alloc::string::String,
+    /// The encoded request message.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub request: ::prost::bytes::Bytes,
+    /// As the header "grpc-timeout"; 0 for none.
+    #[prost(uint32, tag = "3")]
+    pub timeout_milliseconds: u32,
+    /// As the header "traceparent"; empty for none.
+    #[prost(string, tag = "4")]
+    pub traceparent: ::prost::alloc::string::String,
+}
+/// The results that have become ready.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CallsResponse {
+    /// In any order.
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<CallResult>,
+    /// Set once, when the stream begins to end: how many calls the node has taken. A
+    /// call with this number or a higher one was not run, and never will be.
+    #[prost(uint64, optional, tag = "2")]
+    pub taken: ::core::option::Option<u64>,
+}
+/// The result of a call, or a part of it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CallResult {
+    /// The number of the call.
+    #[prost(uint64, tag = "1")]
+    pub call: u64,
+    /// The encoded response message, if "error" is unset.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub response: ::prost::bytes::Bytes,
+    /// The response continues in a later result with the same number. A large one is
+    /// sent in parts, so that other results can pass it.
+    #[prost(bool, tag = "3")]
+    pub has_more: bool,
+    /// Set if the call has failed.
+    #[prost(message, optional, tag = "4")]
+    pub error: ::core::option::Option<CallError>,
+}
+/// The gRPC status of a call that has failed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CallError {
+    /// The status code.
+    #[prost(int32, tag = "1")]
+    pub code: i32,
+    /// The status message.
+    #[prost(string, tag = "2")]
+    pub message: ::prost::alloc::string::String,
+    /// As the trailer "grpc-status-details-bin": an encoded google.rpc.Status, or
+    /// empty.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub details: ::prost::bytes::Bytes,
+}
+/// Generated client implementations.
+pub mod calls_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Carries a client's unary calls to one node on one stream. That is much cheaper
+    /// than a request for each, and no proxy can repeat a call. It has no JSON form.
+    #[derive(Debug, Clone)]
+    pub struct CallsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> CallsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> CallsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            CallsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Each call has the permissions, the limits, the response and the errors that it
+        /// would have on its own. Its result is sent when it is ready.
+        ///
+        /// Opening. Send one request without calls, and wait for the first response, which
+        /// is empty. Send calls only after that: a proxy may repeat a request until its
+        /// response has begun. If the stream fails first, send the calls on their own, so
+        /// that they get their own errors. A node before release 0.9 answers
+        /// UNIMPLEMENTED. A proxy that buffers requests does not answer, so let calls
+        /// wait only briefly for a stream. Set no deadline on the stream.
+        ///
+        /// Numbers. The calls of a stream are numbered from 0, in the order of sending.
+        ///
+        /// Ending. The node sends "taken" after ten seconds, when it drains, when the
+        /// stream's credentials are no longer valid, when it is short of memory, and when
+        /// 4096 calls have results that are not yet sent. Then close the sending side, and
+        /// send the calls that were not taken on a new stream. The node answers those that
+        /// it has taken, and ends the stream with OK. It also does so if the client closes
+        /// its sending side first.
+        ///
+        /// Failure. If the stream ends in any way while a call has no result, the outcome
+        /// of that call is unknown, unless "taken" has excluded it. The stream's status
+        /// says nothing about its calls.
+        ///
+        /// A write that is sent on its own can be repeated by a proxy. Give it the header
+        /// "kvnode-commit-id": see service Kv.
+        pub async fn exchange(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::CallsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::CallsResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Calls/Exchange");
+            let mut req = request.into_streaming_request();
+            req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Calls", "Exchange"));
+            self.inner.streaming(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod calls_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with CallsServer.
+    #[async_trait]
+    pub trait Calls: std::marker::Send + std::marker::Sync + 'static {
+        /// Server streaming response type for the Exchange method.
+        type ExchangeStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::CallsResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Each call has the permissions, the limits, the response and the errors that it
+        /// would have on its own. Its result is sent when it is ready.
+        ///
+        /// Opening. Send one request without calls, and wait for the first response, which
+        /// is empty. Send calls only after that: a proxy may repeat a request until its
+        /// response has begun. If the stream fails first, send the calls on their own, so
+        /// that they get their own errors. A node before release 0.9 answers
+        /// UNIMPLEMENTED. A proxy that buffers requests does not answer, so let calls
+        /// wait only briefly for a stream. Set no deadline on the stream.
+        ///
+        /// Numbers. The calls of a stream are numbered from 0, in the order of sending.
+        ///
+        /// Ending. The node sends "taken" after ten seconds, when it drains, when the
+        /// stream's credentials are no longer valid, when it is short of memory, and when
+        /// 4096 calls have results that are not yet sent. Then close the sending side, and
+        /// send the calls that were not taken on a new stream. The node answers those that
+        /// it has taken, and ends the stream with OK. It also does so if the client closes
+        /// its sending side first.
+        ///
+        /// Failure. If the stream ends in any way while a call has no result, the outcome
+        /// of that call is unknown, unless "taken" has excluded it. The stream's status
+        /// says nothing about its calls.
+        ///
+        /// A write that is sent on its own can be repeated by a proxy. Give it the header
+        /// "kvnode-commit-id": see service Kv.
+        async fn exchange(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::CallsRequest>>,
+        ) -> std::result::Result<tonic::Response<Self::ExchangeStream>, tonic::Status>;
+    }
+    /// Carries a client's unary calls to one node on one stream. That is much cheaper
+    /// than a request for each, and no proxy can repeat a call. It has no JSON form.
+    #[derive(Debug)]
+    pub struct CallsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> CallsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for CallsServer<T>
+    where
+        T: Calls,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/kvnode.v1.Calls/Exchange" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExchangeSvc<T: Calls>(pub Arc<T>);
+                    impl<T: Calls> tonic::server::StreamingService<super::CallsRequest>
+                    for ExchangeSvc<T> {
+                        type Response = super::CallsResponse;
+                        type ResponseStream = T::ExchangeStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::CallsRequest>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Calls>::exchange(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExchangeSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for CallsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "kvnode.v1.Calls";
+    impl<T> tonic::server::NamedService for CallsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 /// A typed value.
 ///
 /// Responses use one canonical form: an integer that fits in 64 bits is
@@ -6053,6 +6467,10 @@ pub struct CombinedCall {
     /// Its own timeout. With 0, only that of the request applies.
     #[prost(uint32, tag = "2")]
     pub timeout_milliseconds: u32,
+    /// For a write: 16 random bytes, with the effect of the header
+    /// "kvnode-commit-id". In JSON, it may also be a UUID.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub commit_id: ::prost::bytes::Bytes,
 }
 /// The answers that have become ready. Each call is answered once.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6111,6 +6529,16 @@ pub mod kv_client {
     /// particular, the library returns RESOURCE_EXHAUSTED for a response above its
     /// receive limit (usually 4 MiB), although the operation was applied. Set that
     /// limit somewhat above the size of your largest value.
+    ///
+    /// A proxy may repeat a request whose response was lost. To prevent a second
+    /// effect, send a write through service Calls, or give it the header
+    /// "kvnode-commit-id" with 32 random hexadecimal digits, the same for all attempts.
+    /// The node then runs it as a transaction with that ExecuteRequest.commit_id. A
+    /// repetition gets the write's response if the node can still build it, and
+    /// otherwise an unknown outcome. The header applies to the writes of one key in
+    /// this service, to Batch, to Collections.PutFor and Edit, and to
+    /// Transactions.Execute with "collection" and "commit". Other calls ignore it, and
+    /// so does a node before release 0.9.
     #[derive(Debug, Clone)]
     pub struct KvClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -6470,7 +6898,8 @@ pub mod kv_client {
         /// Runs concurrent calls that a client has put into one request. Unlike Batch,
         /// it sends each result when it is ready, so no call waits for another. An
         /// error before the first response applies to every call. If the stream ends
-        /// later, the outcome of each unanswered call is unknown.
+        /// later, the outcome of each unanswered call is unknown. With gRPC, prefer
+        /// service Calls.
         ///
         /// Send the calls on their own after UNIMPLEMENTED, which a node before release
         /// 0.8 returns, after a proxy's PERMISSION_DENIED, and after RESOURCE_EXHAUSTED
@@ -6619,7 +7048,8 @@ pub mod kv_server {
         /// Runs concurrent calls that a client has put into one request. Unlike Batch,
         /// it sends each result when it is ready, so no call waits for another. An
         /// error before the first response applies to every call. If the stream ends
-        /// later, the outcome of each unanswered call is unknown.
+        /// later, the outcome of each unanswered call is unknown. With gRPC, prefer
+        /// service Calls.
         ///
         /// Send the calls on their own after UNIMPLEMENTED, which a node before release
         /// 0.8 returns, after a proxy's PERMISSION_DENIED, and after RESOURCE_EXHAUSTED
@@ -6654,6 +7084,16 @@ pub mod kv_server {
     /// particular, the library returns RESOURCE_EXHAUSTED for a response above its
     /// receive limit (usually 4 MiB), although the operation was applied. Set that
     /// limit somewhat above the size of your largest value.
+    ///
+    /// A proxy may repeat a request whose response was lost. To prevent a second
+    /// effect, send a write through service Calls, or give it the header
+    /// "kvnode-commit-id" with 32 random hexadecimal digits, the same for all attempts.
+    /// The node then runs it as a transaction with that ExecuteRequest.commit_id. A
+    /// repetition gets the write's response if the node can still build it, and
+    /// otherwise an unknown outcome. The header applies to the writes of one key in
+    /// this service, to Batch, to Collections.PutFor and Edit, and to
+    /// Transactions.Execute with "collection" and "commit". Other calls ignore it, and
+    /// so does a node before release 0.9.
     #[derive(Debug)]
     pub struct KvServer<T> {
         inner: Arc<T>,

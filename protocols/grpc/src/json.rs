@@ -40,7 +40,11 @@ const OPTIONS: Options = Options {
         ("kvnode.v1.FromTo.from", r#"expected a key, or "" for no lower bound"#),
         ("kvnode.v1.FromTo.to", r#"expected a key, or "" for no upper bound"#),
     ],
-    uuid_fields: &["kvnode.v1.ExecuteRequest.commit_id", "kvnode.v1.CommitRequest.commit_id"],
+    uuid_fields: &[
+        "kvnode.v1.ExecuteRequest.commit_id",
+        "kvnode.v1.CombinedCall.commit_id",
+        "kvnode.v1.CommitRequest.commit_id",
+    ],
     extended_messages: &[("kvnode.v1.OperationError", response::members_of_call_errors)],
 };
 const STREAM_FORMAT: StreamFormat = StreamFormat {
@@ -67,7 +71,7 @@ impl JsonMethods {
         let transcoder = Transcoder::new(proto::v1::FILE_DESCRIPTOR_SET, OPTIONS)?;
         let mut methods = BTreeMap::new();
         for service in transcoder.descriptors().services() {
-            for descriptor in service.methods() {
+            for descriptor in service.methods().filter(|method| !method.is_client_streaming()) {
                 let path =
                     format!("{PREFIX}{}/{}", snake_case(service.name()), snake_case(descriptor.name()));
                 let grpc_path = format!("/{}/{}", service.full_name(), descriptor.name());
