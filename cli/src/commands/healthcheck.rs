@@ -3,6 +3,7 @@
 //! Swarm has one check for two questions: a rolling update waits for its first success, and a container is killed when it fails
 //! later. So `--or-awaiting-names` checks readiness until it has passed for a process, and from then on only liveness.
 
+mod await_all;
 mod probe_tls;
 mod record;
 
@@ -19,7 +20,7 @@ use probe_tls::ProbeTls;
 use record::Record;
 use serde_json::json;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tls::MaybeTlsStream;
 use tokio::task::JoinSet;
@@ -40,6 +41,9 @@ pub(crate) struct Healthcheck {
     /// Check liveness (/livez) instead of readiness
     #[arg(long, conflicts_with = "or_awaiting_names")]
     live: bool,
+    /// For the Helm chart: wait until every --endpoint is ready, and then accept connections at this address
+    #[arg(long, hide = true, value_name = "ADDR", conflicts_with_all = ["or_awaiting_names", "live"])]
+    await_all: Option<IpAddr>,
 }
 
 /// The default timeout.
@@ -50,6 +54,9 @@ const CONTAINER_TIMEOUT: Duration = Duration::from_millis(2400);
 
 impl Healthcheck {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
+        if let Some(listen) = self.await_all {
+            return await_all::run(&target.endpoint, listen).await;
+        }
         // Without an endpoint, use the local node's address, or the one that this environment would configure.
         let settings = || match local_node::server_layers() {
             Some(layers) => Settings::from_layers(&layers),

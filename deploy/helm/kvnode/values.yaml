@@ -7,6 +7,8 @@ shrinkFrom: 0
 admissionPolicy: true
 # The name of the StatefulSet and of the clients' Service, if it should not follow from the release's name. Another name is another ring.
 fullnameOverride: ""
+# Runs a small pod that becomes ready when all nodes are. Without it, Helm's --wait does not wait for the ring.
+waitPod: true
 
 image:
   repository: kvnode

@@ -40,12 +40,23 @@ def settle(what, check):
     until(what, lambda: kubelet.step() or check())
 
 
+def run_until_ready(size: int, *words: str | Path) -> None:
+    """Runs Helm with --wait, which must return only when that many nodes are ready."""
+    helm = subprocess.Popen([*words, "--wait"], stdout=subprocess.DEVNULL)
+    try:
+        settle("helm ends", lambda: helm.poll() is not None)
+    finally:
+        helm.kill()
+    ready = [kubelet.probe(node) for node in nodes().values()]
+    assert helm.returncode == 0 and ready == [True] * size, (helm.returncode, ready)
+
+
 def root(*args):
     return kubelet.exec(f"{NAME}-0", *args)
 
 
 def nodes():
-    return {uid: container for uid, container in kubelet.containers.items() if not container.pod["spec"].get("hostNetwork")}
+    return {uid: container for uid, container in kubelet.containers.items() if container.pod["metadata"]["labels"]["app.kubernetes.io/name"] == NAME}
 
 
 def stateful_set():
@@ -123,7 +134,7 @@ def one_command_installs_a_secured_ring():
         run(PROGRAM, "secret", "new", file)
     refused("The ring needs a secret", *INSTALL)
     run(*KUBECTL, "create", "secret", "generic", "bucket", *(f"--from-literal={pair}" for pair in [*BUCKET, "AWS_REGION=us-east-1"]))
-    run(*INSTALL, SETTINGS, "--set-file=secret.value=ring.secret")
+    run_until_ready(3, *INSTALL, SETTINGS, "--set-file=secret.value=ring.secret")
     wait_for_ring(3)
     Path("ca.pem").write_text(root("secret", "ca"))
     for name in NAME, f"{NAME}.{NAMESPACE}.svc", f"{NAME}-ring.{NAMESPACE}.svc.cluster.local":
@@ -197,7 +208,7 @@ def an_upgrade_replaces_one_pod_at_a_time():
 def the_ring_grows_and_shrinks_only_on_purpose():
     before, template = nodes().keys(), stateful_set()["spec"]["template"]
     revision = json.loads(run(*HELM, "status", RELEASE, "--output=json"))["version"]
-    run(*UPGRADE, "--set=replicas=5")
+    run_until_ready(5, *UPGRADE, "--set=replicas=5")
     wait_for_ring(5)
     assert before <= nodes().keys() and stateful_set()["spec"]["template"] == template
 
@@ -281,7 +292,7 @@ def a_ring_that_has_lost_its_volumes_is_restored():
 
 with contextlib.ExitStack() as cleanup:
     cleanup.callback(kubelet.kill_all)
-    controllers = "--controllers=statefulset,daemonset,disruption,serviceaccount,persistentvolume-binder,garbagecollector"
+    controllers = "--controllers=statefulset,daemonset,deployment,replicaset,disruption,serviceaccount,persistentvolume-binder,garbagecollector"
     for program, *flags in ["kube-controller-manager", controllers], ["kube-scheduler"]:
         log = cleanup.enter_context(open(f"{program}.log", "w"))
         words = [program, f"--kubeconfig={KUBECONFIG}", "--leader-elect=false", "--secure-port=0", *flags]

@@ -82,9 +82,9 @@ class Kubelet:
 
     def mounts(self, pod):
         """The folder of each mount path. That of a claim outlives the pod."""
-        volumes = {volume["name"]: volume for volume in pod["spec"]["volumes"]}
+        volumes = {volume["name"]: volume for volume in pod["spec"].get("volumes", [])}
         folders = {}
-        for mount in pod["spec"]["containers"][0]["volumeMounts"]:
+        for mount in pod["spec"]["containers"][0].get("volumeMounts", []):
             volume = volumes[mount["name"]]
             claim = volume.get("persistentVolumeClaim", {}).get("claimName")
             folder = folders[mount["mountPath"]] = self.folder / (claim or f"{pod['metadata']['uid']}-{mount['name']}")

@@ -61,7 +61,7 @@ def it_has_the_programs_version():
 
 
 def it_agrees_with_the_manifests():
-    chart = render("kvnode", "--set=backup.envSecret=kvnode-backup-env,admissionPolicy=false")
+    chart = render("kvnode", "--set=backup.envSecret=kvnode-backup-env,admissionPolicy=false,waitPod=false")
     manifests = by_name(run("kubectl", "kustomize", DEPLOY / "kubernetes-production"))
     # Only the chart spreads the pods over zones.
     del chart["StatefulSet", "kvnode"]["spec"]["template"]["spec"]["affinity"]
