@@ -122,8 +122,7 @@ fn metrics(uri: &Uri, budget: &Budget) -> Response<Body> {
     }
     let gauges =
         Vec::from_iter(gauges.map(|(name, value)| json!({ "Name": name, "Value": value, "Labels": {} })));
-    let now = time::OffsetDateTime::UNIX_EPOCH + std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
-    let now = format!("{} {:02}:{:02}:{:02} +0000 UTC", now.date(), now.hour(), now.minute(), now.second());
+    let now = jiff::Timestamp::now().strftime("%F %T +0000 UTC").to_string();
     let all = json!({ "Timestamp": now, "Gauges": gauges, "Points": [], "Counters": [], "Samples": [] });
     with_type("application/json", whole(all.to_string()))
 }

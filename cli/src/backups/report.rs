@@ -6,9 +6,9 @@ use backup::ring_records::{HISTORY_PREFIX, INDEX_PREFIX};
 use backup::{Counts, Summary};
 use errors::{abbreviate, count_text, key_text};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use jiff::Timestamp;
 use serde_json::{Value as Json, json};
 use std::path::Path;
-use time::OffsetDateTime;
 
 /// The plain output names this many collections.
 const COLLECTIONS_SHOWN: usize = 10;
@@ -27,10 +27,8 @@ pub(crate) fn bar(activity: &'static str, length: u64, format: Format) -> Progre
 
 /// A Unix time in the form of RFC 3339.
 pub(crate) fn time_text(unix_ms: u64) -> String {
-    let time = i64::try_from(unix_ms / 1000).ok().and_then(|s| OffsetDateTime::from_unix_timestamp(s).ok());
-    let time = time.unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.to_hms());
-    format!("{year:04}-{:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z", u8::from(month))
+    let time = i64::try_from(unix_ms / 1000).ok().and_then(|s| Timestamp::from_second(s).ok());
+    time.unwrap_or_default().to_string()
 }
 
 /// The time of a point of this second. It is rounded up, so that `--at` with that time selects the point.

@@ -1,7 +1,6 @@
 //! TLS and certificate errors, each with a stable code, a cause with names and dates, and a fix.
 
 use std::path::PathBuf;
-use x509_parser::time::ASN1Time;
 
 pub(crate) const TRUST_FIX: &str = "give both sides the same CA certificate with --ca-file (KVNODE_CA_FILE); if the issuer is an intermediate CA, \
     append its certificate to the certificate file";
@@ -280,8 +279,8 @@ pub(crate) fn list(names: &[String]) -> String {
 
 /// Formats a time in Unix seconds for use in a message.
 pub(crate) fn date(seconds: i64) -> String {
-    match ASN1Time::from_timestamp(seconds).map(|t| t.to_datetime()) {
-        Ok(t) => format!("{} {:02}:{:02} UTC", t.date(), t.hour(), t.minute()),
+    match jiff::Timestamp::from_second(seconds) {
+        Ok(time) => time.strftime("%F %H:%M UTC").to_string(),
         Err(_) => format!("{seconds} s after 1970"),
     }
 }

@@ -8,13 +8,13 @@ use super::entry::member;
 use super::writer::Writer;
 use core::time::Duration;
 use errors::{Diagnostic, SETTING_INVALID};
+use jiff::Timestamp;
 use parking_lot::{Condvar, Mutex};
 use std::io::{self, Write};
 use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Instant, SystemTime};
-use time::UtcDateTime;
 
 /// Lines wait this long, so that many share one write.
 const BATCH_TIME: Duration = Duration::from_millis(50);
@@ -69,10 +69,9 @@ impl State {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let (cached_ms, start) = &mut self.line_start;
         if core::mem::replace(cached_ms, now.as_millis()) != now.as_millis() || start.is_empty() {
-            let time = UtcDateTime::UNIX_EPOCH + now;
-            let (hour, minute, second, ms) = time.as_hms_milli();
+            let time = Timestamp::UNIX_EPOCH.checked_add(now).unwrap_or(Timestamp::MAX);
             start.clear();
-            _ = write!(start, r#"{{"time":"{}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z""#, time.date());
+            _ = write!(start, r#"{{"time":"{time:.3}""#);
         }
         self.buffer.extend_from_slice(start);
         write_members(&mut self.buffer);
