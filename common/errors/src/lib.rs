@@ -179,7 +179,7 @@ catalogue! {
     TOO_MANY_KEYS = "KV-TX-003", ResourceExhausted, 413, Usage, NotDone;
     /// The Rust client did not commit a transaction, because its closure ignored the error of an operation.
     TRANSACTION_OPERATION_FAILED = "KV-TX-004", FailedPrecondition, 409, Condition, NotDone;
-    /// The ring cannot tell whether a repeated commit was applied. Repeating it again does not help.
+    /// The ring cannot tell whether a repeated commit or write was applied. Repeating it again does not help.
     COMMIT_UNKNOWN = "KV-TX-005", Unknown, 504, Timeout, Unknown;
     /// The snapshot has expired, was released or is lost. Start again with a new one.
     SNAPSHOT_LOST = "KV-SNAP-001", FailedPrecondition, 410, Condition, NotDone;

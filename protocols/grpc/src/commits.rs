@@ -21,11 +21,12 @@ use proto::v1::point_request::Decider;
 use proto::v1::{self, CommitRequest, CommitResponse};
 use runtime::budget::Account;
 use service::collections::CollectionError;
+use service::commits::commit_id;
 use service::error::{collection_denial, collection_error, explain, failure, transaction_conflict};
 use service::items::{ItemFailure, ItemPlan, ItemReplies};
 use store::collection::{Txn, TxnResult, Update};
 use store::transaction::once::{CollectionDenial, CollectionPart, Guard};
-use store::{CollectionEdit, CommitId, CommitSessionId, EditResult, Key, LeaseId};
+use store::{CollectionEdit, EditResult, Key, LeaseId};
 
 /// What builds the response to a commit.
 pub(crate) struct CommitFinisher {
@@ -107,9 +108,7 @@ impl GrpcApi {
             account.charge_to_collection(&part.name);
         }
         check_operations(COMMIT, r.operations.len(), self.info().batch_operations_max)?;
-        let id = u128::from_be_bytes(commit_id_bytes(&r.commit_id)?);
-        let half = |bits: u128| u64::try_from(bits & u128::from(u64::MAX)).unwrap_or_default();
-        let id = CommitId { session: CommitSessionId(half(id >> 64)), seq: half(id) };
+        let id = commit_id(u128::from_be_bytes(commit_id_bytes(&r.commit_id)?));
         let point = decode_point(&r.point);
         if point.is_none() && !r.point.is_empty() {
             let fix = "send the point of Transactions.Point unchanged";

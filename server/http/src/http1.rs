@@ -3,7 +3,7 @@
 use super::body::{ClientBody, Source};
 use super::router::Router;
 use super::stream::ClientStream;
-use super::{HALF_CLOSED_MAX, HEAD_TIMEOUT};
+use super::{HALF_CLOSED_MAX, HEAD_TIMEOUT, repetition};
 use core::future::poll_fn;
 use core::pin::{Pin, pin};
 use core::sync::atomic::{AtomicBool, Ordering};
@@ -34,7 +34,11 @@ pub(super) async fn serve(stream: ClientStream, router: Arc<Router>) -> io::Resu
         is_queued.store(router.find(request.uri().path()).1.is_cancelled_by_eof, Ordering::Relaxed);
         router.client.identity.attach_to(&mut request);
         let request = ClientBody::wrap(request.map(Source::Http1), router.client.accounts.begin_call());
-        router.answer(request).map_ok(|mut response| {
+        let (router, is_direct) = (&router, repetition::is_direct(request.headers()));
+        router.answer(request).map_ok(move |mut response| {
+            if is_direct {
+                repetition::mark_direct(response.headers_mut());
+            }
             // Closing an idle connection instead would race with the client's next request.
             if router.server.api.info().drain.has_expired(router.client.opened_at) {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));

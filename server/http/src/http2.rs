@@ -15,7 +15,7 @@ use super::liveness::Liveness;
 use super::request_stream::{RequestPump, RequestStream};
 use super::router::{Router, uncounted_head_bytes};
 use super::stream::ClientStream;
-use super::{deadline, relay};
+use super::{deadline, relay, repetition};
 use crate::protocol::{Draining, FastPath, is_grpc};
 use crate::unary::{FastCall, Responder};
 use bytes::{Bytes, BytesMut};
@@ -156,6 +156,7 @@ fn fast_path_of(router: &Router, request: &Request<RecvStream>) -> Option<(usize
         && request.method() == http::Method::POST
         && is_grpc(request)
         && !request.headers().contains_key(&ENCODING)
+        && !repetition::has_ticket(request.headers())
         && !router.is_for_other_ring(request);
     if !is_eligible {
         return None;

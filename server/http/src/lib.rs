@@ -22,6 +22,7 @@ pub mod loading;
 pub mod pages;
 pub mod protocol;
 mod relay;
+mod repetition;
 pub mod request_stream;
 mod router;
 pub mod stream;

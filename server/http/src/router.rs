@@ -3,7 +3,7 @@
 use crate::accounted_body::account_response;
 use crate::body::{ClientBody, drain_request};
 use crate::protocol::{ClientConnection, Protocol, ResponseFuture, Route, is_grpc};
-use crate::{ClientServer, deadline, pages};
+use crate::{ClientServer, deadline, pages, repetition};
 use auth::Caller;
 use core::future::ready;
 use errors::Diagnostic;
@@ -12,6 +12,7 @@ use proto::RING_HEADER;
 use proto::error::ApiError;
 use runtime::budget::Class;
 use runtime::offload;
+use service::Api;
 use std::sync::Arc;
 use tonic::Status;
 use tonic::body::Body;
@@ -86,7 +87,7 @@ impl Router {
     }
 
     fn dispatch(
-        &self,
+        self: &Arc<Self>,
         protocol: Option<&dyn Protocol>,
         route: Route,
         mut request: Request<ClientBody>,
@@ -112,7 +113,15 @@ impl Router {
             request.extensions_mut().insert(over_limit);
         }
         if let Some(protocol) = protocol {
-            return protocol.call(self.server.api.for_call(account, caller), request);
+            let api = self.server.api.for_call(account, caller);
+            // A ticket is logged, which a caller without a login must not cause.
+            if route.needs_auth
+                && request.method() == Method::POST
+                && repetition::has_ticket(request.headers())
+            {
+                return Arc::clone(self).call_once(api, request);
+            }
+            return protocol.call(api, request);
         }
         if is_grpc(&request) {
             return Box::pin(ready(Ok(pages::unknown_method(request.uri().path()))));
@@ -124,6 +133,26 @@ impl Router {
         Box::pin(async move {
             let answer = pages::answer(&server.readiness, &request).await;
             Ok(drain_request(answer, request.into_body()))
+        })
+    }
+
+    /// Passes a request to its protocol if this is the first sending with its ticket.
+    fn call_once(self: Arc<Self>, api: Api, request: Request<ClientBody>) -> ResponseFuture {
+        let ticket = repetition::ticket(request.headers());
+        Box::pin(async move {
+            let used = match ticket {
+                Ok((id, point)) => api.use_ticket(id, point).await,
+                Err(error) => Err(error),
+            };
+            if let Err(error) = used {
+                let answer = self.error_response(request.uri().path(), is_grpc(&request), error);
+                return Ok(drain_request(answer, request.into_body()));
+            }
+            let answer =
+                self.find(request.uri().path()).0.expect("it has routed the path").call(api, request);
+            let Ok(mut response) = answer.await;
+            repetition::mark_ticket_used(response.headers_mut());
+            Ok(response)
         })
     }
 

@@ -1,4 +1,4 @@
-//! Commits with a point, and the points themselves.
+//! Commits with a point, the points themselves, and the tickets of single calls.
 //!
 //! Invariant: both halves of a commit are authorized as its caller before anything is read or submitted as the node.
 
@@ -7,15 +7,44 @@ use crate::collections::CollectionError;
 use crate::error::{closed, collection_error, explain};
 use auth::{Caller, audit};
 use core::time::Duration;
+use errors::Diagnostic;
 use messages::api::{Denial, TxOutcome, TxRequest, TxResponse};
-use messages::commit::{CommitPoint, PointRequest};
+use messages::commit::{CommitPoint, OnceCommit, PointRequest};
 use messages::{Failure, Reply, Request};
 use proto::error::ApiError;
 use store::transaction::once::{CollectionDenial, CollectionPart};
-use store::{CollectionEdit, Key, StoreError};
+use store::{CollectionEdit, CommitId, CommitSessionId, Key, StoreError};
 use telemetry::traces::TraceParent;
 
+/// The id of a commit or a ticket, from the 16 bytes that a client has chosen.
+pub fn commit_id(bits: u128) -> CommitId {
+    let half = |bits: u128| u64::try_from(bits & u128::from(u64::MAX)).unwrap_or_default();
+    CommitId { session: CommitSessionId(half(bits >> 64)), seq: half(bits) }
+}
+
 impl Api {
+    /// Records the id of a call's ticket, as a commit without keys. That succeeds for at most one sending, which may then run.
+    pub async fn use_ticket(&self, id: u128, point: CommitPoint) -> Result<(), ApiError> {
+        let point = Some(CommitPoint { started_us: None, ..point });
+        let once = Some(Box::new(OnceCommit { id: commit_id(id), point, collection: None }));
+        let txn = TxRequest { commit: true, once, records_id: true, ..TxRequest::default() };
+        let pending = self.handle.submit_in(None, Request::Transact(Box::new(txn))).await.map_err(closed)?;
+        let reply = pending.answer().await.map_err(closed)?;
+        let cause = if let Reply::Transacted(done) = &reply {
+            if matches!(done.outcome, TxOutcome::Committed(_)) && done.next_point.is_some() {
+                return Ok(());
+            }
+            "its request has arrived before, so a proxy has probably repeated it after losing the response"
+        } else if reply == Reply::Failed(Failure::CommitUnknown) {
+            "the ring has no record of its ticket, and cannot rule out that it has forgotten it"
+        } else {
+            return Err(explain("", &reply));
+        };
+        let message = "the outcome of the write is unknown; it was applied at most once";
+        let fix = "read the key to see whether it was applied";
+        Err(Diagnostic::new(errors::COMMIT_UNKNOWN, message, cause, fix).into())
+    }
+
     /// Reads the point for a commit. Also returns for how long it should be used.
     pub async fn commit_point(
         &self,

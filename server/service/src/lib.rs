@@ -10,7 +10,7 @@ mod availability;
 pub mod backup;
 pub mod cluster;
 pub mod collections;
-mod commits;
+pub mod commits;
 mod convert;
 mod differences;
 pub mod discovery;

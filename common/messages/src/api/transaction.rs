@@ -32,6 +32,8 @@ pub struct TxRequest {
     pub reserved_keys: BTreeSet<Key>,
     /// Makes this a commit with a point. `commit` must then be set, and `op` must not.
     pub once: Option<Box<OnceCommit>>,
+    /// Makes a commit with a point record its id although it has no key. Only the sending that records it gets a `next_point`.
+    pub records_id: bool,
 }
 
 /// The result of a [`TxRequest`].

@@ -42,6 +42,7 @@ impl TxRequest {
     /// Whether it is a commit with a point and nothing else, which only ends the reservations of that point.
     pub fn only_releases(&self) -> bool {
         self.once.is_some()
+            && !self.records_id
             && self.keys_len() == 0
             && self.log.failed.is_none()
             && self.collection().is_none()

@@ -1,0 +1,55 @@
+//! Requests that a proxy may repeat: how a client learns that there is no proxy, and the ticket of a call that must run only once.
+//!
+//! Invariant: of the sendings with one ticket, at most one reaches its protocol, and only its response is marked.
+//!
+//! Source: `docs/design/commits.md`.
+
+use errors::Diagnostic;
+use http::header::CONNECTION;
+use http::{HeaderMap, HeaderName, HeaderValue};
+use messages::commit::CommitPoint;
+use proto::error::ApiError;
+use proto::tokens::decode_point;
+use proto::{TICKET_HEADER, TICKET_USED_HEADER};
+use tonic::metadata::MetadataMap;
+
+static TICKET: HeaderName = HeaderName::from_static(TICKET_HEADER);
+static TICKET_USED: HeaderName = HeaderName::from_static(TICKET_USED_HEADER);
+static DIRECT: HeaderName = HeaderName::from_static("x-kvnode-direct");
+/// A proxy must not pass this value of `Connection` on (RFC 9110, section 7.6.1). HAProxy removes only its first option.
+const DIRECT_PROBE: &str = "keep-alive, x-kvnode-direct";
+
+/// Whether an HTTP/1 client has asked if it reaches this node without an HTTP proxy, and does.
+pub(crate) fn is_direct(request: &HeaderMap) -> bool {
+    request.get(CONNECTION).is_some_and(|options| options == DIRECT_PROBE)
+}
+
+pub(crate) fn mark_direct(response: &mut HeaderMap) {
+    response.insert(&DIRECT, HeaderValue::from_static("true"));
+}
+
+pub(crate) fn has_ticket(request: &HeaderMap) -> bool {
+    request.contains_key(&TICKET)
+}
+
+/// The id and the point of a request's ticket.
+pub(crate) fn ticket(request: &HeaderMap) -> Result<(u128, CommitPoint), ApiError> {
+    let decoded = || {
+        let bytes = MetadataMap::from_headers(request.clone()).get_bin(TICKET_HEADER)?.to_bytes().ok()?;
+        let (id, point) = bytes.split_first_chunk::<16>()?;
+        Some((u128::from_be_bytes(*id), decode_point(point)?))
+    };
+    decoded().ok_or_else(|| {
+        let report = Diagnostic::new(
+            errors::REQUEST_MALFORMED,
+            "the ticket is malformed; nothing was applied",
+            format!("the header {TICKET_HEADER} does not have an id and a point"),
+            "send 16 random bytes and the point of Transactions.Point, together in base64",
+        );
+        ApiError::from(report)
+    })
+}
+
+pub(crate) fn mark_ticket_used(response: &mut HeaderMap) {
+    response.insert(&TICKET_USED, HeaderValue::from_static("true"));
+}
