@@ -5,14 +5,18 @@
 //! Source: RFC 9110, section 9.3.6, for `CONNECT`.
 
 use super::account::Env;
-use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
 use config::env_value;
 use core::fmt;
-use http::Uri;
-use percent_encoding::percent_decode_str;
+use http::header::{HOST, PROXY_AUTHORIZATION};
+use http::uri::Scheme;
+use http::{HeaderValue, Request, Uri};
+use http_body_util::Empty;
+use hyper::client::conn::http1;
+use hyper_util::client::proxy::matcher::{Intercept, Matcher};
+use hyper_util::rt::TokioIo;
 use std::io;
 use std::net::IpAddr;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 const HEAD_BYTES_MAX: usize = 16 << 10;
@@ -47,7 +51,7 @@ pub(super) struct Proxy {
     host: String,
     port: u16,
     /// The value of `Proxy-Authorization`.
-    pub(super) authorization: Option<String>,
+    pub(super) authorization: Option<HeaderValue>,
 }
 
 fn variable<'a>(env: &'a Env, name: &str) -> Option<&'a str> {
@@ -59,52 +63,53 @@ pub(super) fn is_loopback(host: &str) -> bool {
         || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
-fn is_in_network(host: &str, network: &str, length: &str) -> Option<bool> {
-    let differing = match (host.parse().ok()?, network.parse().ok()?) {
-        (IpAddr::V4(a), IpAddr::V4(b)) => u128::from(a.to_bits() ^ b.to_bits()) << 96,
-        (IpAddr::V6(a), IpAddr::V6(b)) => a.to_bits() ^ b.to_bits(),
-        _ => return None,
-    };
-    Some(differing.leading_zeros() >= length.parse::<u32>().ok()?)
+/// The proxy at `url`, unless it is no URL or `exemptions` covers `server`.
+fn intercept(url: &str, exemptions: &str, server: &Uri) -> Option<Intercept> {
+    Matcher::builder().all(url).no(exemptions).build().intercept(server)
 }
 
-/// Whether an entry of `NO_PROXY` covers a server.
-fn is_exempt(entry: &str, host: &str, port: u16) -> bool {
-    if let Some((network, length)) = entry.split_once('/') {
-        return is_in_network(host, network, length).unwrap_or(false);
-    }
-    let name = net::bare_host(entry.strip_suffix(&format!(":{port}")).unwrap_or(entry));
-    let (domain, host) = (name.trim_start_matches(['*', '.']).to_lowercase(), host.to_lowercase());
-    entry == "*" || !domain.is_empty() && (host == domain || host.ends_with(&format!(".{domain}")))
+/// `NO_PROXY` in the notation of [`Matcher`], which has no ports, wildcards or brackets, and whose `*` covers only names.
+fn exemptions(env: &Env, port: u16) -> String {
+    let port = format!(":{port}");
+    let entries = variable(env, "NO_PROXY").unwrap_or_default().split([',', ' ']).map(|entry| match entry {
+        "*" => "*,0.0.0.0/0,::/0",
+        _ => net::bare_host(entry.strip_suffix(&port).unwrap_or(entry)).trim_start_matches('*'),
+    });
+    Vec::from_iter(entries).join(",")
 }
 
 impl Proxy {
     /// The proxy for a server, if it has one. A proxy would take a loopback address for its own.
     pub(super) fn select(host: &str, port: u16, is_https: bool, env: &Env) -> Result<Option<Proxy>, String> {
         let name = if is_https { "HTTPS_PROXY" } else { "HTTP_PROXY" };
-        let mut exemptions = variable(env, "NO_PROXY").unwrap_or_default().split([',', ' ']);
-        if is_loopback(host) || exemptions.any(|entry| is_exempt(entry, host, port)) {
+        let Some(url) = variable(env, name) else { return Ok(None) };
+        let server = if host.contains(':') { format!("http://[{host}]") } else { format!("http://{host}") };
+        let server: Uri = server.parse().map_err(|_| format!("{host} is not a host name"))?;
+        // The matcher ignores an invalid URL, which must be an error. So a valid one stands in for it here.
+        if is_loopback(host) || intercept("localhost", &exemptions(env, port), &server).is_none() {
             return Ok(None);
         }
-        let invalid =
-            || format!("{name} is not a URL such as http://HOST:PORT, and NO_PROXY does not list {host}");
-        variable(env, name).map(|url| Proxy::parse(url, name, host).ok_or_else(invalid)).transpose()
+        Proxy::parse(url, name, &server).map(Some).ok_or_else(|| {
+            format!(
+                "{name} is not a URL such as http://HOST:PORT with a percent-encoded login, and NO_PROXY does not list {host}"
+            )
+        })
     }
 
-    fn parse(text: &str, variable: &'static str, target: &str) -> Option<Proxy> {
-        let rest = text.strip_prefix("http://").or(Some(text).filter(|text| !text.contains("://")))?;
-        let (login, address) =
-            rest.rsplit_once('@').map_or((None, rest), |(login, address)| (Some(login), address));
-        let url: Uri = format!("http://{address}").parse().ok()?;
-        let basic = |login| {
-            format!("Basic {}", BASE64_STANDARD.encode(percent_decode_str(login).collect::<Vec<_>>()))
-        };
+    fn parse(url: &str, variable: &'static str, server: &Uri) -> Option<Proxy> {
+        let proxy = intercept(url, "", server)?;
+        let (address, authorization) = (proxy.uri(), proxy.basic_auth().cloned());
+        // A password with a raw `/` or `@` is split, and a part of it would be taken for the address.
+        let is_login_split = url.matches('@').count() != usize::from(authorization.is_some());
+        if is_login_split || address.scheme() != Some(&Scheme::HTTP) {
+            return None;
+        }
         Some(Proxy {
             variable,
-            target: target.to_owned(),
-            host: net::bare_host(url.host()?).to_owned(),
-            port: url.port_u16().unwrap_or(80),
-            authorization: login.map(basic),
+            target: net::bare_host(server.host()?).to_owned(),
+            host: net::bare_host(address.host()?).to_owned(),
+            port: address.port_u16().unwrap_or(80),
+            authorization,
         })
     }
 
@@ -135,27 +140,26 @@ impl Proxy {
     }
 
     /// A connection that the proxy relays to `HOST:PORT`.
+    ///
+    /// hyper-util's `Tunnel` hides the status of a refusal, which decides the fix and whether to try again.
     pub(super) async fn tunnel(&self, target: &str) -> io::Result<TcpStream> {
-        let (mut socket, mut head) = (self.connect().await?, Vec::new());
-        let login = self.authorization.as_ref().map(|login| format!("Proxy-Authorization: {login}\r\n"));
-        let request =
-            format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{}\r\n", login.unwrap_or_default());
-        socket.write_all(request.as_bytes()).await.map_err(|e| self.failed(e))?;
-        // Whatever follows the head belongs to TLS.
-        while !head.ends_with(b"\r\n\r\n") {
-            if head.len() == HEAD_BYTES_MAX {
-                return Err(self.failed("its response is too long"));
-            }
-            head.push(socket.read_u8().await.map_err(|e| self.failed(e))?);
+        let mut request = Request::connect(target).header(HOST, target);
+        if let Some(login) = &self.authorization {
+            request = request.header(PROXY_AUTHORIZATION, login);
         }
-        match String::from_utf8_lossy(&head)
-            .split_whitespace()
-            .nth(1)
-            .and_then(|status| status.parse::<u16>().ok())
-        {
-            Some(200..300) => Ok(socket),
-            Some(status) => Err(self.refused(status)),
-            None => Err(self.failed("its response is not HTTP")),
+        let request = request.body(Empty::<Bytes>::new()).map_err(|e| self.failed(e))?;
+        let socket = TokioIo::new(self.connect().await?);
+        let handshake =
+            http1::Builder::new().title_case_headers(true).max_buf_size(HEAD_BYTES_MAX).handshake(socket);
+        let (mut sender, connection) = handshake.await.map_err(|e| self.failed(e))?;
+        tokio::spawn(connection.with_upgrades());
+        let response = sender.send_request(request).await.map_err(|e| self.failed(e))?;
+        if !response.status().is_success() {
+            return Err(self.refused(response.status().as_u16()));
         }
+        let relayed = hyper::upgrade::on(response).await.map_err(|e| self.failed(e))?;
+        // In TLS the client speaks first, so hyper has buffered nothing from the server.
+        let parts = relayed.downcast::<TokioIo<TcpStream>>().expect("the handshake was given this type");
+        Ok(parts.io.into_inner())
     }
 }

@@ -76,10 +76,11 @@ impl Server {
         let authority = self.url.authority().map_or("", |authority| authority.as_str());
         let url = format!("{}://{authority}{}", self.url.scheme_str().unwrap_or_default(), request.uri());
         *request.uri_mut() = url.parse().map_err(io::Error::other)?;
-        let login = self.route.forwarding_proxy().and_then(|proxy| proxy.authorization.as_deref());
-        let headers = [(HOST, authority), (USER_AGENT, AGENT)];
-        for (name, value) in headers.into_iter().chain(login.map(|login| (PROXY_AUTHORIZATION, login))) {
+        for (name, value) in [(HOST, authority), (USER_AGENT, AGENT)] {
             request.headers_mut().insert(name, HeaderValue::from_str(value).map_err(io::Error::other)?);
+        }
+        if let Some(login) = self.route.forwarding_proxy().and_then(|proxy| proxy.authorization.clone()) {
+            request.headers_mut().insert(PROXY_AUTHORIZATION, login);
         }
         let response = self.pool.request(request.map(Full::new)).await;
         let (head, body) = response.map_err(|e| transport_error(&e))?.into_parts();

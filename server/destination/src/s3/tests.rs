@@ -313,9 +313,13 @@ fn the_variables_select_the_proxy() {
         hosts.map(|host| is_proxied(host, "10.2.0.0/16,fd00::/8")),
         [false, true, false, false, false]
     );
-    let unsupported =
-        proxy::Proxy::select("s3.test", 443, true, &env(&[("https_proxy", "socks5://a:hunter2@localhost")]));
-    assert!(unsupported.is_err_and(|cause| !cause.contains("hunter2")));
+    for (host, exempt) in [("10.2.1.9", "*"), ("fd00::9", "*"), ("fd00::9", "a [fd00::9]:443")] {
+        assert!(!is_proxied(host, exempt), "{host}: {exempt}");
+    }
+    for url in ["socks5://a:hunter2@localhost", "http://a:1/hunter2@localhost", "a:b@hunter2@localhost"] {
+        let unsupported = proxy::Proxy::select("s3.test", 443, true, &env(&[("https_proxy", url)]));
+        assert!(unsupported.is_err_and(|cause| !cause.contains("hunter2")), "{url}");
+    }
 }
 
 /// Writes a file through a proxy that serves the tunnel itself. `AWS_CA_BUNDLE` names a self-signed certificate with CA:TRUE.
